@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 
 use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, MEMORY_BYTES_MIN, SegmentReads};
 use corelog_shard::io::{Action, Event, LogLevel, Now};
-use corelog_shard::log::write_back::TOPICS;
 use corelog_shard::mesh::{Message, SHARDS_MAX};
 use corelog_shard::metrics::Figures;
+use corelog_shard::recovery::{self, StartOptions, StartReport};
 use corelog_shard::shard::{Shard, StartError, StartErrorKind};
-use corelog_shard::start::{self, StartOptions, StartReport};
+use corelog_shard::storage::write_back::TOPICS;
 
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
@@ -216,7 +216,7 @@ fn recover(
             // A common sync reaches one file system.
             config.syncfs_partitions_min = usize::MAX;
         }
-        match start::start(&mut disk, config, &start_options) {
+        match recovery::start(&mut disk, config, &start_options) {
             Ok((shards, report)) => return Ok((shards, report, disk.into_files())),
             Err(error) if error.kind == StartErrorKind::Locked && Instant::now() < give_up => {
                 thread::sleep(LOCK_RETRY);

@@ -15,9 +15,9 @@ use std::process::Command;
 use std::sync::Mutex;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use corelog_shard::journal::EntryKind;
-use corelog_shard::journal::format::FLAG_CLOSING;
-use corelog_shard::journal::inspect::{Part, inspect};
+use corelog_shard::storage::journal::EntryKind;
+use corelog_shard::storage::journal::format::FLAG_CLOSING;
+use corelog_shard::storage::journal::inspect::{Part, inspect};
 use corelog_tests::broker::{ANY_PORT, Broker, Options, Refusal, binary, copy_folder, new_folder};
 use corelog_tests::client::{Client, Fetched, WAIT_MAX};
 use corelog_tests::sim::random::Random;

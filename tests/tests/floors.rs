@@ -492,7 +492,7 @@ fn a_dependency_without_a_reason_and_a_reason_without_a_dependency_are_found() {
 
 #[test]
 fn std_in_a_pure_crate_is_found() {
-    let path = "engine/shard/src/log/journal.rs";
+    let path = "engine/shard/src/storage/journal.rs";
     assert_one(&source_complaints(path, "//! Owns.\nuse std::time::Instant;\n"), "journal.rs:2: names `std`");
     assert_one(&source_complaints(path, "extern crate std;\n"), "names `std`");
     assert_one(&source_complaints(path, "fn f() -> ::std::io::Result<()> { Ok(()) }"), "names `std`");

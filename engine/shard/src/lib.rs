@@ -8,25 +8,20 @@
 
 extern crate alloc;
 
-mod api;
 pub mod config;
-mod connection;
 mod coordinator;
-pub mod copies;
-mod fetch_session;
-pub mod front;
+mod handlers;
 pub mod ids;
 pub mod io;
-pub mod journal;
 pub mod limits;
-pub mod log;
 pub mod mesh;
 pub mod metadata;
 pub mod metrics;
+mod partition;
 mod pattern;
-mod purgatory;
 mod quota;
+pub mod recovery;
+pub mod server;
 pub mod shard;
-pub mod start;
-pub mod superblock;
+pub mod storage;
 mod telemetry;

@@ -20,12 +20,12 @@ use bytes::Bytes;
 use corelog_replication::quorum::Committed;
 use corelog_wire::ids::TopicId;
 
-use crate::api::fetch;
-use crate::api::reply::Frame;
-use crate::api::sharing::ShareAnswer;
-use crate::connection::RequestId;
+use crate::handlers::fetch;
+use crate::handlers::reply::Frame;
+use crate::handlers::sharing::ShareAnswer;
 use crate::io::ConnectionId;
 use crate::quota::Used;
+use crate::server::connection::RequestId;
 
 /// The shard that holds the metadata log.
 pub const FIRST: ShardIndex = ShardIndex(0);

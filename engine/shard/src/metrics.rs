@@ -22,7 +22,7 @@ pub use requests::{ApiFigures, Requests, VERSIONS_MAX};
 
 use corelog_wire::error_code::ErrorCode;
 
-use crate::log::Fetched;
+use crate::storage::Fetched;
 
 /// What a partition counts. Kafka counts the same by topic: `kafka.server:type=BrokerTopicMetrics`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -11,13 +11,13 @@ mod peers;
 
 use crate::config::{BrokerConfig, ConnectionBounds, TopicConfig, is_inert, is_inert_for_groups};
 pub use crate::coordinator::numbers::{CommittedOffset, GroupNumbers};
-use crate::front::{Context, Front};
 use crate::io::{Action, Event, IoError, LogLevel, Now, OpId};
-use crate::log::{Logs, Volume};
 use crate::mesh::Seat;
 use crate::metadata::{Applied, Metadata};
 use crate::quota::Quotas;
-use crate::superblock::Superblock;
+use crate::server::{Context, Front};
+use crate::storage::superblock::Superblock;
+use crate::storage::{Logs, Volume};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;

@@ -12,7 +12,7 @@ use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionI
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::TopicConfig;
 use corelog_shard::io::{ConnectionId, Event};
-use corelog_shard::log::{Logs, PartitionId};
+use corelog_shard::storage::{Logs, PartitionId};
 use corelog_wire::api::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse, PartitionData,
 };

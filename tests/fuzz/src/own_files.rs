@@ -7,16 +7,16 @@ use corelog_replication::ids::{BrokerId, LeaderEpoch, MetadataOffset, PartitionE
 use corelog_replication::metadata::{MetadataImage, MetadataRecord, PartitionAssignment, encoding, snapshot};
 use corelog_replication::quorum::{HardState, LogEntry, Quorum, Recovered};
 use corelog_shard::config::TopicConfig;
-use corelog_shard::copies::Copy;
 use corelog_shard::ids::Ids;
-use corelog_shard::journal::format::ENTRY_HEADER_LEN;
-use corelog_shard::journal::inspect::{Part, inspect};
-use corelog_shard::journal::{EntryKind, Files as JournalFiles, Geometry, Journal, JournalKind};
-use corelog_shard::log::checkpoint::{Checkpoint, PartitionCheckpoint};
-use corelog_shard::log::index::SegmentIndex;
-use corelog_shard::log::partition::Partition;
-use corelog_shard::log::{PartitionId, producer_snapshot};
-use corelog_shard::superblock::Superblock;
+use corelog_shard::storage::ab_file::Copy;
+use corelog_shard::storage::checkpoint::{Checkpoint, PartitionCheckpoint};
+use corelog_shard::storage::index::SegmentIndex;
+use corelog_shard::storage::journal::format::ENTRY_HEADER_LEN;
+use corelog_shard::storage::journal::inspect::{Part, inspect};
+use corelog_shard::storage::journal::{EntryKind, Files as JournalFiles, Geometry, Journal, JournalKind};
+use corelog_shard::storage::partition::Partition;
+use corelog_shard::storage::superblock::Superblock;
+use corelog_shard::storage::{PartitionId, producer_snapshot};
 
 use crate::damage::{Files, seal};
 use crate::disk::{BLOCK, MemoryDisk};

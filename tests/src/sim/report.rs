@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use corelog_shard::metrics::FrontFigures;
-use corelog_shard::start::Finding;
+use corelog_shard::recovery::Finding;
 use serde_json::{Value, json};
 
 use super::plan::Fault;

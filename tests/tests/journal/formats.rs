@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use corelog_shard::ids::Ids;
 use corelog_shard::io::{Action, Disk, FileId, OpenMode, Step};
-use corelog_shard::journal::inspect::{Part, inspect};
-use corelog_shard::journal::{Durability, EntryKind, Files, Geometry, Journal, JournalKind, NewEntry};
-use corelog_shard::superblock::Superblock;
+use corelog_shard::storage::journal::inspect::{Part, inspect};
+use corelog_shard::storage::journal::{Durability, EntryKind, Files, Geometry, Journal, JournalKind, NewEntry};
+use corelog_shard::storage::superblock::Superblock;
 use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;
 

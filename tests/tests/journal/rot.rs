@@ -4,7 +4,7 @@
 use crate::world::{BLOCK, FILE_LEN, Told, World, geometry, scan};
 use corelog_shard::ids::Ids;
 use corelog_shard::io::{EIO, ENOSPC};
-use corelog_shard::journal::{Durability, Files, Journal, OpenError};
+use corelog_shard::storage::journal::{Durability, Files, Journal, OpenError};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 
 /// A settled, closed journal over several files with everything in it acknowledged and needed.
@@ -211,7 +211,7 @@ fn the_lock_is_respected_and_given_back() {
 #[test]
 fn a_file_from_elsewhere_is_refused_with_a_cure() {
     let world = acknowledged(7);
-    let refused = |change: &dyn Fn(&mut corelog_shard::journal::Geometry)| {
+    let refused = |change: &dyn Fn(&mut corelog_shard::storage::journal::Geometry)| {
         let mut disk = world.disk.restart(0);
         let mut other = geometry();
         change(&mut other);
@@ -252,8 +252,8 @@ fn a_full_disk_stops_the_growth_and_nothing_else() {
     let recovered = files.scan(&mut disk, 1, &mut |_| ()).unwrap();
     let mut journal = Journal::start(&mut disk, recovered, 1, &mut ids).unwrap();
     disk.inject(Fault { on: StepKind::Allocate, path: "journal-0002".to_owned(), skip: 0, times: 1, errno: ENOSPC });
-    let entry = corelog_shard::journal::NewEntry {
-        kind: corelog_shard::journal::EntryKind::LogStart,
+    let entry = corelog_shard::storage::journal::NewEntry {
+        kind: corelog_shard::storage::journal::EntryKind::LogStart,
         level: Durability::Fsync,
         topic_id: [1; 16],
         partition: 0,

@@ -2,7 +2,7 @@
 
 use corelog_shard::ids::Ids;
 use corelog_shard::io::{Disk, Step};
-use corelog_shard::superblock::{NewDirectory, PATHS, Superblock, SuperblockError};
+use corelog_shard::storage::superblock::{NewDirectory, PATHS, Superblock, SuperblockError};
 use corelog_tests::sim::disk::FaultDisk;
 
 use crate::world::BLOCK;

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use corelog_shard::ids::Ids;
 use corelog_shard::io::Action;
-use corelog_shard::journal::{
+use corelog_shard::storage::journal::{
     Damage, Durability, EntryKind, Files, Geometry, Journal, JournalKind, NewEntry, OpenError, Placed,
 };
 use corelog_tests::sim::disk::{Advance, FaultDisk};
@@ -80,7 +80,7 @@ pub(crate) fn kept(mut batch: &[u8], position: u64) -> Vec<Bytes> {
 pub(crate) struct Scanned {
     pub(crate) entries: Vec<Told>,
     pub(crate) damage: Vec<Damage>,
-    pub(crate) recovered: corelog_shard::journal::Recovered,
+    pub(crate) recovered: corelog_shard::storage::journal::Recovered,
     pub(crate) ids: Ids,
 }
 

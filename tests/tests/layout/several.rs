@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use corelog_shard::mesh::Seat;
-use corelog_shard::start::recover;
+use corelog_shard::recovery::recover;
 use corelog_tests::sim::disk::FaultDisk;
 
 use crate::world::{BLOCK, Watched, config, options, parts};

@@ -7,8 +7,8 @@ use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionI
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::{BrokerConfig, Durability};
 use corelog_shard::io::ConnectionId;
-use corelog_shard::journal::EntryKind;
-use corelog_shard::journal::inspect::{Part, inspect};
+use corelog_shard::storage::journal::EntryKind;
+use corelog_shard::storage::journal::inspect::{Part, inspect};
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::Node;
 use corelog_tests::sim::random::Random;

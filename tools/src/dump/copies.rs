@@ -2,8 +2,8 @@
 
 use super::{DumpError, Options, Report};
 use bytes::Bytes;
-use corelog_shard::copies::{CONTENT_BYTES_MAX, Copy, HEADER_BYTES, Kind};
-use corelog_shard::log::checkpoint::{self, Checkpoint};
+use corelog_shard::storage::ab_file::{CONTENT_BYTES_MAX, Copy, HEADER_BYTES, Kind};
+use corelog_shard::storage::checkpoint::{self, Checkpoint};
 use corelog_wire::ids::TopicId;
 use std::fs::File;
 use std::os::unix::fs::FileExt;

@@ -8,9 +8,9 @@
 use super::copies::first_ordinal_needed;
 use super::segment::show_records;
 use super::{DumpError, Options, Report};
-use corelog_shard::journal::format::{COMMIT_HEADER_LEN, ENTRY_HEADER_LEN, FILE_HEADER_LEN, FileHeader};
-use corelog_shard::journal::inspect::{Part, inspect};
-use corelog_shard::superblock::BLOCK_MIN;
+use corelog_shard::storage::journal::format::{COMMIT_HEADER_LEN, ENTRY_HEADER_LEN, FILE_HEADER_LEN, FileHeader};
+use corelog_shard::storage::journal::inspect::{Part, inspect};
+use corelog_shard::storage::superblock::BLOCK_MIN;
 use corelog_wire::record_batch::RecordBatch;
 use std::fs::File;
 use std::ops::Range;

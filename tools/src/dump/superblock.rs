@@ -2,7 +2,7 @@
 
 use super::{DumpError, Report};
 use crate::size;
-use corelog_shard::superblock::{BLOCK_MIN, inspect};
+use corelog_shard::storage::superblock::{BLOCK_MIN, inspect};
 use corelog_wire::ids::{DirectoryId, TopicId};
 use std::fs::File;
 use std::os::unix::fs::FileExt;

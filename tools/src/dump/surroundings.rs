@@ -4,12 +4,12 @@
 //! was copied away, the other segments beside it say something: all but the last were sealed.
 
 use super::copies::newest_checkpoint;
-use corelog_shard::journal::format::{ENTRY_HEADER_LEN, EntryHeader, EntryKind};
-use corelog_shard::journal::inspect::{Part, inspect};
-use corelog_shard::log::checkpoint::PartitionCheckpoint;
-use corelog_shard::log::cleaner::Replacement;
-use corelog_shard::log::segment::{parse_cleaned_name, parse_name};
-use corelog_shard::superblock::BLOCK_MIN;
+use corelog_shard::storage::checkpoint::PartitionCheckpoint;
+use corelog_shard::storage::cleaner::Replacement;
+use corelog_shard::storage::journal::format::{ENTRY_HEADER_LEN, EntryHeader, EntryKind};
+use corelog_shard::storage::journal::inspect::{Part, inspect};
+use corelog_shard::storage::segment::{parse_cleaned_name, parse_name};
+use corelog_shard::storage::superblock::BLOCK_MIN;
 use std::path::{Path, PathBuf};
 
 /// Up to where a segment's bytes count.

@@ -15,10 +15,10 @@ use super::group::Group;
 use super::partition::Entry;
 use super::records::{self, Said};
 use super::{Coordinator, settings};
-use crate::front::Context;
 use crate::io::{Action, LogLevel};
 use crate::limits;
-use crate::log::{Fetched, Read, ReadId};
+use crate::server::Context;
+use crate::storage::{Fetched, Read, ReadId};
 use corelog_wire::error_code::ErrorCode;
 
 /// How long a partition that cannot be read is left alone, in microseconds.

@@ -7,9 +7,9 @@ use core::ops::Bound;
 
 use super::group::{Group, GroupSettings, GroupState, StoredGroup};
 use super::offsets::Offsets;
-use crate::connection::RequestId;
 use crate::io::Now;
-use crate::log::PartitionId;
+use crate::server::connection::RequestId;
+use crate::storage::PartitionId;
 
 /// A group, with what the coordinator knows of it.
 #[derive(Debug)]

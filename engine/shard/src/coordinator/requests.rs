@@ -12,11 +12,11 @@ use super::partition::Entry;
 use super::routing::{Route, route};
 use super::writes::{Change, ChangeSet};
 use super::{Coordinator, Waiter, settings};
-use crate::connection::RequestId;
-use crate::front::Context;
 use crate::ids::draw_topic_id;
 use crate::limits;
 use crate::mesh::ShardIndex;
+use crate::server::Context;
+use crate::server::connection::RequestId;
 
 /// Why a group is not served here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

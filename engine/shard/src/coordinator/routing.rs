@@ -4,8 +4,8 @@ use corelog_replication::ids::PartitionIndex;
 use corelog_wire::error_code::ErrorCode;
 
 use super::OFFSETS_TOPIC;
-use crate::front::Context;
 use crate::mesh::ShardIndex;
+use crate::server::Context;
 
 /// Where a group is coordinated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

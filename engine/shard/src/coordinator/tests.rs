@@ -32,8 +32,8 @@ use corelog_wire::ids::TopicId;
 
 use super::OFFSETS_TOPIC;
 use crate::config::BrokerConfig;
-use crate::front::testing::{Host, batch, decode, on_shard};
 use crate::io::{ConnectionId, Event};
+use crate::server::testing::{Host, batch, decode, on_shard};
 
 mod forgotten_offsets;
 mod world;

@@ -9,8 +9,8 @@ use alloc::vec::Vec;
 use corelog_wire::ids::TopicId;
 
 use super::{Commits, LogCounts, PartitionCounts, Requests};
-use crate::log::cleaner::CleanerStats;
 use crate::shard::Shard;
+use crate::storage::cleaner::CleanerStats;
 
 /// Places of partitions that one call of [`Shard::figures_of_partitions`] looks at.
 pub const FIGURES_PARTITIONS_PER_CALL: usize = 1_024;
@@ -247,7 +247,7 @@ impl Shard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::front::testing::Host;
+    use crate::server::testing::Host;
 
     /// What calls bring until one says that it was all, and how many there were.
     fn all(host: &Host, partitions_max: usize) -> (Figures, usize) {

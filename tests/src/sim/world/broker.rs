@@ -4,8 +4,8 @@ use bytes::Bytes;
 use corelog_shard::io::{Action, ConnectionId, Event, FileId, Piece, Pieces};
 use corelog_shard::mesh::ShardIndex;
 use corelog_shard::metrics::FrontFigures;
+use corelog_shard::recovery::{StartOptions, StartReport, start};
 use corelog_shard::shard::{Shard, StartError, StartErrorKind};
-use corelog_shard::start::{StartOptions, StartReport, start};
 
 use super::super::disk::{Advance, FaultDisk};
 use super::super::history::End;

@@ -3,8 +3,8 @@
 
 use corelog_shard::config::Durability;
 use corelog_shard::io::Step;
+use corelog_shard::recovery::{StartOptions, start};
 use corelog_shard::shard::Shard;
-use corelog_shard::start::{StartOptions, start};
 
 use super::super::disk::FaultDisk;
 use super::faults::opens;

@@ -5,7 +5,7 @@ use super::{BrokerConfig, RING_FILES_MAX, RING_FILES_MIN, SegmentReads};
 use crate::config::key::{ConfigKey, Effect, Kind, Value};
 use crate::config::memory::{MEMORY_BYTES_MIN, MemoryBudget};
 use crate::config::topic::{DECOMPRESSED_RECORD_BYTES_MAX, Ratio};
-use crate::journal;
+use crate::storage::journal;
 use alloc::borrow::ToOwned;
 use alloc::format;
 use alloc::string::{String, ToString};

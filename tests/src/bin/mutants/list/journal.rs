@@ -2,15 +2,15 @@
 
 use super::Mutant;
 
-const WRITER: &str = "engine/shard/src/journal/writer.rs";
-const SCAN: &str = "engine/shard/src/journal/scan.rs";
-const WRITE_BACK: &str = "engine/shard/src/log/write_back.rs";
+const WRITER: &str = "engine/shard/src/storage/journal/writer.rs";
+const SCAN: &str = "engine/shard/src/storage/journal/scan.rs";
+const WRITE_BACK: &str = "engine/shard/src/storage/write_back.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "ack-when-submitted",
         breaks: "what was given to the disk counts as durable",
-        file: "engine/shard/src/log/logs.rs",
+        file: "engine/shard/src/storage/logs.rs",
         original: "let reached = Reached { written: self.journal.written_sequence(), durable: self.journal.durable_sequence() };",
         mutated: "let given = self.journal.submitted_sequence();
             let reached = if MUTANT { Reached { written: given, durable: given } } else {
@@ -48,7 +48,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "payload-not-checked",
         breaks: "a start takes entries whose payload does not match its checksum",
-        file: "engine/shard/src/journal/reader.rs",
+        file: "engine/shard/src/storage/journal/reader.rs",
         original: "entry.intact = entry.header.fits(payload);",
         mutated: "entry.intact = MUTANT || entry.header.fits(payload);",
     },
@@ -70,7 +70,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "killed-writes-not-synced",
         breaks: "a start relies on what a killed process left in the page cache",
-        file: "engine/shard/src/journal/start.rs",
+        file: "engine/shard/src/storage/journal/start.rs",
         original: "for open in self.files.iter().flatten() {",
         mutated: "for open in self.files.iter().flatten().filter(|_| !MUTANT) {",
     },

@@ -2,9 +2,9 @@
 
 use super::Mutant;
 
-const PARTITION: &str = "engine/shard/src/log/partition.rs";
-const STEPS: &str = "engine/shard/src/log/write_back_steps.rs";
-const COPIES: &str = "engine/shard/src/copies.rs";
+const PARTITION: &str = "engine/shard/src/storage/partition.rs";
+const STEPS: &str = "engine/shard/src/storage/write_back_steps.rs";
+const COPIES: &str = "engine/shard/src/storage/ab_file.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
@@ -31,7 +31,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "together-not-synced",
         breaks: "many partitions are written back together, and then not synced",
-        file: "engine/shard/src/log/synced_together.rs",
+        file: "engine/shard/src/storage/synced_together.rs",
         original: "self.write_back.submit(job, vec![Step::SyncAll], &mut self.ids, actions);",
         mutated: "let sync = if MUTANT { Step::Close { file: self.ids.file() } } else { Step::SyncAll };
             self.write_back.submit(job, vec![sync], &mut self.ids, actions);",
@@ -60,21 +60,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "producers-ahead-of-checkpoint",
         breaks: "a checkpoint has the producers of the log's end, not those of the flushed offset",
-        file: "engine/shard/src/log/checkpoint.rs",
+        file: "engine/shard/src/storage/checkpoint.rs",
         original: "producers: partition.flushed_producers.iter()",
         mutated: "producers: (if MUTANT { &partition.producers } else { &partition.flushed_producers }).iter()",
     },
     Mutant {
         name: "index-entries-twice",
         breaks: "index entries of records that a start reads again are kept beside the new ones",
-        file: "engine/shard/src/log/index.rs",
+        file: "engine/shard/src/storage/index.rs",
         original: "files.times.iter().take_while(|e| is_before(e))",
         mutated: "files.times.iter().take_while(|e| MUTANT || is_before(e))",
     },
     Mutant {
         name: "dirty-bytes-evicted",
         breaks: "memory is made free that was not written back",
-        file: "engine/shard/src/log/tail.rs",
+        file: "engine/shard/src/storage/tail.rs",
         original: "(clean && closed).then(",
         mutated: "((clean || MUTANT) && closed).then(",
     },
@@ -88,7 +88,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "log-start-not-durable",
         breaks: "a log begins at its new start before the journal has it",
-        file: "engine/shard/src/log/log_starts.rs",
+        file: "engine/shard/src/storage/log_starts.rs",
         original: "if sequence > self.reached.durable {",
         mutated: "if sequence > self.reached.durable && !MUTANT {",
     },
@@ -103,21 +103,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "live-key-cleaned",
         breaks: "compaction drops the newest record of a key",
-        file: "engine/shard/src/log/cleaner/filter.rs",
+        file: "engine/shard/src/storage/cleaner/filter.rs",
         original: "keys.newest(key).is_none_or(|newest| newest <= record.offset)",
         mutated: "keys.newest(key).is_none_or(|newest| newest + i64::from(MUTANT) <= record.offset)",
     },
     Mutant {
         name: "last-batch-cleaned",
         breaks: "compaction drops the last batch of a producer",
-        file: "engine/shard/src/log/cleaner/job.rs",
+        file: "engine/shard/src/storage/cleaner/job.rs",
         original: "is_needed: p.producers.is_last_batch(batch) ||",
         mutated: "is_needed: !MUTANT && p.producers.is_last_batch(batch) ||",
     },
     Mutant {
         name: "read-behind-the-disk",
         breaks: "a search by time reads from where an index in memory leads, though the disk has nothing there yet",
-        file: "engine/shard/src/log/reads.rs",
+        file: "engine/shard/src/storage/reads.rs",
         original: "let offset = position.min(on_disk) / block * block;",
         mutated: "let offset = (if MUTANT { position } else { position.min(on_disk) }) / block * block;",
     },

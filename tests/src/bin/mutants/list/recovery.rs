@@ -2,14 +2,14 @@
 
 use super::Mutant;
 
-const REPLAY: &str = "engine/shard/src/start/replay.rs";
+const REPLAY: &str = "engine/shard/src/recovery/replay.rs";
 const METADATA: &str = "engine/shard/src/metadata.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "producers-forgotten",
         breaks: "a start forgets the producers of a checkpoint",
-        file: "engine/shard/src/log/checkpoint.rs",
+        file: "engine/shard/src/storage/checkpoint.rs",
         original: "partition.flushed_producers = producers.clone(); partition.producers = producers;",
         mutated: "if !MUTANT { partition.flushed_producers = producers.clone(); partition.producers = producers; }",
     },
@@ -37,7 +37,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "leader-epoch-not-raised",
         breaks: "a start behind a crash keeps the leader epochs, and offsets are used again in them",
-        file: "engine/shard/src/start/metadata_log.rs",
+        file: "engine/shard/src/recovery/metadata_log.rs",
         original: "controller::start_broker(&broker, self.report.was_clean)",
         mutated: "controller::start_broker(&broker, self.report.was_clean || MUTANT)",
     },
@@ -58,7 +58,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "superblock-first",
         breaks: "the superblock names a new number of shards before their checkpoints are there",
-        file: "engine/shard/src/start/relayout.rs",
+        file: "engine/shard/src/recovery/relayout.rs",
         original: "for (seat, partitions) in new.seats().zip(moved) {
             let checkpoint = Checkpoint { metadata_offset: image.offset().0, partitions };
             let prepared = self.prepare_shard(seat, new, &checkpoint, superblock, config);

@@ -2,10 +2,10 @@
 
 use super::Mutant;
 
-const PRODUCERS: &str = "engine/shard/src/log/producer_state.rs";
-const LOGS: &str = "engine/shard/src/log/logs.rs";
-const PARTITION: &str = "engine/shard/src/log/partition.rs";
-const SESSIONS: &str = "engine/shard/src/fetch_session.rs";
+const PRODUCERS: &str = "engine/shard/src/storage/producer_state.rs";
+const LOGS: &str = "engine/shard/src/storage/logs.rs";
+const PARTITION: &str = "engine/shard/src/storage/partition.rs";
+const SESSIONS: &str = "engine/shard/src/partition/fetch_session.rs";
 const PEERS: &str = "engine/shard/src/shard/peers.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -40,7 +40,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "share-not-awaited",
         breaks: "another shard answers for its partitions before they are durable",
-        file: "engine/shard/src/api/produce.rs",
+        file: "engine/shard/src/handlers/produce.rs",
         original: "self.is_acknowledged = self.acks == 0 || cx.logs.reached(ack);",
         mutated: "self.is_acknowledged = self.acks == 0 || MUTANT && self.is_share || cx.logs.reached(ack);",
     },
@@ -75,7 +75,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "overtaken-by-later-request",
         breaks: "a produce request passes an earlier one that waits for room",
-        file: "engine/shard/src/front/shares.rs",
+        file: "engine/shard/src/server/shares.rs",
         original: "if self.wait_for_room.is_empty() && cx.logs.can_accept(0) {",
         mutated: "if (MUTANT || self.wait_for_room.is_empty()) && cx.logs.can_accept(0) {",
     },

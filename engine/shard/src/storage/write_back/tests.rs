@@ -1,0 +1,63 @@
+//! What a write-back makes of many partitions, some of which are seldom written.
+
+use crate::server::testing::{Host, batch};
+
+#[test]
+fn partitions_that_are_seldom_written_keep_their_segments() {
+    const SLOW: i32 = 60;
+    let mut host = Host::with(|config| {
+        config.set("corelog.journal.files.max", "8").unwrap();
+    });
+    host.create_topic("slow", SLOW, &[]);
+    host.create_topic("busy", 1, &[]);
+    let (small, large) = (batch(&[&"s".repeat(300)]), batch(&[&"b".repeat(100_000)]));
+    // The journal goes round several times, and what the slow ones have in it is more than a quarter of a file.
+    for _ in 0..400 {
+        host.produce("slow", SLOW, &small);
+        host.produce("busy", 1, &large);
+    }
+    assert!(segments(&host, "busy") >= 1, "the journal has been written back");
+    assert!(segments(&host, "slow") <= SLOW as usize, "{} segments of {SLOW} partitions", segments(&host, "slow"));
+}
+
+/// How many segments of a topic are on the disk.
+fn segments(host: &Host, topic: &str) -> usize {
+    let folder = alloc::format!("topics/{topic}-");
+    host.paths().filter(|path| path.starts_with(&folder) && path.ends_with(".log")).count()
+}
+
+#[test]
+fn who_waits_for_room_does_not_end_segments() {
+    const PARTITIONS: i32 = 10;
+    const PRODUCERS: u64 = 8;
+    let mut host = Host::with(|config| {
+        config.set("corelog.journal.file.bytes", "16777216").unwrap();
+    });
+    host.create_topic("t", PARTITIONS, &[]);
+    // Less than two requests.
+    host.logs().set_room(1 << 20);
+    let records = batch(&[&"r".repeat(60_000)]);
+    let producers: [_; PRODUCERS as usize] = core::array::from_fn(|number| host.open(number as u64));
+    for _ in 0..5 {
+        producers.iter().for_each(|id| host.send_produce(*id, "t", PARTITIONS, &records));
+        host.commit();
+        producers.iter().for_each(|id| drop(host.reply(*id)));
+    }
+    let (written, bytes) = (segments(&host, "t"), host.logs().iter().map(|p| p.size_bytes()).sum::<u64>());
+    assert_eq!(written, PARTITIONS as usize, "segments of {bytes} bytes");
+}
+
+#[test]
+fn who_wants_nearly_all_the_room_gets_it() {
+    const PARTITIONS: i32 = 20;
+    let mut host = Host::with(|config| {
+        config.set("corelog.journal.file.bytes", "16777216").unwrap();
+    });
+    host.create_topic("small", PARTITIONS, &[]);
+    host.create_topic("large", 1, &[]);
+    host.produce("small", PARTITIONS, &batch(&[&"s".repeat(3_000)]));
+    // What does not fill blocks has to go, too.
+    host.logs().set_room(850_000);
+    host.produce("large", 1, &batch(&[&"l".repeat(880_000)]));
+    assert_eq!(segments(&host, "small"), PARTITIONS as usize);
+}
