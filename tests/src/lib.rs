@@ -1,7 +1,5 @@
-//! What the tests of the whole broker stand on.
+//! Test support: a harness for broker processes, crash scenarios and the deterministic simulator.
 
-pub mod broker;
-pub mod client;
 pub mod crash;
-pub mod groups;
+pub mod harness;
 pub mod sim;

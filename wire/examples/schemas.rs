@@ -3,9 +3,6 @@
 //!
 //! `schemas print` or `schemas generate FOLDER COUNT`.
 
-#[path = "../tests/generate/mod.rs"]
-mod generate;
-
 use std::path::Path;
 
 use corelog_wire::message::{FieldSchema, FieldType, VersionRange};
@@ -51,7 +48,7 @@ fn print_fields(path: &str, fields: &[FieldSchema]) {
 }
 
 fn generate_into(folder: &Path, count: u64) -> std::io::Result<()> {
-    for (entry, version) in generate::every_version() {
+    for (entry, version) in corelog_wire_testing::every_version() {
         for number in 0..count {
             // A fixed sequence (splitmix64), so that a failure can be repeated.
             let mut state = number;
@@ -62,7 +59,7 @@ fn generate_into(folder: &Path, count: u64) -> std::io::Result<()> {
             })
             .take(if number == 0 { 0 } else { 400 })
             .collect();
-            let bytes = generate::generate(&entry, version, &choices, false);
+            let bytes = corelog_wire_testing::generate(&entry, version, &choices, false);
             std::fs::write(folder.join(format!("{}-{version}-{number}", entry.name())), bytes)?;
         }
     }
@@ -73,7 +70,7 @@ fn main() -> std::io::Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["print"] => {
-            for entry in generate::entries() {
+            for entry in corelog_wire_testing::entries() {
                 if let FieldType::Struct { name, fields } = entry.ty {
                     let (api, flexible) = (entry.api, entry.api.flexible_from);
                     println!("{name}\t{}\t{}\t{flexible}", api.key, range(api.versions));

@@ -26,7 +26,7 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::message::Message;
 use corelog_wire::record_batch::NewRecord;
 
-use crate::generate::{Entry, entries, generate};
+use corelog_wire_testing::{Entry, entries, generate};
 
 const TOPIC: &str = "t";
 const TOPIC_ID: TopicId = TopicId([7; 16]);

@@ -1,32 +1,15 @@
-//! What the fuzz targets share: each function takes any bytes and must come back, soon, with little memory, and with
-//! what it found out consistent. Anything else is a panic, which the fuzzer reports.
+//! Fuzz targets.
 //!
-//! The modules are shared with an ordinary test, `tests/tests/fuzz_corpus`, which has no fuzzer.
-
-#[path = "../../../wire/tests/generate/mod.rs"]
-pub mod generate;
-
-#[path = "../../../engine/src/metrics/http.rs"]
-#[expect(dead_code, reason = "only what reads is used here")]
-mod http;
-#[path = "../../../engine/src/config/properties.rs"]
-mod properties;
+//! Each target accepts arbitrary bytes and panics if an invariant is violated. `tests/fuzz/run` drives them with
+//! libFuzzer; `tests/corpus.rs` replays the stored inputs as an ordinary test.
 
 pub mod client;
+pub mod config;
 pub mod corpus;
-mod damage;
+mod corruption;
 mod disk;
+pub mod disk_formats;
 pub mod messages;
 mod node;
-pub mod own_files;
 pub mod requests;
 pub mod targets;
-pub mod text;
-
-/// A target that reads messages of one type.
-#[macro_export]
-macro_rules! message_target {
-    ($($message:tt)*) => {
-        libfuzzer_sys::fuzz_target!(|input: &[u8]| $crate::messages::message(input, $crate::convert!($($message)*)));
-    };
-}

@@ -17,7 +17,7 @@ use corelog_wire::record_batch::{
     Depth, ProduceRules, RecordBatch, TimestampType, batches, find_max_timestamp, find_offset_by_timestamp, validate,
 };
 
-use crate::generate::{Convert, Entry, entries};
+use corelog_wire_testing::{Convert, Entry, entries};
 
 /// How many bytes a batch or a compressed block may unfold to here.
 const UNFOLDED_BYTES_MAX: usize = 256 * 1024;

@@ -7,10 +7,10 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use crate::damage::Files;
+use crate::corruption::Files;
 use crate::disk::MemoryDisk;
-use crate::generate::{Entry, entries, generate};
 use crate::node::{Node, config};
+use corelog_wire_testing::{Entry, entries, generate};
 
 /// Requests are taken from the script so far.
 const REQUESTS_MAX: usize = 100;

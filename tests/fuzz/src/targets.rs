@@ -3,50 +3,56 @@
 
 use corelog_wire::compression::Compression;
 
-use crate::generate::entries;
-use crate::{client, messages, own_files, requests, text};
+use crate::{client, config, disk_formats, messages, requests};
+use corelog_wire_testing::entries;
 
-/// What a target does with an input.
-type Target = fn(&[u8]);
+/// A fuzz target.
+pub type Target = Box<dyn Fn(&[u8])>;
 
-const TARGETS: [(&str, Target); 21] = [
-    ("checkpoint", own_files::checkpoint),
+type TargetFn = fn(&[u8]);
+
+const TARGETS: [(&str, TargetFn); 20] = [
+    ("checkpoint", disk_formats::checkpoint),
     ("client", client::play),
     ("codec_gzip", |input| messages::codec(Compression::Gzip, input)),
     ("codec_lz4", |input| messages::codec(Compression::Lz4, input)),
     ("codec_snappy", |input| messages::codec(Compression::Snappy, input)),
     ("codec_zstd", |input| messages::codec(Compression::Zstd, input)),
-    ("data_directory", own_files::data_directory),
+    ("data_directory", disk_formats::data_directory),
     ("group_member", messages::group_member),
-    ("http_head", text::http_head),
-    ("journal", own_files::journal),
-    ("journal_file", own_files::journal_file),
-    ("metadata_log", own_files::metadata_log),
-    ("metadata_records", own_files::metadata_records),
-    ("metadata_snapshot", own_files::metadata_snapshot),
-    ("producer_snapshot", own_files::producers),
+    ("journal", disk_formats::journal),
+    ("journal_file", disk_formats::journal_file),
+    ("metadata_log", disk_formats::metadata_log),
+    ("metadata_records", disk_formats::metadata_records),
+    ("metadata_snapshot", disk_formats::metadata_snapshot),
+    ("producer_snapshot", disk_formats::producers),
     ("record_batches", messages::record_batches),
     ("request_frame", messages::request_frame),
     ("requests", requests::play),
-    ("segment_index", own_files::segment_index),
-    ("server_properties", text::server_properties),
+    ("segment_index", disk_formats::segment_index),
+    ("server_properties", config::server_properties),
     ("with_version_in_front", messages::with_version_in_front),
 ];
 
-/// Runs an input. Panics if there is no such target, and if the input finds something.
-pub fn run(target: &str, input: &[u8]) {
+/// Looks up a target by name. Panics if it does not exist.
+pub fn find(target: &str) -> Target {
     if let Some((_, run)) = TARGETS.iter().find(|(name, _)| *name == target) {
-        return run(input);
+        return Box::new(*run);
     }
-    // The others are named as their messages are.
-    let is_named = |name: &str| name.to_lowercase() == target.replace('_', "");
-    let entry = entries().into_iter().find(|entry| is_named(entry.name));
-    messages::message(input, entry.unwrap_or_else(|| panic!("there is no target {target}")).convert);
+    // Every message type is a target too, named in snake case.
+    let entry = entries().into_iter().find(|entry| entry.name.to_lowercase() == target.replace('_', ""));
+    let convert = entry.unwrap_or_else(|| panic!("unknown fuzz target {target}")).convert;
+    Box::new(move |input| messages::message(input, convert))
+}
+
+/// Returns the names of the targets that are not message types.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    TARGETS.iter().map(|(name, _)| *name)
 }
 
 /// Target, name and bytes of the seeds for our own files, scripts and text.
 pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
-    let mut seeds = own_files::seeds();
+    let mut seeds = disk_formats::seeds();
     for how in 0..6_u8 {
         for api in 0..60_u8 {
             let script = vec![how, 0, 0, 0, 0, 3, api, 1, 2, 3, 4, 5, 3, 0, 5, 2, 7, 7];
@@ -55,11 +61,8 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
             seeds.push(("requests", format!("{how}-{api}"), [&[how], &request[..], &request[..]].concat()));
         }
     }
-    let head = "GET /metrics?x HTTP/1.1\r\nHost: a\r\nAccept: application/openmetrics-text\r\n\r\n";
     let settings =
         "# all\nnode.id=1\nlisteners : PLAINTEXT://:9092\nlog.dirs /tmp/a\\\n  b\nlog.retention.ms=-1\nx=\\u0041\n";
-    for (target, text) in [("http_head", head), ("server_properties", settings)] {
-        seeds.push((target, "all".to_owned(), text.as_bytes().to_vec()));
-    }
+    seeds.push(("server_properties", "all".to_owned(), settings.into()));
     seeds
 }

@@ -5,7 +5,7 @@ use std::io::Result;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
 use super::world::World;
-use crate::client::{Client, Produced};
+use crate::harness::client::{Client, Produced};
 
 /// Their topic, with one partition.
 pub(super) const TOPIC: &str = "ballast";

@@ -12,8 +12,8 @@ use tempfile::NamedTempFile;
 use super::ballast;
 use super::mounts::Mounted;
 use super::world::World;
-use crate::broker::Options;
-use crate::client::{Client, WAIT_MAX};
+use crate::harness::broker::Options;
+use crate::harness::client::{Client, WAIT_MAX};
 
 const DISK_BYTES: u64 = 24 << 20;
 

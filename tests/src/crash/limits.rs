@@ -9,8 +9,8 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::world::World;
 use super::{END_MAX, ballast};
-use crate::broker::Options;
-use crate::client::Client;
+use crate::harness::broker::Options;
+use crate::harness::client::Client;
 
 /// The fewest descriptors with which a broker starts.
 const DESCRIPTORS: usize = 1024;

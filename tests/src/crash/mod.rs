@@ -4,14 +4,14 @@ use std::time::Duration;
 
 mod ballast;
 pub mod full;
-mod ledger;
+mod invariants;
 pub mod limits;
 pub mod matrix;
+mod model;
 pub mod mounts;
 pub mod points;
 pub mod power;
 mod producer;
-mod promises;
 pub mod time;
 pub mod volatile_disk;
 pub mod world;

@@ -13,7 +13,7 @@ use tempfile::NamedTempFile;
 
 use super::END_MAX;
 use super::world::{self, World};
-use crate::broker::{ANY_PORT, Options, binary, new_folder};
+use crate::harness::broker::{ANY_PORT, Options, binary, new_folder};
 
 /// What is done to which files: all steps that a broker has, but for the space that is reserved ahead in large segments, and
 /// [`RARE`] ones. Each is a point before it and one after it.

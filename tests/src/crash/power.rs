@@ -9,8 +9,8 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 use super::mounts::{self, Mounted};
 use super::volatile_disk::{Requests, VolatileDisk};
 use super::world::{self, World};
-use crate::broker::{Broker, Options};
-use crate::client::Client;
+use crate::harness::broker::{Broker, Options};
+use crate::harness::client::Client;
 
 const DISK_BYTES: u64 = 96 << 20;
 /// Within so many writes and flushes of the disk the power goes.

@@ -11,8 +11,8 @@ use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
-use super::ledger::{Log, PARTITIONS, PLAIN, TOPIC, index, value};
-use crate::client::{Client, Produced};
+use super::model::{Log, PARTITIONS, PLAIN, TOPIC, index, value};
+use crate::harness::client::{Client, Produced};
 use crate::sim::random::Random;
 
 /// Batches of one producer and partition in flight: what Kafka's idempotent producers keep to.

@@ -14,7 +14,7 @@ use nix::sys::signal::Signal;
 use tempfile::NamedTempFile;
 
 use super::world::World;
-use crate::broker::Options;
+use crate::harness::broker::Options;
 
 const HOUR_MS: i64 = 3_600_000;
 /// So far the clock is off at most. After a day the broker forgets idle producers, as Kafka does.

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use corelog_wire::error_code::ErrorCode;
 
-use super::ledger::{IDEMPOTENT, Log, PARTITIONS, PLAIN, TOPIC, index};
+use super::invariants::Promises;
+use super::model::{IDEMPOTENT, Log, PARTITIONS, PLAIN, TOPIC, index};
 use super::producer::{IN_FLIGHT_MAX, Producer};
-use super::promises::Promises;
-use crate::broker::{Broker, Options};
-use crate::client::Client;
+use crate::harness::broker::{Broker, Options};
+use crate::harness::client::Client;
 use crate::sim::random::Random;
 
 /// The most cores that a broker comes back on.

@@ -35,8 +35,8 @@
 //! snapshots), nothing may be lost. Two such faults at once may take both copies, and the newest commit of a journal that
 //! was lost whole looks as if it had never been written: a run that demands more exposes one kind of path at a time.
 
-mod mishaps;
-mod pace;
+mod faults;
+mod latency;
 mod space;
 mod steps;
 #[cfg(test)]
@@ -48,9 +48,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use corelog_shard::io::{DirEntry, Disk, ENOENT, FileId, FileRange, IoError, OpId, OpenMode, Step};
 
-use self::mishaps::Trouble;
-pub use self::mishaps::{Fault, Hazard, Mishap};
-use self::pace::Pace;
+use self::faults::Trouble;
+pub use self::faults::{Fault, Hazard, Mishap};
+use self::latency::Pace;
 use self::space::Space;
 use super::content::{Cut, File, Files};
 use super::namespace::{Names, Namespace, Node, parent};

@@ -1,28 +1,27 @@
 //! A small seeded generator (SplitMix64), so that a failing run can be had again from its seed.
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+
 /// A seeded source of numbers.
 #[derive(Clone, Debug)]
-pub struct Random(u64);
+pub struct Random(SplitMix64);
 
 impl Random {
     /// A generator; equal seeds give equal sequences.
-    pub const fn new(seed: u64) -> Self {
-        Self(seed)
+    pub fn new(seed: u64) -> Self {
+        Self(SplitMix64::seed_from_u64(seed))
     }
 
     /// A generator of its own for one of many things that share a seed: what one of them draws changes nothing for the others.
     pub fn of(seed: u64, what: u64) -> Self {
-        let mut mixed = Self(seed ^ what.wrapping_mul(0xd6e8_feb8_6659_fd93));
-        Self(mixed.next_u64())
+        let mut mixed = Self::new(seed ^ what.wrapping_mul(0xd6e8_feb8_6659_fd93));
+        Self::new(mixed.next_u64())
     }
 
     /// The next 64 bits.
     pub fn next_u64(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut bits = self.0;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        bits ^ (bits >> 31)
+        self.0.next_u64()
     }
 
     /// A number below `bound`, which must not be 0.

@@ -10,16 +10,16 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use corelog_tests::broker::{ANY_PORT, Broker, Options, figures, new_folder};
+use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, figures, new_folder};
 use corelog_wire::compression::Compression;
-use course::Course;
+use run_control::Course;
 use samples::{FIGURES, Figure, Place, Sample};
 use topic::{Progress, Topic, connect, create};
 use trend::Trend;
 
-mod course;
-mod passers;
+mod churn;
 mod reader;
+mod run_control;
 mod samples;
 mod topic;
 mod trend;
@@ -156,12 +156,12 @@ fn load(course: &Course, broker: &Broker, topics: &[Topic; 4], counts: &Mutex<Co
             work(scope, course, move || reader::take_part(course, bootstrap, idempotent, group, member));
         }
         work(scope, course, move || {
-            let passed = passers::pass_topics(course, bootstrap)?;
+            let passed = churn::pass_topics(course, bootstrap)?;
             count(&|counts| counts.topics = passed);
             Ok(())
         });
         work(scope, course, move || {
-            let passed = passers::pass_connections(course, address, QUIET_TOPIC)?;
+            let passed = churn::pass_connections(course, address, QUIET_TOPIC)?;
             count(&|counts| counts.connections = passed);
             Ok(())
         });

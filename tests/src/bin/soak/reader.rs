@@ -13,7 +13,7 @@ use corelog_client::offsets::offsets;
 use corelog_wire::record_batch::Record;
 
 use crate::ANSWER_MAX;
-use crate::course::Course;
+use crate::run_control::Course;
 use crate::topic::{Progress, Topic, connect, number};
 
 /// The longest turn.

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use corelog_tests::broker::{Broker, page};
+use corelog_tests::harness::broker::{Broker, page};
 
 use crate::trend::Allowed;
 

@@ -7,7 +7,7 @@ use corelog_client::producer::Refusal;
 use corelog_wire::record_batch::NewRecord;
 
 use crate::ANSWER_MAX;
-use crate::course::Course;
+use crate::run_control::Course;
 use crate::topic::{Topic, connect, now_ms};
 
 /// How long a producer writes before the next one takes its place.

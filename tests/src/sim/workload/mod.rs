@@ -6,17 +6,17 @@
 
 mod admin;
 mod batch;
-mod founder;
+mod duplicate_producer;
 mod limiter;
-mod loner;
 mod member;
+mod pipelined_producer;
 mod producer;
 mod reader;
-mod repeater;
-mod scout;
 mod session_reader;
-mod streamer;
+mod single_member_group;
 mod time_seeker;
+mod topic_creation_racer;
+mod topic_setup;
 
 use std::time::Duration;
 
@@ -26,17 +26,17 @@ use super::history::History;
 use super::random::Random;
 
 pub use admin::Admin;
-pub use founder::{FoundedTopic, Founder};
+pub use duplicate_producer::Repeater;
 pub use limiter::Limiter;
-pub use loner::Loner;
 pub use member::Member;
+pub use pipelined_producer::Streamer;
 pub use producer::{Producer, ProducerPlan};
 pub use reader::Reader;
-pub use repeater::Repeater;
-pub use scout::Scout;
 pub use session_reader::SessionReader;
-pub use streamer::Streamer;
+pub use single_member_group::Loner;
 pub use time_seeker::TimeSeeker;
+pub use topic_creation_racer::Scout;
+pub use topic_setup::{FoundedTopic, Founder};
 
 /// What a role has to do with.
 pub struct Scene<'a> {

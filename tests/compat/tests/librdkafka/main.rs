@@ -1,0 +1,13 @@
+//! Compatibility tests that run librdkafka against a real broker process.
+
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod admin;
+mod clients;
+mod committed_offsets;
+mod compaction;
+mod configs;
+mod group_faults;
+mod interop;
+mod many_connections;
+mod quotas;

@@ -1,5 +1,0 @@
-//! Decodes AlterReplicaLogDirs responses of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::api::alter_replica_log_dirs::AlterReplicaLogDirsResponse);

@@ -1,5 +1,0 @@
-//! Decodes subscriptions of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::consumer_protocol::subscription::ConsumerProtocolSubscription);

@@ -1,5 +1,0 @@
-//! Decodes CreatePartitions responses of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::api::create_partitions::CreatePartitionsResponse);

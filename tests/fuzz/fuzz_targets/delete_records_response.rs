@@ -1,5 +1,0 @@
-//! Decodes DeleteRecords responses of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::api::delete_records::DeleteRecordsResponse);

@@ -1,5 +1,0 @@
-//! Decodes DescribeTopicPartitions requests of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::api::describe_topic_partitions::DescribeTopicPartitionsRequest);

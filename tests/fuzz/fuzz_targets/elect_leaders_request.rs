@@ -1,5 +1,0 @@
-//! Decodes ElectLeaders requests of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::api::elect_leaders::ElectLeadersRequest);

@@ -1,5 +1,0 @@
-//! Decodes IncrementalAlterConfigs requests of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::api::incremental_alter_configs::IncrementalAlterConfigsRequest);

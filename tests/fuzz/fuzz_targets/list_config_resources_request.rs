@@ -1,5 +1,0 @@
-//! Decodes ListConfigResources requests of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::api::list_config_resources::ListConfigResourcesRequest);

@@ -1,5 +1,0 @@
-//! Decodes ListTransactions requests of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::api::list_transactions::ListTransactionsRequest);

@@ -1,5 +1,0 @@
-//! Decodes OffsetCommit responses of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::api::offset_commit::OffsetCommitResponse);

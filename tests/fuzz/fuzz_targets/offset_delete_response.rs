@@ -1,5 +1,0 @@
-//! Decodes OffsetDelete responses of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::api::offset_delete::OffsetDeleteResponse);

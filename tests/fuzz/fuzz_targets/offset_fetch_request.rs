@@ -1,5 +1,0 @@
-//! Decodes OffsetFetch requests of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::api::offset_fetch::OffsetFetchRequest);

@@ -1,5 +1,0 @@
-//! Decodes PushTelemetry requests of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::api::push_telemetry::PushTelemetryRequest);

@@ -1,5 +1,0 @@
-//! Decodes PushTelemetry responses of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::api::push_telemetry::PushTelemetryResponse);

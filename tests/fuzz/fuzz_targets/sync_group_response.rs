@@ -1,5 +1,0 @@
-//! Decodes SyncGroup responses of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::api::sync_group::SyncGroupResponse);

@@ -1,5 +1,0 @@
-//! Decodes UpdateFeatures requests of any version.
-
-#![no_main]
-
-corelog_fuzz::message_target!(corelog_wire::api::update_features::UpdateFeaturesRequest);

@@ -1,0 +1,271 @@
+//! What this broker reads back of what it wrote: single files and records, whole journals, whole data directories.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use corelog_replication::ids::{BrokerId, LeaderEpoch, MetadataOffset, PartitionEpoch, PartitionIndex, TopicId};
+use corelog_replication::metadata::{MetadataImage, MetadataRecord, PartitionAssignment, encoding, snapshot};
+use corelog_replication::quorum::{HardState, LogEntry, Quorum, Recovered};
+use corelog_shard::config::TopicConfig;
+use corelog_shard::ids::Ids;
+use corelog_shard::storage::ab_file::Copy;
+use corelog_shard::storage::checkpoint::{Checkpoint, PartitionCheckpoint};
+use corelog_shard::storage::index::SegmentIndex;
+use corelog_shard::storage::journal::format::ENTRY_HEADER_LEN;
+use corelog_shard::storage::journal::inspect::{Part, inspect};
+use corelog_shard::storage::journal::{EntryKind, Files as JournalFiles, Geometry, Journal, JournalKind};
+use corelog_shard::storage::partition::Partition;
+use corelog_shard::storage::superblock::Superblock;
+use corelog_shard::storage::{PartitionId, producer_snapshot};
+
+use crate::corruption::{Files, seal};
+use crate::disk::{BLOCK, MemoryDisk};
+use crate::node::{Node, config};
+
+fn on_disk(files: &Files) -> MemoryDisk {
+    MemoryDisk::holding(files.files.iter().map(|(path, content)| (path.as_str(), content.clone())))
+}
+
+/// The input is one byte that says which directory and how to start, and edits of its files.
+pub fn data_directory(input: &[u8]) {
+    static FOLDERS: LazyLock<Vec<Files>> =
+        LazyLock::new(|| ["v2-killed", "v2-stopped", "v1-killed", "v1-stopped"].map(Files::of_format).into());
+    let Some((how, edits)) = input.split_first() else { return };
+    let mut files = FOLDERS[usize::from(how % 4)].clone();
+    files.edit(edits);
+    seal(&mut files.files);
+    let shards = if how & 4 == 0 { 1 } else { 2 };
+    let Some(mut node) = Node::start(on_disk(&files), config(), shards, how & 8 != 0) else { return };
+    if how & 16 != 0 {
+        node.read_all();
+    }
+    if how & 32 != 0 {
+        node.stop();
+    }
+}
+
+/// The input is one byte that says which journal, and edits of its files. What the scan delivers is intact.
+pub fn journal(input: &[u8]) {
+    static FOLDERS: LazyLock<Vec<Files>> = LazyLock::new(|| ["v1", "v1-counts"].map(Files::of_format).into());
+    let Some((how, edits)) = input.split_first() else { return };
+    let mut files = FOLDERS[usize::from(how % 2)].clone();
+    files.edit(edits);
+    seal(&mut files.files);
+    let (mut disk, mut ids) = (on_disk(&files), Ids::new());
+    let Ok(Some(mut superblock)) = Superblock::read(&mut disk, &mut ids) else { return };
+    let geometry = Geometry {
+        block: superblock.contents().block as usize,
+        file_len: superblock.contents().journal_file_len,
+        files_max: 3,
+        depth: 4,
+        gather_bytes: 0,
+        share_bytes: usize::MAX,
+        kind: JournalKind::Shard,
+        shard: 0,
+        directory: superblock.directory_mark(),
+        dir: "shard-0".to_owned(),
+    };
+    let Ok(mut open) = JournalFiles::open(&mut disk, geometry, &mut ids) else { return };
+    open.expect(superblock.contents().journal_files);
+    let first_needed = u64::from(how / 2 % 8) + 1;
+    let recovered = open.scan(&mut disk, first_needed, &mut |found| {
+        assert!(found.header.fits(&found.payload), "what is not intact was delivered");
+        assert!(found.ordinal >= first_needed, "what is not needed was delivered");
+    });
+    let Ok(recovered) = recovered else { return };
+    if superblock.begin_incarnation(&mut disk, &mut ids).is_ok() {
+        let _ = Journal::start(&mut disk, recovered, superblock.contents().incarnation, &mut ids);
+    }
+}
+
+/// The input is a journal file, looked at as people do.
+pub fn journal_file(input: &[u8]) {
+    let mut files = [(String::new(), input.to_vec())];
+    inspect(input, 512).iter().for_each(|part| drop(part.to_string()));
+    seal(&mut files);
+    inspect(&files[0].1, 512).iter().for_each(|part| drop(part.to_string()));
+}
+
+/// The input is a version and the content of a checkpoint. Each partition in it can be restored, and described again.
+pub fn checkpoint(input: &[u8]) {
+    let Some((version, content)) = input.split_first() else { return };
+    let (version, content) = (u16::from(version % 2) + 1, Bytes::copy_from_slice(content));
+    let Ok(checkpoint) =
+        Checkpoint::from_copy(&Copy { version, generation: 1, first_ordinal: 1, incarnation: 1, content })
+    else {
+        return;
+    };
+    for saved in &checkpoint.partitions {
+        let (topic, config) = (saved.topic.clone(), TopicConfig::default());
+        let mut partition = Partition::new(PartitionId(0), TopicId(saved.topic_id), topic, saved.index, BLOCK, config);
+        saved.restore(&mut partition);
+        if let Some(again) = PartitionCheckpoint::of(&partition) {
+            assert_eq!((again.flushed(), again.log_start), (saved.flushed(), saved.log_start));
+        }
+    }
+    let content = checkpoint.to_bytes();
+    let copy = Copy { version: 2, generation: 1, first_ordinal: 1, incarnation: 1, content };
+    assert_eq!(Checkpoint::from_copy(&copy), Ok(checkpoint));
+}
+
+/// The input is a snapshot of the metadata.
+pub fn metadata_snapshot(input: &[u8]) {
+    if let Ok(image) = snapshot::from_bytes(input) {
+        assert_eq!(snapshot::from_bytes(&snapshot::to_bytes(&image)), Ok(image));
+    }
+}
+
+/// The input is the records of a metadata entry, which are applied to an image with a topic and a broker.
+pub fn metadata_records(input: &[u8]) {
+    static IMAGE: LazyLock<MetadataImage> = LazyLock::new(image);
+    let Ok(records) = encoding::decode(input) else { return };
+    assert_eq!(encoding::encode(&records).as_deref(), Ok(input), "there is one way to write records");
+    let mut image = IMAGE.clone();
+    let before = snapshot::to_bytes(&image);
+    let applied = image.apply(image.offset().next(), image.term(), &records);
+    let after = snapshot::to_bytes(&image);
+    assert_eq!(snapshot::from_bytes(&after).as_ref(), Ok(&image), "an image can be written down");
+    if applied.is_err() {
+        let mut moved = snapshot::from_bytes(&before).expect("it was just written");
+        moved.apply(image.offset(), image.term(), &[]).expect("nothing can be applied");
+        assert_eq!(moved, image, "who is refused changes nothing");
+    }
+}
+
+fn image() -> MetadataImage {
+    let broker_id = BrokerId(1);
+    let partition = |index| PartitionAssignment {
+        index: PartitionIndex(index),
+        replicas: vec![broker_id],
+        leader: broker_id,
+        leader_epoch: LeaderEpoch(0),
+        partition_epoch: PartitionEpoch(0),
+    };
+    let topic = |name: &str, id| MetadataRecord::Topic {
+        name: name.to_owned(),
+        topic_id: TopicId([id; 16]),
+        partitions: vec![partition(0), partition(1)],
+    };
+    let broker = MetadataRecord::RegisterBroker {
+        broker_id,
+        incarnation: corelog_replication::ids::Incarnation(1),
+        host: "b".to_owned(),
+        port: 9092,
+        directory_id: corelog_replication::ids::DirectoryId([1; 16]),
+    };
+    let mut image = MetadataImage::default();
+    let records = [broker, topic("a", 1), topic("b.c", 2)];
+    image.apply(MetadataOffset(1), 1, &records).expect("the records fit an empty image");
+    image
+}
+
+/// The input is what the metadata journal held: a hard state, and entries of a length each. A quorum goes on from it or says
+/// why not.
+pub fn metadata_log(input: &[u8]) {
+    let mut recovered = Recovered::default();
+    let mut rest = input;
+    while let Some((&[kind, len], behind)) = rest.split_first_chunk::<2>() {
+        let (bytes, behind) = behind.split_at(usize::from(len).min(behind.len()));
+        rest = behind;
+        if kind == 0 {
+            recovered.hard_state = HardState::from_bytes(bytes).ok().or(recovered.hard_state);
+        } else if let Ok(entry) = LogEntry::from_bytes(bytes) {
+            assert_eq!(LogEntry::from_bytes(&entry.to_bytes()).as_ref(), Ok(&entry));
+            recovered.entries.push(entry);
+        }
+    }
+    let Ok(mut quorum) = Quorum::new(BrokerId(1), 1, recovered) else { return };
+    for _ in 0..100 {
+        let Some(ready) = quorum.poll_ready() else { break };
+        quorum.persisted(ready.number);
+        quorum.take_committed();
+    }
+}
+
+/// The input is a producer snapshot behind its checksum, and then one as it is.
+pub fn producers(input: &[u8]) {
+    let _ = producer_snapshot::decode(input);
+    let whole = [&1_i16.to_be_bytes()[..], &crc32c::crc32c(input).to_be_bytes(), input].concat();
+    if let Ok(producers) = producer_snapshot::decode(&whole) {
+        assert_eq!(producer_snapshot::encode(&producers), whole);
+    }
+}
+
+/// The input is the offset index and the time index of a segment, of which one byte says the share.
+pub fn segment_index(input: &[u8]) {
+    let Some((share, files)) = input.split_first() else { return };
+    let (offsets, times) = files.split_at(files.len() * usize::from(*share) / 256);
+    let len = 1 << 20;
+    let index = SegmentIndex::decode(offsets, times, len);
+    for entry in index.offsets_from(0) {
+        assert!(u64::from(entry.position) < len);
+        assert_eq!(index.last_position_until(entry.position.into()), Some(entry.position));
+        assert!(
+            index.entry_before_offset(entry.relative_offset).is_some_and(|before| before.position <= entry.position)
+        );
+    }
+    for entry in index.times_from(0) {
+        assert!(
+            index.entry_before_time(entry.timestamp_ms).is_none_or(|before| before.timestamp_ms < entry.timestamp_ms)
+        );
+    }
+    assert!(index.largest_gap(len) <= len);
+}
+
+/// Seeds for the functions above: their targets, names and bytes, taken from the directories that are kept of every format.
+pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
+    let mut seeds = Vec::new();
+    for folder in ["v1", "v1-counts", "v1-killed", "v1-stopped", "v2-killed", "v2-stopped"] {
+        for (path, content) in Files::of_format(folder).files {
+            let name = format!("{folder}-{}", path.replace('/', "-"));
+            // Behind the header of a file that is kept in two copies, as long as it says.
+            let body = || {
+                content[48..48 + u64::from_le_bytes(content[24..32].try_into().expect("eight bytes")) as usize].to_vec()
+            };
+            match path.rsplit(['/', '.']).next().unwrap_or_default() {
+                "checkpoint-a" | "checkpoint-b" if content.starts_with(b"CLCP") => {
+                    seeds.push(("checkpoint", name, [&[u8::from(folder.starts_with("v2"))], &body()[..]].concat()));
+                }
+                "snapshot-a" | "snapshot-b" => seeds.push(("metadata_snapshot", name, body())),
+                "snapshot" => seeds.push(("producer_snapshot", name, content[6..].to_vec())),
+                "index" | "timeindex" => seeds.push(("segment_index", name, [&[255], &content[..]].concat())),
+                file if file.starts_with("journal-") => {
+                    seeds.extend(metadata_seeds(&name, &content));
+                    // Two commits are enough to see how they hang together.
+                    seeds.push(("journal_file", name, content[..12_288].to_vec()));
+                }
+                _ => {}
+            }
+        }
+    }
+    for how in 0..64_u8 {
+        let edits = [[0, 0, how, 0, how, 0, 0, 0], [4, 130, 0, how, 1, 0, 0, 0]].concat();
+        seeds.push(("data_directory", format!("{how}"), [&[how], &edits[..]].concat()));
+        seeds.push(("journal", format!("{how}"), [&[how], &edits[..]].concat()));
+    }
+    seeds
+}
+
+/// What the metadata journal holds: entry by entry as records, and all of it as a log.
+fn metadata_seeds(name: &str, content: &[u8]) -> Vec<(&'static str, String, Vec<u8>)> {
+    let (mut seeds, mut log) = (Vec::new(), Vec::new());
+    for part in inspect(content, BLOCK) {
+        let Part::Entry(at, header) = part else { continue };
+        let begin = at as usize + ENTRY_HEADER_LEN;
+        let payload = &content[begin..begin + header.payload_len as usize];
+        let kind = match header.kind {
+            EntryKind::RaftHardState => 0,
+            EntryKind::RaftEntries => 1,
+            _ => continue,
+        };
+        if let Ok(len) = u8::try_from(payload.len()) {
+            log.extend_from_slice(&[kind, len]);
+            log.extend_from_slice(payload);
+        }
+        if let Some(entry) = LogEntry::from_bytes(payload).ok().filter(|_| kind == 1) {
+            seeds.push(("metadata_records", format!("{name}-{at}"), entry.payload.to_vec()));
+        }
+    }
+    seeds.push(("metadata_log", name.to_owned(), log));
+    seeds
+}

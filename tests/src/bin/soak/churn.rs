@@ -1,0 +1,106 @@
+//! What comes and goes beside the steady load: topics with a group each, and connections of every kind of ending.
+
+use std::io::Write;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use corelog_client::admin;
+use corelog_client::consumer::ReadEvent;
+use corelog_client::group_member::GroupConfig;
+use corelog_tests::harness::client::Client;
+use corelog_wire::api::api_versions::ApiVersionsRequest;
+use corelog_wire::record_batch::NewRecord;
+
+use crate::ANSWER_MAX;
+use crate::reader::{each, leave};
+use crate::run_control::Course;
+use crate::topic::{connect, create, now_ms};
+
+/// The time between two topics.
+const TOPIC_PAUSE: Duration = Duration::from_secs(5);
+
+/// The time between two connections.
+const CONNECTION_PAUSE: Duration = Duration::from_millis(100);
+
+/// Records that a passing topic gets.
+const RECORDS: u64 = 300;
+
+/// Creates topics, writes them, has a group read and commit them, deletes them. Says how many.
+pub(crate) fn pass_topics(course: &Course, address: &str) -> Result<u64, String> {
+    let mut topics = 0;
+    while course.pause(TOPIC_PAUSE) {
+        let name = format!("passing-{topics}");
+        pass_topic(address, &name).map_err(|error| format!("{name}: {error}"))?;
+        topics += 1;
+    }
+    Ok(topics)
+}
+
+fn pass_topic(address: &str, name: &str) -> Result<(), String> {
+    let mut driver = connect(address, |_| {})?;
+    create(&mut driver, name, 2, &[])?;
+    let client = driver.client_mut().0;
+    client.want_topic(name);
+    client.join_group(GroupConfig::new(name, vec![name.to_owned()]));
+    client.set_flushing(true);
+    let (mut written, mut acknowledged, mut read) = (0, 0, 0);
+    let began = Instant::now();
+    while read < RECORDS || acknowledged < RECORDS {
+        if began.elapsed() > ANSWER_MAX {
+            return Err(format!("of {RECORDS} records {acknowledged} are acknowledged and {read} read"));
+        }
+        let value = written.to_string();
+        let record = NewRecord { timestamp: now_ms(), value: Some(value.as_bytes()), ..Default::default() };
+        let (client, now) = driver.client_mut();
+        if written < RECORDS && client.produce(now, name, Some((written % 2) as i32), &record, written).is_ok() {
+            written += 1;
+            continue;
+        }
+        while let Some(delivery) = client.take_delivery() {
+            acknowledged += delivery.result.map(|_| delivery.tokens.len() as u64).map_err(|error| error.to_string())?;
+        }
+        match client.take_read() {
+            None => driver.turn(ANSWER_MAX),
+            Some(ReadEvent::Failed { error, .. }) => return Err(error.to_string()),
+            Some(ReadEvent::Fetched(fetched)) => {
+                each(&fetched, |_| {
+                    read += 1;
+                    Ok(())
+                })?;
+                client.consumed(name, fetched.partition, fetched.next, fetched.leader_epoch);
+            }
+        }
+    }
+    leave(&mut driver);
+    let answer = driver.call(admin::delete_topics(vec![name.to_owned()])).map_err(|error| error.to_string())?;
+    let deleted = admin::topics_deleted(&answer).map_err(|error| error.to_string())?;
+    deleted.into_iter().try_for_each(|topic| topic.result.map_err(|refused| refused.to_string()))
+}
+
+/// Opens connections and closes them: without a word, after an answer, within a frame, while an answer is waited for. Says
+/// how many.
+pub(crate) fn pass_connections(course: &Course, address: SocketAddr, quiet_topic: &str) -> Result<u64, String> {
+    let mut connections = 0;
+    while course.pause(CONNECTION_PAUSE) {
+        pass_connection(address, quiet_topic, connections % 4).map_err(|error| format!("a connection: {error}"))?;
+        connections += 1;
+    }
+    Ok(connections)
+}
+
+fn pass_connection(address: SocketAddr, quiet_topic: &str, ending: u64) -> std::io::Result<()> {
+    let mut client = Client::connect(address)?;
+    match ending {
+        0 => {}
+        1 => {
+            client.send(0, &ApiVersionsRequest::default())?;
+            client.receive()?;
+        }
+        // The length says 64 KiB, which are reserved before they come.
+        2 => client.stream().write_all(&[0, 1, 0, 0, 0, 3])?,
+        _ => {
+            client.send_fetch(quiet_topic, 0, 0, 1 << 20, 60_000)?;
+        }
+    }
+    Ok(())
+}

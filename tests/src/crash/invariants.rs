@@ -1,0 +1,263 @@
+//! What a broker promises beside records: a topic that was created is there, one that was deleted is gone, committed offsets
+//! and the log start after DeleteRecords do not fall back, and a compacted topic has the newest value of each key.
+//!
+//! Invariants: one request at a time, so only the last one can be in doubt when the broker goes away; what is in doubt
+//! may have happened or not, but not something third.
+
+use std::collections::BTreeMap;
+use std::io::{Error, Result};
+use std::time::Instant;
+
+use corelog_wire::api::delete_records::HIGH_WATERMARK;
+use corelog_wire::api::delete_topics::DeleteTopicsRequest;
+use corelog_wire::api::list_offsets::{EARLIEST_TIMESTAMP, ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use corelog_wire::api::metadata::MetadataRequest;
+use corelog_wire::api::offset_commit::{OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::record_batch::{BatchBuilder, NewRecord, batches};
+
+use crate::harness::client::{Client, WAIT_MAX, decode};
+use crate::sim::random::Random;
+
+/// Of this topic only the newest value of each key has to stay.
+const LATEST: &str = "latest";
+/// Of this topic the records are deleted again and again.
+const TRIMMED: &str = "trimmed";
+const GROUP: &str = "committers";
+/// Topics that come and go are called so, with a number behind it.
+const COMING: &str = "coming-";
+/// So many of them are there at a time.
+const COMING_MAX: usize = 4;
+const KEYS: u32 = 12;
+/// Bytes of a value, so that segments fill soon.
+const VALUE_BYTES: usize = 600;
+
+/// A number that only grows: what was acknowledged, and what may have happened.
+#[derive(Clone, Copy, Default)]
+struct Growing {
+    acknowledged: i64,
+    attempted: i64,
+}
+
+impl Growing {
+    fn check(&mut self, what: &str, found: i64) {
+        let Self { acknowledged, attempted } = *self;
+        assert!(found >= acknowledged, "{what} fell back to {found}, acknowledged was {acknowledged}");
+        assert!(found <= attempted, "{what} is {found}, beyond {attempted}");
+        self.acknowledged = found;
+    }
+}
+
+/// What was promised so far.
+#[derive(Default)]
+pub(super) struct Promises {
+    next_topic: u32,
+    /// Topics that come and go: whether they are there, or `None` when that is in doubt.
+    topics: BTreeMap<String, Option<bool>>,
+    committed: Growing,
+    log_start: Growing,
+    values: BTreeMap<u32, Growing>,
+}
+
+impl Promises {
+    /// Makes what the others build on.
+    pub(super) fn begin(client: &mut Client) -> Self {
+        let settings = [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01")];
+        assert!(client.create_topic_with(LATEST, 1, &settings).expect("an answer").is_none());
+        assert!(client.create_topic(TRIMMED, 1).expect("an answer").is_none());
+        client.await_coordinator(GROUP).expect("a coordinator");
+        Self::default()
+    }
+
+    /// Has the broker promise one thing more. Errors of the connection only.
+    pub(super) fn add(&mut self, client: &mut Client, random: &mut Random) -> Result<()> {
+        match random.below(6) {
+            0 => self.create(client),
+            1 => self.delete(client, random),
+            2 => self.commit(client),
+            3 => self.trim(client),
+            _ => self.write_values(client, random),
+        }
+    }
+
+    /// Compares what is there after a crash with what was promised.
+    pub(super) fn check(&mut self, client: &mut Client) {
+        let names = topics(client);
+        self.topics.retain(|name, is_there| {
+            let found = names.contains(name);
+            assert!(is_there.is_none_or(|expected| expected == found), "topic {name}: {is_there:?}, but {found}");
+            *is_there = Some(found);
+            found
+        });
+        self.committed.check("the group's offset", committed(client));
+        self.log_start.check("the log start", log_start(client));
+        let values = newest_values(client);
+        for (key, growing) in &mut self.values {
+            growing.check(&format!("key {key}"), values.get(key).copied().unwrap_or_default());
+        }
+    }
+
+    fn create(&mut self, client: &mut Client) -> Result<()> {
+        if self.topics.values().filter(|is_there| **is_there != Some(false)).count() == COMING_MAX {
+            return Ok(());
+        }
+        self.next_topic += 1;
+        let name = format!("{COMING}{}", self.next_topic);
+        self.topics.insert(name.clone(), None);
+        assert_eq!(client.create_topic(&name, 1)?, ErrorCode::NONE);
+        self.topics.insert(name.clone(), Some(true));
+        let produced = client.produce(&name, 0, Some(&batch([(0, 0)])))?;
+        assert_eq!((produced.error, produced.base_offset), (ErrorCode::NONE, 0), "{name}");
+        Ok(())
+    }
+
+    fn delete(&mut self, client: &mut Client, random: &mut Random) -> Result<()> {
+        let there: Vec<_> = self.topics.iter().filter(|(_, is_there)| **is_there == Some(true)).collect();
+        if there.is_empty() {
+            return Ok(());
+        }
+        let name = there[random.below(there.len())].0.clone();
+        self.topics.insert(name.clone(), None);
+        const VERSION: i16 = 4;
+        let names = [&*name];
+        let request = DeleteTopicsRequest { topic_names: (&names).into(), timeout_ms: 30_000, ..Default::default() };
+        client.send(VERSION, &request)?;
+        let frame = client.receive()?;
+        let (_, answer) = decode::<DeleteTopicsRequest<'_>>(&frame, VERSION)?;
+        assert_eq!(answer.responses.first().expect("one result").error_code, ErrorCode::NONE, "{name}");
+        self.topics.insert(name, Some(false));
+        Ok(())
+    }
+
+    fn commit(&mut self, client: &mut Client) -> Result<()> {
+        const VERSION: i16 = 7;
+        let offset = self.committed.attempted + 1;
+        let partitions = [OffsetCommitRequestPartition { committed_offset: offset, ..Default::default() }];
+        let topics =
+            [OffsetCommitRequestTopic { name: TRIMMED, partitions: (&partitions).into(), ..Default::default() }];
+        let request = OffsetCommitRequest { group_id: GROUP, topics: (&topics).into(), ..Default::default() };
+        self.committed.attempted = offset;
+        await_ready(|| {
+            client.send(VERSION, &request)?;
+            let frame = client.receive()?;
+            let (_, answer) = decode::<OffsetCommitRequest<'_>>(&frame, VERSION)?;
+            let error = answer.topics.first().and_then(|topic| topic.partitions.first()).map(|p| p.error_code);
+            Ok((error.expect("one result"), ()))
+        })?;
+        self.committed.acknowledged = offset;
+        Ok(())
+    }
+
+    /// Writes a little and deletes all that is there.
+    fn trim(&mut self, client: &mut Client) -> Result<()> {
+        self.log_start.attempted += 1;
+        let produced = client.produce(TRIMMED, 0, Some(&batch([(0, 0)])))?;
+        assert_eq!(produced.error, ErrorCode::NONE);
+        let log_start = client.delete_records(TRIMMED, 0, HIGH_WATERMARK)?;
+        assert_eq!(log_start, produced.base_offset + 1);
+        self.log_start.acknowledged = log_start;
+        Ok(())
+    }
+
+    fn write_values(&mut self, client: &mut Client, random: &mut Random) -> Result<()> {
+        let records: Vec<_> = (0..1 + random.below(15))
+            .map(|_| {
+                let key = random.below(KEYS as usize) as u32;
+                let value = self.values.entry(key).or_default();
+                value.attempted += 1;
+                (key, value.attempted)
+            })
+            .collect();
+        let produced = client.produce(LATEST, 0, Some(&batch(records.iter().copied())))?;
+        assert_eq!(produced.error, ErrorCode::NONE);
+        for (key, value) in records {
+            self.values.entry(key).or_default().acknowledged = value;
+        }
+        Ok(())
+    }
+}
+
+fn batch(records: impl IntoIterator<Item = (u32, i64)>) -> Vec<u8> {
+    let mut builder = BatchBuilder::new();
+    for (key, value) in records {
+        let value = format!("{value:0VALUE_BYTES$}");
+        let key = key.to_string();
+        builder.append(&NewRecord {
+            timestamp: 1,
+            key: Some(key.as_bytes()),
+            value: Some(value.as_bytes()),
+            ..Default::default()
+        });
+    }
+    builder.build()
+}
+
+/// Asks until the group's coordinator has loaded what it needs.
+fn await_ready<T>(mut ask: impl FnMut() -> Result<(ErrorCode, T)>) -> Result<T> {
+    let deadline = Instant::now() + WAIT_MAX;
+    loop {
+        match ask()? {
+            (ErrorCode::NONE, answer) => return Ok(answer),
+            (error, _) if Instant::now() > deadline || !error.is_retriable() => {
+                return Err(Error::other(format!("no answer but {error}")));
+            }
+            _ => {}
+        }
+    }
+}
+
+fn topics(client: &mut Client) -> Vec<String> {
+    const VERSION: i16 = 5;
+    client.send(VERSION, &MetadataRequest { topics: None, ..Default::default() }).expect("sent");
+    let frame = client.receive().expect("an answer");
+    let (_, answer) = decode::<MetadataRequest<'_>>(&frame, VERSION).expect("well-formed");
+    answer.topics.iter().filter_map(|topic| topic.name.map(str::to_owned)).collect()
+}
+
+/// What the group has committed; 0 when that is nothing.
+fn committed(client: &mut Client) -> i64 {
+    let deadline = Instant::now() + WAIT_MAX;
+    loop {
+        assert!(Instant::now() < deadline, "the group's offsets are not told");
+        if let Some(offsets) = client.committed_offsets(GROUP, TRIMMED, 1).expect("an answer") {
+            return offsets[0].max(0);
+        }
+    }
+}
+
+fn log_start(client: &mut Client) -> i64 {
+    const VERSION: i16 = 5;
+    let partitions = [ListOffsetsPartition { timestamp: EARLIEST_TIMESTAMP, ..Default::default() }];
+    let topics = [ListOffsetsTopic { name: TRIMMED, partitions: (&partitions).into() }];
+    let request = ListOffsetsRequest { replica_id: -1, topics: (&topics).into(), ..Default::default() };
+    client.send(VERSION, &request).expect("sent");
+    let frame = client.receive().expect("an answer");
+    let (_, answer) = decode::<ListOffsetsRequest<'_>>(&frame, VERSION).expect("well-formed");
+    let found = answer.topics.first().and_then(|topic| topic.partitions.first()).expect("one result");
+    assert_eq!(found.error_code, ErrorCode::NONE);
+    found.offset
+}
+
+/// The newest value of each key in the compacted topic.
+fn newest_values(client: &mut Client) -> BTreeMap<u32, i64> {
+    let (mut values, mut next) = (BTreeMap::new(), 0);
+    loop {
+        let fetched = client.fetch(LATEST, 0, next, 1 << 20).expect("an answer");
+        assert_eq!(fetched.error, ErrorCode::NONE, "{LATEST} from {next}");
+        if fetched.records.is_empty() {
+            assert_eq!(next, fetched.high_watermark, "{LATEST}: nothing to read before the end");
+            return values;
+        }
+        for batch in batches(&fetched.records) {
+            let batch = batch.expect("a sound batch");
+            let payload = batch.decompressed_payload(1 << 20).expect("sound records");
+            for record in batch.records(&payload) {
+                let record = record.expect("a sound record");
+                let number = |bytes: Option<&[u8]>| std::str::from_utf8(bytes?).ok()?.parse::<i64>().ok();
+                let (key, value) = (number(record.key), number(record.value));
+                values.insert(key.expect("a number") as u32, value.expect("a number"));
+            }
+            next = batch.last_offset() + 1;
+        }
+    }
+}

@@ -1,0 +1,18 @@
+//! Protocol-level tests against a real broker process.
+
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+mod api_versions;
+mod bad_input;
+mod config_effects;
+mod delete_topics;
+mod group_protocol;
+mod index_files;
+mod large_group;
+mod log_admin;
+mod memory;
+mod metrics;
+mod segment_reads;
+mod stalled_shard;
+mod topic_admin;
+mod unprivileged;

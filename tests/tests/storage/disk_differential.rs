@@ -1,0 +1,346 @@
+//! The simulated disk against real files: random chains of steps give the same bytes, errors and listings.
+//!
+//! A script is made while it runs through plain system calls, because what is legal next depends on what is open. Then it
+//! runs on the simulated disk, step by step and as chains, and on the ring of a host. What real files do is right.
+//! `CORELOG_SEEDS=10` tries ten times as many scripts.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use bytes::Bytes;
+use corelog_engine::host::{Decide, Exit, HostConfig, run};
+use corelog_engine::net::listener::Listener;
+use corelog_engine::runtime::disk::DirectDisk;
+use corelog_engine::runtime::stop::{Stop, StopHandle};
+use corelog_shard::io::{Action, DirEntry, Disk, Event, FileId, IoError, Now, OpId, OpenMode, Step};
+use corelog_tests::sim::disk::{Advance, FaultDisk};
+use corelog_tests::sim::random::Random;
+use corelog_wire::buffer::AlignedBuf;
+
+const SCRIPTS: u64 = 4;
+const CHAINS: usize = 400;
+
+/// The bytes that were read, or the position of the step that failed and its errno.
+type Outcome = Result<Vec<Bytes>, (usize, i32)>;
+
+/// What was asked of real files, and what they answered.
+struct Played {
+    steps: Vec<Step>,
+    outcome: Outcome,
+    /// A directory that was listed behind it, and what was there.
+    folder: &'static str,
+    entries: Result<Vec<DirEntry>, i32>,
+}
+
+type Script = Vec<Played>;
+
+/// Everything below the data directory: files with their bytes, directories with nothing.
+type Tree = BTreeMap<String, Option<Vec<u8>>>;
+
+fn short(error: IoError) -> (usize, i32) {
+    assert!(!error.what.is_empty());
+    (error.step, error.errno)
+}
+
+fn list(disk: &mut impl Disk, folder: &str) -> Result<Vec<DirEntry>, i32> {
+    let mut entries = disk.list(folder).map_err(|error| error.errno)?;
+    entries.sort();
+    Ok(entries)
+}
+
+fn step_by_step(disk: &mut impl Disk, steps: &[Step]) -> Outcome {
+    let mut reads = Vec::new();
+    for (index, step) in steps.iter().enumerate() {
+        let bytes = disk.run(step.clone()).map_err(|error| short(IoError { step: index, ..error }))?;
+        if matches!(step, Step::Read { .. }) {
+            reads.push(bytes);
+        }
+    }
+    Ok(reads)
+}
+
+const FILES: [&str; 7] = ["a", "b", "d0/a", "d0/b", "d1/a", "d0/s/a", "a/b"];
+const DIRECTORIES: [&str; 4] = ["d0", "d1", "d0/s", "d1/s"];
+const LISTED: [&str; 9] = ["", "d0", "d1", "d0/s", "a", "b", "d0/a", "d1/a", "d1/s"];
+const NOWHERE: [&str; 7] = ["", "..", "../a", "/a", "a//b", "d0/", "none/a"];
+
+/// Makes steps that a shard might ask for, and some that fail.
+struct Writer<'a> {
+    random: Random,
+    root: &'a Path,
+    block: usize,
+    files: u64,
+    open: BTreeMap<FileId, OpenMode>,
+}
+
+impl Writer<'_> {
+    fn pick<'a>(&mut self, from: &[&'a str]) -> &'a str {
+        from[self.random.below(from.len())]
+    }
+
+    /// A file, a directory or, rarely, something that cannot be.
+    fn path(&mut self) -> String {
+        match self.random.below(20) {
+            0 => self.pick(&NOWHERE),
+            1..5 => self.pick(&DIRECTORIES),
+            _ => self.pick(&FILES),
+        }
+        .to_owned()
+    }
+
+    fn bytes(&mut self, len: usize) -> Bytes {
+        let mut buffer = AlignedBuf::with_capacity_and_align(len, self.block);
+        // Whole blocks of zeros occur as well.
+        let byte = self.random.below(4) as u8;
+        buffer.pad_with_zeros_to(len);
+        buffer.fill(byte);
+        buffer.freeze()
+    }
+
+    fn chain(&mut self) -> Vec<Step> {
+        (0..=self.random.below(4)).map(|_| self.step()).collect()
+    }
+
+    fn step(&mut self) -> Step {
+        let open: Vec<_> = self.open.iter().map(|(file, mode)| (*file, *mode)).collect();
+        if open.is_empty() || self.random.chance(40) {
+            return self.step_on_names();
+        }
+        let chosen = open[self.random.below(open.len())];
+        self.step_on(chosen)
+    }
+
+    fn step_on_names(&mut self) -> Step {
+        let path = self.path();
+        match self.random.below(12) {
+            0..5 => {
+                let mode = match self.random.below(5) {
+                    // A directory can be opened for reading, which nobody does.
+                    0 if !self.root.join(&path).is_dir() => OpenMode::READ,
+                    1 if !self.root.join(&path).is_dir() => OpenMode::READ_BUFFERED,
+                    2 => OpenMode::JOURNAL,
+                    3 => OpenMode::BUFFERED,
+                    _ => OpenMode::WRITE,
+                };
+                self.files += 1;
+                Step::Open { file: FileId(self.files), path, mode }
+            }
+            5..7 => {
+                let path = if self.random.chance(80) { self.pick(&DIRECTORIES).into() } else { path };
+                Step::CreateDir { path, is_new: self.random.chance(50) }
+            }
+            7..9 => Step::Rename { from: path, to: self.path() },
+            9 => Step::RemoveFile { path },
+            // Which files are gone before a directory in between stops it depends on the file system.
+            10 if self.random.chance(50) && !self.holds_directories(&path) => Step::RemoveDir { path },
+            10 if self.random.chance(5) => Step::SyncDir { path },
+            10 if self.random.chance(2) => Step::SyncAll,
+            _ => Step::RemoveFile { path: self.pick(&FILES).into() },
+        }
+    }
+
+    /// Whether a directory stands beside something else there.
+    fn holds_directories(&self, path: &str) -> bool {
+        let entries: Vec<_> = std::fs::read_dir(self.root.join(path)).into_iter().flatten().flatten().collect();
+        entries.len() > 1 && entries.iter().any(|entry| entry.path().is_dir())
+    }
+
+    fn step_on(&mut self, (file, mode): (FileId, OpenMode)) -> Step {
+        let unit = if mode.direct { self.block } else { 1 + self.random.below(3_000) };
+        let offset = (self.random.below(12) * unit) as u64;
+        match self.random.below(if mode.write { 16 } else { 7 }) {
+            // Each waits for the device.
+            0 if self.random.chance(10) => Step::Sync { file },
+            0..6 => Step::Read { file, offset, len: (1 + self.random.below(12)) * unit },
+            6 => Step::Close { file },
+            7 => Step::Allocate { file, len: self.random.below(60_000) as u64 },
+            8 => Step::SetLen { file, len: self.random.below(60_000) as u64 },
+            _ => {
+                let data = (0..self.random.below(4)).map(|_| (1 + self.random.below(3)) * unit).collect::<Vec<_>>();
+                let data = data.into_iter().map(|len| self.bytes(len)).collect();
+                Step::Write { file, offset, data, durable: self.random.chance(2) }
+            }
+        }
+    }
+
+    /// Notes what a chain has opened and closed.
+    fn ran(&mut self, steps: &[Step], outcome: &Outcome) {
+        let done = outcome.as_ref().err().map_or(steps.len(), |(failed, _)| *failed);
+        for step in &steps[..done] {
+            match step {
+                Step::Open { file, mode, .. } => drop(self.open.insert(*file, *mode)),
+                Step::Close { file } => drop(self.open.remove(file)),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Whether a step changes what is open, or where there are directories.
+fn changes(step: &Step) -> bool {
+    matches!(step, Step::Close { .. } | Step::CreateDir { .. } | Step::Rename { .. } | Step::RemoveDir { .. })
+}
+
+/// Makes a script and runs it through plain system calls.
+fn write(root: &Path, seed: u64) -> (Script, usize) {
+    let mut disk = DirectDisk::create(root).unwrap();
+    let block = disk.block_size();
+    let mut writer = Writer { random: Random::new(seed), root, block, files: 0, open: BTreeMap::new() };
+    let mut script = Script::new();
+    for number in 0..CHAINS {
+        // A chain is made before it runs: none of its steps may rely on what an earlier one has changed.
+        let mut steps = writer.chain();
+        let relied = steps.iter().position(changes).map_or(steps.len(), |changed| changed + 1);
+        steps.truncate(relied);
+        let outcome = step_by_step(&mut disk, &steps);
+        writer.ran(&steps, &outcome);
+        let folder = LISTED[number % LISTED.len()];
+        script.push(Played { steps, outcome, folder, entries: list(&mut disk, folder) });
+    }
+    (script, block)
+}
+
+fn tree(disk: &mut impl Disk, read: &dyn Fn(&str) -> Vec<u8>) -> Tree {
+    let mut tree = Tree::new();
+    let mut folders = vec![String::new()];
+    while let Some(folder) = folders.pop() {
+        for DirEntry { name, is_dir, len } in disk.list(&folder).unwrap() {
+            let path = if folder.is_empty() { name } else { format!("{folder}/{name}") };
+            if is_dir {
+                folders.push(path.clone());
+            }
+            let bytes = (!is_dir).then(|| read(&path));
+            assert_eq!(bytes.as_ref().map_or(0, Vec::len) as u64, len, "{path}");
+            tree.insert(path, bytes);
+        }
+    }
+    tree
+}
+
+/// The first path at which two trees differ, and how.
+fn difference(real: &Tree, other: &Tree) -> Option<String> {
+    let path = real.keys().chain(other.keys()).find(|path| real.get(*path) != other.get(*path))?;
+    let shown = |tree: &Tree| match tree.get(path) {
+        None => "nothing".to_owned(),
+        Some(None) => "a directory".to_owned(),
+        Some(Some(bytes)) => format!("{} bytes", bytes.len()),
+    };
+    let at = match (real.get(path), other.get(path)) {
+        (Some(Some(real)), Some(Some(other))) => real.iter().zip(other).position(|(real, other)| real != other),
+        _ => None,
+    };
+    Some(format!("{path}: {} instead of {}, from {at:?} on", shown(other), shown(real)))
+}
+
+fn real_tree(root: &Path) -> Tree {
+    tree(&mut DirectDisk::open(root).unwrap(), &|path| std::fs::read(root.join(path)).unwrap())
+}
+
+fn simulated_tree(disk: &mut FaultDisk) -> Tree {
+    let copy = disk.clone();
+    tree(disk, &|path| copy.bytes(path).unwrap())
+}
+
+/// Runs one chain after the other as a shard does.
+struct Player {
+    script: std::vec::IntoIter<Played>,
+    expected: Option<Played>,
+    op: u64,
+    seed: u64,
+    stop: StopHandle,
+}
+
+impl Player {
+    fn next(&mut self, actions: &mut Vec<Action<()>>) {
+        self.expected = self.script.next();
+        match &self.expected {
+            None => self.stop.stop(),
+            Some(Played { steps, .. }) => {
+                self.op += 1;
+                actions.push(Action::Io { op: OpId(self.op), steps: steps.clone().into() });
+            }
+        }
+    }
+}
+
+impl Decide for Player {
+    type Message = ();
+
+    fn handle(&mut self, _now: Now, event: Event<()>, actions: &mut Vec<Action<()>>) {
+        match event {
+            Event::FreeSpace { .. } if self.op == 0 => self.next(actions),
+            Event::Completed { op, result } => {
+                assert_eq!(op, OpId(self.op));
+                let Played { steps, outcome: expected, .. } = self.expected.take().expect("one chain is in flight");
+                let got = result.map_err(short);
+                assert!(got == expected, "seed {} on the ring: {steps:?}\n{got:?}\nfiles {expected:?}", self.seed);
+                self.next(actions);
+            }
+            Event::Stop => actions.push(Action::Stopped),
+            _ => {}
+        }
+    }
+
+    fn end_of_turn(&mut self, _now: Now, _actions: &mut Vec<Action<()>>) {}
+
+    fn next_deadline_us(&self) -> Option<u64> {
+        None
+    }
+}
+
+fn play_on_ring(root: &Path, script: Script, seed: u64) {
+    let stop = Stop::new().unwrap();
+    let player = Player { script: script.into_iter(), expected: None, op: 0, seed, stop: stop.handle() };
+    let listener = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    let files = DirectDisk::create(root).unwrap().into_files();
+    let exit = run(HostConfig::default(), listener, files, player, stop, |_| {}).unwrap();
+    assert!(matches!(exit, Exit::Stopped(_)), "{exit:?}");
+}
+
+/// A chain of its own on the simulated disk.
+fn as_chain(disk: &mut FaultDisk, op: OpId, steps: Vec<Step>) -> Outcome {
+    disk.submit(op, steps);
+    loop {
+        match disk.advance() {
+            Advance::Stepped => {}
+            Advance::Done(done, result) => {
+                assert_eq!(done, op);
+                return result.map_err(short);
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn the_simulated_disk_does_what_real_files_do() {
+    // Beside the test's program: on a real file system, unlike perhaps the system's own.
+    let program = std::env::current_exe().unwrap();
+    let mut errors = BTreeMap::<i32, usize>::new();
+    let times = std::env::var("CORELOG_SEEDS").ok().and_then(|times| times.parse::<u64>().ok());
+    for seed in 0..SCRIPTS * times.unwrap_or(1) {
+        let folder = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
+        let (called, ringed) = (folder.path().join("called"), folder.path().join("ringed"));
+        let (script, block) = write(&called, seed);
+        let mut stepped = FaultDisk::new(block, seed);
+        let mut chained = FaultDisk::new(block, seed);
+        for (number, Played { steps, outcome: expected, folder, entries }) in script.iter().enumerate() {
+            for got in [step_by_step(&mut stepped, steps), as_chain(&mut chained, OpId(number as u64), steps.clone())] {
+                assert!(got == *expected, "seed {seed} chain {number}: {steps:?}\n{got:?}\nfiles {expected:?}");
+            }
+            let listed = list(&mut stepped, folder);
+            assert!(listed == *entries, "seed {seed} chain {number}: {steps:?}\n{listed:?}\nfiles {entries:?}");
+            if let Err((_, errno)) = expected {
+                *errors.entry(*errno).or_default() += 1;
+            }
+        }
+        let expected = real_tree(&called);
+        assert_eq!(difference(&expected, &simulated_tree(&mut stepped)), None, "seed {seed}");
+        assert_eq!(difference(&expected, &simulated_tree(&mut chained)), None, "seed {seed}, chains");
+        play_on_ring(&ringed, script, seed);
+        assert_eq!(difference(&expected, &real_tree(&ringed)), None, "seed {seed}, on the ring");
+    }
+    let seen: Vec<i32> = errors.keys().copied().collect();
+    // ENOENT, EWOULDBLOCK, EEXIST, ENOTDIR, EISDIR, EINVAL, ENOTEMPTY
+    assert_eq!(seen, [2, 11, 17, 20, 21, 22, 39], "each error that steps can cause was caused: {errors:?}");
+}

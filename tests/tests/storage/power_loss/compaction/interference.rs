@@ -1,0 +1,197 @@
+//! What comes between a cleaning and its end: other settings, log starts that move, a disk that has no room, and less memory
+//! than there are keys.
+
+use corelog_shard::io::Event;
+use corelog_tests::sim::disk::Advance;
+use corelog_wire::api::delete_records::{
+    DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopic,
+};
+
+use super::*;
+
+const DELETE_RECORDS_VERSION: i16 = 2;
+
+fn set(key: &str, value: &str) -> MetadataRecord {
+    MetadataRecord::TopicConfig { topic_id: TOPIC, key: key.to_owned(), value: Some(value.to_owned()) }
+}
+
+/// As [`Broker::check_partition`], for a log that begins at `log_start`.
+fn check_from(broker: &mut Broker, log_start: i64) {
+    let found: BTreeMap<i64, Sent> = broker.read_all(0).into_iter().flat_map(|b| b.records).collect();
+    let sent = &broker.model.partitions[0].records;
+    assert!(found.iter().all(|(offset, record)| sent.get(offset) == Some(record)));
+    let late = |records: &BTreeMap<i64, Sent>| records.range(log_start..).map(|(_, r)| r.clone()).collect::<Vec<_>>();
+    assert_eq!(view(late(&found).iter()), view(late(sent).iter()), "from {log_start} on");
+}
+
+#[test]
+fn a_topic_may_stop_being_compacted_at_any_moment() {
+    for steps in 0..40 {
+        let mut broker = dirty(40, COMPACT, |_| ());
+        until_cleaned_file(&mut broker);
+        for _ in 0..steps {
+            broker.advance(&mut |_, _| {});
+        }
+        broker.node.propose(&[set("cleanup.policy", "delete")]);
+        broker.clean(&mut |_, _| {});
+        assert!(!has_cleaned_file(&broker), "after {steps} steps: {:?}", broker.node.disk.paths());
+        let cleanings = broker.node.shard().logs().cleaner_stats().cleanings;
+        broker.check();
+        broker.run(30, 12, &mut |_, _| {});
+        broker.clean(&mut |_, _| {});
+        assert_eq!(broker.node.shard().logs().cleaner_stats().cleanings, cleanings);
+        let disk = broker.node.disk.restart(steps);
+        let mut broker = broker.restart(disk);
+        broker.check();
+        broker.node.propose(&[set("cleanup.policy", "compact")]);
+        broker.clean(&mut |_, _| {});
+        assert!(broker.node.shard().logs().cleaner_stats().cleanings > 0);
+        broker.check();
+        broker.check_every_offset();
+    }
+}
+
+#[test]
+fn a_stop_waits_for_a_cleaning_that_still_reads() {
+    let mut broker = dirty(50, COMPACT, |_| ());
+    let node = &mut broker.node;
+    for _ in 0..2_000 {
+        if node.disk.kinds_in_flight().contains(&StepKind::Read) {
+            break;
+        }
+        if !node.advance() {
+            node.pass_us(100_000);
+        }
+    }
+    // It begins with the first segment, which a stop has nothing to write to.
+    node.disk.stall("00000000000000000000.log", node.disk.now_us() + 10_000_000);
+    assert_eq!(node.disk.kinds_in_flight(), [StepKind::Read], "a cleaning has begun");
+    node.stop();
+    while !node.has_stopped() {
+        let at_us = node.disk.next_completion_us().expect("a stop comes to its end");
+        if let Advance::Done(op, result) = node.disk.advance_to(at_us) {
+            node.event(Event::Completed { op, result });
+        }
+    }
+    assert_eq!(node.disk.kinds_in_flight(), [], "nothing is in flight behind a stop");
+}
+
+#[test]
+fn records_may_be_deleted_at_any_moment_of_a_cleaning() {
+    // Nobody may delete records of a topic that is only compacted.
+    let both: Settings<'_> = &[("cleanup.policy", "compact,delete")];
+    let settings = [&COMPACT[1..], both].concat();
+    for steps in 0..60 {
+        let mut broker = dirty(41, &settings, |_| ());
+        until_cleaned_file(&mut broker);
+        for _ in 0..steps {
+            broker.advance(&mut |_, _| {});
+        }
+        let end = broker.model.partitions[0].end;
+        let offset = 1 + broker.random.below(end as usize) as i64;
+        let partitions = [DeleteRecordsPartition { partition_index: 0, offset }];
+        let topics = [DeleteRecordsTopic { name: "compacted", partitions: (&partitions).into() }];
+        let request = DeleteRecordsRequest { topics: (&topics).into(), timeout_ms: 60_000 };
+        broker.node.send(broker.connection, DELETE_RECORDS_VERSION, &request);
+        let reply = loop {
+            if let Some(reply) = broker.node.reply(broker.connection) {
+                break reply;
+            }
+            assert!(broker.advance(&mut |_, _| {}), "it is answered: {:?}", broker.node.messages);
+        };
+        let response: DeleteRecordsResponse<'_> = decode(ApiKey::DeleteRecords, DELETE_RECORDS_VERSION, &reply);
+        let low = response.topics.first().unwrap().partitions.first().unwrap().low_watermark;
+        assert_eq!(low, offset);
+        let cut = broker.node.disk.restart(steps);
+        let model = broker.model.clone();
+        check_from(&mut Broker::start(cut, model, steps), offset);
+        broker.clean(&mut |_, _| {});
+        check_from(&mut broker, offset);
+        broker.run(40, 12, &mut |_, _| {});
+        broker.clean(&mut |_, _| {});
+        check_from(&mut broker, offset);
+        assert!(!has_cleaned_file(&broker), "after {steps} steps: {:?}", broker.node.disk.paths());
+        let disk = broker.stop(&mut |_, _| {});
+        check_from(&mut broker.restart(disk), offset);
+    }
+}
+
+#[test]
+fn a_deleted_key_stays_deleted_however_few_keys_fit_into_memory() {
+    let at_once: Settings<'_> = &[("delete.retention.ms", "0"), ("min.cleanable.dirty.ratio", "0.0")];
+    let others = COMPACT.iter().copied().filter(|(key, _)| at_once.iter().all(|(other, _)| other != key));
+    let settings: Vec<_> = others.chain(at_once.iter().copied()).collect();
+    for seed in 42..46 {
+        let room = |config: &mut BrokerConfig| config.cleaner.keys_bytes = 240;
+        let mut broker = dirty(seed, &settings, room);
+        for _ in 0..20 {
+            broker.clean(&mut |_, _| {});
+            broker.check();
+        }
+        assert!(broker.node.shard().logs().cleaner_stats().cleanings > 20);
+    }
+}
+
+#[test]
+fn what_was_in_the_way_of_a_cleaning_is_given_time_to_go() {
+    let slow = |config: &mut BrokerConfig| {
+        config.set("log.cleaner.io.max.bytes.per.second", "50000").unwrap();
+        config.set("log.cleaner.backoff.ms", "1000").unwrap();
+    };
+    let mut broker = dirty(47, COMPACT, slow);
+    let full = Fault { on: StepKind::Write, path: ".cleaned".to_owned(), skip: 0, times: u32::MAX, errno: ENOSPC };
+    broker.node.disk.inject(full);
+    for _ in 0..2 {
+        broker.node.messages.clear();
+        let mut rounds = 0;
+        while !broker.node.messages.iter().any(|(_, text)| text.contains("given up for now")) {
+            rounds += 1;
+            assert!(rounds < 1_000, "{:?}", broker.node.messages);
+            broker.pass_ms(100);
+            while broker.advance(&mut |_, _| {}) {}
+        }
+        assert!(rounds > 10, "it takes longer than the cleaner rests");
+        let read = broker.node.shard().logs().cleaner_stats().bytes_read;
+        for _ in 0..9 {
+            broker.pass_ms(100);
+            while broker.advance(&mut |_, _| {}) {}
+            assert_eq!(broker.node.shard().logs().cleaner_stats().bytes_read, read, "it is not read for nothing");
+        }
+    }
+    broker.check();
+}
+
+#[test]
+fn another_rate_counts_at_once() {
+    let rate = |value: &str| MetadataRecord::BrokerConfig {
+        key: "log.cleaner.io.max.bytes.per.second".to_owned(),
+        value: Some(value.to_owned()),
+    };
+    let mut broker = dirty(48, COMPACT, |_| ());
+    broker.node.propose(&[rate("1")]);
+    broker.clean(&mut |_, _| {});
+    let before = broker.node.shard().logs().cleaner_stats();
+    assert!(before.bytes_read > 0 && before.cleanings == 0, "{before:?}");
+    // Nothing waits at this one: time passes in few steps here.
+    broker.node.propose(&[rate("1000000000000")]);
+    broker.clean(&mut |_, _| {});
+    let after = broker.node.shard().logs().cleaner_stats();
+    assert!(after.cleanings > 0, "{after:?}");
+    broker.check();
+}
+
+#[test]
+fn blocks_may_be_larger_than_the_buffer_of_the_cleaner() {
+    let mut model = Model::new(49);
+    model.config = crate::power_loss::model::config(1 << 20, 16 << 20);
+    model.config.set("corelog.metadata.journal.file.bytes", "65536").unwrap();
+    model.config.set("log.cleaner.backoff.ms", "300").unwrap();
+    model.config.set("log.cleaner.io.buffer.size", "0").unwrap();
+    let mut broker = Broker::start(FaultDisk::new(4 * BLOCK, 49), model, 49);
+    let longer: Settings<'_> = &[("segment.bytes", "60000")];
+    broker.create(&[COMPACT, longer].concat());
+    broker.run(400, 12, &mut |_, _| {});
+    broker.clean(&mut |_, _| {});
+    assert!(broker.node.shard().logs().cleaner_stats().cleanings > 0);
+    broker.check();
+}
