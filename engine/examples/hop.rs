@@ -11,8 +11,8 @@ use corelog_engine::net::listener::Listener;
 use corelog_engine::node::{self, Member};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::stop::Stop;
-use corelog_shard::io::{Action, Event, Now};
-use corelog_shard::mesh::Seat;
+use corelog_shard::io::{Action, Event};
+use corelog_shard::types::{Now, ShardTopology};
 use nix::sys::resource::{UsageWho, getrusage};
 
 #[global_allocator]
@@ -25,7 +25,7 @@ const SECONDS: u64 = 3;
 static HOPS: AtomicU64 = AtomicU64::new(0);
 
 struct Player {
-    seat: Seat,
+    seat: ShardTopology,
     balls: u32,
     hops: u64,
     stopping: bool,
@@ -70,12 +70,12 @@ fn main() -> Fallible<()> {
     let balls = std::env::args().nth(1).map_or(Ok(1), |text| text.parse())?;
     let program = std::env::current_exe()?;
     let files = DirectDisk::create(&program.with_extension("data"))?.into_files().split(2)?;
-    let player = |(seat, files): (Seat, _)| Member {
+    let player = |(seat, files): (ShardTopology, _)| Member {
         decide: Player { seat, balls, hops: 0, stopping: false },
         files,
         cpu: Some(usize::from(seat.me.0)),
     };
-    let members = Seat::all(2).zip(files).map(player).collect();
+    let members = ShardTopology::all(2).zip(files).map(player).collect();
     let stop = Stop::new()?;
     let handle = stop.handle();
     let begun = Instant::now();

@@ -19,7 +19,8 @@ use corelog_engine::host::{self, Decide, HostConfig};
 use corelog_engine::net::listener::Listener;
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
-use corelog_shard::io::{Action, ConnectionId, Disk, Event, FileId, Now, OpId, OpenMode, Piece, Step};
+use corelog_shard::io::{Action, Disk, Event, FileId, OpId, OpenMode, Piece, Step};
+use corelog_shard::types::{ConnectionId, Now};
 use corelog_wire::buffer::AlignedBuf;
 use nix::poll::{PollFd, PollFlags};
 

@@ -14,12 +14,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, MEMORY_BYTES_MIN, SegmentReads};
-use corelog_shard::io::{Action, Event, LogLevel, Now};
-use corelog_shard::mesh::{Message, SHARDS_MAX};
+use corelog_shard::io::{Action, Event, LogLevel};
+use corelog_shard::mesh::Message;
 use corelog_shard::metrics::Figures;
 use corelog_shard::recovery::{self, StartOptions, StartReport};
 use corelog_shard::shard::{Shard, StartError, StartErrorKind};
 use corelog_shard::storage::write_back::TOPICS;
+use corelog_shard::types::{Now, SHARDS_MAX};
 
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
@@ -29,12 +30,11 @@ use crate::metrics::{Metrics, MetricsError, Panel, Phase};
 use crate::net::connections::ConnectionLimits;
 use crate::net::listener::{ListenError, Listener};
 use crate::node::{self, Member};
-use crate::runtime::clock;
 use crate::runtime::disk::DirectDisk;
 use crate::runtime::file::DiskFiles;
-use crate::runtime::limits;
 use crate::runtime::ring::Features;
 use crate::runtime::stop::Stop;
+use crate::runtime::{clock, limits};
 
 /// How long a start waits for the lock of the data directory: a killed broker's last writes hold it for a moment.
 const LOCK_WAIT: Duration = Duration::from_secs(10);

@@ -14,9 +14,9 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
-use corelog_shard::io::{Action, Event, LogLevel, Now};
-use corelog_shard::mesh::Seat;
+use corelog_shard::io::{Action, Event, LogLevel};
 use corelog_shard::metrics::Figures;
+use corelog_shard::types::{Now, ShardTopology};
 
 use crate::metrics::{HostFigures, Panel, Phase, Scrape};
 use crate::net::connections::{Arrival, Connections, Happened, PLACES};
@@ -25,15 +25,13 @@ use crate::net::door::{Order, Reception};
 use crate::net::listener::{Accepted, Acceptor, Listener};
 pub use crate::net::quota::ConnectionQuota;
 use crate::net::quota::Gate;
-use crate::runtime::clock;
-use crate::runtime::executor;
 use crate::runtime::file::{DiskFiles, FileOps};
 use crate::runtime::frame_memory::FrameMemory;
-use crate::runtime::limits;
 use crate::runtime::mesh::Post;
 use crate::runtime::provided::CHUNK_BYTES;
 use crate::runtime::ring::{Completion, Features, Ring, Token};
 use crate::runtime::stop::Stop;
+use crate::runtime::{clock, executor, limits};
 
 /// The exit status of a process whose shard could not go on: [`Exit::Fatal`].
 pub const EXIT_FATAL: i32 = 70;
@@ -198,13 +196,13 @@ pub fn run<D: Decide>(
     warn_of_short_memory(&config, &memory);
     let address = listener.address();
     let company = Company::Alone { acceptor: Acceptor::new(listener), gate: gate(&config), stop };
-    run_among(&config, Seat::ALONE, company, memory, files, decide, || ready(address))
+    run_among(&config, ShardTopology::ALONE, company, memory, files, decide, || ready(address))
 }
 
 /// Runs a host on the calling thread until it stops; among others, or alone.
 pub(crate) fn run_among<D: Decide>(
     config: &HostConfig,
-    seat: Seat,
+    seat: ShardTopology,
     company: Company<D::Message>,
     memory: FrameMemory,
     files: DiskFiles,
@@ -284,7 +282,7 @@ struct Host<D: Decide> {
 impl<D: Decide> Host<D> {
     fn new(
         config: &HostConfig,
-        seat: Seat,
+        seat: ShardTopology,
         company: Company<D::Message>,
         memory: FrameMemory,
         files: DiskFiles,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 
-use corelog_shard::mesh::{Seat, ShardIndex};
+use corelog_shard::types::{ShardId, ShardTopology};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
@@ -75,8 +75,8 @@ enum News {
 
 /// How a host's thread speaks to the door, whatever becomes of it.
 struct Voice {
-    shard: ShardIndex,
-    news: Sender<(ShardIndex, News)>,
+    shard: ShardId,
+    news: Sender<(ShardId, News)>,
     rung: Arc<EventFd>,
 }
 
@@ -102,7 +102,7 @@ struct Node {
     stop: Stop,
     receptions: Vec<Arc<Reception>>,
     threads: Vec<JoinHandle<()>>,
-    news: Receiver<(ShardIndex, News)>,
+    news: Receiver<(ShardId, News)>,
     /// Readable when there is news.
     rung: Arc<EventFd>,
     counts: Counts,
@@ -148,7 +148,7 @@ impl Node {
             metrics: config.metrics.clone(),
         };
         let posts = Post::<D::Message>::all(&bells);
-        let shares = Seat::all(count as u32).zip(posts).zip(memories);
+        let shares = ShardTopology::all(count as u32).zip(posts).zip(memories);
         for (member, ((seat, post), memory)) in members.into_iter().zip(shares) {
             let config = HostConfig { cpu: member.cpu, ..config.clone() };
             let reception = Arc::clone(&node.receptions[usize::from(seat.me.0)]);
@@ -221,7 +221,7 @@ impl Node {
     }
 
     /// Takes in what a host says. Returns how the node ends, when it does so at once.
-    fn heard(&mut self, shard: ShardIndex, news: News) -> Option<Result<Exit, HostError>> {
+    fn heard(&mut self, shard: ShardId, news: News) -> Option<Result<Exit, HostError>> {
         match news {
             News::Runs => self.starting -= 1,
             News::Ended(Ok(Exit::Stopped(counts))) => {

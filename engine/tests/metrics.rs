@@ -16,9 +16,9 @@ use corelog_engine::node::{self, Member};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
-use corelog_shard::io::{Action, Event, Now};
-use corelog_shard::mesh::Seat;
+use corelog_shard::io::{Action, Event};
 use corelog_shard::metrics::{Figures, PartitionCounts, TopicFigures};
+use corelog_shard::types::{Now, ShardTopology};
 use corelog_wire::ids::TopicId;
 
 const ANY_PORT: &str = "127.0.0.1:0";
@@ -86,13 +86,13 @@ impl Node {
         let files = DirectDisk::open(data.path()).unwrap().into_files().split(shards as usize).unwrap();
         let (reached, was_reached) = mpsc::channel();
         let mut opens = Vec::new();
-        let member = |(seat, files): (Seat, _)| {
+        let member = |(seat, files): (ShardTopology, _)| {
             let (open, opened) = mpsc::channel();
             opens.push(open);
             let shard = usize::from(seat.me.0);
             Member { decide: Stand { shard, reached: reached.clone(), opened, stopping: false }, files, cpu: None }
         };
-        let members = Seat::all(shards).zip(files).map(member).collect();
+        let members = ShardTopology::all(shards).zip(files).map(member).collect();
         let config = HostConfig { features, metrics: Some(panel.clone()), ..HostConfig::default() };
         let listener = Listener::bind(ANY_PORT.parse().unwrap()).unwrap();
         let stop = Stop::new().unwrap();

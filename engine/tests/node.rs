@@ -18,8 +18,8 @@ use corelog_engine::node::{self, Member};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
-use corelog_shard::io::{Action, ConnectionId, Disk, Event, FileId, Now, OpId, OpenMode, Piece, Step};
-use corelog_shard::mesh::{Seat, ShardIndex};
+use corelog_shard::io::{Action, Disk, Event, FileId, OpId, OpenMode, Piece, Step};
+use corelog_shard::types::{ConnectionId, Now, ShardId, ShardTopology};
 use echo::{Client, HEAD, Random, request};
 
 const MIB: usize = 1 << 20;
@@ -69,7 +69,7 @@ impl Gate {
 
 /// Answers requests by their command, some of them through other shards.
 struct Relay {
-    seat: Seat,
+    seat: ShardTopology,
     gate: Arc<Gate>,
     open: BTreeMap<ConnectionId, ()>,
     closed: u64,
@@ -88,7 +88,7 @@ struct Relay {
 type Actions = Vec<Action<Message>>;
 
 impl Relay {
-    fn new(seat: Seat, gate: &Arc<Gate>) -> Self {
+    fn new(seat: ShardTopology, gate: &Arc<Gate>) -> Self {
         let zeros = vec![0; seat.shards as usize];
         Self {
             seat,
@@ -117,7 +117,7 @@ impl Relay {
             b'E' => Self::reply(actions, connection, frame),
             // Echo through this shard.
             b'A' => {
-                let to = ShardIndex(u16::from(frame[1]) % self.seat.shards as u16);
+                let to = ShardId(u16::from(frame[1]) % self.seat.shards as u16);
                 if to == self.seat.me {
                     return Self::reply(actions, connection, frame);
                 }
@@ -146,7 +146,7 @@ impl Relay {
         }
     }
 
-    fn message(&mut self, from: ShardIndex, message: Message, actions: &mut Actions) {
+    fn message(&mut self, from: ShardId, message: Message, actions: &mut Actions) {
         let index = usize::from(from.0);
         match message {
             Message::Ask { number, connection, frame } => {
@@ -226,7 +226,7 @@ impl Node {
         let listener = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let data = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         let mut disk = DirectDisk::open(data.path()).unwrap();
-        for seat in Seat::all(shards) {
+        for seat in ShardTopology::all(shards) {
             let path = format!("shard-{}", seat.me.0);
             std::fs::write(data.path().join(&path), format!("{:4096}", seat.me.0)).unwrap();
             disk.run(Step::Open { file: FileId(u64::from(seat.me.0) << 48 | 1), path, mode: OpenMode::READ }).unwrap();
@@ -234,7 +234,7 @@ impl Node {
         let gate = Arc::new(Gate::default());
         let files = disk.into_files().split(shards as usize).unwrap();
         let member = |(seat, files)| Member { decide: Relay::new(seat, &gate), files, cpu: None };
-        let members = Seat::all(shards).zip(files).map(member).collect();
+        let members = ShardTopology::all(shards).zip(files).map(member).collect();
         let (ready, is_ready) = mpsc::channel();
         let stop = Stop::new().unwrap();
         let handle = stop.handle();

@@ -40,10 +40,10 @@ use self::sweep::Sweeps;
 pub(crate) use self::writes::Waiter;
 use self::writes::{Change, ChangeSet, Write, Writes};
 use crate::config::BrokerConfig;
+use crate::context::Context;
 use crate::io::{Action, LogLevel};
 use crate::limits;
-use crate::server::Context;
-use crate::server::connection::RequestId;
+use crate::types::RequestId;
 
 /// The topic that coordinators keep groups and offsets in.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";

@@ -4,57 +4,16 @@
 //! wait comes back to the same file when its time has come. Handlers know nothing of connections and their order; that
 //! is the front's.
 
-pub(crate) mod alter_client_quotas;
-pub(crate) mod alter_configs;
-pub(crate) mod alter_partition_reassignments;
-pub(crate) mod alter_replica_log_dirs;
-pub(crate) mod api_versions;
-pub(crate) mod config_changes;
-pub(crate) mod create_acls;
-pub(crate) mod create_partitions;
-pub(crate) mod create_topics;
-pub(crate) mod delete_acls;
-pub(crate) mod delete_groups;
-pub(crate) mod delete_records;
-pub(crate) mod delete_topics;
-pub(crate) mod describe_acls;
-pub(crate) mod describe_client_quotas;
-pub(crate) mod describe_cluster;
-pub(crate) mod describe_configs;
-pub(crate) mod describe_groups;
-pub(crate) mod describe_log_dirs;
-pub(crate) mod describe_producers;
-pub(crate) mod describe_quorum;
-pub(crate) mod describe_topic_partitions;
-pub(crate) mod describe_user_scram_credentials;
-pub(crate) mod elect_leaders;
-pub(crate) mod fetch;
-pub(crate) mod find_coordinator;
-pub(crate) mod get_telemetry_subscriptions;
-mod groups;
-pub(crate) mod heartbeat;
-pub(crate) mod incremental_alter_configs;
-pub(crate) mod init_producer_id;
-pub(crate) mod join_group;
-pub(crate) mod leave_group;
-pub(crate) mod list_config_resources;
-pub(crate) mod list_groups;
-pub(crate) mod list_offsets;
-pub(crate) mod list_partition_reassignments;
-pub(crate) mod list_transactions;
-pub(crate) mod metadata;
-pub(crate) mod offset_commit;
-pub(crate) mod offset_delete;
-pub(crate) mod offset_fetch;
-pub(crate) mod offset_for_leader_epoch;
-pub(crate) mod produce;
-pub(crate) mod push_telemetry;
-pub(crate) mod reply;
-pub(crate) mod sharing;
-pub(crate) mod sync_group;
-pub(crate) mod turn;
-pub(crate) mod unregister_broker;
-pub(crate) mod update_features;
+pub(crate) mod cluster;
+pub(crate) mod configs;
+pub(crate) mod groups;
+pub(crate) mod records;
+pub(crate) mod response;
+pub(crate) mod security;
+pub(crate) mod subrequest;
+pub(crate) mod telemetry;
+pub(crate) mod topics;
+pub(crate) mod write_permit;
 
 use alloc::format;
 use alloc::string::String;
@@ -69,13 +28,16 @@ use corelog_wire::frame::{FrameMemory, encode_response, encode_response_in, enco
 use corelog_wire::header::RequestHeader;
 use corelog_wire::message::Message;
 
+use crate::handlers::records::init_producer_id::ProducerIds;
+use crate::handlers::topics::metadata::TopicCreation;
 use crate::io::{FileRange, Piece, Pieces};
 use crate::limits;
-use crate::mesh::ShardIndex;
+use crate::partition::fetch_session::FetchSessions;
 use crate::quota::Client;
 use crate::storage::{AckPoint, PartitionId, ReadId};
-use reply::Frame;
-use turn::{Turn, Unstarted};
+use crate::types::ShardId;
+use response::Frame;
+use write_permit::{Turn, Unstarted};
 
 /// No address.
 pub(crate) const NOBODY: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
@@ -219,9 +181,9 @@ pub(crate) enum Outcome {
     /// The client expects no answer.
     Silent,
     /// Results for the shard whose request it is.
-    Share(sharing::ShareAnswer),
+    Share(subrequest::ShareAnswer),
     /// This shard has to handle it: the one with the metadata log, or the one that coordinates the group.
-    Elsewhere(ShardIndex),
+    Elsewhere(ShardId),
     /// The connection is to be closed, for this reason.
     Close(String),
     /// It goes on when one of these things has happened.
@@ -230,7 +192,7 @@ pub(crate) enum Outcome {
     /// monotonic clock has come.
     NotYet(Option<u64>),
     /// It goes on when the log has room, before anything that came later.
-    NoRoom(produce::Unfinished),
+    NoRoom(records::produce::Unfinished),
 }
 
 /// What a request waits for. Its handler is called for each of these as it comes.
@@ -247,7 +209,7 @@ pub(crate) struct Wait {
     /// Changes of the metadata.
     pub(crate) proposals: Vec<ProposalId>,
     /// Other shards, for their share of the request's frame.
-    pub(crate) shares: Vec<ShardIndex>,
+    pub(crate) shares: Vec<ShardId>,
     /// About how many bytes the request holds meanwhile.
     pub(crate) weight: usize,
 }
@@ -256,53 +218,53 @@ pub(crate) struct Wait {
 #[derive(Debug)]
 pub(crate) enum Parked {
     /// For its records to be durable.
-    Produce(produce::Pending),
+    Produce(records::produce::Pending),
     /// For records, for its turn, or for the disk.
-    Fetch(fetch::Pending),
+    Fetch(records::fetch::Pending),
     /// For the disk.
-    ListOffsets(list_offsets::Pending),
+    ListOffsets(records::list_offsets::Pending),
     /// For topics that it created.
-    Metadata(metadata::Pending),
+    Metadata(topics::metadata::Pending),
     /// For topics to be created.
-    CreateTopics(create_topics::Pending),
+    CreateTopics(topics::create_topics::Pending),
     /// For partitions to be created.
-    CreatePartitions(create_partitions::Pending),
+    CreatePartitions(topics::create_partitions::Pending),
     /// For topics to be deleted.
-    DeleteTopics(delete_topics::Pending),
+    DeleteTopics(topics::delete_topics::Pending),
     /// For its log starts to be durable.
-    DeleteRecords(delete_records::Pending),
+    DeleteRecords(records::delete_records::Pending),
     /// For other shards.
-    OffsetForLeaderEpoch(offset_for_leader_epoch::Pending),
+    OffsetForLeaderEpoch(records::offset_for_leader_epoch::Pending),
     /// For other shards.
-    DescribeLogDirs(describe_log_dirs::Pending),
+    DescribeLogDirs(cluster::describe_log_dirs::Pending),
     /// For the topic of the coordinators.
-    FindCoordinator(find_coordinator::Pending),
+    FindCoordinator(groups::find_coordinator::Pending),
     /// For other shards.
-    DescribeProducers(describe_producers::Pending),
+    DescribeProducers(records::describe_producers::Pending),
     /// For a block of producer ids.
-    InitProducerId(init_producer_id::Pending),
+    InitProducerId(records::init_producer_id::Pending),
     /// For settings to be changed.
-    ConfigChanges(config_changes::Pending),
+    ConfigChanges(configs::config_changes::Pending),
     /// For its group to be complete.
-    JoinGroup(join_group::Pending),
+    JoinGroup(groups::join_group::Pending),
     /// For its assignment.
-    SyncGroup(sync_group::Pending),
+    SyncGroup(groups::sync_group::Pending),
     /// For its offsets to be durable.
-    OffsetCommit(offset_commit::Pending),
+    OffsetCommit(groups::offset_commit::Pending),
     /// For other shards.
-    OffsetFetch(offset_fetch::Pending),
+    OffsetFetch(groups::offset_fetch::Pending),
     /// For the commits before it to be durable.
-    UnstableOffsets(offset_fetch::Unstable),
+    UnstableOffsets(groups::offset_fetch::Unstable),
     /// For its tombstones to be durable.
-    OffsetDelete(offset_delete::Pending),
+    OffsetDelete(groups::offset_delete::Pending),
     /// For other shards.
-    DescribeGroups(describe_groups::Pending),
+    DescribeGroups(groups::describe_groups::Pending),
     /// For other shards.
-    ListGroups(list_groups::Pending),
+    ListGroups(groups::list_groups::Pending),
     /// For its tombstones to be durable, and for other shards.
-    DeleteGroups(delete_groups::Pending),
+    DeleteGroups(groups::delete_groups::Pending),
     /// For limits to be changed.
-    AlterClientQuotas(alter_client_quotas::Pending),
+    AlterClientQuotas(configs::alter_client_quotas::Pending),
     /// For its turn to change metadata.
     Change(Unstarted),
     /// For another shard, which handles all of it.
@@ -313,4 +275,22 @@ pub(crate) enum Parked {
 pub(crate) fn deadline_us(now_us: u64, wait_ms: i64) -> u64 {
     let wait_ms = u64::try_from(wait_ms).unwrap_or(0).min(limits::WAIT_MS_MAX);
     now_us.saturating_add(wait_ms * 1_000)
+}
+
+/// Who this broker is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Identity {
+    /// The cluster's id, as clients see it.
+    pub cluster_id: String,
+    /// This node's id.
+    pub node_id: i32,
+}
+
+/// What handlers share and keep from one request to the next.
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) identity: Identity,
+    pub(crate) sessions: FetchSessions,
+    pub(crate) producer_ids: ProducerIds,
+    pub(crate) creation: TopicCreation,
 }

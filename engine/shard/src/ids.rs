@@ -3,7 +3,7 @@
 //! Invariant: neither an [`OpId`] nor a [`FileId`] is given out twice in the life of a shard.
 
 use crate::io::{FileId, OpId};
-use crate::mesh::ShardIndex;
+use crate::types::ShardId;
 use corelog_wire::ids::TopicId;
 
 /// How far apart the ids of two shards begin: no shard ever gives out so many.
@@ -23,7 +23,7 @@ impl Ids {
     }
 
     /// A source for a shard of several, whose ids no other shard gives out.
-    pub const fn of_shard(shard: ShardIndex) -> Self {
+    pub const fn of_shard(shard: ShardId) -> Self {
         let first = shard.0 as u64 * PER_SHARD;
         Self { ops: first, files: first }
     }
@@ -63,6 +63,6 @@ mod tests {
         let mut ids = Ids::new();
         assert_ne!(ids.op(), ids.op());
         assert_ne!(ids.file(), ids.file());
-        assert_eq!(Ids::of_shard(ShardIndex(3)).file().shard(), ShardIndex(3));
+        assert_eq!(Ids::of_shard(ShardId(3)).file().shard(), ShardId(3));
     }
 }

@@ -8,7 +8,8 @@
 //! recognised; completions arrive in any order; what depends on order is sequenced by the shard.
 
 use crate::config::ConnectionBounds;
-use crate::mesh::{Message, ShardIndex};
+use crate::mesh::Message;
+use crate::types::{ConnectionId, ShardId};
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -19,23 +20,14 @@ use smallvec::SmallVec;
 /// Writes that are not durable reach the device in pieces of this size; see [`Step::Write`].
 pub const WRITE_PIECE_BYTES: u64 = 1 << 20;
 
-/// The time as the host read it when it handed over an event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Now {
-    /// Microseconds on a clock that never goes back; for deadlines.
-    pub monotonic_us: u64,
-    /// Milliseconds since the Unix epoch, which an operator may set to anything; for timestamps and retention.
-    pub wall_ms: i64,
-}
-
 /// One asynchronous file operation in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);
 
 impl OpId {
     /// The shard that asked for it.
-    pub fn shard(self) -> ShardIndex {
-        ShardIndex((self.0 >> 48) as u16)
+    pub fn shard(self) -> ShardId {
+        ShardId((self.0 >> 48) as u16)
     }
 }
 
@@ -45,20 +37,8 @@ pub struct FileId(pub u64);
 
 impl FileId {
     /// The shard that opened it, or for which it was opened.
-    pub fn shard(self) -> ShardIndex {
-        ShardIndex((self.0 >> 48) as u16)
-    }
-}
-
-/// A client connection. Chosen by the host, which uses none again before 2^28 others; the upper 16 bits are the shard that
-/// it belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ConnectionId(pub u64);
-
-impl ConnectionId {
-    /// The shard whose connection it is.
-    pub fn shard(self) -> ShardIndex {
-        ShardIndex((self.0 >> 48) as u16)
+    pub fn shard(self) -> ShardId {
+        ShardId((self.0 >> 48) as u16)
     }
 }
 
@@ -100,7 +80,7 @@ pub enum Event<M = Message> {
     /// Another shard of this node has sent something with [`Action::Send`].
     Message {
         /// Which one.
-        from: ShardIndex,
+        from: ShardId,
         /// What.
         message: M,
     },
@@ -146,7 +126,7 @@ pub enum Action<M = Message> {
     /// Hand this to another shard of the node. What one shard sends to another arrives, once and in order.
     Send {
         /// To whom.
-        to: ShardIndex,
+        to: ShardId,
         /// What.
         message: M,
     },

@@ -9,6 +9,7 @@
 extern crate alloc;
 
 pub mod config;
+mod context;
 mod coordinator;
 mod handlers;
 pub mod ids;
@@ -21,7 +22,8 @@ mod partition;
 mod pattern;
 mod quota;
 pub mod recovery;
-pub mod server;
+mod server;
 pub mod shard;
 pub mod storage;
 mod telemetry;
+pub mod types;

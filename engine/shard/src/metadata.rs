@@ -7,9 +7,10 @@
 //! Fault model: that of the journal and of `copies`. Every entry is written at level fsync.
 
 use crate::ids::Ids;
-use crate::io::{Action, FileId, IoError, LogLevel, Now, OpId, Step, may_pass};
+use crate::io::{Action, FileId, IoError, LogLevel, OpId, Step, may_pass};
 use crate::storage::ab_file::{Copy, Kind};
 use crate::storage::journal::{Durability, EntryKind, Journal, JournalError, NewEntry};
+use crate::types::Now;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;

@@ -13,12 +13,12 @@
 //!   lasts. What cannot be sent yet is not read yet.
 //! - One call does a bounded amount of work; what is left over makes [`Front::next_deadline_us`] the present.
 
-mod changes;
 pub(crate) mod connection;
 mod dispatch;
 mod idle;
+mod metadata_writes;
 mod reading;
-mod shares;
+mod scatter_gather;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -30,28 +30,27 @@ use core::net::SocketAddr;
 use bytes::Bytes;
 use corelog_replication::metadata::TopicImage;
 use corelog_wire::api_key::ApiKey;
-use corelog_wire::frame::FrameMemory;
 
 use crate::config::BrokerConfig;
+use crate::context::Context;
 use crate::coordinator::Coordinator;
 use crate::coordinator::numbers::GroupNumbers;
-use crate::handlers::init_producer_id::ProducerIds;
-use crate::handlers::metadata::TopicCreation;
-use crate::handlers::produce::Unfinished;
-use crate::handlers::{Call, Outcome, Parked, Wait};
-use crate::io::{Action, ConnectionId, FileId, LogLevel, Now, Pieces};
+use crate::handlers::records::init_producer_id::ProducerIds;
+use crate::handlers::records::produce::Unfinished;
+use crate::handlers::topics::metadata::TopicCreation;
+use crate::handlers::{Call, Identity, Outcome, Parked, Shared, Wait};
+use crate::io::{Action, FileId, LogLevel, Pieces};
 use crate::limits;
-use crate::mesh::Seat;
-use crate::metadata::Metadata;
 use crate::metrics::{FrontFigures, Requests};
 use crate::partition::fetch_session::FetchSessions;
 use crate::partition::purgatory::{AwaitedRead, Purgatory};
-use crate::quota::{Kind as QuotaKind, Quotas};
-use crate::server::connection::{Connection, RequestId};
-use crate::storage::{Fetched, Logs, Progress};
+use crate::quota::Kind as QuotaKind;
+use crate::server::connection::Connection;
+use crate::storage::{Fetched, Progress};
 use crate::telemetry::Telemetry;
-use changes::Changes;
-use shares::LentFrames;
+use crate::types::{ConnectionId, RequestId};
+use metadata_writes::Changes;
+use scatter_gather::LentFrames;
 
 /// Whose answers may be large: one at a time for clients that do not read.
 const LARGE_ANSWERS: [ApiKey; 9] = [
@@ -65,50 +64,6 @@ const LARGE_ANSWERS: [ApiKey; 9] = [
     ApiKey::DescribeClientQuotas,
     ApiKey::DescribeUserScramCredentials,
 ];
-
-/// What the front works with, lent to it for one call.
-pub struct Context<'a> {
-    /// The time of the event.
-    pub now: Now,
-    /// The shard's place in its node.
-    pub seat: Seat,
-    /// The partitions of this shard.
-    pub logs: &'a mut Logs,
-    /// The cluster's metadata.
-    pub metadata: &'a mut Metadata,
-    /// What clients use of their quotas.
-    pub(crate) quotas: &'a mut Quotas,
-    /// The broker's configuration.
-    pub config: &'a BrokerConfig,
-    /// Memory for answers.
-    pub(crate) answers: &'a mut FrameMemory,
-    /// What the host has to do.
-    pub actions: &'a mut Vec<Action>,
-}
-
-impl Context<'_> {
-    fn log(&mut self, level: LogLevel, message: String) {
-        self.actions.push(Action::Log { level, message });
-    }
-}
-
-/// Who this broker is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
-    /// The cluster's id, as clients see it.
-    pub cluster_id: String,
-    /// This node's id.
-    pub node_id: i32,
-}
-
-/// What handlers share and keep from one request to the next.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) identity: Identity,
-    pub(crate) sessions: FetchSessions,
-    pub(crate) producer_ids: ProducerIds,
-    pub(crate) creation: TopicCreation,
-}
 
 /// Who waits for room in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -288,7 +243,7 @@ impl Front {
                 if pending.advanced(cx.logs, index) {
                     self.fetch_is_due(cx, id);
                 } else if let Some(bytes) = pending.news_for_home() {
-                    shares::tell(cx, id, bytes);
+                    scatter_gather::tell(cx, id, bytes);
                 }
             }
         }
@@ -334,7 +289,7 @@ impl Front {
                     self.fetch_is_due(cx, id);
                     continue;
                 }
-                pending.silent().for_each(|owner| shares::forget(cx, owner, id));
+                pending.silent().for_each(|owner| scatter_gather::forget(cx, owner, id));
                 if pending.give_up_shares() {
                     self.answer_fetch(cx, id);
                 }
@@ -525,7 +480,7 @@ impl Front {
 
     /// Does what a handler decided, but for sending: that is [`Self::flush`]'s.
     fn settle(&mut self, cx: &mut Context<'_>, id: RequestId, frame: &Bytes, outcome: Outcome) {
-        if !cx.seat.is_home_of(id.connection) {
+        if !cx.seat.owns_connection(id.connection) {
             return self.settle_share(cx, id, frame, outcome);
         }
         let Some(connection) = self.connections.get_mut(&id.connection).filter(|connection| !connection.is_closing())
@@ -738,7 +693,7 @@ impl Front {
         while let Some((request, parked)) = self.purgatory.take_any_of(id) {
             if let Parked::Fetch(pending) = parked {
                 for owner in pending.awaited() {
-                    shares::forget(cx, owner, request);
+                    scatter_gather::forget(cx, owner, request);
                 }
                 self.read_bytes -= pending.held_bytes();
                 for found in pending.in_place() {

@@ -7,17 +7,18 @@
 //! the end of a turn, after everything that the turn brought was appended; a stop answers clients first, on all shards, then
 //! writes back, then closes the journals, and only then says so in the superblock.
 
-mod peers;
+mod shard_sync;
 
 use crate::config::{BrokerConfig, ConnectionBounds, TopicConfig, is_inert, is_inert_for_groups};
+use crate::context::Context;
 pub use crate::coordinator::numbers::{CommittedOffset, GroupNumbers};
-use crate::io::{Action, Event, IoError, LogLevel, Now, OpId};
-use crate::mesh::Seat;
+use crate::io::{Action, Event, IoError, LogLevel, OpId};
 use crate::metadata::{Applied, Metadata};
 use crate::quota::Quotas;
-use crate::server::{Context, Front};
+use crate::server::Front;
 use crate::storage::superblock::Superblock;
 use crate::storage::{Logs, Volume};
+use crate::types::{Now, ShardTopology};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -32,7 +33,7 @@ use corelog_replication::metadata::{
 use corelog_replication::quorum::{ProposalId, ProposeError};
 use corelog_wire::frame::FrameMemory;
 
-use peers::Peers;
+use shard_sync::Peers;
 
 /// How often one turn goes round while its parts give each other work. What is left then comes in the next turn.
 const ROUNDS_MAX: usize = 8;
@@ -68,7 +69,7 @@ enum Stop {
 
 /// See the module's description.
 pub struct Shard {
-    seat: Seat,
+    seat: ShardTopology,
     config: BrokerConfig,
     node: BrokerId,
     logs: Logs,
@@ -89,7 +90,7 @@ pub struct Shard {
 impl Shard {
     /// Puts the recovered parts together.
     pub(crate) fn new(
-        seat: Seat,
+        seat: ShardTopology,
         config: BrokerConfig,
         logs: Logs,
         metadata: Metadata,
@@ -123,7 +124,7 @@ impl Shard {
     }
 
     /// Its place among the shards of the node.
-    pub fn seat(&self) -> Seat {
+    pub fn seat(&self) -> ShardTopology {
         self.seat
     }
 
@@ -513,7 +514,7 @@ pub(crate) fn topic_config(config: &BrokerConfig, topic: &TopicImage, actions: &
 /// Adds the partitions of a topic that this node leads and this shard owns, from `first` on.
 pub(crate) fn create_partitions(
     logs: &mut Logs,
-    seat: Seat,
+    seat: ShardTopology,
     topic: &TopicImage,
     first: PartitionIndex,
     node: BrokerId,

@@ -13,7 +13,8 @@ use std::fmt;
 use std::net::{SocketAddr, TcpStream};
 
 use bytes::Bytes;
-use corelog_shard::io::{ConnectionId, FileId};
+use corelog_shard::io::FileId;
+use corelog_shard::types::ConnectionId;
 use corelog_wire::encoder::Segments;
 use corelog_wire::frame::{FrameError, frame_length};
 use corelog_wire::limits::FRAME_PREFIX_BYTES;

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::{SocketAddr, TcpStream};
 
 use bytes::Bytes;
-use corelog_shard::io::{ConnectionId, FileId};
-use corelog_shard::mesh::ShardIndex;
+use corelog_shard::io::FileId;
+use corelog_shard::types::{ConnectionId, ShardId};
 use corelog_wire::encoder::Segments;
 
 use super::admission::Admission;
@@ -161,7 +161,7 @@ pub(crate) struct Connections {
     kept: usize,
     /// Those that came faster than the quota's rates.
     put_off: PutOff<(TcpStream, SocketAddr, Pass)>,
-    shard: ShardIndex,
+    shard: ShardId,
     serial: u64,
     sweep_at_us: Option<u64>,
     /// The last sweep that was due was put off.
@@ -171,7 +171,7 @@ pub(crate) struct Connections {
 }
 
 impl Connections {
-    pub(crate) fn new(limits: ConnectionLimits, memory: FrameMemory, shard: ShardIndex) -> Self {
+    pub(crate) fn new(limits: ConnectionLimits, memory: FrameMemory, shard: ShardId) -> Self {
         Self {
             limits,
             slab: Slab::new(),

@@ -1,6 +1,6 @@
 //! The two clocks that the shard is told.
 
-use corelog_shard::io::Now;
+use corelog_shard::types::Now;
 use nix::time::{ClockId, clock_gettime};
 
 /// Reads both clocks. Monotonic time is the kernel's `CLOCK_MONOTONIC`, on which the ring's timer runs too.

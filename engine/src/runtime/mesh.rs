@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use corelog_shard::mesh::ShardIndex;
+use corelog_shard::types::ShardId;
 
 use super::bell::Bell;
 use super::slot::Slot;
@@ -84,14 +84,14 @@ struct Desk<M> {
 
 /// One host's end of the mesh.
 pub(crate) struct Post<M> {
-    me: ShardIndex,
+    me: ShardId,
     mesh: Arc<Mesh<M>>,
     /// Messages of this turn, by receiver.
     outgoing: Box<[VecDeque<M>]>,
     /// Whom they are for.
-    addressed: Vec<ShardIndex>,
+    addressed: Vec<ShardId>,
     /// Batches that were taken and are not read to their end, at most one of each sender.
-    arrived: VecDeque<(ShardIndex, Box<Batch<M>>)>,
+    arrived: VecDeque<(ShardId, Box<Batch<M>>)>,
     /// The bell was rung, and the mailboxes were not looked at since.
     due: bool,
 }
@@ -106,7 +106,7 @@ impl<M> Post<M> {
         };
         let mesh = Arc::new(Mesh { desks: bells.iter().map(desk).collect() });
         let post = |me| Self {
-            me: ShardIndex(me),
+            me: ShardId(me),
             mesh: Arc::clone(&mesh),
             outgoing: bells.iter().map(|_| VecDeque::new()).collect(),
             addressed: Vec::new(),
@@ -117,7 +117,7 @@ impl<M> Post<M> {
     }
 
     /// Takes a message to another shard. It leaves with [`Post::hand_over`].
-    pub(crate) fn send(&mut self, to: ShardIndex, message: M) {
+    pub(crate) fn send(&mut self, to: ShardId, message: M) {
         assert!(to != self.me, "a shard sends nothing to itself");
         let outgoing = &mut self.outgoing[usize::from(to.0)];
         if outgoing.is_empty() {
@@ -157,14 +157,14 @@ impl<M> Post<M> {
                 bits &= bits - 1;
                 // Its sender may have taken it back, to put it there with more.
                 if let Some(batch) = desk.from[sender].take() {
-                    self.arrived.push_back((ShardIndex(sender as u16), batch));
+                    self.arrived.push_back((ShardId(sender as u16), batch));
                 }
             }
         }
     }
 
     /// The next message of those that were received, and who sent it; the senders take turns.
-    pub(crate) fn next(&mut self) -> Option<(ShardIndex, M)> {
+    pub(crate) fn next(&mut self) -> Option<(ShardId, M)> {
         let (from, mut batch) = self.arrived.pop_front()?;
         let message = batch.0.pop_front().expect("a batch is not empty");
         if batch.0.is_empty() {
@@ -194,14 +194,14 @@ mod tests {
         let bells = bells(2);
         let [mut first, mut second] = Post::all(&bells).try_into().ok().unwrap();
         for number in 0..10 {
-            first.send(ShardIndex(1), number);
+            first.send(ShardId(1), number);
             if number % 3 == 0 {
                 first.hand_over();
             }
         }
         second.receive(bells[1].answer());
         let got: Vec<_> = std::iter::from_fn(|| second.next()).collect();
-        assert_eq!(got, (0..10).map(|number| (ShardIndex(0), number)).collect::<Vec<_>>());
+        assert_eq!(got, (0..10).map(|number| (ShardId(0), number)).collect::<Vec<_>>());
         assert!(!second.has_more() && !bells[1].answer() && !bells[0].answer());
         first.hand_over();
         assert!(!bells[1].answer(), "nothing was sent");
@@ -211,13 +211,13 @@ mod tests {
     fn what_is_left_of_a_turn_keeps_the_host_awake_and_senders_take_turns() {
         let bells = bells(3);
         let [mut first, mut second, mut third] = Post::all(&bells).try_into().ok().unwrap();
-        (0..3).for_each(|number| first.send(ShardIndex(2), number));
-        (10..12).for_each(|number| second.send(ShardIndex(2), number));
+        (0..3).for_each(|number| first.send(ShardId(2), number));
+        (10..12).for_each(|number| second.send(ShardId(2), number));
         first.hand_over();
         second.hand_over();
         third.receive(bells[2].answer());
-        assert_eq!((third.next(), third.next()), (Some((ShardIndex(0), 0)), Some((ShardIndex(1), 10))));
-        first.send(ShardIndex(2), 3);
+        assert_eq!((third.next(), third.next()), (Some((ShardId(0), 0)), Some((ShardId(1), 10))));
+        first.send(ShardId(2), 3);
         first.hand_over();
         third.receive(bells[2].answer());
         assert!(third.has_more());
@@ -234,7 +234,7 @@ mod tests {
         let [mut first, mut second] = Post::all(&bells).try_into().ok().unwrap();
         let mut batches = std::collections::BTreeSet::new();
         for _ in 0..100 {
-            (0..50).for_each(|number| first.send(ShardIndex(1), number));
+            (0..50).for_each(|number| first.send(ShardId(1), number));
             first.hand_over();
             second.receive(bells[1].answer());
             let batch = &second.arrived[0].1;
@@ -250,9 +250,9 @@ mod tests {
         let counted = Arc::new(());
         let bells = bells(2);
         let [mut first, second] = Post::all(&bells).try_into().ok().unwrap();
-        (0..5).for_each(|_| first.send(ShardIndex(1), Arc::clone(&counted)));
+        (0..5).for_each(|_| first.send(ShardId(1), Arc::clone(&counted)));
         first.hand_over();
-        first.send(ShardIndex(1), Arc::clone(&counted));
+        first.send(ShardId(1), Arc::clone(&counted));
         assert_eq!(Arc::strong_count(&counted), 7);
         drop((first, second));
         assert_eq!(Arc::strong_count(&counted), 1);
@@ -277,7 +277,7 @@ mod tests {
                         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
                         for _ in 0..(seed >> 33) % 100 {
                             if sent < EACH {
-                                others.iter().for_each(|&other| post.send(ShardIndex(other), Box::new(sent)));
+                                others.iter().for_each(|&other| post.send(ShardId(other), Box::new(sent)));
                                 sent += 1;
                             }
                         }

@@ -17,7 +17,8 @@ use corelog_engine::host::{self, Counts, Decide, Exit, HostConfig};
 use corelog_engine::net::listener::Listener;
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
-use corelog_shard::io::{Action, ConnectionId, Event, FileId, FileRange, Now, OpId, OpenMode, Piece, Pieces, Step};
+use corelog_shard::io::{Action, Event, FileId, FileRange, OpId, OpenMode, Piece, Pieces, Step};
+use corelog_shard::types::{ConnectionId, Now};
 use corelog_wire::buffer::AlignedBuf;
 
 /// Bytes in front of what a command needs.

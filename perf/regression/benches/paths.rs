@@ -11,8 +11,9 @@ use corelog_regression::broker::{Broker, START, arrives, frame, logs};
 use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::TopicConfig;
-use corelog_shard::io::{ConnectionId, Event};
+use corelog_shard::io::Event;
 use corelog_shard::storage::{Logs, PartitionId};
+use corelog_shard::types::ConnectionId;
 use corelog_wire::api::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse, PartitionData,
 };

@@ -8,10 +8,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use bytes::Bytes;
 use corelog_shard::config::{BrokerConfig, MemoryBudget};
-use corelog_shard::io::{Action, ConnectionId, Event, Now};
-use corelog_shard::mesh::ShardIndex;
+use corelog_shard::io::{Action, Event};
 use corelog_shard::recovery::{StartOptions, run_chain, start};
 use corelog_shard::shard::Shard;
+use corelog_shard::types::{ConnectionId, Now, ShardId};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use corelog_wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use corelog_wire::frame::encode_request;
@@ -31,13 +31,13 @@ pub struct Node {
     shards: Vec<Shard>,
     disk: MemoryDisk,
     now: Now,
-    events: VecDeque<(ShardIndex, Event)>,
+    events: VecDeque<(ShardId, Event)>,
     connections: u64,
     correlation_id: i32,
     /// Whether a shard has given up: nobody is asked any more then.
     is_over: bool,
     /// The shards that have stopped.
-    stopped: Vec<ShardIndex>,
+    stopped: Vec<ShardId>,
 }
 
 /// The configuration with which the directories in `tests/formats` were written.
@@ -94,7 +94,7 @@ impl Node {
     /// The same event for every shard, and what follows from it.
     fn everywhere(&mut self, event: impl Fn() -> Event) {
         let shards = 0..self.shards.len() as u16;
-        self.events.extend(shards.map(|shard| (ShardIndex(shard), event())));
+        self.events.extend(shards.map(|shard| (ShardId(shard), event())));
         self.settle();
     }
 
@@ -117,7 +117,7 @@ impl Node {
         panic!("the node does not come to rest: {:?} come next", self.events);
     }
 
-    fn act(&mut self, from: ShardIndex, actions: Vec<Action>) {
+    fn act(&mut self, from: ShardId, actions: Vec<Action>) {
         for action in actions {
             match action {
                 Action::Io { op, steps } => {

@@ -18,7 +18,7 @@ mod known_batches;
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_client::consumer::Fetched;
-use corelog_shard::config::Durability;
+use corelog_shard::types::Durability;
 use corelog_wire::record_batch::{Record, batches};
 
 use super::values;

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use corelog_client::cluster;
-use corelog_shard::io::ConnectionId;
+use corelog_shard::types::ConnectionId;
 
 /// How a connection is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

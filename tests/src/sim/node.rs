@@ -13,11 +13,12 @@ use bytes::Bytes;
 use corelog_replication::metadata::MetadataRecord;
 use corelog_replication::quorum::ProposeError;
 use corelog_shard::config::BrokerConfig;
-use corelog_shard::io::{Action, ConnectionId, Event, LogLevel, Now, Piece};
-use corelog_shard::mesh::{self, FIRST, ShardIndex};
+use corelog_shard::io::{Action, Event, LogLevel, Piece};
+use corelog_shard::mesh;
 use corelog_shard::recovery::{StartOptions, StartReport, start};
 use corelog_shard::shard::{Shard, StartError};
 use corelog_shard::storage::Logs;
+use corelog_shard::types::{ConnectionId, METADATA_SHARD, Now, ShardId};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::decoder::Decoder;
 use corelog_wire::frame::encode_request;
@@ -35,7 +36,7 @@ const EMPTY_TURNS_MAX: usize = 20;
 pub struct Node {
     shards: Vec<Shard>,
     /// What was sent and has not arrived, by sender and receiver.
-    mail: BTreeMap<(ShardIndex, ShardIndex), VecDeque<mesh::Message>>,
+    mail: BTreeMap<(ShardId, ShardId), VecDeque<mesh::Message>>,
     /// Draws what happens next when there is mail.
     random: Random,
     /// What it runs on.
@@ -50,7 +51,7 @@ pub struct Node {
     pub closed: Vec<ConnectionId>,
     /// Runs every call of a shard; a test may count there what the call costs.
     pub around: fn(&mut dyn FnMut()),
-    stopped: BTreeSet<ShardIndex>,
+    stopped: BTreeSet<ShardId>,
     replies: BTreeMap<ConnectionId, VecDeque<Vec<u8>>>,
     /// Empty between two events, as a host keeps it.
     actions: Vec<Action>,
@@ -149,8 +150,8 @@ impl Node {
             | Event::ReplyFailed { connection, .. }
             | Event::Drained { connection }
             | Event::Frame { connection, .. } => connection.shard(),
-            Event::Completed { op, .. } => ShardIndex((op.0 >> 48) as u16),
-            _ => FIRST,
+            Event::Completed { op, .. } => ShardId((op.0 >> 48) as u16),
+            _ => METADATA_SHARD,
         };
         self.event_of(to, event);
     }
@@ -158,11 +159,11 @@ impl Node {
     /// The same event for every shard.
     fn everywhere(&mut self, event: impl Fn() -> Event) {
         for shard in 0..self.shards.len() as u16 {
-            self.event_of(ShardIndex(shard), event());
+            self.event_of(ShardId(shard), event());
         }
     }
 
-    fn event_of(&mut self, to: ShardIndex, event: Event) {
+    fn event_of(&mut self, to: ShardId, event: Event) {
         let mut event = Some(event);
         let mut empty = 0;
         while self.fatal.is_none() && !self.stopped.contains(&to) {
@@ -185,7 +186,7 @@ impl Node {
         }
     }
 
-    fn act(&mut self, from: ShardIndex, actions: &mut Vec<Action>) {
+    fn act(&mut self, from: ShardId, actions: &mut Vec<Action>) {
         let mut answered = BTreeSet::new();
         for action in actions.drain(..) {
             match action {

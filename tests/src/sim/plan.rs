@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use corelog_client::group_member::{GroupConfig, assignor::Assignor};
 use corelog_client::producer::{Acks, ProducerConfig};
-use corelog_shard::config::{BrokerConfig, Durability, MemoryBudget};
+use corelog_shard::config::{BrokerConfig, MemoryBudget};
 use corelog_shard::io::EIO;
+use corelog_shard::types::Durability;
 use corelog_wire::compression::Compression;
 
 use super::disk::{Hazard, Mishap, StepKind};

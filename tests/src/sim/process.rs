@@ -8,9 +8,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corelog_shard::io::{Action, Event, Now};
-use corelog_shard::mesh::{Message, ShardIndex};
+use corelog_shard::io::{Action, Event};
+use corelog_shard::mesh::Message;
 use corelog_shard::shard::Shard;
+use corelog_shard::types::{Now, ShardId};
 
 use super::alarm::Alarm;
 
@@ -37,7 +38,7 @@ pub(super) struct Core {
 pub(super) struct Process {
     pub(super) cores: Vec<Core>,
     /// What was sent and has not arrived, by sender and receiver.
-    pub(super) mail: BTreeMap<(ShardIndex, ShardIndex), VecDeque<Message>>,
+    pub(super) mail: BTreeMap<(ShardId, ShardId), VecDeque<Message>>,
     /// Tells a process from those before it on the same node.
     pub(super) life: u32,
 }

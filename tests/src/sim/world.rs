@@ -16,8 +16,8 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::time::Duration;
 
-use corelog_shard::io::{Action, ConnectionId, Now};
-use corelog_shard::mesh::ShardIndex;
+use corelog_shard::io::Action;
+use corelog_shard::types::{ConnectionId, Now, ShardId};
 
 use super::alarm::Alarm;
 use super::disk::FaultDisk;
@@ -300,9 +300,7 @@ impl World {
             Occurrence::Turn { node, life, core } => self.turn(node, life, core),
             Occurrence::FreeSpace { node, life } => self.tell_free_space(node, life),
             Occurrence::Disk { node } => self.disk_completes(node),
-            Occurrence::Mail { node, life, from, to } => {
-                self.mail_arrives(node, life, ShardIndex(from), ShardIndex(to))
-            }
+            Occurrence::Mail { node, life, from, to } => self.mail_arrives(node, life, ShardId(from), ShardId(to)),
             Occurrence::Opened { link } => self.link_opens(link),
             Occurrence::ToBroker { link } => self.frame_arrives(link),
             Occurrence::ToClient { link } => self.answer_arrives(link),

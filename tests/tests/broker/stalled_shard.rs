@@ -7,7 +7,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use corelog_shard::mesh::{Seat, ShardIndex};
+use corelog_shard::types::{ShardId, ShardTopology};
 use corelog_tests::harness::broker::{Broker, Options};
 use corelog_tests::harness::client::{Client, WAIT_MAX, decode};
 use corelog_wire::api::api_versions::ApiVersionsRequest;
@@ -127,7 +127,7 @@ fn the_partitions_and_connections_of_other_cores_go_on() {
     let topic = topic_id(&mut client);
     drop(client);
     let partition_of = |shard| {
-        let seat = Seat { me: ShardIndex(shard), shards: 2 };
+        let seat = ShardTopology { me: ShardId(shard), shards: 2 };
         (0..PARTITIONS).find(|index| seat.owns(topic, *index)).expect("four partitions lie on both")
     };
     let mut expected = [0; 2];

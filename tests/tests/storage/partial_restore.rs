@@ -4,10 +4,11 @@
 use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::{BrokerConfig, MemoryBudget};
-use corelog_shard::io::{ConnectionId, Disk, Now, Step};
+use corelog_shard::io::{Disk, Step};
 use corelog_shard::recovery::StartReport;
 use corelog_shard::shard::{StartError, StartErrorKind};
 use corelog_shard::storage::journal::format::FileHeader;
+use corelog_shard::types::{ConnectionId, Now};
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::{Node, decode};
 use corelog_wire::api::delete_records::{

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, sync_channel};
 
-use corelog_shard::config::Durability;
+use corelog_shard::types::Durability;
 use corelog_tests::sim::disk::{FaultDisk, StepKind};
 use corelog_tests::sim::random::Random;
 

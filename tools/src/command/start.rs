@@ -10,8 +10,8 @@ use corelog_engine::host::{EXIT_FATAL, Exit};
 use corelog_engine::metrics::METRICS_ADDRESS;
 use corelog_engine::runtime::stop::Stop;
 use corelog_shard::config::{BrokerConfig, Endpoint};
-use corelog_shard::mesh::SHARDS_MAX;
 use corelog_shard::shard::StartErrorKind;
+use corelog_shard::types::SHARDS_MAX;
 use std::io::Write;
 use std::path::PathBuf;
 

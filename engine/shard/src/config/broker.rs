@@ -7,14 +7,13 @@ pub use keys::BROKER_KEYS;
 
 use super::dynamic::{Dynamic, Values};
 use super::groups::GroupsConfig;
-use super::inert;
 use super::key::{ConfigError, ConfigKey, Effect, Value, find, set_defaults};
-use super::known;
 use super::memory::{MEMORY_BYTES_MIN, MemoryBudget};
 use super::nearest::nearest;
 use super::topic::{Ratio, TOPIC_KEYS, TopicBounds, TopicConfig};
+use super::{inert, known};
 use crate::limits;
-use crate::mesh::SHARDS_MAX;
+use crate::types::SHARDS_MAX;
 use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;

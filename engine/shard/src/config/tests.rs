@@ -1,6 +1,7 @@
 //! The tables and the rules together.
 
 use super::*;
+use crate::types::Durability;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;

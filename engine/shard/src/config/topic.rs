@@ -11,6 +11,7 @@ pub use keys::TOPIC_KEYS;
 use super::key::{ConfigError, ConfigKey, Effect, Value, find, outside, set_defaults};
 use super::known;
 use super::nearest::nearest;
+use crate::types::Durability;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -18,18 +19,6 @@ use alloc::vec::Vec;
 use corelog_wire::compression::Compression;
 use corelog_wire::limits::FRAME_BYTES_MAX_DEFAULT;
 use corelog_wire::record_batch::TimestampType;
-
-/// Where a record must be before it is acknowledged.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Durability {
-    /// On stable storage.
-    #[default]
-    Fsync = 0,
-    /// Written to the journal, not flushed: survives the process, not a power cut.
-    Write = 1,
-    /// In the memory of the broker: survives nothing by itself.
-    Memory = 2,
-}
 
 /// What becomes of old records. Neither: they are kept for ever.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

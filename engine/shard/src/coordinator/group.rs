@@ -41,7 +41,7 @@ pub(crate) use effects::{Effect, JoinAnswer, JoinedMember, PersistTicket, SyncAn
 pub(crate) use requests::{GroupSettings, Joining, Leaving, MemberSuffix, Syncing};
 pub(crate) use stored::{StoredGroup, StoredMember};
 
-use crate::io::Now;
+use crate::types::Now;
 
 /// The id of a member, given to it by the group.
 pub(crate) type MemberId = Arc<str>;

@@ -15,9 +15,9 @@ use super::group::Group;
 use super::partition::Entry;
 use super::records::{self, Said};
 use super::{Coordinator, settings};
+use crate::context::Context;
 use crate::io::{Action, LogLevel};
 use crate::limits;
-use crate::server::Context;
 use crate::storage::{Fetched, Read, ReadId};
 use corelog_wire::error_code::ErrorCode;
 

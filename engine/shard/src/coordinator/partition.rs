@@ -7,9 +7,8 @@ use core::ops::Bound;
 
 use super::group::{Group, GroupSettings, GroupState, StoredGroup};
 use super::offsets::Offsets;
-use crate::io::Now;
-use crate::server::connection::RequestId;
 use crate::storage::PartitionId;
+use crate::types::{Now, RequestId};
 
 /// A group, with what the coordinator knows of it.
 #[derive(Debug)]

@@ -12,17 +12,16 @@ use super::partition::Entry;
 use super::routing::{Route, route};
 use super::writes::{Change, ChangeSet};
 use super::{Coordinator, Waiter, settings};
+use crate::context::Context;
 use crate::ids::draw_topic_id;
 use crate::limits;
-use crate::mesh::ShardIndex;
-use crate::server::Context;
-use crate::server::connection::RequestId;
+use crate::types::{RequestId, ShardId};
 
 /// Why a group is not served here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotHere {
     /// Another shard of this node has it.
-    Elsewhere(ShardIndex),
+    Elsewhere(ShardId),
     /// Nobody can be asked for now.
     Refused(ErrorCode),
 }

@@ -4,8 +4,8 @@ use corelog_replication::ids::PartitionIndex;
 use corelog_wire::error_code::ErrorCode;
 
 use super::OFFSETS_TOPIC;
-use crate::mesh::ShardIndex;
-use crate::server::Context;
+use crate::context::Context;
+use crate::types::ShardId;
 
 /// Where a group is coordinated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub(crate) enum Route {
     /// On this shard, by this partition.
     Here(i32),
     /// On another shard of this node.
-    There(ShardIndex),
+    There(ShardId),
     /// Not on this node, or nowhere yet: clients look for it again.
     Nowhere(ErrorCode),
 }

@@ -17,8 +17,8 @@ use super::group::{GroupState, OffsetExpiry};
 use super::offsets::Committed;
 use super::partition::Entry;
 use super::writes::{Change, ChangeSet};
+use crate::context::Context;
 use crate::limits;
-use crate::server::Context;
 
 /// See the module's description.
 #[derive(Debug, Default)]

@@ -32,8 +32,9 @@ use corelog_wire::ids::TopicId;
 
 use super::OFFSETS_TOPIC;
 use crate::config::BrokerConfig;
-use crate::io::{ConnectionId, Event};
+use crate::io::Event;
 use crate::server::testing::{Host, batch, decode, on_shard};
+use crate::types::ConnectionId;
 
 mod forgotten_offsets;
 mod world;

@@ -20,10 +20,10 @@ use corelog_wire::record_batch::{
 use super::group::{PersistTicket, StoredGroup};
 use super::offsets::Committed;
 use super::records::{self, NewRecord};
+use crate::context::Context;
 use crate::limits;
-use crate::server::Context;
-use crate::server::connection::RequestId;
 use crate::storage::{AckPoint, PartitionId};
+use crate::types::RequestId;
 
 /// What one record changes.
 #[derive(Debug)]

@@ -3,16 +3,28 @@
 //! A request about one group goes to the shard that coordinates it as a whole. One about several groups is everybody's who
 //! has one of them: each answers for its own, and the home joins them ([`PerGroup`]).
 
+pub(crate) mod delete_groups;
+pub(crate) mod describe_groups;
+pub(crate) mod find_coordinator;
+pub(crate) mod heartbeat;
+pub(crate) mod join_group;
+pub(crate) mod leave_group;
+pub(crate) mod list_groups;
+pub(crate) mod offset_commit;
+pub(crate) mod offset_delete;
+pub(crate) mod offset_fetch;
+pub(crate) mod sync_group;
+
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use corelog_wire::error_code::ErrorCode;
 
 use super::{Call, Outcome};
+use crate::context::Context;
 use crate::coordinator::Coordinator;
 use crate::coordinator::requests::NotHere;
-use crate::mesh::ShardIndex;
-use crate::server::Context;
+use crate::types::ShardId;
 
 /// What becomes of a request about groups; an error is why its connection is closed.
 pub(crate) type Handled = Result<Outcome, String>;
@@ -59,7 +71,7 @@ pub(super) struct PerGroup<R> {
     results: Vec<R>,
     /// Whose each of them is.
     owners: Vec<Owner>,
-    awaits: Vec<ShardIndex>,
+    awaits: Vec<ShardId>,
 }
 
 /// Who has, or had, to say what became of an entry.
@@ -67,7 +79,7 @@ pub(super) struct PerGroup<R> {
 enum Owner {
     /// This shard.
     Here,
-    There(ShardIndex),
+    There(ShardId),
 }
 
 impl<R> PerGroup<R> {
@@ -99,7 +111,7 @@ impl<R> PerGroup<R> {
     }
 
     /// The shards whose results are missing.
-    pub(super) fn awaits(&self) -> &[ShardIndex] {
+    pub(super) fn awaits(&self) -> &[ShardId] {
         &self.awaits
     }
 
@@ -109,7 +121,7 @@ impl<R> PerGroup<R> {
     }
 
     /// Another shard has told its results. Returns whether it was the last one.
-    pub(super) fn joined(&mut self, from: ShardIndex, results: Vec<(usize, R)>) -> bool {
+    pub(super) fn joined(&mut self, from: ShardId, results: Vec<(usize, R)>) -> bool {
         self.awaits.retain(|shard| *shard != from);
         for (entry, result) in results {
             // Where metadata changed on the way, another shard may speak for a group that is not its own.

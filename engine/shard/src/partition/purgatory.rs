@@ -14,9 +14,8 @@ use alloc::vec::Vec;
 use corelog_replication::quorum::ProposalId;
 use slab::Slab;
 
-use crate::io::ConnectionId;
-use crate::server::connection::RequestId;
 use crate::storage::{AckPoint, PartitionId, ReadId};
+use crate::types::{ConnectionId, RequestId};
 
 /// Parked requests, `T` being what is known of each.
 #[derive(Debug)]

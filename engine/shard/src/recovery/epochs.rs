@@ -4,10 +4,10 @@
 //! to an older one, and consumers that know the newer one would be refused.
 
 use super::{Run, StartError, refuse};
-use crate::mesh::Seat;
 use crate::metadata::Metadata;
 use crate::storage::Logs;
 use crate::storage::partition::Partition;
+use crate::types::ShardTopology;
 use alloc::format;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -23,7 +23,7 @@ impl Run<'_> {
     pub(super) fn raise_epochs(
         &mut self,
         metadata: &mut Metadata,
-        logs: &mut [(Seat, Logs)],
+        logs: &mut [(ShardTopology, Logs)],
         node: BrokerId,
     ) -> Result<(), StartError> {
         let lost = lost_epochs(logs);
@@ -48,7 +48,7 @@ impl Run<'_> {
 }
 
 /// The logs are led as the metadata says by now. It has the same topics as when they were made.
-pub(super) fn adopt(image: &MetadataImage, logs: &mut [(Seat, Logs)]) {
+pub(super) fn adopt(image: &MetadataImage, logs: &mut [(ShardTopology, Logs)]) {
     for (_, logs) in logs {
         let all: Vec<_> = logs.iter().map(|p| (p.id, p.topic_id, PartitionIndex(p.index))).collect();
         for (id, topic, index) in all {
@@ -61,7 +61,7 @@ pub(super) fn adopt(image: &MetadataImage, logs: &mut [(Seat, Logs)]) {
 }
 
 /// How far the leader epoch of a partition is behind that of its last records, at most.
-fn lost_epochs(logs: &[(Seat, Logs)]) -> i64 {
+fn lost_epochs(logs: &[(ShardTopology, Logs)]) -> i64 {
     let lost = |p: &Partition| p.epochs.latest().map_or(0, |latest| i64::from(latest) - i64::from(p.leader_epoch));
     logs.iter().flat_map(|(_, logs)| logs.iter()).map(lost).max().unwrap_or(0).max(0)
 }

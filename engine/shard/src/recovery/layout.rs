@@ -5,9 +5,9 @@
 
 use super::{Run, StartError, refuse, run_chain, words};
 use crate::io::{ENOENT, OpenMode, Step};
-use crate::mesh::{SHARDS_MAX, Seat, ShardIndex};
 use crate::storage::journal::format::FileHeader;
 use crate::storage::superblock::{Contents, Superblock};
+use crate::types::{SHARDS_MAX, ShardId, ShardTopology};
 use alloc::format;
 use alloc::string::String;
 
@@ -31,12 +31,12 @@ impl Layout {
     }
 
     /// The seats of its shards.
-    pub(super) fn seats(self) -> impl Iterator<Item = Seat> {
-        Seat::all(self.shards)
+    pub(super) fn seats(self) -> impl Iterator<Item = ShardTopology> {
+        ShardTopology::all(self.shards)
     }
 
     /// The folder of a shard, relative to the data directory.
-    pub(super) fn folder(self, shard: ShardIndex) -> String {
+    pub(super) fn folder(self, shard: ShardId) -> String {
         match self.generation {
             0 => format!("shard-{}", shard.0),
             generation => format!("shard-{}.{generation}", shard.0),
@@ -106,10 +106,7 @@ mod tests {
     fn only_folders_of_other_layouts_are_foreign() {
         let first = Layout { generation: 0, shards: 2 };
         let third = Layout { generation: 2, shards: 3 };
-        assert_eq!(
-            (first.folder(ShardIndex(1)).as_str(), third.folder(ShardIndex(2)).as_str()),
-            ("shard-1", "shard-2.2")
-        );
+        assert_eq!((first.folder(ShardId(1)).as_str(), third.folder(ShardId(2)).as_str()), ("shard-1", "shard-2.2"));
         for (name, of_first, of_third) in [
             ("shard-0", false, true),
             ("shard-1", false, true),

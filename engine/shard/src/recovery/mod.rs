@@ -18,18 +18,18 @@ mod saved;
 mod shard_files;
 
 use crate::config::BrokerConfig;
+use crate::handlers::Identity;
 use crate::ids::Ids;
-use crate::io::{Action, Disk, IoError, LogLevel, Now, Step};
-use crate::mesh::{FIRST, SHARDS_MAX, Seat, ShardIndex};
+use crate::io::{Action, Disk, IoError, LogLevel, Step};
 use crate::metadata::{self, Metadata};
-use crate::server::{Front, Identity};
+use crate::server::Front;
 use crate::shard::{Shard, StartError, StartErrorKind, create_partitions, set_dynamic, topic_config};
 use crate::storage::cleaner::replacement;
 use crate::storage::journal::{Files, Journal, JournalKind, OpenError};
 use crate::storage::superblock::{NewDirectory, Superblock};
 use crate::storage::write_back::{TOPICS, WriteBack};
-use crate::storage::{LogLimits, Logs};
-use crate::storage::{producer_snapshot, segment};
+use crate::storage::{LogLimits, Logs, producer_snapshot, segment};
+use crate::types::{METADATA_SHARD, Now, SHARDS_MAX, ShardId, ShardTopology};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -89,7 +89,7 @@ pub struct StartReport {
 /// What was recovered, before shards are made of it.
 pub struct Parts {
     /// The logs of each shard, in the order of the seats.
-    pub logs: Vec<(Seat, Logs)>,
+    pub logs: Vec<(ShardTopology, Logs)>,
     /// The metadata log of the node, whose files belong to the first shard.
     pub metadata: Metadata,
     /// The superblock, which the first shard writes.
@@ -118,7 +118,7 @@ fn assemble(parts: Parts, options: &StartOptions) -> Vec<Shard> {
     let cluster_id = TopicId(superblock.contents().cluster_id).to_string();
     let image = metadata.image().clone();
     let mut first = Some((metadata, superblock));
-    let shard = |(seat, logs): (Seat, Logs)| {
+    let shard = |(seat, logs): (ShardTopology, Logs)| {
         let identity = Identity { cluster_id: cluster_id.clone(), node_id: config.node_id };
         // What clients are shown, such as ids of topics, follows from it. The secrets of the logs do not follow from that.
         let seed = SipHasher24::new_with_keys(options.seed, SEED_STEP).hash(&seat.me.0.to_le_bytes());
@@ -141,7 +141,7 @@ pub fn recover(
     mut config: BrokerConfig,
     options: &StartOptions,
 ) -> Result<(Parts, StartReport), StartError> {
-    let mut ids: Vec<Ids> = Seat::all(options.shards).map(|seat| Ids::of_shard(seat.me)).collect();
+    let mut ids: Vec<Ids> = ShardTopology::all(options.shards).map(|seat| Ids::of_shard(seat.me)).collect();
     let mut run = Run {
         disk,
         options,
@@ -160,7 +160,7 @@ pub fn recover(
     }
     let mut config = config.for_shard(options.shards);
 
-    let shape = geometry(&superblock, JournalKind::Metadata, FIRST, metadata::FOLDER, &config);
+    let shape = geometry(&superblock, JournalKind::Metadata, METADATA_SHARD, metadata::FOLDER, &config);
     let metadata_files = Files::open(run.disk, shape, &mut ids[0])?;
     let mut files = Vec::new();
     let changes = layout.shards != options.shards;
@@ -225,7 +225,7 @@ pub fn recover(
 }
 
 /// For whom files are opened that are closed before the start ends.
-const NOBODY: ShardIndex = ShardIndex(u16::MAX);
+const NOBODY: ShardId = ShardId(u16::MAX);
 
 const _: () = assert!(SHARDS_MAX < NOBODY.0 as u32, "no shard has its ids");
 
@@ -300,7 +300,7 @@ impl Run<'_> {
         superblock: &Superblock,
         unclaimed: &mut Unclaimed,
         mut ids: Ids,
-    ) -> Result<(Seat, Logs), StartError> {
+    ) -> Result<(ShardTopology, Logs), StartError> {
         let contents = superblock.contents();
         let mut journal = Journal::start(self.disk, shard.journal, contents.incarnation, &mut ids)?;
         journal.saved(shard.generation);
@@ -344,7 +344,7 @@ impl Run<'_> {
     }
 
     /// Removes from the partitions' folders what nobody needs.
-    fn clear_folders(&mut self, shards: &mut [(Seat, Logs)]) -> Result<(), StartError> {
+    fn clear_folders(&mut self, shards: &mut [(ShardTopology, Logs)]) -> Result<(), StartError> {
         for (_, logs) in shards {
             for p in
                 logs.iter().filter(|p| p.has_folder && (p.config.cleanup_policy.compact || p.cleaning.cleanings > 0))

@@ -15,7 +15,6 @@ use super::shard_files::{ShardFiles, geometry};
 use super::{Run, StartError, refuse, run_chain, words};
 use crate::config::BrokerConfig;
 use crate::io::{IoError, LogLevel, OpenMode, Step, is_full};
-use crate::mesh::Seat;
 use crate::shard::topic_config;
 use crate::storage::PartitionId;
 use crate::storage::ab_file::Copy;
@@ -24,6 +23,7 @@ use crate::storage::flush::flush;
 use crate::storage::journal::JournalKind;
 use crate::storage::partition::Partition;
 use crate::storage::superblock::Superblock;
+use crate::types::ShardTopology;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec;
@@ -75,7 +75,7 @@ impl Run<'_> {
     ) -> Result<Vec<Vec<PartitionCheckpoint>>, StartError> {
         let contents = superblock.contents();
         let (node, block) = (BrokerId(config.node_id), contents.block as usize);
-        let any = Seat { me: crate::mesh::FIRST, shards: new.shards };
+        let any = ShardTopology { me: crate::types::METADATA_SHARD, shards: new.shards };
         let mut moved = vec![Vec::new(); new.shards as usize];
         let shards = self.read_shards(files, old, superblock, image)?;
         let mut unclaimed = Unclaimed::list(self.disk)?;
@@ -108,7 +108,7 @@ impl Run<'_> {
     /// Makes the folder of a new shard, with both copies of its checkpoint and the space of its first journal file.
     fn prepare_shard(
         &mut self,
-        seat: Seat,
+        seat: ShardTopology,
         layout: Layout,
         checkpoint: &Checkpoint,
         superblock: &Superblock,

@@ -10,13 +10,13 @@ use super::{Finding, Run, StartError, damaged, refuse};
 use crate::config::BrokerConfig;
 use crate::ids::Ids;
 use crate::io::Disk;
-use crate::mesh::{Seat, ShardIndex};
 use crate::metadata;
 use crate::storage::checkpoint::{self, Checkpoint};
 use crate::storage::journal::{
     Damage, EntryHeader, EntryKind, Files, GATHER_BYTES_MAX, Geometry, JournalKind, Recovered, SHARE_BYTES_MIN,
 };
 use crate::storage::superblock::Superblock;
+use crate::types::{ShardId, ShardTopology};
 use alloc::format;
 use alloc::string::{String, ToString};
 use core::cmp::Ordering;
@@ -28,14 +28,14 @@ const SHARE_OF_FILE: u64 = 64;
 
 /// The journal of a shard, open and locked.
 pub(super) struct ShardFiles {
-    pub(super) seat: Seat,
+    pub(super) seat: ShardTopology,
     pub(super) folder: String,
     pub(super) files: Files,
 }
 
 /// What the disk held of a shard.
 pub(super) struct RecoveredShard {
-    pub(super) seat: Seat,
+    pub(super) seat: ShardTopology,
     pub(super) folder: String,
     /// The journal's end.
     pub(super) journal: Recovered,
@@ -51,7 +51,7 @@ pub(super) struct RecoveredShard {
 pub(super) fn geometry(
     superblock: &Superblock,
     kind: JournalKind,
-    shard: ShardIndex,
+    shard: ShardId,
     dir: &str,
     config: &BrokerConfig,
 ) -> Geometry {
@@ -84,7 +84,7 @@ impl ShardFiles {
         disk: &mut dyn Disk,
         superblock: &Superblock,
         layout: Layout,
-        seat: Seat,
+        seat: ShardTopology,
         config: &BrokerConfig,
         ids: &mut Ids,
     ) -> Result<Self, StartError> {

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::ids::ClientInstanceId;
 
-use crate::io::{ConnectionId, FileId, Piece, Pieces};
+use crate::io::{FileId, Piece, Pieces};
 use crate::limits;
 use crate::metrics::Received;
 use crate::quota::Client;
@@ -30,15 +30,6 @@ const WRITES: [ApiKey; 2] = [ApiKey::Produce, ApiKey::OffsetCommit];
 
 /// The capacity that an empty backlog may keep.
 const BACKLOG_KEPT: usize = 16;
-
-/// A request of a connection that is still open. Ordered by connection, then by arrival.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct RequestId {
-    /// Where it came from.
-    pub(crate) connection: ConnectionId,
-    /// Its number on that connection, counted from 0 without holes.
-    pub(crate) number: u64,
-}
 
 /// The state of a connection between its requests and their answers.
 #[derive(Debug)]

@@ -12,13 +12,11 @@ use corelog_wire::api_key::ApiKey;
 
 use super::{Context, Front};
 use crate::coordinator::Reply;
-use crate::handlers::turn::{Turn, Unstarted};
+use crate::handlers::write_permit::{Turn, Unstarted};
 use crate::handlers::{self, Call, Outcome, Parked};
-use crate::io::ConnectionId;
-use crate::mesh::FIRST;
 use crate::quota::Kind;
-use crate::server::connection::RequestId;
 use crate::telemetry::Source;
+use crate::types::{ConnectionId, METADATA_SHARD, RequestId};
 
 impl Front {
     /// Calls the handler of a request.
@@ -44,7 +42,7 @@ impl Front {
         };
         call.peer = peer;
         tell(&mut call);
-        call.is_share = !cx.seat.is_home_of(id.connection);
+        call.is_share = !cx.seat.owns_connection(id.connection);
         self.meter(cx, id, &mut call, frame);
         if matches!(call.to.api, ApiKey::GetTelemetrySubscriptions | ApiKey::PushTelemetry) {
             let outcome = self.metrics_of_client(cx, id.connection, &call);
@@ -52,60 +50,72 @@ impl Front {
         }
         let (shared, groups) = (&mut self.shared, &mut self.coordinator);
         let outcome = match call.to.api {
-            api if handlers::sharing::changes_metadata(api) && !cx.seat.is_first() => Outcome::Elsewhere(FIRST),
-            ApiKey::ApiVersions => handlers::api_versions::handle(&shared.identity, cx.metadata.image(), &call),
-            ApiKey::Produce => handlers::produce::handle(cx, &call),
-            ApiKey::Fetch => handlers::fetch::handle(shared, cx, &call),
-            ApiKey::ListOffsets => handlers::list_offsets::handle(cx, &call),
-            ApiKey::Metadata => handlers::metadata::handle(shared, cx, &call),
-            ApiKey::CreateTopics => handlers::create_topics::handle(shared, cx, &call),
-            ApiKey::CreatePartitions => handlers::create_partitions::handle(cx, &call),
-            ApiKey::DeleteTopics => handlers::delete_topics::handle(cx, &call),
-            ApiKey::DeleteRecords => handlers::delete_records::handle(cx, &call),
-            ApiKey::InitProducerId => handlers::init_producer_id::handle(shared, cx, &call),
-            ApiKey::OffsetForLeaderEpoch => handlers::offset_for_leader_epoch::handle(cx, &call),
-            ApiKey::FindCoordinator => handlers::find_coordinator::handle(shared, cx, &call),
-            ApiKey::JoinGroup => handlers::join_group::handle(groups, cx, id, &call).unwrap_or_else(Outcome::Close),
-            ApiKey::SyncGroup => handlers::sync_group::handle(groups, cx, id, &call).unwrap_or_else(Outcome::Close),
-            ApiKey::Heartbeat => handlers::heartbeat::handle(groups, cx, &call).unwrap_or_else(Outcome::Close),
-            ApiKey::LeaveGroup => handlers::leave_group::handle(groups, cx, &call).unwrap_or_else(Outcome::Close),
-            ApiKey::OffsetCommit => {
-                handlers::offset_commit::handle(groups, cx, id, &call).unwrap_or_else(Outcome::Close)
+            api if handlers::subrequest::changes_metadata(api) && !cx.seat.is_first() => {
+                Outcome::Elsewhere(METADATA_SHARD)
             }
-            ApiKey::OffsetFetch => handlers::offset_fetch::handle(groups, cx, id, frame, &call),
+            ApiKey::ApiVersions => {
+                handlers::cluster::api_versions::handle(&shared.identity, cx.metadata.image(), &call)
+            }
+            ApiKey::Produce => handlers::records::produce::handle(cx, &call),
+            ApiKey::Fetch => handlers::records::fetch::handle(shared, cx, &call),
+            ApiKey::ListOffsets => handlers::records::list_offsets::handle(cx, &call),
+            ApiKey::Metadata => handlers::topics::metadata::handle(shared, cx, &call),
+            ApiKey::CreateTopics => handlers::topics::create_topics::handle(shared, cx, &call),
+            ApiKey::CreatePartitions => handlers::topics::create_partitions::handle(cx, &call),
+            ApiKey::DeleteTopics => handlers::topics::delete_topics::handle(cx, &call),
+            ApiKey::DeleteRecords => handlers::records::delete_records::handle(cx, &call),
+            ApiKey::InitProducerId => handlers::records::init_producer_id::handle(shared, cx, &call),
+            ApiKey::OffsetForLeaderEpoch => handlers::records::offset_for_leader_epoch::handle(cx, &call),
+            ApiKey::FindCoordinator => handlers::groups::find_coordinator::handle(shared, cx, &call),
+            ApiKey::JoinGroup => {
+                handlers::groups::join_group::handle(groups, cx, id, &call).unwrap_or_else(Outcome::Close)
+            }
+            ApiKey::SyncGroup => {
+                handlers::groups::sync_group::handle(groups, cx, id, &call).unwrap_or_else(Outcome::Close)
+            }
+            ApiKey::Heartbeat => handlers::groups::heartbeat::handle(groups, cx, &call).unwrap_or_else(Outcome::Close),
+            ApiKey::LeaveGroup => {
+                handlers::groups::leave_group::handle(groups, cx, &call).unwrap_or_else(Outcome::Close)
+            }
+            ApiKey::OffsetCommit => {
+                handlers::groups::offset_commit::handle(groups, cx, id, &call).unwrap_or_else(Outcome::Close)
+            }
+            ApiKey::OffsetFetch => handlers::groups::offset_fetch::handle(groups, cx, id, frame, &call),
             ApiKey::OffsetDelete => {
-                handlers::offset_delete::handle(groups, cx, id, &call).unwrap_or_else(Outcome::Close)
+                handlers::groups::offset_delete::handle(groups, cx, id, &call).unwrap_or_else(Outcome::Close)
             }
             ApiKey::DescribeGroups => {
-                handlers::describe_groups::handle(groups, cx, &call).unwrap_or_else(Outcome::Close)
+                handlers::groups::describe_groups::handle(groups, cx, &call).unwrap_or_else(Outcome::Close)
             }
-            ApiKey::ListGroups => handlers::list_groups::handle(groups, cx, &call).unwrap_or_else(Outcome::Close),
+            ApiKey::ListGroups => {
+                handlers::groups::list_groups::handle(groups, cx, &call).unwrap_or_else(Outcome::Close)
+            }
             ApiKey::DeleteGroups => {
-                handlers::delete_groups::handle(groups, cx, id, &call).unwrap_or_else(Outcome::Close)
+                handlers::groups::delete_groups::handle(groups, cx, id, &call).unwrap_or_else(Outcome::Close)
             }
-            ApiKey::DescribeCluster => handlers::describe_cluster::handle(&shared.identity, cx, &call),
-            ApiKey::DescribeLogDirs => handlers::describe_log_dirs::handle(cx, &call),
-            ApiKey::DescribeTopicPartitions => handlers::describe_topic_partitions::handle(cx, &call),
-            ApiKey::DescribeConfigs => handlers::describe_configs::handle(cx, &call),
-            ApiKey::AlterConfigs => handlers::alter_configs::handle(cx, &call),
-            ApiKey::IncrementalAlterConfigs => handlers::incremental_alter_configs::handle(cx, &call),
-            ApiKey::AlterReplicaLogDirs => handlers::alter_replica_log_dirs::handle(cx, &call),
-            ApiKey::ElectLeaders => handlers::elect_leaders::handle(cx, &call),
-            ApiKey::AlterPartitionReassignments => handlers::alter_partition_reassignments::handle(cx, &call),
-            ApiKey::ListPartitionReassignments => handlers::list_partition_reassignments::handle(&call),
-            ApiKey::DescribeClientQuotas => handlers::describe_client_quotas::handle(cx, &call),
-            ApiKey::AlterClientQuotas => handlers::alter_client_quotas::handle(cx, &call),
-            ApiKey::DescribeAcls => handlers::describe_acls::handle(&call),
-            ApiKey::CreateAcls => handlers::create_acls::handle(&call),
-            ApiKey::DeleteAcls => handlers::delete_acls::handle(&call),
-            ApiKey::DescribeUserScramCredentials => handlers::describe_user_scram_credentials::handle(&call),
-            ApiKey::DescribeQuorum => handlers::describe_quorum::handle(cx, &call),
-            ApiKey::UpdateFeatures => handlers::update_features::handle(&call),
-            ApiKey::DescribeProducers => handlers::describe_producers::handle(cx, &call),
-            ApiKey::UnregisterBroker => handlers::unregister_broker::handle(cx, &call),
-            ApiKey::ListTransactions => handlers::list_transactions::handle(&call),
+            ApiKey::DescribeCluster => handlers::cluster::describe_cluster::handle(&shared.identity, cx, &call),
+            ApiKey::DescribeLogDirs => handlers::cluster::describe_log_dirs::handle(cx, &call),
+            ApiKey::DescribeTopicPartitions => handlers::topics::describe_topic_partitions::handle(cx, &call),
+            ApiKey::DescribeConfigs => handlers::configs::describe_configs::handle(cx, &call),
+            ApiKey::AlterConfigs => handlers::configs::alter_configs::handle(cx, &call),
+            ApiKey::IncrementalAlterConfigs => handlers::configs::incremental_alter_configs::handle(cx, &call),
+            ApiKey::AlterReplicaLogDirs => handlers::cluster::alter_replica_log_dirs::handle(cx, &call),
+            ApiKey::ElectLeaders => handlers::topics::elect_leaders::handle(cx, &call),
+            ApiKey::AlterPartitionReassignments => handlers::topics::alter_partition_reassignments::handle(cx, &call),
+            ApiKey::ListPartitionReassignments => handlers::topics::list_partition_reassignments::handle(&call),
+            ApiKey::DescribeClientQuotas => handlers::configs::describe_client_quotas::handle(cx, &call),
+            ApiKey::AlterClientQuotas => handlers::configs::alter_client_quotas::handle(cx, &call),
+            ApiKey::DescribeAcls => handlers::security::describe_acls::handle(&call),
+            ApiKey::CreateAcls => handlers::security::create_acls::handle(&call),
+            ApiKey::DeleteAcls => handlers::security::delete_acls::handle(&call),
+            ApiKey::DescribeUserScramCredentials => handlers::security::describe_user_scram_credentials::handle(&call),
+            ApiKey::DescribeQuorum => handlers::cluster::describe_quorum::handle(cx, &call),
+            ApiKey::UpdateFeatures => handlers::cluster::update_features::handle(&call),
+            ApiKey::DescribeProducers => handlers::records::describe_producers::handle(cx, &call),
+            ApiKey::UnregisterBroker => handlers::cluster::unregister_broker::handle(cx, &call),
+            ApiKey::ListTransactions => handlers::records::list_transactions::handle(&call),
             ApiKey::GetTelemetrySubscriptions | ApiKey::PushTelemetry => unreachable!("they are handled above"),
-            ApiKey::ListConfigResources => handlers::list_config_resources::handle(cx, &call),
+            ApiKey::ListConfigResources => handlers::configs::list_config_resources::handle(cx, &call),
         };
         let outcome = match outcome {
             Outcome::NotYet(deadline_us) => {
@@ -120,7 +130,7 @@ impl Front {
     /// Finds out whose limits a request counts towards, and counts what is known of it.
     fn meter(&mut self, cx: &mut Context<'_>, id: RequestId, call: &mut Call<'_>, frame: &Bytes) {
         let now_us = cx.now.monotonic_us;
-        let is_part = call.is_share && !handlers::sharing::changes_metadata(call.to.api);
+        let is_part = call.is_share && !handlers::subrequest::changes_metadata(call.to.api);
         if is_part && !cx.quotas.measures_time() {
             return;
         }
@@ -153,9 +163,10 @@ impl Front {
             peer: connection.peer(),
         };
         if call.to.api == ApiKey::PushTelemetry {
-            return handlers::push_telemetry::handle(&mut self.telemetry, cx, &source, call);
+            return handlers::telemetry::push_telemetry::handle(&mut self.telemetry, cx, &source, call);
         }
-        let (outcome, instance) = handlers::get_telemetry_subscriptions::handle(&mut self.telemetry, cx, &source, call);
+        let (outcome, instance) =
+            handlers::telemetry::get_telemetry_subscriptions::handle(&mut self.telemetry, cx, &source, call);
         if let Some(before) = instance.and_then(|instance| connection.set_instance(instance)) {
             self.telemetry.forget(before);
         }

@@ -6,7 +6,8 @@ use alloc::format;
 
 use super::{Context, Front};
 use crate::config::BrokerConfig;
-use crate::io::{ConnectionId, LogLevel};
+use crate::io::LogLevel;
+use crate::types::ConnectionId;
 
 impl Front {
     /// Looks at a connection again when it could have been idle for too long, if the last thing happened then.

@@ -3,14 +3,15 @@
 //! Invariants: a fetch of this shard's connections reads when its answer is the next to leave; what is read and not sent
 //! stays within the memory for reads, and clients that do not read do not starve those that do.
 
-use super::{Context, Front, shares};
+use super::{Context, Front, scatter_gather};
 use crate::config::SegmentReads;
 use crate::handlers::{Outcome, Parked};
 use crate::io::{FileId, Piece};
 use crate::limits;
 use crate::partition::purgatory::AwaitedRead;
 use crate::quota::Fetching;
-use crate::server::connection::{Connection, RequestId};
+use crate::server::connection::Connection;
+use crate::types::RequestId;
 
 impl Front {
     /// A fetch has waited long enough. It reads as soon as it is its turn.
@@ -18,7 +19,7 @@ impl Front {
         self.purgatory.settle(id);
         let Some(Parked::Fetch(pending)) = self.purgatory.get_mut(id) else { return };
         pending.set_due();
-        if !cx.seat.is_home_of(id.connection) {
+        if !cx.seat.owns_connection(id.connection) {
             self.read_share(cx, id);
         } else if self.connections.get(&id.connection).is_some_and(|connection| connection.is_next(id.number)) {
             self.flush(cx, id.connection);
@@ -33,7 +34,7 @@ impl Front {
         if !pending.is_due() {
             if pending.has_unasked() && !pending.is_reading() {
                 let room = budget.saturating_sub(self.read_bytes) / limits::READ_SHARE;
-                shares::ask_for_records(cx, id, pending.ask(room.max(limits::SMALL_READ_BYTES)));
+                scatter_gather::ask_for_records(cx, id, pending.ask(room.max(limits::SMALL_READ_BYTES)));
             }
             return None;
         }
@@ -62,7 +63,7 @@ impl Front {
             }
             return None;
         };
-        let may_lend = cx.seat.is_home_of(id.connection)
+        let may_lend = cx.seat.owns_connection(id.connection)
             && cx.config.segment_reads == SegmentReads::Splice
             && self.lending < limits::LENDING_CONNECTIONS_MAX;
         let reads = pending.read(cx, bytes_max, if may_lend { limits::LENT_FILES_PER_ANSWER_MAX } else { 0 });
@@ -71,7 +72,7 @@ impl Front {
             return Some(self.finish_fetch(cx, id));
         }
         let waits_for_others = pending.awaited().next().is_some();
-        shares::ask_for_records(cx, id, asks);
+        scatter_gather::ask_for_records(cx, id, asks);
         if waits_for_others {
             self.purgatory.set_deadline(id, cx.now.monotonic_us.saturating_add(limits::SHARE_WAIT_US));
         }
@@ -91,7 +92,7 @@ impl Front {
         let Some(Parked::Fetch(pending)) = self.purgatory.take(id) else { unreachable!("it has just read") };
         self.read_bytes -= pending.held_bytes();
         let mut lent = pending.in_place();
-        let Fetching { is_sent, throttle_ms } = match cx.seat.is_home_of(id.connection) {
+        let Fetching { is_sent, throttle_ms } = match cx.seat.owns_connection(id.connection) {
             true => cx.quotas.take_fetch(pending.client(), pending.record_bytes(), cx.now.monotonic_us),
             false => Fetching { is_sent: true, throttle_ms: 0 },
         };
@@ -125,7 +126,7 @@ impl Front {
         for _ in 0..self.wait_for_memory.len() {
             let Some(id) = self.wait_for_memory.pop_front() else { break };
             let others = self.wait_for_memory.len();
-            match cx.seat.is_home_of(id.connection) {
+            match cx.seat.owns_connection(id.connection) {
                 true => self.flush(cx, id.connection),
                 false => self.read_share(cx, id),
             }

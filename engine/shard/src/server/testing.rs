@@ -24,14 +24,15 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 use super::Front;
 use crate::config::{BrokerConfig, ConnectionBounds};
 use crate::io::{
-    Action, ConnectionId, DirEntry, Disk, EIO, ENOENT, Event, FileId, FileRange, IoError, LogLevel, Now, OpId,
-    OpenMode, Piece, Pieces, Step, Steps,
+    Action, DirEntry, Disk, EIO, ENOENT, Event, FileId, FileRange, IoError, LogLevel, OpId, OpenMode, Piece, Pieces,
+    Step, Steps,
 };
-use crate::mesh::{self, FIRST, ShardIndex};
+use crate::mesh;
 use crate::metadata::Metadata;
 use crate::recovery::{StartOptions, run_chain, start};
 use crate::shard::Shard;
 use crate::storage::{Logs, PartitionId};
+use crate::types::{ConnectionId, METADATA_SHARD, Now, ShardId};
 
 /// The broker under test.
 pub(crate) const NODE_ID: i32 = 1;
@@ -50,10 +51,10 @@ const PRODUCER: u64 = 1_000_000;
 pub(crate) struct Host {
     shards: Vec<Shard>,
     /// What they said to each other and was not told yet; nothing is told to or by these.
-    mail: VecDeque<(ShardIndex, ShardIndex, mesh::Message)>,
-    pub(crate) stalled: BTreeSet<ShardIndex>,
+    mail: VecDeque<(ShardId, ShardId, mesh::Message)>,
+    pub(crate) stalled: BTreeSet<ShardId>,
     /// What the first shard says to this one is held up.
-    slow_from_first: Option<ShardIndex>,
+    slow_from_first: Option<ShardId>,
     disk: MemoryDisk,
     pub(crate) now: Now,
     /// What was logged.
@@ -64,7 +65,7 @@ pub(crate) struct Host {
     /// Chains that were asked for and did not run yet.
     asked: VecDeque<(OpId, Steps)>,
     correlation_id: i32,
-    stopped: BTreeSet<ShardIndex>,
+    stopped: BTreeSet<ShardId>,
     /// Clients that do not read: what they were sent never leaves.
     pub(crate) slow: BTreeSet<ConnectionId>,
     /// Bytes that were sent from files.
@@ -164,7 +165,7 @@ impl Host {
         self.stopped.len() == self.shards.len()
     }
 
-    fn seats(&self) -> Vec<ShardIndex> {
+    fn seats(&self) -> Vec<ShardId> {
         self.shards.iter().map(|shard| shard.seat().me).collect()
     }
 
@@ -215,14 +216,14 @@ impl Host {
             | Event::Drained { connection }
             | Event::Frame { connection, .. } => connection.shard(),
             Event::Completed { op, .. } => op.shard(),
-            _ => FIRST,
+            _ => METADATA_SHARD,
         };
         self.turn_of(shard, event);
         self.deliver();
     }
 
     /// A turn of one shard with one event.
-    fn turn_of(&mut self, index: ShardIndex, event: Event) {
+    fn turn_of(&mut self, index: ShardId, event: Event) {
         if self.stopped.contains(&index) || self.stalled.contains(&index) {
             return;
         }
@@ -243,7 +244,7 @@ impl Host {
     pub(crate) fn deliver(&mut self) {
         let mut kept = VecDeque::new();
         while let Some((from, to, message)) = self.mail.pop_front() {
-            let is_held = from == FIRST && self.slow_from_first == Some(to);
+            let is_held = from == METADATA_SHARD && self.slow_from_first == Some(to);
             match is_held || self.stalled.contains(&to) {
                 true => kept.push_back((from, to, message)),
                 false => self.turn_of(to, Event::Message { from, message }),
@@ -253,7 +254,7 @@ impl Host {
     }
 
     /// What the first shard says to another one does not arrive for now.
-    pub(crate) fn hold_mail_from_first_to(&mut self, shard: ShardIndex) {
+    pub(crate) fn hold_mail_from_first_to(&mut self, shard: ShardId) {
         self.slow_from_first = Some(shard);
     }
 
@@ -272,10 +273,10 @@ impl Host {
     }
 
     pub(crate) fn act(&mut self, actions: Vec<Action>) {
-        self.act_for(FIRST, actions);
+        self.act_for(METADATA_SHARD, actions);
     }
 
-    fn act_for(&mut self, shard: ShardIndex, actions: Vec<Action>) {
+    fn act_for(&mut self, shard: ShardId, actions: Vec<Action>) {
         let (mut answered, mut broken) = (BTreeSet::new(), vec![]);
         for action in actions {
             match action {

@@ -11,11 +11,12 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 
 use super::testing::{CLUSTER_ID, Host, NODE_ID, SMALL_SEGMENTS, batch, decode, filler};
-use crate::io::{ConnectionId, Event, LogLevel};
+use crate::io::{Event, LogLevel};
 use crate::limits;
+use crate::types::ConnectionId;
 
-mod lending;
 mod quotas;
+mod splicing;
 
 const PRODUCE: i16 = 9;
 const FETCH: i16 = 12;

@@ -4,8 +4,9 @@
 //! at any sequence, and what they send again after a lost answer may be stored twice.
 
 use super::logs::Logs;
-use crate::io::{Action, LogLevel, Now};
+use crate::io::{Action, LogLevel};
 use crate::limits::{KNOWN_PRODUCERS_ALWAYS, KNOWN_PRODUCERS_MEMORY_SHARE, PRODUCER_STATE_BYTES};
+use crate::types::Now;
 use alloc::format;
 use alloc::vec::Vec;
 

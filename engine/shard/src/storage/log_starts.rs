@@ -9,8 +9,9 @@ use alloc::vec::Vec;
 use super::logs::Logs;
 use super::partition::Partition;
 use super::{AckPoint, Durability, PartitionId};
-use crate::io::{Action, Now};
+use crate::io::Action;
 use crate::storage::journal::{EntryKind, NewEntry};
+use crate::types::Now;
 
 impl Logs {
     /// Moves the log starts of partitions that hold more, or older records, than they are to keep.

@@ -31,7 +31,7 @@ mod timestamps;
 pub mod write_back;
 mod write_back_steps;
 
-pub use crate::config::Durability;
+pub use crate::types::Durability;
 pub use cleaner::CleanerStats;
 pub use logs::{AppendRefused, Appended, LogLimits, Logs, Lookup, Read, TimestampTarget, Volume};
 

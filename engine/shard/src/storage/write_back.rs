@@ -16,8 +16,6 @@ mod tests;
 use super::checkpoint::{self, Checkpoint, PartitionCheckpoint};
 use super::file_removal::FileRemovals;
 use super::folder_removal::{FolderRemovals, Removal};
-use super::index_files;
-use super::index_repair;
 use super::logs::{Logs, list_user};
 use super::partition::{Partition, WriteBackPlan};
 use super::segment::{self, Segment};
@@ -26,12 +24,13 @@ use super::tail::Batch;
 use super::write_back_steps::{
     leave_out_syncs, note_index, note_written_back, removal_steps, space_ahead, write_back_steps,
 };
-use super::{Durability, PartitionId};
+use super::{Durability, PartitionId, index_files, index_repair};
 use crate::ids::Ids;
-use crate::io::{Action, EEXIST, ENOENT, IoError, LogLevel, Now, OpId, Step, WRITE_PIECE_BYTES, is_full, may_pass};
+use crate::io::{Action, EEXIST, ENOENT, IoError, LogLevel, OpId, Step, WRITE_PIECE_BYTES, is_full, may_pass};
 use crate::storage::ab_file::Copy;
 use crate::storage::journal::format::ENTRY_HEADER_LEN;
 use crate::storage::journal::{EntryKind, NewEntry};
+use crate::types::Now;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::string::String;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use corelog_client::group_member::GroupConfig;
 use corelog_client::producer::ProducerConfig;
-use corelog_shard::config::Durability;
+use corelog_shard::types::Durability;
 use corelog_wire::compression::Compression;
 
 use super::super::history::TopicRules;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use corelog_client::admin::{self, Change, NewTopic, Refused, Resource};
 use corelog_client::call::{Call, CallError, CallId};
 use corelog_client::connection::Answer;
-use corelog_shard::config::Durability;
+use corelog_shard::types::Durability;
 use corelog_wire::api::describe_configs::{BROKER_RESOURCE, TOPIC_RESOURCE};
 use corelog_wire::api::incremental_alter_configs::SET_OPERATION;
 use corelog_wire::error_code::ErrorCode;

@@ -1,11 +1,11 @@
 //! The broker's side of the simulation: starts, turns, its disk, what its shards send to each other and to clients.
 
 use bytes::Bytes;
-use corelog_shard::io::{Action, ConnectionId, Event, FileId, Piece, Pieces};
-use corelog_shard::mesh::ShardIndex;
+use corelog_shard::io::{Action, Event, FileId, Piece, Pieces};
 use corelog_shard::metrics::FrontFigures;
 use corelog_shard::recovery::{StartOptions, StartReport, start};
 use corelog_shard::shard::{Shard, StartError, StartErrorKind};
+use corelog_shard::types::{ConnectionId, ShardId};
 
 use super::super::disk::{Advance, FaultDisk};
 use super::super::history::End;
@@ -33,7 +33,7 @@ const TRY_AGAIN_US: u64 = 3_000_000;
 const FREE_SPACE_US: u64 = 1_000_000;
 
 /// The shard that asked for something.
-fn core_of(shard: ShardIndex) -> usize {
+fn core_of(shard: ShardId) -> usize {
     usize::from(shard.0)
 }
 
@@ -284,7 +284,7 @@ impl World {
                 }
                 Action::Reply { connection, pieces } => self.reply(node, connection, pieces),
                 Action::Send { to, message } => {
-                    let from = ShardIndex(core as u16);
+                    let from = ShardId(core as u16);
                     let Some(process) = self.process(node, life) else { return };
                     process.mail.entry((from, to)).or_default().push_back(message);
                     let us = self.random.below(self.plan.mail_us) as u64;
@@ -345,7 +345,7 @@ impl World {
         self.plan_disk(node);
     }
 
-    pub(super) fn mail_arrives(&mut self, node: usize, life: u32, from: ShardIndex, to: ShardIndex) {
+    pub(super) fn mail_arrives(&mut self, node: usize, life: u32, from: ShardId, to: ShardId) {
         let Some(process) = self.process(node, life) else { return };
         let message = process.mail.get_mut(&(from, to)).and_then(|mail| mail.pop_front());
         let message = message.expect("every message was planned to arrive");

@@ -1,10 +1,10 @@
 //! What would a power cut take back at this moment? A copy of the disk is cut and started, and the broker goes on as if nothing
 //! had happened: so many more moments are looked at than a run can have cuts.
 
-use corelog_shard::config::Durability;
 use corelog_shard::io::Step;
 use corelog_shard::recovery::{StartOptions, start};
 use corelog_shard::shard::Shard;
+use corelog_shard::types::Durability;
 
 use super::super::disk::FaultDisk;
 use super::faults::opens;

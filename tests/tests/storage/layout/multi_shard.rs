@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use corelog_shard::mesh::Seat;
 use corelog_shard::recovery::recover;
+use corelog_shard::types::ShardTopology;
 use corelog_tests::sim::disk::FaultDisk;
 
 use crate::layout::world::{BLOCK, Watched, config, options, parts};
@@ -15,8 +15,8 @@ fn each_shard_has_its_own_files_under_its_own_ids() {
         let mut watched = Watched { disk: &mut disk, open: BTreeMap::new() };
         let (parts, report) = recover(&mut watched, config(), &options(3)).unwrap();
         assert_eq!(report.is_new, started == 1);
-        let seats: Vec<Seat> = parts.logs.iter().map(|(seat, _)| *seat).collect();
-        assert_eq!(seats, Seat::all(3).collect::<Vec<_>>());
+        let seats: Vec<ShardTopology> = parts.logs.iter().map(|(seat, _)| *seat).collect();
+        assert_eq!(seats, ShardTopology::all(3).collect::<Vec<_>>());
         assert_eq!(parts.superblock.contents().shards, 3);
         assert_eq!(parts.superblock.contents().incarnation, started, "one for the node");
         assert!(parts.superblock.contents().journal_files >= 2);

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use corelog_shard::config::BrokerConfig;
-use corelog_shard::io::{DirEntry, Disk, FileId, IoError, Now, Step};
+use corelog_shard::io::{DirEntry, Disk, FileId, IoError, Step};
 use corelog_shard::recovery::{Parts, StartOptions, StartReport, recover};
 use corelog_shard::shard::StartError;
+use corelog_shard::types::Now;
 use corelog_tests::sim::disk::FaultDisk;
 
 pub(crate) const BLOCK: usize = 4096;

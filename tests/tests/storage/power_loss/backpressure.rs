@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use corelog_shard::config::{Durability, MemoryBudget};
+use corelog_shard::config::MemoryBudget;
+use corelog_shard::types::Durability;
 use corelog_tests::sim::random::Random;
 
 use crate::power_loss::model::config;

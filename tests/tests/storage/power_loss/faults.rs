@@ -1,9 +1,9 @@
 //! Disks that fail and bytes that rot, under a whole shard: what is acknowledged is there, or its loss is named.
 
 use corelog_replication::metadata::MetadataRecord;
-use corelog_shard::config::Durability;
-use corelog_shard::io::{EIO, ENOSPC, Event, LogLevel, Now};
+use corelog_shard::io::{EIO, ENOSPC, Event, LogLevel};
 use corelog_shard::shard::StartErrorKind;
+use corelog_shard::types::{Durability, Now};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_tests::sim::node::Node;
 use corelog_tests::sim::random::Random;

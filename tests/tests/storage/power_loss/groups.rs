@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use corelog_shard::config::BrokerConfig;
-use corelog_shard::io::{ConnectionId, Now};
+use corelog_shard::types::{ConnectionId, Now};
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::{Node, decode};
 use corelog_tests::sim::random::Random;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_shard::config::Durability;
+use corelog_shard::types::Durability;
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::indexes::check;
 use corelog_tests::sim::node::Node;

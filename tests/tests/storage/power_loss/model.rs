@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use corelog_shard::config::{BrokerConfig, Durability, MemoryBudget};
-use corelog_shard::io::{ConnectionId, LogLevel, Now};
+use corelog_shard::config::{BrokerConfig, MemoryBudget};
+use corelog_shard::io::LogLevel;
+use corelog_shard::types::{ConnectionId, Durability, Now};
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::{Node, decode};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};

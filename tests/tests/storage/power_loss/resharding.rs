@@ -5,9 +5,9 @@
 //! `CORELOG_SEEDS=n` runs n scripts instead of one and cuts at every boundary instead of a part of them; `CORELOG_SEED=s`
 //! runs script s alone.
 
-use corelog_shard::config::Durability;
 use corelog_shard::io::ENOSPC;
 use corelog_shard::shard::{StartError, StartErrorKind};
+use corelog_shard::types::Durability;
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_tests::sim::node::Node;
 use corelog_tests::sim::random::Random;

@@ -1,8 +1,8 @@
 //! A topic that is created while the folder of an older one with its name is still there: another shard, which had that one,
 //! has not put it away yet.
 
-use corelog_shard::config::Durability;
 use corelog_shard::io::{Disk, Step};
+use corelog_shard::types::Durability;
 
 use crate::power_loss::model::config;
 use crate::power_loss::world::World;

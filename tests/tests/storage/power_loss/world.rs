@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
-use corelog_shard::config::{BrokerConfig, Durability};
-use corelog_shard::io::ConnectionId;
+use corelog_shard::config::BrokerConfig;
 use corelog_shard::storage::journal::EntryKind;
 use corelog_shard::storage::journal::inspect::{Part, inspect};
+use corelog_shard::types::{ConnectionId, Durability};
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::Node;
 use corelog_tests::sim::random::Random;

@@ -8,7 +8,8 @@ use corelog_wire::error_code::ErrorCode;
 use super::members::Expired;
 use super::requests::{Leaving, Short};
 use super::{Effect, Group, GroupState, JoinAnswer, SyncAnswer};
-use crate::io::{LogLevel, Now};
+use crate::io::LogLevel;
+use crate::types::Now;
 
 impl<T> Group<T> {
     /// Heartbeat.

@@ -9,8 +9,8 @@ use corelog_wire::error_code::ErrorCode;
 use super::members::{Member, Profile, Protocol, millis_to_us};
 use super::requests::{GroupSettings, Joining, Short};
 use super::{Effect, Group, GroupState, JoinAnswer, JoinedMember, MemberId, SyncAnswer};
-use crate::io::Now;
 use crate::limits;
+use crate::types::Now;
 
 /// How long a new member waits for its first generation at most. It cannot send heartbeats and may be gone; if it is
 /// not, it asks again. Kafka's value.

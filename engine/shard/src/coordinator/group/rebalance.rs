@@ -12,7 +12,8 @@ use super::effects::PersistTicket;
 use super::members::{Member, millis_to_us};
 use super::requests::Short;
 use super::{Effect, Group, GroupState, MemberId, StoredGroup, StoredMember, SyncAnswer};
-use crate::io::{LogLevel, Now};
+use crate::io::LogLevel;
+use crate::types::Now;
 
 /// How long a group whose members are all away waits for one of them at least, in microseconds.
 const ABSENT_WAIT_US_MIN: u64 = 1_000_000;

@@ -7,7 +7,8 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::requests::Syncing;
 use super::{Effect, Group, GroupState, SyncAnswer};
-use crate::io::{LogLevel, Now};
+use crate::io::LogLevel;
+use crate::types::Now;
 
 impl<T> Group<T> {
     /// SyncGroup, which is a sign of life. The answer comes as an [`Effect::Sync`], now or later.

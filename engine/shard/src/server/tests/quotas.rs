@@ -22,8 +22,8 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::ClientInstanceId;
 
-use crate::io::ConnectionId;
 use crate::server::testing::{Host, batch, decode, on_shard};
+use crate::types::ConnectionId;
 
 /// A limit for every client by its name, or for every user.
 fn limit(host: &mut Host, of_user: bool, key: &str, value: f64) {

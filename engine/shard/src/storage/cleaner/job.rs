@@ -1,10 +1,9 @@
 //! One cleaning, step by step: what is read, noted, filtered and written.
 
-use super::super::PartitionId;
 use super::super::logs::Logs;
 use super::super::partition::Partition;
-use super::super::segment;
 use super::super::write_back::is_retried;
+use super::super::{PartitionId, segment};
 use super::filter::{self, Circumstances, Newest, Outcome};
 use super::keys::Keys;
 use super::output::Output;
@@ -12,7 +11,8 @@ use super::replacement::Replacement;
 use super::source::{Next, Source};
 use super::transactions::Transactions;
 use super::{RETRY_US, choice};
-use crate::io::{Action, IoError, LogLevel, Now, OpenMode, Step};
+use crate::io::{Action, IoError, LogLevel, OpenMode, Step};
+use crate::types::Now;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;

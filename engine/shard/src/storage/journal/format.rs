@@ -4,7 +4,7 @@
 //! its version were checked, in that order of suspicion: what is not ours at all, what is torn, what is from the future.
 
 use super::SLOTS_MAX;
-pub use crate::config::Durability;
+pub use crate::types::Durability;
 use core::fmt;
 use corelog_wire::record_batch::crc_of;
 

@@ -3,10 +3,11 @@
 //! Invariant: each part begins when the one before it is over, and nothing follows the closing commit.
 
 use super::{Job, Pass};
-use crate::io::{Action, Now};
+use crate::io::Action;
 use crate::storage::logs::Logs;
 use crate::storage::write_back_steps::settle_steps;
 use crate::storage::{index_files, segment};
+use crate::types::Now;
 use alloc::vec::Vec;
 
 /// How far the end is.

@@ -1,0 +1,34 @@
+//! The shard state that coordinators, handlers and the server borrow while processing an event.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_wire::frame::FrameMemory;
+
+use crate::config::BrokerConfig;
+use crate::io::{Action, LogLevel};
+use crate::metadata::Metadata;
+use crate::quota::Quotas;
+use crate::storage::Logs;
+use crate::types::{Now, ShardTopology};
+
+/// Shard state borrowed for the duration of one event.
+pub(crate) struct Context<'a> {
+    pub(crate) now: Now,
+    pub(crate) seat: ShardTopology,
+    pub(crate) logs: &'a mut Logs,
+    pub(crate) metadata: &'a mut Metadata,
+    pub(crate) quotas: &'a mut Quotas,
+    pub(crate) config: &'a BrokerConfig,
+    /// Reusable buffer for encoding responses.
+    pub(crate) answers: &'a mut FrameMemory,
+    /// Output for the reactor.
+    pub(crate) actions: &'a mut Vec<Action>,
+}
+
+impl Context<'_> {
+    /// Emits a line to the broker's log.
+    pub(crate) fn log(&mut self, level: LogLevel, message: String) {
+        self.actions.push(Action::Log { level, message });
+    }
+}

@@ -1,0 +1,108 @@
+//! ApiVersions: tells a client which APIs and versions there are.
+//!
+//! Nothing is advertised that does not work. Of features there is `metadata.version` alone, at the level of Kafka 4.3: what
+//! it promises is between Kafka's own brokers, no client acts on it, and tools take it for the version of the cluster.
+//! Kafka's other features promise clients something that is not there yet.
+//!
+//! What clients push metrics with is advertised while somebody subscribes to any, as Kafka does it where something takes
+//! them: librdkafka would otherwise ask for it on every connection, and write a line about it.
+
+use alloc::vec::Vec;
+use core::ops::RangeInclusive;
+
+use corelog_replication::metadata::{ConfigResource, MetadataImage};
+use corelog_wire::api::api_versions::{
+    ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
+};
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::error_code::ErrorCode;
+
+use crate::handlers::{Call, Identity, Outcome, ReplyTo};
+
+/// A client that does not say whom it believes to talk to.
+const NO_NODE: i32 = -1;
+
+/// The feature that there is.
+pub(super) const METADATA_VERSION: &str = "metadata.version";
+/// Its levels as Kafka 4.3 has them, from that of Kafka 3.3 on. The highest is the one in force.
+pub(super) const METADATA_LEVELS: RangeInclusive<i16> = 7..=30;
+/// Clients keep the features of the highest epoch that they have seen: it rises with every change of what is named here.
+const FEATURES_EPOCH: i64 = 1;
+
+/// Answers at once.
+pub(crate) fn handle(identity: &Identity, image: &MetadataImage, call: &Call<'_>) -> Outcome {
+    if !ApiKey::ApiVersions.serves(call.to.version) {
+        // The client is newer than the broker and tries again with a version that it finds here (KIP-511).
+        return refuse(&ReplyTo { version: 0, ..call.to }, ErrorCode::UNSUPPORTED_VERSION, &ranges(image));
+    }
+    let request = match call.decode::<ApiVersionsRequest<'_>>() {
+        Ok(request) => request,
+        Err(reason) => return Outcome::Close(reason),
+    };
+    let version = call.to.version;
+    let is_named = is_software_name(request.client_software_name) && is_software_name(request.client_software_version);
+    if version >= 3 && !is_named {
+        return refuse(&call.to, ErrorCode::INVALID_REQUEST, &[]);
+    }
+    match (request.cluster_id, request.node_id) {
+        (None, NO_NODE) => {}
+        // A client that believes to talk to somebody else has outdated addresses (KIP-1242).
+        (Some(cluster_id), node_id) if node_id != NO_NODE => {
+            if cluster_id != identity.cluster_id || node_id != identity.node_id {
+                return refuse(&call.to, ErrorCode::REBOOTSTRAP_REQUIRED, &[]);
+            }
+        }
+        // One without the other says nothing.
+        _ => return refuse(&call.to, ErrorCode::INVALID_REQUEST, &[]),
+    }
+    let (lowest, highest) = METADATA_LEVELS.into_inner();
+    let supported = [SupportedFeatureKey { name: METADATA_VERSION, min_version: lowest, max_version: highest }];
+    let finalized =
+        [FinalizedFeatureKey { name: METADATA_VERSION, max_version_level: highest, min_version_level: highest }];
+    call.to.answer(&ApiVersionsResponse {
+        api_keys: (&ranges(image)).into(),
+        supported_features: (&supported).into(),
+        finalized_features_epoch: FEATURES_EPOCH,
+        finalized_features: (&finalized).into(),
+        ..Default::default()
+    })
+}
+
+fn refuse(to: &ReplyTo, error_code: ErrorCode, ranges: &[ApiVersion]) -> Outcome {
+    to.answer(&ApiVersionsResponse { error_code, api_keys: ranges.into(), ..Default::default() })
+}
+
+fn ranges(image: &MetadataImage) -> Vec<ApiVersion> {
+    let has_subscriptions = image.resource_configs().keys().any(|of| matches!(of, ConfigResource::ClientMetrics(_)));
+    let is_for_metrics = |api: &&ApiKey| matches!(api, ApiKey::GetTelemetrySubscriptions | ApiKey::PushTelemetry);
+    let range = |api: &ApiKey| ApiVersion {
+        api_key: api.key(),
+        min_version: api.advertised_min(),
+        max_version: api.max_version(),
+    };
+    ApiKey::ALL.iter().filter(|api| has_subscriptions || !is_for_metrics(api)).map(range).collect()
+}
+
+/// Letters, digits, `-` and `.`, with a letter or digit at both ends (KIP-511).
+fn is_software_name(text: &str) -> bool {
+    let bytes = text.as_bytes();
+    let (Some(first), Some(last)) = (bytes.first(), bytes.last()) else { return false };
+    first.is_ascii_alphanumeric()
+        && last.is_ascii_alphanumeric()
+        && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn software_names_are_kafkas() {
+        for good in ["a", "apache-kafka-java", "librdkafka", "2.11.0", "confluent-kafka-python.x-1"] {
+            assert!(is_software_name(good), "{good}");
+        }
+        for bad in ["", "-a", "a-", ".", "a b", "a/b", "ä", "a\0"] {
+            assert!(!is_software_name(bad), "{bad:?}");
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! UpdateFeatures: finalized levels of features change (KIP-584, KIP-778, KIP-1022). There is one feature, as ApiVersions
+//! says, and it has its highest level: it can be given that level again, which changes nothing. All else is refused. Kafka,
+//! too, refuses to lower the level of its metadata.
+
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_wire::api::update_features::{
+    FeatureUpdateKey, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE, UPGRADE, UpdatableFeatureResult, UpdateFeaturesRequest,
+    UpdateFeaturesResponse,
+};
+use corelog_wire::error_code::ErrorCode;
+
+use crate::handlers::cluster::api_versions::{METADATA_LEVELS, METADATA_VERSION};
+use crate::handlers::{Call, Outcome};
+
+/// Answers at once.
+pub(crate) fn handle(call: &Call<'_>) -> Outcome {
+    let request = match call.decode::<UpdateFeaturesRequest<'_>>() {
+        Ok(request) => request,
+        Err(reason) => return Outcome::Close(reason),
+    };
+    if let Err(reason) = call.check_entries(request.feature_updates.len()) {
+        return Outcome::Close(reason);
+    }
+    let mut names = BTreeSet::new();
+    let twice = request.feature_updates.iter().find(|update| !names.insert(update.feature));
+    let refused = match twice {
+        Some(update) => {
+            let message = format!("the feature '{}' is named more than once", update.feature);
+            Some((ErrorCode::INVALID_REQUEST, message))
+        }
+        // One that cannot be is enough to refuse them all.
+        None => {
+            let mut refusals = request.feature_updates.iter().filter_map(|update| why_not(&update));
+            refusals.next().map(|message| (ErrorCode::INVALID_UPDATE_VERSION, message))
+        }
+    };
+    // Single features are spoken of where nothing is wrong, up to version 1.
+    let updates = request.feature_updates.iter().filter(|_| refused.is_none());
+    let results: Vec<_> =
+        updates.map(|update| UpdatableFeatureResult { feature: update.feature, ..Default::default() }).collect();
+    call.to.answer(&UpdateFeaturesResponse {
+        error_code: refused.as_ref().map_or(ErrorCode::NONE, |(code, _)| *code),
+        error_message: refused.as_ref().map(|(_, message)| message.as_str()),
+        results: (&results).into(),
+        ..Default::default()
+    })
+}
+
+/// What is wrong with a level, if anything is.
+fn why_not(update: &FeatureUpdateKey<'_>) -> Option<String> {
+    let FeatureUpdateKey { feature, max_version_level: level, upgrade_type, .. } = *update;
+    let (lowest, highest) = METADATA_LEVELS.into_inner();
+    let why = if !matches!(upgrade_type, UPGRADE | SAFE_DOWNGRADE | UNSAFE_DOWNGRADE) {
+        format!("there is no change of type {upgrade_type}")
+    } else if level < 0 {
+        "levels are not negative".into()
+    } else if feature != METADATA_VERSION {
+        "this broker does not have the feature".into()
+    } else if !METADATA_LEVELS.contains(&level) {
+        format!("this broker has levels {lowest} to {highest}")
+    } else if level == highest {
+        return None;
+    } else if upgrade_type == UPGRADE {
+        format!("it has level {highest}, and an upgrade cannot lower it")
+    } else {
+        format!("it has level {highest}, and metadata could be lost below it")
+    };
+    Some(format!("feature '{feature}' cannot have level {level}: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_wire::api_key::ApiKey;
+
+    use super::*;
+    use crate::server::testing::{Host, decode};
+
+    fn update(feature: &str, max_version_level: i16, upgrade_type: i8) -> FeatureUpdateKey<'_> {
+        FeatureUpdateKey { feature, max_version_level, upgrade_type, ..Default::default() }
+    }
+
+    #[test]
+    fn every_version_refuses_all_but_the_level_that_there_is() {
+        let mut host = Host::new();
+        let id = host.open(1);
+        let same = update("metadata.version", 30, UPGRADE);
+        let cases = [
+            (&[][..], ErrorCode::NONE),
+            (&[same], ErrorCode::NONE),
+            (&[update("metadata.version", 31, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
+            (&[update("metadata.version", 29, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
+            (&[update("metadata.version", 0, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
+            (&[update("group.version", 0, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
+            (&[update("group.version", -1, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
+            (&[same, update("group.version", 1, UPGRADE)], ErrorCode::INVALID_UPDATE_VERSION),
+            (&[same, same], ErrorCode::INVALID_REQUEST),
+        ];
+        for version in 0..=2 {
+            for (updates, expected) in cases {
+                let request = UpdateFeaturesRequest { feature_updates: updates.into(), ..Default::default() };
+                let reply = host.ask(id, version, &request);
+                let response: UpdateFeaturesResponse<'_> = decode(ApiKey::UpdateFeatures, version, &reply);
+                assert_eq!(response.error_code, expected, "version {version}: {updates:?}");
+                assert_eq!(response.error_message.is_some(), !expected.is_none());
+                let is_told = expected.is_none() && version < 2;
+                assert_eq!(response.results.len(), if is_told { updates.len() } else { 0 });
+                assert!(response.results.iter().all(|result| result.error_code.is_none()));
+            }
+        }
+    }
+
+    #[test]
+    fn refusals_say_why() {
+        let why = |feature, level, kind| why_not(&update(feature, level, kind));
+        for kind in [UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE] {
+            assert_eq!(why("metadata.version", 30, kind), None);
+            assert!(why("metadata.version", 6, kind).unwrap().ends_with("this broker has levels 7 to 30"));
+            assert!(why("group.version", 1, kind).unwrap().ends_with("this broker does not have the feature"));
+        }
+        assert!(why("metadata.version", 29, UPGRADE).unwrap().contains("an upgrade cannot lower it"));
+        assert!(why("metadata.version", 29, SAFE_DOWNGRADE).unwrap().contains("metadata could be lost"));
+        assert!(why("metadata.version", 29, UNSAFE_DOWNGRADE).unwrap().contains("metadata could be lost"));
+        assert!(why("metadata.version", 30, 9).unwrap().contains("type 9"));
+    }
+}

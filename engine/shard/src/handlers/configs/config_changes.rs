@@ -1,0 +1,324 @@
+//! What AlterConfigs and IncrementalAlterConfigs have in common: checks, proposals, and waiting for them.
+//!
+//! Invariants: the settings of a resource change all together or not at all, and every resource on its own; a change is
+//! answered when every shard has applied it, so it is durable and acts.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use corelog_replication::controller::{self, ConfigChange, ConfigRules, Rejection};
+use corelog_replication::ids::BrokerId;
+use corelog_replication::metadata::{ConfigResource, MetadataRecord};
+use corelog_replication::quorum::ProposalId;
+use corelog_wire::api::describe_configs::{
+    BROKER_LOGGER_RESOURCE, BROKER_RESOURCE, CLIENT_METRICS_RESOURCE, GROUP_RESOURCE, TOPIC_RESOURCE,
+};
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::error_code::ErrorCode;
+
+use crate::config::{
+    BrokerConfig, ClientMetricsConfig, Kind, TOPIC_KEYS, broker_list_default, check_group, client_metrics_list_default,
+    group_list_default,
+};
+use crate::context::Context;
+use crate::handlers::configs::describe_configs::{check_broker_id, invalid_request, unknown_resource};
+use crate::handlers::configs::{alter_configs, incremental_alter_configs};
+use crate::handlers::{Outcome, Parked, ReplyTo, Wait};
+use crate::limits;
+
+/// A resource of a request, and what is to become of it.
+pub(super) struct Resource<'a> {
+    pub(super) kind: i8,
+    pub(super) name: &'a str,
+    pub(super) change: Result<ConfigChange<'a>, Rejection>,
+}
+
+/// A request whose changes are proposed.
+#[derive(Debug)]
+pub(crate) struct Pending {
+    pub(super) to: ReplyTo,
+    pub(super) resources: Vec<Altered>,
+    waiting: BTreeMap<ProposalId, usize>,
+}
+
+/// The settings of all brokers, and those of one, as a request has changed them so far.
+type OfBrokers = BTreeMap<Option<BrokerId>, BTreeMap<String, String>>;
+
+/// What a request has proposed so far.
+#[derive(Default)]
+struct Earlier {
+    of_brokers: OfBrokers,
+    /// Groups and subscriptions that had no settings before, and how many of them are subscriptions.
+    added: usize,
+    subscriptions: usize,
+}
+
+/// What became of a resource.
+#[derive(Debug)]
+pub(super) struct Altered {
+    pub(super) kind: i8,
+    pub(super) name: String,
+    pub(super) outcome: Result<(), Rejection>,
+}
+
+impl Altered {
+    pub(super) fn error_code(&self) -> ErrorCode {
+        self.outcome.as_ref().err().map_or(ErrorCode::NONE, |rejection| rejection.code)
+    }
+
+    pub(super) fn error_message(&self) -> Option<&str> {
+        self.outcome.as_ref().err().map(|rejection| rejection.message.as_str())
+    }
+}
+
+/// Proposes the changes that are right, unless they are only to be checked, and answers when they are decided.
+pub(super) fn alter(cx: &mut Context<'_>, to: ReplyTo, resources: Vec<Resource<'_>>, validate_only: bool) -> Outcome {
+    let mut times: BTreeMap<(i8, &str), usize> = BTreeMap::new();
+    for resource in &resources {
+        *times.entry((resource.kind, resource.name)).or_insert(0) += 1;
+    }
+    let mut pending = Pending { to, resources: Vec::with_capacity(resources.len()), waiting: BTreeMap::new() };
+    let mut earlier = Earlier::default();
+    for (index, resource) in resources.iter().enumerate() {
+        let outcome = match times.get(&(resource.kind, resource.name)) {
+            Some(1) => alter_resource(cx, resource, validate_only, &mut earlier),
+            _ => Err(invalid_request("the request names this resource more than once".to_string())),
+        };
+        if let Ok(Some(proposal)) = outcome {
+            let other = pending.waiting.insert(proposal, index);
+            assert!(other.is_none(), "a proposal is for one resource, and a request names a resource once");
+        }
+        let (kind, name) = (resource.kind, resource.name.to_string());
+        pending.resources.push(Altered { kind, name, outcome: outcome.map(|_| ()) });
+    }
+    if pending.waiting.is_empty() {
+        return pending.answer();
+    }
+    let proposals = pending.waiting.keys().copied().collect();
+    let weight = pending.resources.iter().map(|resource| resource.name.len() + size_of::<Altered>()).sum();
+    let wait = Wait { proposals, weight, ..Wait::default() };
+    Outcome::Wait(Parked::ConfigChanges(pending), wait)
+}
+
+/// What to wait for, if for anything.
+fn alter_resource(
+    cx: &mut Context<'_>,
+    resource: &Resource<'_>,
+    validate_only: bool,
+    earlier: &mut Earlier,
+) -> Result<Option<ProposalId>, Rejection> {
+    let change = resource.change.as_ref().map_err(Clone::clone)?;
+    change.check_keys()?;
+    match resource.kind {
+        TOPIC_RESOURCE => alter_topic(cx, resource.name, change, validate_only),
+        BROKER_RESOURCE => {
+            let broker = match resource.name {
+                "" => None,
+                name => Some(check_broker_id(cx, name)?),
+            };
+            alter_brokers(cx, broker, change, validate_only, &mut earlier.of_brokers)
+        }
+        GROUP_RESOURCE => {
+            let group = ConfigResource::Group(resource.name.to_string());
+            alter_other(cx, group, change, validate_only, earlier)
+        }
+        CLIENT_METRICS_RESOURCE => {
+            let subscription = ConfigResource::ClientMetrics(resource.name.to_string());
+            alter_other(cx, subscription, change, validate_only, earlier)
+        }
+        BROKER_LOGGER_RESOURCE => {
+            check_broker_id(cx, resource.name)?;
+            match (change, first_key(change)) {
+                (ConfigChange::Replacement(_), _) => Err(unknown_resource(resource.kind)),
+                (_, Some(logger)) => Err(invalid_config(format!("there is no logger '{logger}'"))),
+                (_, None) => Ok(None),
+            }
+        }
+        other => Err(unknown_resource(other)),
+    }
+}
+
+fn alter_topic(
+    cx: &mut Context<'_>,
+    name: &str,
+    change: &ConfigChange<'_>,
+    validate_only: bool,
+) -> Result<Option<ProposalId>, Rejection> {
+    let current = cx.metadata.image().topic_by_name(name).map(|topic| (topic.id(), topic.configs()));
+    let altered = controller::alter_topic_configs(name, current, change, &TopicRules(cx.config))?;
+    propose(cx, &altered.records, validate_only)
+}
+
+fn alter_brokers(
+    cx: &mut Context<'_>,
+    broker: Option<BrokerId>,
+    change: &ConfigChange<'_>,
+    validate_only: bool,
+    of_brokers: &mut OfBrokers,
+) -> Result<Option<ProposalId>, Rejection> {
+    let node = BrokerId(cx.config.node_id);
+    let image = cx.metadata.image();
+    let configs = |target, applied| of_brokers.get(&target).cloned().unwrap_or(applied);
+    let of_all = configs(None, image.broker_configs().clone());
+    let of_one = configs(Some(node), image.configs_of_broker(node));
+    let (before, other) = if broker.is_some() { (of_one, of_all) } else { (of_all, of_one) };
+    let rules = BrokerRules { config: cx.config, other, is_own: broker.is_some() };
+    let altered = controller::alter_broker_configs(broker, &before, change, &rules)?;
+    let proposal = propose(cx, &altered.records, validate_only)?;
+    of_brokers.insert(broker, altered.configs);
+    Ok(proposal)
+}
+
+/// Of a group or a subscription to metrics.
+fn alter_other(
+    cx: &mut Context<'_>,
+    resource: ConfigResource,
+    change: &ConfigChange<'_>,
+    validate_only: bool,
+    earlier: &mut Earlier,
+) -> Result<Option<ProposalId>, Rejection> {
+    let image = cx.metadata.image();
+    let none = BTreeMap::new();
+    let before = image.resource_configs().get(&resource).unwrap_or(&none);
+    let is_subscription = |resource: &ConfigResource| matches!(resource, ConfigResource::ClientMetrics(_));
+    let subscriptions = || image.resource_configs().keys().filter(|of| is_subscription(of)).count();
+    // Before their patterns are looked at: that takes long.
+    if before.is_empty()
+        && is_subscription(&resource)
+        && subscriptions() + earlier.subscriptions >= limits::CLIENT_METRICS_MAX
+    {
+        let message = format!("there are {} subscriptions to metrics, and no more can be", limits::CLIENT_METRICS_MAX);
+        return Err(Rejection { code: ErrorCode::POLICY_VIOLATION, message });
+    }
+    let rules = ResourceRules { config: cx.config, resource: &resource };
+    let altered = controller::alter_resource_configs(image, earlier.added, &resource, before, change, &rules)?;
+    let is_new = before.is_empty() && !altered.configs.is_empty();
+    earlier.added += usize::from(is_new);
+    earlier.subscriptions += usize::from(is_new && is_subscription(&resource));
+    if is_subscription(&resource)
+        && !ClientMetricsConfig::read(&altered.configs).is_ok_and(|config| config.has_sound_interval())
+    {
+        return Err(invalid_request("interval.ms: is not between 100 and 3600000".to_string()));
+    }
+    propose(cx, &altered.records, validate_only)
+}
+
+/// Proposes what changes, if anything does.
+fn propose(
+    cx: &mut Context<'_>,
+    records: &[MetadataRecord],
+    validate_only: bool,
+) -> Result<Option<ProposalId>, Rejection> {
+    if validate_only || records.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(cx.metadata.propose(records)?))
+}
+
+/// The table of a group's or a subscription's keys.
+struct ResourceRules<'a> {
+    config: &'a BrokerConfig,
+    resource: &'a ConfigResource,
+}
+
+impl ConfigRules for ResourceRules<'_> {
+    fn list_default(&self, key: &str) -> Option<&str> {
+        match self.resource {
+            ConfigResource::Group(_) => group_list_default(key),
+            ConfigResource::ClientMetrics(_) => client_metrics_list_default(key),
+        }
+    }
+
+    fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), String> {
+        let checked = match self.resource {
+            ConfigResource::Group(_) => check_group(self.config, configs),
+            ConfigResource::ClientMetrics(_) => ClientMetricsConfig::read(configs).map(|_| ()),
+        };
+        checked.map_err(|error| error.to_string())
+    }
+}
+
+/// The table of topics' keys, as the controller wants to know it.
+struct TopicRules<'a>(&'a BrokerConfig);
+
+impl ConfigRules for TopicRules<'_> {
+    fn list_default(&self, key: &str) -> Option<&str> {
+        let row = TOPIC_KEYS.iter().find(|row| row.name == key)?;
+        matches!(row.kind, Kind::List(_)).then_some(row.default.unwrap_or(""))
+    }
+
+    fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), String> {
+        self.0.topic_defaults.with_overrides(configs).map(|_| ()).map_err(|error| error.to_string())
+    }
+}
+
+/// The table of brokers' keys, with what was set in the other place: for all brokers, or for this one.
+struct BrokerRules<'a> {
+    config: &'a BrokerConfig,
+    other: BTreeMap<String, String>,
+    is_own: bool,
+}
+
+impl ConfigRules for BrokerRules<'_> {
+    fn list_default(&self, key: &str) -> Option<&str> {
+        broker_list_default(key)
+    }
+
+    fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), String> {
+        let mut changed = self.config.clone();
+        let (cluster, own) = if self.is_own { (&self.other, configs) } else { (configs, &self.other) };
+        let refused = changed.set_dynamic(cluster, own);
+        match refused.into_iter().find(|error| configs.contains_key(&error.key)) {
+            Some(error) => Err(error.to_string()),
+            None => Ok(()),
+        }
+    }
+}
+
+fn first_key<'a>(change: &ConfigChange<'a>) -> Option<&'a str> {
+    match change {
+        ConfigChange::Incremental(operations) => operations.first().map(|(key, _)| *key),
+        ConfigChange::Replacement(all) => all.first().map(|(key, _)| *key),
+    }
+}
+
+fn invalid_config(message: String) -> Rejection {
+    Rejection { code: ErrorCode::INVALID_CONFIG, message }
+}
+
+/// Kafka's refusal of settings without a value.
+pub(super) fn null_values<'a>(keys: impl Iterator<Item = &'a str>) -> Result<(), Rejection> {
+    let keys: Vec<&str> = keys.collect();
+    match keys.is_empty() {
+        true => Ok(()),
+        false => Err(invalid_request(format!("without a value: {}", keys.join(", ")))),
+    }
+}
+
+impl Pending {
+    /// A proposal was decided. Returns whether it was the last one.
+    pub(crate) fn decided(&mut self, proposal: ProposalId, outcome: &Result<(), Rejection>) -> bool {
+        if let Some(index) = self.waiting.remove(&proposal)
+            && let Err(rejection) = outcome
+        {
+            let mut rejection = rejection.clone();
+            if rejection.code == ErrorCode::UNKNOWN_TOPIC_ID {
+                // It was named, and deleted meanwhile.
+                rejection.code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+            }
+            self.resources[index].outcome = Err(rejection);
+        }
+        self.waiting.is_empty()
+    }
+
+    /// Answers with what became of every resource.
+    pub(crate) fn answer(self) -> Outcome {
+        match self.to.api {
+            ApiKey::AlterConfigs => alter_configs::answer(&self.to, &self.resources),
+            ApiKey::IncrementalAlterConfigs => incremental_alter_configs::answer(&self.to, &self.resources),
+            other => unreachable!("{other} changes no settings"),
+        }
+    }
+}

@@ -1,0 +1,25 @@
+//! Heartbeat: a member is alive, and hears whether its group rebalances.
+
+use corelog_wire::api::heartbeat::{HeartbeatRequest, HeartbeatResponse};
+use corelog_wire::error_code::ErrorCode;
+
+use crate::context::Context;
+use crate::coordinator::Coordinator;
+use crate::handlers::Call;
+use crate::handlers::groups::{Handled, locate_named, not_here};
+
+/// Answers at once.
+pub(crate) fn handle(coordinator: &mut Coordinator, cx: &mut Context<'_>, call: &Call<'_>) -> Handled {
+    let request: HeartbeatRequest<'_> = call.decode()?;
+    let answer = |error_code| call.to.answer(&HeartbeatResponse { error_code, ..HeartbeatResponse::default() });
+    let index = match locate_named(coordinator, cx, call, request.group_id) {
+        Ok(index) => index,
+        Err(reason) => {
+            // As in Kafka: whoever the group consists of will be known soon, and nobody has to join again for that.
+            let loading = |error| error == ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
+            return Ok(not_here(reason, |error| answer(if loading(error) { ErrorCode::NONE } else { error })));
+        }
+    };
+    let (member, instance) = (request.member_id, request.group_instance_id);
+    Ok(answer(coordinator.heartbeat(cx, index, request.group_id, member, instance, request.generation_id)))
+}

@@ -1,0 +1,55 @@
+//! LeaveGroup: takes members out of their group.
+
+use alloc::vec;
+use alloc::vec::Vec;
+
+use corelog_wire::api::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberResponse};
+use corelog_wire::error_code::ErrorCode;
+
+use crate::context::Context;
+use crate::coordinator::Coordinator;
+use crate::coordinator::group::Leaving;
+use crate::handlers::Call;
+use crate::handlers::groups::{Handled, locate_named, not_here};
+
+/// The first version in which several members leave at once.
+const FIRST_WITH_MEMBERS: i16 = 3;
+
+/// Answers at once.
+pub(crate) fn handle(coordinator: &mut Coordinator, cx: &mut Context<'_>, call: &Call<'_>) -> Handled {
+    let request: LeaveGroupRequest<'_> = call.decode()?;
+    call.check_entries(request.members.len())?;
+    let refuse = |error_code| call.to.answer(&LeaveGroupResponse { error_code, ..LeaveGroupResponse::default() });
+    let index = match locate_named(coordinator, cx, call, request.group_id) {
+        Ok(index) => index,
+        Err(reason) => return Ok(not_here(reason, refuse)),
+    };
+    let has_members = call.to.version >= FIRST_WITH_MEMBERS;
+    let leaving: Vec<Leaving<'_>> = match has_members {
+        true => request
+            .members
+            .iter()
+            .map(|it| {
+                let reason = it.reason.filter(|reason| !reason.is_empty());
+                Leaving { member_id: it.member_id, instance_id: it.group_instance_id, reason }
+            })
+            .collect(),
+        false => vec![Leaving { member_id: request.member_id, instance_id: None, reason: None }],
+    };
+    match coordinator.leave(cx, index, request.group_id, &leaving) {
+        Err(error) => Ok(refuse(error)),
+        Ok(errors) if !has_members => Ok(refuse(errors.first().copied().unwrap_or(ErrorCode::NONE))),
+        Ok(errors) => {
+            let members: Vec<_> = leaving
+                .iter()
+                .zip(errors)
+                .map(|(it, error_code)| MemberResponse {
+                    member_id: it.member_id,
+                    group_instance_id: it.instance_id,
+                    error_code,
+                })
+                .collect();
+            Ok(call.to.answer(&LeaveGroupResponse { members: (&members).into(), ..LeaveGroupResponse::default() }))
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! CreateAcls: rules that say who may do what (KIP-140). There is no authorization, so each of them is refused, as by a Kafka
+//! without an authorizer.
+
+use alloc::vec;
+
+use corelog_wire::api::create_acls::{AclCreationResult, CreateAclsRequest, CreateAclsResponse};
+use corelog_wire::error_code::ErrorCode;
+
+use crate::handlers::{Call, Outcome};
+
+/// Why no rule can be added or removed.
+pub(super) const NO_AUTHORIZER: &str = "No Authorizer is configured.";
+
+/// Answers at once.
+pub(crate) fn handle(call: &Call<'_>) -> Outcome {
+    let request = match call.decode::<CreateAclsRequest<'_>>() {
+        Ok(request) => request,
+        Err(reason) => return Outcome::Close(reason),
+    };
+    if let Err(reason) = call.check_entries(request.creations.len()) {
+        return Outcome::Close(reason);
+    }
+    let refused = AclCreationResult { error_code: ErrorCode::SECURITY_DISABLED, error_message: Some(NO_AUTHORIZER) };
+    let results = vec![refused; request.creations.len()];
+    call.to.answer(&CreateAclsResponse { results: (&results).into(), ..Default::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use corelog_wire::api::create_acls::AclCreation;
+    use corelog_wire::api_key::ApiKey;
+
+    use super::*;
+    use crate::server::testing::{Host, decode};
+
+    #[test]
+    fn every_version_refuses_each_rule() {
+        let mut host = Host::new();
+        let id = host.open(1);
+        let rules = [AclCreation { resource_name: "t", principal: "User:a", host: "*", ..Default::default() }; 3];
+        for version in 1..=3 {
+            for count in [0, 1, 3] {
+                let reply = host.ask(id, version, &CreateAclsRequest { creations: rules[..count].into() });
+                let response: CreateAclsResponse<'_> = decode(ApiKey::CreateAcls, version, &reply);
+                let results: Vec<_> = response.results.iter().map(|it| (it.error_code, it.error_message)).collect();
+                let refused = (ErrorCode::SECURITY_DISABLED, Some("No Authorizer is configured."));
+                assert_eq!(results, vec![refused; count], "version {version}");
+            }
+        }
+    }
+}

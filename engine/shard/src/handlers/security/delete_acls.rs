@@ -1,0 +1,57 @@
+//! DeleteAcls: takes rules away that say who may do what (KIP-140). There is no authorization, so each filter is refused, as
+//! by a Kafka without an authorizer.
+
+use alloc::vec;
+
+use corelog_wire::api::delete_acls::{DeleteAclsFilterResult, DeleteAclsRequest, DeleteAclsResponse};
+use corelog_wire::error_code::ErrorCode;
+
+use crate::handlers::security::create_acls::NO_AUTHORIZER;
+use crate::handlers::{Call, Outcome};
+
+/// Answers at once.
+pub(crate) fn handle(call: &Call<'_>) -> Outcome {
+    let request = match call.decode::<DeleteAclsRequest<'_>>() {
+        Ok(request) => request,
+        Err(reason) => return Outcome::Close(reason),
+    };
+    if let Err(reason) = call.check_entries(request.filters.len()) {
+        return Outcome::Close(reason);
+    }
+    let refused = DeleteAclsFilterResult {
+        error_code: ErrorCode::SECURITY_DISABLED,
+        error_message: Some(NO_AUTHORIZER),
+        ..Default::default()
+    };
+    let results = vec![refused; request.filters.len()];
+    call.to.answer(&DeleteAclsResponse { filter_results: (&results).into(), ..Default::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use corelog_wire::api::delete_acls::DeleteAclsFilter;
+    use corelog_wire::api_key::ApiKey;
+
+    use super::*;
+    use crate::server::testing::{Host, decode};
+
+    #[test]
+    fn every_version_refuses_each_filter() {
+        let mut host = Host::new();
+        let id = host.open(1);
+        let filters = [DeleteAclsFilter { resource_type_filter: 1, pattern_type_filter: 1, ..Default::default() }; 3];
+        for version in 1..=3 {
+            for count in [0, 1, 3] {
+                let reply = host.ask(id, version, &DeleteAclsRequest { filters: filters[..count].into() });
+                let response: DeleteAclsResponse<'_> = decode(ApiKey::DeleteAcls, version, &reply);
+                assert!(response.filter_results.iter().all(|it| it.matching_acls.is_empty()));
+                let results: Vec<_> =
+                    response.filter_results.iter().map(|it| (it.error_code, it.error_message)).collect();
+                let refused = (ErrorCode::SECURITY_DISABLED, Some("No Authorizer is configured."));
+                assert_eq!(results, vec![refused; count], "version {version}");
+            }
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! DescribeAcls: who may do what (KIP-140). There is no authorization, and the answer is that of a Kafka without an
+//! authorizer: MirrorMaker 2 takes it as "there are none to copy", and goes on.
+
+use corelog_wire::api::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
+use corelog_wire::error_code::ErrorCode;
+
+use crate::handlers::{Call, Outcome};
+
+/// Answers at once.
+pub(crate) fn handle(call: &Call<'_>) -> Outcome {
+    if let Err(reason) = call.decode::<DescribeAclsRequest<'_>>() {
+        return Outcome::Close(reason);
+    }
+    call.to.answer(&DescribeAclsResponse {
+        error_code: ErrorCode::SECURITY_DISABLED,
+        error_message: Some("No Authorizer is configured on the broker"),
+        ..Default::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_wire::api_key::ApiKey;
+
+    use super::*;
+    use crate::server::testing::{Host, decode};
+
+    #[test]
+    fn every_version_says_that_there_is_no_authorizer() {
+        let mut host = Host::new();
+        let id = host.open(1);
+        for version in 1..=3 {
+            let request = DescribeAclsRequest { resource_type_filter: 1, pattern_type_filter: 1, ..Default::default() };
+            let reply = host.ask(id, version, &request);
+            let response: DescribeAclsResponse<'_> = decode(ApiKey::DescribeAcls, version, &reply);
+            assert_eq!(response.error_code, ErrorCode::SECURITY_DISABLED, "version {version}");
+            assert_eq!(response.error_message, Some("No Authorizer is configured on the broker"));
+            assert!(response.resources.is_empty());
+        }
+    }
+}

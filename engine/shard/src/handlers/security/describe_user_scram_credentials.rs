@@ -1,0 +1,92 @@
+//! DescribeUserScramCredentials: which users can log in with SCRAM (KIP-554). There are none, since nobody has to log in: who
+//! asks for all of them gets an empty list, and who names one hears that there is no such user.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_wire::api::describe_user_scram_credentials::{
+    DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse, DescribeUserScramCredentialsResult,
+};
+use corelog_wire::error_code::ErrorCode;
+
+use crate::handlers::{Call, Outcome};
+
+/// Answers at once.
+pub(crate) fn handle(call: &Call<'_>) -> Outcome {
+    let request = match call.decode::<DescribeUserScramCredentialsRequest<'_>>() {
+        Ok(request) => request,
+        Err(reason) => return Outcome::Close(reason),
+    };
+    if let Err(reason) = call.check_entries(request.users.map_or(0, |users| users.len())) {
+        return Outcome::Close(reason);
+    }
+    // Whether each user is named once.
+    let mut users: BTreeMap<&str, bool> = BTreeMap::new();
+    for user in request.users.into_iter().flatten() {
+        users.entry(user.name).and_modify(|is_once| *is_once = false).or_insert(true);
+    }
+    let refusals: Vec<(&str, ErrorCode, String)> = users.into_iter().map(refuse).collect();
+    let results: Vec<_> = refusals
+        .iter()
+        .map(|(user, error_code, message)| DescribeUserScramCredentialsResult {
+            user,
+            error_code: *error_code,
+            error_message: Some(message),
+            ..Default::default()
+        })
+        .collect();
+    call.to.answer(&DescribeUserScramCredentialsResponse {
+        // As Kafka has it: empty, not null.
+        error_message: Some(""),
+        results: (&results).into(),
+        ..Default::default()
+    })
+}
+
+/// Why a user is not described.
+fn refuse((user, is_once): (&str, bool)) -> (&str, ErrorCode, String) {
+    match is_once {
+        true => {
+            let message = format!("Attempt to describe a user credential that does not exist: {user}");
+            (user, ErrorCode::RESOURCE_NOT_FOUND, message)
+        }
+        false => (user, ErrorCode::DUPLICATE_RESOURCE, format!("the user '{user}' is named more than once")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_wire::api::describe_user_scram_credentials::UserName;
+    use corelog_wire::api_key::ApiKey;
+
+    use super::*;
+    use crate::server::testing::{Host, decode};
+
+    #[test]
+    fn there_are_no_users() {
+        let mut host = Host::new();
+        let id = host.open(1);
+        let mut describe = |names: Option<&[&str]>| {
+            let users: Option<Vec<UserName<'_>>> =
+                names.map(|names| names.iter().map(|name| UserName { name }).collect());
+            let request = DescribeUserScramCredentialsRequest { users: users.as_ref().map(Into::into) };
+            let reply = host.ask(id, 0, &request);
+            let response: DescribeUserScramCredentialsResponse<'_> =
+                decode(ApiKey::DescribeUserScramCredentials, 0, &reply);
+            assert_eq!((response.error_code, response.error_message), (ErrorCode::NONE, Some("")));
+            assert!(response.results.iter().all(|it| it.credential_infos.is_empty()));
+            let row = |it: DescribeUserScramCredentialsResult<'_>| {
+                (String::from(it.user), it.error_code, String::from(it.error_message.unwrap()))
+            };
+            response.results.iter().map(row).collect::<Vec<_>>()
+        };
+        assert!(describe(None).is_empty() && describe(Some(&[])).is_empty());
+        let found = describe(Some(&["b", "a", "c", "a"]));
+        let codes: Vec<_> = found.iter().map(|(user, code, _)| (user.as_str(), *code)).collect();
+        let missing = ErrorCode::RESOURCE_NOT_FOUND;
+        assert_eq!(codes, [("a", ErrorCode::DUPLICATE_RESOURCE), ("b", missing), ("c", missing)]);
+        assert_eq!(found[1].2, "Attempt to describe a user credential that does not exist: b");
+    }
+}

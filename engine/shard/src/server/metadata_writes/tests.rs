@@ -1,0 +1,434 @@
+//! Changes that come while others are under way: each is decided on what those before it left.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec;
+use alloc::vec::Vec;
+
+use corelog_wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic};
+use corelog_wire::api::create_topics::{CreatableTopic, CreateTopicsRequest, CreateTopicsResponse};
+use corelog_wire::api::delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
+use corelog_wire::api::describe_configs::TOPIC_RESOURCE;
+use corelog_wire::api::incremental_alter_configs::{
+    APPEND_OPERATION, AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse, SUBTRACT_OPERATION,
+};
+use corelog_wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::error_code::ErrorCode;
+use proptest::prelude::*;
+
+use crate::limits;
+use crate::server::testing::{Host, decode, on_shard};
+use crate::types::{ConnectionId, ShardId};
+
+/// A list that takes any partition of any broker.
+const LIST: &str = "leader.replication.throttled.replicas";
+const TIMEOUT_MS: i32 = 5_000;
+
+/// A change of one topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Change {
+    Create(i32),
+    Delete,
+    /// To so many partitions.
+    Extend(i32),
+    /// Adds an entry to a list.
+    Append(u8),
+    Subtract(u8),
+    /// Asks for its metadata, which creates it.
+    Look,
+}
+
+impl Change {
+    fn api(self) -> (ApiKey, i16) {
+        match self {
+            Self::Create(_) => (ApiKey::CreateTopics, 7),
+            Self::Delete => (ApiKey::DeleteTopics, 5),
+            Self::Extend(_) => (ApiKey::CreatePartitions, 3),
+            Self::Append(_) | Self::Subtract(_) => (ApiKey::IncrementalAlterConfigs, 1),
+            Self::Look => (ApiKey::Metadata, 9),
+        }
+    }
+}
+
+fn send(host: &mut Host, id: ConnectionId, name: &str, change: Change) {
+    let (_, version) = change.api();
+    match change {
+        Change::Create(num_partitions) => {
+            let topics = [CreatableTopic { name, num_partitions, replication_factor: 1, ..Default::default() }];
+            let request =
+                CreateTopicsRequest { topics: (&topics).into(), timeout_ms: TIMEOUT_MS, validate_only: false };
+            host.send(id, version, &request)
+        }
+        Change::Delete => {
+            let topic_names: &[&str] = &[name];
+            let request = DeleteTopicsRequest {
+                topic_names: topic_names.into(),
+                timeout_ms: TIMEOUT_MS,
+                ..DeleteTopicsRequest::default()
+            };
+            host.send(id, version, &request)
+        }
+        Change::Extend(count) => {
+            let topics = [CreatePartitionsTopic { name, count, assignments: None }];
+            let topics = (&topics).into();
+            host.send(id, version, &CreatePartitionsRequest { topics, timeout_ms: TIMEOUT_MS, validate_only: false })
+        }
+        Change::Append(entry) | Change::Subtract(entry) => {
+            let is_new = matches!(change, Change::Append(_));
+            let config_operation = if is_new { APPEND_OPERATION } else { SUBTRACT_OPERATION };
+            let value = format!("{entry}:1");
+            let configs = [AlterableConfig { name: LIST, config_operation, value: Some(&value) }];
+            let resource =
+                AlterConfigsResource { resource_type: TOPIC_RESOURCE, resource_name: name, configs: (&configs).into() };
+            let resources = [resource];
+            let resources = (&resources).into();
+            host.send(id, version, &IncrementalAlterConfigsRequest { resources, validate_only: false })
+        }
+        Change::Look => {
+            let topics = [MetadataRequestTopic { name: Some(name), ..Default::default() }];
+            let topics = Some((&topics).into());
+            host.send(id, version, &MetadataRequest { topics, allow_auto_topic_creation: true, ..Default::default() })
+        }
+    };
+}
+
+/// The error of an answer for its only topic.
+fn error(change: Change, reply: &[u8]) -> ErrorCode {
+    let (api, version) = change.api();
+    match api {
+        ApiKey::CreateTopics => {
+            decode::<CreateTopicsResponse<'_>>(api, version, reply).topics.first().unwrap().error_code
+        }
+        ApiKey::DeleteTopics => {
+            decode::<DeleteTopicsResponse<'_>>(api, version, reply).responses.first().unwrap().error_code
+        }
+        ApiKey::CreatePartitions => {
+            decode::<CreatePartitionsResponse<'_>>(api, version, reply).results.first().unwrap().error_code
+        }
+        ApiKey::IncrementalAlterConfigs => {
+            decode::<IncrementalAlterConfigsResponse<'_>>(api, version, reply).responses.first().unwrap().error_code
+        }
+        _ => decode::<MetadataResponse<'_>>(api, version, reply).topics.first().unwrap().error_code,
+    }
+}
+
+/// Sends all of them before any is durable, and returns what they are answered.
+fn pipeline(host: &mut Host, id: ConnectionId, name: &str, changes: &[Change]) -> Vec<ErrorCode> {
+    for change in changes {
+        send(host, id, name, *change);
+    }
+    assert_eq!(host.try_reply(id), None, "nothing is durable");
+    host.commit();
+    changes.iter().map(|change| error(*change, &host.reply(id))).collect()
+}
+
+/// The entries of the list.
+fn list(host: &mut Host, name: &str) -> BTreeSet<String> {
+    let topic = host.image().topic_by_name(name).unwrap();
+    let value = topic.configs().get(LIST).cloned().unwrap_or_default();
+    value.split(',').filter(|entry| !entry.is_empty()).map(ToString::to_string).collect()
+}
+
+fn count(host: &mut Host, name: &str) -> Option<usize> {
+    host.image().topic_by_name(name).map(|topic| topic.partitions().len())
+}
+
+#[test]
+fn what_is_pipelined_builds_on_what_stands_before_it() {
+    const NONE: ErrorCode = ErrorCode::NONE;
+    for shards in [1, 3] {
+        let mut host = Host::with_shards(shards, |_| {});
+        let id = host.open(on_shard(shards as u16 - 1, 1));
+        host.create_topic("t", 3, &[]);
+        let changes = [Change::Extend(4), Change::Extend(5), Change::Extend(5), Change::Extend(6)];
+        let answers = pipeline(&mut host, id, "t", &changes);
+        assert_eq!(answers, [NONE, NONE, ErrorCode::INVALID_PARTITIONS, NONE]);
+        assert_eq!(count(&mut host, "t"), Some(6));
+
+        let changes = [Change::Delete, Change::Create(2), Change::Extend(3), Change::Create(1), Change::Append(7)];
+        let answers = pipeline(&mut host, id, "t", &changes);
+        assert_eq!(answers, [NONE, NONE, NONE, ErrorCode::TOPIC_ALREADY_EXISTS, NONE]);
+        assert_eq!((count(&mut host, "t"), list(&mut host, "t").len()), (Some(3), 1));
+
+        let changes = [Change::Delete, Change::Extend(9), Change::Create(1), Change::Delete, Change::Delete];
+        let answers = pipeline(&mut host, id, "t", &changes);
+        let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+        assert_eq!(answers, [NONE, unknown, NONE, NONE, unknown]);
+        assert_eq!(count(&mut host, "t"), None);
+        assert!(host.front().is_idle());
+    }
+}
+
+#[test]
+fn of_entries_that_many_add_at_once_none_is_lost() {
+    let mut host = Host::with_shards(2, |_| {});
+    host.create_topic("t", 1, &[]);
+    let ids: Vec<_> = (0..20_u8).map(|number| host.open(on_shard(u16::from(number) % 2, number.into()))).collect();
+    for (entry, id) in ids.iter().enumerate() {
+        send(&mut host, *id, "t", Change::Append(entry as u8));
+    }
+    host.commit();
+    for id in ids {
+        assert_eq!(error(Change::Append(0), &host.reply(id)), ErrorCode::NONE);
+    }
+    assert_eq!(list(&mut host, "t").len(), 20);
+}
+
+#[test]
+fn who_asks_for_a_topic_that_is_being_created_gets_that_one() {
+    let mut host = Host::new();
+    let ids = [host.open(1), host.open(2), host.open(3)];
+    let changes = [Change::Create(3), Change::Look, Change::Look];
+    for (id, change) in ids.into_iter().zip(changes) {
+        send(&mut host, id, "t", change);
+        assert_eq!(host.try_reply(id), None);
+    }
+    assert_eq!(host.apply_metadata(), 1);
+    for (id, change) in ids.into_iter().zip(changes) {
+        assert_eq!(error(change, &host.reply(id)), ErrorCode::NONE);
+    }
+    assert_eq!(count(&mut host, "t"), Some(3));
+}
+
+/// A thousand topics in one request are one round.
+#[test]
+fn what_one_request_creates_is_decided_together() {
+    let mut host = Host::with_large_metadata();
+    host.commit();
+    let id = host.open(1);
+    let names: Vec<String> = (0..1_000).map(|number| format!("t{number}")).collect();
+    let topic = |name| CreatableTopic { name, num_partitions: 1, replication_factor: 1, ..CreatableTopic::default() };
+    let topics: Vec<_> = names.iter().map(|name| topic(name.as_str())).collect();
+    host.send(id, 7, &CreateTopicsRequest { topics: (&topics).into(), timeout_ms: TIMEOUT_MS, validate_only: false });
+    assert!(host.step(), "the only write that the answer waits for");
+    let reply = host.reply(id);
+    let response: CreateTopicsResponse<'_> = decode(ApiKey::CreateTopics, 7, &reply);
+    assert_eq!(response.topics.iter().filter(|topic| topic.error_code.is_none()).count(), 1_000);
+}
+
+#[test]
+fn who_waits_too_long_is_told_that_nothing_was_done() {
+    let mut host = Host::new();
+    host.create_topic("t", 1, &[]);
+    host.create_topic("u", 1, &[]);
+    let ids = [host.open(1), host.open(2)];
+    let late = [(3, Change::Extend(2)), (4, Change::Create(1)), (5, Change::Delete)];
+    let late = late.map(|(number, change)| (host.open(number), change));
+    send(&mut host, ids[0], "t", Change::Append(1));
+    for (id, change) in late {
+        send(&mut host, id, "u", change);
+    }
+    // It asks for no time, and is done when it can be.
+    send(&mut host, ids[1], "u", Change::Append(2));
+    host.advance_ms(TIMEOUT_MS as u64 - 1);
+    assert!(late.iter().all(|(id, _)| host.try_reply(*id).is_none()));
+    host.advance_ms(1);
+    for (id, change) in late {
+        assert_eq!(error(change, &host.reply(id)), ErrorCode::REQUEST_TIMED_OUT, "{change:?}");
+    }
+    host.commit();
+    assert_eq!(error(Change::Append(1), &host.reply(ids[0])), ErrorCode::NONE);
+    assert_eq!(error(Change::Append(2), &host.reply(ids[1])), ErrorCode::NONE);
+    assert_eq!((count(&mut host, "u"), list(&mut host, "u").len()), (Some(1), 1));
+    assert_eq!(host.front().size(), (5, 0, 0, 0));
+}
+
+/// Time that a request has waited for its turn counts.
+#[test]
+fn a_change_that_began_late_times_out_when_its_client_wanted_it() {
+    let mut host = Host::new();
+    let ids = [host.open(1), host.open(2)];
+    send(&mut host, ids[0], "t", Change::Create(1));
+    send(&mut host, ids[1], "u", Change::Create(1));
+    host.advance_ms(3_000);
+    while host.try_reply(ids[0]).is_none() {
+        assert!(host.step());
+    }
+    host.advance_ms(1_999);
+    assert_eq!(host.try_reply(ids[1]), None);
+    host.advance_ms(1);
+    assert_eq!(error(Change::Create(1), &host.reply(ids[1])), ErrorCode::REQUEST_TIMED_OUT);
+    host.commit();
+    assert_eq!(count(&mut host, "u"), Some(1), "it was begun, and comes nevertheless");
+    assert!(host.front().is_idle());
+}
+
+#[test]
+fn who_asks_for_much_does_not_keep_others_waiting() {
+    let mut host = Host::new();
+    host.create_topic("t", 1, &[]);
+    let (greedy, modest) = (host.open(1), host.open(2));
+    for number in 0..limits::PIPELINED_REQUESTS_MAX + 5 {
+        send(&mut host, greedy, "t", Change::Append((number % 100) as u8));
+    }
+    send(&mut host, modest, "t", Change::Append(200));
+    let (_, parked, queued, _) = host.front().size();
+    assert!(parked <= limits::PIPELINED_REQUESTS_MAX + 1 && queued <= parked, "{parked} {queued}");
+    while host.try_reply(modest).is_none() {
+        assert!(host.step());
+    }
+    let answered = core::iter::from_fn(|| host.try_reply(greedy)).count();
+    assert!(answered <= 2, "{answered} were answered before it");
+    host.commit();
+    assert_eq!(list(&mut host, "t").len(), 101);
+}
+
+#[test]
+fn who_is_gone_before_its_turn_changes_nothing_and_holds_up_nobody() {
+    let mut host = Host::new();
+    let ids = [host.open(1), host.open(2), host.open(3)];
+    for (id, name) in ids.into_iter().zip(["a", "b", "c"]) {
+        send(&mut host, id, name, Change::Create(1));
+    }
+    host.disconnect(ids[0]);
+    host.disconnect(ids[1]);
+    host.commit();
+    assert_eq!(error(Change::Create(1), &host.reply(ids[2])), ErrorCode::NONE);
+    assert_eq!(["a", "b", "c"].map(|name| count(&mut host, name)), [Some(1), None, Some(1)]);
+    assert_eq!(host.front().size(), (1, 0, 0, 0));
+}
+
+#[test]
+fn a_stop_answers_who_waits_for_its_turn() {
+    let mut host = Host::with_shards(2, |_| {});
+    let ids = [1, 2, 3, on_shard(1, 4), on_shard(1, 5), on_shard(1, 6)].map(|number| host.open(number));
+    for id in ids {
+        send(&mut host, id, &format!("t-{}", id.0), Change::Create(1));
+    }
+    host.stop_all();
+    host.commit();
+    for id in ids {
+        assert_eq!(error(Change::Create(1), &host.reply(id)), ErrorCode::NONE);
+    }
+}
+
+/// Nobody's disk answers: the stop does not wait for ever, and nothing is begun behind it.
+#[test]
+fn a_stop_gives_up_who_still_waits() {
+    let mut host = Host::new();
+    let id = host.open(1);
+    send(&mut host, id, "a", Change::Create(1));
+    send(&mut host, id, "b", Change::Look);
+    host.stop_all();
+    host.advance_ms(60_000);
+    assert_eq!(error(Change::Create(1), &host.reply(id)), ErrorCode::REQUEST_TIMED_OUT);
+    host.restart();
+    assert_eq!((count(&mut host, "a"), count(&mut host, "b")), (Some(1), None));
+}
+
+/// A topic as one who changes it alone expects it.
+#[derive(Debug, Default)]
+struct Model {
+    partitions: Option<i32>,
+    entries: BTreeSet<u8>,
+}
+
+impl Model {
+    fn change(&mut self, change: Change) -> ErrorCode {
+        match (change, self.partitions) {
+            (Change::Create(_), Some(_)) => return ErrorCode::TOPIC_ALREADY_EXISTS,
+            (Change::Create(count), None) => self.partitions = Some(count),
+            (_, None) => return ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+            (Change::Extend(count), Some(before)) if count <= before => return ErrorCode::INVALID_PARTITIONS,
+            (Change::Extend(count), _) => self.partitions = Some(count),
+            (Change::Delete, _) => *self = Self::default(),
+            (Change::Append(entry), _) => {
+                self.entries.insert(entry);
+            }
+            (Change::Subtract(entry), _) => {
+                self.entries.remove(&entry);
+            }
+            (Change::Look, _) => unreachable!("what is there is told at once"),
+        }
+        ErrorCode::NONE
+    }
+}
+
+/// What happens.
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    /// A client changes its own topic.
+    Own(usize, Change),
+    /// A client adds an entry of its own to everybody's list, or takes it out.
+    Shared(usize, bool),
+    /// The disk does something.
+    Disk,
+    /// What the first shard says to the second is late.
+    Hold,
+    Release,
+}
+
+const CLIENTS: usize = 4;
+
+fn step() -> impl Strategy<Value = Step> {
+    let change = prop_oneof![
+        (1..4).prop_map(Change::Create),
+        Just(Change::Delete),
+        (1..8).prop_map(Change::Extend),
+        (0..3_u8).prop_map(Change::Append),
+        (0..3_u8).prop_map(Change::Subtract),
+    ];
+    prop_oneof![
+        8 => (0..CLIENTS, change).prop_map(|(client, change)| Step::Own(client, change)),
+        3 => (0..CLIENTS, any::<bool>()).prop_map(|(client, adds)| Step::Shared(client, adds)),
+        6 => Just(Step::Disk),
+        1 => Just(Step::Hold),
+        2 => Just(Step::Release),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+
+    /// Whatever is under way when, every client is answered as if it were alone, and everybody's changes count.
+    #[test]
+    fn changes_are_decided_one_after_the_other(steps in proptest::collection::vec(step(), 1..80)) {
+        let mut host = Host::with_shards(2, |_| {});
+        host.create_topic("shared", 1, &[]);
+        let ids: Vec<_> = (0..CLIENTS).map(|client| host.open(on_shard(client as u16 % 2, client as u64))).collect();
+        let names: Vec<_> = (0..CLIENTS).map(|client| format!("own{client}")).collect();
+        let mut models: BTreeMap<usize, Model> = BTreeMap::new();
+        let mut shared = BTreeSet::new();
+        let mut expected = vec![vec![]; CLIENTS];
+        for step in steps {
+            match step {
+                Step::Own(client, change) => {
+                    send(&mut host, ids[client], &names[client], change);
+                    expected[client].push((change, models.entry(client).or_default().change(change)));
+                }
+                Step::Shared(client, adds) => {
+                    let entry = client as u8;
+                    let change = if adds { Change::Append(entry) } else { Change::Subtract(entry) };
+                    send(&mut host, ids[client], "shared", change);
+                    expected[client].push((change, ErrorCode::NONE));
+                    if adds { shared.insert(entry) } else { shared.remove(&entry) };
+                }
+                Step::Disk => {
+                    host.step();
+                }
+                Step::Hold => host.hold_mail_from_first_to(ShardId(1)),
+                Step::Release => host.release_mail(),
+            }
+        }
+        host.release_mail();
+        host.commit();
+        for (id, expected) in ids.iter().zip(expected) {
+            for (change, code) in expected {
+                prop_assert_eq!(error(change, &host.reply(*id)), code, "{:?}", change);
+            }
+        }
+        let entries = |entries: &BTreeSet<u8>| entries.iter().map(|entry| format!("{entry}:1")).collect::<BTreeSet<_>>();
+        prop_assert_eq!(list(&mut host, "shared"), entries(&shared));
+        for (client, model) in models {
+            prop_assert_eq!(count(&mut host, &names[client]), model.partitions.map(|count| count as usize));
+            if model.partitions.is_some() {
+                prop_assert_eq!(list(&mut host, &names[client]), entries(&model.entries));
+            }
+        }
+        prop_assert_eq!(host.front().size(), (CLIENTS / 2, 0, 0, 0));
+        prop_assert_eq!(host.front_of(1).size(), (CLIENTS / 2, 0, 0, 0));
+    }
+}

@@ -1,0 +1,143 @@
+//! Identifiers, time and other value types used by every layer.
+
+use corelog_wire::ids::TopicId;
+
+/// The shard that hosts the node's metadata log.
+pub const METADATA_SHARD: ShardId = ShardId(0);
+
+/// Maximum number of shards per node.
+pub const SHARDS_MAX: u32 = 1024;
+
+/// Zero-based index of a shard within its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ShardId(pub u16);
+
+/// A shard's position in its node, and the assignment of partitions to shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardTopology {
+    /// The local shard.
+    pub me: ShardId,
+    /// Number of shards in the node, at least one.
+    pub shards: u32,
+}
+
+impl ShardTopology {
+    /// The topology of a single-shard node.
+    pub const ALONE: Self = Self { me: METADATA_SHARD, shards: 1 };
+
+    /// Returns the topology as seen from each shard of a node.
+    pub fn all(shards: u32) -> impl Iterator<Item = Self> {
+        assert!((1..=SHARDS_MAX).contains(&shards), "shard count out of range");
+        (0..shards as u16).map(move |id| Self { me: ShardId(id), shards })
+    }
+
+    /// Whether the local shard hosts the metadata log.
+    pub fn is_first(self) -> bool {
+        self.me == METADATA_SHARD
+    }
+
+    /// Returns the other shards of the node.
+    pub fn others(self) -> impl Iterator<Item = ShardId> {
+        (0..self.shards as u16).map(ShardId).filter(move |shard| *shard != self.me)
+    }
+
+    /// Returns the shard that owns a partition.
+    ///
+    /// Partitions are assigned round-robin, starting at a hash of the topic id. The on-disk layout depends on this
+    /// function, so it must not change.
+    pub fn owner(self, topic: TopicId, partition: i32) -> ShardId {
+        if self.shards == 1 {
+            return METADATA_SHARD;
+        }
+        let (high, low) = topic.0.split_at(8);
+        let half = |bytes: &[u8]| u64::from_be_bytes(bytes.try_into().expect("slice has 8 bytes"));
+        // Topic ids imported from other clusters may not be random.
+        let mixed = (half(high) ^ half(low)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+        let first = mixed % u64::from(self.shards);
+        ShardId(((first + u64::from(partition.unsigned_abs())) % u64::from(self.shards)) as u16)
+    }
+
+    /// Whether the local shard owns a partition.
+    pub fn owns(self, topic: TopicId, partition: i32) -> bool {
+        self.owner(topic, partition) == self.me
+    }
+
+    /// Whether the local shard serves a connection.
+    pub(crate) fn owns_connection(self, connection: ConnectionId) -> bool {
+        connection.shard() == self.me
+    }
+}
+
+/// The time at which the reactor delivered an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Now {
+    /// Monotonic clock in microseconds, for deadlines.
+    pub monotonic_us: u64,
+    /// Milliseconds since the Unix epoch, for timestamps and retention. May jump in either direction.
+    pub wall_ms: i64,
+}
+
+/// Identifies a client connection.
+///
+/// Assigned by the reactor and not reused within 2^28 connections. The upper 16 bits are the owning shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ConnectionId(pub u64);
+
+impl ConnectionId {
+    /// Returns the shard that serves the connection.
+    pub fn shard(self) -> ShardId {
+        ShardId((self.0 >> 48) as u16)
+    }
+}
+
+/// Identifies an in-flight request within the node. Ordered by connection, then by arrival.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct RequestId {
+    pub(crate) connection: ConnectionId,
+    /// Zero-based sequence number on the connection.
+    pub(crate) number: u64,
+}
+
+/// The level of persistence a record must reach before it is acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Durability {
+    /// On stable storage.
+    #[default]
+    Fsync = 0,
+    /// Written to the journal but not synced: survives a process crash, but not a power loss.
+    Write = 1,
+    /// In broker memory only.
+    Memory = 2,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partitions_are_spread_evenly() {
+        for shards in [1, 2, 3, 64] {
+            let mut owned = alloc::vec![0_u32; shards as usize];
+            for topic in 0..200_u64 {
+                let mut id = [0; 16];
+                id[..8].copy_from_slice(&topic.to_be_bytes());
+                for partition in 0..shards as i32 {
+                    let owners: alloc::vec::Vec<_> =
+                        ShardTopology::all(shards).filter(|seat| seat.owns(TopicId(id), partition)).collect();
+                    assert_eq!(owners.len(), 1, "exactly one owner");
+                    owned[usize::from(owners[0].me.0)] += 1;
+                }
+            }
+            assert!(
+                owned.iter().all(|count| *count == 200),
+                "a topic with a partition for each shard is spread evenly"
+            );
+        }
+        let firsts = (0..1_000_u64).filter(|topic| {
+            let mut id = [0; 16];
+            id[8..].copy_from_slice(&topic.to_be_bytes());
+            ShardTopology { me: METADATA_SHARD, shards: 2 }.owns(TopicId(id), 0)
+        });
+        assert!((350..650).contains(&firsts.count()), "topics with one partition are spread too");
+    }
+}
