@@ -1,4 +1,4 @@
-//! `corelog check`: whether this machine can run a broker. Every start looks at the same.
+//! `corelog check`: verifies system requirements. `corelog start` runs the same checks.
 
 use super::start::cores;
 use crate::exit::{Failure, HELP};
@@ -10,26 +10,25 @@ use corelog_shard::config::BrokerConfig;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-/// The finding about free space.
+/// Name of the disk space check.
 const FREE_SPACE: &str = "free space";
 
-/// The command line of `corelog check`.
 #[derive(Debug, Args)]
 #[command(after_help = format!(
-    "Nothing is changed. Linux-only.md says more about each finding.\n\n\
+    "The checks modify nothing. Linux-only.md explains each of them.\n\n\
      Examples:\n  corelog check\n  corelog check --data-dir /var/lib/corelog --cores 4\n\n{HELP}"
 ))]
 pub(crate) struct Check {
-    /// Where the data is or will be
+    /// Data directory to check; it need not exist yet
     #[arg(long, value_name = "DIR", default_value = "./corelog-data")]
     data_dir: PathBuf,
-    /// For a broker on so many cores [default: all, as far as there are 64M of memory for each]
+    /// Number of cores to check for [default: all, limited to one per 64 MiB of memory]
     #[arg(long, value_name = "N", value_parser = cores)]
     cores: Option<u32>,
 }
 
 impl Check {
-    /// Says what was found; fails when something is missing.
+    /// Prints the result of each check and fails if any check failed.
     pub(crate) fn run(self) -> Result<(), Failure> {
         let mut config = config::load(None, &[], &[]).map_err(|error| Failure::new(error.to_string()))?;
         config.data_dir = self.data_dir.to_string_lossy().into_owned();
@@ -39,27 +38,26 @@ impl Check {
             let Finding { name, ok, seen, cure } = finding;
             let written = match ok {
                 true => writeln!(out, "ok       {name}: {seen}"),
-                false => writeln!(out, "MISSING  {name}: {seen}\n         cure: {cure}"),
+                false => writeln!(out, "MISSING  {name}: {seen}\n         fix: {cure}"),
             };
-            // Whoever closes the pipe has seen enough; the exit status still tells.
+            // Ignore a closed pipe: the exit status still reports the result.
             let _ = written;
         }
         match findings.iter().filter(|finding| !finding.ok).count() {
             0 => Ok(()),
-            missing => {
-                Err(Failure::new(format!("{missing} of {} checks failed; see above for the cure", findings.len())))
-            }
+            missing => Err(Failure::new(format!("{missing} of {} checks failed", findings.len()))),
         }
     }
 }
 
-/// Refuses to go on where something is missing that a broker needs. A disk that was filled keeps nobody from reading what
-/// is on it, nor retention from making space.
+/// Fails if a system requirement is not met.
+///
+/// Low disk space is tolerated once the journals exist, so that the broker can serve reads and apply retention.
 pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>) -> Result<(), Failure> {
     let missing: Vec<String> = look(config, cores)
         .into_iter()
         .filter(|finding| !(finding.ok || finding.name == FREE_SPACE && has_journals(config, cores)))
-        .map(|Finding { name, seen, cure, .. }| format!("{name}: {seen} (cure: {cure})"))
+        .map(|Finding { name, seen, cure, .. }| format!("{name}: {seen} (fix: {cure})"))
         .collect();
     match missing.as_slice() {
         [] => Ok(()),
@@ -67,7 +65,6 @@ pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>) -> Result<(), F
     }
 }
 
-/// Everything that is looked at.
 fn look(config: &BrokerConfig, cores: Option<u32>) -> Vec<Finding> {
     let data_dir = Path::new(&config.data_dir);
     let mut findings = findings(data_dir);
@@ -76,21 +73,21 @@ fn look(config: &BrokerConfig, cores: Option<u32>) -> Vec<Finding> {
     findings
 }
 
-/// Whether the machine, or the container, has the memory that the broker is given.
+/// Checks that the memory budget fits the machine or container.
 fn memory(given: u64, machine: u64) -> Finding {
     let ok = given <= machine;
-    let seen = format!("{} for the broker, {} in all", size::show(given), size::show(machine));
-    let cure = if ok { String::new() } else { "give it less, or nothing for a quarter (--memory)".to_owned() };
+    let seen = format!("{} for the broker, {} total", size::show(given), size::show(machine));
+    let cure = if ok { String::new() } else { "lower --memory, or omit it to use the default".to_owned() };
     Finding { name: "memory", ok, seen, cure }
 }
 
-/// How many shards a start makes: one for each core.
+/// Returns the number of shards that the broker would start.
 fn shards(config: &BrokerConfig, cores: Option<u32>) -> u32 {
     let given = || std::thread::available_parallelism().map_or(1, usize::from);
     cores.unwrap_or_else(|| config.shards_for(given()))
 }
 
-/// Whether the journals fit: what they still need, and what is kept for checkpoints and deletion.
+/// Checks that there is space for the missing journal files, plus a reserve for checkpoints and deletions.
 fn free_space(config: &BrokerConfig, shards: u32, data_dir: &Path) -> Finding {
     let name = FREE_SPACE;
     let reserve = 2 * config.journal.file_bytes * u64::from(shards);
@@ -105,9 +102,9 @@ fn free_space(config: &BrokerConfig, shards: u32, data_dir: &Path) -> Finding {
                 String::new()
             } else {
                 format!(
-                    "make room: {} are needed for the journals of {shards} cores and in reserve; or use fewer (--cores), \
-                     name another --data-dir, or make the journals' files smaller before the first start \
-                     (corelog.journal.file.bytes)",
+                    "free up disk space ({} needed for the journals of {shards} cores and a reserve), \
+                     lower --cores, use another --data-dir, or lower corelog.journal.file.bytes before \
+                     the first start",
                     size::show(needed)
                 )
             };
@@ -117,23 +114,23 @@ fn free_space(config: &BrokerConfig, shards: u32, data_dir: &Path) -> Finding {
             name,
             ok: false,
             seen: format!("{}: {}", at.display(), errno.desc()),
-            cure: "name a data directory that this user can reach".to_owned(),
+            cure: "use a data directory that this user can access".to_owned(),
         },
     }
 }
 
-/// The bytes of the first files of all journals, which a start makes; the rings grow as it is needed.
+/// Returns the total size of the journal files created at startup. Journals grow later on demand.
 fn first_files(config: &BrokerConfig, shards: u32) -> u64 {
     2 * config.journal.file_bytes * u64::from(shards) + 2 * config.journal.metadata_file_bytes
 }
 
-/// Whether the first journal files are there.
+/// Returns whether the initial journal files exist.
 fn has_journals(config: &BrokerConfig, cores: Option<u32>) -> bool {
     let (shards, data_dir) = (shards(config, cores), Path::new(&config.data_dir));
     allocated_in(data_dir, shards) >= first_files(&with_own_files(config, data_dir), shards)
 }
 
-/// A data directory keeps the journal files that it was made with, whatever is configured later.
+/// Overrides the configured journal file sizes with those on disk, which are fixed when the directory is created.
 fn with_own_files(config: &BrokerConfig, data_dir: &Path) -> BrokerConfig {
     let mut config = config.clone();
     let len = |folder: &Path| Some(folder.join("journal-0000").metadata().ok()?.len()).filter(|len| *len > 0);
@@ -147,7 +144,7 @@ fn is_shard(entry: &std::fs::DirEntry) -> bool {
     entry.file_name().to_string_lossy().starts_with("shard-")
 }
 
-/// The bytes of all journal files that a start with so many shards goes on with: another number of shards makes new ones.
+/// Returns the total size of the reusable journal files. Changing the shard count creates new shard journals.
 fn allocated_in(data_dir: &Path, shards: u32) -> u64 {
     let entries = data_dir.read_dir().map(|entries| entries.flatten().filter(is_shard).collect()).unwrap_or_default();
     let entries: Vec<std::fs::DirEntry> = entries;
@@ -158,7 +155,7 @@ fn allocated_in(data_dir: &Path, shards: u32) -> u64 {
     }
 }
 
-/// The bytes of the journal files in a folder.
+/// Returns the total size of the journal files in a directory.
 fn allocated(folder: &Path) -> u64 {
     let Ok(entries) = folder.read_dir() else { return 0 };
     let journal = |entry: &std::fs::DirEntry| entry.file_name().to_string_lossy().starts_with("journal-");
@@ -170,15 +167,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_broker_gets_no_more_memory_than_there_is() {
+    fn memory_budget_must_fit_machine() {
         assert!(memory(4 << 30, 4 << 30).ok);
         let found = memory(5 << 30, 4 << 30);
-        assert!(!found.ok && found.seen == "5 GiB for the broker, 4 GiB in all", "{found:?}");
+        assert!(!found.ok && found.seen == "5 GiB for the broker, 4 GiB total", "{found:?}");
         assert!(found.cure.contains("--memory"));
     }
 
     #[test]
-    fn the_journal_has_to_fit() {
+    fn journal_must_fit_disk() {
         let folder = tempfile::tempdir().unwrap();
         let mut config = BrokerConfig::default();
         let found = free_space(&config, 1, &folder.path().join("not/there/yet"));
@@ -186,16 +183,16 @@ mod tests {
         assert!(found.seen.starts_with(&folder.path().display().to_string()), "{found:?}");
         config.journal.file_bytes = 1 << 60;
         let found = free_space(&config, 1, folder.path());
-        assert!(!found.ok && found.cure.contains("make room"), "{found:?}");
+        assert!(!found.ok && found.cure.contains("free up disk space"), "{found:?}");
         assert!(require(&config, Some(1)).is_err());
     }
 
     #[test]
-    fn a_disk_that_was_filled_keeps_no_broker_from_its_data() {
+    fn full_disk_does_not_prevent_restart() {
         let folder = tempfile::tempdir().unwrap();
         let mut config = BrokerConfig::default();
         config.data_dir = folder.path().to_str().unwrap().to_owned();
-        // More than any disk has.
+        // Larger than the disk.
         config.journal.file_bytes = 1 << 42;
         assert!(require(&config, Some(1)).is_err());
         for (folder, len) in [("shard-0", config.journal.file_bytes), ("metadata", config.journal.metadata_file_bytes)]
@@ -206,7 +203,7 @@ mod tests {
                 std::fs::File::create(folder.join(name)).unwrap().set_len(len).unwrap();
             }
         }
-        assert!(!free_space(&config, 1, folder.path()).ok, "check tells");
+        assert!(!free_space(&config, 1, folder.path()).ok, "`corelog check` should still fail");
         require(&config, Some(1)).unwrap_or_else(|failure| panic!("{failure}"));
         config.journal.file_bytes = 1 << 43;
         require(&config, Some(1)).unwrap_or_else(|failure| panic!("the files keep their length: {failure}"));
@@ -215,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn journal_files_that_are_there_need_no_room() {
+    fn existing_journal_files_count_as_allocated() {
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("journal-0000"), [0; 4096]).unwrap();
         std::fs::write(folder.path().join("checkpoint-a"), [0; 4096]).unwrap();

@@ -1,4 +1,4 @@
-//! `corelog start`: runs a broker until it is asked to stop.
+//! `corelog start`: runs a broker until it receives a shutdown signal.
 
 use super::check;
 use crate::exit::{DAMAGED, Failure, HELP};
@@ -15,12 +15,11 @@ use corelog_shard::types::SHARDS_MAX;
 use std::io::Write;
 use std::path::PathBuf;
 
-/// The command line of `corelog start`.
 #[derive(Debug, Args)]
 #[command(after_help = format!(
-    "Settings are Kafka's broker settings and Corelog's own. What is given by an option of its own wins over --set,\n\
-     --set over --config, --config over the defaults. When clients are served, one line that begins with\n\
-     `ready HOST:PORT` goes to standard output.\n\n\
+    "Accepts Kafka broker settings and corelog.* settings. Precedence, highest first: dedicated options, --set,\n\
+     --config, defaults. Once the broker accepts clients, it prints a line that starts with\n\
+     `ready HOST:PORT` to standard output.\n\n\
      Examples:\n  \
        corelog start\n  \
        corelog start --listen 0.0.0.0:9092 --advertise broker.example:9092 --data-dir /var/lib/corelog\n  \
@@ -28,37 +27,38 @@ use std::path::PathBuf;
        corelog start --config server.properties --listen 127.0.0.1:0\n\n{HELP}"
 ))]
 pub(crate) struct Start {
-    /// Where the data is, made when missing [default: ./corelog-data]
+    /// Data directory, created if missing [default: ./corelog-data]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// The address to listen on, and that clients are told to connect to, whatever the file says; port 0 picks a free one
+    /// Address to listen on; overrides listeners and advertised.listeners of --config. Port 0 picks a free port
     /// [default: 127.0.0.1:9092]
     #[arg(long, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
     listen: Option<Endpoint>,
-    /// The address that clients are told to connect to [default: the one listened on]
+    /// Address advertised to clients [default: the listen address]
     #[arg(long, value_name = "HOST:PORT", value_parser = Endpoint::parse)]
     advertise: Option<Endpoint>,
-    /// How many cores to use, each with a shard of its own [default: all, as far as there are 64M of memory for each]
+    /// Number of cores, each running one shard [default: all, limited to one per 64 MiB of memory]
     #[arg(long, value_name = "N", value_parser = cores)]
     cores: Option<u32>,
-    /// The memory to use, such as 512MiB or 2G [default: a quarter of the machine's, at most 4G]
+    /// Memory budget, such as 512MiB or 2G [default: a quarter of system memory, at most 4G]
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     memory: Option<u64>,
-    /// The address of /metrics (Prometheus), /healthz and /readyz; port 0 picks a free one, `off` leaves them out
+    /// Address for /metrics (Prometheus), /healthz and /readyz; port 0 picks a free port, `off` disables them
     #[arg(long, value_name = "HOST:PORT", default_value = METRICS_ADDRESS, value_parser = Metrics::parse)]
     metrics: Metrics,
-    /// A properties file as Kafka has it
+    /// Kafka-style server.properties file
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// A setting, such as num.partitions=4; may be repeated
+    /// Broker setting, such as num.partitions=4; may be repeated
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_and_value)]
     set: Vec<(String, String)>,
-    /// Start even if acknowledged records are lost by it: only after a start was refused that named them
+    /// Start despite corruption, discarding unrecoverable acknowledged records. Use only after a failed start has
+    /// listed them
     #[arg(long)]
     accept_loss: bool,
 }
 
-/// Where operators look.
+/// Value of `--metrics`.
 #[derive(Clone, Debug)]
 enum Metrics {
     Off,
@@ -74,7 +74,7 @@ impl Metrics {
     }
 }
 
-/// The line for people and for scripts.
+/// Prints the ready line. Scripts depend on its `ready HOST:PORT` prefix.
 fn announce(ready: &Ready, where_and_how: &str) {
     let Ready { address, metrics, cores, report, recovery } = ready;
     let found = match (report.is_new, report.was_clean) {
@@ -85,45 +85,44 @@ fn announce(ready: &Ready, where_and_how: &str) {
     let cluster = &report.cluster_id;
     let cores = if *cores == 1 { "1 core".to_owned() } else { format!("{cores} cores") };
     let metrics = metrics.map(|address| format!("; metrics at http://{address}/metrics")).unwrap_or_default();
-    // Whoever does not listen does not keep the broker from running.
+    // A closed stdout must not stop the broker.
     let _ = writeln!(
         std::io::stdout(),
         "ready {address} cluster {cluster}, {where_and_how} on {cores}; {found}{metrics}; stop with Ctrl-C"
     );
 }
 
-/// Reads a number of cores.
+/// Parses `--cores`.
 pub(super) fn cores(text: &str) -> Result<u32, String> {
     match text.parse() {
-        Ok(0) => Err("a broker needs a core".to_owned()),
-        Ok(cores) if cores > SHARDS_MAX => Err(format!("a broker uses at most {SHARDS_MAX} cores")),
+        Ok(0) => Err("at least 1 core is required".to_owned()),
+        Ok(cores) if cores > SHARDS_MAX => Err(format!("at most {SHARDS_MAX} cores are supported")),
         Ok(cores) => Ok(cores),
-        Err(_) => Err("not a number of cores".to_owned()),
+        Err(_) => Err("expected a number of cores".to_owned()),
     }
 }
 
 fn key_and_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.trim().is_empty() => Ok((key.trim().to_owned(), value.trim().to_owned())),
-        _ => Err("not KEY=VALUE, such as num.partitions=4".to_owned()),
+        _ => Err("expected KEY=VALUE, such as num.partitions=4".to_owned()),
     }
 }
 
 impl Start {
-    /// Runs the broker until it is asked to stop.
     pub(crate) fn run(self) -> Result<(), Failure> {
         let config = self.configuration()?;
         check::require(&config, self.cores)?;
         if config.advertised.is_none() && config.listen.is_wildcard() {
             tracing::warn!(
-                "listening on every address, but clients are told to connect to localhost: give --advertise HOST:PORT \
-                 for clients on other machines"
+                "listening on all interfaces but advertising localhost; set --advertise HOST:PORT for \
+                 remote clients"
             );
         }
         if config.listen.is_loopback() && config.advertised.as_ref().is_some_and(|advertised| !advertised.is_loopback())
         {
             tracing::warn!(
-                "listening on {} only, which other machines cannot reach: give --listen 0.0.0.0:{}",
+                "listening on {}, which remote clients cannot reach; use --listen 0.0.0.0:{}",
                 config.listen,
                 config.listen.port
             );
@@ -131,15 +130,16 @@ impl Start {
         if let Some(machine) = config::machine_memory().filter(|all| config.memory.total + config::MEMORY_BESIDE > *all)
         {
             tracing::warn!(
-                "{} of memory are given, and this machine or container has {}: {} beside it are needed, or the system may end \
-                 the broker",
+                "the memory budget of {} is too close to the system limit of {}; leave {} of headroom, or \
+                 the broker may be OOM-killed",
                 size::show(config.memory.total),
                 size::show(machine),
                 size::show(config::MEMORY_BESIDE)
             );
         }
-        // Before any thread starts: they inherit which signals are blocked.
-        let stop = Stop::on_signals().map_err(|error| Failure::new(format!("cannot take signals: {error}")))?;
+        // Must run before any thread is spawned: threads inherit the signal mask.
+        let stop =
+            Stop::on_signals().map_err(|error| Failure::new(format!("cannot set up signal handling: {error}")))?;
         let where_and_how = format!(
             "node {}, data in {}, {} of memory",
             config.node_id,
@@ -161,7 +161,7 @@ impl Start {
         }
     }
 
-    /// The configuration that file, settings and options make together.
+    /// Merges the properties file, `--set` and the dedicated options.
     fn configuration(&self) -> Result<BrokerConfig, Failure> {
         let mut settings = self.set.clone();
         let mut option = |key: &str, value: String| settings.push((key.to_owned(), value));
@@ -174,12 +174,12 @@ impl Start {
         if let Some(memory) = self.memory {
             option(MEMORY_KEY, memory.to_string());
         }
-        // What was given here wins, whatever the file says there. Which protocol its listeners ask for still counts.
+        // These keys are ignored in the file. The security protocol of its listeners is still validated.
         let mut replaced: Vec<&str> = self.set.iter().map(|(key, _)| key.as_str()).collect();
         if self.data_dir.is_some() {
             replaced.extend(["log.dir", "log.dirs"]);
         }
-        // What the file advertises belongs to the address that it listens on.
+        // The file's advertised address only applies to the file's listen address.
         if self.listen.is_some() || self.advertise.is_some() {
             replaced.push("advertised.listeners");
         }
@@ -194,12 +194,13 @@ impl Start {
         let request_bytes_max = config.request_bytes_max.to_string();
         if let Some(asked) = config.explicit("socket.request.max.bytes").filter(|asked| *asked != request_bytes_max) {
             tracing::warn!(
-                "requests may have {request_bytes_max} bytes, a sixteenth of the memory, instead of {asked}"
+                "socket.request.max.bytes lowered from {asked} to {request_bytes_max}, a sixteenth of the \
+                 memory"
             );
         }
         let unused: Vec<&str> = config.unused().collect();
         if !unused.is_empty() {
-            tracing::warn!("these settings are Kafka's, but change nothing here: {}", unused.join(", "));
+            tracing::warn!("ignoring Kafka settings that have no effect: {}", unused.join(", "));
         }
         Ok(config)
     }
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn options_win_over_settings() {
+    fn options_override_settings() {
         let config = configuration(&[
             "--set=listeners=PLAINTEXT://:1",
             "--listen=127.0.0.1:0",
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn another_address_is_advertised_unless_something_else_is_said() {
+    fn listen_overrides_advertised_address_of_file() {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         writeln!(file, "listeners=PLAINTEXT://:9092\nadvertised.listeners=PLAINTEXT://localhost:9092").unwrap();
         let file = format!("--config={}", file.path().display());
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_replaces_the_files_but_not_the_protocol_it_asks_for() {
+    fn options_override_file_except_security_protocol() {
         let with = |text: &str, more: &[&str]| {
             let mut file = tempfile::NamedTempFile::new().unwrap();
             writeln!(file, "{text}").unwrap();
@@ -274,15 +275,15 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_the_cure() {
+    fn rejects_invalid_arguments() {
         for (arguments, wanted) in [
-            (&["--cores=two"][..], "not a number of cores"),
-            (&["--cores=0"], "a broker needs a core"),
-            (&["--cores=1025"], "a broker uses at most 1024 cores"),
+            (&["--cores=two"][..], "expected a number of cores"),
+            (&["--cores=0"], "at least 1 core is required"),
+            (&["--cores=1025"], "at most 1024 cores are supported"),
             (&["--memory=lots"], "is not a size, such as 512MiB"),
             (&["--memory=1M"], "corelog.memory.bytes: 1048576 is not between 67108864 and"),
             (&["--listen=9092"], "is not HOST:PORT, such as 127.0.0.1:9092"),
-            (&["--set=num.partitions"], "not KEY=VALUE"),
+            (&["--set=num.partitions"], "expected KEY=VALUE"),
             (&["--set=num.partition=1"], "did you mean num.partitions?"),
             (&["--metrics=9644"], "is not HOST:PORT"),
             (&["--metrics=none"], ", or off"),

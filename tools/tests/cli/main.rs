@@ -5,10 +5,11 @@
 #![allow(clippy::unwrap_used, reason = "in a test a panic is a failure with a place")]
 
 mod bench;
-#[path = "../broker/mod.rs"]
 mod broker;
 mod cluster;
+mod command_line;
 mod compare;
+mod dump;
 mod groups;
 mod outages;
 

@@ -1,9 +1,6 @@
 //! The built program: what it says and how it ends when the command line or the machine is not as it should be.
-#![allow(clippy::unwrap_used, reason = "in a test a panic is a failure with a place")]
 
-mod broker;
-
-use broker::{Broker, corelog, text};
+use crate::broker::{Broker, corelog, text};
 use nix::sys::signal::Signal;
 use std::path::Path;
 
@@ -49,8 +46,8 @@ fn help_shows_examples_and_exit_statuses() {
 fn a_command_line_that_makes_no_sense_ends_with_2() {
     refused(&["start", "--listen", "nowhere"], 2, "\"nowhere\" is not HOST:PORT, such as 127.0.0.1:9092");
     refused(&["start", "--memory", "lots"], 2, "\"lots\" is not a size, such as 512MiB");
-    refused(&["start", "--cores", "0"], 2, "a broker needs a core");
-    refused(&["start", "--set", "num.partitions"], 2, "not KEY=VALUE");
+    refused(&["start", "--cores", "0"], 2, "at least 1 core is required");
+    refused(&["start", "--set", "num.partitions"], 2, "expected KEY=VALUE");
     refused(&["begin"], 2, "unrecognized subcommand");
     refused(&["dump"], 2, "<FILE>");
     refused(&["bench", "produce", "--name", " "], 2, "a run needs a name");
@@ -162,7 +159,7 @@ fn a_broker_says_when_it_is_ready_and_stops_when_it_is_asked() {
     std::net::TcpStream::connect(broker.address()).unwrap();
     let (status, out, err) = broker.stop(Signal::SIGTERM);
     assert_eq!((status, out.as_str()), (Some(0), ""), "{err}");
-    assert!(err.contains("these settings are Kafka's, but change nothing here: num.io.threads"), "{err}");
+    assert!(err.contains("ignoring Kafka settings that have no effect: num.io.threads"), "{err}");
 
     let broker = Broker::start(&data_dir, &[]);
     assert!(broker.ready.contains("after a clean stop"), "{}", broker.ready);
@@ -230,7 +227,7 @@ fn a_check_names_what_it_looked_at() {
     let output = corelog(&["check", "--data-dir", "/proc/self/nowhere"]);
     let said = text(&output.stdout);
     assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("MISSING  direct I/O: /proc/self") && said.contains("         cure: "), "{said}");
+    assert!(said.contains("MISSING  direct I/O: /proc/self") && said.contains("         fix: "), "{said}");
     refused(&["start", "--data-dir", "/proc/self/nowhere"], 1, "this machine cannot run the broker: direct I/O: ");
 }
 

@@ -1,6 +1,5 @@
 //! The built program, and a broker of it that runs until its value goes.
 #![allow(dead_code, unreachable_pub, reason = "each test file uses its part")]
-#![allow(clippy::unwrap_used, reason = "in a test a panic is a failure with a place")]
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
