@@ -13,15 +13,12 @@
 //!   [`Coordinator::next_deadline_us`] the present.
 
 pub(crate) mod group;
-mod loading;
-pub(crate) mod numbers;
 pub(crate) mod offsets;
 mod partition;
 mod records;
 pub(crate) mod requests;
-mod routing;
-mod sweep;
-mod writes;
+mod runtime;
+pub(crate) mod stats;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
@@ -33,12 +30,12 @@ use corelog_replication::metadata::TopicImage;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
-use self::group::{Effect, Group, GroupSettings, JoinAnswer, SyncAnswer};
-use self::loading::Loads;
+use self::group::classic::{Effect, Group, GroupSettings, JoinAnswer, SyncAnswer};
+use self::offsets::expiration::Sweeps;
 use self::partition::{Entry, Partition};
-use self::sweep::Sweeps;
-pub(crate) use self::writes::Waiter;
-use self::writes::{Change, ChangeSet, Write, Writes};
+use self::runtime::loading::Loads;
+pub(crate) use self::runtime::writes::Waiter;
+use self::runtime::writes::{Change, ChangeSet, Write, Writes};
 use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::io::{Action, LogLevel};

@@ -34,7 +34,7 @@ use corelog_wire::api_key::ApiKey;
 use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::coordinator::Coordinator;
-use crate::coordinator::numbers::GroupNumbers;
+use crate::coordinator::stats::GroupNumbers;
 use crate::handlers::records::init_producer_id::ProducerIds;
 use crate::handlers::records::produce::Unfinished;
 use crate::handlers::topics::metadata::TopicCreation;

@@ -11,7 +11,7 @@ mod shard_sync;
 
 use crate::config::{BrokerConfig, ConnectionBounds, TopicConfig, is_inert, is_inert_for_groups};
 use crate::context::Context;
-pub use crate::coordinator::numbers::{CommittedOffset, GroupNumbers};
+pub use crate::coordinator::stats::{CommittedOffset, GroupNumbers};
 use crate::io::{Action, Event, IoError, LogLevel, OpId};
 use crate::metadata::{Applied, Metadata};
 use crate::quota::Quotas;

@@ -3,6 +3,8 @@
 //! Invariant: what stands here was read from the log or its commit is durable, so that everything here may be told to
 //! clients.
 
+pub(super) mod expiration;
+
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;

@@ -5,7 +5,7 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 use core::ops::Bound;
 
-use super::group::{Group, GroupSettings, GroupState, StoredGroup};
+use super::group::classic::{Group, GroupSettings, GroupState, StoredGroup};
 use super::offsets::Offsets;
 use crate::storage::PartitionId;
 use crate::types::{Now, RequestId};

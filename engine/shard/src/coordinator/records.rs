@@ -14,7 +14,7 @@ use corelog_wire::decoder::DecodeError;
 use corelog_wire::encoder::EncodeError;
 use corelog_wire::record_batch;
 
-use super::group::{StoredGroup, StoredMember};
+use super::group::classic::{StoredGroup, StoredMember};
 use super::offsets::Committed;
 
 /// The key and the value of a record; no value says that the key is gone.

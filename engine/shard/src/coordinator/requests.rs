@@ -6,11 +6,11 @@ use alloc::vec::Vec;
 
 use corelog_wire::error_code::ErrorCode;
 
-use super::group::{Described, Effect, GroupState, Joining, Leaving, MemberSuffix, Syncing};
+use super::group::classic::{Described, Effect, GroupState, Joining, Leaving, MemberSuffix, Syncing};
 use super::offsets::{Committed, Offsets};
 use super::partition::Entry;
-use super::routing::{Route, route};
-use super::writes::{Change, ChangeSet};
+use super::runtime::routing::{Route, route};
+use super::runtime::writes::{Change, ChangeSet};
 use super::{Coordinator, Waiter, settings};
 use crate::context::Context;
 use crate::ids::draw_topic_id;

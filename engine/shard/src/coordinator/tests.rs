@@ -36,10 +36,10 @@ use crate::io::Event;
 use crate::server::testing::{Host, batch, decode, on_shard};
 use crate::types::ConnectionId;
 
-mod forgotten_offsets;
-mod world;
+mod helpers;
+mod offset_removal;
 
-use world::*;
+use helpers::*;
 
 #[test]
 fn the_first_question_for_a_coordinator_makes_the_topic() {

@@ -1,6 +1,6 @@
 //! The metadata log at a start: read first, written to last, and driven by hand until everything in it is applied.
 
-use super::saved::Saved;
+use super::recovery_point::Saved;
 use super::{Finding, Run, StartError, damaged, refuse, run_chain};
 use crate::config::BrokerConfig;
 use crate::ids::Ids;

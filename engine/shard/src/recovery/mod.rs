@@ -8,14 +8,16 @@
 //! start (unless the operator accepts the loss); the metadata log is never behind what a shard had applied.
 
 mod epochs;
-mod finding;
-mod folders;
+mod event;
 mod layout;
 mod metadata_log;
+mod partition_dirs;
+mod recovery_point;
 mod relayout;
 mod replay;
-mod saved;
 mod shard_files;
+#[cfg(test)]
+mod tests;
 
 use crate::config::BrokerConfig;
 use crate::handlers::Identity;
@@ -39,9 +41,9 @@ use corelog_replication::ids::{BrokerId, PartitionIndex};
 use corelog_replication::metadata::MetadataImage;
 use corelog_wire::ids::TopicId;
 use epochs::adopt;
-pub use finding::Finding;
-use folders::Unclaimed;
+pub use event::Finding;
 use layout::Layout;
+use partition_dirs::Unclaimed;
 use shard_files::{RecoveredShard, ShardFiles, geometry};
 use siphasher::sip::SipHasher24;
 

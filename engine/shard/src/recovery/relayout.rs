@@ -9,8 +9,8 @@
 //! cut off anywhere finds one of the two whole, and removes what there is of the other. Each new shard has the space of its
 //! first journal file before the change counts.
 
-use super::folders::Unclaimed;
 use super::layout::Layout;
+use super::partition_dirs::Unclaimed;
 use super::shard_files::{ShardFiles, geometry};
 use super::{Run, StartError, refuse, run_chain, words};
 use crate::config::BrokerConfig;

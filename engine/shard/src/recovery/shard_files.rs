@@ -4,8 +4,8 @@
 //! start, unless the operator accepts the loss.
 
 use super::layout::Layout;
+use super::recovery_point::Saved;
 use super::replay::Replay;
-use super::saved::Saved;
 use super::{Finding, Run, StartError, damaged, refuse};
 use crate::config::BrokerConfig;
 use crate::ids::Ids;

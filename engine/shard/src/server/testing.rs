@@ -144,6 +144,18 @@ impl Host {
 
     /// As [`Self::restart`], with another number of shards.
     pub(crate) fn restart_with(&mut self, shards: u32) {
+        self.shut_down();
+        let config = self.config().clone();
+        self.disk.synced_segment_files = 0;
+        *self = Self::start(core::mem::take(&mut self.disk), config, shards);
+    }
+
+    pub(crate) fn disk(&mut self) -> &mut dyn Disk {
+        &mut self.disk
+    }
+
+    /// Runs a clean shutdown to completion.
+    pub(crate) fn shut_down(&mut self) {
         for shard in self.seats() {
             self.turn_of(shard, Event::Stop);
         }
@@ -156,9 +168,6 @@ impl Host {
             self.commit();
         }
         assert!(self.has_stopped(), "a stop comes to its end");
-        let config = self.config().clone();
-        self.disk.synced_segment_files = 0;
-        *self = Self::start(core::mem::take(&mut self.disk), config, shards);
     }
 
     fn has_stopped(&self) -> bool {

@@ -13,7 +13,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::coordinator::Coordinator;
-use crate::coordinator::group::{Described, DescribedMember, GroupState};
+use crate::coordinator::group::classic::{Described, DescribedMember, GroupState};
 use crate::handlers::groups::{Handled, PerGroup};
 use crate::handlers::subrequest::ShareAnswer;
 use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait};

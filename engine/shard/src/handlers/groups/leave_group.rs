@@ -8,7 +8,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::coordinator::Coordinator;
-use crate::coordinator::group::Leaving;
+use crate::coordinator::group::classic::Leaving;
 use crate::handlers::Call;
 use crate::handlers::groups::{Handled, locate_named, not_here};
 

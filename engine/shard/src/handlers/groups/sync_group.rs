@@ -5,7 +5,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::coordinator::Coordinator;
-use crate::coordinator::group::{SyncAnswer, Syncing};
+use crate::coordinator::group::classic::{SyncAnswer, Syncing};
 use crate::handlers::groups::{Handled, locate_named, not_here};
 use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait};
 use crate::types::RequestId;

@@ -17,9 +17,9 @@ use corelog_wire::record_batch::{
     self, BatchBuilder, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, RecordBatch, Validated,
 };
 
-use super::group::{PersistTicket, StoredGroup};
-use super::offsets::Committed;
-use super::records::{self, NewRecord};
+use crate::coordinator::group::classic::{PersistTicket, StoredGroup};
+use crate::coordinator::offsets::Committed;
+use crate::coordinator::records::{self, NewRecord};
 use crate::context::Context;
 use crate::limits;
 use crate::storage::{AckPoint, PartitionId};
@@ -27,7 +27,7 @@ use crate::types::RequestId;
 
 /// What one record changes.
 #[derive(Debug)]
-pub(super) enum Change {
+pub(crate) enum Change {
     /// An offset was committed, or is gone.
     Offset { group: Arc<str>, topic: Arc<str>, partition: i32, committed: Option<Committed> },
     /// A group came into being.
@@ -39,7 +39,7 @@ pub(super) enum Change {
 }
 
 impl Change {
-    pub(super) fn group(&self) -> &Arc<str> {
+    pub(crate) fn group(&self) -> &Arc<str> {
         match self {
             Self::Offset { group, .. }
             | Self::Created { group }
@@ -49,7 +49,7 @@ impl Change {
     }
 
     /// The topic and partition whose offset it changes, if it is one of this group's.
-    pub(super) fn offset_of(&self, of: &str) -> Option<(&str, i32)> {
+    pub(crate) fn offset_of(&self, of: &str) -> Option<(&str, i32)> {
         match self {
             Self::Offset { group, topic, partition, .. } if **group == *of => Some((topic, *partition)),
             _ => None,
@@ -59,24 +59,24 @@ impl Change {
 
 /// Changes that happen together or not at all.
 #[derive(Debug, Default)]
-pub(super) struct ChangeSet {
+pub(crate) struct ChangeSet {
     records: Vec<NewRecord>,
-    pub(super) changes: Vec<Change>,
+    pub(crate) changes: Vec<Change>,
     bytes: usize,
 }
 
 impl ChangeSet {
     /// How much of a batch it takes, at most.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.changes.is_empty()
     }
 
     /// A commit of an offset, or its end.
-    pub(super) fn offset(
+    pub(crate) fn offset(
         &mut self,
         group: &Arc<str>,
         topic: Arc<str>,
@@ -89,7 +89,7 @@ impl ChangeSet {
     }
 
     /// A group without members comes into being.
-    pub(super) fn created(&mut self, group: &Arc<str>, now_ms: i64) -> Result<(), EncodeError> {
+    pub(crate) fn created(&mut self, group: &Arc<str>, now_ms: i64) -> Result<(), EncodeError> {
         let stored = StoredGroup {
             protocol_type: None,
             generation: 0,
@@ -103,7 +103,7 @@ impl ChangeSet {
     }
 
     /// A group as it wants to be stored.
-    pub(super) fn stored(
+    pub(crate) fn stored(
         &mut self,
         group: &Arc<str>,
         ticket: PersistTicket,
@@ -114,7 +114,7 @@ impl ChangeSet {
     }
 
     /// The end of a group.
-    pub(super) fn gone(&mut self, group: &Arc<str>) -> Result<(), EncodeError> {
+    pub(crate) fn gone(&mut self, group: &Arc<str>) -> Result<(), EncodeError> {
         self.push(records::group(group, None)?, Change::Gone { group: Arc::clone(group) });
         Ok(())
     }
@@ -145,15 +145,15 @@ struct Batch {
 
 /// Changes whose fate is known, or will be.
 #[derive(Debug)]
-pub(super) struct Write {
-    pub(super) partition: i32,
-    pub(super) changes: Vec<Change>,
-    pub(super) waiters: Vec<Waiter>,
+pub(crate) struct Write {
+    pub(crate) partition: i32,
+    pub(crate) changes: Vec<Change>,
+    pub(crate) waiters: Vec<Waiter>,
 }
 
 /// See the module's description.
 #[derive(Debug, Default)]
-pub(super) struct Writes {
+pub(crate) struct Writes {
     /// Not in the log yet, by partition, oldest first.
     unwritten: BTreeMap<i32, VecDeque<Batch>>,
     unwritten_bytes: usize,
@@ -166,7 +166,7 @@ impl Writes {
     ///
     /// # Errors
     /// It is too large, or too much waits already.
-    pub(super) fn add(
+    pub(crate) fn add(
         &mut self,
         partition: i32,
         set: ChangeSet,
@@ -202,7 +202,7 @@ impl Writes {
     }
 
     /// Appends what the log has room for. Gives what the log has refused, with its error.
-    pub(super) fn flush(
+    pub(crate) fn flush(
         &mut self,
         cx: &mut Context<'_>,
         log_of: impl Fn(i32) -> Option<PartitionId>,
@@ -231,7 +231,7 @@ impl Writes {
     }
 
     /// The oldest write, if it is durable by now.
-    pub(super) fn next_durable(&mut self, cx: &Context<'_>) -> Option<Write> {
+    pub(crate) fn next_durable(&mut self, cx: &Context<'_>) -> Option<Write> {
         let (ack, _) = self.in_flight.front()?;
         if !cx.logs.reached(*ack) {
             return None;
@@ -240,7 +240,7 @@ impl Writes {
     }
 
     /// Forgets everything of a partition that is gone.
-    pub(super) fn forget(&mut self, partition: i32) -> Vec<Write> {
+    pub(crate) fn forget(&mut self, partition: i32) -> Vec<Write> {
         let mut forgotten = Vec::new();
         let (gone, kept) =
             core::mem::take(&mut self.in_flight).into_iter().partition(|(_, it)| it.partition == partition);
@@ -255,14 +255,14 @@ impl Writes {
     }
 
     /// The changes of a partition that are not durable, oldest first.
-    pub(super) fn pending(&self, partition: i32) -> impl Iterator<Item = &Change> {
+    pub(crate) fn pending(&self, partition: i32) -> impl Iterator<Item = &Change> {
         let in_flight = self.in_flight.iter().filter(move |(_, write)| write.partition == partition);
         let unwritten = self.unwritten.get(&partition).into_iter().flatten();
         in_flight.flat_map(|(_, write)| &write.changes).chain(unwritten.flat_map(|batch| &batch.changes))
     }
 
     /// Tells `waiter` when everything of a partition that is on its way is durable. False if there is nothing.
-    pub(super) fn wait_for_all(&mut self, partition: i32, waiter: Waiter) -> bool {
+    pub(crate) fn wait_for_all(&mut self, partition: i32, waiter: Waiter) -> bool {
         if let Some(batch) = self.unwritten.get_mut(&partition).and_then(VecDeque::back_mut) {
             batch.waiters.push(waiter);
             return true;
@@ -272,7 +272,7 @@ impl Writes {
     }
 
     /// Whether as much waits for the log as is good for now: what has time waits with further changes.
-    pub(super) fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.unwritten_bytes >= limits::UNWRITTEN_GROUP_BYTES_MAX / 4
     }
 }

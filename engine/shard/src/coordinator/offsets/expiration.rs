@@ -12,17 +12,17 @@ use alloc::vec::Vec;
 use corelog_replication::metadata::MetadataImage;
 use corelog_wire::ids::TopicId;
 
-use super::Coordinator;
-use super::group::{GroupState, OffsetExpiry};
-use super::offsets::Committed;
-use super::partition::Entry;
-use super::writes::{Change, ChangeSet};
+use crate::coordinator::Coordinator;
+use crate::coordinator::group::classic::{GroupState, OffsetExpiry};
+use crate::coordinator::offsets::Committed;
+use crate::coordinator::partition::Entry;
+use crate::coordinator::runtime::writes::{Change, ChangeSet};
 use crate::context::Context;
 use crate::limits;
 
 /// See the module's description.
 #[derive(Debug, Default)]
-pub(super) struct Sweeps {
+pub(crate) struct Sweeps {
     /// When outdated offsets are looked for next.
     due_us: Option<u64>,
     /// What is under way and what is to follow.
@@ -50,7 +50,7 @@ enum What {
 type DeletedTopics = BTreeMap<Arc<str>, Vec<TopicId>>;
 
 impl Sweeps {
-    pub(super) fn topic_deleted(&mut self, name: Arc<str>, id: TopicId) {
+    pub(crate) fn topic_deleted(&mut self, name: Arc<str>, id: TopicId) {
         // Topics that are deleted together are looked for together.
         match self.queue.back_mut() {
             Some(Sweep { what: What::DeletedTopics { topics, before_ms: None }, .. }) => {
@@ -63,14 +63,14 @@ impl Sweeps {
         }
     }
 
-    pub(super) fn next_deadline_us(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_us(&self) -> Option<u64> {
         if self.queue.is_empty() || self.is_held_up { self.due_us } else { Some(0) }
     }
 }
 
 impl Coordinator {
     /// Goes on with what is to be swept.
-    pub(super) fn sweep(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn sweep(&mut self, cx: &mut Context<'_>) {
         if self.is_stopping {
             self.sweeps = Sweeps::default();
             return;

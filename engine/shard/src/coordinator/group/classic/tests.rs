@@ -1,11 +1,11 @@
 //! Groups under test: clients whose requests are written out, a log that is told when to answer, a clock that is moved.
 
-mod departures;
 mod joining;
+mod large_groups;
+mod liveness;
 mod model;
 mod restored;
 mod static_members;
-mod storm;
 mod syncing;
 
 use alloc::collections::{BTreeMap, VecDeque};

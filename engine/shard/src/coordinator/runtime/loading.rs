@@ -11,10 +11,10 @@ use alloc::sync::Arc;
 use bytes::Bytes;
 use corelog_wire::record_batch;
 
-use super::group::Group;
-use super::partition::Entry;
-use super::records::{self, Said};
-use super::{Coordinator, settings};
+use crate::coordinator::group::classic::Group;
+use crate::coordinator::partition::Entry;
+use crate::coordinator::records::{self, Said};
+use crate::coordinator::{Coordinator, settings};
 use crate::context::Context;
 use crate::io::{Action, LogLevel};
 use crate::limits;
@@ -29,7 +29,7 @@ const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
 /// Partitions that are being loaded, and how far they are.
 #[derive(Debug, Default)]
-pub(super) struct Loads {
+pub(crate) struct Loads {
     stages: BTreeMap<i32, Stage>,
     /// Those that can go on.
     ready: VecDeque<i32>,
@@ -50,24 +50,24 @@ enum Stage {
 
 impl Loads {
     /// A partition is to be loaded.
-    pub(super) fn begin(&mut self, index: i32) {
+    pub(crate) fn begin(&mut self, index: i32) {
         self.stages.insert(index, Stage::Ready);
         self.ready.push_back(index);
     }
 
     /// A partition is gone.
-    pub(super) fn forget(&mut self, index: i32) {
+    pub(crate) fn forget(&mut self, index: i32) {
         self.stages.remove(&index);
         self.ready.retain(|it| *it != index);
         self.reads.retain(|_, it| *it != index);
     }
 
     /// Whether everything is loaded.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.stages.is_empty()
     }
 
-    pub(super) fn next_deadline_us(&self) -> Option<u64> {
+    pub(crate) fn next_deadline_us(&self) -> Option<u64> {
         if !self.ready.is_empty() && self.reads.len() < limits::GROUP_LOADS_MAX {
             return Some(0);
         }
@@ -81,7 +81,7 @@ impl Loads {
 
 impl Coordinator {
     /// Goes on with loading.
-    pub(super) fn load(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn load(&mut self, cx: &mut Context<'_>) {
         if self.loads.is_empty() {
             return;
         }
@@ -169,7 +169,7 @@ impl Coordinator {
     fn read_failed(&mut self, cx: &mut Context<'_>, index: i32, error: ErrorCode) {
         let message = format!(
             "the groups of {}-{index} cannot be read for now, and clients are told to wait: {error}",
-            super::OFFSETS_TOPIC
+            crate::coordinator::OFFSETS_TOPIC
         );
         cx.actions.push(Action::Log { level: LogLevel::Error, message });
         let until_us = cx.now.monotonic_us.saturating_add(RETRY_US);
@@ -225,7 +225,8 @@ impl Coordinator {
             }
         }
         if odd > 0 {
-            let message = format!("{odd} records or batches of {}-{index} make no sense", super::OFFSETS_TOPIC);
+            let message =
+                format!("{odd} records or batches of {}-{index} make no sense", crate::coordinator::OFFSETS_TOPIC);
             cx.actions.push(Action::Log { level: LogLevel::Error, message });
         }
     }

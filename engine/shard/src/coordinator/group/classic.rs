@@ -13,9 +13,9 @@
 //! - There are members unless the group is Empty, Dead, or about to become Empty.
 //! - A request costs O(log n) of the members; the end of a phase of a rebalance O(n), times the assignors of a member.
 
-mod departures;
 mod effects;
 mod join;
+mod liveness;
 mod members;
 mod rebalance;
 mod requests;

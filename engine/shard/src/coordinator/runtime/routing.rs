@@ -3,7 +3,7 @@
 use corelog_replication::ids::PartitionIndex;
 use corelog_wire::error_code::ErrorCode;
 
-use super::OFFSETS_TOPIC;
+use crate::coordinator::OFFSETS_TOPIC;
 use crate::context::Context;
 use crate::types::ShardId;
 

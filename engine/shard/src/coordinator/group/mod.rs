@@ -1,0 +1,3 @@
+//! Group membership protocols.
+
+pub(crate) mod classic;
