@@ -1,16 +1,12 @@
-//! The groups of one shard: whose partitions of `__consumer_offsets` it has, who waits, and what is written to them.
+//! Group coordinator for the `__consumer_offsets` partitions that this shard owns.
 //!
-//! A group belongs to one partition of that topic ([`routing`]), and is coordinated by the shard that owns it. What changes
-//! is appended to the partition as Kafka's records ([`records`], [`writes`]); a start reads them again ([`loading`]). The
-//! membership of a group is in [`group`], its offsets in [`offsets`]; [`requests`] is what the handlers call, [`sweep`]
-//! removes what is outdated.
+//! [`runtime`] loads the partitions and appends changes to them as Kafka-format [`records`]. [`group`] implements
+//! membership, [`offsets`] holds committed offsets, and [`requests`] is the interface for the API handlers.
 //!
 //! Invariants:
-//! - Nobody hears of a change before it is durable: offsets appear, groups come and go when their records are.
-//! - A request that waits is answered once: by the group, by the write that it waits for, when its partition is gone, or
-//!   when the broker stops.
-//! - The state is bounded by [`crate::limits`], and one call does a bounded amount of work; what is left over makes
-//!   [`Coordinator::next_deadline_us`] the present.
+//! - Offset commits and group creations and deletions become visible only once they are durable.
+//! - Every delayed request gets exactly one response, even if its partition is unloaded or the broker shuts down.
+//! - State and the work per call are bounded by [`crate::limits`]. Leftover work sets an immediate deadline.
 
 pub(crate) mod group;
 pub(crate) mod offsets;
@@ -42,22 +38,19 @@ use crate::io::{Action, LogLevel};
 use crate::limits;
 use crate::types::RequestId;
 
-/// The topic that coordinators keep groups and offsets in.
+/// The internal topic that stores group metadata and committed offsets.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// An answer that somebody waits for.
+/// Completion of a delayed request.
 #[derive(Debug)]
 pub(crate) enum Reply {
-    /// To a member that joins.
     Join(RequestId, JoinAnswer),
-    /// To a member that wants its assignment.
     Sync(RequestId, SyncAnswer),
-    /// What was to be written is durable, or not.
+    /// A write became durable or failed.
     Written(Waiter, Result<(), ErrorCode>),
 }
 
 impl Reply {
-    /// Who waits for it.
     pub(crate) fn request(&self) -> RequestId {
         match self {
             Self::Join(request, _) | Self::Sync(request, _) => *request,
@@ -66,33 +59,34 @@ impl Reply {
     }
 }
 
-/// See the module's description.
+/// The group coordinator of one shard.
 #[derive(Debug)]
 pub(crate) struct Coordinator {
-    /// The topic, as it was when the metadata was last looked at.
+    /// Id of the offsets topic at the last refresh.
     topic: Option<TopicId>,
-    /// How far the metadata had come then.
+    /// Metadata offset at the last refresh.
     seen: Option<u64>,
-    /// The partitions that this shard has.
+    /// Owned partitions, by index.
     partitions: BTreeMap<i32, Partition>,
     writes: Writes,
     loads: Loads,
     sweeps: Sweeps,
-    /// When groups want to be called. At most one entry for each, which may be too early.
+    /// Group timers as (deadline, partition, group id). At most one per group; it may fire early.
     deadlines: BTreeSet<(u64, i32, Arc<str>)>,
     replies: VecDeque<Reply>,
-    /// Groups of all partitions, the memory that they take with their offsets, and that of their members, about.
+    /// Number of groups in all partitions.
     groups: usize,
+    /// Estimated bytes used by groups and offsets, excluding members.
     memory: usize,
     members_memory: usize,
-    /// Until then nobody is told again that groups take all the memory that they may.
+    /// Rate limit for the memory warning.
     quiet_until_us: u64,
     random: u64,
     is_stopping: bool,
 }
 
 impl Coordinator {
-    /// Without groups. The seed decides about the ids of members.
+    /// Creates an empty coordinator. `seed` is used to generate member ids.
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             topic: None,
@@ -112,7 +106,7 @@ impl Coordinator {
         }
     }
 
-    /// Takes in which partitions this shard has by now.
+    /// Loads and unloads partitions to match the current metadata.
     pub(crate) fn refresh(&mut self, cx: &mut Context<'_>) {
         let image = cx.metadata.image();
         let offset = image.offset().0;
@@ -136,23 +130,23 @@ impl Coordinator {
                 continue;
             }
             let Some(log) = cx.logs.find(topic.id(), index) else {
-                // The metadata is further than the logs are; it is looked at again.
+                // The log has not been created yet; retry on the next call.
                 self.seen = None;
                 continue;
             };
             self.partitions.insert(index, Partition::new(log, cx.logs.log_start_offset(log)));
             self.loads.begin(index);
         }
-        // Partitions without records need no turn of their own.
+        // Empty partitions finish loading immediately.
         self.load(cx);
     }
 
-    /// A topic was deleted: what is committed for it goes.
+    /// Schedules removal of a deleted topic's offsets.
     pub(crate) fn topic_deleted(&mut self, topic: &Arc<TopicImage>) {
         self.sweeps.topic_deleted(topic.name().into(), topic.id());
     }
 
-    /// Takes the partition out: whoever waits for its groups has to look elsewhere.
+    /// Unloads a partition, failing its delayed requests with `NOT_COORDINATOR`.
     fn unload(&mut self, cx: &mut Context<'_>, index: i32) {
         for write in self.writes.forget(index) {
             self.reply_to(&write.waiters, Err(ErrorCode::NOT_COORDINATOR));
@@ -172,7 +166,7 @@ impl Coordinator {
         }
     }
 
-    /// The broker stops: members are told to look elsewhere, nothing new is taken on. What was to be written still is.
+    /// Begins shutdown: fails waiting members and rejects new requests. Queued writes still complete.
     pub(crate) fn stop(&mut self, cx: &mut Context<'_>) {
         self.is_stopping = true;
         let mut effects = Vec::new();
@@ -187,28 +181,27 @@ impl Coordinator {
         }
     }
 
-    /// Timers, work left over, and what the turn has brought: it goes into the log now.
+    /// Runs loading, timers and expiration, then appends queued writes. Call at the end of each iteration.
     pub(crate) fn end_of_turn(&mut self, cx: &mut Context<'_>) {
         self.refresh(cx);
         self.load(cx);
         self.expire(cx);
-        self.sweep(cx);
+        self.expire_offsets(cx);
         self.flush(cx);
         self.settle(cx);
     }
 
-    /// When [`Self::end_of_turn`] is to be called at the latest, on the monotonic clock; 0 if there is work left over.
+    /// Returns the monotonic deadline for [`Self::poll`], or 0 if work is pending.
     pub(crate) fn next_deadline_us(&self) -> Option<u64> {
         let timer = self.deadlines.first().map(|(at_us, ..)| *at_us);
         [self.loads.next_deadline_us(), self.sweeps.next_deadline_us(), timer].into_iter().flatten().min()
     }
 
-    /// The next answer that is ready.
     pub(crate) fn next_reply(&mut self) -> Option<Reply> {
         self.replies.pop_front()
     }
 
-    /// Applies what has become durable.
+    /// Applies the writes that have become durable and completes their requests.
     pub(crate) fn settle(&mut self, cx: &mut Context<'_>) {
         while let Some(write) = self.writes.next_durable(cx) {
             let Write { partition, changes, waiters } = write;
@@ -245,7 +238,7 @@ impl Coordinator {
         }
     }
 
-    /// What could not be written is undone.
+    /// Rolls back a failed write and fails its requests.
     fn refused(&mut self, cx: &mut Context<'_>, write: Write, error: ErrorCode) {
         let Write { partition: index, changes, waiters } = write;
         for change in changes {
@@ -256,7 +249,7 @@ impl Coordinator {
             let mut effects = Vec::new();
             match change {
                 Change::Stored { ticket, .. } => entry.group.persisted(cx.now, ticket, Err(error), &mut effects),
-                // It had no members: it is as it was before.
+                // Undo the deletion. The group was empty, so its stored state is complete.
                 Change::Gone { .. } => entry.group = entry.remembered(cx.now, &settings(cx.config), &name),
                 Change::Offset { .. } | Change::Created { .. } => {}
             }
@@ -270,7 +263,7 @@ impl Coordinator {
         self.replies.extend(waiters.iter().map(|waiter| Reply::Written(*waiter, result)));
     }
 
-    /// Does what a group wants done, and looks when it wants to be called again.
+    /// Executes a group's effects, then updates its memory usage and timer.
     fn act(&mut self, cx: &mut Context<'_>, index: i32, name: &Arc<str>, effects: Vec<Effect<RequestId>>) {
         let mut rest = VecDeque::from(effects);
         while let Some(effect) = rest.pop_front() {
@@ -285,7 +278,7 @@ impl Coordinator {
                     if let Err(error) = written.and_then(|()| self.write(cx, index, set, None)) {
                         let mut more = Vec::new();
                         let entry = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(name));
-                        entry.expect("as above").group.persisted(cx.now, ticket, Err(error), &mut more);
+                        entry.expect("checked above").group.persisted(cx.now, ticket, Err(error), &mut more);
                         rest.extend(more);
                     }
                 }
@@ -296,7 +289,7 @@ impl Coordinator {
         self.set_timer(index, name);
     }
 
-    /// Counts the memory that a group takes by now, without its offsets.
+    /// Updates the memory accounted to a group and its members.
     fn weigh(&mut self, index: i32, name: &str) {
         let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(name)) else { return };
         let before = core::mem::replace(&mut entry.group_memory, entry.group.memory());
@@ -305,18 +298,18 @@ impl Coordinator {
         self.members_memory = self.members_memory + entry.members_memory - before;
     }
 
-    /// An effect that is an answer, or a line for the log.
+    /// Executes a response or log effect.
     fn say(&mut self, cx: &mut Context<'_>, effect: Effect<RequestId>) {
         match effect {
             Effect::Join { waiter, answer } => self.replies.push_back(Reply::Join(waiter, answer)),
             Effect::Sync { waiter, answer } => self.replies.push_back(Reply::Sync(waiter, answer)),
             Effect::Log(level, message) => cx.actions.push(Action::Log { level, message }),
-            // Whoever would hear of it is gone.
+            // Only reached for groups that are shutting down.
             Effect::Persist { .. } => {}
         }
     }
 
-    /// Has a change set written; it goes into the log with the end of the turn.
+    /// Queues a change set for the next flush.
     fn write(
         &mut self,
         cx: &mut Context<'_>,
@@ -329,16 +322,16 @@ impl Coordinator {
             return Err(ErrorCode::NOT_COORDINATOR);
         }
         let size_max = self.record_bytes_max(cx, index);
-        let partition = self.partitions.get_mut(&index).expect("it was looked at");
+        let partition = self.partitions.get_mut(&index).expect("checked above");
         let groups: Vec<Arc<str>> = set.changes.iter().map(|change| Arc::clone(change.group())).collect();
         self.writes.add(index, set, waiter, cx.now.wall_ms, size_max)?;
         for group in groups {
-            partition.entry_mut(&group).expect("changes are made of groups that are there").pending += 1;
+            partition.entry_mut(&group).expect("changed group exists").pending += 1;
         }
         Ok(())
     }
 
-    /// Gives the log what groups have to write, as far as it has room.
+    /// Appends queued batches while the log has capacity.
     pub(crate) fn flush(&mut self, cx: &mut Context<'_>) {
         let partitions = &self.partitions;
         for (write, error) in self.writes.flush(cx, |index| partitions.get(&index).map(|it| it.log)) {
@@ -346,13 +339,13 @@ impl Coordinator {
         }
     }
 
-    /// Lets groups do what their time has come for.
+    /// Fires due group timers.
     fn expire(&mut self, cx: &mut Context<'_>) {
         for _ in 0..limits::GROUP_TIMERS_PER_TURN {
             if self.deadlines.first().is_none_or(|(at_us, ..)| *at_us > cx.now.monotonic_us) {
                 break;
             }
-            let (_, index, name) = self.deadlines.pop_first().expect("it was looked at");
+            let (_, index, name) = self.deadlines.pop_first().expect("checked above");
             let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(&name)) else { continue };
             entry.timer_us = None;
             let mut effects = Vec::new();
@@ -361,7 +354,7 @@ impl Coordinator {
         }
     }
 
-    /// Notes when a group wants to be called. A time that has moved away is left as it is: the call comes too early once.
+    /// Schedules a group's timer. A postponed deadline is not rescheduled; the timer just fires early once.
     fn set_timer(&mut self, index: i32, name: &Arc<str>) {
         let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(name)) else { return };
         let Some(at_us) = entry.group.next_deadline_us() else { return };
@@ -376,7 +369,6 @@ impl Coordinator {
         self.deadlines.insert((at_us, index, Arc::clone(name)));
     }
 
-    /// Removes a group.
     fn forget(&mut self, index: i32, name: &Arc<str>) {
         let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.remove(name)) else { return };
         self.groups -= 1;
@@ -387,7 +379,7 @@ impl Coordinator {
         }
     }
 
-    /// Removes a group that never came into being.
+    /// Removes a group that has no records, pending writes or members.
     fn forget_if_nothing(&mut self, index: i32, name: &Arc<str>) {
         let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(name)) else { return };
         if !entry.is_stored && entry.pending == 0 && entry.group.is_empty_and_idle() {
@@ -395,7 +387,7 @@ impl Coordinator {
         }
     }
 
-    /// The group, which is made if it is not there.
+    /// Creates the group if needed and returns its interned id.
     fn entry_or_new(&mut self, cx: &mut Context<'_>, index: i32, group: &str) -> Result<Arc<str>, ErrorCode> {
         let partition = self.partitions.get_mut(&index).ok_or(ErrorCode::NOT_COORDINATOR)?;
         if let Some(name) = partition.name_of(group) {
@@ -412,13 +404,12 @@ impl Coordinator {
         Ok(name)
     }
 
-    /// Whether groups and offsets take all the memory that they may.
     fn has_no_room_for_offsets(&self, cx: &Context<'_>) -> bool {
         self.memory as u64 >= cx.config.memory.total / limits::OFFSETS_MEMORY_SHARE / u64::from(cx.seat.shards)
     }
 
-    /// Whether a member may say so much more of itself than before, which was nothing for a new one. Who is there may come back,
-    /// and say more, until members take twice their part: groups go on where no others find room.
+    /// Returns whether a member may grow from `before` (0 if new) to `bytes`. Existing members may grow up to twice the
+    /// budget, so that established groups can still rebalance when new members are rejected.
     fn has_room_for_member(&self, cx: &Context<'_>, before: usize, bytes: usize) -> bool {
         let part = cx.config.memory.total / limits::MEMBERS_MEMORY_SHARE / u64::from(cx.seat.shards);
         match self.members_memory as u64 {
@@ -428,7 +419,7 @@ impl Coordinator {
         }
     }
 
-    /// Somebody was refused for want of memory: clients do not say so.
+    /// Logs a rate-limited warning, since the error that clients see does not reveal the cause.
     fn warn_of_memory(&mut self, cx: &mut Context<'_>) {
         if cx.now.monotonic_us < self.quiet_until_us {
             return;
@@ -436,13 +427,14 @@ impl Coordinator {
         self.quiet_until_us = cx.now.monotonic_us + limits::GROUPS_FULL_WARNING_INTERVAL_US;
         let (groups, offsets, members) = (self.groups, self.memory >> 10, self.members_memory >> 10);
         let message = format!(
-            "consumers are refused: {groups} groups take {offsets} KiB, their members {members} KiB, and there is no more for \
-             them; delete groups that nobody uses, lower offsets.retention.minutes, or give --memory"
+            "group coordinator memory is full, rejecting consumers: {groups} groups use {offsets} KiB and \
+             their members {members} KiB; delete unused groups, lower offsets.retention.minutes or raise \
+             --memory"
         );
         cx.actions.push(Action::Log { level: LogLevel::Warn, message });
     }
 
-    /// The largest record that a partition takes, in bytes.
+    /// Returns the partition's maximum batch size in bytes.
     fn record_bytes_max(&self, cx: &Context<'_>, index: i32) -> usize {
         let log = self.partitions.get(&index).map(|partition| partition.log).filter(|log| cx.logs.exists(*log));
         log.map_or(usize::MAX, |log| {
@@ -452,7 +444,6 @@ impl Coordinator {
     }
 }
 
-/// What the broker's configuration says for groups.
 fn settings(config: &BrokerConfig) -> GroupSettings {
     GroupSettings {
         min_session_timeout_ms: config.groups.session_timeout_ms_min,

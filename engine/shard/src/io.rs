@@ -342,7 +342,8 @@ impl OpenMode {
 }
 
 /// An operating system's error for a step.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{what} failed (errno {errno})")]
 pub struct IoError {
     /// The step's position in its chain.
     pub step: usize,

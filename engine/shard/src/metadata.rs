@@ -1,10 +1,7 @@
-//! The metadata log of this node: `replication`'s quorum and image over a journal and snapshots of its own.
+//! The node's metadata log: persists the Raft quorum in its own journal and maintains the metadata image.
 //!
-//! Owns the order in which metadata becomes durable: what the quorum wants persisted goes into the journal, its
-//! durability is reported back, only then entries commit and are applied. A snapshot of the image lets the journal's
-//! files be used again.
-//!
-//! Fault model: that of the journal and of `copies`. Every entry is written at level fsync.
+//! Entries are written with `fsync` durability and are committed and applied only once durable. Snapshots of the image
+//! allow journal files to be recycled.
 
 use crate::ids::Ids;
 use crate::io::{Action, FileId, IoError, LogLevel, OpId, Step, may_pass};
@@ -14,7 +11,7 @@ use crate::types::Now;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -22,28 +19,49 @@ use corelog_replication::ids::{BrokerId, MetadataOffset};
 use corelog_replication::metadata::encoding::{self, EncodeError};
 use corelog_replication::metadata::{ApplyError, MetadataDelta, MetadataImage, MetadataRecord, snapshot};
 use corelog_replication::quorum::{
-    Committed, HardState, LogEntry, ProposalId, ProposeError, Quorum, ReadyNumber, Recovered, SnapshotMeta,
+    Committed, HardState, LogEntry, PersistedError, ProposalId, ProposeError, Quorum, ReadyNumber, RecoverError,
+    Recovered, SnapshotMeta,
 };
 
 /// The snapshot file's magic and format version.
 pub const SNAPSHOT: Kind = Kind { magic: *b"CLMS", version: 1, oldest: 1, name: "snapshot" };
 
-/// What each copy takes on the disk from the first start on, in bytes.
+/// Bytes preallocated for each snapshot slot.
 pub const SNAPSHOT_BYTES_KEPT: u64 = 1 << 20;
 
-/// The folder of the metadata log.
+/// Directory of the metadata log.
 pub const FOLDER: &str = "metadata";
+
+/// A fatal error while recovering or writing the metadata log.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum MetadataError {
+    #[error("unexpected journal entry of kind {0:?}")]
+    UnexpectedEntry(EntryKind),
+    #[error(transparent)]
+    InvalidEntry(#[from] PersistedError),
+    #[error(transparent)]
+    InvalidRecord(#[from] encoding::DecodeError),
+    #[error("invalid metadata snapshot: {0}")]
+    InvalidSnapshot(#[from] snapshot::SnapshotError),
+    #[error(transparent)]
+    Inconsistent(#[from] RecoverError),
+    #[error("cannot write the metadata snapshot: {0}")]
+    SnapshotWrite(IoError),
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+}
 
 /// An entry of the metadata log that was applied to the image.
 #[derive(Debug)]
 pub struct Applied {
-    /// What changed, or why the entry was refused (then nothing changed).
+    /// The resulting changes. A rejected entry changes nothing.
     pub delta: Result<MetadataDelta, ApplyError>,
     /// The entry.
     pub entry: Committed,
 }
 
-/// What the disk held, collected entry by entry.
+/// Raft state collected from the journal scan.
 #[derive(Debug, Default)]
 pub struct RecoveredLog {
     hard_state: Option<HardState>,
@@ -51,29 +69,27 @@ pub struct RecoveredLog {
 }
 
 impl RecoveredLog {
-    /// Takes an entry of the metadata journal, in the journal's order.
+    /// Adds the next journal entry.
     ///
     /// # Errors
-    /// In words, when its content is not what this program writes.
-    pub fn take(&mut self, kind: EntryKind, payload: &[u8]) -> Result<(), String> {
+    /// Fails if it is not a valid Raft entry or hard state.
+    pub fn take(&mut self, kind: EntryKind, payload: &[u8]) -> Result<(), MetadataError> {
         match kind {
-            EntryKind::RaftHardState => {
-                self.hard_state = Some(HardState::from_bytes(payload).map_err(|e| e.to_string())?);
-            }
+            EntryKind::RaftHardState => self.hard_state = Some(HardState::from_bytes(payload)?),
             EntryKind::RaftEntries => {
-                let entry = LogEntry::from_bytes(payload).map_err(|e| e.to_string())?;
-                // An entry replaces the one at its offset and everything behind.
+                let entry = LogEntry::from_bytes(payload)?;
+                // An entry replaces the log suffix starting at its offset.
                 let keep = self.entries.partition_point(|e| e.offset < entry.offset);
                 self.entries.truncate(keep);
                 self.entries.push(entry);
             }
-            other => return Err(format!("an entry of kind {other:?} does not belong into the metadata log")),
+            other => return Err(MetadataError::UnexpectedEntry(other)),
         }
         Ok(())
     }
 
-    /// Gives up, with the operator's consent, what cannot be used behind a loss: entries behind a hole, and what the hard
-    /// state says of them. Says what that was, if anything.
+    /// For `--accept-loss`: drops the entries after the first gap and adjusts the hard state. Returns a warning if
+    /// anything changed.
     fn give_up_what_is_lost(&mut self, snapshot: Option<SnapshotMeta>) -> Option<String> {
         let behind = snapshot.map_or(MetadataOffset(0), |s| s.offset);
         let first = self.entries.first().map_or(behind, |e| e.offset).min(behind.next());
@@ -90,11 +106,11 @@ impl RecoveredLog {
             None => None,
         };
         (given_up > 0 || self.hard_state != before)
-            .then(|| format!("the metadata log goes on behind {last}; {given_up} entries behind a hole are given up"))
+            .then(|| format!("metadata log truncated at offset {last}; discarded {given_up} entries after a gap"))
     }
 }
 
-/// A snapshot on its way to the disk.
+/// A snapshot being written.
 #[derive(Debug)]
 struct SnapshotInFlight {
     stage: SnapshotStage,
@@ -103,33 +119,40 @@ struct SnapshotInFlight {
     first_ordinal: u64,
 }
 
-/// Which write of a snapshot is awaited.
 #[derive(Debug)]
 enum SnapshotStage {
-    /// The hard state, in a file that the snapshot does not give up: without it a start could not use the snapshot.
-    HardState { sequence: u64 },
-    /// The snapshot itself.
-    Writing { op: OpId, file: Option<FileId> },
-    /// None: there was no space for it. The same copy is tried again, since the other one is the one that counts; as soon
-    /// as the time is known, then.
-    Waiting { until_us: Option<u64> },
+    /// Waiting for the hard state to be durable in a retained journal file. The snapshot is unusable without it.
+    HardState {
+        sequence: u64,
+    },
+    Writing {
+        op: OpId,
+        file: Option<FileId>,
+    },
+    /// Waiting to retry the same slot, since the other holds the only valid snapshot. The next poll sets the deadline.
+    Waiting {
+        until_us: Option<u64>,
+    },
 }
 
-/// The metadata as a shard has it: with the log, or as the shard with the log tells it.
+/// A shard's view of the cluster metadata.
 pub enum Metadata {
-    /// The first shard's.
+    /// The metadata shard owns the log.
     Log(Box<MetadataLog>),
-    /// What another shard has applied.
+    /// Other shards apply the entries that it forwards.
     Follower(Box<MetadataImage>),
 }
 
 impl Metadata {
-    /// Goes on from what the disk held: see [`MetadataLog::recover`]. With the image that comes of it when it is driven: the
-    /// log of one node commits whatever is in it.
+    /// Restores the log from a snapshot and journal entries. Also returns the image with every entry applied, since a
+    /// single-node quorum commits its whole log.
+    ///
+    /// With `loss`, unusable entries are discarded and described there. Call [`Self::poll`] until
+    /// [`Self::is_caught_up`].
     ///
     /// # Errors
-    /// In words, when the log contradicts itself or the snapshot.
-    #[expect(clippy::too_many_arguments, reason = "everything that was recovered comes together here")]
+    /// Fails if the snapshot or log is invalid, or if they are inconsistent.
+    #[expect(clippy::too_many_arguments, reason = "combines all recovered state")]
     pub fn recover(
         node: BrokerId,
         seed: u64,
@@ -139,17 +162,17 @@ impl Metadata {
         incarnation: u64,
         block: usize,
         loss: Option<&mut Vec<String>>,
-    ) -> Result<(Self, MetadataImage), String> {
+    ) -> Result<(Self, MetadataImage), MetadataError> {
         let (log, image) = MetadataLog::recover(node, seed, copy, log, journal, incarnation, block, loss)?;
         Ok((Self::Log(Box::new(log)), image))
     }
 
-    /// For a shard that begins with this image and is told what follows.
+    /// Creates the view for a shard that does not own the log.
     pub fn follower(image: MetadataImage) -> Self {
         Self::Follower(Box::new(image))
     }
 
-    /// The metadata as it was committed and applied.
+    /// Returns the image of all applied entries.
     pub fn image(&self) -> &MetadataImage {
         match self {
             Self::Log(log) => &log.image,
@@ -157,18 +180,17 @@ impl Metadata {
         }
     }
 
-    /// Applies what the shard with the log tells. In order, without holes.
+    /// Applies the next entry forwarded by the metadata shard.
     pub(crate) fn follow(&mut self, entry: &Committed) -> Result<MetadataDelta, ApplyError> {
-        let Self::Follower(image) = self else { panic!("whoever has the log follows nobody") };
+        let Self::Follower(image) = self else { panic!("the metadata shard is not a follower") };
         image.apply(entry.offset, entry.term, &entry.records)
     }
 
-    /// The last offset that the log has given out; on other shards than the first, the last that was applied.
+    /// Returns the last assigned offset, or on a follower the last applied one.
     pub(crate) fn log_end(&self) -> MetadataOffset {
         self.log().map_or(self.image().offset(), |log| log.quorum.last())
     }
 
-    /// The log, which only the first shard has.
     fn log(&self) -> Option<&MetadataLog> {
         match self {
             Self::Log(log) => Some(log),
@@ -183,78 +205,78 @@ impl Metadata {
         }
     }
 
-    /// How many files its journal has at least; none where there is no log.
+    /// Returns the journal's file count, or 0 on a follower.
     pub fn journal_files(&self) -> u32 {
         self.log().map_or(0, |log| log.journal.files())
     }
 
-    /// Whether everything that was ever committed is in the image.
+    /// Returns whether the image contains all committed entries.
     pub fn is_caught_up(&self) -> bool {
         self.log().is_none_or(|log| log.quorum.caught_up())
     }
 
-    /// Proposes records, which apply together or not at all; [`Self::take_applied`] tells. Only where the log is.
+    /// Proposes records to apply atomically; [`Self::take_applied`] reports the outcome. Panics on a follower.
     ///
     /// # Errors
-    /// Why nothing of it will happen; overloaded, too, while the journal has no room for it.
+    /// Fails without effect if the records cannot be encoded, or the quorum or journal is overloaded.
     pub fn propose(&mut self, records: &[MetadataRecord]) -> Result<ProposalId, ProposeError> {
-        self.log_mut().expect("requests that change metadata are handled where the log is").propose(records)
+        self.log_mut().expect("only the metadata shard proposes").propose(records)
     }
 
-    /// What was applied since the last call, in order.
+    /// Returns the entries applied since the last call, in order.
     pub fn take_applied(&mut self) -> Vec<Applied> {
         self.log_mut().map(|log| core::mem::take(&mut log.applied)).unwrap_or_default()
     }
 
-    /// Whether [`Self::take_applied`] has something.
+    /// Returns whether [`Self::take_applied`] would return entries.
     pub fn has_applied(&self) -> bool {
         self.log().is_some_and(|log| !log.applied.is_empty())
     }
 
-    /// Whether something was proposed that [`Self::turn`] has not taken up yet.
+    /// Returns whether proposals are waiting for [`Self::poll`].
     pub fn has_proposed(&self) -> bool {
         self.log().is_some_and(|log| log.proposed.count > 0)
     }
 
-    /// Moves everything one step on: part of every end of turn, and after every completion.
+    /// Persists, commits and applies pending entries. Call at the end of each iteration and after completions.
     pub fn turn(&mut self, now: Now, ids: &mut Ids, actions: &mut Vec<Action>) {
         if let Some(log) = self.log_mut() {
             log.turn(now, ids, actions);
         }
     }
 
-    /// An operation that the shard started has ended. Returns whether it was one of the metadata log's.
+    /// Handles an I/O completion and returns whether it belonged to the metadata log.
     ///
     /// # Errors
-    /// In words, when the process must not go on.
+    /// All errors are fatal.
     pub fn completed(
         &mut self,
         op: OpId,
         result: &Result<Vec<Bytes>, IoError>,
         ids: &mut Ids,
         actions: &mut Vec<Action>,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, MetadataError> {
         self.log_mut().map_or(Ok(false), |log| log.completed(op, result, ids, actions))
     }
 
-    /// Whether everything proposed is applied and the journal is at rest. A snapshot for which there is no space is not
-    /// waited for: the journal keeps what would be in it.
+    /// Returns whether all proposals are applied and no I/O is in flight. Ignores a snapshot waiting for disk space,
+    /// whose contents are still in the journal.
     pub fn is_quiet(&self) -> bool {
         self.log().is_none_or(MetadataLog::is_quiet)
     }
 
-    /// Closes the journal, so that the next start knows that nothing is missing. Call until it says true.
+    /// Closes the journal for a clean shutdown. Call repeatedly until it returns true.
     pub fn close(&mut self, now: Now, ids: &mut Ids, actions: &mut Vec<Action>) -> bool {
         self.log_mut().is_none_or(|log| log.close(now, ids, actions))
     }
 
-    /// When the metadata log wants a tick, in microseconds of the monotonic clock.
+    /// Returns the next timer deadline in monotonic microseconds.
     pub fn next_deadline_us(&self) -> Option<u64> {
         self.log().and_then(MetadataLog::next_deadline_us)
     }
 }
 
-/// The metadata log of the node, and what came of it.
+/// The quorum, journal and image owned by the metadata shard. Accessed through [`Metadata`].
 pub struct MetadataLog {
     quorum: Quorum,
     image: MetadataImage,
@@ -268,11 +290,10 @@ pub struct MetadataLog {
     /// Closes the file of a snapshot that failed.
     closing: Option<OpId>,
     applied: Vec<Applied>,
-    /// What was proposed and is not in the journal yet.
     proposed: Proposed,
 }
 
-/// Entries on their way to the journal.
+/// Size of the proposals not yet appended to the journal.
 #[derive(Clone, Copy, Debug, Default)]
 struct Proposed {
     count: usize,
@@ -280,19 +301,14 @@ struct Proposed {
     largest: usize,
 }
 
-/// When a snapshot for which there was no space is tried again.
+/// Delay before retrying a failed snapshot.
 const SNAPSHOT_AGAIN_AFTER_US: u64 = 1_000_000;
 
-/// What an entry adds to the records in it, at most.
+/// Upper bound on an entry's framing, in bytes.
 const ENTRY_OVERHEAD: usize = 64;
 
 impl MetadataLog {
-    /// Goes on from what the disk held. Drive it with [`Self::turn`] until it is [`Self::is_caught_up`]. With `loss`, what
-    /// cannot be used is given up and named there.
-    ///
-    /// # Errors
-    /// In words, when the log contradicts itself or the snapshot.
-    #[expect(clippy::too_many_arguments, reason = "everything that was recovered comes together here")]
+    #[expect(clippy::too_many_arguments, reason = "combines all recovered state")]
     fn recover(
         node: BrokerId,
         seed: u64,
@@ -302,11 +318,11 @@ impl MetadataLog {
         incarnation: u64,
         block: usize,
         loss: Option<&mut Vec<String>>,
-    ) -> Result<(Self, MetadataImage), String> {
+    ) -> Result<(Self, MetadataImage), MetadataError> {
         let generation = copy.as_ref().map_or(0, |c| c.generation);
         journal.saved(generation);
         let image = match copy {
-            Some(copy) => snapshot::from_bytes(&copy.content).map_err(|e| format!("the metadata snapshot: {e}"))?,
+            Some(copy) => snapshot::from_bytes(&copy.content)?,
             None => MetadataImage::default(),
         };
         let meta = (generation > 0).then(|| SnapshotMeta { offset: image.offset(), term: image.term() });
@@ -315,11 +331,11 @@ impl MetadataLog {
         }
         let hard_state = log.hard_state;
         let recovered = Recovered { hard_state, entries: log.entries.clone(), snapshot: meta };
-        let quorum = Quorum::new(node, seed, recovered).map_err(|e| e.to_string())?;
+        let quorum = Quorum::new(node, seed, recovered)?;
         let mut complete = image.clone();
         for entry in log.entries.iter().filter(|entry| entry.offset > image.offset()) {
-            let records = entry.records().map_err(|e| e.to_string())?;
-            // What is refused changes nothing, now as before.
+            let records = entry.records()?;
+            // A rejected entry had no effect originally either.
             let _ = complete.apply(entry.offset, entry.term, &records);
         }
         let log = Self {
@@ -339,10 +355,6 @@ impl MetadataLog {
         Ok((log, complete))
     }
 
-    /// Proposes records, which apply together or not at all; [`Self::take_applied`] tells.
-    ///
-    /// # Errors
-    /// Why nothing of it will happen; overloaded, too, while the journal has no room for it.
     fn propose(&mut self, records: &[MetadataRecord]) -> Result<ProposalId, ProposeError> {
         let len = encoding::encode(records).map_err(ProposeError::Unencodable)?.len() + ENTRY_OVERHEAD;
         if len > self.journal.geometry().payload_max() {
@@ -358,7 +370,6 @@ impl MetadataLog {
         Ok(id)
     }
 
-    /// Moves everything one step on: part of every end of turn, and after every completion.
     fn turn(&mut self, now: Now, ids: &mut Ids, actions: &mut Vec<Action>) {
         loop {
             while let Some(ready) = self.quorum.poll_ready() {
@@ -380,7 +391,7 @@ impl MetadataLog {
             }
         }
         self.snapshot_turn(now, ids, actions);
-        // The hard state of a snapshot goes out at once: nothing else would bring another turn.
+        // Submit a snapshot's hard state now: nothing else would trigger another poll.
         self.journal.cut(now.monotonic_us, self.image.offset().0, ids, actions);
         self.journal.close_if_idle(now.monotonic_us, self.image.offset().0, ids, actions);
     }
@@ -438,7 +449,7 @@ impl MetadataLog {
         let Some(hard_state) = self.hard_state.filter(|_| due) else { return };
         let first_ordinal = self.journal.newest_ordinal().unwrap_or(0);
         let meta = SnapshotMeta { offset: self.image.offset(), term: self.image.term() };
-        // The hard state is needed besides the snapshot, in a file that stays.
+        // Rewrite the hard state into a file that the snapshot does not release.
         let committed = HardState { committed: meta.offset, ..hard_state };
         let sequence = self.append(EntryKind::RaftHardState, &committed.to_bytes());
         self.hard_state = Some(committed);
@@ -450,17 +461,13 @@ impl MetadataLog {
             Some(SnapshotInFlight { stage: SnapshotStage::HardState { sequence }, copy, meta, first_ordinal });
     }
 
-    /// An operation that the shard started has ended. Returns whether it was one of the metadata log's.
-    ///
-    /// # Errors
-    /// In words, when the process must not go on.
     fn completed(
         &mut self,
         op: OpId,
         result: &Result<Vec<Bytes>, IoError>,
         ids: &mut Ids,
         actions: &mut Vec<Action>,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, MetadataError> {
         let is_snapshot =
             |s: &mut SnapshotInFlight| matches!(s.stage, SnapshotStage::Writing { op: writing, .. } if writing == op);
         if self.closing.take_if(|closing| *closing == op).is_some() {
@@ -475,10 +482,7 @@ impl MetadataLog {
                     Ok(true)
                 }
                 Err(error) if may_pass(error) => {
-                    let message = format!(
-                        "the metadata snapshot: {} failed with error {} (is the disk full?); trying again",
-                        error.what, error.errno
-                    );
+                    let message = format!("cannot write the metadata snapshot (disk full?): {error}; retrying");
                     actions.push(Action::Log { level: LogLevel::Error, message });
                     if let SnapshotStage::Writing { file: Some(file), .. } = snapshot.stage
                         && error.step > 0
@@ -491,25 +495,21 @@ impl MetadataLog {
                     self.snapshot = Some(SnapshotInFlight { stage, ..snapshot });
                     Ok(true)
                 }
-                Err(error) => Err(format!("the metadata snapshot: {} failed with error {}", error.what, error.errno)),
+                Err(error) => Err(MetadataError::SnapshotWrite(error.clone())),
             };
         }
-        self.journal.completed(op, result, ids, actions).map_err(|e: JournalError| e.to_string())
+        Ok(self.journal.completed(op, result, ids, actions)?)
     }
 
-    /// Whether everything proposed is applied and the journal is at rest. A snapshot for which there is no space is not
-    /// waited for: the journal keeps what would be in it.
     fn is_quiet(&self) -> bool {
         let waits = self.snapshot.as_ref().is_none_or(|s| matches!(s.stage, SnapshotStage::Waiting { .. }));
         self.persisting.is_empty() && waits && self.closing.is_none() && self.journal.is_idle()
     }
 
-    /// Closes the journal, so that the next start knows that nothing is missing. Call until it says true.
     fn close(&mut self, now: Now, ids: &mut Ids, actions: &mut Vec<Action>) -> bool {
         self.is_quiet() && self.journal.close(now.monotonic_us, self.image.offset().0, ids, actions)
     }
 
-    /// When the metadata log wants a tick, in microseconds of the monotonic clock.
     fn next_deadline_us(&self) -> Option<u64> {
         let again = self.snapshot.as_ref().and_then(|snapshot| match snapshot.stage {
             SnapshotStage::Waiting { until_us } => Some(until_us.unwrap_or(0)),

@@ -278,7 +278,7 @@ impl Shard {
         match self.metadata.completed(op, &result, self.logs.ids_mut(), actions) {
             Ok(true) => return,
             Ok(false) => {}
-            Err(message) => return actions.push(Action::Fatal { message }),
+            Err(error) => return actions.push(Action::Fatal { message: format!("{error}") }),
         }
         match self.logs.completed(now, op, result, actions) {
             Ok(ours) => assert!(ours, "every operation belongs to a part of the shard"),

@@ -134,9 +134,9 @@ fn older_metadata_are_refused_until_the_loss_is_accepted_and_no_records_go() {
     }
     let mut disk = stop(node);
     put_back(&mut disk, &older, "metadata/");
-    let disk = stays_refused(disk, "metadata that was acknowledged is lost");
+    let disk = stays_refused(disk, "acknowledged metadata is lost");
     let (mut node, report) = start(disk, true).unwrap();
-    assert!(says(&report, "the folders of 7 partitions hold"), "{:?}", report.lines);
+    assert!(says(&report, "moved 7 partition directories"), "{:?}", report.lines);
     assert_eq!(produce(&mut node), 1);
     let (node, _) = start(stop(node), false).unwrap();
     let strays: Vec<_> = node.disk.paths().into_iter().filter(|path| path.starts_with("topics/stray.")).collect();
@@ -172,9 +172,9 @@ fn a_partition_whose_folder_is_gone_is_refused_and_then_begins_anew() {
     }
     let mut disk = stop(node);
     disk.run(Step::RemoveDir { path: "topics/t-0".to_owned() }).unwrap();
-    let disk = stays_refused(disk, "topics/t-0 is gone");
+    let disk = stays_refused(disk, "topics/t-0 is missing");
     let (mut node, report) = start(disk, true).unwrap();
-    assert!(says(&report, "begins anew at offset 20"), "{:?}", report.lines);
+    assert!(says(&report, "now starts at offset 20"), "{:?}", report.lines);
     assert_eq!((produce(&mut node), produce_to(&mut node, TopicId([2; 16]), b"on")), (20, 20));
     let (mut node, _) = start(node.disk.restart(4), false).unwrap();
     assert_eq!(produce(&mut node), 21, "the loss was accepted once and for all");
@@ -192,9 +192,9 @@ fn a_partition_whose_last_segment_is_gone_is_refused_and_then_begins_anew() {
     let mut disk = stop(node);
     let segment = "topics/t-0/00000000000000000000.log";
     disk.erase(segment);
-    let disk = stays_refused(disk, &format!("{segment} is gone"));
+    let disk = stays_refused(disk, &format!("{segment} is missing"));
     let (mut node, report) = start(disk, true).unwrap();
-    assert!(says(&report, "begins anew at offset 60"), "{:?}", report.lines);
+    assert!(says(&report, "now starts at offset 60"), "{:?}", report.lines);
     for number in 60..120 {
         assert_eq!(produce_to(&mut node, TOPIC, &[1; 3_000]), number);
     }
@@ -228,7 +228,7 @@ fn segments_stay_when_all_that_says_what_is_in_them_is_lost() {
     assert!(written > 0);
     let disk = stays_refused(killed, "shard-0");
     let (mut node, report) = start(disk, true).unwrap();
-    assert!(says(&report, "the folders of 1 partitions hold"), "{:?}", report.lines);
+    assert!(says(&report, "moved 1 partition directories"), "{:?}", report.lines);
     produce(&mut node);
     assert_eq!(in_segments(&stop(node), "topics/stray."), written);
 }
@@ -247,7 +247,7 @@ fn an_older_superblock_removes_no_shard() {
         parts.iter().for_each(|part| put_back(&mut disk, &older, part));
         for _ in 0..12 {
             let Err((after, error)) = Node::start(disk, &config(), NOW, true) else { panic!("the start passes") };
-            assert!(error.message.contains("put back from an older copy"), "{}", error.message);
+            assert!(error.message.contains("superblock is older"), "{}", error.message);
             disk = after.kill(3);
         }
         parts.iter().for_each(|part| put_back(&mut disk, &newest, part));
@@ -309,7 +309,7 @@ fn a_partition_is_written_again_after_a_leader_epoch_was_lost() {
     let refused = start(disk.clone(), false).err().unwrap();
     assert_eq!(refused.kind, StartErrorKind::Damaged, "{}", refused.message);
     let (mut node, report) = start(disk, true).unwrap();
-    assert!(says(&report, "leader epochs that the metadata log has lost: 1"), "{:?}", report.lines);
+    assert!(says(&report, "leader epochs lost from the metadata log: 1"), "{:?}", report.lines);
     assert_eq!(produce(&mut node), 2);
     let (mut node, _) = start(node.disk.kill(3), false).unwrap();
     assert_eq!(produce(&mut node), 3);

@@ -14,7 +14,6 @@ pub(super) fn dump(file: &File, len: u64, report: &mut Report<'_>) -> Result<(),
     let c = match inspect(&bytes) {
         Ok(contents) => contents,
         Err(what) => {
-            let what = what.strip_prefix("CORRUPT: ").unwrap_or(&what);
             return report.fault(0, format_args!("{what}; the other copy counts"));
         }
     };

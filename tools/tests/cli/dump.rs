@@ -309,7 +309,7 @@ fn checkpoints_are_shown_and_damage_in_them_is_found() {
     assert!(said.contains("sealed segment 0: 3000 bytes, offsets to 39"), "{said}");
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[100] ^= 1;
-    corrupt(&folder.write("shard-0/checkpoint-a", &bytes), 0, "its checksum does not fit its content");
+    corrupt(&folder.write("shard-0/checkpoint-a", &bytes), 0, "checksum mismatch");
     sound(&folder.write("shard-0/checkpoint-b", &[0; 4096]), "empty: never written");
 }
 

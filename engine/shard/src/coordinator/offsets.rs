@@ -1,7 +1,4 @@
-//! The committed offsets of one group: those that are durable, and nothing else.
-//!
-//! Invariant: what stands here was read from the log or its commit is durable, so that everything here may be told to
-//! clients.
+//! Committed offsets.
 
 pub(super) mod expiration;
 
@@ -11,36 +8,36 @@ use alloc::sync::Arc;
 
 use corelog_wire::ids::TopicId;
 
-/// What was committed for a partition.
+/// A committed offset and its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Committed {
-    /// The offset of the next record that the group wants.
+    /// The next offset to consume.
     pub(crate) offset: i64,
-    /// The leader epoch of the record before, or -1.
+    /// Leader epoch of the last consumed record, or -1.
     pub(crate) leader_epoch: i32,
-    /// Whatever the client wanted to be kept with it.
+    /// Opaque client metadata.
     pub(crate) metadata: Box<str>,
-    /// When it was committed, in milliseconds since 1970.
+    /// Commit time in Unix milliseconds.
     pub(crate) commit_ms: i64,
-    /// When it expires, whatever the broker's settings say; -1 where the client did not say so.
+    /// Client-specified expiration time, overriding the broker's retention; -1 if unset.
     pub(crate) expire_ms: i64,
-    /// The topic's id at that time; zero where it is not known.
+    /// Topic id at commit time; zero if unknown.
     pub(crate) topic_id: TopicId,
 }
 
 impl Committed {
-    /// Whether it was committed for a topic of that id, as far as is known.
+    /// Compares topic ids. An unknown id matches any.
     pub(crate) fn is_of(&self, topic: TopicId) -> bool {
         self.topic_id.is_zero() || topic.is_zero() || self.topic_id == topic
     }
 
-    /// The memory that it takes, about.
+    /// Returns the estimated size in bytes.
     pub(crate) fn memory(&self) -> usize {
         core::mem::size_of::<(i32, Self)>() + self.metadata.len()
     }
 }
 
-/// See the module's description.
+/// The offsets of one group. Holds only durable commits, so all of it may be returned to clients.
 #[derive(Debug, Default)]
 pub(crate) struct Offsets {
     topics: BTreeMap<Arc<str>, BTreeMap<i32, Committed>>,
@@ -49,32 +46,29 @@ pub(crate) struct Offsets {
 }
 
 impl Offsets {
-    /// How many there are.
     pub(crate) fn len(&self) -> usize {
         self.count
     }
 
-    /// The memory that they take, about.
+    /// Returns the estimated size in bytes.
     pub(crate) fn memory(&self) -> usize {
         self.memory
     }
 
-    /// Whether there is none.
     pub(crate) fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// What was committed for a partition.
     pub(crate) fn get(&self, topic: &str, partition: i32) -> Option<&Committed> {
         self.topics.get(topic)?.get(&partition)
     }
 
-    /// The name of a topic as it is kept here, if anything is committed for it.
+    /// Returns the interned name of a topic that has offsets.
     pub(crate) fn topic_name(&self, topic: &str) -> Option<&Arc<str>> {
         self.topics.get_key_value(topic).map(|(name, _)| name)
     }
 
-    /// A commit is durable. Gives what was there before.
+    /// Applies a durable commit and returns the previous value.
     pub(crate) fn set(&mut self, topic: &Arc<str>, partition: i32, committed: Committed) -> Option<Committed> {
         let of_topic = match self.topics.get_mut(&**topic) {
             Some(of_topic) => of_topic,
@@ -87,7 +81,7 @@ impl Offsets {
         before
     }
 
-    /// The end of an offset is durable. Gives what was there before.
+    /// Applies a durable tombstone and returns the previous value.
     pub(crate) fn remove(&mut self, topic: &str, partition: i32) -> Option<Committed> {
         let of_topic = self.topics.get_mut(topic)?;
         let before = of_topic.remove(&partition)?;
@@ -99,17 +93,16 @@ impl Offsets {
         Some(before)
     }
 
-    /// By topic, in the order of names and partitions.
+    /// Iterates over topics in name order.
     pub(crate) fn topics(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &BTreeMap<i32, Committed>)> {
         self.topics.iter()
     }
 
-    /// All of them, in the order of topics and partitions.
+    /// Iterates in topic and partition order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, i32, &Committed)> {
         self.topics.iter().flat_map(|(topic, of)| of.iter().map(move |(partition, it)| (topic, *partition, it)))
     }
 
-    /// Those of one topic.
     pub(crate) fn of_topic(&self, topic: &str) -> Option<(&Arc<str>, &BTreeMap<i32, Committed>)> {
         self.topics.get_key_value(topic)
     }
@@ -133,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn offsets_are_counted_and_topics_without_any_are_forgotten() {
+    fn tracks_count_and_drops_empty_topics() {
         let mut offsets = Offsets::default();
         let (a, b): (Arc<str>, Arc<str>) = ("a".into(), "b".into());
         assert_eq!(offsets.set(&a, 1, at(5)), None);

@@ -1,4 +1,4 @@
-//! One partition of `__consumer_offsets`: the groups that belong to it.
+//! Coordinator state of one `__consumer_offsets` partition.
 
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
@@ -10,23 +10,21 @@ use super::offsets::Offsets;
 use crate::storage::PartitionId;
 use crate::types::{Now, RequestId};
 
-/// A group, with what the coordinator knows of it.
+/// A group with its offsets and the coordinator's bookkeeping.
 #[derive(Debug)]
 pub(super) struct Entry {
-    /// Its members. While the partition is loaded nobody has any.
+    /// Membership state. Empty while the partition is loading.
     pub(super) group: Group<RequestId>,
-    /// What is durable.
     pub(super) offsets: Offsets,
-    /// How it was stored last, or is being stored. With members only while the partition is loaded: they are in `group`, and a
-    /// group that has any is not deleted.
+    /// Latest metadata record. After loading it is kept only for empty groups, to undo a failed deletion.
     pub(super) stored: Option<StoredGroup>,
-    /// Clients may hear that it exists: a record of it is durable.
+    /// Whether the group has a durable record, which makes it visible to clients.
     pub(super) is_stored: bool,
-    /// Changes that are not durable.
+    /// Number of changes that are not durable yet.
     pub(super) pending: usize,
-    /// Where it stands in the coordinator's timers.
+    /// The group's key in the coordinator's timer set.
     pub(super) timer_us: Option<u64>,
-    /// What the coordinator has counted for the group without its offsets, and for its members.
+    /// Bytes accounted to the group, excluding offsets and members.
     pub(super) group_memory: usize,
     pub(super) members_memory: usize,
 }
@@ -45,7 +43,7 @@ impl Entry {
         }
     }
 
-    /// The group as it was stored last, if it was: otherwise there are only offsets.
+    /// Rebuilds the group from `stored`, or returns an empty one.
     pub(super) fn remembered(&self, now: Now, settings: &GroupSettings, name: &str) -> Group<RequestId> {
         match &self.stored {
             Some(stored) => Group::restore(now, settings, name.to_string(), stored.clone()),
@@ -53,7 +51,7 @@ impl Entry {
         }
     }
 
-    /// Its state as clients may hear it: until its deletion is durable, a group is there without members.
+    /// Returns the client-visible state. A group is Empty until its deletion is durable.
     pub(super) fn state(&self) -> GroupState {
         match self.group.state() {
             GroupState::Dead => GroupState::Empty,
@@ -61,26 +59,23 @@ impl Entry {
         }
     }
 
-    /// The memory that the coordinator has counted for it, but for its members.
+    /// Returns the bytes accounted to the group and its offsets.
     pub(super) fn memory(&self) -> usize {
         self.group_memory + self.offsets.memory()
     }
 }
 
-/// See the module's description.
+/// The groups that hash to one partition.
 #[derive(Debug)]
 pub(super) struct Partition {
-    /// Where its records are.
     pub(super) log: PartitionId,
-    /// Everything is read: groups may be asked for.
     pub(super) is_loaded: bool,
-    /// The first offset that is not read yet.
+    /// Next offset to load.
     pub(super) next_offset: i64,
     groups: BTreeMap<Arc<str>, Entry>,
 }
 
 impl Partition {
-    /// To be loaded from there on.
     pub(super) fn new(log: PartitionId, log_start: i64) -> Self {
         Self { log, is_loaded: false, next_offset: log_start, groups: BTreeMap::new() }
     }
@@ -93,14 +88,14 @@ impl Partition {
         self.groups.get_mut(group)
     }
 
-    /// A group's name as it is kept here.
+    /// Returns a group's interned id.
     pub(super) fn name_of(&self, group: &str) -> Option<Arc<str>> {
         self.groups.get_key_value(group).map(|(name, _)| Arc::clone(name))
     }
 
     pub(super) fn insert(&mut self, name: Arc<str>, entry: Entry) {
         let before = self.groups.insert(name, entry);
-        assert!(before.is_none(), "a group is made once");
+        assert!(before.is_none(), "duplicate group");
     }
 
     pub(super) fn remove(&mut self, group: &str) -> Option<Entry> {
@@ -115,12 +110,12 @@ impl Partition {
         self.groups.values_mut()
     }
 
-    /// In the order of their names.
+    /// Iterates in group id order.
     pub(super) fn groups(&self) -> impl Iterator<Item = (&Arc<str>, &Entry)> {
         self.groups.iter()
     }
 
-    /// The first group behind one of that name, or the first of all.
+    /// Returns the first group id after `name`, or the first overall.
     pub(super) fn next_after(&self, name: Option<&str>) -> Option<Arc<str>> {
         let from = name.map_or(Bound::Unbounded, Bound::Excluded);
         self.groups.range::<str, _>((from, Bound::Unbounded)).next().map(|(name, _)| Arc::clone(name))

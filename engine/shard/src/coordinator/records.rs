@@ -1,6 +1,4 @@
-//! Changes of groups as Kafka's records in `__consumer_offsets`, and back.
-//!
-//! Invariant: what is written here is byte for byte what Kafka 4.4 would write, so that its tools read it.
+//! Encoding of `__consumer_offsets` records, byte-identical to Kafka 4.4 so that its tools can read them.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -17,7 +15,7 @@ use corelog_wire::record_batch;
 use super::group::classic::{StoredGroup, StoredMember};
 use super::offsets::Committed;
 
-/// The key and the value of a record; no value says that the key is gone.
+/// An encoded record. A missing value is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NewRecord {
     pub(super) key: Vec<u8>,
@@ -25,19 +23,18 @@ pub(super) struct NewRecord {
 }
 
 impl NewRecord {
-    /// As it is appended at this time.
     pub(super) fn at(&self, now_ms: i64) -> record_batch::NewRecord<'_> {
         record_batch::NewRecord { timestamp: now_ms, key: Some(&self.key), value: self.value.as_deref(), headers: &[] }
     }
 
-    /// How much of a batch it takes, at most.
+    /// Returns an upper bound on the record's size in a batch.
     pub(super) fn size_max(&self) -> usize {
         const OVERHEAD: usize = 32;
         self.key.len() + self.value.as_ref().map_or(0, Vec::len) + OVERHEAD
     }
 }
 
-/// A commit, or its end.
+/// Encodes an offset commit or its tombstone.
 pub(super) fn offset(
     group: &str,
     topic: &str,
@@ -53,7 +50,7 @@ pub(super) fn offset(
             expire_timestamp: it.expire_ms,
             topic_id: it.topic_id,
         };
-        // Only the old version has room for an expiry of its own.
+        // Only the old version has an expiration field.
         let has_expiry = it.expire_ms >= 0;
         value.to_bytes(if has_expiry { OFFSET_COMMIT_VALUE_VERSION_WITH_EXPIRY } else { OFFSET_COMMIT_VALUE_VERSION })
     };
@@ -61,7 +58,7 @@ pub(super) fn offset(
     Ok(NewRecord { key, value: committed.map(value).transpose()? })
 }
 
-/// A group, or its end.
+/// Encodes group metadata or its tombstone.
 pub(super) fn group(group: &str, stored: Option<&StoredGroup>) -> Result<NewRecord, EncodeError> {
     let key = GroupMetadataKey { group }.to_bytes()?;
     Ok(NewRecord { key, value: stored.map(group_value).transpose()? })
@@ -93,18 +90,23 @@ fn group_value(stored: &StoredGroup) -> Result<Vec<u8>, EncodeError> {
     value.to_bytes(GROUP_METADATA_VALUE_VERSION)
 }
 
-/// What a record of the topic says.
+/// A decoded record. `None` values are tombstones.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Said<'a> {
-    /// About an offset.
-    Offset { group: &'a str, topic: &'a str, partition: i32, committed: Option<Committed> },
-    /// About a group.
-    Group { group: &'a str, stored: Option<StoredGroup> },
-    /// About something that this version does not know.
+    Offset {
+        group: &'a str,
+        topic: &'a str,
+        partition: i32,
+        committed: Option<Committed>,
+    },
+    Group {
+        group: &'a str,
+        stored: Option<StoredGroup>,
+    },
+    /// An unsupported record type.
     Other,
 }
 
-/// Reads a record.
 pub(super) fn read<'a>(key: &'a [u8], value: Option<&'a [u8]>) -> Result<Said<'a>, DecodeError> {
     match Key::from_bytes(key)? {
         Key::OffsetCommit(OffsetCommitKey { group, topic, partition }) => {
@@ -147,7 +149,7 @@ fn stored(value: &[u8]) -> Result<StoredGroup, DecodeError> {
         generation: value.generation,
         protocol_name: value.protocol.map(Arc::from),
         leader: value.leader.map(Arc::from),
-        current_state_timestamp_ms: Some(value.current_state_timestamp).filter(|at| *at >= 0),
+        current_state_timestamp_ms: Some(value.current_state_timestamp).filter(|ms| *ms >= 0),
         members: value.members.iter().map(member).collect(),
     })
 }
@@ -159,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn offset_record_round_trips() {
         let committed = Committed {
             offset: 7,
             leader_epoch: 3,
@@ -187,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_read_again() {
+    fn group_record_round_trips() {
         let member = StoredMember {
             member_id: "m-1".into(),
             instance_id: Some("i".into()),
@@ -221,7 +223,7 @@ mod tests {
         }
         let gone = group("g", None).unwrap();
         assert_eq!(read(&gone.key, None).unwrap(), Said::Group { group: "g", stored: None });
-        assert_eq!(read(&[0, 5, 1], None).unwrap(), Said::Other, "another protocol's");
+        assert_eq!(read(&[0, 5, 1], None).unwrap(), Said::Other, "unsupported record type");
         assert!(read(&[0], None).is_err());
         assert!(read(&gone.key, Some(&[0, 3])).is_err());
     }

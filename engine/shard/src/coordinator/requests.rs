@@ -1,5 +1,4 @@
-//! What the handlers of the group APIs ask of the coordinator. Every call is for a group that [`Coordinator::locate`] has
-//! found on this shard.
+//! Coordinator operations for the group API handlers. `index` is the partition returned by [`Coordinator::locate`].
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -17,55 +16,50 @@ use crate::ids::draw_topic_id;
 use crate::limits;
 use crate::types::{RequestId, ShardId};
 
-/// Why a group is not served here.
+/// The reason why this shard cannot serve a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotHere {
-    /// Another shard of this node has it.
+    /// Another shard of this node coordinates it.
     Elsewhere(ShardId),
-    /// Nobody can be asked for now.
+    /// The request fails with this error.
     Refused(ErrorCode),
 }
 
-/// Who commits.
+/// The sender of an OffsetCommit request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Committer<'a> {
-    /// The member, or empty.
+    /// Empty for a non-member.
     pub(crate) member_id: &'a str,
-    /// The static member's own name.
     pub(crate) instance_id: Option<&'a str>,
-    /// The generation, negative for a client outside of any.
+    /// Negative for a non-member.
     pub(crate) generation: i32,
-    /// What is answered where the group does not exist.
+    /// The error for an unknown group, which depends on the request version.
     pub(crate) no_such_group: ErrorCode,
 }
 
-/// What became of something that may have to be written.
+/// Whether an operation must wait for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Written {
-    /// There is nothing to write.
     Nothing,
-    /// [`super::Reply::Written`] tells when it is durable.
+    /// A [`super::Reply::Written`] will follow.
     Later,
 }
 
-/// A group of a list.
+/// A group in a ListGroups response.
 #[derive(Clone, Debug)]
 pub(crate) struct Listed {
-    /// Its id.
     pub(crate) group: Arc<str>,
-    /// Its kind; empty where it never had members.
+    /// Empty if the group never had members.
     pub(crate) protocol_type: Arc<str>,
-    /// Its state.
     pub(crate) state: GroupState,
 }
 
 impl Coordinator {
-    /// The partition that a group belongs to, if this shard serves it now.
+    /// Returns the group's partition if this shard owns it and has loaded it.
     pub(crate) fn locate(&mut self, cx: &mut Context<'_>, group: &str) -> Result<i32, NotHere> {
         self.refresh(cx);
         let index = match route(cx, group) {
             Route::Here(index) => index,
-            // The shard that asks knew other metadata than there is now: its client asks again.
             Route::There(shard) => return Err(NotHere::Elsewhere(shard)),
             Route::Nowhere(error) => return Err(NotHere::Refused(error)),
         };
@@ -88,15 +82,12 @@ impl Coordinator {
         Some((name, entry))
     }
 
-    /// Random bits for the id of a member that is new.
+    /// Generates the random suffix of a member id.
     pub(crate) fn draw_member_id(&mut self) -> MemberSuffix {
         MemberSuffix(draw_topic_id(&mut self.random).0)
     }
 
-    /// JoinGroup: the answer comes as a reply.
-    ///
-    /// # Errors
-    /// What is answered at once.
+    /// Handles JoinGroup. On `Ok`, the response follows as a [`super::Reply::Join`].
     pub(crate) fn join(
         &mut self,
         cx: &mut Context<'_>,
@@ -111,7 +102,7 @@ impl Coordinator {
         }
         let metadata = joining.protocols.iter().map(|(_, metadata)| metadata.len());
         if metadata.clone().any(|bytes| bytes > self.record_bytes_max(cx, index)) {
-            // A group with it could never be stored. That is what its members would hear after the rebalance.
+            // The group could never be persisted. Fail now with the error that the rebalance would end in.
             return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
         }
         let known = self.entry(index, group).map(|entry| &entry.group);
@@ -122,14 +113,14 @@ impl Coordinator {
         }
         let name = self.entry_or_new(cx, index, group)?;
         let settings = settings(cx.config);
-        let entry = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(&name)).expect("it was just made");
+        let entry = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(&name)).expect("created above");
         let mut effects = Vec::new();
         entry.group.join(cx.now, &settings, joining, waiter, &mut effects);
         let is_stored = effects.iter().any(|effect| matches!(effect, Effect::Persist { .. }));
         self.act(cx, index, &name, effects);
         if is_new && !is_stored {
-            // A group exists for others once that is in the log, as in Kafka. If it cannot be written, the next rebalance
-            // of the group writes it.
+            // As in Kafka, a group becomes visible once it is in the log. If this write fails, the next rebalance
+            // persists it.
             let mut set = ChangeSet::default();
             if set.created(&name, cx.now.wall_ms).is_ok() {
                 let _ = self.write(cx, index, set, None);
@@ -139,10 +130,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// SyncGroup: the answer comes as a reply.
-    ///
-    /// # Errors
-    /// What is answered at once.
+    /// Handles SyncGroup. On `Ok`, the response follows as a [`super::Reply::Sync`].
     pub(crate) fn sync(
         &mut self,
         cx: &mut Context<'_>,
@@ -158,7 +146,6 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Heartbeat.
     pub(crate) fn heartbeat(
         &mut self,
         cx: &mut Context<'_>,
@@ -174,10 +161,7 @@ impl Coordinator {
         error
     }
 
-    /// LeaveGroup: a code for each member.
-    ///
-    /// # Errors
-    /// One for all.
+    /// Handles LeaveGroup. Returns an error code per member, or a top-level error.
     pub(crate) fn leave(
         &mut self,
         cx: &mut Context<'_>,
@@ -194,10 +178,7 @@ impl Coordinator {
         result
     }
 
-    /// OffsetCommit. A client without a group makes one.
-    ///
-    /// # Errors
-    /// What every partition is answered.
+    /// Handles OffsetCommit. A commit without a generation creates the group. An error applies to all partitions.
     pub(crate) fn commit(
         &mut self,
         cx: &mut Context<'_>,
@@ -227,7 +208,7 @@ impl Coordinator {
         waiter: Waiter,
     ) -> Result<Written, ErrorCode> {
         let is_full = self.has_no_room_for_offsets(cx);
-        let entry = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(name)).expect("the caller has it");
+        let entry = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(name)).expect("created by the caller");
         entry.group.check_commit(cx.now, by.member_id, by.instance_id, by.generation, false)?;
         if offsets.is_empty() {
             return Ok(Written::Nothing);
@@ -241,7 +222,7 @@ impl Coordinator {
             return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
         }
         let mut set = ChangeSet::default();
-        // The partitions of one topic follow each other: its name is made once.
+        // A topic's partitions are adjacent, so its name is allocated once.
         let mut last: Option<Arc<str>> = None;
         for (topic, partition, committed) in offsets {
             let topic = match &last {
@@ -256,20 +237,18 @@ impl Coordinator {
         Ok(Written::Later)
     }
 
-    /// The durable offsets of a group; none where it does not exist.
+    /// Returns a group's durable offsets, if it exists.
     pub(crate) fn offsets(&self, index: i32, group: &str) -> Option<&Offsets> {
         self.entry(index, group).map(|entry| &entry.offsets)
     }
 
-    /// Whether commits to the partition of a group are on their way; then a reply tells when they are durable.
+    /// Registers `waiter` for the partition's pending writes. Returns false if there are none.
     pub(crate) fn wait_for_commits(&mut self, index: i32, waiter: Waiter) -> bool {
         self.writes.wait_for_all(index, waiter)
     }
 
-    /// OffsetDelete: whether each of the partitions, by topic, may go, in their order; all that may go together.
-    ///
-    /// # Errors
-    /// What the whole request is answered.
+    /// Handles OffsetDelete, deleting all eligible offsets atomically. Returns an error code per partition, or a
+    /// top-level error.
     pub(crate) fn delete_offsets(
         &mut self,
         cx: &mut Context<'_>,
@@ -288,7 +267,7 @@ impl Coordinator {
                 continue;
             }
             errors.push(ErrorCode::NONE);
-            // Something that is not durable yet may be an offset of it.
+            // A pending write may contain a commit for this partition.
             if entry.pending > 0 || entry.offsets.get(topic, *partition).is_some() {
                 let topic = entry.offsets.topic_name(topic).cloned().unwrap_or_else(|| (*topic).into());
                 let written = set.offset(&name, topic, *partition, None);
@@ -302,10 +281,7 @@ impl Coordinator {
         Ok((errors, Written::Later))
     }
 
-    /// DeleteGroups, one of them: tombstones for its offsets and itself.
-    ///
-    /// # Errors
-    /// Why it stays.
+    /// Deletes an empty group by writing tombstones for it and its offsets.
     pub(crate) fn delete_group(
         &mut self,
         cx: &mut Context<'_>,
@@ -335,7 +311,7 @@ impl Coordinator {
         let failed = |_| ErrorCode::UNKNOWN_SERVER_ERROR;
         let mut set = ChangeSet::default();
         for (topic, partition) in keys {
-            // A group may have more offsets than one batch has room for; the group itself goes with the last of them.
+            // Split large deletions into several batches. The group's tombstone comes last.
             if set.bytes() >= limits::GROUP_BATCH_BYTES / 2 {
                 self.write(cx, index, core::mem::take(&mut set), None)?;
             }
@@ -345,20 +321,17 @@ impl Coordinator {
         self.write(cx, index, set, Some(waiter))?;
         let (_, entry) = self.named_entry(index, group).expect("it was found above");
         let deleted = entry.group.delete();
-        assert_eq!(deleted, Ok(()), "its state was looked at");
+        assert_eq!(deleted, Ok(()), "group is Empty");
         Ok(())
     }
 
-    /// A group as DescribeGroups shows it; none where it does not exist.
+    /// Describes a group, if it durably exists.
     pub(crate) fn describe(&self, index: i32, group: &str) -> Option<Described<'_>> {
         let entry = self.entry(index, group).filter(|entry| entry.is_stored)?;
         Some(Described { state: entry.state(), ..entry.group.describe() })
     }
 
-    /// All groups of this shard.
-    ///
-    /// # Errors
-    /// Some are not loaded yet.
+    /// Lists this shard's groups. Fails during loading and shutdown.
     pub(crate) fn list(&mut self, cx: &mut Context<'_>) -> Result<Vec<Listed>, ErrorCode> {
         self.refresh(cx);
         if self.is_stopping {

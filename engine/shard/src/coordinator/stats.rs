@@ -1,23 +1,23 @@
-//! What whoever watches the broker wants to know of groups.
+//! Group statistics for metrics.
 
 use super::Coordinator;
 use super::partition::Entry;
 
-/// A group in numbers.
+/// Read-only statistics of one group.
 #[derive(Clone, Copy, Debug)]
 pub struct GroupNumbers<'a> {
     group: &'a str,
     entry: &'a Entry,
 }
 
-/// How far a group has read in a partition, as is durable.
+/// A group's durable committed offset for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommittedOffset<'a> {
     /// The topic.
     pub topic: &'a str,
     /// The partition.
     pub partition: i32,
-    /// The offset of the next record that the group wants.
+    /// The next offset to consume.
     pub offset: i64,
 }
 
@@ -27,17 +27,17 @@ impl<'a> GroupNumbers<'a> {
         self.group
     }
 
-    /// Kafka's name of its state.
+    /// The group's state, as named by Kafka.
     pub fn state(&self) -> &'static str {
         self.entry.state().name()
     }
 
-    /// How many members it has.
+    /// The number of members.
     pub fn members(&self) -> usize {
         self.entry.group.size()
     }
 
-    /// What it has committed, in the order of topics and partitions.
+    /// The committed offsets, sorted by topic and partition.
     pub fn offsets(&self) -> impl Iterator<Item = CommittedOffset<'a>> {
         let numbers = |(topic, partition, it): (&'a alloc::sync::Arc<str>, i32, &super::offsets::Committed)| {
             CommittedOffset { topic, partition, offset: it.offset }
@@ -47,7 +47,7 @@ impl<'a> GroupNumbers<'a> {
 }
 
 impl Coordinator {
-    /// The groups that this shard coordinates, of the partitions that are loaded.
+    /// Returns the groups of all loaded partitions.
     pub(crate) fn numbers(&self) -> impl Iterator<Item = GroupNumbers<'_>> {
         let loaded = self.partitions.values().filter(|partition| partition.is_loaded);
         let groups = loaded.flat_map(|partition| partition.groups()).filter(|(_, entry)| entry.is_stored);

@@ -1,4 +1,4 @@
-//! Groups over whole shards: requests go in, answers come out, the log is on a disk in memory.
+//! Coordinator tests through the Kafka API, with complete shards on an in-memory disk.
 
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -42,7 +42,7 @@ mod offset_removal;
 use helpers::*;
 
 #[test]
-fn the_first_question_for_a_coordinator_makes_the_topic() {
+fn find_coordinator_creates_offsets_topic() {
     for shards in [1, 3] {
         let mut host = host_with(shards, |config| config.set("offsets.topic.num.partitions", "7").unwrap());
         let topic = host.image().topic_by_name(OFFSETS_TOPIC).unwrap().clone();
@@ -57,7 +57,7 @@ fn the_first_question_for_a_coordinator_makes_the_topic() {
 }
 
 #[test]
-fn without_the_topic_nobody_coordinates() {
+fn not_coordinator_without_offsets_topic() {
     let mut host = Host::with_shards(2, |_| {});
     let id = host.open(on_shard(1, 1));
     assert_eq!(fetch_all(&mut host, id, "g"), Err(ErrorCode::NOT_COORDINATOR));
@@ -67,7 +67,7 @@ fn without_the_topic_nobody_coordinates() {
 }
 
 #[test]
-fn a_commit_is_told_to_nobody_before_it_is_durable() {
+fn commit_is_invisible_until_durable() {
     for shards in [1, 3] {
         let mut host = host(shards);
         let (id, other) = (open(&mut host, shards), host.open(2));
@@ -90,7 +90,7 @@ fn a_commit_is_told_to_nobody_before_it_is_durable() {
 }
 
 #[test]
-fn commits_of_one_turn_share_a_batch() {
+fn commits_of_one_iteration_are_batched() {
     let mut host = host_with(1, |config| config.set("offsets.topic.num.partitions", "1").unwrap());
     let topic = host.image().topic_by_name(OFFSETS_TOPIC).unwrap().id();
     let ids: Vec<_> = (0..50).map(|number| host.open(100 + number)).collect();
@@ -124,7 +124,7 @@ fn commits_of_one_turn_share_a_batch() {
 }
 
 #[test]
-fn producers_whose_records_change_their_codec_hold_up_no_group() {
+fn recompression_does_not_delay_commits() {
     let mut host = host_with(1, |config| {
         config.set("offsets.topic.num.partitions", "1").unwrap();
         config.set("corelog.journal.file.bytes", "4194304").unwrap();
@@ -138,10 +138,10 @@ fn producers_whose_records_change_their_codec_hold_up_no_group() {
     let topics = [TopicProduceData { name: "slow", partition_data: (&partitions).into(), ..Default::default() }];
     let request = ProduceRequest { acks: -1, timeout_ms: 30_000, topic_data: (&topics).into(), ..Default::default() };
     host.send(producer, 12, &request);
-    assert!(host.has_more(), "one turn is not enough for so many");
+    assert!(host.has_more(), "recompression takes several iterations");
     let before = host.logs().log_end_offset(log);
     Simple { group: "g", partitions: &[partition(0, 5, None)] }.send(&mut host, id, 8, "t");
-    assert!(host.has_more(), "the producer's turns go on");
+    assert!(host.has_more(), "recompression is still running");
     assert_eq!(host.logs().log_end_offset(log), before + 1);
     host.commit();
     let reply = host.reply(id);
@@ -149,7 +149,7 @@ fn producers_whose_records_change_their_codec_hold_up_no_group() {
 }
 
 #[test]
-fn what_a_commit_may_say() {
+fn validates_offset_commit() {
     for shards in [1, 3] {
         let mut host = host(shards);
         let id = open(&mut host, shards);
@@ -162,7 +162,7 @@ fn what_a_commit_may_say() {
         Simple { group: "g", partitions: &[partition(0, 1, None)] }.send(&mut host, id, 8, "nothing");
         let reply = host.reply(id);
         assert_eq!(commit_errors(8, &reply), [ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]);
-        // By id.
+        // By topic id.
         let topic = host.image().topic_by_name("t").unwrap().id();
         for (topic_id, expected) in [(topic, ErrorCode::NONE), (TopicId([77; 16]), ErrorCode::UNKNOWN_TOPIC_ID)] {
             let partitions = [partition(2, 3, None)];
@@ -179,7 +179,7 @@ fn what_a_commit_may_say() {
             assert_eq!(commit_errors(10, &reply), [expected]);
         }
         assert_eq!(offsets(&mut host, id, "g"), [(1, 2), (2, 3)]);
-        // A generation that no group has.
+        // A member of an unknown group.
         for (version, expected) in [(8, ErrorCode::ILLEGAL_GENERATION), (9, ErrorCode::GROUP_ID_NOT_FOUND)] {
             let partitions = [partition(2, 3, None)];
             let topics =
@@ -199,7 +199,7 @@ fn what_a_commit_may_say() {
 }
 
 #[test]
-fn every_version_of_a_fetch_tells_the_same() {
+fn offset_fetch_versions_agree() {
     for shards in [1, 3] {
         let mut host = host(shards);
         let id = open(&mut host, shards);
@@ -239,13 +239,13 @@ fn every_version_of_a_fetch_tells_the_same() {
             let none = ErrorCode::NONE;
             assert_eq!(told, [[(42, none), (-1, none)], [(-1, none), (-1, none)]]);
         }
-        // All topics, in the versions that can say so.
+        // A null topic list means all topics, from version 2 on.
         let request = OffsetFetchRequest { group_id: "g", topics: None, ..Default::default() };
         host.send(id, 2, &request);
         let reply = host.reply(id);
         let response: OffsetFetchResponse<'_> = decode(ApiKey::OffsetFetch, 2, &reply);
         assert_eq!(response.topics.first().unwrap().partitions.first().unwrap().committed_offset, 42);
-        // An id that no topic has.
+        // Unknown topic id.
         let topics =
             [OffsetFetchRequestTopics { topic_id: TopicId([9; 16]), partition_indexes: (&[1]).into(), name: "" }];
         let groups = [OffsetFetchRequestGroup { group_id: "g", topics: Some((&topics).into()), ..Default::default() }];
@@ -258,7 +258,7 @@ fn every_version_of_a_fetch_tells_the_same() {
 }
 
 #[test]
-fn who_wants_stable_offsets_waits_for_commits() {
+fn require_stable_waits_for_pending_commits() {
     for shards in [1, 3] {
         let mut host = host(shards);
         let (id, other) = (open(&mut host, shards), host.open(2));
@@ -296,7 +296,7 @@ fn who_wants_stable_offsets_waits_for_commits() {
 }
 
 #[test]
-fn members_commit_and_come_back_on_another_number_of_shards() {
+fn groups_survive_shard_count_change() {
     for (before, after) in [(1, 1), (1, 3), (3, 1), (3, 2)] {
         let mut host = host(before);
         let mut members = vec![];
@@ -314,7 +314,7 @@ fn members_commit_and_come_back_on_another_number_of_shards() {
         let id = open(&mut host, after);
         for (group, member) in &mut members {
             assert_eq!(offsets(&mut host, id, group), [(0, 5)], "{before} to {after}");
-            // The member is still one, and goes on.
+            // Membership survives the restart.
             member.id = host.open(20);
             assert_eq!(member.heartbeat(&mut host, group), ErrorCode::NONE);
             assert_eq!(member.commit(&mut host, group, 6), ErrorCode::NONE);
@@ -324,7 +324,7 @@ fn members_commit_and_come_back_on_another_number_of_shards() {
         let state = |name: &str, state: &str| (name.to_string(), state.to_string());
         let groups = vec![state("a", "Stable"), state("b", "Stable"), state("c", "Stable"), state("simple", "Empty")];
         assert_eq!(list(&mut host, id, &[], &[]), Ok(groups));
-        // Who says nothing is gone in the end.
+        // Sessions expire without heartbeats.
         host.advance_ms(11_000);
         host.commit();
         let groups = ["a", "b", "c", "simple"].map(|name| state(name, "Empty"));
@@ -335,7 +335,7 @@ fn members_commit_and_come_back_on_another_number_of_shards() {
 }
 
 #[test]
-fn groups_are_described() {
+fn describes_groups() {
     for shards in [1, 3] {
         let mut host = host(shards);
         let mut member = Member::new(&mut host, on_shard((shards - 1) as u16, 10));
@@ -368,7 +368,7 @@ fn groups_are_described() {
 }
 
 #[test]
-fn groups_without_members_can_be_deleted() {
+fn deletes_only_empty_groups() {
     for shards in [1, 3] {
         let mut host = host(shards);
         let mut member = Member::new(&mut host, on_shard((shards - 1) as u16, 10));
@@ -384,7 +384,7 @@ fn groups_without_members_can_be_deleted() {
         let state = |name: &str, state: &str| (name.to_string(), state.to_string());
         let all = vec![state("a", "Empty"), state("b", "Empty"), state("g", "Stable")];
         assert_eq!(list(&mut host, other, &[], &[]), Ok(all));
-        assert_eq!(offsets(&mut host, other, "a"), [(3, 8)], "who reads them now must not begin anew");
+        assert_eq!(offsets(&mut host, other, "a"), [(3, 8)], "offsets stay visible until the deletion is durable");
         host.commit();
         let reply = host.reply(id);
         let response: DeleteGroupsResponse<'_> = decode(ApiKey::DeleteGroups, 2, &reply);
@@ -407,7 +407,7 @@ fn groups_without_members_can_be_deleted() {
 }
 
 #[test]
-fn the_end_of_the_topic_ends_the_groups() {
+fn deleting_offsets_topic_unloads_groups() {
     for shards in [1, 3] {
         let mut host = host(shards);
         let id = open(&mut host, shards);
@@ -429,7 +429,7 @@ fn the_end_of_the_topic_ends_the_groups() {
 }
 
 #[test]
-fn a_stop_answers_who_waits_and_waits_for_what_is_written() {
+fn shutdown_fails_joins_and_completes_commits() {
     for shards in [1, 3] {
         let mut host = host(shards);
         let mut first = Member::new(&mut host, on_shard((shards - 1) as u16, 10));
@@ -448,7 +448,7 @@ fn a_stop_answers_who_waits_and_waits_for_what_is_written() {
         assert_eq!(commit_errors(8, &reply), [ErrorCode::NONE]);
         let before = host.now.monotonic_us;
         host.restart();
-        assert!(host.now.monotonic_us < before + 1_000_000, "nothing held it up");
+        assert!(host.now.monotonic_us < before + 1_000_000, "shutdown was not delayed");
         host.commit();
         let id = open(&mut host, shards);
         assert_eq!(offsets(&mut host, id, "g"), [(0, 10)]);
@@ -456,7 +456,7 @@ fn a_stop_answers_who_waits_and_waits_for_what_is_written() {
 }
 
 #[test]
-fn while_groups_are_read_from_the_disk_clients_are_told_to_wait() {
+fn returns_load_in_progress_while_loading() {
     let mut host = host_with(1, |config| config.set("offsets.topic.num.partitions", "1").unwrap());
     let id = host.open(1);
     let text = "x".repeat(4_000);
@@ -492,7 +492,7 @@ fn while_groups_are_read_from_the_disk_clients_are_told_to_wait() {
 }
 
 #[test]
-fn a_full_disk_is_an_error_that_clients_come_again_for() {
+fn full_disk_returns_retriable_error() {
     let mut host = host(1);
     let id = host.open(1);
     assert_eq!(commit(&mut host, id, "g", 0, 5), ErrorCode::NONE);
@@ -507,14 +507,14 @@ fn a_full_disk_is_an_error_that_clients_come_again_for() {
     let response: DeleteGroupsResponse<'_> = decode(ApiKey::DeleteGroups, 2, &reply);
     assert_eq!(response.results.first().unwrap().error_code, ErrorCode::NOT_COORDINATOR);
     assert_eq!(offsets(&mut host, id, "g"), [(0, 5)]);
-    assert_eq!(list(&mut host, id, &[], &[]).unwrap().len(), 1, "the new group never came into being");
+    assert_eq!(list(&mut host, id, &[], &[]).unwrap().len(), 1, "the new group was not created");
     host.event(Event::FreeSpace { bytes: 1 << 39, total_bytes: 1 << 40 });
     assert_eq!(commit(&mut host, id, "g", 0, 7), ErrorCode::NONE, "the group is still there");
     assert_eq!(offsets(&mut host, id, "g"), [(0, 7)]);
 }
 
 #[test]
-fn commits_wait_for_room_in_the_log() {
+fn commit_waits_for_log_capacity() {
     let mut host = host(1);
     let id = host.open(1);
     host.logs().set_room(10);
@@ -526,11 +526,11 @@ fn commits_wait_for_room_in_the_log() {
     host.logs().set_room(1 << 20);
     host.turn();
     host.commit();
-    assert_eq!(offsets(&mut host, id, "g"), [(0, 6)], "it has become durable later");
+    assert_eq!(offsets(&mut host, id, "g"), [(0, 6)], "the timed-out commit still completes");
 }
 
 #[test]
-fn clients_that_go_away_leave_nothing_behind() {
+fn disconnect_releases_delayed_requests() {
     for shards in [1, 3] {
         let mut host = host(shards);
         let mut first = Member::new(&mut host, on_shard((shards - 1) as u16, 10));
@@ -545,15 +545,15 @@ fn clients_that_go_away_leave_nothing_behind() {
         host.advance_ms(30_000);
         host.commit();
         let id = open(&mut host, shards);
-        assert_eq!(offsets(&mut host, id, "g"), [(0, 10)], "it was asked for before");
+        assert_eq!(offsets(&mut host, id, "g"), [(0, 10)], "the commit still completes");
         for shard in 0..shards as u16 {
-            assert_eq!(host.front_of(shard).size().1, 0, "nobody waits");
+            assert_eq!(host.front_of(shard).size().1, 0, "no delayed requests remain");
         }
     }
 }
 
 #[test]
-fn a_group_takes_so_many_offsets_and_no_more() {
+fn offset_memory_is_bounded() {
     let mut host = host_with(1, |config| {
         config.set("corelog.memory.bytes", "67108864").unwrap();
         config.set("corelog.journal.file.bytes", "4194304").unwrap();
@@ -574,7 +574,7 @@ fn a_group_takes_so_many_offsets_and_no_more() {
     let taken = offsets(&mut host, id, "g").len();
     assert_eq!(taken, 10_000 - refused);
     assert!((3_600..=4_400).contains(&taken), "{taken} were taken");
-    // What is there can be changed.
+    // Existing offsets can still be updated.
     Simple { group: "g", partitions: &[partition(0, 2, None)] }.send(&mut host, id, 8, "wide");
     host.commit();
     let reply = host.reply(id);
@@ -582,7 +582,7 @@ fn a_group_takes_so_many_offsets_and_no_more() {
 }
 
 #[test]
-fn groups_that_nobody_uses_keep_nobody_out_of_others() {
+fn full_offset_memory_does_not_block_existing_groups() {
     let mut host = host_with(1, |config| {
         config.set("corelog.memory.bytes", "67108864").unwrap();
         config.set("corelog.journal.file.bytes", "4194304").unwrap();
@@ -599,7 +599,7 @@ fn groups_that_nobody_uses_keep_nobody_out_of_others() {
     };
     let all = (0..).find(|number| !commit(*number, None)).unwrap();
     assert!((150..250).contains(&all), "{all} groups");
-    // What is there may take more.
+    // Existing offsets may grow.
     assert!((0..3).all(|number| commit(number, Some(&text))));
     let mut refusal = |group: &str, version: i16, metadata: &[u8]| {
         let member = Member::new(&mut host, 11);
@@ -610,12 +610,8 @@ fn groups_that_nobody_uses_keep_nobody_out_of_others() {
     };
     assert_eq!(refusal("new", 5, b""), Some(ErrorCode::COORDINATOR_NOT_AVAILABLE));
     assert_eq!(refusal("used", 5, b""), Some(ErrorCode::MEMBER_ID_REQUIRED));
-    // Members have a part of their own.
-    assert_eq!(
-        refusal("used", 0, &vec![0; 2 << 20]),
-        Some(ErrorCode::UNKNOWN_SERVER_ERROR),
-        "it could never be stored"
-    );
+    // Members have a separate budget.
+    assert_eq!(refusal("used", 0, &vec![0; 2 << 20]), Some(ErrorCode::UNKNOWN_SERVER_ERROR), "too large to persist");
     for _ in 0..5 {
         assert_eq!(refusal("used", 0, &vec![0; 1_000_000]), None, "it waits for the others");
     }
@@ -623,7 +619,7 @@ fn groups_that_nobody_uses_keep_nobody_out_of_others() {
 }
 
 #[test]
-fn long_names_of_groups_count_and_are_not_shown() {
+fn metrics_count_but_omit_long_group_ids() {
     let mut host = host(1);
     let id = open(&mut host, 1);
     let long = "g".repeat(30_000);
@@ -638,7 +634,7 @@ fn long_names_of_groups_count_and_are_not_shown() {
 }
 
 #[test]
-fn who_is_refused_takes_no_memory() {
+fn rejected_joins_use_no_memory() {
     let mut host = host_with(1, |config| config.set("corelog.memory.bytes", "67108864").unwrap());
     let mut member = Member::new(&mut host, 10);
     member.join_alone(&mut host, "g");
@@ -655,7 +651,7 @@ fn who_is_refused_takes_no_memory() {
 }
 
 #[test]
-fn an_answer_is_bounded_however_often_a_group_is_named() {
+fn response_size_is_bounded_for_repeated_entries() {
     let mut host = host(1);
     let id = host.open(1);
     let text = "x".repeat(4_000);

@@ -1,7 +1,7 @@
-//! Leader epochs that the metadata log has lost, while there are records of them.
+//! Repairs leader epochs after metadata loss.
 //!
-//! Invariant: no partition has records of a leader epoch above the one in which it is led from now on: a log never goes back
-//! to an older one, and consumers that know the newer one would be refused.
+//! A partition's leader epoch must be at least that of its last record: epochs in a log never decrease, and consumers
+//! that have seen a newer epoch would be rejected.
 
 use super::{Run, StartError, refuse};
 use crate::metadata::Metadata;
@@ -14,12 +14,11 @@ use alloc::vec::Vec;
 use corelog_replication::ids::{BrokerId, PartitionIndex};
 use corelog_replication::metadata::{MetadataImage, MetadataRecord};
 
-/// So many leader epochs are made up for at most: one comes with each start that was not clean.
+/// Maximum number of epochs to catch up. Each unclean start adds one.
 const LOST_EPOCHS_MAX: i64 = 10_000;
 
 impl Run<'_> {
-    /// Raises the leader epochs of all partitions until none has records of a later one. Only a start that accepted the loss
-    /// of metadata finds something to do here.
+    /// Bumps all leader epochs until no partition has records of a later one. Needed only after metadata loss.
     pub(super) fn raise_epochs(
         &mut self,
         metadata: &mut Metadata,
@@ -31,36 +30,36 @@ impl Run<'_> {
             return Ok(());
         }
         if lost <= LOST_EPOCHS_MAX {
-            self.report.warn(format!("there are records of leader epochs that the metadata log has lost: {lost}"));
+            self.report.warn(format!("bumping leader epochs lost from the metadata log: {lost}"));
             let records = vec![MetadataRecord::RaiseLeaderEpochs { broker_id: node }; lost as usize];
-            metadata.propose(&records).map_err(|e| refuse(format!("the leader epochs cannot be raised: {e}")))?;
+            metadata.propose(&records).map_err(|e| refuse(format!("cannot bump leader epochs: {e}")))?;
             self.drive_metadata(metadata, logs[0].1.ids_mut())?;
             adopt(metadata.image(), logs);
         }
         match lost_epochs(logs) {
             0 => Ok(()),
             lost => Err(refuse(format!(
-                "there are records of a leader epoch {lost} above the one that the metadata log knows: restore the data \
-                 directory from a copy"
+                "records are {lost} leader epochs ahead of the metadata log; restore the data directory \
+                 from a backup"
             ))),
         }
     }
 }
 
-/// The logs are led as the metadata says by now. It has the same topics as when they were made.
+/// Copies leader epochs from `image`, which must have the topics that the logs were created from.
 pub(super) fn adopt(image: &MetadataImage, logs: &mut [(ShardTopology, Logs)]) {
     for (_, logs) in logs {
         let all: Vec<_> = logs.iter().map(|p| (p.id, p.topic_id, PartitionIndex(p.index))).collect();
         for (id, topic, index) in all {
-            let topic = image.topic_by_id(topic).expect("the logs are made of the image");
-            let partition = topic.partition(index).expect("the logs are made of the image");
+            let topic = image.topic_by_id(topic).expect("logs were created from the image");
+            let partition = topic.partition(index).expect("logs were created from the image");
             logs.set_leader_epoch(id, partition.leader_epoch.0);
         }
         logs.set_metadata_offset(image.offset().0);
     }
 }
 
-/// How far the leader epoch of a partition is behind that of its last records, at most.
+/// Returns the largest amount by which a partition's leader epoch trails that of its records.
 fn lost_epochs(logs: &[(ShardTopology, Logs)]) -> i64 {
     let lost = |p: &Partition| p.epochs.latest().map_or(0, |latest| i64::from(latest) - i64::from(p.leader_epoch));
     logs.iter().flat_map(|(_, logs)| logs.iter()).map(lost).max().unwrap_or(0).max(0)

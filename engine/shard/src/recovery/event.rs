@@ -1,8 +1,8 @@
-//! What starts come upon: said to whoever looks into one, and counted by the simulation, which has to reach all of it.
+//! Recovery events, used for diagnostics and as simulator coverage targets.
 
 use core::fmt;
 
-/// Something that a start came upon, and dealt with.
+/// A condition that recovery detected and handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Finding {
     /// There was no data directory.
@@ -11,32 +11,32 @@ pub enum Finding {
     SuperblockCopy,
     /// One copy of a checkpoint or metadata snapshot was not intact.
     SavedCopy,
-    /// Commits stood behind the end of a journal, or a part of one, that were never acknowledged.
+    /// A journal ended in incomplete, unacknowledged commits.
     TornJournal,
     /// A journal held records that the segments lacked.
     Records,
-    /// Among them records that had been appended again, so that an older file could be used anew.
+    /// Replayed records had been carried forward from a recycled journal file.
     CarriedRecords,
-    /// A journal had another beginning of a log than the checkpoint.
+    /// A journal had a newer log start offset than the checkpoint.
     LogStart,
-    /// A journal knew of cleaned segments, and the checkpoint did not.
+    /// A journal had a segment replacement newer than the checkpoint.
     Replacement,
-    /// A cleaned segment had not got its name yet, or was never to count.
+    /// A compacted segment still had its temporary name.
     CleanedSegment,
     /// A journal held records of a topic that is deleted.
     DeletedTopic,
-    /// A deleted topic had left a folder.
+    /// A deleted topic had left a directory.
     DeletedFolder,
-    /// A partition had a folder that no checkpoint knew.
+    /// A partition directory was not in any checkpoint.
     UnknownFolder,
-    /// The data directory was laid out for another number of shards.
+    /// The shard count changed.
     OtherLayout,
-    /// A change of that number had been cut off, or had not removed what it left.
+    /// An interrupted shard count change had left directories.
     LeftLayout,
 }
 
 impl Finding {
-    /// All there are.
+    /// All variants.
     pub const ALL: [Self; 14] = [
         Self::NewDirectory,
         Self::SuperblockCopy,
@@ -54,24 +54,24 @@ impl Finding {
         Self::LeftLayout,
     ];
 
-    /// In a few words.
+    /// Returns a short description.
     #[must_use]
     pub const fn words(self) -> &'static str {
         match self {
             Self::NewDirectory => "no data directory",
-            Self::SuperblockCopy => "one copy of the superblock",
-            Self::SavedCopy => "one copy of a checkpoint or snapshot",
-            Self::TornJournal => "a journal with a torn end",
-            Self::Records => "records that only a journal had",
-            Self::CarriedRecords => "records that were carried to a newer journal file",
-            Self::LogStart => "a log start that only a journal had",
-            Self::Replacement => "a cleaning that only a journal had",
-            Self::CleanedSegment => "cleaned segments without their names",
+            Self::SuperblockCopy => "an invalid superblock copy",
+            Self::SavedCopy => "an invalid checkpoint or snapshot slot",
+            Self::TornJournal => "a torn journal tail",
+            Self::Records => "records to replay",
+            Self::CarriedRecords => "carried records to replay",
+            Self::LogStart => "a log start offset to replay",
+            Self::Replacement => "a segment replacement to replay",
+            Self::CleanedSegment => "temporary compacted segments",
             Self::DeletedTopic => "records of a deleted topic",
-            Self::DeletedFolder => "the folder of a deleted topic",
-            Self::UnknownFolder => "a folder that no checkpoint had",
-            Self::OtherLayout => "another number of shards",
-            Self::LeftLayout => "leavings of another number of shards",
+            Self::DeletedFolder => "a directory of a deleted topic",
+            Self::UnknownFolder => "a directory missing from the checkpoint",
+            Self::OtherLayout => "a changed shard count",
+            Self::LeftLayout => "orphaned shard directories",
         }
     }
 }

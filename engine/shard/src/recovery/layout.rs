@@ -1,9 +1,9 @@
-//! Where the shards of a data directory have their files.
+//! Shard directory layout.
 //!
-//! Invariants: the superblock alone says which layout counts. A folder of any other generation holds nothing that anybody
-//! needs: it is of a change that was cut off, or of the layout before.
+//! The superblock alone determines the current layout. Directories of other generations belong to the previous layout
+//! or to an interrupted change, and can be removed.
 
-use super::{Run, StartError, refuse, run_chain, words};
+use super::{Run, StartError, refuse, run_chain};
 use crate::io::{ENOENT, OpenMode, Step};
 use crate::storage::journal::format::FileHeader;
 use crate::storage::superblock::{Contents, Superblock};
@@ -11,7 +11,7 @@ use crate::types::{SHARDS_MAX, ShardId, ShardTopology};
 use alloc::format;
 use alloc::string::String;
 
-/// The number of shards, and how often it was changed.
+/// The shard count, and a generation incremented whenever it changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Layout {
     pub(super) generation: u64,
@@ -19,23 +19,23 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// The layout that a superblock names.
     pub(super) fn of(contents: &Contents) -> Result<Self, StartError> {
         let shards = contents.shards;
         if !(1..=SHARDS_MAX).contains(&shards) {
             return Err(refuse(format!(
-                "the superblock names {shards} shards, this program knows 1 to {SHARDS_MAX}: use the program that wrote it"
+                "superblock has {shards} shards, but this version supports 1 to {SHARDS_MAX}; use the \
+                 version that wrote it"
             )));
         }
         Ok(Self { generation: contents.layout_generation, shards })
     }
 
-    /// The seats of its shards.
+    /// Returns the topology of each shard.
     pub(super) fn seats(self) -> impl Iterator<Item = ShardTopology> {
         ShardTopology::all(self.shards)
     }
 
-    /// The folder of a shard, relative to the data directory.
+    /// Returns a shard's directory, relative to the data directory.
     pub(super) fn folder(self, shard: ShardId) -> String {
         match self.generation {
             0 => format!("shard-{}", shard.0),
@@ -43,7 +43,7 @@ impl Layout {
         }
     }
 
-    /// Whether a folder in the data directory is a shard's of another layout.
+    /// Returns whether `name` is a shard directory of another layout.
     fn is_foreign(self, name: &str) -> bool {
         let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
         let Some(rest) = name.strip_prefix("shard-") else { return false };
@@ -51,7 +51,7 @@ impl Layout {
         digits(shard) && digits(generation) && !self.seats().any(|seat| self.folder(seat.me) == name)
     }
 
-    /// Whether a folder is a shard's of a later layout.
+    /// Returns whether `name` is a shard directory of a later generation.
     fn is_before(self, name: &str) -> bool {
         let generation = name.rsplit_once('.').and_then(|(_, generation)| generation.parse::<u64>().ok());
         self.is_foreign(name) && generation.is_some_and(|generation| generation > self.generation)
@@ -59,9 +59,10 @@ impl Layout {
 }
 
 impl Run<'_> {
-    /// Refuses a superblock that is older than the layout of the shards. A change of it that was cut off has begun no journal.
+    /// Rejects a superblock older than the shard directories. An interrupted layout change is not mistaken for this,
+    /// because it has written no journal header.
     pub(super) fn check_other_layouts(&mut self, layout: Layout, superblock: &Superblock) -> Result<(), StartError> {
-        let entries = self.disk.list("").map_err(|e| refuse(words(&e)))?;
+        let entries = self.disk.list("").map_err(refuse)?;
         for entry in entries.into_iter().filter(|entry| entry.is_dir && layout.is_before(&entry.name)) {
             let (file, path) = (self.ids.file(), format!("{}/journal-0000", entry.name));
             let read = Step::Read { file, offset: 0, len: superblock.contents().block as usize };
@@ -69,12 +70,12 @@ impl Run<'_> {
             let header = match run_chain(self.disk, steps) {
                 Ok(read) => FileHeader::decode(&read[0]).ok(),
                 Err(error) if error.errno == ENOENT => None,
-                Err(error) => return Err(refuse(words(&error))),
+                Err(error) => return Err(refuse(error)),
             };
             if header.is_some_and(|header| header.directory == superblock.directory_mark()) {
                 return Err(refuse(format!(
-                    "{} is in use, and the superblock does not know it yet: it was put back from an older copy; put the whole \
-                     data directory back from one copy",
+                    "superblock is older than shard directory {} (partial restore?); restore the entire \
+                     data directory from one backup",
                     entry.name
                 )));
             }
@@ -82,17 +83,17 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Removes the folders of every other layout. The superblock that names `layout` must be on stable storage in both
-    /// copies, and the data directory locked. Says whether there were any.
+    /// Removes the directories of other layouts and returns whether there were any. The data directory must be locked
+    /// and `layout` durable in both superblock copies.
     pub(super) fn remove_other_layouts(&mut self, layout: Layout) -> Result<bool, StartError> {
-        let entries = self.disk.list("").map_err(|e| refuse(words(&e)))?;
+        let entries = self.disk.list("").map_err(refuse)?;
         let mut removed = false;
         for entry in entries.into_iter().filter(|entry| entry.is_dir && layout.is_foreign(&entry.name)) {
-            self.disk.run(Step::RemoveDir { path: entry.name }).map_err(|e| refuse(words(&e)))?;
+            self.disk.run(Step::RemoveDir { path: entry.name }).map_err(refuse)?;
             removed = true;
         }
         if removed {
-            self.disk.run(Step::SyncDir { path: String::new() }).map_err(|e| refuse(words(&e)))?;
+            self.disk.run(Step::SyncDir { path: String::new() }).map_err(refuse)?;
         }
         Ok(removed)
     }
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_folders_of_other_layouts_are_foreign() {
+    fn recognizes_dirs_of_other_layouts() {
         let first = Layout { generation: 0, shards: 2 };
         let third = Layout { generation: 2, shards: 3 };
         assert_eq!((first.folder(ShardId(1)).as_str(), third.folder(ShardId(2)).as_str()), ("shard-1", "shard-2.2"));

@@ -1,7 +1,7 @@
-//! The metadata log at a start: read first, written to last, and driven by hand until everything in it is applied.
+//! Metadata log recovery. The log is read before the shards and appended to only after they are validated.
 
 use super::recovery_point::Saved;
-use super::{Finding, Run, StartError, damaged, refuse, run_chain};
+use super::{Finding, Run, StartError, data_loss, refuse, run_chain};
 use crate::config::BrokerConfig;
 use crate::ids::Ids;
 use crate::io::{Action, IoError, OpId};
@@ -16,8 +16,7 @@ use corelog_replication::ids::{BrokerId, DirectoryId, Incarnation};
 use corelog_replication::metadata::{BrokerImage, MetadataImage};
 
 impl Run<'_> {
-    /// Applies everything in the metadata log, and registers this process as the broker. A broker that was not stopped cleanly
-    /// gets new leader epochs by that.
+    /// Applies the metadata log and registers this broker. An unclean start also bumps its leader epochs.
     pub(super) fn register(
         &mut self,
         metadata: &mut Metadata,
@@ -37,15 +36,13 @@ impl Run<'_> {
         self.drive_metadata(metadata, ids)?;
         metadata
             .propose(&controller::start_broker(&broker, self.report.was_clean))
-            .map_err(|e| refuse(format!("the broker cannot be registered: {e}")))?;
+            .map_err(|e| refuse(format!("cannot register the broker: {e}")))?;
         self.drive_metadata(metadata, ids)?;
-        // Without a snapshot the log has no end, and on a full disk no topic could be deleted any more.
-        metadata::SNAPSHOT
-            .keep_space(self.disk, metadata::FOLDER, metadata::SNAPSHOT_BYTES_KEPT, ids)
-            .map_err(|e| refuse(format!("{}: error {}", e.what, e.errno)))
+        // On a full disk, snapshots must still succeed, or the log fills up and topics cannot be deleted.
+        metadata::SNAPSHOT.keep_space(self.disk, metadata::FOLDER, metadata::SNAPSHOT_BYTES_KEPT, ids).map_err(refuse)
     }
 
-    /// Recovers the metadata log without adding to it. With the image that comes of it when it is driven.
+    /// Recovers the metadata log without appending. Also returns the image with all entries applied.
     pub(super) fn read_metadata(
         &mut self,
         mut files: Files,
@@ -67,17 +64,11 @@ impl Run<'_> {
             self.report.findings.insert(Finding::TornJournal);
         }
         if let Some(what) = refused {
-            return Err(refuse(format!("the metadata log cannot be read: {what}")));
+            return Err(refuse(format!("cannot read the metadata log: {what}")));
         }
         for damage in &recovered.damage {
-            let line = format!("the metadata log is damaged: {damage}");
-            if !self.options.accept_loss {
-                return Err(damaged(format!(
-                    "{line}; restore it from a copy, or go on without what is lost: --accept-loss"
-                )));
-            }
+            self.accept_loss(format!("metadata log is corrupt: {damage}"))?;
             self.is_metadata_lost = true;
-            self.report.warn(line);
         }
         let (node, incarnation) = (BrokerId(config.node_id), superblock.contents().incarnation);
         let block = superblock.contents().block as usize;
@@ -85,18 +76,13 @@ impl Run<'_> {
         let mut lost = Vec::new();
         let loss = self.options.accept_loss.then_some(&mut lost);
         let recovered = Metadata::recover(node, self.options.seed, saved.copy, log, journal, incarnation, block, loss)
-            .map_err(|what| {
-                damaged(format!(
-                    "{what}; restore the folder {} from a copy, or go on without: --accept-loss",
-                    metadata::FOLDER
-                ))
-            })?;
+            .map_err(|error| data_loss(format!("cannot recover directory {}: {error}", metadata::FOLDER)))?;
         self.is_metadata_lost |= !lost.is_empty();
-        lost.into_iter().for_each(|line| self.report.warn(line));
+        lost.into_iter().try_for_each(|line| self.accept_loss(line))?;
         Ok(recovered)
     }
 
-    /// Runs the metadata log's own actions until it has nothing more to do.
+    /// Runs the metadata log's I/O synchronously until it is idle.
     pub(super) fn drive_metadata(&mut self, metadata: &mut Metadata, ids: &mut Ids) -> Result<(), StartError> {
         loop {
             let mut actions = Vec::new();
@@ -105,7 +91,7 @@ impl Run<'_> {
             if completions.is_empty() && metadata.is_caught_up() && metadata.is_quiet() {
                 return Ok(());
             }
-            assert!(!completions.is_empty(), "a metadata log of one node moves on by its own writes alone");
+            assert!(!completions.is_empty(), "a single-node metadata log only waits for its own I/O");
             for (op, result) in completions {
                 let mut more = Vec::new();
                 metadata.completed(op, &result, ids, &mut more).map_err(refuse)?;

@@ -1,11 +1,10 @@
-//! From what the disk holds to the running shards of a node: superblock, metadata log, then each shard's checkpoint and
-//! journal.
+//! Startup recovery: reads the superblock, the metadata log, and each shard's checkpoint and journal.
 //!
-//! Reads checkpoints and journals, never the segments, so the cost is bounded by the journals. Everything here may be cut
-//! at any instant and begun again: nothing is reused or removed that a second attempt would need.
+//! Segments are not read, so recovery time is bounded by the journal size. Recovery can be interrupted at any point: it
+//! never reuses or removes anything that a second attempt needs.
 //!
-//! Invariants: what a journal proves acknowledged and does not hold any more is either in the segments or refuses the
-//! start (unless the operator accepts the loss); the metadata log is never behind what a shard had applied.
+//! Startup fails, unless the operator passes `--accept-loss`, if acknowledged data is in neither the journal nor the
+//! segments, or if the metadata log ends before an offset that a shard has applied.
 
 mod epochs;
 mod event;
@@ -47,64 +46,64 @@ use partition_dirs::Unclaimed;
 use shard_files::{RecoveredShard, ShardFiles, geometry};
 use siphasher::sip::SipHasher24;
 
-/// How far the seeds of two shards lie apart.
+/// Constant used to derive per-shard seeds.
 const SEED_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// What a start needs besides the disk and the configuration.
+/// Startup inputs other than the disk and the configuration.
 #[derive(Clone, Debug)]
 pub struct StartOptions {
-    /// The time.
+    /// Current time.
     pub now: Now,
-    /// Randomness for everything that the shards draw.
+    /// Seed for all randomness in the shards.
     pub seed: u64,
-    /// The cluster id of a data directory that does not exist yet, drawn at random.
+    /// Random cluster id, used only for a new data directory.
     pub cluster_id: [u8; 16],
-    /// Its directory id, drawn at random.
+    /// Random directory id, used only for a new data directory.
     pub directory_id: [u8; 16],
-    /// Where clients reach this broker.
+    /// Advertised host and port.
     pub advertised: (String, u16),
-    /// How many shards there are to be, from 1 to [`SHARDS_MAX`]; [`BrokerConfig::check_shards`] allows as many.
+    /// Shard count, from 1 to [`SHARDS_MAX`]. Must have passed [`BrokerConfig::check_shards`].
     pub shards: u32,
-    /// Go on although acknowledged data is damaged.
+    /// Start even if acknowledged data is lost.
     pub accept_loss: bool,
 }
 
-/// What a start has to say to the operator.
+/// Summary of a recovery.
 #[derive(Debug, Default)]
 pub struct StartReport {
-    /// Lines in the order in which they came up.
+    /// Log messages, in order.
     pub lines: Vec<(LogLevel, String)>,
-    /// What it came upon.
+    /// Conditions that recovery handled.
     pub findings: BTreeSet<Finding>,
-    /// Entries of the journals that were replayed.
+    /// Number of journal entries replayed.
     pub entries: u64,
-    /// Bytes of records that the journals held and the segments did not.
+    /// Record bytes restored from the journals.
     pub replayed_bytes: u64,
-    /// Whether the last stop was clean (true for a new directory).
+    /// Whether the last shutdown was clean and no data was lost since. True for a new directory.
     pub was_clean: bool,
     /// Whether the data directory was created.
     pub is_new: bool,
-    /// The cluster's id, as clients see it.
+    /// Cluster id, as shown to clients.
     pub cluster_id: String,
 }
 
-/// What was recovered, before shards are made of it.
+/// Recovered state from which the shards are built.
 pub struct Parts {
-    /// The logs of each shard, in the order of the seats.
+    /// Each shard's logs, in shard order.
     pub logs: Vec<(ShardTopology, Logs)>,
-    /// The metadata log of the node, whose files belong to the first shard.
+    /// The metadata log, owned by the metadata shard.
     pub metadata: Metadata,
-    /// The superblock, which the first shard writes.
+    /// The superblock, owned by the metadata shard.
     pub superblock: Superblock,
-    /// What is in force for each of the shards.
+    /// Effective per-shard configuration.
     pub config: BrokerConfig,
 }
 
-/// Starts the shards of a node from its data directory, creating it when there is none. They come in the order of their
-/// seats. A file that is open for a shard has an id of that shard.
+/// Recovers or creates the data directory and returns the shards in order. Each open file has an id of the shard that
+/// owns it.
 ///
 /// # Errors
-/// What is wrong, where, and what to do.
+/// Fails if the directory is locked, corrupt or incompatible, or on an I/O error.
 pub fn start(
     disk: &mut dyn Disk,
     config: BrokerConfig,
@@ -114,7 +113,7 @@ pub fn start(
     Ok((assemble(parts, options), report))
 }
 
-/// Makes shards of what was recovered: the first has the metadata log and the superblock, the others follow it.
+/// Builds the shards. The first owns the metadata log and the superblock.
 fn assemble(parts: Parts, options: &StartOptions) -> Vec<Shard> {
     let Parts { logs, metadata, superblock, config } = parts;
     let cluster_id = TopicId(superblock.contents().cluster_id).to_string();
@@ -122,7 +121,7 @@ fn assemble(parts: Parts, options: &StartOptions) -> Vec<Shard> {
     let mut first = Some((metadata, superblock));
     let shard = |(seat, logs): (ShardTopology, Logs)| {
         let identity = Identity { cluster_id: cluster_id.clone(), node_id: config.node_id };
-        // What clients are shown, such as ids of topics, follows from it. The secrets of the logs do not follow from that.
+        // Clients see values derived from this seed, such as topic ids. Hashing keeps the log store's seed secret.
         let seed = SipHasher24::new_with_keys(options.seed, SEED_STEP).hash(&seat.me.0.to_le_bytes());
         let front = Front::new(&config, seed, identity);
         let (metadata, superblock) = match first.take() {
@@ -134,10 +133,10 @@ fn assemble(parts: Parts, options: &StartOptions) -> Vec<Shard> {
     logs.into_iter().map(shard).collect()
 }
 
-/// Recovers what [`start`] makes shards of.
+/// Recovers the node's state without building shards.
 ///
 /// # Errors
-/// As [`start`].
+/// See [`start`].
 pub fn recover(
     disk: &mut dyn Disk,
     mut config: BrokerConfig,
@@ -167,19 +166,19 @@ pub fn recover(
     let mut files = Vec::new();
     let changes = layout.shards != options.shards;
     for seat in layout.seats() {
-        // What is only read from is closed again.
+        // Files of a layout being replaced are closed before recovery ends.
         let ids = if changes { &mut run.ids } else { &mut ids[usize::from(seat.me.0)] };
         files.push(ShardFiles::open(run.disk, &superblock, layout, seat, &config, ids)?);
     }
-    // Only now is it certain that nobody else writes: what the superblock says is read again.
+    // Re-read the superblock now that the journals are locked.
     let lines = core::mem::take(&mut run.report.lines);
     let mut superblock = run.open_superblock(&config)?;
     run.report.lines = lines;
     if Layout::of(superblock.contents())? != layout {
-        let message = String::from("another process has just changed the number of shards: start again");
+        let message = String::from("another process changed the shard count during startup; try again");
         return Err(StartError { message, kind: StartErrorKind::Locked });
     }
-    // Before anything is changed: by an older superblock the shards' folders would be those of another layout.
+    // Check before modifying anything: a stale superblock would make live shard directories look obsolete.
     metadata_files.check_incarnation(run.disk, superblock.contents().incarnation)?;
     run.check_other_layouts(layout, &superblock)?;
     let was_clean = superblock.begin_incarnation(run.disk, &mut run.ids).map_err(refuse)?;
@@ -188,8 +187,7 @@ pub fn recover(
     if run.remove_other_layouts(layout)? {
         run.report.findings.insert(Finding::LeftLayout);
     }
-    // Nothing is written to the metadata log before everything else has been read: should the start be refused because some
-    // of it is lost, the next one must find as little as this one.
+    // Append no metadata until everything is validated, so that a retry after a failed start detects the same loss.
     let (mut metadata, image) = run.read_metadata(metadata_files, &config, &superblock, &mut ids[0])?;
     let node = BrokerId(config.node_id);
     let refused = set_dynamic(&mut config, &image, node);
@@ -213,7 +211,7 @@ pub fn recover(
     for (shard, ids) in shards.into_iter().zip(ids) {
         logs.push(run.restore(shard, &config, &image, &superblock, &mut unclaimed, ids)?);
     }
-    // Before metadata is written again: only what the log lacks now says that topics are lost, and not deleted.
+    // Must precede metadata writes, which would hide that topics were lost rather than deleted.
     unclaimed.settle(&mut run)?;
     run.register(&mut metadata, &config, &superblock, logs[0].1.ids_mut())?;
     adopt(metadata.image(), &mut logs);
@@ -226,32 +224,44 @@ pub fn recover(
     Ok((Parts { logs, metadata, superblock, config }, run.report))
 }
 
-/// For whom files are opened that are closed before the start ends.
+/// Owner of files that are closed before recovery ends.
 const NOBODY: ShardId = ShardId(u16::MAX);
 
-const _: () = assert!(SHARDS_MAX < NOBODY.0 as u32, "no shard has its ids");
+const _: () = assert!(SHARDS_MAX < NOBODY.0 as u32, "must not collide with a real shard");
 
-/// A start under way: what all of its parts need.
+/// State common to all recovery steps.
 struct Run<'a> {
     disk: &'a mut dyn Disk,
     options: &'a StartOptions,
     ids: Ids,
     report: StartReport,
-    /// Which start of this data directory it is.
+    /// Number of starts of this data directory, including this one.
     incarnation: u64,
-    /// Whether metadata is lost, to which the operator agreed: topics may be unknown that were not deleted.
+    /// Metadata loss was accepted, so an unknown topic was not necessarily deleted.
     is_metadata_lost: bool,
-    /// Whether a shard was put back from an older copy than the rest, to which the operator agreed.
+    /// A shard directory restored from an older backup was accepted.
     is_shard_old: bool,
 }
 
 impl Run<'_> {
-    /// Where folders go with records that are lost to the log: on the file system of the topics, and no partition's by its name.
+    /// Fails with `message`, or logs it if the operator accepts data loss.
+    ///
+    /// An accepted loss makes the start unclean: lost offsets may be assigned again, which needs a new leader epoch.
+    fn accept_loss(&mut self, message: String) -> Result<(), StartError> {
+        if !self.options.accept_loss {
+            return Err(data_loss(message));
+        }
+        self.report.was_clean = false;
+        self.report.warn(message);
+        Ok(())
+    }
+
+    /// Returns the quarantine directory. It is on the topics' file system and is not a valid partition name.
     fn stray_folder(&self) -> String {
         format!("{TOPICS}/stray.{}", self.incarnation)
     }
 
-    /// Reads what the disk holds of all shards, and refuses it, before anything is made of any of them.
+    /// Reads and validates all shards before any of them is modified.
     fn read_shards(
         &mut self,
         files: Vec<ShardFiles>,
@@ -285,15 +295,13 @@ impl Run<'_> {
             self.report.warn(what.clone());
         }
         for folder in [TOPICS, metadata::FOLDER] {
-            self.disk
-                .run(Step::CreateDir { path: folder.to_string(), is_new: false })
-                .map_err(|e| refuse(words(&e)))?;
+            self.disk.run(Step::CreateDir { path: folder.to_string(), is_new: false }).map_err(refuse)?;
         }
-        self.disk.run(Step::SyncDir { path: String::new() }).map_err(|e| refuse(words(&e)))?;
+        self.disk.run(Step::SyncDir { path: String::new() }).map_err(refuse)?;
         Ok(superblock)
     }
 
-    /// Starts the journal of a shard that was recovered, and gives its partitions what they had.
+    /// Starts a recovered shard's journal and restores its partitions.
     fn restore(
         &mut self,
         mut shard: RecoveredShard,
@@ -314,7 +322,7 @@ impl Run<'_> {
         logs.set_metadata_offset(image.offset().0);
         let mut actions = Vec::new();
         for topic in image.topics() {
-            // What no longer fits is reported once for all shards.
+            // Only one shard reports invalid topic configs.
             let mut ignored = Vec::new();
             let told = if shard.seat.is_first() { &mut actions } else { &mut ignored };
             let topic_config = topic_config(config, topic, told);
@@ -345,22 +353,22 @@ impl Run<'_> {
         Ok((shard.seat, logs))
     }
 
-    /// Removes from the partitions' folders what nobody needs.
+    /// Finishes interrupted segment replacements and removes obsolete producer snapshots.
     fn clear_folders(&mut self, shards: &mut [(ShardTopology, Logs)]) -> Result<(), StartError> {
         for (_, logs) in shards {
             for p in
                 logs.iter().filter(|p| p.has_folder && (p.config.cleanup_policy.compact || p.cleaning.cleanings > 0))
             {
-                let entries = self.disk.list(&segment::folder(&p.topic, p.index)).map_err(|e| refuse(words(&e)))?;
+                let entries = self.disk.list(&segment::folder(&p.topic, p.index)).map_err(refuse)?;
                 let steps = replacement::steps_at_start(p, entries.iter().map(|entry| entry.name.as_str()));
                 if !steps.is_empty() {
                     self.report.findings.insert(Finding::CleanedSegment);
                 }
-                run_chain(self.disk, steps).map_err(|e| refuse(words(&e)))?;
+                run_chain(self.disk, steps).map_err(refuse)?;
             }
             for path in logs.iter().filter_map(producer_snapshot::left_by_stop) {
-                // Should a power cut undo it, a file remains that is true and that nobody needs.
-                self.disk.run(Step::RemoveFile { path }).map_err(|e| refuse(words(&e)))?;
+                // No sync needed: a snapshot that reappears is still valid.
+                self.disk.run(Step::RemoveFile { path }).map_err(refuse)?;
             }
             logs.trim_after_start();
         }
@@ -388,16 +396,13 @@ impl StartReport {
     }
 }
 
-fn damaged(message: String) -> StartError {
+fn data_loss(mut message: String) -> StartError {
+    message.push_str("; restore the entire data directory from a backup, or discard the lost data with --accept-loss");
     StartError { message, kind: StartErrorKind::Damaged }
 }
 
 fn refuse(message: impl ToString) -> StartError {
     StartError { message: message.to_string(), kind: StartErrorKind::Refused }
-}
-
-fn words(error: &IoError) -> String {
-    format!("{} failed (errno {})", error.what, error.errno)
 }
 
 impl From<OpenError> for StartError {
@@ -406,7 +411,8 @@ impl From<OpenError> for StartError {
         let kind = if locked { StartErrorKind::Locked } else { StartErrorKind::Refused };
         let message = match error {
             OpenError::Locked { path } => format!(
-                "the data directory is in use by another process, which holds {path}: stop it, or choose another --data-dir"
+                "data directory is in use by another process ({path} is locked); stop it or choose \
+                 another --data-dir"
             ),
             other => other.to_string(),
         };
@@ -414,10 +420,10 @@ impl From<OpenError> for StartError {
     }
 }
 
-/// Runs a chain of steps to its end or first error.
+/// Runs steps in order and returns the data of the reads.
 ///
 /// # Errors
-/// The first one, with its step.
+/// Stops at the first error, which carries the index of the step.
 pub fn run_chain(disk: &mut dyn Disk, steps: impl IntoIterator<Item = Step>) -> Result<Vec<Bytes>, IoError> {
     let mut read = Vec::new();
     for (step, what) in steps.into_iter().enumerate() {

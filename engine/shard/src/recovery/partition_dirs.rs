@@ -1,10 +1,10 @@
-//! The partitions' folders at a start: which are there, and which are of topics that are no more.
+//! Reconciles partition directories with the recovered partitions.
 //!
-//! Invariants: a folder of a partition that its checkpoint knows is kept, whatever stands in it; one that only has the
-//! right name is kept when it names the right topic. Where metadata is lost, nobody knows which topics were deleted: then
-//! nothing is removed.
+//! A directory recorded in a checkpoint is always kept. Any other is adopted only if its `partition.metadata` has the
+//! right topic id. After metadata loss, deleted topics cannot be told from lost ones, so unknown directories are
+//! quarantined instead of removed.
 
-use super::{Finding, Run, StartError, damaged, refuse, run_chain, words};
+use super::{Finding, Run, StartError, refuse, run_chain};
 use crate::ids::Ids;
 use crate::io::{DirEntry, Disk, ENOENT, OpenMode, Step};
 use crate::storage::Flushed;
@@ -19,19 +19,19 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use corelog_wire::ids::TopicId;
 
-/// The folders that no partition has claimed yet.
+/// Partition directories not yet matched to a partition.
 pub(super) struct Unclaimed {
     paths: BTreeSet<String>,
-    /// Whether something was changed, or found, that a power cut may undo.
+    /// Whether recovery changed or adopted something that may not be durable.
     pub(super) is_unsynced: bool,
-    /// How many were moved to [`Run::stray_folder`].
+    /// Number of quarantined directories.
     strays: usize,
-    /// How many folders are missing of the partitions that are being restored.
+    /// Number of missing directories in the shard being restored.
     missing: usize,
 }
 
 impl Unclaimed {
-    /// All folders of partitions. What else lies there is not ours, such as `lost+found`.
+    /// Lists the partition directories, ignoring other entries such as `lost+found`.
     pub(super) fn list(disk: &mut dyn Disk) -> Result<Self, StartError> {
         let entries = list(disk, TOPICS)?;
         let paths = entries
@@ -42,20 +42,21 @@ impl Unclaimed {
         Ok(Self { paths, is_unsynced: false, strays: 0, missing: 0 })
     }
 
-    /// Counts the folders that partitions lack, to say so when the first is missed.
+    /// Counts missing directories, for the error message about the first one.
     pub(super) fn count_missing<'a>(&mut self, partitions: impl Iterator<Item = &'a Partition>) {
         let is_missing = |p: &&Partition| p.has_folder && !self.paths.contains(&segment::folder(&p.topic, p.index));
         self.missing = partitions.filter(is_missing).count();
     }
 
-    /// Notes whether a partition that was just recovered has a folder, and makes way for it where one of an older topic of
-    /// that name stands. Everything that a start may refuse has been looked at before. Says whether the log begins anew, which
-    /// has to be written down before anything is appended.
+    /// Matches a recovered partition to its directory, discarding one left by a deleted topic of the same name.
+    ///
+    /// Call only after all journals and checkpoints have been validated. Returns whether the log start offset moved
+    /// past lost segments; the caller must journal it before any append.
     pub(super) fn claim(&mut self, run: &mut Run<'_>, p: &mut Partition) -> Result<bool, StartError> {
         let path = segment::folder(&p.topic, p.index);
         let is_there = self.paths.remove(&path);
         if p.has_folder {
-            // It may be a link to a folder.
+            // A symlink is not listed as a directory.
             let is_there = is_there || !list(run.disk, &path)?.is_empty();
             if is_there && has_segment_to_write(run, p, &path)? {
                 return Ok(false);
@@ -63,7 +64,7 @@ impl Unclaimed {
             p.has_part_of_folder = is_there;
             let begins_anew = begin_anew(run, p, &path, self.missing)?;
             if begins_anew && is_there {
-                // The segments before the one that is lost are good.
+                // Preserve the intact earlier segments for the operator.
                 self.keep(run, path)?;
                 p.has_part_of_folder = false;
             }
@@ -75,10 +76,10 @@ impl Unclaimed {
         if folder_topic(run.disk, &path, &mut run.ids)? != Some(p.topic_id) {
             self.put_away(run, path, doomed_folder(p))?;
         } else if p.log_end == 0 && has_records(run.disk, &path)? {
-            // A loss was accepted, and with it went what says how much of them is good.
+            // An accepted loss took the record of how much of these segments is valid.
             self.keep(run, path)?;
         } else {
-            // Whoever made it may have been killed before it was on stable storage.
+            // The previous process may have died before syncing it.
             self.is_unsynced = true;
             p.has_folder = true;
             run.report.findings.insert(Finding::UnknownFolder);
@@ -86,8 +87,7 @@ impl Unclaimed {
         Ok(false)
     }
 
-    /// Puts away what nobody has claimed, which deleted topics left behind, and makes sure that all that was found and changed
-    /// survives: before that, nobody may rely on it. Every partition of the node must have been asked.
+    /// Discards unclaimed directories and makes all changes durable. Call after claiming every partition of the node.
     pub(super) fn settle(mut self, run: &mut Run<'_>) -> Result<(), StartError> {
         for path in core::mem::take(&mut self.paths) {
             let doomed = path.clone();
@@ -95,18 +95,18 @@ impl Unclaimed {
         }
         if self.strays > 0 {
             run.report.warn(format!(
-                "the folders of {} partitions hold what the log does not know any more; they are in {} now",
+                "moved {} partition directories with untracked data to {}",
                 self.strays,
                 run.stray_folder()
             ));
         }
         if self.is_unsynced {
-            run.disk.run(Step::SyncAll).map_err(|e| refuse(words(&e)))?;
+            run.disk.run(Step::SyncAll).map_err(refuse)?;
         }
         Ok(())
     }
 
-    /// Removes a folder, under its `doomed` name if that is another one; or keeps it elsewhere.
+    /// Renames a directory to its deletion path and removes it, or quarantines it if metadata was lost.
     fn put_away(&mut self, run: &mut Run<'_>, path: String, doomed: String) -> Result<(), StartError> {
         if run.is_metadata_lost && !path.ends_with(DOOMED) {
             return self.keep(run, path);
@@ -118,20 +118,20 @@ impl Unclaimed {
             steps.push(Step::Rename { from: path, to: doomed.clone() });
         }
         steps.push(Step::RemoveDir { path: doomed });
-        run_chain(run.disk, steps).map(|_| ()).map_err(|e| refuse(words(&e)))
+        run_chain(run.disk, steps).map(|_| ()).map_err(refuse)
     }
 
-    /// Moves a folder out of the way, with all that is in it.
+    /// Moves a directory into the stray directory.
     fn keep(&mut self, run: &mut Run<'_>, path: String) -> Result<(), StartError> {
         self.is_unsynced = true;
         self.strays += 1;
         let to = path.replacen(TOPICS, &run.stray_folder(), 1);
         let steps = [Step::CreateDir { path: run.stray_folder(), is_new: false }, Step::Rename { from: path, to }];
-        run_chain(run.disk, steps).map(|_| ()).map_err(|e| refuse(words(&e)))
+        run_chain(run.disk, steps).map(|_| ()).map_err(refuse)
     }
 }
 
-/// Whether the segment is there that is written on: the broker would end when it comes to that.
+/// Checks that the segment that write-back will append to exists. Its absence would be fatal later.
 fn has_segment_to_write(run: &mut Run<'_>, p: &Partition, folder: &str) -> Result<bool, StartError> {
     if p.flushed.position == 0 || written_end(p) <= p.log_start {
         return Ok(true);
@@ -141,11 +141,11 @@ fn has_segment_to_write(run: &mut Run<'_>, p: &Partition, folder: &str) -> Resul
     match run_chain(run.disk, [open, Step::Close { file }]) {
         Ok(_) => Ok(true),
         Err(error) if error.errno == ENOENT => Ok(false),
-        Err(error) => Err(refuse(words(&error))),
+        Err(error) => Err(refuse(error)),
     }
 }
 
-/// Where the segments end of which something was written back.
+/// Returns the end offset of the last segment that has data on disk.
 fn written_end(p: &Partition) -> i64 {
     match p.flushed.position {
         0 => p.flushed.segment,
@@ -153,48 +153,43 @@ fn written_end(p: &Partition) -> i64 {
     }
 }
 
-/// The folder of a partition is gone, which its checkpoint knows, or the end of what was in it. What only the journal has in
-/// segments of its own stays.
+/// Handles a missing directory or active segment by advancing the log start offset. Segments held entirely by the
+/// journal survive. Returns whether the offset moved.
 fn begin_anew(run: &mut Run<'_>, p: &mut Partition, path: &str, missing: usize) -> Result<bool, StartError> {
     p.has_folder = false;
     let lost_end = written_end(p);
     if p.flushed == Flushed::begin(p.segments[0].base_offset) || lost_end <= p.log_start {
-        // Nothing was in it but what can be made again, or was given up before.
+        // The contents can be rebuilt from the journal, or were already deleted.
         return Ok(false);
     }
     let gone = match p.has_part_of_folder {
         true => segment::file(path, p.flushed.segment, "log"),
         false => String::from(path),
     };
-    let line = format!("{gone} is gone, and with it records that were acknowledged");
-    if !run.options.accept_loss {
-        let more = match missing {
-            0 | 1 => String::new(),
-            _ => format!(" ({missing} folders are missing in all: is a file system not mounted?)"),
-        };
-        return Err(damaged(format!(
-            "{line}{more}; restore the data directory from a copy, or go on without them: --accept-loss"
-        )));
-    }
-    run.report.warn(format!("{line}: the partition begins anew at offset {lost_end}"));
+    let line = format!("{gone} is missing; it held acknowledged records");
+    let hint = match missing {
+        0 | 1 => String::new(),
+        _ => format!(" ({missing} directories are missing; is a file system not mounted?)"),
+    };
+    run.accept_loss(format!("{line}{hint}"))?;
+    run.report.warn(format!("{path} now starts at offset {lost_end}"));
     p.advance_log_start(lost_end, run.options.now.wall_ms, &mut ChunkPool::default());
     Ok(true)
 }
 
 fn list(disk: &mut dyn Disk, folder: &str) -> Result<Vec<DirEntry>, StartError> {
-    disk.list(folder).map_err(|e| refuse(words(&e)))
+    disk.list(folder).map_err(refuse)
 }
 
-/// Whether anything is in a folder's segments.
+/// Returns whether the directory has a non-empty segment.
 fn has_records(disk: &mut dyn Disk, folder: &str) -> Result<bool, StartError> {
     Ok(list(disk, folder)?.iter().any(|entry| entry.len > 0 && entry.name.ends_with(".log")))
 }
 
-/// The topic id that a folder's `partition.metadata` names. It may be in the page cache only: whatever is made of it,
-/// [`Unclaimed::settle`] syncs it with everything else.
+/// Reads the topic id from `partition.metadata`. Syncing the file is left to `UnclaimedDirs::finish`.
 fn folder_topic(disk: &mut dyn Disk, folder: &str, ids: &mut Ids) -> Result<Option<TopicId>, StartError> {
     let path = format!("{folder}/partition.metadata");
-    let Some(bytes) = read_file(disk, &path, ids, false).map_err(|e| refuse(words(&e)))? else { return Ok(None) };
+    let Some(bytes) = read_file(disk, &path, ids, false).map_err(refuse)? else { return Ok(None) };
     let text = core::str::from_utf8(&bytes).unwrap_or_default();
     let id = text.lines().find_map(|line| line.strip_prefix("topic_id: "));
     Ok(id.and_then(|id| id.trim().parse().ok()))
@@ -204,7 +199,7 @@ fn folder_topic(disk: &mut dyn Disk, folder: &str, ids: &mut Ids) -> Result<Opti
 mod tests {
     use crate::server::testing::{Host, batch};
 
-    /// How many files of partitions are synced by the first start after so many folders were made.
+    /// Counts the partition files synced individually by the first restart after topic creation.
     fn synced_files(partitions: i32) -> usize {
         let mut host = Host::new();
         host.create_topic("new", partitions, &[]);
@@ -215,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_syncs_new_folders_together() {
+    fn new_partition_dirs_are_synced_in_one_batch() {
         assert_eq!((synced_files(1), synced_files(40)), (0, 0));
     }
 }

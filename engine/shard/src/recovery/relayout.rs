@@ -1,18 +1,16 @@
-//! Another number of shards: the data directory is laid out anew before anything else is started.
+//! Changing the shard count at startup.
 //!
-//! Every old shard is recovered as always; what only its journal holds goes to the segments; then each new
-//! shard gets a checkpoint that knows all of its partitions, in a folder of the next layout generation. One write of the
-//! superblock makes the new folders count, then the old ones are removed.
+//! The old shards are recovered and their journals flushed to the segments. Each new shard then gets a checkpoint and a
+//! preallocated journal file in a directory of the next layout generation. One superblock write commits the change,
+//! after which the old directories are removed.
 //!
-//! Invariants: before that write nothing that the old layout needs is touched (segments grow above the flushed positions of
-//! its checkpoints, where it writes the same bytes itself), after it nothing of the old layout is needed. So a start that is
-//! cut off anywhere finds one of the two whole, and removes what there is of the other. Each new shard has the space of its
-//! first journal file before the change counts.
+//! The old layout stays valid until that write: segments only grow past its flushed positions, with the bytes it would
+//! write itself. A crash therefore leaves one complete layout, and the next start removes the other.
 
 use super::layout::Layout;
 use super::partition_dirs::Unclaimed;
 use super::shard_files::{ShardFiles, geometry};
-use super::{Run, StartError, refuse, run_chain, words};
+use super::{Run, StartError, refuse, run_chain};
 use crate::config::BrokerConfig;
 use crate::io::{IoError, LogLevel, OpenMode, Step, is_full};
 use crate::shard::topic_config;
@@ -31,11 +29,11 @@ use alloc::vec::Vec;
 use corelog_replication::ids::BrokerId;
 use corelog_replication::metadata::MetadataImage;
 
-/// Both copies of a new shard's first checkpoint: the loss of one must not be the loss of everything.
+/// Generations of a new shard's first checkpoint. Both slots are written so that either can be lost.
 const FIRST_CHECKPOINTS: [u64; 2] = [1, 2];
 
 impl Run<'_> {
-    /// Lays the data directory out for as many shards as are wanted. `files` are those of the `old` layout, locked.
+    /// Converts the data directory to the configured shard count. `files` are the locked files of the `old` layout.
     pub(super) fn change_layout(
         &mut self,
         files: Vec<ShardFiles>,
@@ -52,18 +50,18 @@ impl Run<'_> {
             let prepared = self.prepare_shard(seat, new, &checkpoint, superblock, config);
             prepared.map_err(|error| self.give_up(&error, old, new))?;
         }
-        self.disk.run(Step::SyncDir { path: String::new() }).map_err(|e| refuse(words(&e)))?;
+        self.disk.run(Step::SyncDir { path: String::new() }).map_err(refuse)?;
         superblock.change_layout(self.disk, &mut self.ids, new.shards).map_err(refuse)?;
         self.remove_other_layouts(new)?;
         let message = format!(
-            "the data directory was laid out anew for {} shards instead of {}, with {partitions} partitions that hold records",
+            "data directory converted to {} shards instead of {}, with {partitions} non-empty partitions",
             new.shards, old.shards
         );
         self.report.lines.push((LogLevel::Info, message));
         Ok(new)
     }
 
-    /// Writes back every partition of the old shards. Returns what each of the new ones must know of its own.
+    /// Flushes all partitions of the old shards. Returns the partition checkpoints for each new shard.
     fn gather(
         &mut self,
         files: Vec<ShardFiles>,
@@ -82,7 +80,7 @@ impl Run<'_> {
         for mut shard in shards {
             shard.journal.take_over(self.disk, contents.incarnation)?;
             for topic in image.topics() {
-                // What does not fit in it is reported when the new shards start.
+                // Invalid configs are reported when the new shards start.
                 let topic_config = topic_config(config, topic, &mut Vec::new());
                 let ours = |index| shard.seat.owns(topic.id(), index);
                 for index in topic.partitions().iter().filter(|p| p.leader == node).map(|p| p.index.0) {
@@ -99,13 +97,13 @@ impl Run<'_> {
             }
             shard.journal.close(self.disk);
         }
-        // As long as the old checkpoints show what metadata are lost. What was written back is synced with it.
+        // Do this while the old checkpoints still reveal metadata loss. It also syncs the flushed segments.
         unclaimed.is_unsynced = true;
         unclaimed.settle(self)?;
         Ok(moved)
     }
 
-    /// Makes the folder of a new shard, with both copies of its checkpoint and the space of its first journal file.
+    /// Creates a shard directory with both checkpoint slots and a preallocated first journal file.
     fn prepare_shard(
         &mut self,
         seat: ShardTopology,
@@ -135,20 +133,17 @@ impl Run<'_> {
         run_chain(self.disk, steps).map(|_| ())
     }
 
-    /// The change is not possible. The old layout goes on counting; where the disk is full, it gets back what was taken.
+    /// Abandons the change. If the disk is full, frees the space taken by the new layout.
     fn give_up(&mut self, error: &IoError, old: Layout, new: Layout) -> StartError {
         if !is_full(error) {
-            return refuse(words(error));
+            return refuse(error);
         }
-        // What remains of it is removed by the next start.
+        // Best effort: the next start removes what is left.
         let _ = self.remove_other_layouts(old);
         refuse(format!(
-            "there is no space to lay the data directory out for {} shards instead of {}: {}; make space on this file system, \
-             or start with --cores {}",
-            new.shards,
-            old.shards,
-            words(error),
-            old.shards
+            "no space to convert the data directory to {} shards instead of {}: {}; free disk space or \
+             start with --cores {}",
+            new.shards, old.shards, error, old.shards
         ))
     }
 }

@@ -1,9 +1,9 @@
-//! What the journal of a shard holds of its partitions, and how they get it back.
+//! Journal replay: rebuilds partitions from the checkpoint and the journal entries.
 //!
-//! Invariant: the entries of a partition are taken by offset, not in the order in which they stand: a carried batch is
-//! older than what stands before it. A gap is damage unless the log begins behind it.
+//! Entries are applied in offset order, not journal order, because a carried batch is older than the entries before it.
+//! An offset gap is data loss unless it lies below the log start offset.
 
-use super::{Finding, Run, StartError, damaged, refuse};
+use super::{Finding, Run, StartError, refuse};
 use crate::storage::checkpoint::{Checkpoint, PartitionCheckpoint};
 use crate::storage::cleaner::Replacement;
 use crate::storage::journal::{EntryHeader, EntryKind};
@@ -13,13 +13,25 @@ use crate::storage::segment::can_span;
 use crate::storage::tail::ChunkPool;
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::{String, ToString};
 use bytes::Bytes;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{RecordBatch, find_max_timestamp};
 
-/// How far a recovered batch is unfolded to find its largest timestamp.
+/// Decompression limit when searching a recovered batch for its maximum timestamp.
 const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
+
+/// A journaled batch that has a valid checksum but cannot be appended.
+#[derive(Debug, thiserror::Error)]
+enum InvalidBatch {
+    #[error("{0}")]
+    Malformed(corelog_wire::record_batch::MalformedBatch),
+    #[error("offsets differ from the entry header")]
+    OffsetMismatch,
+    #[error("leader epoch is lower than that of the previous batch")]
+    EpochRegression,
+    #[error("offsets are out of range for the segment")]
+    OffsetOutOfRange,
+}
 
 struct ReplayEntry {
     header: EntryHeader,
@@ -27,26 +39,25 @@ struct ReplayEntry {
     ordinal: u64,
 }
 
-/// What the journal holds of each partition, by offset, and what the checkpoint says of it.
+/// Checkpoint state and journal entries, grouped by partition.
 #[derive(Default)]
 pub(super) struct Replay {
     records: BTreeMap<(TopicId, i32), BTreeMap<i64, ReplayEntry>>,
     log_starts: BTreeMap<(TopicId, i32), i64>,
-    /// By their numbers.
+    /// Keyed by compaction number.
     replacements: BTreeMap<(TopicId, i32), BTreeMap<u64, Bytes>>,
     saved: BTreeMap<(TopicId, i32), PartitionCheckpoint>,
-    /// Entries that the journal delivered.
+    /// Number of journal entries seen.
     pub(super) entries: u64,
 }
 
 impl Replay {
-    /// Nothing but what the checkpoint says.
     pub(super) fn new(checkpoint: Checkpoint) -> Self {
         let saved = checkpoint.partitions.into_iter().map(|p| ((TopicId(p.topic_id), p.index), p)).collect();
         Self { saved, ..Self::default() }
     }
 
-    /// What the checkpoint says of the partition of an entry.
+    /// Returns the checkpoint of the entry's partition.
     pub(super) fn saved(&self, entry: &EntryHeader) -> Option<&PartitionCheckpoint> {
         self.saved.get(&(TopicId(entry.topic_id), entry.partition))
     }
@@ -56,7 +67,7 @@ impl Replay {
         let key = (TopicId(header.topic_id), header.partition);
         match header.kind {
             EntryKind::Records | EntryKind::CarriedRecords => {
-                // What is in segments is not kept in memory: it may be most of a journal that is larger.
+                // Skip flushed batches: the journal may be larger than memory.
                 if self.saved(header).is_some_and(|saved| header.base_offset < saved.flushed_offset) {
                     return;
                 }
@@ -75,12 +86,12 @@ impl Replay {
         }
     }
 
-    /// Whether something is left when every partition is restored.
+    /// Returns whether records remain. Once all partitions are restored, these belong to deleted topics.
     pub(super) fn has_more(&self) -> bool {
         !self.records.is_empty()
     }
 
-    /// Brings a new partition to where it was.
+    /// Restores a newly constructed partition.
     pub(super) fn restore(&mut self, partition: &mut Partition, run: &mut Run<'_>) -> Result<(), StartError> {
         let key = (partition.topic_id, partition.index);
         if let Some(saved) = self.saved.remove(&key) {
@@ -110,7 +121,7 @@ impl Replay {
             }
             replay_batch(partition, &entry, wall_ms).map_err(|what| {
                 refuse(format!(
-                    "{}-{} offset {base_offset}: the journal holds no valid batch: {what}",
+                    "{}-{} offset {base_offset}: invalid batch in the journal: {what}",
                     partition.topic, partition.index
                 ))
             })?;
@@ -128,47 +139,33 @@ impl Replay {
     }
 }
 
-/// Segments were replaced after the checkpoint was made.
+/// Applies a segment replacement that is newer than the checkpoint.
 fn replay_replacement(partition: &mut Partition, payload: &[u8], run: &mut Run<'_>) -> Result<(), StartError> {
     let replaced = Replacement::decode(payload).and_then(|replacement| partition.replace_segments(&replacement));
     let Err(what) = replaced else { return Ok(()) };
-    let line = format!("{}-{}: {what}", partition.topic, partition.index);
-    if !run.options.accept_loss {
-        return Err(damaged(format!(
-            "{line}; restore the data directory from a copy, or go on without what was in them: --accept-loss"
-        )));
-    }
-    run.report.warn(line);
-    Ok(())
+    run.accept_loss(format!("{}-{}: {what}", partition.topic, partition.index))
 }
 
-/// Records before `base_offset` that were acknowledged are nowhere.
+/// Handles missing acknowledged records before `base_offset`.
 fn note_gap(partition: &Partition, base_offset: i64, run: &mut Run<'_>) -> Result<(), StartError> {
     let lost = format!("{}-{}: offsets {} to {}", partition.topic, partition.index, partition.log_end, base_offset - 1);
-    if !run.options.accept_loss {
-        return Err(damaged(format!(
-            "acknowledged records are missing in the journal, {lost}; restore the data directory from a copy, or go on \
-             without them: --accept-loss"
-        )));
-    }
-    run.report.warn(format!("acknowledged records are lost, {lost}"));
-    Ok(())
+    run.accept_loss(format!("acknowledged records are lost (missing from the journal): {lost}"))
 }
 
-fn replay_batch(partition: &mut Partition, entry: &ReplayEntry, now_ms: i64) -> Result<(), String> {
+fn replay_batch(partition: &mut Partition, entry: &ReplayEntry, now_ms: i64) -> Result<(), InvalidBatch> {
     let header = &entry.header;
-    let (batch, rest) = RecordBatch::split_from(&entry.payload).map_err(|e| e.to_string())?;
+    let (batch, rest) = RecordBatch::split_from(&entry.payload).map_err(InvalidBatch::Malformed)?;
     if !rest.is_empty() || batch.base_offset() != header.base_offset || batch.last_offset() != header.last_offset {
-        return Err(String::from("its offsets differ from its entry's"));
+        return Err(InvalidBatch::OffsetMismatch);
     }
     if header.leader_epoch < partition.epochs.latest().unwrap_or(0) {
-        return Err(String::from("its leader epoch is below that of the records before it"));
+        return Err(InvalidBatch::EpochRegression);
     }
     if header.segment_base_offset != partition.active().base_offset && partition.active().len > 0 {
         partition.roll(now_ms);
     }
     if batch.last_offset_delta() < 0 || !can_span(partition.active().base_offset, batch.next_offset()) {
-        return Err(String::from("its segment cannot hold its offsets"));
+        return Err(InvalidBatch::OffsetOutOfRange);
     }
     let largest = find_max_timestamp(&batch, batch.base_offset(), DECOMPRESSED_BYTES_MAX).ok().flatten();
     let delta = largest.map_or(batch.last_offset_delta(), |(offset, _)| (offset - batch.base_offset()) as i32);

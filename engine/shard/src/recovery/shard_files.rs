@@ -1,16 +1,12 @@
-//! One shard's files at a start: its journal and its checkpoint, read and judged.
-//!
-//! Invariant: what the journal proves acknowledged and does not hold any more is either in the segments or refuses the
-//! start, unless the operator accepts the loss.
+//! Reads and validates one shard's checkpoint and journal.
 
 use super::layout::Layout;
 use super::recovery_point::Saved;
 use super::replay::Replay;
-use super::{Finding, Run, StartError, damaged, refuse};
+use super::{Finding, Run, StartError, refuse};
 use crate::config::BrokerConfig;
 use crate::ids::Ids;
 use crate::io::Disk;
-use crate::metadata;
 use crate::storage::checkpoint::{self, Checkpoint};
 use crate::storage::journal::{
     Damage, EntryHeader, EntryKind, Files, GATHER_BYTES_MAX, Geometry, JournalKind, Recovered, SHARE_BYTES_MIN,
@@ -23,7 +19,7 @@ use core::cmp::Ordering;
 use corelog_replication::metadata::MetadataImage;
 use corelog_wire::ids::TopicId;
 
-/// A commit gathers no more than this share of a file.
+/// The batching and zero-copy thresholds are at most the file size divided by this.
 const SHARE_OF_FILE: u64 = 64;
 
 /// The journal of a shard, open and locked.
@@ -33,21 +29,19 @@ pub(super) struct ShardFiles {
     pub(super) files: Files,
 }
 
-/// What the disk held of a shard.
+/// A shard's validated on-disk state.
 pub(super) struct RecoveredShard {
     pub(super) seat: ShardTopology,
     pub(super) folder: String,
-    /// The journal's end.
     pub(super) journal: Recovered,
     /// The newest checkpoint's generation, 0 without one.
     pub(super) generation: u64,
-    /// The first use of a journal file that is needed besides it.
+    /// First journal file that the checkpoint needs.
     pub(super) first_ordinal: u64,
-    /// What the partitions are restored from.
     pub(super) replay: Replay,
 }
 
-/// The shape of a journal in this data directory.
+/// Returns the geometry of a journal in this data directory.
 pub(super) fn geometry(
     superblock: &Superblock,
     kind: JournalKind,
@@ -93,7 +87,7 @@ impl ShardFiles {
         Ok(Self { seat, files: Files::open(disk, geometry, ids)?, folder })
     }
 
-    /// Reads checkpoint and journal, and refuses what is damaged.
+    /// Reads the checkpoint and scans the journal, failing on data loss that was not accepted.
     pub(super) fn read(
         mut self,
         run: &mut Run<'_>,
@@ -115,7 +109,7 @@ impl ShardFiles {
         let journal = self.files.scan(run.disk, saved.first_ordinal, &mut |found| {
             replay.take(found.header, found.payload, found.ordinal);
         })?;
-        // A clean stop writes one of every shard. What the journal may lack without it are the ends of all segments.
+        // A clean shutdown wrote a checkpoint. Only a journal that was never recycled can replace it.
         if superblock.contents().clean_incarnation > 0 && !journal.holds(1) {
             saved.require()?;
         }
@@ -124,7 +118,7 @@ impl ShardFiles {
         if journal.is_torn {
             run.report.findings.insert(Finding::TornJournal);
         }
-        // After a loss was accepted, a later incarnation may have applied less than one before.
+        // After an accepted loss, a later incarnation can have a lower metadata offset.
         let applied = match saved.incarnation.cmp(&journal.end_incarnation) {
             Ordering::Less => journal.metadata_offset,
             Ordering::Equal => journal.metadata_offset.max(checkpoint_offset),
@@ -154,21 +148,16 @@ fn check_metadata_offset(
         return Ok(());
     }
     let line = format!(
-        "the metadata log ends at {}, but {folder} had applied it up to {applied}: metadata that was acknowledged is lost",
+        "acknowledged metadata is lost: the metadata log ends at {}, but {folder} has applied offset \
+         {applied}",
         image.offset().0
     );
-    if run.options.accept_loss {
-        run.is_metadata_lost = true;
-        run.report.warn(line);
-        return Ok(());
-    }
-    Err(damaged(format!(
-        "{line}; restore the folder {} from a copy, or go on without: --accept-loss",
-        metadata::FOLDER
-    )))
+    run.accept_loss(line)?;
+    run.is_metadata_lost = true;
+    Ok(())
 }
 
-/// Damage to acknowledged entries refuses the start, unless the segments hold them or nobody needs them any more.
+/// Treats journal corruption as data loss unless the affected entries are checkpointed or their topic is deleted.
 fn judge_damage(
     damage: &[Damage],
     replay: &Replay,
@@ -186,18 +175,11 @@ fn judge_damage(
     };
     for d in damage {
         if d.complete && d.lost.iter().all(elsewhere) {
-            run.report.warn(format!("the journal is damaged, and nothing is lost by it: {d}"));
+            run.report.warn(format!("journal is corrupt, but no data is lost: {d}"));
             continue;
         }
-        if !run.options.accept_loss {
-            // What is missing may be no damage, but what the newer checkpoint had made free.
-            return Err(damaged(format!(
-                "{}the journal is damaged and acknowledged records are lost: {d}; restore the data directory from a copy, or \
-                 go on without them: --accept-loss",
-                saved.details()
-            )));
-        }
-        run.report.warn(format!("acknowledged records are lost: {d}"));
+        // The real cause may be an unreadable newer checkpoint that had released these files.
+        run.accept_loss(format!("{}journal is corrupt and acknowledged records are lost: {d}", saved.details()))?;
     }
     Ok(())
 }

@@ -1,7 +1,6 @@
-//! A file that is kept in two copies, written in turn: checkpoints and metadata snapshots.
+//! A/B file: two slots written alternately, used for checkpoints and metadata snapshots.
 //!
-//! Owns the header in front of the content. Fault model: each copy is synced before anything relies on it; one that is
-//! torn or rotten is recognised by its checksum, and the other one then counts.
+//! A slot is synced before anything depends on it. If it fails its checksum, the other slot is used. Layout:
 //!
 //! ```text
 //! magic (4 bytes), u32 CRC-32C of all that follows, u16 format version, 6 zero bytes, u64 generation,
@@ -19,47 +18,81 @@ use bytes::Bytes;
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use smallvec::smallvec;
 
-/// Bytes in front of the content.
+/// Header size in bytes.
 pub const HEADER_BYTES: usize = 48;
 
-/// The largest content that is read, in bytes. What is written stays below it: there is no memory for so many producers.
+/// Maximum content size in bytes. Memory limits keep real checkpoints below it.
 pub const CONTENT_BYTES_MAX: u64 = 1 << 33;
 
-/// What kind of file it is: its magic and the format versions that this program writes and reads.
+/// Invalid slot contents.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum DecodeError {
+    #[error("bad magic number")]
+    Magic,
+    #[error("unsupported format version {found} (current version is {current})")]
+    Version { found: u16, current: u16 },
+    #[error("header declares {len} bytes of content, but the file has {available}")]
+    Truncated { len: u64, available: u64 },
+    #[error("checksum mismatch")]
+    Checksum,
+    #[error("header field out of range")]
+    OutOfRange,
+}
+
+/// One unusable slot.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SlotError {
+    #[error(transparent)]
+    Unreadable(IoError),
+    #[error("{path} is corrupt: {error}")]
+    Corrupt { path: String, error: DecodeError },
+}
+
+/// Failure to read an A/B file.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    #[error(transparent)]
+    Io(#[from] IoError),
+    #[error("{0}; {1}; neither copy is usable")]
+    NoValidSlot(SlotError, SlotError),
+}
+
+/// Name, magic number and format versions of a type of A/B file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kind {
-    /// The first four bytes.
+    /// Magic number.
     pub magic: [u8; 4],
     /// The format version that is written.
     pub version: u16,
-    /// The oldest one that is read.
+    /// The oldest readable format version.
     pub oldest: u16,
-    /// The file's name without its last letter.
+    /// File name without the `-a` or `-b` suffix.
     pub name: &'static str,
 }
 
-/// What the header says, with the content.
+/// Decoded contents of one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Copy {
-    /// The format version of the content, that of its kind where it is written.
+    /// Format version of the content.
     pub version: u16,
-    /// +1 with every write; 0 stands for "none yet".
+    /// Incremented by each write, starting at 1.
     pub generation: u64,
-    /// The first use of a journal file that recovery needs besides this.
+    /// First journal file to replay on top of this slot.
     pub first_ordinal: u64,
     /// The incarnation that wrote it.
     pub incarnation: u64,
-    /// The content.
+    /// Serialized checkpoint or snapshot.
     pub content: Bytes,
 }
 
 impl Kind {
-    /// The file for a generation: the copies are written in turn.
+    /// Returns the slot path for a generation.
     pub fn path(&self, folder: &str, generation: u64) -> String {
         format!("{folder}/{}-{}", self.name, if generation.is_multiple_of(2) { "a" } else { "b" })
     }
 
-    /// The bytes of the file, padded to whole blocks.
+    /// Encodes a slot, padded to whole blocks.
     pub fn encode(&self, copy: &Copy, block: usize) -> AlignedBuf {
         let mut header = [0_u8; HEADER_BYTES];
         header[..4].copy_from_slice(&self.magic);
@@ -79,44 +112,40 @@ impl Kind {
         out
     }
 
-    /// Reads the bytes of a file. `Ok(None)` when nothing was ever written to it.
+    /// Decodes a slot. Returns `None` if it was never written.
     ///
     /// # Errors
-    /// What is wrong with it, in words: torn, rotten, or of an unknown version.
-    pub fn decode(&self, bytes: &Bytes) -> Result<Option<Copy>, String> {
+    /// Fails if the slot is corrupt or has an unsupported version.
+    pub fn decode(&self, bytes: &Bytes) -> Result<Option<Copy>, DecodeError> {
         if bytes.iter().take(HEADER_BYTES).all(|b| *b == 0) {
             return Ok(None);
         }
         if bytes.len() < HEADER_BYTES || bytes[..4] != self.magic {
-            return Err(format!("it does not begin with {}", String::from_utf8_lossy(&self.magic)));
+            return Err(DecodeError::Magic);
         }
         let version = u16::from_le_bytes([bytes[8], bytes[9]]);
         if !(self.oldest..=self.version).contains(&version) {
-            let known = match self.oldest == self.version {
-                true => format!("{version}, this program knows {}", self.version),
-                false => format!("{version}, this program knows {} to {}", self.oldest, self.version),
-            };
-            return Err(format!("its format version is {known}"));
+            return Err(DecodeError::Version { found: version, current: self.version });
         }
         let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
         let len = u64_at(24);
-        let there = (bytes.len() - HEADER_BYTES) as u64;
-        if len > CONTENT_BYTES_MAX || len > there {
-            return Err(format!("its header claims {len} bytes of content, the file has {there}"));
+        let available = (bytes.len() - HEADER_BYTES) as u64;
+        if len > CONTENT_BYTES_MAX || len > available {
+            return Err(DecodeError::Truncated { len, available });
         }
         let end = HEADER_BYTES + len as usize;
         let crc = u32::from_le_bytes(bytes[4..8].try_into().expect("four bytes"));
         if crc32c::crc32c(&bytes[8..end]) != crc {
-            return Err(String::from("its checksum does not fit its content"));
+            return Err(DecodeError::Checksum);
         }
         if [u64_at(16), u64_at(32), u64_at(40)].into_iter().any(|count| count > COUNT_MAX) {
-            return Err(String::from("a number in its header is out of range"));
+            return Err(DecodeError::OutOfRange);
         }
         let content = bytes.slice(HEADER_BYTES..end);
         Ok(Some(Copy { version, generation: u64_at(16), first_ordinal: u64_at(32), incarnation: u64_at(40), content }))
     }
 
-    /// The steps that write a copy and make it durable.
+    /// Returns the I/O steps that durably write a slot.
     pub fn write(&self, folder: &str, copy: &Copy, block: usize, ids: &mut Ids) -> Vec<Step> {
         let file = ids.file();
         let data = smallvec![self.encode(copy, block).freeze()];
@@ -129,11 +158,10 @@ impl Kind {
         ]
     }
 
-    /// Takes space for both copies, whether they were written before or not, so that they can be written on a disk that has
-    /// become full. Where there is none now, none is taken.
+    /// Preallocates `len` bytes for both slots so that they can be written on a full disk.
     ///
     /// # Errors
-    /// What the disk said.
+    /// Any I/O error except lack of space, which is ignored.
     pub fn keep_space(&self, disk: &mut dyn Disk, folder: &str, len: u64, ids: &mut Ids) -> Result<(), IoError> {
         let there = disk.list(folder)?;
         let paths = [0, 1].map(|generation| self.path(folder, generation));
@@ -152,22 +180,18 @@ impl Kind {
         refused.map_or(Ok(()), Err)
     }
 
-    /// Reads both copies and picks the newer one that is whole. Also says what is wrong with the other, if anything.
-    /// What was read is on stable storage: a process that was killed may have left it in the page cache only, and what
-    /// relies on it would outlive it.
+    /// Returns the newest valid slot and the error of an unusable one.
     ///
-    /// # Errors
-    /// In words: the disk failed, or neither copy is whole although one was written.
-    pub fn read(
+    /// Syncs both slots first, because a killed process may have left them only in the page cache.
+    pub(crate) fn read(
         &self,
         disk: &mut dyn Disk,
         folder: &str,
         ids: &mut Ids,
-    ) -> Result<(Option<Copy>, Vec<String>), String> {
+    ) -> Result<(Option<Copy>, Vec<SlotError>), ReadError> {
         let mut found: Option<Copy> = None;
         let mut complaints = Vec::new();
-        let failed = |e: IoError| format!("{}: error {}", e.what, e.errno);
-        disk.run(Step::SyncDir { path: String::from(folder) }).map_err(failed)?;
+        disk.run(Step::SyncDir { path: String::from(folder) })?;
         for generation in 0..2 {
             let path = self.path(folder, generation);
             let bytes = match read_file(disk, &path, ids, true) {
@@ -175,29 +199,30 @@ impl Kind {
                 Ok(None) => continue,
                 // The other copy may be readable.
                 Err(error) if error.errno == EIO => {
-                    complaints.push(failed(error));
+                    complaints.push(SlotError::Unreadable(error));
                     continue;
                 }
-                Err(error) => return Err(failed(error)),
+                Err(error) => return Err(error.into()),
             };
             match self.decode(&bytes) {
                 Ok(Some(copy)) if found.as_ref().is_none_or(|f| f.generation < copy.generation) => found = Some(copy),
                 Ok(_) => {}
-                Err(what) => complaints.push(format!("{path} is damaged: {what}")),
+                Err(error) => complaints.push(SlotError::Corrupt { path, error }),
             }
         }
-        if found.is_none() && complaints.len() == 2 {
-            return Err(format!("{}; neither copy can be used", complaints.join("; ")));
+        match <[SlotError; 2]>::try_from(complaints) {
+            Ok([a, b]) => Err(ReadError::NoValidSlot(a, b)),
+            Err(errors) => Ok((found, errors)),
         }
-        Ok((found, complaints))
     }
 }
 
-/// The whole content of a small file; `None` when there is none. With `synced` it is on stable storage then; without, the
-/// caller syncs what it has read before anybody relies on it: a sync of each of many files takes minutes.
+/// Reads a small file, or returns `None` if it does not exist.
+///
+/// With `synced`, also syncs it. Callers that read many files should sync them all at once instead.
 ///
 /// # Errors
-/// What the disk said.
+/// Any I/O error.
 pub fn read_file(disk: &mut dyn Disk, path: &str, ids: &mut Ids, synced: bool) -> Result<Option<Bytes>, IoError> {
     let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
     let Some(entry) = disk.list(folder)?.into_iter().find(|e| e.name == name && !e.is_dir) else { return Ok(None) };
@@ -217,14 +242,14 @@ mod tests {
     const KIND: Kind = Kind { magic: *b"TEST", version: 3, oldest: 3, name: "test" };
 
     #[test]
-    fn a_copy_round_trips_and_every_flipped_bit_is_found() {
+    fn round_trips_and_detects_bit_flips() {
         let content = Bytes::from_static(&[7; 300]);
         let copy = Copy { version: 3, generation: 8, first_ordinal: 3, incarnation: 2, content };
         let bytes = KIND.encode(&copy, 4_096).freeze();
         assert_eq!(bytes.len(), 4_096);
         assert_eq!(KIND.decode(&bytes), Ok(Some(copy.clone())));
         let newer = Kind { version: 5, ..KIND };
-        assert_eq!(newer.decode(&bytes), Ok(Some(copy)), "it reads what older programs wrote");
+        assert_eq!(newer.decode(&bytes), Ok(Some(copy)), "older versions are readable");
         for bit in 0..(HEADER_BYTES + 300) * 8 {
             let mut bad = bytes.to_vec();
             bad[bit / 8] ^= 1 << (bit % 8);
@@ -233,6 +258,6 @@ mod tests {
         assert_eq!(KIND.decode(&Bytes::from_static(&[0; 4_096])), Ok(None));
         assert!(KIND.decode(&bytes.slice(..200)).is_err());
         let other = Kind { version: 4, oldest: 4, ..KIND };
-        assert!(other.decode(&bytes).is_err_and(|e| e.contains("version is 3")));
+        assert_eq!(other.decode(&bytes), Err(DecodeError::Version { found: 3, current: 4 }));
     }
 }

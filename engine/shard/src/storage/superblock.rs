@@ -1,16 +1,12 @@
-//! The superblock: who a data directory belongs to, how it is laid out, and how often it was started.
+//! Superblock: the identity, layout and incarnation of a data directory, stored in two copies.
 //!
-//! Invariants: of the two copies one is always whole. The copy that is bad or older is written first and synced before
-//! the other is touched, so that no cut loses the newer state. Reading writes nothing; the next write of the pair
-//! repairs a bad copy.
-//!
-//! Fault model: a copy may be lost, torn or rotten; both together are refused.
+//! The invalid or older copy is written and synced first, so a crash always leaves one valid copy. Reading modifies
+//! nothing; the next write repairs an invalid copy. Losing both copies is fatal.
 
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
-use core::fmt;
 
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use smallvec::smallvec;
@@ -22,32 +18,32 @@ use crate::storage::journal::format::COUNT_MAX;
 use crate::storage::segment;
 use crate::storage::write_back::TOPICS;
 
-/// The newest version of the superblock's format. All from 1 on are read.
+/// The newest superblock format version.
 pub const VERSION: u16 = 2;
-/// Of a directory that was laid out for one shard from the beginning. A program that knows no other version would start
-/// with one shard, whatever the superblock says, and write over the segments of the others.
+/// Version written for a directory that has only ever had one shard. The encoding is the same; the higher version locks
+/// out readers that ignore the shard count.
 const VERSION_ALONE: u16 = 1;
 /// The paths of the two copies, relative to the data directory.
 pub const PATHS: [&str; 2] = ["superblock-a", "superblock-b"];
-/// The least block size, in bytes, that a data directory is given.
+/// Minimum block size in bytes.
 pub const BLOCK_MIN: usize = 4096;
 
 const MAGIC: [u8; 4] = *b"CLSB";
 /// The checksum covers the bytes from 8 to here.
 const LEN: usize = 256;
-/// What every data directory of Apache Kafka holds.
+/// Identifies an Apache Kafka data directory.
 const KAFKAS: &str = "meta.properties";
 
-/// What the superblock says.
+/// The fields of the superblock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Contents {
     /// The block size in bytes, for the life of the directory.
     pub block: u32,
-    /// One more with every write of the pair.
+    /// Incremented by each write.
     pub generation: u64,
-    /// One more with every start.
+    /// Incremented by each start.
     pub incarnation: u64,
-    /// One more with every change of the number of shards.
+    /// Incremented by each change of the shard count.
     pub layout_generation: u64,
     /// The number of shards.
     pub shards: u32,
@@ -59,23 +55,22 @@ pub struct Contents {
     pub metadata_file_len: u64,
     /// The cluster that the directory belongs to.
     pub cluster_id: [u8; 16],
-    /// The directory itself.
+    /// Unique id of this directory.
     pub directory_id: [u8; 16],
-    /// Whether the last stop was clean.
+    /// Whether the last shutdown was clean.
     pub clean: bool,
-    /// How many journal files each shard has at least: each number below it has one. Without it nothing would tell that the only
-    /// file that was begun is gone.
+    /// Minimum number of journal files per shard. Detects the loss of the only file that has a header.
     pub journal_files: u32,
-    /// How many files of the metadata log there are at least.
+    /// Minimum number of metadata journal files.
     pub metadata_files: u32,
-    /// The last incarnation that was stopped cleanly, with a checkpoint of every shard; 0 when that is not known.
+    /// Last incarnation that shut down cleanly, checkpointing every shard; 0 if unknown.
     pub clean_incarnation: u64,
 }
 
-/// What is decided when a data directory is created.
+/// Parameters of a new data directory.
 #[derive(Clone, Copy, Debug)]
 pub struct NewDirectory {
-    /// The node that it will belong to.
+    /// The owning node.
     pub node_id: i32,
     /// The number of shards.
     pub shards: u32,
@@ -83,118 +78,55 @@ pub struct NewDirectory {
     pub journal_file_len: u64,
     /// The length of each file of the metadata log in bytes.
     pub metadata_file_len: u64,
-    /// The cluster that it will belong to.
+    /// The owning cluster.
     pub cluster_id: [u8; 16],
-    /// A random id of its own.
+    /// A random directory id.
     pub directory_id: [u8; 16],
 }
 
-/// Why a data directory is refused.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// An unusable data directory.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum SuperblockError {
-    /// A step failed.
-    Io(IoError),
-    /// A copy is intact and of another version.
-    Version {
-        /// The copy.
-        path: &'static str,
-        /// The version in it.
-        found: u16,
-    },
-    /// Neither copy is intact.
+    #[error("superblock: {0}")]
+    Io(#[from] IoError),
+    #[error("{path}: {}; use the Corelog version that wrote it, or a later one", DecodeError::Version(*.found))]
+    Version { path: &'static str, found: u16 },
+    #[error("neither {} nor {} is valid; restore one from a backup or use another data directory", PATHS[0], PATHS[1])]
     Damaged,
-    /// There is no superblock beside other files of a data directory.
-    Missing {
-        /// What was found.
-        beside: String,
-    },
-    /// It is a data directory of Apache Kafka.
+    #[error("found '{beside}' but no superblock; restore {} or use another data directory", PATHS[0])]
+    Missing { beside: String },
+    #[error("this is an Apache Kafka data directory, and using it would break Kafka; choose another --data-dir")]
     Kafka,
-    /// The directory belongs to another node.
-    NodeId {
-        /// The node in the superblock.
-        found: i32,
-        /// The node that was configured.
-        configured: i32,
-    },
-    /// The file system demands larger blocks than the directory was made with.
-    Block {
-        /// The directory's block size in bytes.
-        found: u32,
-        /// What the file system demands, in bytes.
-        demanded: usize,
-    },
-}
-
-impl fmt::Display for SuperblockError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Io(error) => write!(f, "the superblock: {} (errno {})", error.what, error.errno),
-            Self::Version { path, found } => write!(
-                f,
-                "{path} has format version {found}, this program knows versions up to {VERSION}: use the program that wrote \
-                 the data directory, or a later one"
-            ),
-            Self::Damaged => write!(
-                f,
-                "neither {} nor {} is intact: put one of them back from a copy, or use another data directory",
-                PATHS[0], PATHS[1]
-            ),
-            Self::Missing { beside } => write!(
-                f,
-                "there is '{beside}' but no superblock: this is not a whole data directory; put {} back, or use \
-                 another directory",
-                PATHS[0]
-            ),
-            Self::Kafka => f.write_str(
-                "this is a data directory of Apache Kafka, which would not start again with files of ours in it: name another \
-                 directory (--data-dir)",
-            ),
-            Self::NodeId { found, configured } => write!(
-                f,
-                "the data directory belongs to node {found}, node.id is {configured}: set node.id={found}, or use \
-                 another data directory"
-            ),
-            Self::Block { found, demanded } => write!(
-                f,
-                "the data directory was made with blocks of {found} bytes, this file system demands {demanded}: keep \
-                 it on a file system that allows blocks of {found}"
-            ),
-        }
-    }
-}
-
-impl core::error::Error for SuperblockError {}
-
-impl From<IoError> for SuperblockError {
-    fn from(error: IoError) -> Self {
-        Self::Io(error)
-    }
+    #[error("data directory belongs to node {found}, not {configured}; set node.id={found} or use another directory")]
+    NodeId { found: i32, configured: i32 },
+    #[error("data directory needs a file system that supports {found}-byte blocks; this one requires {required}")]
+    Block { found: u32, required: usize },
 }
 
 /// The superblock of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Superblock {
     contents: Contents,
-    /// The index of the copy that is written first: the one that is bad or older.
+    /// Index of the invalid or older copy, which is written first.
     first: usize,
-    /// Which copy was not intact, in words for the log.
+    /// Warning to log if one copy was invalid.
     pub repaired: Option<String>,
 }
 
 impl Superblock {
-    /// Reads the superblock; `None` in a directory that holds nothing of ours. Writes nothing.
+    /// Reads the superblock. Returns `None` if the directory has no Corelog data.
     pub fn read(disk: &mut dyn Disk, ids: &mut Ids) -> Result<Option<Self>, SuperblockError> {
         let mut copies = Vec::new();
         for path in PATHS {
             let bytes = read_copy(disk, ids, path)?;
             let copy = match bytes.as_deref().map(Contents::decode) {
                 None => Copy::Absent,
-                // A creation that was cut leaves a file without content.
+                // Left by an interrupted creation.
                 Some(_) if bytes.as_deref().is_some_and(is_blank) => Copy::Absent,
                 Some(Ok(contents)) => Copy::Good(contents),
-                Some(Err(Bad::Version(found))) => return Err(SuperblockError::Version { path, found }),
-                Some(Err(Bad::Torn)) => Copy::Bad,
+                Some(Err(DecodeError::Version(found))) => return Err(SuperblockError::Version { path, found }),
+                Some(Err(DecodeError::Corrupt)) => Copy::Bad,
             };
             copies.push(copy);
         }
@@ -213,7 +145,7 @@ impl Superblock {
                 if names.iter().any(|name| name == KAFKAS) {
                     return Err(SuperblockError::Kafka);
                 }
-                // A file system may have been mounted for the topics, and nothing is in it yet.
+                // An empty topics directory may just be a mount point.
                 let has_topics = disk.list(TOPICS)?.iter().any(|entry| segment::is_folder(&entry.name));
                 let used = |name: &String| match name.as_str() {
                     TOPICS => has_topics,
@@ -225,12 +157,12 @@ impl Superblock {
                 };
             }
         };
-        let demanded = disk.block_size();
-        if !(contents.block as usize).is_multiple_of(demanded) {
-            return Err(SuperblockError::Block { found: contents.block, demanded });
+        let required = disk.block_size();
+        if !(contents.block as usize).is_multiple_of(required) {
+            return Err(SuperblockError::Block { found: contents.block, required });
         }
         let bad = good(&copies[first]).is_none();
-        let repaired = bad.then(|| format!("{} was not intact; the other copy counts", PATHS[first]));
+        let repaired = bad.then(|| format!("{} is missing or corrupt; using the other copy", PATHS[first]));
         Ok(Some(Self { contents, first, repaired }))
     }
 
@@ -257,24 +189,24 @@ impl Superblock {
         Ok(this)
     }
 
-    /// What it says.
+    /// Returns the superblock's fields.
     pub fn contents(&self) -> &Contents {
         &self.contents
     }
 
-    /// The mark of this directory in every journal header (see [`crate::storage::journal::Geometry::directory`]).
+    /// Returns the value for [`crate::storage::journal::Geometry::directory`].
     pub fn directory_mark(&self) -> u64 {
         let [a, b, c, d, e, f, g, h, ..] = self.contents.directory_id;
         u64::from_le_bytes([a, b, c, d, e, f, g, h])
     }
 
-    /// Refuses a directory that belongs to another node.
+    /// Rejects a directory that belongs to another node.
     pub fn check_node_id(&self, configured: i32) -> Result<(), SuperblockError> {
         let found = self.contents.node_id;
         if found == configured { Ok(()) } else { Err(SuperblockError::NodeId { found, configured }) }
     }
 
-    /// Begins the next incarnation, on stable storage when this returns. Says whether the last stop was clean.
+    /// Durably starts the next incarnation. Returns whether the last shutdown was clean.
     pub fn begin_incarnation(&mut self, disk: &mut dyn Disk, ids: &mut Ids) -> Result<bool, SuperblockError> {
         let was_clean = self.contents.clean;
         self.contents.incarnation += 1;
@@ -283,8 +215,7 @@ impl Superblock {
         Ok(was_clean)
     }
 
-    /// Notes how many files the journals have, on stable storage when this returns; before anything in them is
-    /// acknowledged. Writes only what is new.
+    /// Durably records the journals' file counts if they changed. Call before acknowledging any write.
     pub fn note_files(
         &mut self,
         disk: &mut dyn Disk,
@@ -300,24 +231,23 @@ impl Superblock {
         self.write(disk, ids)
     }
 
-    /// Lays the directory out for another number of shards, on stable storage when this returns: from then on the folders of
-    /// the next layout generation count, and no others.
+    /// Durably switches to the next layout generation, with `shards` shards.
     pub fn change_layout(&mut self, disk: &mut dyn Disk, ids: &mut Ids, shards: u32) -> Result<(), SuperblockError> {
         self.contents.layout_generation += 1;
         self.contents.shards = shards;
-        // Nothing was noted of their journals yet.
+        // The new shards have no journals yet.
         self.contents.journal_files = 0;
         self.write(disk, ids)
     }
 
-    /// The steps that record a clean stop; run them as one chain after everything else is on stable storage.
+    /// Returns the steps that record a clean shutdown. Run them in order, after everything else is durable.
     pub fn mark_clean(&mut self, ids: &mut Ids) -> Vec<Step> {
         self.contents.clean = true;
         self.contents.clean_incarnation = self.contents.incarnation;
         self.next_write(ids)
     }
 
-    /// Shards may be older than the last clean stop from now on, to which the operator agreed.
+    /// Disables the stale shard check after the operator has accepted a stale shard.
     pub fn forget_clean_stop(&mut self, disk: &mut dyn Disk, ids: &mut Ids) -> Result<(), SuperblockError> {
         self.contents.clean_incarnation = 0;
         self.write(disk, ids)
@@ -347,7 +277,7 @@ impl Superblock {
             steps.push(Step::Close { file });
             steps.push(Step::SyncDir { path: String::new() });
         }
-        // Both are alike now; which is first no longer matters.
+        // Both copies are now identical.
         self.first = 0;
         steps
     }
@@ -360,8 +290,13 @@ enum Copy {
     Good(Contents),
 }
 
-enum Bad {
-    Torn,
+/// An invalid superblock copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum DecodeError {
+    #[error("bad magic number or checksum")]
+    Corrupt,
+    #[error("unsupported format version {0} (expected at most version {VERSION})")]
     Version(u16),
 }
 
@@ -369,7 +304,7 @@ fn is_blank(bytes: &[u8]) -> bool {
     bytes.iter().all(|&byte| byte == 0)
 }
 
-/// The first bytes of a copy, `None` when there is no such file.
+/// Reads the first block of a copy, or returns `None` if the file does not exist.
 fn read_copy(disk: &mut dyn Disk, ids: &mut Ids, path: &str) -> Result<Option<Vec<u8>>, SuperblockError> {
     let file = ids.file();
     match disk.run(Step::Open { file, path: path.to_string(), mode: OpenMode::READ }) {
@@ -380,7 +315,7 @@ fn read_copy(disk: &mut dyn Disk, ids: &mut Ids, path: &str) -> Result<Option<Ve
     disk.run(Step::Close { file })?;
     match read {
         Ok(bytes) => Ok(Some(bytes.to_vec())),
-        // The other copy may be readable; this one is as good as torn.
+        // Treat it as corrupt; the other copy may be readable.
         Err(error) if error.errno == crate::io::EIO => Ok(Some(vec![0xff; LEN])),
         Err(error) => Err(error.into()),
     }
@@ -414,21 +349,21 @@ impl Contents {
         bytes
     }
 
-    fn decode(bytes: &[u8]) -> Result<Self, Bad> {
-        let Some(bytes) = bytes.get(..LEN) else { return Err(Bad::Torn) };
+    fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let Some(bytes) = bytes.get(..LEN) else { return Err(DecodeError::Corrupt) };
         if bytes[..4] != MAGIC || crc32c::crc32c(&bytes[8..]) != u32::from_le_bytes(at(bytes, 4)) {
-            return Err(Bad::Torn);
+            return Err(DecodeError::Corrupt);
         }
         let version = u16::from_le_bytes(at(bytes, 8));
         if !(VERSION_ALONE..=VERSION).contains(&version) {
-            return Err(Bad::Version(version));
+            return Err(DecodeError::Version(version));
         }
         let block = u32::from_le_bytes(at(bytes, 12));
         if !block.is_power_of_two() || (block as usize) < BLOCK_MIN {
-            return Err(Bad::Torn);
+            return Err(DecodeError::Corrupt);
         }
         if [16, 24, 32].into_iter().any(|offset| u64::from_le_bytes(at(bytes, offset)) > COUNT_MAX) {
-            return Err(Bad::Torn);
+            return Err(DecodeError::Corrupt);
         }
         Ok(Self {
             block,
@@ -449,12 +384,9 @@ impl Contents {
     }
 }
 
-/// What a superblock's bytes say, for people; an error, in words, when they are not intact.
-pub fn inspect(bytes: &[u8]) -> Result<Contents, String> {
-    Contents::decode(bytes).map_err(|bad| match bad {
-        Bad::Torn => String::from("CORRUPT: magic number or checksum do not match"),
-        Bad::Version(found) => format!("it has format version {found}, this program knows versions up to {VERSION}"),
-    })
+/// Decodes one superblock copy, for `corelog dump`.
+pub fn inspect(bytes: &[u8]) -> Result<Contents, DecodeError> {
+    Contents::decode(bytes)
 }
 
 fn put<const N: usize>(bytes: &mut [u8], offset: usize, value: [u8; N]) {
@@ -489,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn contents_come_back_and_every_flipped_bit_is_noticed() {
+    fn round_trips_and_detects_bit_flips() {
         let bytes = contents().encode();
         assert_eq!(inspect(&bytes), Ok(contents()));
         for bit in 0..LEN * 8 {
@@ -500,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_knows_one_shard_is_kept_from_several() {
+    fn version_depends_on_shard_layout() {
         let alone = Contents { shards: 1, layout_generation: 0, ..contents() };
         assert_eq!((alone.encode()[8], inspect(&alone.encode())), (1, Ok(alone)));
         for other in [Contents { shards: 2, ..alone }, Contents { layout_generation: 1, ..alone }] {
@@ -509,11 +441,11 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_named() {
+    fn rejects_unsupported_version() {
         let mut bytes = contents().encode();
         bytes[8] = 3;
         let crc = crc32c::crc32c(&bytes[8..]);
         put(&mut bytes, 4, crc.to_le_bytes());
-        assert_eq!(inspect(&bytes).unwrap_err(), "it has format version 3, this program knows versions up to 2");
+        assert_eq!(inspect(&bytes), Err(DecodeError::Version(3)));
     }
 }

@@ -220,7 +220,7 @@ fn a_file_from_elsewhere_is_refused_with_a_cure() {
     };
     assert!(refused(&|geometry| geometry.directory += 1).contains("another data directory"));
     assert!(refused(&|geometry| geometry.shard = 1).contains("remove it"));
-    assert!(refused(&|geometry| geometry.file_len *= 2).contains("the superblock says 65536"));
+    assert!(refused(&|geometry| geometry.file_len *= 2).contains("the superblock specifies 65536"));
     let mut disk = world.disk.restart(0);
     disk.damage("shard-0/journal-0000", |bytes| {
         bytes[8] = 3;
@@ -228,8 +228,8 @@ fn a_file_from_elsewhere_is_refused_with_a_cure() {
         bytes[4..8].copy_from_slice(&crc.to_le_bytes());
     });
     let files = Files::open(&mut disk, geometry(), &mut Ids::new()).unwrap();
-    let words = files.scan(&mut disk, 1, &mut |_| ()).unwrap_err().to_string();
-    assert!(words.contains("version 3") && words.contains("version 2"), "{words}");
+    let reason = files.scan(&mut disk, 1, &mut |_| ()).unwrap_err().to_string();
+    assert!(reason.contains("version 3") && reason.contains("version 2"), "{reason}");
 }
 
 #[test]
@@ -238,10 +238,10 @@ fn an_incarnation_is_never_taken_twice() {
     let mut disk = world.disk.restart(0);
     let scanned = scan(&mut disk, 1).unwrap();
     let mut ids = scanned.ids;
-    let Err(OpenError::Foreign { words, .. }) = Journal::start(&mut disk, scanned.recovered, 1, &mut ids) else {
+    let Err(OpenError::Foreign { reason, .. }) = Journal::start(&mut disk, scanned.recovered, 1, &mut ids) else {
         panic!("incarnation 1 was begun before");
     };
-    assert!(words.contains("older copy"), "{words}");
+    assert!(reason.contains("superblock is older"), "{reason}");
 }
 
 #[test]
@@ -276,7 +276,7 @@ fn a_full_disk_stops_the_growth_and_nothing_else() {
                 match action {
                     corelog_shard::io::Action::Io { op, steps } => disk.submit(op, steps),
                     corelog_shard::io::Action::Log { message, .. } => {
-                        assert!(message.contains("goes on with 2 files"), "{message}");
+                        assert!(message.contains("continuing with 2 files"), "{message}");
                         warnings += 1;
                     }
                     other => panic!("{other:?}"),

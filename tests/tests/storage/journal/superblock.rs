@@ -78,7 +78,7 @@ fn one_bad_copy_is_repaired_and_two_are_refused() {
         disk.damage(PATHS[1], |bytes| bytes.truncate(100));
         let error = start(&mut disk.restart(0), &mut Ids::new()).unwrap_err();
         assert_eq!(error, SuperblockError::Damaged);
-        assert!(error.to_string().contains("put one of them back"));
+        assert!(error.to_string().contains("restore one from a backup"));
     }
 }
 
@@ -110,7 +110,7 @@ fn what_does_not_belong_together_is_refused() {
         larger.replace(path, &bytes);
     }
     let error = Superblock::read(&mut larger, &mut Ids::new()).unwrap_err();
-    assert_eq!(error, SuperblockError::Block { found: 4096, demanded: 8192 });
+    assert_eq!(error, SuperblockError::Block { found: 4096, required: 8192 });
 }
 
 #[test]

@@ -386,7 +386,7 @@ fn rot_in_the_journals_is_named_or_does_no_harm() {
                 match outcome {
                     None => harmless += 1,
                     Some(message) => {
-                        assert!(message.contains("damaged") || message.contains("missing"), "{path}: {message}");
+                        assert!(message.contains("corrupt") || message.contains("missing"), "{path}: {message}");
                         refused += 1;
                     }
                 }

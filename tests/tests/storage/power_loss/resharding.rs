@@ -144,7 +144,7 @@ fn without_space_the_number_of_shards_stays_as_it_is() {
             panic!("{on:?} {path}: the start did not notice")
         };
         assert_eq!(error.kind, StartErrorKind::Refused);
-        for part in ["no space to lay the data directory out for 3 shards instead of 2", path, "--cores 2"] {
+        for part in ["no space to convert the data directory to 3 shards instead of 2", path, "--cores 2"] {
             assert!(error.message.contains(part), "{}", error.message);
         }
         check_shard_folders(&full, 2);
@@ -162,7 +162,7 @@ fn without_space_the_number_of_shards_stays_as_it_is() {
 fn a_new_layout_does_without_one_of_its_first_checkpoints_and_not_without_both() {
     let (disk, mut ledger) = quiet(2, (1, 2));
     let (node, report) = Node::start_with(disk, &ledger.config, ledger.now, false, 2).map_err(|(_, e)| e).unwrap();
-    let told = |(_, line): &(_, String)| line.contains("laid out anew for 2 shards instead of 1, with ");
+    let told = |(_, line): &(_, String)| line.contains("converted to 2 shards instead of 1, with ");
     assert!(report.lines.iter().any(told), "{:?}", report.lines);
     let disk = node.disk.kill(1);
     let copies = ["shard-1.1/checkpoint-a", "shard-1.1/checkpoint-b"];

@@ -1,17 +1,15 @@
-//! One classic consumer group: its members, its state, its rebalances (KIP-62, 345, 394, 559, 800, 814).
+//! Classic group protocol state machine (KIP-62, 345, 394, 559, 800, 814).
 //!
-//! Pure: it knows neither a log nor connections. `T` stands for whoever waits for an answer.
+//! The group performs no I/O and returns [`Effect`]s. `T` identifies a request awaiting its response.
 //!
 //! Invariants:
-//! - Who waits is answered exactly once, and at the latest by a timer: a JoinGroup waits while the group is
-//!   PreparingRebalance, which ends by itself, or for its static member to be stored; a SyncGroup waits while it is
-//!   CompletingRebalance, which the leader or the sync timeout ends.
-//! - A generation begins with every JoinGroup answered, one of the answered being the leader, and its assignment
-//!   reaches nobody before it is stored.
-//! - An assignment is given to members of its own generation only: whatever begins a rebalance takes back an
-//!   assignment that is not stored yet.
-//! - There are members unless the group is Empty, Dead, or about to become Empty.
-//! - A request costs O(log n) of the members; the end of a phase of a rebalance O(n), times the assignors of a member.
+//! - Every request gets exactly one response. JoinGroup waits only in PreparingRebalance or while a static member's new
+//!   id is persisted; SyncGroup waits only in CompletingRebalance. Both states time out.
+//! - A generation starts by responding to all pending joins, including the leader's.
+//! - An assignment is persisted before it is sent, and only to members of its generation. A rebalance discards an
+//!   assignment that is not yet durable.
+//! - The group has members unless it is Empty, Dead or about to become Empty.
+//! - A request costs O(log n) in the number of members; completing a rebalance phase costs O(n) per protocol.
 
 mod effects;
 mod join;
@@ -43,26 +41,26 @@ pub(crate) use stored::{StoredGroup, StoredMember};
 
 use crate::types::Now;
 
-/// The id of a member, given to it by the group.
+/// A member id, assigned by the coordinator.
 pub(crate) type MemberId = Arc<str>;
 
-/// Where a group stands.
+/// State of a classic group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum GroupState {
-    /// It has no members, but may have offsets.
+    /// No members, but possibly offsets.
     Empty,
-    /// It waits for its members to join the next generation.
+    /// Waiting for members to join the next generation.
     PreparingRebalance,
-    /// It waits for the leader's assignment.
+    /// Waiting for the leader's assignment.
     CompletingRebalance,
     /// Every member can fetch its assignment.
     Stable,
-    /// It is gone.
+    /// Deleted or unloaded.
     Dead,
 }
 
 impl GroupState {
-    /// Kafka's name, as DescribeGroups and ListGroups give it. Filters compare it without regard to case.
+    /// Returns the name used in DescribeGroups and ListGroups.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Empty => "Empty",
@@ -74,51 +72,44 @@ impl GroupState {
     }
 }
 
-/// From when on the retention of a group's offsets counts.
+/// Start of the retention period of a group's offsets (KIP-211).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OffsetExpiry {
-    /// Since this time (milliseconds since the Unix epoch), when the group became empty.
+    /// The time at which the group became empty, in Unix milliseconds.
     SinceEmpty(i64),
-    /// Since each offset's commit, for topics to which the group is not subscribed.
+    /// Each offset's commit time. Subscribed topics are exempt.
     SinceCommit,
-    /// None expires now.
+    /// Offsets do not expire in the current state.
     Never,
 }
 
-/// A group as DescribeGroups shows it.
+/// A group in a DescribeGroups response.
 #[derive(Clone, Debug)]
 pub(crate) struct Described<'a> {
-    /// Its state.
     pub(crate) state: GroupState,
-    /// The kind of group.
     pub(crate) protocol_type: Option<&'a str>,
-    /// The assignor chosen, while it is Stable.
+    /// The selected protocol; `None` unless the group is Stable.
     pub(crate) protocol_name: Option<&'a str>,
-    /// The members, by their ids.
+    /// Sorted by member id.
     pub(crate) members: Vec<DescribedMember<'a>>,
 }
 
-/// A member as DescribeGroups shows it.
+/// A member in a DescribeGroups response.
 #[derive(Clone, Debug)]
 pub(crate) struct DescribedMember<'a> {
-    /// The member's id.
     pub(crate) member_id: &'a str,
-    /// Its instance id, if it is static.
     pub(crate) instance_id: Option<&'a str>,
-    /// The client id with which it joined.
     pub(crate) client_id: &'a str,
-    /// The address from which it joined.
     pub(crate) client_host: &'a str,
-    /// Its metadata for the assignor chosen; empty unless the group is Stable.
+    /// Metadata for the selected protocol; empty unless the group is Stable.
     pub(crate) metadata: Bytes,
-    /// Its assignment.
     pub(crate) assignment: Bytes,
 }
 
-/// The kind of groups of consumers, whose metadata names topics.
+/// The protocol type whose member metadata is a topic subscription.
 const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 
-/// What a group takes besides its name, which is kept twice, and its members, about.
+/// Estimated fixed memory per group.
 const GROUP_BYTES: usize = 1_024;
 
 /// A classic group.
@@ -126,7 +117,7 @@ const GROUP_BYTES: usize = 1_024;
 pub(crate) struct Group<T> {
     id: String,
     state: GroupState,
-    /// Unknown if it was stored by a Kafka before 2.1.
+    /// `None` for records written by Kafka before 2.1.
     state_since_ms: Option<i64>,
     generation: i32,
     protocol_type: Option<Arc<str>>,
@@ -134,16 +125,16 @@ pub(crate) struct Group<T> {
     leader: Option<MemberId>,
     members: Members<T>,
     subscribed_topics: Option<BTreeSet<String>>,
-    /// Bytes of the assignments that were given last.
+    /// Total size of the latest assignment.
     assigned_bytes: usize,
-    /// While it is PreparingRebalance.
+    /// Set in PreparingRebalance.
     join_phase: Option<JoinPhase>,
-    /// When members that have not asked for their assignment are given up.
+    /// Members that have not sent SyncGroup by this time are removed.
     sync_ends_us: Option<u64>,
     last_ticket: PersistTicket,
-    /// The assignment of this generation is being stored.
+    /// In-flight write of this generation's assignment.
     assigning: Option<PersistTicket>,
-    /// Static members with new ids are being stored, and those that are stored next.
+    /// In-flight write of `replacements`. Later ones queue in `next_replacements`.
     replacing: Option<PersistTicket>,
     replacements: Vec<Replacement>,
     next_replacements: Vec<Replacement>,
@@ -173,9 +164,8 @@ impl<T> Group<T> {
         }
     }
 
-    /// A group as it was stored last. Its members get a fresh session; a group that has more members than are allowed
-    /// now begins to rebalance, so that they can commit before some are turned away. Ask for
-    /// [`Self::next_deadline_us`] afterwards.
+    /// Restores a persisted group and starts new sessions for its members. An oversized group begins a rebalance, so
+    /// that members can commit before being evicted. Check [`Self::next_deadline_us`] afterwards.
     pub(crate) fn restore(now: Now, settings: &GroupSettings, id: String, stored: StoredGroup) -> Self {
         let mut group = Self::new(now, id);
         group.state_since_ms = stored.current_state_timestamp_ms;
@@ -194,12 +184,12 @@ impl<T> Group<T> {
         }
         group.subscribed_topics = group.read_subscriptions();
         if group.members.len() > settings.max_size {
-            group.prepare_rebalance(now, format_args!("it has more members than are allowed"), &mut Vec::new());
+            group.prepare_rebalance(now, format_args!("group exceeds group.max.size"), &mut Vec::new());
         }
         group
     }
 
-    /// Of records that contradict each other, the later one holds.
+    /// If member or instance ids are duplicated, the last member wins.
     fn restore_member(&mut self, now: Now, protocol: &Arc<str>, stored: StoredMember) {
         let same_instance = stored.instance_id.as_deref().and_then(|instance_id| self.members.static_id(instance_id));
         for id in [Some(stored.member_id.clone()), same_instance.cloned()].into_iter().flatten() {
@@ -220,7 +210,7 @@ impl<T> Group<T> {
         self.members.get_mut(&stored.member_id).expect("just added").is_unheard = true;
     }
 
-    /// DeleteGroups: the group is Dead, or why not. The caller writes the tombstone and forgets it.
+    /// Marks an empty group Dead. The caller writes the tombstone and removes the group.
     pub(crate) fn delete(&mut self) -> Result<(), ErrorCode> {
         match self.state {
             GroupState::Empty => {
@@ -232,7 +222,7 @@ impl<T> Group<T> {
         }
     }
 
-    /// The coordinator moves or the broker stops: the group is Dead, whoever waits is answered with the error.
+    /// Marks the group Dead and fails all waiting requests with `error`.
     pub(crate) fn shut_down(&mut self, error: ErrorCode, out: &mut Vec<Effect<T>>) {
         for (id, waiter) in self.members.take_all_joining() {
             out.push(Effect::Join { waiter, answer: JoinAnswer::refused(error, &id) });
@@ -243,56 +233,53 @@ impl<T> Group<T> {
         self.die();
     }
 
-    /// When [`Self::expire`] has to be called next, on the monotonic clock. It may be earlier than anything happens,
-    /// and moves only with calls that take `&mut self`.
+    /// Returns the monotonic deadline for [`Self::expire`]. It may be early.
     pub(crate) fn next_deadline_us(&self) -> Option<u64> {
         let join_ends_us = self.join_phase.as_ref().map(|phase| phase.ends_us);
         [join_ends_us, self.sync_ends_us, self.members.next_timer_us()].into_iter().flatten().min()
     }
 
-    /// Its state.
     pub(crate) fn state(&self) -> GroupState {
         self.state
     }
 
-    /// The kind of group; none as long as nobody has joined.
+    /// Returns `None` until a member has joined.
     pub(crate) fn protocol_type(&self) -> Option<&str> {
         self.protocol_type.as_deref()
     }
 
-    /// The assignor of the generation.
+    /// Returns the protocol (assignor) selected for this generation.
     pub(crate) fn protocol_name(&self) -> Option<&str> {
         self.protocol_name.as_deref()
     }
 
-    /// How many members it has; those that were told an id but have not joined with it are none.
+    /// Returns the number of members, excluding pending ones.
     pub(crate) fn size(&self) -> usize {
         self.members.len()
     }
 
-    /// The memory that it takes without its members, about.
+    /// Returns the estimated bytes used, excluding members. The id is stored twice.
     pub(crate) fn memory(&self) -> usize {
         GROUP_BYTES + 2 * self.id.len()
     }
 
-    /// The memory that its members take with their assignments, about.
+    /// Returns the estimated bytes used by members and assignments.
     pub(crate) fn members_memory(&self) -> usize {
         self.members.memory() + self.assigned_bytes
     }
 
-    /// The memory that a member takes with what it has said of itself, about: nothing if it has not joined yet.
+    /// Returns the estimated size of a member's profile, or 0 for an unknown member.
     pub(crate) fn member_memory(&self, member_id: &str, instance_id: Option<&str>) -> usize {
         let of_instance = || instance_id.and_then(|instance_id| self.members.static_id(instance_id));
         let member = self.members.get(member_id).or_else(|| self.members.get(of_instance()?));
         member.map_or(0, |member| member.profile.memory())
     }
 
-    /// Whether it is Empty and nobody is about to join: without offsets there is nothing to keep of it.
+    /// Returns whether the group is Empty and has no pending members.
     pub(crate) fn is_empty_and_idle(&self) -> bool {
         self.state == GroupState::Empty && self.members.pending_len() == 0
     }
 
-    /// Everything, for DescribeGroups.
     pub(crate) fn describe(&self) -> Described<'_> {
         let protocol_name = self.protocol_name.as_deref().filter(|_| self.state == GroupState::Stable);
         let members = self.members.iter().map(|(id, member)| DescribedMember {
@@ -311,8 +298,7 @@ impl<T> Group<T> {
         }
     }
 
-    /// Whether OffsetDelete is possible at all; in a group of consumers, not for topics to which it
-    /// [`Self::is_subscribed_to`] (`GROUP_SUBSCRIBED_TO_TOPIC`).
+    /// Checks that the group's state allows OffsetDelete. The caller also checks [`Self::is_subscribed_to`].
     pub(crate) fn check_offset_delete(&self) -> Result<(), ErrorCode> {
         match self.state {
             GroupState::Dead => Err(ErrorCode::GROUP_ID_NOT_FOUND),
@@ -322,7 +308,7 @@ impl<T> Group<T> {
         }
     }
 
-    /// Whether offsets of the topic are in use. A group of consumers whose subscriptions cannot be read uses all.
+    /// A consumer group with unparsable subscriptions counts as subscribed to every topic.
     pub(crate) fn is_subscribed_to(&self, topic: &str) -> bool {
         match &self.subscribed_topics {
             Some(topics) => topics.contains(topic),
@@ -330,7 +316,6 @@ impl<T> Group<T> {
         }
     }
 
-    /// From when on the retention of its offsets counts.
     pub(crate) fn offset_expiry(&self) -> OffsetExpiry {
         match (self.state, self.state_since_ms) {
             _ if self.protocol_type.is_none() => OffsetExpiry::SinceCommit,
@@ -349,7 +334,7 @@ impl<T> Group<T> {
         self.leader.as_deref() == Some(id)
     }
 
-    /// The topics of a generation that begins, or of a group that was stored.
+    /// Returns the union of the members' subscriptions, if known.
     fn read_subscriptions(&self) -> Option<BTreeSet<String>> {
         match self.protocol_name() {
             _ if !self.is_of_consumers() => None,
@@ -367,7 +352,7 @@ impl<T> Group<T> {
             Stable => self.state == CompletingRebalance,
             Dead => true,
         };
-        assert!(is_allowed, "a group goes from no {:?} to {state:?}", self.state);
+        assert!(is_allowed, "invalid group state transition from {:?} to {state:?}", self.state);
         self.state = state;
         self.state_since_ms = Some(now.wall_ms);
     }

@@ -1,9 +1,7 @@
-//! What is outdated goes: offsets past their time, groups without members and offsets, offsets of deleted topics.
+//! Expiration of old offsets, empty groups and offsets of deleted topics (KIP-211).
 //!
-//! As in Kafka: the time of an offset runs since the group has no members, or since its commit where the group never had
-//! any or no longer subscribes to the topic. A sweep goes over all groups of the shard, a bounded part of them in a call,
-//! and writes tombstones; what cannot be written now is found again by the next one, and so are offsets of topics that were
-//! deleted just before the broker was killed.
+//! A scan visits all groups of the shard, a bounded number per call, and writes tombstones. The periodic retention scan
+//! also catches anything missed through a failed write or a crash after a topic deletion.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
@@ -12,46 +10,46 @@ use alloc::vec::Vec;
 use corelog_replication::metadata::MetadataImage;
 use corelog_wire::ids::TopicId;
 
+use crate::context::Context;
 use crate::coordinator::Coordinator;
 use crate::coordinator::group::classic::{GroupState, OffsetExpiry};
 use crate::coordinator::offsets::Committed;
 use crate::coordinator::partition::Entry;
 use crate::coordinator::runtime::writes::{Change, ChangeSet};
-use crate::context::Context;
 use crate::limits;
 
-/// See the module's description.
+/// Schedule and progress of expiration scans.
 #[derive(Debug, Default)]
 pub(crate) struct Sweeps {
-    /// When outdated offsets are looked for next.
+    /// Time of the next retention scan.
     due_us: Option<u64>,
-    /// What is under way and what is to follow.
+    /// The running scan, followed by queued ones.
     queue: VecDeque<Sweep>,
-    /// The first of them cannot go on before something else has happened.
+    /// Whether the running scan waits for loading or for log capacity.
     is_held_up: bool,
 }
 
 #[derive(Debug)]
 struct Sweep {
     what: What,
-    /// The last group that was looked at, with its partition.
+    /// Cursor: the last partition and group visited.
     after: Option<(i32, Option<Arc<str>>)>,
 }
 
 #[derive(Debug)]
 enum What {
-    /// Offsets and groups past their time.
+    /// Offsets and groups past their retention time.
     Outdated,
-    /// Offsets of these topics, committed before this time where they do not say for which topic of that name.
+    /// Offsets of these topics. Those without a topic id match if committed by `before_ms`.
     DeletedTopics { topics: DeletedTopics, before_ms: Option<i64> },
 }
 
-/// By their names, which several may have had one after the other.
+/// Topic ids by name. A recreated topic can have several.
 type DeletedTopics = BTreeMap<Arc<str>, Vec<TopicId>>;
 
 impl Sweeps {
     pub(crate) fn topic_deleted(&mut self, name: Arc<str>, id: TopicId) {
-        // Topics that are deleted together are looked for together.
+        // Merge into a scan that has not started.
         match self.queue.back_mut() {
             Some(Sweep { what: What::DeletedTopics { topics, before_ms: None }, .. }) => {
                 topics.entry(name).or_default().push(id);
@@ -69,14 +67,14 @@ impl Sweeps {
 }
 
 impl Coordinator {
-    /// Goes on with what is to be swept.
-    pub(crate) fn sweep(&mut self, cx: &mut Context<'_>) {
+    /// Performs a bounded amount of expiration work.
+    pub(crate) fn expire_offsets(&mut self, cx: &mut Context<'_>) {
         if self.is_stopping {
             self.sweeps = Sweeps::default();
             return;
         }
         if self.groups == 0 && self.loads.is_empty() {
-            // Nothing can be outdated; the next group begins anew.
+            // Nothing can expire. The next group restarts the timer.
             self.sweeps = Sweeps::default();
             return;
         }
@@ -84,51 +82,51 @@ impl Coordinator {
         let due_us = *self.sweeps.due_us.get_or_insert(cx.now.monotonic_us.saturating_add(interval_us));
         if due_us <= cx.now.monotonic_us {
             self.sweeps.due_us = Some(cx.now.monotonic_us.saturating_add(interval_us));
-            if !self.sweeps.queue.iter().any(|sweep| matches!(sweep.what, What::Outdated)) {
+            if !self.sweeps.queue.iter().any(|scan| matches!(scan.what, What::Outdated)) {
                 self.sweeps.queue.push_back(Sweep { what: What::Outdated, after: None });
             }
         }
         let mut left = limits::GROUPS_SWEPT_PER_TURN;
         self.sweeps.is_held_up = false;
         while left > 0 && !self.writes.is_busy() {
-            let Some(mut sweep) = self.sweeps.queue.pop_front() else { break };
-            if let What::DeletedTopics { before_ms, .. } = &mut sweep.what {
+            let Some(mut scan) = self.sweeps.queue.pop_front() else { break };
+            if let What::DeletedTopics { before_ms, .. } = &mut scan.what {
                 before_ms.get_or_insert(cx.now.wall_ms);
             }
-            if self.sweep_on(cx, &mut sweep, &mut left) {
+            if self.sweep_on(cx, &mut scan, &mut left) {
                 continue;
             }
-            self.sweeps.queue.push_front(sweep);
+            self.sweeps.queue.push_front(scan);
         }
         self.sweeps.is_held_up |= self.writes.is_busy();
     }
 
-    /// Whether the sweep has come to its end.
-    fn sweep_on(&mut self, cx: &mut Context<'_>, sweep: &mut Sweep, left: &mut usize) -> bool {
+    /// Returns whether the scan has finished.
+    fn sweep_on(&mut self, cx: &mut Context<'_>, scan: &mut Sweep, left: &mut usize) -> bool {
         while *left > 0 && !self.writes.is_busy() {
             *left -= 1;
-            let (index, name) = match &sweep.after {
+            let (index, name) = match &scan.after {
                 None => (i32::MIN, None),
                 Some((index, name)) => (*index, name.as_deref()),
             };
             let Some((&index, partition)) = self.partitions.range(index..).next() else { return true };
-            let is_same = sweep.after.as_ref().is_some_and(|(at, _)| *at == index);
+            let is_same = scan.after.as_ref().is_some_and(|(at, _)| *at == index);
             if !partition.is_loaded {
-                // Topics that are deleted meanwhile are looked for once it is.
-                if matches!(sweep.what, What::DeletedTopics { .. }) {
+                // A topic deletion must wait for the load; a retention scan can skip the partition.
+                if matches!(scan.what, What::DeletedTopics { .. }) {
                     *left = 0;
                     self.sweeps.is_held_up = true;
                     return false;
                 }
-                sweep.after = Some((index + 1, None));
+                scan.after = Some((index + 1, None));
                 continue;
             }
             let Some(name) = partition.next_after(name.filter(|_| is_same)) else {
-                sweep.after = Some((index + 1, None));
+                scan.after = Some((index + 1, None));
                 continue;
             };
-            self.sweep_group(cx, index, &name, &sweep.what, left);
-            sweep.after = Some((index, Some(name)));
+            self.sweep_group(cx, index, &name, &scan.what, left);
+            scan.after = Some((index, Some(name)));
         }
         false
     }
@@ -144,7 +142,7 @@ impl Coordinator {
                 let mut outdated = outdated(entry, cx.metadata.image(), cx.now.wall_ms, retention_ms);
                 let mut walked = 0;
                 if entry.pending > 0 && !outdated.is_empty() {
-                    // What is just being committed is looked at next time.
+                    // Skip offsets with a pending commit.
                     let all = self.writes.pending(index).inspect(|_| walked += 1);
                     let pending: BTreeSet<_> = all.filter_map(|it| it.offset_of(name)).collect();
                     *left = left.saturating_sub(walked / 16);
@@ -184,14 +182,14 @@ impl Coordinator {
         if set.is_empty() || self.write(cx, index, set, None).is_err() || !is_over {
             return;
         }
-        // From here on nobody can join it or commit for it; it is there again should the tombstone be refused.
+        // Block joins and commits. The group is restored if the tombstone write fails.
         let entry = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(name));
-        let deleted = entry.expect("it was looked at").group.delete();
+        let deleted = entry.expect("checked above").group.delete();
         assert_eq!(deleted, Ok(()), "a group without members can be deleted");
     }
 }
 
-/// The offsets of a group that are past their time, or of a topic that is no more.
+/// Returns the offsets that are past retention or whose topic no longer exists.
 fn outdated(entry: &Entry, image: &MetadataImage, now_ms: i64, retention_ms: i64) -> Vec<(Arc<str>, i32)> {
     let expiry = entry.group.offset_expiry();
     let is_outdated = |it: &Committed| {
@@ -215,7 +213,7 @@ fn outdated(entry: &Entry, image: &MetadataImage, now_ms: i64, retention_ms: i64
     outdated
 }
 
-/// The offsets of a group for topics that are gone.
+/// Collects a group's offsets for deleted topics.
 struct OfDeletedTopics<'a> {
     topics: &'a DeletedTopics,
     before_ms: i64,
@@ -223,7 +221,7 @@ struct OfDeletedTopics<'a> {
 }
 
 impl<'a> OfDeletedTopics<'a> {
-    /// Those that are durable.
+    /// Starts with the durable offsets.
     fn new(entry: &Entry, topics: &'a DeletedTopics, before_ms: i64) -> Self {
         let mut found = Self { topics, before_ms, keys: BTreeSet::new() };
         let of_group = entry.offsets.topics();
@@ -255,8 +253,8 @@ impl<'a> OfDeletedTopics<'a> {
         })
     }
 
-    /// What is on its way counts for what it replaces: a tombstone comes behind it, and must not hit a commit for the next
-    /// topic of that name. Gives how many changes were looked at.
+    /// Accounts for pending changes. Tombstones are appended after them and must not erase a commit for a recreated
+    /// topic. Returns the number of changes visited.
     fn follow<'c>(&mut self, group: &str, pending: impl Iterator<Item = &'c Change>) -> usize {
         let mut count = 0;
         for change in pending {

@@ -1,8 +1,7 @@
-//! Loading: a partition's records are read from its log start to its end, and make its groups.
+//! Coordinator loading: rebuilds groups and offsets by replaying a partition's log.
 //!
-//! Until a partition is loaded, clients are told so and come again. Invariants: one call reads and applies a bounded number
-//! of bytes, and at most [`limits::GROUP_LOADS_MAX`] partitions wait for the disk at a time; the order of the log decides,
-//! whichever codec its batches have; a record that cannot be read is left out and named in the log.
+//! Clients get `COORDINATOR_LOAD_IN_PROGRESS` meanwhile. Each call replays a bounded number of bytes, with at most
+//! [`limits::GROUP_LOADS_MAX`] reads in flight. Malformed records are logged and skipped.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -11,58 +10,55 @@ use alloc::sync::Arc;
 use bytes::Bytes;
 use corelog_wire::record_batch;
 
+use crate::context::Context;
 use crate::coordinator::group::classic::Group;
 use crate::coordinator::partition::Entry;
 use crate::coordinator::records::{self, Said};
 use crate::coordinator::{Coordinator, settings};
-use crate::context::Context;
 use crate::io::{Action, LogLevel};
 use crate::limits;
 use crate::storage::{Fetched, Read, ReadId};
 use corelog_wire::error_code::ErrorCode;
 
-/// How long a partition that cannot be read is left alone, in microseconds.
+/// Delay before retrying a failed read.
 const RETRY_US: u64 = 1_000_000;
 
-/// The most bytes that a compressed batch may unfold to: one of Kafka's own is far smaller.
+/// Decompression limit per batch, far above anything that Kafka writes.
 const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
-/// Partitions that are being loaded, and how far they are.
+/// Progress of the partitions being loaded.
 #[derive(Debug, Default)]
 pub(crate) struct Loads {
     stages: BTreeMap<i32, Stage>,
-    /// Those that can go on.
+    /// Partitions that can make progress.
     ready: VecDeque<i32>,
     reads: BTreeMap<ReadId, i32>,
 }
 
 #[derive(Debug)]
 enum Stage {
-    /// More of the log is to be read.
+    /// Ready for the next read.
     Ready,
-    /// The disk has been asked.
+    /// A disk read is in flight.
     Reading,
-    /// Up to here in the log nothing is visible yet, or it could not be read: it is tried again then.
+    /// Backing off after a read that failed or reached the high watermark.
     Waiting { until_us: u64 },
-    /// Everything is read; groups up to this one have their members back.
+    /// Replay is complete; groups up to and including `after` are restored.
     Restoring { after: Option<Arc<str>> },
 }
 
 impl Loads {
-    /// A partition is to be loaded.
     pub(crate) fn begin(&mut self, index: i32) {
         self.stages.insert(index, Stage::Ready);
         self.ready.push_back(index);
     }
 
-    /// A partition is gone.
     pub(crate) fn forget(&mut self, index: i32) {
         self.stages.remove(&index);
         self.ready.retain(|it| *it != index);
         self.reads.retain(|_, it| *it != index);
     }
 
-    /// Whether everything is loaded.
     pub(crate) fn is_empty(&self) -> bool {
         self.stages.is_empty()
     }
@@ -80,7 +76,7 @@ impl Loads {
 }
 
 impl Coordinator {
-    /// Goes on with loading.
+    /// Performs a bounded amount of loading.
     pub(crate) fn load(&mut self, cx: &mut Context<'_>) {
         if self.loads.is_empty() {
             return;
@@ -107,12 +103,12 @@ impl Coordinator {
         }
     }
 
-    /// Reads on in the log of a partition. Gives how many bytes that brought.
+    /// Replays the next part of a partition's log. Returns the bytes read synchronously.
     fn read_more(&mut self, cx: &mut Context<'_>, index: i32, bytes_max: usize) -> usize {
         let Some(partition) = self.partitions.get_mut(&index) else { return 0 };
         let log = partition.log;
         if !cx.logs.exists(log) {
-            // The next look at the metadata takes it out.
+            // The next metadata refresh unloads it.
             return 0;
         }
         partition.next_offset = partition.next_offset.max(cx.logs.log_start_offset(log));
@@ -128,7 +124,7 @@ impl Coordinator {
                 self.set_stage(index, Stage::Ready);
                 bytes
             }
-            // What is behind it is not durable yet.
+            // The rest of the log is not durable yet.
             Read::Records { .. } | Read::OutOfRange => {
                 let until_us = cx.now.monotonic_us.saturating_add(RETRY_US / 100);
                 self.set_stage(index, Stage::Waiting { until_us });
@@ -146,7 +142,7 @@ impl Coordinator {
         }
     }
 
-    /// A read has ended. False if it is none of these.
+    /// Handles a completed read. Returns whether it belonged to the coordinator.
     pub(crate) fn read_ended(
         &mut self,
         cx: &mut Context<'_>,
@@ -160,17 +156,15 @@ impl Coordinator {
                 self.set_stage(index, Stage::Ready);
             }
             Ok(Fetched::Memory(_)) => self.read_failed(cx, index, ErrorCode::KAFKA_STORAGE_ERROR),
-            Ok(Fetched::InPlace(_)) => unreachable!("it was asked for in memory"),
+            Ok(Fetched::InPlace(_)) => unreachable!("zero-copy was not requested"),
             Err(error) => self.read_failed(cx, index, *error),
         }
         true
     }
 
     fn read_failed(&mut self, cx: &mut Context<'_>, index: i32, error: ErrorCode) {
-        let message = format!(
-            "the groups of {}-{index} cannot be read for now, and clients are told to wait: {error}",
-            crate::coordinator::OFFSETS_TOPIC
-        );
+        let message =
+            format!("failed to load groups from {}-{index}, retrying: {error}", crate::coordinator::OFFSETS_TOPIC);
         cx.actions.push(Action::Log { level: LogLevel::Error, message });
         let until_us = cx.now.monotonic_us.saturating_add(RETRY_US);
         self.set_stage(index, Stage::Waiting { until_us });
@@ -184,7 +178,7 @@ impl Coordinator {
         *before = stage;
     }
 
-    /// Applies what was read.
+    /// Applies record batches to the partition's state.
     fn replay(&mut self, cx: &mut Context<'_>, index: i32, segments: &[Bytes]) {
         let joined;
         let bytes = match segments {
@@ -226,7 +220,7 @@ impl Coordinator {
         }
         if odd > 0 {
             let message =
-                format!("{odd} records or batches of {}-{index} make no sense", crate::coordinator::OFFSETS_TOPIC);
+                format!("skipped {odd} malformed records or batches in {}-{index}", crate::coordinator::OFFSETS_TOPIC);
             cx.actions.push(Action::Log { level: LogLevel::Error, message });
         }
     }
@@ -264,31 +258,31 @@ impl Coordinator {
         }
     }
 
-    /// A group that the log speaks of, whatever the bounds say.
+    /// Returns the group, creating it regardless of limits.
     fn loaded_entry(&mut self, cx: &Context<'_>, index: i32, group: &str) -> &mut Entry {
-        let partition = self.partitions.get_mut(&index).expect("it is being loaded");
+        let partition = self.partitions.get_mut(&index).expect("partition is loading");
         if partition.entry(group).is_none() {
             self.groups += 1;
             let entry = Entry { is_stored: true, ..Entry::new(Group::new(cx.now, group.into())) };
             partition.insert(group.into(), entry);
         }
-        partition.entry_mut(group).expect("it is there now")
+        partition.entry_mut(group).expect("inserted above")
     }
 
-    /// Gives groups their members back, with sessions that begin now.
+    /// Rebuilds groups from their last metadata records and starts their members' sessions.
     fn restore(&mut self, cx: &mut Context<'_>, index: i32, groups_left: &mut usize) {
         let Some(Stage::Restoring { after }) = self.loads.stages.get(&index) else { return };
         let mut after = after.clone();
         let settings = settings(cx.config);
         while *groups_left > 0 {
             *groups_left -= 1;
-            let partition = self.partitions.get_mut(&index).expect("it is being loaded");
+            let partition = self.partitions.get_mut(&index).expect("partition is loading");
             let Some(name) = partition.next_after(after.as_deref()) else {
                 partition.is_loaded = true;
                 self.loads.stages.remove(&index);
                 return;
             };
-            let entry = partition.entry_mut(&name).expect("it was just found");
+            let entry = partition.entry_mut(&name).expect("found above");
             if entry.stored.is_some() {
                 entry.group = entry.remembered(cx.now, &settings, &name);
                 entry.stored.take_if(|stored| !stored.members.is_empty());

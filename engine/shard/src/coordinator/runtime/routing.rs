@@ -1,24 +1,23 @@
-//! Which partition of the topic a group belongs to, and which shard has it.
+//! Maps a group id to its `__consumer_offsets` partition and the owning shard.
 
 use corelog_replication::ids::PartitionIndex;
 use corelog_wire::error_code::ErrorCode;
 
-use crate::coordinator::OFFSETS_TOPIC;
 use crate::context::Context;
+use crate::coordinator::OFFSETS_TOPIC;
 use crate::types::ShardId;
 
-/// Where a group is coordinated.
+/// The location of a group's coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// On this shard, by this partition.
+    /// On this shard, with the partition index.
     Here(i32),
     /// On another shard of this node.
     There(ShardId),
-    /// Not on this node, or nowhere yet: clients look for it again.
+    /// Not on this node. The client must rediscover the coordinator.
     Nowhere(ErrorCode),
 }
 
-/// Where a group is coordinated.
 pub(crate) fn route(cx: &Context<'_>, group: &str) -> Route {
     let nowhere = Route::Nowhere(ErrorCode::NOT_COORDINATOR);
     let Some(topic) = cx.metadata.image().topic_by_name(OFFSETS_TOPIC) else { return nowhere };
@@ -34,15 +33,15 @@ pub(crate) fn route(cx: &Context<'_>, group: &str) -> Route {
     }
 }
 
-/// The partition that a group belongs to, as every broker and tool of Kafka computes it.
+/// Returns the same partition as Kafka does.
 fn partition_of(group: &str, partitions: i32) -> i32 {
-    // Java's absolute value, but for the one number that has none.
+    // Kafka's `Utils.abs` maps `i32::MIN` to 0.
     let hash = java_hash(group);
     let positive = if hash == i32::MIN { 0 } else { hash.abs() };
     positive % partitions.max(1)
 }
 
-/// `String.hashCode` of Java: over UTF-16 units.
+/// Java's `String.hashCode`, computed over UTF-16 code units.
 fn java_hash(text: &str) -> i32 {
     text.encode_utf16().fold(0, |hash: i32, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)))
 }
@@ -52,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_fall_on_kafkas_partitions() {
+    fn partitioning_matches_kafka() {
         for (text, hash) in [
             ("", 0),
             ("a", 97),

@@ -1,10 +1,8 @@
-//! Changes on their way into the log: collected in batches, appended, and durable in the end.
+//! Coordinator write path: batches changes, appends them and tracks them until they are durable.
 //!
-//! What a turn brings for one partition goes into one batch, as far as it fits; a change set is never split. Batches that
-//! the log has no room for wait, within a bound.
-//!
-//! Invariants: change sets reach the log in the order in which they were made, and become durable in that order; each of
-//! them is applied or refused exactly once.
+//! Changes from one iteration are batched per partition; a change set is never split. Batches wait in a bounded queue
+//! while the log has no capacity. A partition's change sets become durable in order, and each is applied or failed
+//! exactly once.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
@@ -17,24 +15,24 @@ use corelog_wire::record_batch::{
     self, BatchBuilder, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, RecordBatch, Validated,
 };
 
+use crate::context::Context;
 use crate::coordinator::group::classic::{PersistTicket, StoredGroup};
 use crate::coordinator::offsets::Committed;
 use crate::coordinator::records::{self, NewRecord};
-use crate::context::Context;
 use crate::limits;
 use crate::storage::{AckPoint, PartitionId};
 use crate::types::RequestId;
 
-/// What one record changes.
+/// The state change that one record represents.
 #[derive(Debug)]
 pub(crate) enum Change {
-    /// An offset was committed, or is gone.
+    /// An offset commit, or a tombstone if `committed` is `None`.
     Offset { group: Arc<str>, topic: Arc<str>, partition: i32, committed: Option<Committed> },
-    /// A group came into being.
+    /// Creation of an empty group.
     Created { group: Arc<str> },
-    /// What a group wanted to have stored.
+    /// A metadata write requested by the group.
     Stored { group: Arc<str>, ticket: PersistTicket },
-    /// A group is gone, with its offsets.
+    /// Deletion of a group and its offsets.
     Gone { group: Arc<str> },
 }
 
@@ -48,7 +46,7 @@ impl Change {
         }
     }
 
-    /// The topic and partition whose offset it changes, if it is one of this group's.
+    /// Returns the topic and partition if this is an offset change of the given group.
     pub(crate) fn offset_of(&self, of: &str) -> Option<(&str, i32)> {
         match self {
             Self::Offset { group, topic, partition, .. } if **group == *of => Some((topic, *partition)),
@@ -57,7 +55,7 @@ impl Change {
     }
 }
 
-/// Changes that happen together or not at all.
+/// Changes that are written atomically.
 #[derive(Debug, Default)]
 pub(crate) struct ChangeSet {
     records: Vec<NewRecord>,
@@ -66,7 +64,7 @@ pub(crate) struct ChangeSet {
 }
 
 impl ChangeSet {
-    /// How much of a batch it takes, at most.
+    /// Returns an upper bound on the encoded size.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -75,7 +73,7 @@ impl ChangeSet {
         self.changes.is_empty()
     }
 
-    /// A commit of an offset, or its end.
+    /// Adds an offset commit or tombstone.
     pub(crate) fn offset(
         &mut self,
         group: &Arc<str>,
@@ -88,7 +86,7 @@ impl ChangeSet {
         Ok(())
     }
 
-    /// A group without members comes into being.
+    /// Adds the record of a new, empty group.
     pub(crate) fn created(&mut self, group: &Arc<str>, now_ms: i64) -> Result<(), EncodeError> {
         let stored = StoredGroup {
             protocol_type: None,
@@ -102,7 +100,7 @@ impl ChangeSet {
         Ok(())
     }
 
-    /// A group as it wants to be stored.
+    /// Adds a group metadata record.
     pub(crate) fn stored(
         &mut self,
         group: &Arc<str>,
@@ -113,7 +111,7 @@ impl ChangeSet {
         Ok(())
     }
 
-    /// The end of a group.
+    /// Adds a group tombstone.
     pub(crate) fn gone(&mut self, group: &Arc<str>) -> Result<(), EncodeError> {
         self.push(records::group(group, None)?, Change::Gone { group: Arc::clone(group) });
         Ok(())
@@ -126,16 +124,15 @@ impl ChangeSet {
     }
 }
 
-/// Who is told when a change set is durable, or that it will not be.
+/// A request waiting for the result of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Waiter {
-    /// The request.
     pub(crate) request: RequestId,
-    /// Which of its entries.
+    /// Index of the item within the request.
     pub(crate) entry: usize,
 }
 
-/// Records for one partition that go into the log together.
+/// A record batch under construction.
 #[derive(Debug)]
 struct Batch {
     builder: BatchBuilder,
@@ -143,7 +140,7 @@ struct Batch {
     waiters: Vec<Waiter>,
 }
 
-/// Changes whose fate is known, or will be.
+/// The changes and waiters of one batch.
 #[derive(Debug)]
 pub(crate) struct Write {
     pub(crate) partition: i32,
@@ -151,7 +148,7 @@ pub(crate) struct Write {
     pub(crate) waiters: Vec<Waiter>,
 }
 
-/// See the module's description.
+/// All writes that are not durable yet.
 #[derive(Debug, Default)]
 pub(crate) struct Writes {
     /// Not in the log yet, by partition, oldest first.
@@ -162,10 +159,7 @@ pub(crate) struct Writes {
 }
 
 impl Writes {
-    /// Takes a change set on; `size_max` is the largest batch that the partition takes.
-    ///
-    /// # Errors
-    /// It is too large, or too much waits already.
+    /// Queues a change set. Fails if it exceeds the batch size limit `size_max` or the queue is full.
     pub(crate) fn add(
         &mut self,
         partition: i32,
@@ -180,7 +174,7 @@ impl Writes {
             alone.uncompressed_size() > size_max
         };
         if set.bytes + record_batch::HEADER_LEN > size_max && is_too_large() {
-            // What Kafka makes of a batch that its log refuses as too large.
+            // Kafka's error for an oversized coordinator batch.
             return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
         }
         if self.unwritten_bytes + set.bytes > limits::UNWRITTEN_GROUP_BYTES_MAX {
@@ -192,7 +186,7 @@ impl Writes {
         if !batches.back_mut().is_some_and(fits) {
             batches.push_back(Batch { builder: BatchBuilder::new(), changes: Vec::new(), waiters: Vec::new() });
         }
-        let batch = batches.back_mut().expect("there is one now");
+        let batch = batches.back_mut().expect("pushed above");
         let before = batch.builder.uncompressed_size();
         set.records.iter().for_each(|record| batch.builder.append(&record.at(now_ms)));
         self.unwritten_bytes += batch.builder.uncompressed_size() - before;
@@ -201,7 +195,7 @@ impl Writes {
         Ok(())
     }
 
-    /// Appends what the log has room for. Gives what the log has refused, with its error.
+    /// Appends batches while the log has capacity. Returns the writes that failed.
     pub(crate) fn flush(
         &mut self,
         cx: &mut Context<'_>,
@@ -218,7 +212,7 @@ impl Writes {
             if !cx.logs.has_room(size) {
                 break;
             }
-            let Batch { builder, changes, waiters } = entry.get_mut().pop_front().expect("it was looked at");
+            let Batch { builder, changes, waiters } = entry.get_mut().pop_front().expect("checked above");
             self.unwritten_bytes -= size - record_batch::HEADER_LEN;
             let write = Write { partition, changes, waiters };
             let log = log_of(partition).filter(|log| cx.logs.exists(*log)).ok_or(ErrorCode::NOT_COORDINATOR);
@@ -230,7 +224,7 @@ impl Writes {
         refused
     }
 
-    /// The oldest write, if it is durable by now.
+    /// Removes and returns the oldest write if it is durable.
     pub(crate) fn next_durable(&mut self, cx: &Context<'_>) -> Option<Write> {
         let (ack, _) = self.in_flight.front()?;
         if !cx.logs.reached(*ack) {
@@ -239,7 +233,7 @@ impl Writes {
         self.in_flight.pop_front().map(|(_, write)| write)
     }
 
-    /// Forgets everything of a partition that is gone.
+    /// Removes and returns all writes of an unloaded partition.
     pub(crate) fn forget(&mut self, partition: i32) -> Vec<Write> {
         let mut forgotten = Vec::new();
         let (gone, kept) =
@@ -261,7 +255,7 @@ impl Writes {
         in_flight.flat_map(|(_, write)| &write.changes).chain(unwritten.flat_map(|batch| &batch.changes))
     }
 
-    /// Tells `waiter` when everything of a partition that is on its way is durable. False if there is nothing.
+    /// Attaches `waiter` to the partition's last pending write. Returns false if there is none.
     pub(crate) fn wait_for_all(&mut self, partition: i32, waiter: Waiter) -> bool {
         if let Some(batch) = self.unwritten.get_mut(&partition).and_then(VecDeque::back_mut) {
             batch.waiters.push(waiter);
@@ -271,7 +265,7 @@ impl Writes {
         last.map(|(_, write)| write.waiters.push(waiter)).is_some()
     }
 
-    /// Whether as much waits for the log as is good for now: what has time waits with further changes.
+    /// Returns whether the queue is full enough for background work to pause.
     pub(crate) fn is_busy(&self) -> bool {
         self.unwritten_bytes >= limits::UNWRITTEN_GROUP_BYTES_MAX / 4
     }
@@ -303,7 +297,7 @@ fn append(cx: &mut Context<'_>, log: PartitionId, builder: BatchBuilder) -> Resu
     }
 }
 
-/// What members and clients hear when the log refuses a record, as in Kafka.
+/// Maps a log append error to the error sent to clients, as Kafka does.
 fn client_error(error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::REQUEST_TIMED_OUT => {

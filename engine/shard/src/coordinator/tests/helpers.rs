@@ -1,10 +1,10 @@
-//! Shards with the topic of coordinators, and clients that ask them.
+//! Test helpers: broker setup and group clients.
 
 use super::*;
 
 pub(super) const MINUTE_MS: u64 = 60_000;
 
-/// Shards with the topic of coordinators, and a topic `t` with four partitions.
+/// Starts shards with the offsets topic and a four-partition topic `t`.
 pub(super) fn host(shards: u32) -> Host {
     host_with(shards, |_| {})
 }
@@ -26,12 +26,12 @@ pub(super) fn host_with(shards: u32, change: impl FnOnce(&mut BrokerConfig)) -> 
     host
 }
 
-/// A connection of another shard than the first, where there is one.
+/// Opens a connection on the last shard.
 pub(super) fn open(host: &mut Host, shards: u32) -> ConnectionId {
     host.open(on_shard((shards - 1) as u16, 1))
 }
 
-/// A commit by a client without a group.
+/// An OffsetCommit from a non-member.
 pub(super) struct Simple<'a> {
     pub(super) group: &'a str,
     pub(super) partitions: &'a [OffsetCommitRequestPartition<'a>],
@@ -78,7 +78,7 @@ pub(super) fn commit(host: &mut Host, id: ConnectionId, group: &str, index: i32,
     commit_errors(8, &reply)[0]
 }
 
-/// What a group has committed, of all topics: topic, partition, offset, epoch, text.
+/// Topic, partition, offset, leader epoch and metadata.
 pub(super) type Told = (String, i32, i64, i32, String);
 
 pub(super) fn fetch_all(host: &mut Host, id: ConnectionId, group: &str) -> Result<Vec<Told>, ErrorCode> {
@@ -123,7 +123,7 @@ pub(super) fn list(
     Ok(groups)
 }
 
-/// A member with one assignor, and what it learns.
+/// A group member with one protocol.
 pub(super) struct Member {
     pub(super) id: ConnectionId,
     pub(super) member_id: String,
@@ -154,7 +154,7 @@ impl Member {
         host.send(self.id, version, &request);
     }
 
-    /// Gets an id and joins alone, up to the assignment.
+    /// Joins an empty group and completes the rebalance.
     pub(super) fn join_alone(&mut self, host: &mut Host, group: &str) {
         self.send_join(host, group);
         let reply = host.reply(self.id);

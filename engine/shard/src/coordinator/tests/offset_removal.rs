@@ -1,4 +1,4 @@
-//! Offsets that go: because somebody asks for it, with time, with their topic.
+//! Tests of offset removal by OffsetDelete, retention and topic deletion.
 
 use super::*;
 
@@ -24,12 +24,12 @@ fn offsets_can_be_deleted() {
     assert_eq!(delete("nobody", &[0]), (ErrorCode::GROUP_ID_NOT_FOUND, vec![]));
     assert_eq!(delete("", &[0]), (ErrorCode::INVALID_GROUP_ID, vec![]));
     assert_eq!(delete("g", &[0, 3, 9]), (none, vec![none, none, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]));
-    assert_eq!(delete("g", &[3]), (none, vec![none]), "nothing is written, and it is answered");
+    assert_eq!(delete("g", &[3]), (none, vec![none]), "responds without a write");
     assert_eq!(offsets(&mut host, id, "g"), [(1, 8), (2, 8)]);
 }
 
 #[test]
-fn offsets_past_their_time_go_and_groups_with_them() {
+fn retention_expires_offsets_and_empty_groups() {
     for shards in [1, 3] {
         let mut host = host_with(shards, |config| {
             config.set("offsets.retention.minutes", "10").unwrap();
@@ -40,7 +40,7 @@ fn offsets_past_their_time_go_and_groups_with_them() {
         member.join_alone(&mut host, "members");
         assert_eq!(member.commit(&mut host, "members", 5), ErrorCode::NONE);
         assert_eq!(commit(&mut host, id, "simple", 0, 1), ErrorCode::NONE);
-        // Its own time, in a version that can say so.
+        // Per-commit retention, available up to version 4.
         let partitions = [partition(1, 2, None)];
         let topics = [OffsetCommitRequestTopic { name: "t", partitions: (&partitions).into(), ..Default::default() }];
         let request = OffsetCommitRequest {
@@ -61,15 +61,15 @@ fn offsets_past_their_time_go_and_groups_with_them() {
             host.commit();
             assert_eq!(offsets(&mut host, id, "simple"), [(0, 1)], "minute {minute}");
         }
-        assert_eq!(offsets(&mut host, id, "short"), [], "it had a time of its own");
+        assert_eq!(offsets(&mut host, id, "short"), [], "per-commit retention applies");
         assert_eq!(member.leave(&mut host, "members"), [ErrorCode::NONE]);
         for _ in 0..3 {
             host.advance_ms(MINUTE_MS);
             host.commit();
         }
         assert_eq!(offsets(&mut host, id, "simple"), []);
-        assert_eq!(offsets(&mut host, id, "members"), [(0, 5)], "it had members until a moment ago");
-        assert_eq!(list(&mut host, id, &[], &[]).unwrap().len(), 1, "a group without anything is gone");
+        assert_eq!(offsets(&mut host, id, "members"), [(0, 5)], "retention starts when the group empties");
+        assert_eq!(list(&mut host, id, &[], &[]).unwrap().len(), 1, "groups without offsets are removed");
         for _ in 0..9 {
             host.advance_ms(MINUTE_MS);
             host.commit();
@@ -79,12 +79,12 @@ fn offsets_past_their_time_go_and_groups_with_them() {
         host.restart();
         host.commit();
         let id = open(&mut host, shards);
-        assert_eq!(list(&mut host, id, &[], &[]), Ok(vec![]), "the log says so too");
+        assert_eq!(list(&mut host, id, &[], &[]), Ok(vec![]), "the removal is durable");
     }
 }
 
 #[test]
-fn offsets_go_with_their_topic() {
+fn topic_deletion_removes_offsets() {
     for shards in [1, 3] {
         let mut host = host(shards);
         let id = open(&mut host, shards);
@@ -113,7 +113,7 @@ fn offsets_go_with_their_topic() {
 }
 
 #[test]
-fn commits_on_their_way_go_with_their_topic() {
+fn topic_deletion_removes_pending_commits() {
     let mut host = host(1);
     let id = host.open(1);
     assert_eq!(commit(&mut host, id, "g", 0, 5), ErrorCode::NONE);
@@ -124,17 +124,17 @@ fn commits_on_their_way_go_with_their_topic() {
     host.commit_with(Event::Frame { connection: id, frame: frame.into() });
     host.commit();
     let reply = host.reply(id);
-    assert_eq!(commit_errors(8, &reply), [ErrorCode::NONE; 2], "it was there");
+    assert_eq!(commit_errors(8, &reply), [ErrorCode::NONE; 2], "the topic still existed");
     assert_eq!(fetch_all(&mut host, id, "g"), Ok(vec![]));
 }
 
 #[test]
-fn a_late_sweep_spares_commits_for_the_next_topic_of_that_name() {
+fn expiration_keeps_commits_for_recreated_topic() {
     let mut host = host_with(1, |config| config.set("offsets.topic.num.partitions", "1").unwrap());
     host.create_topic("wide", 4_000, &[]);
     let id = host.open(1);
     assert_eq!(commit(&mut host, id, "z", 0, 5), ErrorCode::NONE);
-    // Groups that a sweep takes several turns for.
+    // Enough offsets for the scan to take several iterations.
     let partitions: Vec<_> = (0..4_000).map(|index| partition(index, 1, None)).collect();
     for group in ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"] {
         Simple { group, partitions: &partitions }.send(&mut host, id, 8, "wide");
@@ -158,7 +158,7 @@ fn a_late_sweep_spares_commits_for_the_next_topic_of_that_name() {
 }
 
 #[test]
-fn offsets_of_a_topic_that_went_with_the_broker_are_found_later() {
+fn retention_scan_catches_deletion_missed_at_shutdown() {
     for shards in [1, 3] {
         let mut host = host(shards);
         let mut member = Member::new(&mut host, 10);
@@ -171,13 +171,13 @@ fn offsets_of_a_topic_that_went_with_the_broker_are_found_later() {
         assert!(host.image().topic_by_name("t").is_none());
         host.commit();
         let id = open(&mut host, shards);
-        assert_eq!(offsets(&mut host, id, "g"), [(0, 5)], "nobody has looked yet");
-        // The member is given up before somebody looks.
+        assert_eq!(offsets(&mut host, id, "g"), [(0, 5)], "no scan has run yet");
+        // The session expires first, then the scan runs.
         for ms in [100_000, 500_001] {
             host.advance_ms(ms);
             host.commit();
         }
-        // The other connection was idle for too long.
+        // The first connection was closed as idle.
         let id = host.open(on_shard((shards - 1) as u16, 2));
         assert_eq!(offsets(&mut host, id, "g"), []);
     }

@@ -1,10 +1,7 @@
-//! Commit buffers: entries are gathered in the very memory that is written.
+//! Commit buffers: entries are encoded directly into the aligned memory that is written to disk.
 //!
-//! Owns the pending commit and the memory that commits use again. Invariants: an entry is copied once, into a buffer
-//! whose place in the journal is already fixed; a buffer is used again only when nobody else holds it.
-//!
-//! Large batches are not copied. Each gets a place in the file that lies in its block as the batch does in a block of its
-//! segment; so the whole blocks between its ends can be written from the memory in which the tail keeps them.
+//! Large batches are not copied. Padding gives them the same alignment within a block as they have in their segment, so
+//! their whole blocks can be written straight from the tail cache.
 
 use alloc::vec::Vec;
 
@@ -16,10 +13,10 @@ use super::COMMIT_BYTES_MAX;
 use super::format::{COMMIT_HEADER_LEN, CommitHeader, ENTRY_HEADER_LEN, EntryHeader, FileHeader, next_entry};
 use crate::io::Buffers;
 
-/// Commit buffers of the usual size that wait to be used again.
+/// Pool of standard-size commit buffers. A buffer is reused only when it has no other references.
 pub(super) struct Pool {
     align: usize,
-    /// The capacity of most buffers, and the least of any.
+    /// Minimum buffer capacity. Larger buffers are not pooled.
     usual: usize,
     keep: usize,
     spare: Vec<Bytes>,
@@ -33,8 +30,8 @@ impl Pool {
         Self { align, usual, keep, spare: Vec::with_capacity(keep) }
     }
 
-    /// An empty buffer for `bytes` bytes at least, and how many may come into it. It may have room for more, but that depends
-    /// on its address, and the same entries are to make the same commits.
+    /// Returns an empty buffer and its usable capacity, at least `bytes`. The real capacity depends on the allocation
+    /// address and would make commit boundaries nondeterministic.
     fn take(&mut self, bytes: usize) -> (BytesMut, usize) {
         let capacity = bytes.next_multiple_of(self.align).max(self.usual);
         let spare = if capacity == self.usual { self.take_spare() } else { None };
@@ -48,17 +45,16 @@ impl Pool {
         Some(buffer)
     }
 
-    /// Keeps a buffer whose write has ended; the host may still hold it for a moment.
+    /// Returns a written buffer to the pool. The reactor may briefly hold another reference.
     pub(super) fn give_back(&mut self, buffer: Bytes) {
-        // A larger one was taken for an entry that fills it.
+        // An oversized buffer is filled by its entry, so its length identifies it.
         if self.spare.len() < self.keep && buffer.len() <= self.usual {
             self.spare.push(buffer);
         }
     }
 }
 
-/// An empty buffer whose first byte has this alignment. Once frozen it can be taken back, neither of which takes memory: that
-/// is so for all buffers that were split.
+/// Allocates an aligned buffer. Splitting it also makes later freezing and unfreezing allocation-free.
 fn aligned(capacity: usize, align: usize) -> BytesMut {
     let mut buffer = BytesMut::with_capacity(capacity + align);
     let start = buffer.as_ptr().addr();
@@ -68,17 +64,17 @@ fn aligned(capacity: usize, align: usize) -> BytesMut {
     buffer
 }
 
-/// A commit that gathers entries. Its sequence and its place are fixed, its length is not.
+/// A commit that is accumulating entries. Its sequence and location are already fixed.
 pub(super) struct PendingCommit {
     buffer: BytesMut,
-    /// How many bytes may come into the buffer, which must not move.
+    /// Usable capacity. The buffer must never reallocate.
     capacity: usize,
-    /// Whole blocks that are kept elsewhere, and where in the buffer they belong.
+    /// Zero-copy blocks, each with its insertion point in `buffer`.
     shared: SmallVec<[(usize, Bytes); 1]>,
     shared_len: usize,
-    /// Where the commit header stands in the buffer: 0, or the block size when the file header is in front.
+    /// Offset of the commit header in `buffer`: one block if a file header precedes it, else 0.
     header_at: usize,
-    /// The length that buffer and shared blocks may grow to.
+    /// Maximum length of the buffer plus the zero-copy blocks.
     len_max: usize,
     block: usize,
     entries: u32,
@@ -86,29 +82,29 @@ pub(super) struct PendingCommit {
     pub(super) sequence: u64,
     pub(super) ordinal: u64,
     pub(super) slot: u32,
-    /// Where in the file the buffer is written.
+    /// File offset of the write.
     pub(super) offset: u64,
-    /// Whether somebody waits for it to be durable.
+    /// Whether the commit must be made durable.
     pub(super) durable: bool,
-    /// Whether somebody waits for it to be written.
+    /// Whether an acknowledgement waits for the write.
     pub(super) awaited: bool,
-    /// Until when it gathers, if nobody waits.
+    /// Submission deadline if no acknowledgement waits.
     pub(super) gathers_until_us: Option<u64>,
 }
 
-/// Where a commit goes.
+/// Location of a commit in the ring.
 #[derive(Clone, Copy)]
 pub(super) struct Place {
     pub(super) ordinal: u64,
     pub(super) slot: u32,
-    /// Where the commit header goes: never 0, because block 0 is the file header's.
+    /// File offset of the commit header. Never 0: block 0 holds the file header.
     pub(super) offset: u64,
-    /// How many bytes the commit may take.
+    /// Maximum commit size in bytes.
     pub(super) room: u64,
 }
 
 impl PendingCommit {
-    /// Opens a commit for `first` bytes of entries at least, of which `copied` come into its own memory.
+    /// Opens a commit that fits an entry of `first` bytes, `copied` of which go into the buffer.
     pub(super) fn open(
         pool: &mut Pool,
         block: usize,
@@ -144,17 +140,17 @@ impl PendingCommit {
         }
     }
 
-    /// The bytes gathered so far, from the beginning of the buffer on.
+    /// Returns the length so far, including headers and zero-copy blocks.
     fn len(&self) -> usize {
         self.buffer.len() + self.shared_len
     }
 
-    /// Where the next entry begins.
+    /// Returns the offset of the next entry.
     fn next(&self) -> usize {
         self.header_at + next_entry(self.len() - self.header_at)
     }
 
-    /// Whether an entry of `len` bytes fits, of which `copied` come into the commit's own memory.
+    /// Returns whether an entry of `len` bytes fits, `copied` of which go into the buffer.
     pub(super) fn fits(&self, len: usize, copied: usize) -> bool {
         let start = self.next();
         start + len <= self.len_max && start - self.shared_len + copied <= self.capacity
@@ -169,11 +165,11 @@ impl PendingCommit {
         self.end_entry(start, header);
     }
 
-    /// Takes a batch in that is kept at `position` of its segment, in pieces that lie in their blocks as in the segment.
-    /// Copies what does not fill a block.
+    /// Appends a batch located at `position` in its segment, copying only partial blocks. The pieces of `batch` must be
+    /// block-aligned as in the segment.
     pub(super) fn push_shared(&mut self, header: EntryHeader, position: u64, batch: &[Bytes]) {
         let start = self.next() + ENTRY_HEADER_LEN;
-        // Both are counted from the beginning of a block.
+        // Pad so that the payload and `position` are congruent modulo the block size.
         let gap = (position as usize).wrapping_sub(start) % self.block;
         let header = EntryHeader { gap: gap as u32, ..header };
         let start = self.push_header(&header);
@@ -204,22 +200,21 @@ impl PendingCommit {
     fn end_entry(&mut self, start: usize, header: &EntryHeader) {
         let payload = start + ENTRY_HEADER_LEN + header.gap as usize;
         self.entries += 1;
-        assert_eq!(self.len(), payload + header.payload_len as usize, "the payload's length");
+        assert_eq!(self.len(), payload + header.payload_len as usize, "payload length mismatch");
         let fits = self.len() <= self.len_max && self.buffer.len() <= self.capacity;
-        assert!(fits, "an entry was pushed that does not fit");
+        assert!(fits, "entry overflows the commit");
     }
 
-    /// How many bytes of the file the commit takes so far, without the file header.
+    /// Returns the size on disk, excluding the file header.
     pub(super) fn blocks_len(&self) -> u64 {
         (self.len() - self.header_at).next_multiple_of(self.block) as u64
     }
 
-    /// How many bytes are written, the file header included.
+    /// Returns the size of the write, including any file header.
     pub(super) fn write_len(&self) -> usize {
         self.len().next_multiple_of(self.block)
     }
 
-    /// Whether the commit carries nothing.
     pub(super) fn is_empty(&self) -> bool {
         self.entries == 0
     }
@@ -264,20 +259,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_used_again_when_nobody_holds_it() {
+    fn buffer_is_reused_once_unreferenced() {
         const BLOCK: usize = 512;
         let mut pool = Pool::new(BLOCK, 64 << 10, 2);
         let (mut buffer, capacity) = pool.take(1);
         let start = buffer.as_ptr();
         assert_eq!((start.addr() % ALIGN, capacity), (0, 68 << 10));
         buffer.resize(capacity, 1);
-        assert_eq!(buffer.as_ptr(), start, "it has room for its capacity");
+        assert_eq!(buffer.as_ptr(), start, "must not reallocate");
         let memory = buffer.freeze();
         let written = memory.slice(BLOCK..2 * BLOCK);
         pool.give_back(memory);
 
         let (other, _) = pool.take(1);
-        assert_ne!(other.as_ptr(), start, "the host still writes it");
+        assert_ne!(other.as_ptr(), start, "still referenced by the write");
         drop(written);
         let (buffer, again) = pool.take(1);
         assert_eq!((buffer.as_ptr(), buffer.len(), again), (start, 0, capacity));
@@ -285,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn larger_memory_is_not_kept() {
+    fn oversized_buffer_is_not_pooled() {
         let mut pool = Pool::new(4096, 64 << 10, 2);
         let (mut buffer, capacity) = pool.take(100 << 10);
         assert_eq!(capacity, 100 << 10);

@@ -1,16 +1,15 @@
-//! The bytes of a journal file: file header, commit header, entry header. The crate's README is the specification.
+//! On-disk journal format: file, commit and entry headers. Specified in the crate's README.
 //!
-//! Invariants: little-endian on every machine; a structure is believed only after its checksum, its magic number and
-//! its version were checked, in that order of suspicion: what is not ours at all, what is torn, what is from the future.
+//! Integers are little-endian. Decoding checks magic number, checksum and version in that order, so a torn header is
+//! never reported as an unsupported version.
 
 use super::SLOTS_MAX;
 pub use crate::types::Durability;
-use core::fmt;
 use corelog_wire::record_batch::crc_of;
 
-/// The version of the journal's format that is written. Version 1 is read, too: its payloads begin right behind their headers.
+/// Current format version. Version 1 is the subset in which every entry's `gap` is zero.
 pub const VERSION: u16 = 2;
-/// The length of a file header in bytes; it has block 0 for itself.
+/// The length of a file header in bytes. It is alone in block 0.
 pub const FILE_HEADER_LEN: usize = 96;
 /// The length of a commit header in bytes.
 pub const COMMIT_HEADER_LEN: usize = 88;
@@ -20,19 +19,19 @@ pub const ENTRY_HEADER_LEN: usize = 88;
 pub const FILE_MAGIC: [u8; 4] = *b"CLJF";
 /// The magic number of a commit header.
 pub const COMMIT_MAGIC: [u8; 4] = *b"CLJC";
-/// Entries begin at multiples of this, in bytes, counted from the start of their commit.
+/// Entry alignment in bytes, relative to the start of the commit.
 pub const ENTRY_ALIGN: usize = 8;
 
-/// Commit flag: the commit carries nothing and was written only so that a mark covers what stands before it.
+/// Marks an empty commit written only to record that earlier commits are durable.
 pub const FLAG_CLOSING: u16 = 1;
 
-/// What counts up never comes further than this.
+/// Upper bound on decoded counters, so that arithmetic on them cannot overflow.
 pub const COUNT_MAX: u64 = 1 << 62;
 
 /// The first bytes of a record batch, which its own checksum does not cover.
 const BATCH_PREFIX_LEN: usize = 21;
 
-/// Which journal a file belongs to.
+/// The type of a journal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JournalKind {
     /// The journal of one shard.
@@ -75,17 +74,17 @@ const fn level_of(code: u8) -> Option<Durability> {
     }
 }
 
-/// What an entry carries.
+/// The type of an entry's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
     /// One record batch, as it is in the segment.
     Records,
-    /// The same, appended again so that an older file can be recycled.
+    /// A record batch appended again so that an older file can be recycled.
     CarriedRecords,
-    /// Nothing; the base offset is the partition's new log start offset.
+    /// No payload. The base offset is the new log start offset.
     LogStart,
-    /// One cleaned segment takes the place of one or more. The base offset is its own, the last offset is the number of the
-    /// cleaning (see `log::cleaner::replacement`).
+    /// A compacted segment replaces one or more segments. The base offset is the new segment's; the last offset field
+    /// holds the compaction number.
     Replaced,
     /// Entries of the metadata quorum's log, in the encoding of `replication`.
     RaftEntries,
@@ -123,70 +122,55 @@ impl EntryKind {
     }
 }
 
-/// Why bytes are not the structure they were taken for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// An invalid header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum FormatError {
-    /// The magic number is not there: nothing of ours begins here.
+    #[error("bad magic number")]
     NotOurs,
-    /// It begins like ours, but the checksum does not match.
+    #[error("checksum mismatch")]
     Checksum,
-    /// It is intact and of a version that this program does not know.
-    Version {
-        /// The version in the file.
-        found: u16,
-    },
-    /// It is intact, but a field holds what this version never writes.
+    #[error("unsupported format version {found} (expected at most version {VERSION})")]
+    Version { found: u16 },
+    #[error("invalid value in field '{0}'")]
     Field(&'static str),
 }
 
-impl fmt::Display for FormatError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotOurs => write!(f, "the magic number is missing"),
-            Self::Checksum => write!(f, "the checksum does not match"),
-            Self::Version { found } => {
-                write!(f, "it has format version {found}, this program knows version {VERSION}")
-            }
-            Self::Field(name) => write!(f, "the checksum matches, but the field '{name}' holds an impossible value"),
-        }
-    }
-}
-
-/// The header of one use of a journal file.
+/// Journal file header, rewritten each time the file is recycled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileHeader {
-    /// Which journal the file belongs to.
+    /// The type of the journal.
     pub kind: JournalKind,
     /// The number in the file's name.
     pub slot: u32,
-    /// One more with every use of any file of this journal.
+    /// Position in the journal's sequence of files. A recycled file gets a new ordinal.
     pub ordinal: u64,
-    /// The incarnation that used it.
+    /// The incarnation that wrote the header.
     pub incarnation: u64,
-    /// The sequence of the first commit in this use.
+    /// Sequence of the file's first commit.
     pub first_sequence: u64,
-    /// The checksum field of the commit before that one; 0 at the very first.
+    /// Checksum of the preceding commit, or 0 if there is none.
     pub predecessor: u32,
     /// The block size in bytes.
     pub block: u32,
-    /// The last sequence that counted when this incarnation began.
+    /// Last sequence recovered when this incarnation started.
     pub previous_end: u64,
     /// The file's length in bytes.
     pub file_len: u64,
-    /// The highest sequence known durable when the use was begun.
+    /// Highest durable sequence when the header was written.
     pub durable_sequence: u64,
-    /// The lowest ordinal of a file that was still needed when the use was begun; its own when none was.
+    /// Lowest unreleased ordinal when the header was written, at most `ordinal`.
     pub first_needed: u64,
-    /// Which shard the journal belongs to.
+    /// The owning shard.
     pub shard: u32,
-    /// How many files the ring had when the use was begun: each number below it has a file.
+    /// Number of files in the ring when the header was written.
     pub slots: u32,
-    /// Which data directory the journal belongs to (see [`super::Geometry::directory`]).
+    /// See [`super::Geometry::directory`].
     pub directory: u64,
 }
 
 impl FileHeader {
-    /// The bytes of the header.
+    /// Encodes the header.
     pub fn encode(&self) -> [u8; FILE_HEADER_LEN] {
         let mut bytes = [0; FILE_HEADER_LEN];
         bytes[..4].copy_from_slice(&FILE_MAGIC);
@@ -239,34 +223,34 @@ impl FileHeader {
 pub struct CommitHeader {
     /// [`FLAG_CLOSING`] or 0.
     pub flags: u16,
-    /// How many entries follow.
+    /// Number of entries.
     pub entries: u32,
-    /// The ordinal of the file's use.
+    /// Ordinal of the containing file.
     pub ordinal: u64,
     /// The incarnation that wrote it.
     pub incarnation: u64,
-    /// One more with every commit, across files and incarnations.
+    /// Commit number, consecutive across files and incarnations.
     pub sequence: u64,
-    /// The highest sequence known durable when the commit was built; below its own.
+    /// Durability mark: the highest durable sequence when the commit was built. Less than `sequence`.
     pub durable_sequence: u64,
     /// The metadata offset that the shard had applied.
     pub metadata_offset: u64,
-    /// The checksum field of the commit before.
+    /// Checksum of the preceding commit.
     pub predecessor: u32,
-    /// The bytes of entries that follow this header.
+    /// Total size of the entries in bytes.
     pub body_len: u64,
-    /// The checksum of the entry headers, one after the other.
+    /// Checksum of the concatenated entry headers.
     pub entry_headers_crc: u32,
     /// The generation of the newest checkpoint or snapshot that was durable when the commit was built; 0 for none.
     pub copy_generation: u32,
-    /// How many files the ring had when the commit was built: each number below it has a file.
+    /// Number of files in the ring when the commit was built.
     pub slots: u32,
-    /// Which data directory the journal belongs to (see [`super::Geometry::directory`]).
+    /// See [`super::Geometry::directory`].
     pub directory: u64,
 }
 
 impl CommitHeader {
-    /// The bytes of the header, and its checksum field: the next commit's `predecessor`.
+    /// Returns the encoded header and its checksum, which is the next commit's `predecessor`.
     pub fn encode(&self) -> ([u8; COMMIT_HEADER_LEN], u32) {
         let mut bytes = [0; COMMIT_HEADER_LEN];
         bytes[..4].copy_from_slice(&COMMIT_MAGIC);
@@ -319,13 +303,13 @@ impl CommitHeader {
 /// The header of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryHeader {
-    /// What the payload is.
+    /// Payload type.
     pub kind: EntryKind,
-    /// The level at which it was acknowledged.
+    /// Durability level of the acknowledgement.
     pub level: Durability,
     /// The payload's length in bytes.
     pub payload_len: u32,
-    /// The payload's checksum: of a record batch, the batch's own checksum field.
+    /// Payload checksum. For a record batch, the batch's CRC field.
     pub payload_crc: u32,
     /// The sequence of its commit.
     pub sequence: u64,
@@ -341,14 +325,14 @@ pub struct EntryHeader {
     pub base_offset: i64,
     /// The offset of the batch's last record.
     pub last_offset: i64,
-    /// Where the segment of this batch begins.
+    /// Base offset of the batch's segment.
     pub segment_base_offset: i64,
-    /// The bytes between this header and the payload, less than a block.
+    /// Padding before the payload in bytes, less than a block.
     pub gap: u32,
 }
 
 impl EntryHeader {
-    /// The bytes of the header.
+    /// Encodes the header.
     pub fn encode(&self) -> [u8; ENTRY_HEADER_LEN] {
         let mut bytes = [0; ENTRY_HEADER_LEN];
         bytes[4] = self.kind.code();
@@ -392,9 +376,7 @@ impl EntryHeader {
         })
     }
 
-    /// Whether `payload` is the one that this header announces.
-    ///
-    /// A record batch's own checksum begins at its 22nd byte; what stands before it is compared with this header.
+    /// Verifies `payload`. Record batch fields outside the batch's CRC are compared with this header.
     pub fn fits(&self, payload: &[u8]) -> bool {
         if payload.len() != self.payload_len as usize {
             return false;
@@ -412,7 +394,7 @@ impl EntryHeader {
     }
 }
 
-/// Where the entry after one that ends at `end` begins, both in bytes from the start of the commit.
+/// Returns the offset of the entry after one ending at `end`, relative to the commit.
 pub const fn next_entry(end: usize) -> usize {
     end.next_multiple_of(ENTRY_ALIGN)
 }
@@ -437,10 +419,10 @@ fn u64_at(bytes: &[u8], offset: usize) -> u64 {
     u64::from_le_bytes(at(bytes, offset))
 }
 
-/// An ordinal, a sequence or the like. All of them count up from 1 or 0, so none comes near to its end.
+/// Reads a counter such as an ordinal or sequence, rejecting implausibly large values.
 fn count_at(bytes: &[u8], offset: usize) -> Result<u64, FormatError> {
     let count = u64_at(bytes, offset);
-    if count <= COUNT_MAX { Ok(count) } else { Err(FormatError::Field("number that counts up")) }
+    if count <= COUNT_MAX { Ok(count) } else { Err(FormatError::Field("counter")) }
 }
 
 fn slots_at(bytes: &[u8], offset: usize) -> Result<u32, FormatError> {
@@ -448,14 +430,14 @@ fn slots_at(bytes: &[u8], offset: usize) -> Result<u32, FormatError> {
     if slots <= SLOTS_MAX { Ok(slots) } else { Err(FormatError::Field("number of files")) }
 }
 
-/// Puts the checksum of bytes 8 to the end at byte 4 and returns it.
+/// Stores the checksum of `bytes[8..]` at offset 4 and returns it.
 fn seal(bytes: &mut [u8]) -> u32 {
     let crc = crc32c::crc32c(&bytes[8..]);
     put(bytes, 4, crc.to_le_bytes());
     crc
 }
 
-/// The first `len` bytes, once magic number, checksum and version are right.
+/// Checks magic number, checksum and version, and returns the first `len` bytes.
 fn open(bytes: &[u8], len: usize, magic: [u8; 4]) -> Result<&[u8], FormatError> {
     let Some(bytes) = bytes.get(..len) else { return Err(FormatError::NotOurs) };
     if bytes[..4] != magic {
@@ -530,14 +512,14 @@ mod tests {
     }
 
     #[test]
-    fn headers_come_back_as_they_were() {
+    fn headers_round_trip() {
         assert_eq!(FileHeader::decode(&file_header().encode()), Ok(file_header()));
         let (bytes, crc) = commit_header().encode();
         assert_eq!(CommitHeader::decode(&bytes), Ok((commit_header(), crc)));
     }
 
     #[test]
-    fn the_layout_is_the_one_in_the_specification() {
+    fn layout_matches_specification() {
         let bytes = file_header().encode();
         assert_eq!(&bytes[..4], b"CLJF");
         assert_eq!(&bytes[8..16], [2, 0, 1, 0, 3, 0, 0, 0]);
@@ -552,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_is_noticed() {
+    fn detects_every_bit_flip() {
         let file = file_header().encode();
         let (commit, _) = commit_header().encode();
         for bit in 0..FILE_HEADER_LEN * 8 {
@@ -568,7 +550,7 @@ mod tests {
     }
 
     #[test]
-    fn other_versions_are_named() {
+    fn rejects_unsupported_versions() {
         let mut bytes = file_header().encode();
         bytes[8] = 1;
         seal(&mut bytes);
@@ -586,14 +568,14 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_at_or_above_its_own_commit_is_impossible() {
+    fn rejects_durable_sequence_not_below_sequence() {
         let mut header = commit_header();
         header.durable_sequence = header.sequence;
         assert_eq!(CommitHeader::decode(&header.encode().0), Err(FormatError::Field("durable sequence")));
     }
 
     #[test]
-    fn a_batch_is_bound_by_its_checksum_and_its_first_bytes() {
+    fn verifies_batch_crc_and_prefix() {
         let mut batch = [7u8; 80];
         put(&mut batch, 0, 42i64.to_be_bytes());
         put(&mut batch, 8, 68u32.to_be_bytes());
@@ -627,7 +609,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn entry_headers_come_back_and_notice_flips(header in entry_header(), bit in 0..ENTRY_HEADER_LEN * 8) {
+        fn entry_header_round_trips_and_detects_bit_flips(header in entry_header(), bit in 0..ENTRY_HEADER_LEN * 8) {
             let mut bytes = header.encode();
             prop_assert_eq!(EntryHeader::decode(&bytes), Ok(header));
             bytes[bit / 8] ^= 1 << (bit % 8);
@@ -635,7 +617,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_bytes_are_refused_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn rejects_arbitrary_bytes(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             prop_assert!(FileHeader::decode(&bytes).is_err());
             prop_assert!(CommitHeader::decode(&bytes).is_err());
             prop_assert!(EntryHeader::decode(&bytes).is_err());

@@ -1,7 +1,7 @@
-//! One journal file, block by block, for people: what is in it, what is corrupt, and where.
+//! Block-by-block listing of one journal file, for `corelog dump`.
 //!
-//! Owns no decision. A single file cannot tell a torn end from damage (that takes the marks of the whole ring), so a
-//! break in the chain is shown as such, with the highest mark of the file beside it.
+//! Telling a torn tail from corruption needs the durability marks of the whole ring, so chain breaks are reported
+//! without classifying them.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -12,24 +12,24 @@ use core::ops::Range;
 use super::format::{COMMIT_HEADER_LEN, COMMIT_MAGIC, CommitHeader, EntryHeader, EntryKind, FileHeader, FormatError};
 use super::reader::{commit_len, entries};
 
-/// Something in a journal file.
+/// A region of a journal file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
     /// The file header.
     File(FileHeader),
     /// A commit that continues the chain, with its offset in bytes.
     Commit(u64, CommitHeader),
-    /// An entry of the commit before, with its offset in bytes.
+    /// An entry of the preceding commit, with its offset in bytes.
     Entry(u64, EntryHeader),
-    /// A commit header of this use behind a break in the chain.
+    /// A current commit header located after a break in the chain.
     Behind(u64, CommitHeader),
-    /// Blocks that belong to an earlier use of the file.
+    /// Blocks written before the file was recycled.
     Earlier(Range<u64>),
     /// Blocks of zeros.
     Blank(Range<u64>),
-    /// Blocks that are none of these: the rest of a torn commit, or of an earlier use.
+    /// Unrecognized blocks: remains of a torn or stale commit.
     Other(Range<u64>),
-    /// Something is corrupt or the chain breaks: where, and what is wrong.
+    /// A corrupt range or chain break, with the reason.
     Corrupt(Range<u64>, String),
 }
 
@@ -54,10 +54,10 @@ impl fmt::Display for Part {
                 header.block
             ),
             Self::Commit(offset, header) => write!(f, "{offset}: {}", Shown(header)),
-            Self::Behind(offset, header) => write!(f, "{offset}: behind the break: {}", Shown(header)),
+            Self::Behind(offset, header) => write!(f, "{offset}: after chain break: {}", Shown(header)),
             Self::Entry(offset, header) if header.kind == EntryKind::Replaced => write!(
                 f,
-                "{offset}:   Replaced {:?} topic {} partition {} segments from {} on, replacement {}",
+                "{offset}:   Replaced {:?} topic {} partition {} segments from {}, replacement {}",
                 header.level,
                 hex(&header.topic_id),
                 header.partition,
@@ -77,10 +77,10 @@ impl fmt::Display for Part {
                 header.segment_base_offset,
                 header.payload_len
             ),
-            Self::Earlier(range) => write!(f, "{} to {}: of an earlier use", range.start, range.end),
+            Self::Earlier(range) => write!(f, "{} to {}: stale commits", range.start, range.end),
             Self::Blank(range) => write!(f, "{} to {}: blank", range.start, range.end),
-            Self::Other(range) => write!(f, "{} to {}: nothing that begins a commit", range.start, range.end),
-            Self::Corrupt(range, words) => write!(f, "{} to {}: CORRUPT: {words}", range.start, range.end),
+            Self::Other(range) => write!(f, "{} to {}: unrecognized data", range.start, range.end),
+            Self::Corrupt(range, reason) => write!(f, "{} to {}: CORRUPT: {reason}", range.start, range.end),
         }
     }
 }
@@ -108,17 +108,15 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// What is in a journal file, from its first byte to its last. `file` is all of it.
-///
-/// `block` is the block size to assume when the file header is not intact.
+/// Lists the regions of a complete journal file. `block` is the block size to assume if the header is corrupt.
 pub fn inspect(file: &[u8], block: usize) -> Vec<Part> {
     let mut parts = Parts(Vec::new());
     let header = match FileHeader::decode(file) {
         Ok(header) => {
             parts.0.push(Part::File(header));
             if (file.len() as u64) < header.file_len {
-                let words = format!("the file is cut off, its header says {} bytes", header.file_len);
-                parts.0.push(Part::Corrupt(file.len() as u64..header.file_len, words));
+                let reason = format!("file is truncated, expected {} bytes", header.file_len);
+                parts.0.push(Part::Corrupt(file.len() as u64..header.file_len, reason));
             }
             Some(header)
         }
@@ -126,11 +124,11 @@ pub fn inspect(file: &[u8], block: usize) -> Vec<Part> {
             if file.iter().all(|&byte| byte == 0) {
                 return Vec::from([Part::Blank(0..file.len() as u64)]);
             }
-            let words = match error {
-                FormatError::NotOurs => String::from("there is no file header"),
-                error => format!("the file header: {error}"),
+            let reason = match error {
+                FormatError::NotOurs => String::from("missing file header"),
+                error => format!("file header: {error}"),
             };
-            parts.0.push(Part::Corrupt(0..block.min(file.len()) as u64, words));
+            parts.0.push(Part::Corrupt(0..block.min(file.len()) as u64, reason));
             None
         }
     };
@@ -153,9 +151,10 @@ pub fn inspect(file: &[u8], block: usize) -> Vec<Part> {
     parts.0
 }
 
+/// Expected sequence and predecessor checksum of the next commit; `None` after a break.
 type Chain = Option<(u64, u32)>;
 
-/// Shows the commit at `at` if one of this use begins there; returns how much was shown and how the chain goes on.
+/// Lists the commit at `at`, unless it is absent or stale. Returns the bytes consumed and the new chain state.
 fn commit_at(
     file: &[u8],
     at: usize,
@@ -172,7 +171,7 @@ fn commit_at(
     let (header, crc) = match CommitHeader::decode(bytes) {
         Ok(decoded) => decoded,
         Err(error) => {
-            parts.0.push(Part::Corrupt(here, format!("a commit header: {error}")));
+            parts.0.push(Part::Corrupt(here, format!("commit header: {error}")));
             return Some((block, None));
         }
     };
@@ -183,8 +182,8 @@ fn commit_at(
     let follows = chain == Some((header.sequence, header.predecessor));
     let Some(len) = len.map(|len| len as usize).filter(|_| follows) else {
         if chain.is_some() {
-            let words = if follows { "the commit is longer than the file" } else { "the chain of commits breaks" };
-            parts.0.push(Part::Corrupt(here, words.to_string()));
+            let reason = if follows { "commit extends past the end of the file" } else { "broken commit chain" };
+            parts.0.push(Part::Corrupt(here, reason.to_string()));
         }
         parts.0.push(Part::Behind(at as u64, header));
         return Some((block, None));
@@ -197,13 +196,13 @@ fn commit_at(
                 parts.0.push(Part::Entry(offset(entry.at), entry.header));
                 if !entry.intact {
                     let payload = offset(entry.payload().start)..offset(entry.payload().end);
-                    parts.0.push(Part::Corrupt(payload, String::from("the payload does not match its checksum")));
+                    parts.0.push(Part::Corrupt(payload, String::from("payload checksum mismatch")));
                 }
             }
             Some((len, Some((header.sequence + 1, crc))))
         }
-        Err(words) => {
-            parts.0.push(Part::Corrupt(offset(COMMIT_HEADER_LEN)..offset(len), words));
+        Err(error) => {
+            parts.0.push(Part::Corrupt(offset(COMMIT_HEADER_LEN)..offset(len), error.to_string()));
             Some((block, None))
         }
     }
@@ -212,7 +211,7 @@ fn commit_at(
 struct Parts(Vec<Part>);
 
 impl Parts {
-    /// Adds a block that begins no commit of this use, to the run before it when it is of the same sort.
+    /// Adds a block that starts no current commit, merging adjacent ranges of the same kind.
     fn block(&mut self, range: Range<u64>, bytes: &[u8]) {
         let fresh = if bytes.iter().all(|&byte| byte == 0) {
             Part::Blank(range.clone())
@@ -225,7 +224,7 @@ impl Parts {
             (Some(Part::Blank(last)), Part::Blank(_)) | (Some(Part::Other(last)), Part::Other(_)) => {
                 last.end = range.end;
             }
-            // What follows the header of an earlier commit belongs to it.
+            // The body of a stale commit.
             (Some(Part::Earlier(last)), Part::Earlier(_) | Part::Other(_)) => last.end = range.end,
             _ => self.0.push(fresh),
         }

@@ -1,17 +1,17 @@
-//! The journal: one sequential, recycled ring of files through which every acknowledged byte of a shard goes.
+//! Write-ahead journal: a ring of preallocated, recycled files with group commit.
 //!
-//! Owns the ring's geometry and what the parts of the journal share. The bytes are in [`format`], writing is in
-//! [`writer`], reading after a start in [`scan`], a look at single files for people in [`inspect`].
+//! Entries are grouped into *commits*, numbered by *sequence* and chained by checksum. A file has a fixed *slot* (its
+//! name) and gets a new *ordinal* each time it is reused. An *incarnation* is one run of the broker. Each commit
+//! carries a *durability mark*, the highest sequence then durable, which lets [`scan`] tell a torn tail from lost data.
 //!
 //! Invariants:
-//! - Commits are written in order of their sequence, each to its own blocks; no block is written twice in one use of a
-//!   file. A commit counts as durable only when it and every commit before it are.
-//! - The file that holds the last durable commit is never overwritten, needed or not: it is what the chain of the next
-//!   incarnation hangs on.
-//! - After the first failed write or sync nothing more is acknowledged and nothing is written.
+//! - Commits are submitted in order, each to its own blocks. No block is written twice under one ordinal.
+//! - A commit is durable only once all earlier commits are.
+//! - The file with the last durable commit is never recycled, because the next incarnation chains from it.
+//! - After a failed write or sync, nothing more is written or acknowledged.
 //!
-//! Fault model: a write that is not durable may be lost, kept or torn at any block, in any order with others. Blocks
-//! may rot. A read may fail.
+//! Fault model: unsynced writes may be lost, reordered or torn at any block. Blocks may be corrupted and reads may
+//! fail.
 
 mod commit;
 pub mod format;
@@ -30,80 +30,85 @@ pub use writer::{Journal, NewEntry, Placed};
 
 use alloc::format;
 use alloc::string::String;
-use core::fmt;
 
 use crate::io::IoError;
 
-/// The most bytes of entries that one commit gathers, unless a single entry is larger.
+/// Maximum commit size in bytes, unless a single entry is larger.
 pub const COMMIT_BYTES_MAX: usize = 1 << 20;
-/// The most bytes that wait for their write to complete; above it [`Journal::has_room`] says no.
+/// Buffered and in-flight bytes above which producers get back-pressure.
 pub const UNWRITTEN_BYTES_MAX: usize = 16 << 20;
-/// [`Geometry::gather_bytes`] of a journal with files of the usual size.
+/// Default for [`Geometry::batch_bytes`].
 pub const GATHER_BYTES_MAX: usize = 128 << 10;
-/// [`Geometry::share_bytes`] of a journal with files of the usual size. Below it a copy costs less than another piece.
+/// Default for [`Geometry::zero_copy_bytes`]. Below it, copying is cheaper than an extra iovec.
 pub const SHARE_BYTES_MIN: usize = 16 << 10;
-/// How long, in microseconds, a commit of fewer bytes waits for more entries when nobody waits for it: an entry at level memory.
+/// Maximum time a small commit waits for more entries when all of its entries have `memory` durability.
 pub const GATHER_US_MAX: u64 = 1_000;
-/// How long, in microseconds, an idle journal waits before it writes a closing commit.
+/// Idle time after which a closing commit is written.
 pub const CLOSE_AFTER_US: u64 = 100_000;
-/// How many files a ring can have: their names have four digits.
+/// Maximum number of files in a ring. File names have four digits.
 pub const SLOTS_MAX: u32 = 10_000;
-/// The longest that a file can be, in bytes. Preparing one takes a step for each MiB.
+/// Maximum file size in bytes. Preparing a file takes one I/O step per MiB.
 pub const FILE_BYTES_MAX: u64 = 4 << 30;
-/// How many commits are in flight at once unless the geometry says otherwise.
+/// Default number of commits in flight.
 pub const DEPTH: usize = 4;
-/// The most commits that are written, but not known durable, before a sync is asked for on nobody's behalf.
+/// Number of written but unsynced commits that forces a sync.
 pub const UNSYNCED_COMMITS_MAX: usize = 1024;
-/// How long, in microseconds, the preparation of further files rests after there was no space for one.
+/// Delay before retrying file preparation after running out of space.
 pub const PREPARE_AGAIN_AFTER_US: u64 = 10_000_000;
 
-/// The shape of a journal's ring. It stays the same for the life of a data directory, but for `files_max` and `depth`.
+/// Size and identity of a journal. Fixed for the life of a data directory, except for `files_max` and `depth`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Geometry {
     /// The block size in bytes: a power of two, at least 512.
     pub block: usize,
     /// The length of each file in bytes, a multiple of the block size.
     pub file_len: u64,
-    /// How many files the ring may grow to, at least 3. A start may go above it.
+    /// Maximum number of files, at least 3. Recovery may exceed it.
     pub files_max: usize,
-    /// How many commits may be in flight at once, at least 1.
+    /// Maximum number of commits in flight, at least 1.
     pub depth: usize,
-    /// While a commit is in flight, the next one gathers at least so many bytes, or waits for the completion.
+    /// A commit smaller than this is delayed while another is in flight.
     pub gather_bytes: usize,
-    /// From so many bytes on, a batch is not copied but for its ends: what lies between is written from where it is kept.
+    /// Record batches of at least this size are written without copying their whole blocks.
     pub share_bytes: usize,
-    /// Which journal it is.
+    /// The type of the journal.
     pub kind: JournalKind,
-    /// Which shard it belongs to; 0 for the metadata log.
+    /// The owning shard; 0 for the metadata log.
     pub shard: u32,
-    /// The first eight bytes of the directory id, little-endian. Each header carries them, so that neither a file from
-    /// elsewhere nor what a client wrote into a record is ever taken for a commit of this journal.
+    /// First eight bytes of the directory id, little-endian. Stored in every header so that foreign files and client
+    /// data cannot be mistaken for commits.
     pub directory: u64,
-    /// The folder of the files, relative to the data directory.
+    /// Directory of the files, relative to the data directory.
     pub dir: String,
 }
 
+/// An invalid [`Geometry`].
+#[derive(Debug, thiserror::Error)]
+enum GeometryError {
+    #[error("invalid journal block size {0}")]
+    BlockSize(usize),
+    #[error("journal file size {len} must be a multiple of {block}, from 4 blocks to {FILE_BYTES_MAX} bytes")]
+    FileSize { len: u64, block: usize },
+    #[error("journal needs at least 3 files, but the limit is {0}")]
+    TooFewFiles(usize),
+    #[error("journal needs at least 1 commit in flight")]
+    ZeroDepth,
+}
+
 impl Geometry {
-    /// Checks what the superblock and the configuration say; the error is in words.
-    pub fn check(&self) -> Result<(), String> {
+    fn check(&self) -> Result<(), GeometryError> {
         if !self.block.is_power_of_two() || self.block < 512 || self.block > 1 << 20 {
-            return Err(format!("a journal cannot have blocks of {} bytes", self.block));
+            return Err(GeometryError::BlockSize(self.block));
         }
         let blocks = self.file_len / self.block as u64;
-        if !self.file_len.is_multiple_of(self.block as u64) || blocks < 4 {
-            return Err(format!(
-                "a journal file of {} bytes is no multiple of the block size {} or has less than 4 blocks",
-                self.file_len, self.block
-            ));
-        }
-        if self.file_len > FILE_BYTES_MAX {
-            return Err(format!("a journal file of {} bytes is longer than {FILE_BYTES_MAX}", self.file_len));
+        if !self.file_len.is_multiple_of(self.block as u64) || blocks < 4 || self.file_len > FILE_BYTES_MAX {
+            return Err(GeometryError::FileSize { len: self.file_len, block: self.block });
         }
         if self.files_max < 3 {
-            return Err(format!("a journal needs at least 3 files, {} are allowed", self.files_max));
+            return Err(GeometryError::TooFewFiles(self.files_max));
         }
         if self.depth == 0 {
-            return Err(String::from("a journal needs at least 1 commit in flight"));
+            return Err(GeometryError::ZeroDepth);
         }
         Ok(())
     }
@@ -113,39 +118,28 @@ impl Geometry {
         format!("{}/journal-{slot:04}", self.dir)
     }
 
-    /// The largest payload, in bytes, that an entry can have: it has to fit into a file of its own.
+    /// Returns the largest payload, in bytes, that fits into an empty file.
     pub fn payload_max(&self) -> usize {
         let headers = format::COMMIT_HEADER_LEN + format::ENTRY_HEADER_LEN;
         // The file header's block and the last block, which is kept for a closing commit.
         self.file_len as usize - 2 * self.block - headers
     }
 
-    /// The most bytes that an entry takes whose payload has `len`.
+    /// Returns the worst-case size of an entry with a payload of `len` bytes.
     fn entry_len(&self, len: usize) -> usize {
         let gap = if len >= self.share_bytes { self.block } else { 0 };
         format::ENTRY_HEADER_LEN + gap + len
     }
 }
 
-/// The journal cannot go on. The process has to end; the next start recovers from the device.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A fatal journal I/O error. The process must exit and recover from disk.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("error {context} {path}: {error}; restart the broker to recover")]
 pub struct JournalError {
-    /// The file concerned, relative to the data directory.
+    /// File path, relative to the data directory.
     pub path: String,
-    /// What was done to it.
-    pub doing: &'static str,
+    /// The failed operation.
+    pub context: &'static str,
     /// The operating system's error.
     pub error: IoError,
 }
-
-impl fmt::Display for JournalError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} {} failed: {} (errno {}); nothing more can be acknowledged, the next start recovers from the device",
-            self.doing, self.path, self.error.what, self.error.errno
-        )
-    }
-}
-
-impl core::error::Error for JournalError {}

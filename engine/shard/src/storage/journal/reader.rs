@@ -1,20 +1,49 @@
-//! Reading a journal file in large pieces, and taking a commit apart.
+//! Buffered journal file reader and commit parser.
 //!
-//! Invariants: what is handed out are slices of the memory that was read, never copies. A block that the device cannot
-//! read is replaced by zeros, which count as nothing, and is remembered.
+//! Reads return slices of the read-ahead buffer. Unreadable blocks are recorded and replaced by zeros.
 
-use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 
 use bytes::Bytes;
 
-use super::format::{COMMIT_HEADER_LEN, CommitHeader, ENTRY_HEADER_LEN, EntryHeader, next_entry};
+use super::format::{COMMIT_HEADER_LEN, CommitHeader, ENTRY_HEADER_LEN, EntryHeader, FormatError, next_entry};
 use crate::io::{Disk, EIO, FileId, IoError, Step};
 
-/// How much is read at once, in bytes.
 const PIECE: usize = 4 << 20;
+
+/// The reason why a location holds no valid next commit.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CommitError {
+    #[error("file is missing")]
+    MissingFile,
+    #[error("next file is missing or has a corrupt header")]
+    MissingNextFile,
+    #[error("unreadable block")]
+    Unreadable,
+    #[error("commit header: {0}")]
+    Header(FormatError),
+    #[error("commit belongs to another data directory")]
+    Foreign,
+    #[error("stale commit of ordinal {0}")]
+    Stale(u64),
+    #[error("expected commit {expected}, found {found}")]
+    Sequence { expected: u64, found: u64 },
+    #[error("commit {0} does not chain to its predecessor")]
+    Unchained(u64),
+    #[error("commit extends past the end of the file")]
+    Truncated,
+    #[error("header of entry {0}: {1}")]
+    EntryHeader(u32, FormatError),
+    #[error("entry {0} belongs to another commit")]
+    StaleEntry(u32),
+    #[error("entries end at byte {entry_end}, but the commit ends at {end}")]
+    Length { entry_end: usize, end: usize },
+    #[error("entry headers checksum mismatch")]
+    HeadersChecksum,
+    #[error("payload checksum mismatch")]
+    PayloadChecksum,
+}
 
 /// An open journal file.
 pub(super) struct FileReader {
@@ -28,18 +57,15 @@ pub(super) struct FileReader {
 }
 
 impl FileReader {
-    /// A reader of an open file of `len` bytes.
     pub(super) fn new(file: FileId, block: usize, len: u64) -> Self {
         Self { file, block, len, piece: Bytes::new(), piece_at: 0, unreadable: Vec::new() }
     }
 
-    /// The file's length in bytes.
     pub(super) fn len(&self) -> u64 {
         self.len
     }
 
-    /// Up to `len` bytes at `offset`, both multiples of the block size; fewer at the end of the file. Reads ahead when
-    /// `ahead` is set.
+    /// Reads up to `len` bytes at `offset`, both block-aligned. `ahead` enables read-ahead.
     pub(super) fn read(&mut self, disk: &mut dyn Disk, offset: u64, len: usize, ahead: bool) -> Result<Bytes, IoError> {
         let len = (self.len.saturating_sub(offset)).min(len as u64) as usize;
         if len == 0 {
@@ -83,60 +109,57 @@ impl FileReader {
     }
 }
 
-/// An entry of a commit, and where its payload is in the commit.
+/// An entry's header and position within its commit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EntryAt {
     pub(super) header: EntryHeader,
-    /// Where the entry's header begins, in bytes from the start of the commit.
+    /// Byte offset of the header within the commit.
     pub(super) at: usize,
     pub(super) intact: bool,
 }
 
 impl EntryAt {
-    /// Where the payload is, in bytes from the start of the commit.
+    /// Returns the payload's byte range within the commit.
     pub(super) fn payload(&self) -> Range<usize> {
         let start = self.at + ENTRY_HEADER_LEN + self.header.gap as usize;
         start..start + self.header.payload_len as usize
     }
 }
 
-/// How many bytes a commit takes in its file, from its header to the end of its last block.
+/// Returns a commit's size on disk, or `None` on overflow.
 pub(super) fn commit_len(header: &CommitHeader, block: usize) -> Option<u64> {
     header.body_len.checked_add(COMMIT_HEADER_LEN as u64)?.checked_next_multiple_of(block as u64)
 }
 
-/// The entries of a commit whose header was read, given all of its bytes. An error, in words, when the entry headers
-/// are not all right; a payload that is not is only noted at its entry.
-pub(super) fn entries(header: &CommitHeader, commit: &[u8]) -> Result<Vec<EntryAt>, String> {
+/// Parses a commit's entries. A corrupt entry header is an error; a corrupt payload only clears `intact`.
+pub(super) fn entries(header: &CommitHeader, commit: &[u8]) -> Result<Vec<EntryAt>, CommitError> {
     let end = COMMIT_HEADER_LEN + header.body_len as usize;
-    let Some(commit) = commit.get(..end) else { return Err(format!("the commit is cut off at {}", commit.len())) };
-    // Each entry takes its header at least, so a count is never believed beyond the bytes there are.
+    let commit = commit.get(..end).ok_or(CommitError::Truncated)?;
+    // Bound the allocation by the input size.
     let mut found = Vec::with_capacity((header.entries as usize).min(end / ENTRY_HEADER_LEN));
     let mut headers_crc = 0;
     let mut at = COMMIT_HEADER_LEN;
     let mut entry_end = COMMIT_HEADER_LEN;
     for number in 0..header.entries {
         let bytes = commit.get(at..).unwrap_or_default();
-        let entry = EntryHeader::decode(bytes).map_err(|error| format!("the header of entry {number}: {error}"))?;
+        let entry = EntryHeader::decode(bytes).map_err(|error| CommitError::EntryHeader(number, error))?;
         if entry.sequence != header.sequence || entry.incarnation != header.incarnation {
-            return Err(format!("entry {number} belongs to commit {} of another time", entry.sequence));
+            return Err(CommitError::StaleEntry(number));
         }
         headers_crc = crc32c::crc32c_append(headers_crc, &bytes[..ENTRY_HEADER_LEN]);
         let mut entry = EntryAt { header: entry, at, intact: false };
         let range = entry.payload();
-        let Some(payload) = commit.get(range.clone()) else {
-            return Err(format!("entry {number} is longer than its commit"));
-        };
+        let payload = commit.get(range.clone()).ok_or(CommitError::Length { entry_end: range.end, end })?;
         entry.intact = entry.header.fits(payload);
         found.push(entry);
         entry_end = range.end;
         at = next_entry(entry_end);
     }
     if entry_end != end {
-        return Err(format!("the entries end at byte {entry_end}, the commit at {end}"));
+        return Err(CommitError::Length { entry_end, end });
     }
     if headers_crc != header.entry_headers_crc {
-        return Err(String::from("the checksum of the entry headers does not match"));
+        return Err(CommitError::HeadersChecksum);
     }
     Ok(found)
 }

@@ -1,7 +1,7 @@
-//! The ring's files: which are prepared, which are in use, which may be used again.
+//! Journal file allocation and recycling.
 //!
-//! Invariants: a file is begun only after it was prepared (created, allocated, written once, synced, its name synced);
-//! a file in use becomes free only when it was released *and* a commit in a later file is durable.
+//! A file is used only after it is prepared: allocated, zero-filled and synced, along with its directory. It becomes
+//! free again once it is released *and* a commit in a later file is durable.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -14,22 +14,20 @@ use super::{Geometry, JournalError, JournalKind, PREPARE_AGAIN_AFTER_US};
 use crate::ids::Ids;
 use crate::io::{Action, FileId, IoError, LogLevel, OpId, OpenMode, Step, may_pass};
 
-/// How much of a new file one write fills with zeros, in bytes.
+/// Size of each write when zero-filling a file.
 const PREPARE_PIECE: usize = 1 << 20;
 
-/// One that is full, one that is filled, and the reserve.
+/// Rotation needs a full file, an active file and the reserve.
 const FILES_THAT_TURN: usize = 3;
 
-/// What is known of one file of the ring.
+/// State of one file of the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Slot {
-    /// There is no such file.
     Missing,
-    /// It is open, but nobody knows whether it was ever prepared to its end.
+    /// Open, but possibly not fully prepared.
     Raw(FileId),
-    /// It is being prepared.
     Preparing(FileId),
-    /// It is open and prepared: free or in use.
+    /// Open and prepared; either free or in use.
     Ready(FileId),
 }
 
@@ -47,9 +45,9 @@ struct Preparing {
     op: OpId,
     slot: u32,
     file: FileId,
-    /// It was open before the preparation began.
+    /// Whether the file existed before this preparation.
     was_open: bool,
-    /// The preparation failed for want of space; what it left behind is being removed.
+    /// Preparation failed and the partial file is being removed.
     removing: bool,
 }
 
@@ -64,12 +62,12 @@ pub(super) struct Ring {
     preparing: Option<Preparing>,
     out_of_space: bool,
     prepare_again_at_us: u64,
-    /// Whether files may be made that are not there yet.
+    /// Whether new files may be created.
     may_grow: bool,
 }
 
 impl Ring {
-    /// The ring as a start found it: `in_use` by ordinal, every other [`Slot::Ready`] file free.
+    /// Creates a ring from recovered state. `in_use` is sorted by ordinal; all other ready files are free.
     pub(super) fn new(geometry: Geometry, slots: Vec<Slot>, in_use: VecDeque<FileUse>, released_below: u64) -> Self {
         assert!(in_use.iter().zip(in_use.iter().skip(1)).all(|(a, b)| a.ordinal < b.ordinal), "files by ordinal");
         let used = |slot: u32| in_use.iter().any(|used| used.slot == slot);
@@ -88,17 +86,16 @@ impl Ring {
         }
     }
 
-    /// How many files there are for sure, whatever happens: each number below it.
+    /// Returns the number of consecutive slots, from 0, whose files durably exist.
     pub(super) fn slots(&self) -> u32 {
         self.slots.iter().take_while(|slot| matches!(slot, Slot::Ready(_))).count() as u32
     }
 
-    /// How many files can be begun at once.
     pub(super) fn free(&self) -> usize {
         self.free.len()
     }
 
-    /// How many files are free, or will be as soon as a commit in a later file is durable.
+    /// Returns the number of files that are free, or will be once a commit in a later file is durable.
     pub(super) fn spare(&self) -> usize {
         let last = self.in_use.len().saturating_sub(1);
         self.free.len() + self.in_use.iter().take(last).filter(|used| used.ordinal < self.released_below).count()
@@ -114,15 +111,15 @@ impl Ring {
         self.in_use.iter().map(|used| used.ordinal).find(|&ordinal| ordinal >= self.released_below)
     }
 
-    /// Begins a use of a free file. There must be one.
+    /// Assigns `ordinal` to a free file and returns its slot. Panics if none is free.
     pub(super) fn begin(&mut self, ordinal: u64) -> u32 {
-        assert!(self.in_use.back().is_none_or(|used| used.ordinal < ordinal), "ordinals rise");
-        let slot = self.free.pop_front().expect("a journal file is begun only when one is free");
+        assert!(self.in_use.back().is_none_or(|used| used.ordinal < ordinal), "ordinals must increase");
+        let slot = self.free.pop_front().expect("no free journal file");
         self.in_use.push_back(FileUse { ordinal, slot, bytes: 0 });
         slot
     }
 
-    /// Counts bytes of commits into the newest file.
+    /// Accounts for commit bytes added to a file.
     pub(super) fn filled(&mut self, ordinal: u64, bytes: u64) {
         let newest = self.in_use.iter_mut().rev().find(|used| used.ordinal == ordinal);
         newest.expect("commits go to files in use").bytes += bytes;
@@ -136,12 +133,12 @@ impl Ring {
         }
     }
 
-    /// Nothing below `ordinal` is needed any more.
+    /// Releases all files below `ordinal`.
     pub(super) fn release(&mut self, ordinal: u64) {
         self.released_below = self.released_below.max(ordinal);
     }
 
-    /// Frees what was released, given the ordinal of the file that holds the last durable commit.
+    /// Frees released files older than the one holding the last durable commit.
     pub(super) fn reclaim(&mut self, durable_ordinal: u64) {
         let below = self.released_below.min(durable_ordinal);
         while let Some(used) = self.in_use.pop_front_if(|used| used.ordinal < below) {
@@ -149,8 +146,8 @@ impl Ring {
         }
     }
 
-    /// Begins to prepare another file when less than one is free beside the reserve and the ring may grow. That of the metadata
-    /// log, which is small, grows at once: a start on a disk that others have filled needs its files.
+    /// Starts preparing a file if only the reserve is left. The small metadata journal grows to full size eagerly,
+    /// because startup must be able to write to it on a full disk.
     pub(super) fn prepare_ahead(&mut self, now_us: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
         if self.out_of_space {
             self.out_of_space = false;
@@ -174,18 +171,18 @@ impl Ring {
         actions.push(Action::Io { op, steps: steps.into() });
     }
 
-    /// Whether a file is being prepared, or what is left of one removed.
+    /// Returns whether a preparation or its cleanup is in flight.
     pub(super) fn is_preparing(&self) -> bool {
         self.preparing.is_some()
     }
 
-    /// How many bytes the files take that are not there yet.
+    /// Returns the disk space needed to grow to `files_max`.
     pub(super) fn growth_bytes(&self) -> u64 {
         let there = self.slots.iter().filter(|slot| !matches!(slot, Slot::Missing)).count();
         self.geometry.files_max.saturating_sub(there) as u64 * self.geometry.file_len
     }
 
-    /// Whether another file may be prepared: there is space for it, or it is there, or without it the ring cannot turn.
+    /// Preparation is allowed if growth is, if the file already exists, or if rotation requires it.
     fn may_prepare(&self) -> bool {
         let unready = self.slots.iter().find(|slot| !matches!(slot, Slot::Ready(_)));
         self.may_grow || !self.can_turn() || matches!(unready, Some(Slot::Raw(_)))
@@ -196,27 +193,26 @@ impl Ring {
         self.slots.iter().filter(|slot| matches!(slot, Slot::Ready(_))).count() >= FILES_THAT_TURN
     }
 
-    /// Whether nothing more can be taken until there is space for another file.
+    /// Returns whether lack of disk space leaves too few files to rotate.
     pub(super) fn is_stuck(&self) -> bool {
         !self.can_turn() && self.is_short()
     }
 
-    /// Whether there is space for files that are not there yet.
     pub(super) fn set_may_grow(&mut self, may_grow: bool) {
         self.may_grow = may_grow;
     }
 
-    /// Whether there are too few files because there was no space for another one.
+    /// Returns whether lack of disk space prevents preparing a needed file.
     pub(super) fn is_short(&self) -> bool {
         self.spare() < 2 && (self.out_of_space || self.prepare_again_at_us > 0 || !self.may_prepare())
     }
 
-    /// When the preparation of another file is tried again, if it has to be.
+    /// Returns the time of the next preparation retry, if one is needed.
     pub(super) fn prepare_again_at_us(&self) -> Option<u64> {
         (self.is_short() && self.preparing.is_none() && self.may_prepare()).then_some(self.prepare_again_at_us)
     }
 
-    /// Chooses the next file to prepare, marks it, and says how.
+    /// Marks the next slot as being prepared and returns the I/O steps.
     pub(super) fn preparation(&mut self, ids: &mut Ids) -> (u32, FileId, Vec<Step>) {
         let unready = self.slots.iter().position(|slot| matches!(slot, Slot::Missing | Slot::Raw(_)));
         let index = unready.unwrap_or_else(|| {
@@ -233,7 +229,6 @@ impl Ring {
         (slot, file, preparation_steps(&self.geometry, slot, file, opened.is_some()))
     }
 
-    /// A file is prepared.
     pub(super) fn prepared(&mut self, slot: u32) {
         let Slot::Preparing(file) = self.slots[slot as usize] else { panic!("journal file {slot} was not prepared") };
         self.slots[slot as usize] = Slot::Ready(file);
@@ -241,12 +236,12 @@ impl Ring {
         self.prepare_again_at_us = 0;
     }
 
-    /// A preparation failed. The file stays as it is if it could be opened: the next one writes all of it again.
+    /// Records a failed preparation. The next attempt rewrites the whole file.
     pub(super) fn left_unprepared(&mut self, slot: u32, opened: Option<FileId>) {
         self.slots[slot as usize] = opened.map_or(Slot::Missing, Slot::Raw);
     }
 
-    /// Takes the completion of a preparation; `None` when the operation was another's.
+    /// Handles a preparation's completion. Returns `None` for any other operation.
     pub(super) fn completed(
         &mut self,
         op: OpId,
@@ -261,29 +256,27 @@ impl Ring {
             Ok(_) if preparing.removing => {}
             Ok(_) => self.prepared(preparing.slot),
             Err(error) if preparing.removing => {
-                // It stays as it is: the next preparation writes all of it again.
-                let message = alloc::format!("cannot remove the unfinished {path}: {} ({})", error.what, error.errno);
+                // Harmless: the next attempt rewrites the whole file.
+                let message = alloc::format!("cannot remove partial journal file {path}: {error}");
                 actions.push(Action::Log { level: LogLevel::Warn, message });
             }
             Err(error) if error.step == 0 || may_pass(error) => {
                 let message = alloc::format!(
-                    "the journal cannot grow by {path}: {} (errno {}); it goes on with {} files",
-                    error.what,
-                    error.errno,
+                    "cannot add journal file {path}: {error}; continuing with {} files",
                     self.slots.iter().filter(|slot| matches!(slot, Slot::Ready(_))).count()
                 );
                 actions.push(Action::Log { level: LogLevel::Warn, message });
                 self.out_of_space = true;
                 self.remove_unfinished(preparing, error.step, ids, actions);
             }
-            Err(error) => return Some(Err(JournalError { path, doing: "preparing", error: error.clone() })),
+            Err(error) => return Some(Err(JournalError { path, context: "preparing", error: error.clone() })),
         }
         Some(Ok(()))
     }
 
     fn remove_unfinished(&mut self, failed: Preparing, at_step: usize, ids: &mut Ids, actions: &mut Vec<Action>) {
         if failed.was_open {
-            // It was there before and headers may count it: it stays.
+            // Keep a pre-existing file: headers may include it in their file count.
             self.slots[failed.slot as usize] = Slot::Raw(failed.file);
             return;
         }
@@ -300,7 +293,7 @@ impl Ring {
     }
 }
 
-/// The steps that prepare a file: create, allocate, write every block once, sync it and its name.
+/// Returns the steps that create, allocate, zero-fill and sync a file.
 fn preparation_steps(geometry: &Geometry, slot: u32, file: FileId, is_open: bool) -> Vec<Step> {
     let piece = PREPARE_PIECE.max(geometry.block).min(geometry.file_len as usize);
     let mut zeros = AlignedBuf::with_capacity_and_align(piece, geometry.block.max(ALIGN));

@@ -1,11 +1,10 @@
-//! Recovery: what the journal's files hold after a start, and whether anything that was acknowledged is missing.
+//! Journal recovery scan: locks the files and follows the commit chain across files and incarnations, read-only.
 //!
-//! Owns opening and locking the files and the walk along the chain of commits, across files and incarnations. It only
-//! reads. Invariants:
-//! - A commit is delivered when it counts as the crate's README says, or, behind damage, when it is intact by itself and
-//!   nothing between it and the chain can have been unacknowledged.
-//! - A hole is the torn end only if no mark on any block of any file says that it was durable; otherwise it is named.
-//! - Damage never ends the walk: the caller learns of all of it and decides.
+//! Invariants:
+//! - A commit is delivered if it continues the chain. After corruption, the scan resumes at an intact commit only if
+//!   everything skipped had been durable.
+//! - A gap is a torn tail only if no durability mark anywhere in the ring covers it. Otherwise it is corruption.
+//! - Corruption does not stop the scan. All of it is reported, and the caller decides.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -18,74 +17,53 @@ use core::ops::Range;
 use bytes::Bytes;
 
 use super::format::{COMMIT_MAGIC, CommitHeader, EntryHeader, FileHeader, FormatError};
-use super::reader::{EntryAt, FileReader, commit_len, entries};
+use super::reader::{CommitError, EntryAt, FileReader, commit_len, entries};
 use super::{Geometry, SLOTS_MAX};
 use crate::ids::Ids;
 use crate::io::{Disk, EWOULDBLOCK, FileId, IoError, OpenMode, Step};
 
-/// Why a journal cannot be opened, read or started.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Failure to open, scan or start a journal.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum OpenError {
-    /// Another process holds the lock, or a killed one whose last write is still under way: try again for some time.
-    Locked {
-        /// The file.
-        path: String,
-    },
-    /// A step failed.
-    Io {
-        /// What was going on.
-        doing: &'static str,
-        /// The operating system's error.
-        error: IoError,
-    },
-    /// The file is intact, but it is not this journal's or not of this version.
-    Foreign {
-        /// The file.
-        path: String,
-        /// What does not fit, with the cure.
-        words: String,
-    },
+    /// Worth retrying briefly: a killed process holds the lock until its last write completes.
+    #[error("{path} is in use by another process")]
+    Locked { path: String },
+    #[error("error {context}: {error}")]
+    Io { context: &'static str, error: IoError },
+    #[error("cannot prepare a journal file: {0}; free disk space on this file system")]
+    DiskFull(IoError),
+    /// The file is intact but belongs to another journal, geometry or format version.
+    #[error("{path}: {reason}")]
+    Foreign { path: String, reason: String },
 }
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Locked { path } => write!(f, "{path} is in use by another process"),
-            Self::Io { doing, error } => write!(f, "{doing} failed: {} (errno {})", error.what, error.errno),
-            Self::Foreign { path, words } => write!(f, "{path}: {words}"),
-        }
-    }
-}
-
-impl core::error::Error for OpenError {}
 
 impl OpenError {
-    pub(super) fn io(doing: &'static str) -> impl Fn(IoError) -> Self {
-        move |error| Self::Io { doing, error }
+    pub(super) fn io(context: &'static str) -> impl Fn(IoError) -> Self {
+        move |error| Self::Io { context, error }
     }
 }
 
-/// Acknowledged data that the journal no longer holds.
+/// A corrupt or missing journal range that had been durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
     /// The file, relative to the data directory.
     pub path: String,
-    /// The damaged bytes of the file.
+    /// The corrupt byte range.
     pub bytes: Range<u64>,
-    /// The commits that are not all there. Empty when only a file's header is damaged, or, if not `complete`, when
-    /// nobody knows what a file held.
+    /// Affected commits. Empty if only a file header is corrupt or, when not `complete`, if they are unknown.
     pub sequences: Range<u64>,
-    /// The entries that are lost, as far as their headers are intact.
+    /// Lost entries whose headers are intact.
     pub lost: Vec<EntryHeader>,
-    /// `lost` is all that is lost: whoever finds it in the segments has lost nothing.
+    /// Whether `lost` lists every lost entry.
     pub complete: bool,
-    /// What is wrong.
-    pub words: String,
+    /// Description for the operator.
+    pub reason: String,
 }
 
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, bytes {} to {}: {}", self.path, self.bytes.start, self.bytes.end, self.words)?;
+        write!(f, "{}, bytes {} to {}: {}", self.path, self.bytes.start, self.bytes.end, self.reason)?;
         if !self.sequences.is_empty() {
             write!(f, "; commits {} to {} are affected", self.sequences.start, self.sequences.end - 1)?;
         }
@@ -93,12 +71,12 @@ impl fmt::Display for Damage {
     }
 }
 
-/// An entry that the journal holds.
+/// An intact journal entry.
 #[derive(Debug)]
 pub struct Found<'a> {
     /// Its header.
     pub header: &'a EntryHeader,
-    /// Its payload: a slice of the memory that was read, and keeps that memory alive.
+    /// Its payload. Keeps the whole read buffer alive.
     pub payload: Bytes,
     /// The ordinal of its file.
     pub ordinal: u64,
@@ -118,67 +96,67 @@ pub struct Files {
     geometry: Geometry,
     /// By slot.
     files: Vec<Option<OpenFile>>,
-    /// How many there must be.
+    /// Expected number of files.
     known: u32,
 }
 
-/// What a file is used for, by its header.
+/// A file with a valid header.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Use {
     pub(super) slot: u32,
     pub(super) header: FileHeader,
 }
 
-/// What the scan found; the journal starts from it.
+/// Result of a scan, from which the writer starts.
 #[derive(Debug)]
 pub struct Recovered {
     pub(super) geometry: Geometry,
     pub(super) files: Vec<Option<OpenFile>>,
     pub(super) uses: BTreeMap<u64, Use>,
-    /// The files with commits that counted, by ordinal: slot and bytes.
+    /// Slot and commit bytes of each file with valid commits, by ordinal.
     pub(super) counted: BTreeMap<u64, (u32, u64)>,
     pub(super) first_needed: u64,
     pub(super) end_crc: u32,
     pub(super) end_ordinal: u64,
     pub(super) next_ordinal: u64,
     pub(super) marked: u64,
-    /// How many files there must be, by the superblock and the file headers.
+    /// Expected file count according to the superblock and the file headers.
     slots_known: u32,
-    /// The same, by the commits.
+    /// Expected file count according to the commit headers.
     slots_stated: u32,
-    /// The sequence of the last commit that counts; 0 when there is none.
+    /// Sequence of the last valid commit, or 0.
     pub end: u64,
-    /// The metadata offset in the last commit that counts. It never falls, but behind a loss that was accepted.
+    /// Metadata offset in the last valid commit. Decreases only after an accepted loss.
     pub metadata_offset: u64,
     /// The incarnation of that commit.
     pub end_incarnation: u64,
-    /// The highest incarnation that any file names.
+    /// The highest incarnation in any file.
     pub incarnation: u64,
-    /// The newest generation of the checkpoint or snapshot that was durable when a file was begun; 0 when none says so.
-    /// Files that only an older one needs may have been used again since.
+    /// Newest checkpoint or snapshot generation recorded in a file's first commit, or 0. Files needed only by older
+    /// generations may have been recycled.
     pub copy_generation: u32,
-    /// Something stands behind the end that was never acknowledged: a commit that is not whole, or one behind such a one.
+    /// Whether incomplete, unacknowledged commits follow the end.
     pub is_torn: bool,
-    /// Everything that is damaged, in the order in which it was found. Refuse to start unless it is empty, or all of it
-    /// is complete and in the segments, or the operator accepts the loss.
+    /// All corruption, in scan order. Each item means data loss unless it is `complete` and its entries are in the
+    /// segments.
     pub damage: Vec<Damage>,
 }
 
 impl Files {
-    /// Opens and locks every file of the journal. Creates nothing but the folder.
+    /// Opens and locks all journal files, creating the directory if needed.
     ///
-    /// Read the checkpoint only after this: until then another process may still be writing.
+    /// Call before reading the checkpoint, which another process could otherwise still be writing.
     pub fn open(disk: &mut dyn Disk, geometry: Geometry, ids: &mut Ids) -> Result<Self, OpenError> {
-        if let Err(words) = geometry.check() {
-            return Err(OpenError::Foreign { path: geometry.dir, words });
+        if let Err(error) = geometry.check() {
+            return Err(OpenError::Foreign { path: geometry.dir, reason: error.to_string() });
         }
-        let doing = OpenError::io("opening the journal");
-        disk.run(Step::CreateDir { path: geometry.dir.clone(), is_new: false }).map_err(&doing)?;
+        let context = OpenError::io("opening the journal");
+        disk.run(Step::CreateDir { path: geometry.dir.clone(), is_new: false }).map_err(&context)?;
         let parent = geometry.dir.rsplit_once('/').map_or("", |(parent, _)| parent);
-        disk.run(Step::SyncDir { path: parent.to_string() }).map_err(&doing)?;
+        disk.run(Step::SyncDir { path: parent.to_string() }).map_err(&context)?;
 
         let mut found = BTreeMap::new();
-        for entry in disk.list(&geometry.dir).map_err(&doing)? {
+        for entry in disk.list(&geometry.dir).map_err(&context)? {
             if let Some(slot) = slot_of(&entry.name) {
                 found.insert(slot, entry.len);
             }
@@ -191,7 +169,7 @@ impl Files {
                 this.close(disk);
                 return Err(match error.errno {
                     EWOULDBLOCK => OpenError::Locked { path },
-                    _ => doing(error),
+                    _ => context(error),
                 });
             }
             this.files[slot as usize] = Some(OpenFile { file, len });
@@ -199,34 +177,33 @@ impl Files {
         Ok(this)
     }
 
-    /// There are so many files by what the superblock says: a file below it that is not there was removed.
+    /// Sets the file count from the superblock, so that the scan detects deleted files.
     pub fn expect(&mut self, known: u32) {
         self.known = known.min(SLOTS_MAX);
     }
 
-    /// How many files there are.
+    /// Returns the number of open files.
     pub fn count(&self) -> usize {
         self.files.iter().flatten().count()
     }
 
-    /// Refuses files that were written after the superblock, which says that `incarnation` was the last one. Call it before
-    /// anything is changed by what the superblock says.
+    /// Rejects files newer than the superblock's `incarnation`. Call before modifying the data directory.
     pub fn check_incarnation(&self, disk: &mut dyn Disk, incarnation: u64) -> Result<(), OpenError> {
         let newest = self.uses(disk)?.1.values().map(|used| used.header.incarnation).max();
         self.geometry.check_incarnation(newest.unwrap_or(0), incarnation + 1)
     }
 
-    /// What the files are used for, by ordinal, and who reads them.
-    #[expect(clippy::type_complexity, reason = "both are taken apart at once")]
+    /// Returns a reader per slot and the valid file headers by ordinal.
+    #[expect(clippy::type_complexity, reason = "callers destructure the tuple")]
     fn uses(&self, disk: &mut dyn Disk) -> Result<(Vec<Option<FileReader>>, BTreeMap<u64, Use>), OpenError> {
-        let doing = OpenError::io("reading the journal");
+        let context = OpenError::io("reading the journal");
         let mut uses = BTreeMap::new();
         let mut readers = Vec::new();
         for (slot, open) in (0u32..).zip(&self.files) {
             let reader = open.map(|open| FileReader::new(open.file, self.geometry.block, open.len));
             readers.push(reader);
             let Some(reader) = readers.last_mut().and_then(Option::as_mut) else { continue };
-            let bytes = reader.read(disk, 0, self.geometry.block, false).map_err(&doing)?;
+            let bytes = reader.read(disk, 0, self.geometry.block, false).map_err(&context)?;
             if let Some(header) = self.geometry.file_header(slot, &bytes)? {
                 uses.insert(header.ordinal, Use { slot, header });
             }
@@ -234,16 +211,15 @@ impl Files {
         Ok((readers, uses))
     }
 
-    /// Closes the files, which gives the lock back.
+    /// Closes and unlocks the files.
     pub fn close(self, disk: &mut dyn Disk) {
         for open in self.files.into_iter().flatten() {
-            // There is nothing to be done about an error of close, and nothing was written.
+            // Nothing was written, so errors can be ignored.
             let _ = disk.run(Step::Close { file: open.file });
         }
     }
 
-    /// Walks the journal and delivers, in order, every entry from the file with the ordinal `first_needed` on (1 when
-    /// no checkpoint says otherwise).
+    /// Delivers all entries in order, starting at ordinal `first_needed` (1 without a checkpoint).
     pub fn scan(
         self,
         disk: &mut dyn Disk,
@@ -291,36 +267,34 @@ fn slot_of(name: &str) -> Option<u32> {
 }
 
 impl Geometry {
-    /// Refuses a journal whose files know `newest` where the superblock begins `incarnation`.
+    /// Checks that the starting `incarnation` is later than the `newest` one in the journal.
     pub(super) fn check_incarnation(&self, newest: u64, incarnation: u64) -> Result<(), OpenError> {
         if newest < incarnation {
             return Ok(());
         }
-        let words = format!(
-            "the journal knows incarnation {newest}, the superblock begins {incarnation}: it was put back from an older \
-             copy; put the whole data directory back from one copy"
+        let reason = format!(
+            "superblock is older than the journal (starting incarnation {incarnation}, found {newest}; \
+             partial restore?); restore the entire data directory from one backup"
         );
-        Err(OpenError::Foreign { path: self.dir.clone(), words })
+        Err(OpenError::Foreign { path: self.dir.clone(), reason })
     }
 
-    /// The header of a file's use, `None` when there is none that is intact and in its place.
+    /// Decodes a file header. Returns `None` if it is corrupt or belongs to another slot.
     fn file_header(&self, slot: u32, bytes: &[u8]) -> Result<Option<FileHeader>, OpenError> {
-        let foreign = |words| OpenError::Foreign { path: self.path(slot), words };
+        let foreign = |reason| OpenError::Foreign { path: self.path(slot), reason };
         let header = match FileHeader::decode(bytes) {
             Ok(header) => header,
             Err(error @ FormatError::Version { .. }) => {
-                return Err(foreign(format!("{error}: use the program that wrote it, or a later one")));
+                return Err(foreign(format!("{error}; use the Corelog version that wrote it, or a later one")));
             }
             Err(_) => return Ok(None),
         };
         if header.directory != self.directory || header.kind != self.kind || header.shard != self.shard {
-            return Err(foreign(String::from(
-                "it belongs to another data directory, shard or log: remove it from here",
-            )));
+            return Err(foreign(String::from("file belongs to another data directory, shard or log; remove it")));
         }
         if header.block as usize != self.block || header.file_len != self.file_len {
             return Err(foreign(format!(
-                "it has {} bytes in blocks of {}, the superblock says {} in blocks of {}",
+                "file has {} bytes in blocks of {}, but the superblock specifies {} in blocks of {}",
                 header.file_len, header.block, self.file_len, self.block
             )));
         }
@@ -328,7 +302,7 @@ impl Geometry {
     }
 }
 
-/// Where the walk expects the next commit, and what it expects of it.
+/// Location and expected identity of the next commit.
 #[derive(Clone, Copy, Debug)]
 struct At {
     /// `None` before the first file.
@@ -340,7 +314,7 @@ struct At {
     predecessor: u32,
 }
 
-/// A commit whose header fits the place, with its bytes and entries.
+/// A commit with valid headers. Its payloads may be corrupt.
 struct Commit {
     header: CommitHeader,
     crc: u32,
@@ -363,12 +337,11 @@ struct Seen {
     header: CommitHeader,
 }
 
-/// What is known to have been durable.
+/// Evidence of how far the journal had been durable.
 #[derive(Clone, Copy, Debug)]
 struct Mark {
-    /// Everything up to this sequence.
     sequence: u64,
-    /// The incarnation that says so, which goes on behind it.
+    /// The later incarnation that continued after `sequence`, if any.
     successor: Option<u64>,
 }
 
@@ -376,7 +349,7 @@ struct Walk<'a> {
     disk: &'a mut dyn Disk,
     deliver: &'a mut dyn FnMut(Found<'_>),
     readers: Vec<Option<FileReader>>,
-    /// By slot: behind the last commit that counted.
+    /// End offset of the last valid commit, by slot.
     walked: BTreeMap<u32, u64>,
     survey: Option<Vec<Seen>>,
     recovered: Recovered,
@@ -390,25 +363,25 @@ impl Walk<'_> {
         self.recovered.slots_known = slots;
         let mut at = self.first()?;
         loop {
-            let words = match self.commit_at(&at)? {
+            let reason = match self.commit_at(&at)? {
                 Ok(commit) if commit.is_intact() => {
-                    at = self.count(&at, &commit);
+                    at = self.accept_commit(&at, &commit);
                     continue;
                 }
                 Ok(commit) => {
                     if at.sequence <= self.mark(&at)?.sequence {
                         self.name_bad_payloads(&at, &commit);
-                        at = self.count(&at, &commit);
+                        at = self.accept_commit(&at, &commit);
                         continue;
                     }
                     self.recovered.is_torn = true;
-                    String::from("the payload of an entry does not match its checksum")
+                    CommitError::PayloadChecksum
                 }
-                Err(words) => words,
+                Err(reason) => reason,
             };
             match self.next_file(&at) {
                 Some(next) => at = next,
-                None => match self.hole(&mut at, words)? {
+                None => match self.hole(&mut at, reason)? {
                     Some(next) => at = next,
                     None => return self.finish(&at),
                 },
@@ -416,7 +389,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Names files from `first` on that are missing or cut off, whatever they held, and there are to be `slots`.
+    /// Reports missing or truncated files from slot `first` on, given that `slots` files are expected.
     fn check_files(&mut self, first: u32, slots: u32) {
         let recovered = &mut self.recovered;
         let geometry = &recovered.geometry;
@@ -426,22 +399,22 @@ impl Walk<'_> {
             let free = used.is_some_and(|ordinal| ordinal < recovered.first_needed);
             let len = recovered.files.get(slot as usize).copied().flatten().map(|open| open.len);
             let whole = len.is_some_and(|len| len >= geometry.file_len);
-            // A file that no header counts may be one whose preparation was cut.
+            // A file that no header counts may come from an interrupted preparation.
             if whole || free || !(needed || slot < slots) {
                 continue;
             }
-            let words = match len {
-                None => String::from("the file is missing; put it back if it was moved"),
-                Some(len) => format!("the file is cut off at {len} bytes"),
+            let reason = match len {
+                None => String::from("file is missing; restore it if it was moved"),
+                Some(len) => format!("file is truncated at {len} bytes"),
             };
             let (path, bytes) = (geometry.path(slot), len.unwrap_or(0)..geometry.file_len);
             let (lost, sequences) = (Vec::new(), 0..0);
-            recovered.damage.push(Damage { path, bytes, sequences, lost, complete: false, words });
+            recovered.damage.push(Damage { path, bytes, sequences, lost, complete: false, reason });
         }
     }
 
-    /// Where the chain begins: at the first file that is needed; if that was never begun, at the next one, when that
-    /// needed none before it, or else at the newest one below. Without any of these there may be one that lost its header.
+    /// Finds the start of the chain. In order of preference: the first needed file, a later file that needs no
+    /// predecessor, the newest earlier file, or a needed file that lost its header.
     fn first(&mut self) -> Result<At, OpenError> {
         let recovered = &self.recovered;
         let needed = recovered.first_needed;
@@ -456,12 +429,12 @@ impl Walk<'_> {
         let block = recovered.geometry.block as u64;
         let heads = |seen: &&Seen| seen.header.ordinal == needed && seen.offset == block;
         if let Some(seen) = self.surveyed()?.iter().filter(heads).max_by_key(|seen| seen.header.incarnation) {
-            // Whether it counts is for the marks to say.
+            // The durability marks decide whether it is valid.
             let CommitHeader { ordinal, incarnation, sequence, predecessor, .. } = seen.header;
             return Ok(At { slot: None, ordinal, incarnation, offset: 0, sequence, predecessor });
         }
         let recovered = &mut self.recovered;
-        // Without any header the marks of the commits decide.
+        // If no file has a header, the commits' durability marks decide instead.
         if needed > 1 && (!recovered.uses.is_empty() || recovered.files.is_empty()) {
             recovered.damage.push(Damage {
                 path: recovered.geometry.dir.clone(),
@@ -469,7 +442,7 @@ impl Walk<'_> {
                 sequences: 0..0,
                 lost: Vec::new(),
                 complete: false,
-                words: format!("neither the file of ordinal {needed} nor the one before it is there"),
+                reason: format!("file of ordinal {needed} and its predecessor are missing"),
             });
             if let Some((_, used)) = recovered.uses.first_key_value() {
                 return Ok(used.start());
@@ -479,64 +452,61 @@ impl Walk<'_> {
         Ok(At { slot: None, ordinal: 0, incarnation, offset: 0, sequence: 1, predecessor: 0 })
     }
 
-    /// The commit at a place, or why there is none that continues the chain, in words.
-    fn commit_at(&mut self, at: &At) -> Result<Result<Commit, String>, OpenError> {
-        let Some(slot) = at.slot else { return Ok(Err(String::from("the first file is missing"))) };
+    /// Reads the commit at the cursor. The inner error explains why the chain does not continue there.
+    fn commit_at(&mut self, at: &At) -> Result<Result<Commit, CommitError>, OpenError> {
+        let Some(slot) = at.slot else { return Ok(Err(CommitError::MissingFile)) };
         self.read_commit(slot, at.offset, |header| {
             if header.ordinal != at.ordinal || header.incarnation != at.incarnation {
-                return Err(format!("a commit of ordinal {} stands there, from an earlier use", header.ordinal));
+                return Err(CommitError::Stale(header.ordinal));
             }
             if header.sequence != at.sequence {
-                return Err(format!("commit {} stands there instead of {}", header.sequence, at.sequence));
+                return Err(CommitError::Sequence { expected: at.sequence, found: header.sequence });
             }
             if header.predecessor != at.predecessor {
-                return Err(format!("commit {} does not follow the one before it", header.sequence));
+                return Err(CommitError::Unchained(header.sequence));
             }
             Ok(())
         })
     }
 
-    /// The commit at `offset` if its header passes `check` and its entry headers are right.
+    /// Reads the commit at `offset` if its header passes `check` and its entry headers are valid.
     fn read_commit(
         &mut self,
         slot: u32,
         offset: u64,
-        check: impl FnOnce(&CommitHeader) -> Result<(), String>,
-    ) -> Result<Result<Commit, String>, OpenError> {
-        let doing = OpenError::io("reading the journal");
+        check: impl FnOnce(&CommitHeader) -> Result<(), CommitError>,
+    ) -> Result<Result<Commit, CommitError>, OpenError> {
+        let context = OpenError::io("reading the journal");
         let Recovered { geometry, .. } = &self.recovered;
-        let Some(reader) = self.readers[slot as usize].as_mut() else {
-            return Ok(Err(String::from("the file is missing")));
-        };
+        let Some(reader) = self.readers[slot as usize].as_mut() else { return Ok(Err(CommitError::MissingFile)) };
         if offset >= geometry.file_len {
-            return Ok(Err(String::from("the file ends; the one that follows it is missing or has no intact header")));
+            return Ok(Err(CommitError::MissingNextFile));
         }
-        let block = reader.read(self.disk, offset, geometry.block, true).map_err(&doing)?;
+        let block = reader.read(self.disk, offset, geometry.block, true).map_err(&context)?;
         let (header, crc) = match CommitHeader::decode(&block) {
             Ok(decoded) => decoded,
             Err(error @ FormatError::Version { .. }) => {
-                let words = format!("at byte {offset}: {error}: use the program that wrote it, or a later one");
-                return Err(OpenError::Foreign { path: geometry.path(slot), words });
+                let reason =
+                    format!("at byte {offset}: {error}; use the Corelog version that wrote it, or a later one");
+                return Err(OpenError::Foreign { path: geometry.path(slot), reason });
             }
-            Err(_) if reader.unreadable.contains(&offset) => {
-                return Ok(Err(String::from("the device cannot read this block")));
-            }
-            Err(error) => return Ok(Err(format!("there is no commit: {error}"))),
+            Err(_) if reader.unreadable.contains(&offset) => return Ok(Err(CommitError::Unreadable)),
+            Err(error) => return Ok(Err(CommitError::Header(error))),
         };
         if header.directory != geometry.directory {
-            return Ok(Err(String::from("a commit of another data directory stands there")));
+            return Ok(Err(CommitError::Foreign));
         }
-        if let Err(words) = check(&header) {
-            return Ok(Err(words));
+        if let Err(reason) = check(&header) {
+            return Ok(Err(reason));
         }
         let len = commit_len(&header, geometry.block).filter(|&len| len <= geometry.file_len - offset);
-        let Some(len) = len else { return Ok(Err(String::from("the commit is longer than its file"))) };
-        let bytes = reader.read(self.disk, offset, len as usize, true).map_err(&doing)?;
+        let Some(len) = len else { return Ok(Err(CommitError::Truncated)) };
+        let bytes = reader.read(self.disk, offset, len as usize, true).map_err(&context)?;
         Ok(entries(&header, &bytes).map(|entries| Commit { header, crc, len, bytes, entries }))
     }
 
-    /// Takes a commit for data and delivers its intact entries; returns where the next one is expected.
-    fn count(&mut self, at: &At, commit: &Commit) -> At {
+    /// Delivers a commit's intact entries and returns the cursor after it.
+    fn accept_commit(&mut self, at: &At, commit: &Commit) -> At {
         if at.ordinal >= self.recovered.first_needed {
             for entry in commit.entries.iter().filter(|entry| entry.intact) {
                 (self.deliver)(Found {
@@ -559,7 +529,7 @@ impl Walk<'_> {
         At { offset: at.offset + commit.len, sequence: at.sequence + 1, predecessor: commit.crc, ..*at }
     }
 
-    /// The file that goes on exactly where the chain stands: the next of this incarnation or the first of a later one.
+    /// Finds the file whose first commit continues the chain at the cursor.
     fn next_file(&self, at: &At) -> Option<At> {
         let later = self.recovered.uses.range(at.ordinal + 1..).map(|(_, used)| used.start());
         later.into_iter().find(|next| {
@@ -567,8 +537,8 @@ impl Walk<'_> {
         })
     }
 
-    /// The highest sequence that was durable in the incarnation of `at`. When a later incarnation is known, it says where
-    /// that one ended; otherwise every block of the ring is asked.
+    /// Returns the highest sequence that was durable in the cursor's incarnation. Uses the file header of a later
+    /// incarnation if there is one; otherwise searches every block of the ring.
     fn mark(&mut self, at: &At) -> Result<Mark, OpenError> {
         let uses = &self.recovered.uses;
         let later = uses.range(at.ordinal + 1..).map(|(_, used)| used.header);
@@ -583,8 +553,7 @@ impl Walk<'_> {
         Ok(Mark { sequence: marks.map(|(_, mark)| mark).max().unwrap_or(0), successor: None })
     }
 
-    /// Every commit header in the ring, behind what was walked already, that belongs to its file's last use or to one
-    /// whose file header is gone.
+    /// Returns all commit headers in the unscanned part of the ring, except those known to be stale. Cached.
     fn surveyed(&mut self) -> Result<&[Seen], OpenError> {
         if self.survey.is_none() {
             let mut found = Vec::new();
@@ -612,29 +581,29 @@ impl Walk<'_> {
             found.iter().for_each(|seen| self.recovered.hear(seen.offset, &seen.header));
             self.survey = Some(found);
         }
-        Ok(self.survey.as_deref().expect("it was just made"))
+        Ok(self.survey.as_deref().expect("initialized above"))
     }
 
-    /// Nothing continues the chain at `at`. `None` when this is the torn end, otherwise where to go on behind the
-    /// damage, if there is such a place.
-    fn hole(&mut self, at: &mut At, words: String) -> Result<Option<At>, OpenError> {
+    /// Handles a break in the chain, recording it as corruption unless it is the torn tail. Returns the cursor at which
+    /// to resume, if any.
+    fn hole(&mut self, at: &mut At, reason: CommitError) -> Result<Option<At>, OpenError> {
         let mark = loop {
             let mark = self.mark(at)?;
             match mark.successor {
-                // This incarnation is complete: what is missing is the beginning of the next.
+                // This incarnation is complete; the start of the next one is missing.
                 Some(successor) if at.sequence == mark.sequence + 1 => at.incarnation = successor,
                 None if at.sequence > mark.sequence => return Ok(None),
                 _ => break mark,
             }
         };
-        let next = self.behind(at, mark)?;
+        let next = self.resume_point(at, mark)?;
         let geometry = &self.recovered.geometry;
-        // What stands below the first file that is needed is in the segments, if the walk stays below it.
+        // A gap that ends before the first needed file only affects checkpointed data.
         let needed = self.recovered.first_needed;
         let below = next.is_some_and(|next| (next.ordinal, next.offset) <= (needed, geometry.block as u64));
         let beheaded = next.is_some_and(|next| !self.recovered.uses.contains_key(&next.ordinal));
         let end = match next {
-            // The walk began below, where files may have been used again: all that is wrong is the header.
+            // Earlier files may have been recycled, so only the header is lost.
             Some(_) if below && beheaded => at.sequence,
             next => next.map_or(mark.sequence + 1, |next| next.sequence).max(at.sequence),
         };
@@ -647,24 +616,24 @@ impl Walk<'_> {
             (None, _) => (geometry.dir.clone(), 0..0),
         };
         let complete = next.is_some_and(|_| whole || below);
-        let words = if whole { String::from("the file's header is not intact") } else { words };
+        let reason = if whole { String::from("corrupt file header") } else { reason.to_string() };
         self.recovered.damage.push(Damage {
             path,
             bytes,
             sequences: at.sequence..end,
             lost: Vec::new(),
             complete,
-            words,
+            reason,
         });
         Ok(next)
     }
 
-    /// The first place behind a hole from which the chain can go on: everything before it was durable once.
-    fn behind(&mut self, at: &At, mark: Mark) -> Result<Option<At>, OpenError> {
+    /// Finds the first commit after a gap whose predecessors had all been durable.
+    fn resume_point(&mut self, at: &At, mark: Mark) -> Result<Option<At>, OpenError> {
         let wanted = at.sequence..=mark.sequence + 1;
         let behind = |seen: &&Seen| {
             let header = &seen.header;
-            // What this incarnation wrote behind its end is dead as soon as there is a later one.
+            // A later incarnation supersedes commits past the end that it recovered.
             let dead =
                 mark.successor.is_some() && header.incarnation == at.incarnation && header.sequence > mark.sequence;
             (header.ordinal, seen.offset) > (at.ordinal, at.offset)
@@ -683,7 +652,7 @@ impl Walk<'_> {
             if by_file.is_some_and(|file| file.sequence < header.sequence) {
                 break;
             }
-            let same = |other: &CommitHeader| if *other == header { Ok(()) } else { Err(String::new()) };
+            let same = |other: &CommitHeader| (*other == header).then_some(()).ok_or(CommitError::Unreadable);
             if self.read_commit(slot, offset, same)?.is_ok_and(|commit| commit.is_intact()) {
                 let CommitHeader { ordinal, incarnation, sequence, predecessor, .. } = header;
                 return Ok(Some(At { slot: Some(slot), ordinal, incarnation, offset, sequence, predecessor }));
@@ -692,7 +661,7 @@ impl Walk<'_> {
         Ok(by_file)
     }
 
-    /// A durable commit has right headers and wrong payloads: exactly what is lost can be said.
+    /// Records exactly which entries of a durable commit have corrupt payloads.
     fn name_bad_payloads(&mut self, at: &At, commit: &Commit) {
         let slot = at.slot.expect("a commit was read from a file");
         let lost: Vec<EntryHeader> =
@@ -701,14 +670,14 @@ impl Walk<'_> {
             path: self.recovered.geometry.path(slot),
             bytes: at.offset..at.offset + commit.len,
             sequences: at.sequence..at.sequence + 1,
-            words: format!("the payloads of {} entries do not match their checksums", lost.len()),
+            reason: format!("payload checksum mismatch in {} entries", lost.len()),
             lost,
             complete: true,
         });
     }
 
     fn finish(mut self, at: &At) -> Result<Recovered, OpenError> {
-        // The commits may know of files that no file header counts: those that were prepared last.
+        // Recently prepared files are counted only in commit headers.
         let (known, stated) = (self.recovered.slots_known, self.recovered.slots_stated);
         if stated > known {
             self.check_files(known, stated);
@@ -729,17 +698,17 @@ impl Walk<'_> {
 }
 
 impl Recovered {
-    /// Whether the file of this ordinal still holds what it held, as its header says.
+    /// Returns whether a file has a valid header with this ordinal.
     pub fn holds(&self, ordinal: u64) -> bool {
         self.uses.contains_key(&ordinal)
     }
 
-    /// How many files there must be, by all that says so.
+    /// Returns the highest file count recorded anywhere.
     pub(super) fn files_known(&self) -> u32 {
         self.slots_known.max(self.slots_stated)
     }
 
-    /// Takes in what a commit says of what is around the journal.
+    /// Records the checkpoint generation and file count from a commit header.
     fn hear(&mut self, offset: u64, header: &CommitHeader) {
         if offset == self.geometry.block as u64 {
             self.copy_generation = self.copy_generation.max(header.copy_generation);

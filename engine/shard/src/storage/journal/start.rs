@@ -1,8 +1,7 @@
-//! Starting to write: from what the scan found to a journal that takes entries.
+//! Creates a journal writer from the result of a scan.
 //!
-//! Invariants: everything that counted is on stable storage before anything is written behind it, whoever wrote it and
-//! however it ended. The file with the last commit that counts is kept, and no file that counts nothing can be taken
-//! for it later.
+//! All recovered commits are synced before anything is appended. The file with the last valid commit is retained, and
+//! later files without valid commits are invalidated so that a future scan cannot chain to them.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -18,10 +17,9 @@ use crate::ids::Ids;
 use crate::io::{Disk, EWOULDBLOCK, FileId, Step, is_full};
 
 impl Journal {
-    /// Starts a new incarnation behind what was recovered. It begins with a fresh file, and prepares as many as it
-    /// takes to have one to begin with and one in reserve.
+    /// Starts a new incarnation in a fresh file, preparing files until one is free and one is in reserve.
     ///
-    /// The superblock must name `incarnation` already, synced. Everything that was damaged in `recovered` is given up.
+    /// `incarnation` must already be durable in the superblock. Corrupt ranges in `recovered` are abandoned.
     pub fn start(
         disk: &mut dyn Disk,
         recovered: Recovered,
@@ -48,22 +46,19 @@ impl Journal {
         let end_ordinal = in_use.back().map_or(0, |used| used.ordinal);
         let mut ring = Ring::new(recovered.geometry.clone(), slots, in_use, recovered.first_needed);
         let kind = recovered.geometry.kind;
-        // What is missing is made again, or the next start would miss it once more.
+        // Recreate missing files, or the next start would report them again.
         let wanted = if recovered.damage.is_empty() { 0 } else { recovered.files_known() };
         while ring.free() == 0 || ring.spare() < 2 || ring.slots() < wanted {
             match prepare(disk, &recovered, &mut ring, ids) {
                 Ok(()) => {}
-                // What is there can be read, and retention makes space: only producers have to wait. Metadata does not wait:
-                // every start writes some.
+                // A shard can serve reads while retention frees space. The metadata log cannot wait, because every
+                // start appends to it.
                 Err(OpenError::Io { error, .. })
                     if is_full(&error) && ring.free() > 0 && kind == JournalKind::Shard =>
                 {
                     break;
                 }
-                Err(OpenError::Io { doing, mut error }) if is_full(&error) => {
-                    error.what.push_str("; make space on this file system");
-                    return Err(OpenError::Io { doing, error });
-                }
+                Err(OpenError::Io { error, .. }) if is_full(&error) => return Err(OpenError::DiskFull(error)),
                 Err(error) => return Err(error),
             }
         }
@@ -88,7 +83,7 @@ fn prepare(disk: &mut dyn Disk, recovered: &Recovered, ring: &mut Ring, ids: &mu
             EWOULDBLOCK if opening => OpenError::Locked { path: recovered.geometry.path(slot) },
             _ => {
                 ring.left_unprepared(slot, (!opening).then_some(file));
-                OpenError::Io { doing: "preparing a journal file", error }
+                OpenError::Io { context: "preparing a journal file", error }
             }
         })?;
     }
@@ -97,28 +92,27 @@ fn prepare(disk: &mut dyn Disk, recovered: &Recovered, ring: &mut Ring, ids: &mu
 }
 
 impl Recovered {
-    /// Makes what was read, whoever wrote it and however that ended, survive from now on. Refuses a journal that was
-    /// written after the superblock, which names `incarnation`.
+    /// Syncs the recovered files, after checking that they predate `incarnation`.
     pub(crate) fn take_over(&self, disk: &mut dyn Disk, incarnation: u64) -> Result<(), OpenError> {
         self.geometry.check_incarnation(self.incarnation, incarnation)?;
-        let doing = OpenError::io("starting the journal");
+        let context = OpenError::io("starting the journal");
         for open in self.files.iter().flatten() {
-            disk.run(Step::Sync { file: open.file }).map_err(&doing)?;
+            disk.run(Step::Sync { file: open.file }).map_err(&context)?;
         }
-        disk.run(Step::SyncDir { path: self.geometry.dir.clone() }).map_err(&doing)?;
+        disk.run(Step::SyncDir { path: self.geometry.dir.clone() }).map_err(&context)?;
         Ok(())
     }
 
     /// Closes the files of a journal that will not be written any more.
     pub(crate) fn close(self, disk: &mut dyn Disk) {
         for open in self.files.into_iter().flatten() {
-            // There is nothing to be done about an error of close, and nothing was written.
+            // Nothing was written, so errors can be ignored.
             let _ = disk.run(Step::Close { file: open.file });
         }
     }
 
-    /// The ordinal of the file that the chain hangs on: that of the last commit that counts, or, when the walk counted
-    /// none, the newest one before it, or the one where it began.
+    /// Returns the ordinal of the file that the chain continues from: the one with the last valid commit, else the
+    /// newest released file, else the oldest file.
     fn kept(&self) -> Option<u64> {
         if self.end_ordinal > 0 {
             return Some(self.end_ordinal);
@@ -127,24 +121,24 @@ impl Recovered {
         below.or_else(|| self.uses.first_key_value()).map(|(&ordinal, _)| ordinal)
     }
 
-    /// How many files at the front are there in full length; they are synced by now.
+    /// Returns the number of consecutive full-length files from slot 0.
     fn whole_files(&self) -> u32 {
         let whole = |open: &&Option<super::scan::OpenFile>| open.is_some_and(|o| o.len >= self.geometry.file_len);
         self.files.iter().take_while(whole).count() as u32
     }
 
-    /// A file that was begun and counts nothing must not be taken for the end of the chain by a later scan.
+    /// Zeroes a file header so that later scans ignore the file.
     fn wipe_header(&self, disk: &mut dyn Disk, file: FileId) -> Result<(), OpenError> {
-        let doing = OpenError::io("starting the journal");
+        let context = OpenError::io("starting the journal");
         let block = self.geometry.block;
         let mut zeros = AlignedBuf::with_capacity_and_align(block, block.max(ALIGN));
         zeros.pad_with_zeros_to(block);
         let data = smallvec![zeros.freeze()];
-        disk.run(Step::Write { file, offset: 0, data, durable: true }).map_err(doing)?;
+        disk.run(Step::Write { file, offset: 0, data, durable: true }).map_err(context)?;
         Ok(())
     }
 
-    /// The files by what may be done with them: those that were used were prepared to their end once.
+    /// Classifies the files. One that has been used must have been fully prepared.
     fn slots(&self) -> Vec<Slot> {
         let prepared = |slot: u32| {
             let long = self.files[slot as usize].is_some_and(|open| open.len >= self.geometry.file_len);

@@ -1,11 +1,11 @@
-//! Writing the journal: a state machine that is told of entries, turns and completions, and asks for writes and syncs.
+//! Journal writer: the sans-I/O group commit state machine.
 //!
-//! Owns the order of things. Entries are gathered in the open commit as they arrive; at the end of a turn commits are
-//! written, up to `depth` at once. A commit that somebody waits for is written durably; what came before it and was not
-//! is synced, after all of it has completed, because a durable write makes only itself durable.
+//! Entries accumulate in the open commit. At the end of each event loop iteration, commits are submitted, up to `depth`
+//! at a time. A commit with an `fsync` entry uses a durable write. That covers only its own blocks, so earlier
+//! non-durable commits are synced separately once their writes complete.
 //!
-//! Invariants: `durable_sequence <= written_sequence < next sequence`; both only rise, and only over a prefix without a
-//! gap. A commit's place is fixed when it is opened, so an entry's sequence and file are known when it is appended.
+//! Invariants: `durable_sequence <= written_sequence < next_sequence`, and each advances only over a gapless prefix. A
+//! commit's location is fixed when it is opened, so `append` can return the entry's sequence and file.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -27,9 +27,9 @@ use crate::io::{Action, IoError, OpId, Step};
 /// An entry to be appended; the journal adds sequence, incarnation and the payload's length.
 #[derive(Clone, Copy, Debug)]
 pub struct NewEntry {
-    /// What the payload is.
+    /// Payload type.
     pub kind: EntryKind,
-    /// What its acknowledgement will promise.
+    /// Durability required before acknowledgement.
     pub level: Durability,
     /// The topic; all zero in the metadata log.
     pub topic_id: [u8; 16],
@@ -41,13 +41,13 @@ pub struct NewEntry {
     pub base_offset: i64,
     /// The offset of the batch's last record.
     pub last_offset: i64,
-    /// Where the segment of this batch begins.
+    /// Base offset of the batch's segment.
     pub segment_base_offset: i64,
-    /// The payload's checksum: of a record batch, the batch's own checksum field.
+    /// Payload checksum. For a record batch, the batch's CRC field.
     pub payload_crc: u32,
 }
 
-/// Where an entry will be.
+/// Location of an appended entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Placed {
     /// The sequence of its commit.
@@ -56,12 +56,11 @@ pub struct Placed {
     pub ordinal: u64,
 }
 
-/// Where a journal goes on: what the recovery found and the start decided.
+/// Recovered state from which the writer continues.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Origin {
-    /// The incarnation that begins.
     pub(super) incarnation: u64,
-    /// The last sequence that counted, durable by now; 0 in a new journal.
+    /// Last recovered sequence, already durable; 0 in a new journal.
     pub(super) end: u64,
     /// The checksum field of that commit.
     pub(super) end_crc: u32,
@@ -71,27 +70,25 @@ pub(super) struct Origin {
     pub(super) marked: u64,
     /// The ordinal of the next file.
     pub(super) next_ordinal: u64,
-    /// How many whole files there were: each number below it has one.
+    /// Number of consecutive full-length files from slot 0.
     pub(super) files: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// The write was submitted.
     InFlight,
-    /// The write has completed, but a power cut may take it back.
+    /// Written, but may be lost on power failure.
     Written,
-    /// It survives a power cut.
     Stable,
 }
 
-/// A commit from its submission until it and all before it are durable.
+/// A submitted commit, tracked until it and all its predecessors are durable.
 struct Commit {
     sequence: u64,
     ordinal: u64,
     slot: u32,
     state: State,
-    /// Somebody waits for it to be durable.
+    /// Whether durability was requested.
     wanted: bool,
     durable_write: bool,
     carries: bool,
@@ -125,15 +122,15 @@ pub struct Journal {
     next_ordinal: u64,
     /// The checksum field of the commit that was submitted last.
     predecessor: u32,
-    /// Behind the last commit that is full or submitted; `None`: the next commit starts a file.
+    /// End of the last sealed commit. `None` if the next commit starts a file.
     position: Option<Position>,
     full: VecDeque<PendingCommit>,
     open: Option<PendingCommit>,
-    /// What was submitted and is not durable yet; the first has the sequence `durable + 1`.
+    /// Submitted commits from sequence `durable + 1` on.
     commits: VecDeque<Commit>,
     writes: Vec<(OpId, u64)>,
     unwritten_bytes: usize,
-    /// Of all commits that were submitted since the start.
+    /// Total since startup.
     submitted_bytes: u64,
     wanted: usize,
     syncing: Option<Syncing>,
@@ -146,9 +143,9 @@ pub struct Journal {
     last_cut_us: u64,
     /// The generation of the newest checkpoint or snapshot that is durable.
     copy_generation: u32,
-    /// How many whole files the start found: each number below it has one.
+    /// Number of full-length files found by recovery.
     files_found: u32,
-    /// A clean stop has come to its end: nothing is begun any more that nobody would wait for.
+    /// Set at the end of a clean shutdown to stop file preparation.
     closed: bool,
     failed: bool,
 }
@@ -187,17 +184,17 @@ impl Journal {
         }
     }
 
-    /// All commits up to this sequence are written: they survive the end of the process.
+    /// Returns the sequence up to which commits survive a process crash.
     pub fn written_sequence(&self) -> u64 {
         self.written
     }
 
-    /// All commits up to this sequence are on stable storage.
+    /// Returns the sequence up to which commits survive a power failure.
     pub fn durable_sequence(&self) -> u64 {
         self.durable
     }
 
-    /// Whether an acknowledgement at `level` for the commit `sequence` may leave.
+    /// Returns whether commit `sequence` may be acknowledged at `level`.
     pub fn reached(&self, sequence: u64, level: Durability) -> bool {
         match level {
             Durability::Fsync => sequence <= self.durable,
@@ -216,7 +213,7 @@ impl Journal {
         self.submitted_bytes
     }
 
-    /// Bytes of commits that are gathered or being written.
+    /// Returns the bytes buffered or in flight.
     pub fn unwritten_bytes(&self) -> usize {
         self.unwritten_bytes
     }
@@ -231,32 +228,32 @@ impl Journal {
         self.ring.in_use().back().map(|used| used.ordinal)
     }
 
-    /// The ordinal that the next file will have: a checkpoint that needs nothing of the journal names it.
+    /// Returns the ordinal of the next file. A checkpoint that needs no replay records it.
     pub fn next_ordinal(&self) -> u64 {
         self.next_ordinal
     }
 
-    /// How many files there are for sure, also after a power cut: each number below it has one.
+    /// Returns the number of consecutive slots, from 0, whose files durably exist.
     pub fn files(&self) -> u32 {
         self.ring.slots().max(self.files_found)
     }
 
-    /// How many files are in use.
+    /// Returns the number of files in use.
     pub fn files_in_use(&self) -> usize {
         self.ring.in_use().len()
     }
 
-    /// How many files could be begun without releasing one.
+    /// Returns the number of free files.
     pub fn files_free(&self) -> usize {
         self.ring.free()
     }
 
-    /// The bytes of commits in the files in use, in whole blocks; what is still being gathered is not in it.
+    /// Returns the on-disk size of all sealed commits in the files in use.
     pub fn bytes_in_use(&self) -> u64 {
         self.ring.in_use().iter().map(|used| used.bytes).sum()
     }
 
-    /// The ring's shape.
+    /// Returns the journal's geometry.
     pub fn geometry(&self) -> &Geometry {
         &self.geometry
     }
@@ -266,23 +263,23 @@ impl Journal {
         self.open.is_none() && self.full.is_empty() && self.writes.is_empty() && self.syncing.is_none()
     }
 
-    /// How many bytes more the files will take when there are as many as may be.
+    /// Returns the disk space needed to grow to the maximum number of files.
     pub fn growth_bytes(&self) -> u64 {
         self.ring.growth_bytes()
     }
 
-    /// Whether nothing more can be taken until there is space for another file.
+    /// Returns whether lack of disk space leaves too few files to rotate.
     pub fn is_stuck(&self) -> bool {
         self.ring.is_stuck()
     }
 
-    /// Whether there is space for files that are not there yet. Until told otherwise there is.
+    /// Allows or forbids creating files. Allowed by default.
     pub fn set_may_grow(&mut self, may_grow: bool) {
         self.ring.set_may_grow(may_grow);
     }
 
-    /// Whether an entry with a payload of `bytes` may be appended for a producer. It says no while the ring is full but
-    /// for the reserve, and while too much waits to be written; ask again after a completion or a release.
+    /// Returns whether a producer may append a payload of `bytes`. False while only the reserve file is left or too
+    /// much is unwritten; retry after a completion or a release.
     pub fn has_room(&self, bytes: usize) -> bool {
         if self.failed || (self.unwritten_bytes > 0 && self.unwritten_bytes + bytes > UNWRITTEN_BYTES_MAX) {
             return false;
@@ -290,27 +287,25 @@ impl Journal {
         if self.fits_here(bytes) { self.ring.spare() >= 1 } else { self.ring.free() >= 1 && self.ring.spare() >= 2 }
     }
 
-    /// Whether `count` entries with payloads of `bytes` bytes together, `largest` the longest of them, may be appended one
-    /// after the other.
+    /// Returns whether `count` payloads totalling `bytes`, none above `largest`, may be appended.
     pub fn has_room_for(&self, count: usize, bytes: usize, largest: usize) -> bool {
         let block = self.geometry.block;
         let entries = bytes + count * (self.geometry.entry_len(largest) - largest);
-        // They share commits, which end in the middle of a block. Of two in a row, one is half full at least, or the file ends
-        // behind it.
+        // Bound the number of commits, each padded to a block: of two consecutive commits, one is at least half full or
+        // ends its file.
         let usual = COMMIT_BYTES_MAX.min(self.geometry.file_len as usize);
         let commits = count.min(4 * entries / usual + 4);
         let total = entries + commits * (COMMIT_HEADER_LEN + block);
         if count <= 1 || self.fits_here(total) {
             return self.has_room(if count <= 1 { largest } else { total });
         }
-        // Two files in a row hold more than one file's worth, or the second would not have been begun.
+        // Any two consecutive files hold more than one file's worth of data.
         let usable = self.geometry.file_len as usize - 2 * block;
         let files = 2 * total / usable + 1;
         !self.failed && self.ring.free() >= files && self.ring.spare() > files
     }
 
-    /// Whether an entry of the journal's own (carried records, a log start) may be appended: as [`Self::has_room`], but
-    /// the reserve is for it.
+    /// Returns whether an internal entry (carried records, log start) may be appended. These may use the reserve file.
     pub fn has_reserve(&self, bytes: usize) -> bool {
         !self.failed && (self.fits_here(bytes) || self.ring.free() >= 1)
     }
@@ -334,19 +329,19 @@ impl Journal {
         })
     }
 
-    /// The most bytes that are copied of a batch that is not: its ends, and the gap before it.
+    /// Returns the most bytes buffered for a zero-copy batch: padding and two partial blocks.
     fn ends_len(&self) -> usize {
         3 * self.geometry.block
     }
 
-    /// The bytes that a commit takes in its file when it carries one entry with a payload of `bytes`.
+    /// Returns the on-disk size of a commit with a single payload of `bytes`.
     fn commit_len(&self, bytes: usize) -> u64 {
         (COMMIT_HEADER_LEN + self.geometry.entry_len(bytes)).next_multiple_of(self.geometry.block) as u64
     }
 
-    /// Appends an entry; its payload is given in pieces. It is copied, nothing is written before [`Self::cut`].
+    /// Copies an entry into the open commit. Nothing is written until [`Self::submit_pending`].
     ///
-    /// [`Self::has_room`] or [`Self::has_reserve`] must have said yes for this very entry.
+    /// The caller must first check [`Self::has_capacity`] or [`Self::has_reserve`].
     pub fn append(&mut self, entry: NewEntry, payload: &[&[u8]]) -> Placed {
         let len = payload.iter().map(|piece| piece.len()).sum::<usize>();
         assert!(len <= self.geometry.payload_max(), "an entry of {len} bytes does not fit into a journal file");
@@ -355,26 +350,25 @@ impl Journal {
         placed
     }
 
-    /// Whether a batch of `len` bytes is not to be copied: it comes by [`Self::reserve_shared`] and [`Self::push_shared`].
+    /// Returns whether a batch of `len` bytes should use [`Self::reserve_zero_copy`] and [`Self::push_zero_copy`].
     pub fn shares(&self, len: usize) -> bool {
         len >= self.geometry.share_bytes
     }
 
-    /// The place of a batch of `len` bytes that [`Self::push_shared`] brings at once, before anything else is appended.
-    ///
-    /// [`Self::has_room`] must have said yes for this very batch.
+    /// Reserves space for a batch of `len` bytes. The caller must first check [`Self::has_capacity`], and must call
+    /// [`Self::push_zero_copy`] before any other append.
     pub fn reserve_shared(&mut self, len: usize) -> Placed {
         self.reserve(self.geometry.entry_len(len), ENTRY_HEADER_LEN + self.ends_len())
     }
 
-    /// Appends a batch whose place was reserved. It is kept at `position` of its segment, in pieces that begin and end as
-    /// blocks of the segment do, but for the ends of the batch; their bytes must stay as they are.
+    /// Appends the reserved batch, located at `position` in its segment. Its pieces must be split at segment block
+    /// boundaries and must not change afterwards.
     pub fn push_shared(&mut self, entry: &NewEntry, position: u64, batch: &[Bytes]) {
         let len = batch.iter().map(Bytes::len).sum::<usize>();
         self.push(entry, len, |open, header| open.push_shared(header, position, batch));
     }
 
-    /// Sees to it that an entry of `len` bytes fits into the open commit, of which `copied` come into its own memory.
+    /// Ensures that the open commit fits an entry of `len` bytes, `copied` of which go into its buffer.
     fn reserve(&mut self, len: usize, copied: usize) -> Placed {
         if self.failed {
             return Placed { sequence: self.next_sequence, ordinal: self.next_ordinal };
@@ -393,7 +387,7 @@ impl Journal {
         if self.failed {
             return;
         }
-        let open = self.open.as_mut().expect("a place was reserved");
+        let open = self.open.as_mut().expect("space was reserved");
         let before = open.write_len();
         open.durable |= entry.level == Durability::Fsync;
         open.awaited |= entry.level != Durability::Memory;
@@ -416,7 +410,7 @@ impl Journal {
         self.unwritten_bytes += open.write_len() - before;
     }
 
-    /// The place of a commit of `len` bytes that leaves `spare` bytes of its file: here, or in the next file.
+    /// Locates a commit of `len` bytes, rolling to the next file unless `spare` bytes would remain.
     fn place(&mut self, len: u64, spare: u64) -> Place {
         let file_len = self.geometry.file_len;
         let here = self.position.filter(|at| at.offset + len + spare <= file_len);
@@ -437,24 +431,23 @@ impl Journal {
         self.open = Some(open);
     }
 
-    /// The open commit takes no more entries.
+    /// Queues the open commit for submission.
     fn close_open(&mut self) {
         let Some(open) = self.open.take() else { return };
-        let at = self.position.as_mut().expect("an open commit has a place");
+        let at = self.position.as_mut().expect("an open commit has a position");
         assert_eq!(at.ordinal, open.ordinal, "a commit is closed before the next is opened");
         at.offset += open.blocks_len();
         self.ring.filled(open.ordinal, open.blocks_len());
         self.full.push_back(open);
     }
 
-    /// The next commit starts a new file, so that the newest can be released too.
+    /// Makes the next commit start a new file, so that the current one can be released.
     pub fn end_file(&mut self) {
         self.close_open();
         self.position = None;
     }
 
-    /// Ends a turn: submits what was gathered, as long as fewer than `depth` commits are in flight. Call it again
-    /// after completions; what did not go out goes out then.
+    /// Submits pending commits until `depth` are in flight. Call at the end of each iteration and after completions.
     pub fn cut(&mut self, now_us: u64, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
         if self.failed {
             return;
@@ -462,14 +455,13 @@ impl Journal {
         if self.open.is_some() || !self.full.is_empty() {
             self.last_cut_us = now_us;
         }
-        // Also when nothing is to be written: it may be for want of a file that nothing comes in.
+        // Even with nothing to write: producers may be blocked waiting for a file.
         if !self.closed {
             self.ring.prepare_ahead(now_us, ids, actions);
         }
         while self.writes.len() < self.geometry.depth {
             if self.full.is_empty() {
-                // A small commit behind one in flight would cost a write of its own; with the next completion it has
-                // become larger, and goes out then.
+                // Group commit: let a small commit grow until the in-flight write completes.
                 let small = self.open.as_ref().is_some_and(|open| open.write_len() < self.geometry.gather_bytes);
                 if small && (!self.writes.is_empty() || self.gathers(now_us)) {
                     break;
@@ -481,7 +473,7 @@ impl Journal {
         }
     }
 
-    /// Whether the open commit may wait for more entries, since nobody waits for it.
+    /// Returns whether the open commit may wait for more entries because no acknowledgement depends on it.
     fn gathers(&mut self, now_us: u64) -> bool {
         let waiting = self.open.as_mut().filter(|open| !open.durable && !open.awaited && !open.is_empty());
         waiting.is_some_and(|open| now_us < *open.gathers_until_us.get_or_insert(now_us + GATHER_US_MAX))
@@ -545,7 +537,7 @@ impl Journal {
         });
     }
 
-    /// Takes a completion. Says whether it was of an operation of this journal; an error is fatal.
+    /// Handles an I/O completion and returns whether it belonged to this journal. Errors are fatal.
     pub fn completed(
         &mut self,
         op: OpId,
@@ -578,7 +570,7 @@ impl Journal {
         if let Err(error) = result {
             self.failed = true;
             let path = self.geometry.path(commit.slot);
-            return Err(JournalError { path, doing: "writing", error: error.clone() });
+            return Err(JournalError { path, context: "writing", error: error.clone() });
         }
         commit.state = if commit.durable_write { State::Stable } else { State::Written };
         if commit.durable_write {
@@ -595,7 +587,7 @@ impl Journal {
         if let Err(error) = result {
             self.failed = true;
             let path = self.geometry.path(sync.slot);
-            return Err(JournalError { path, doing: "syncing", error: error.clone() });
+            return Err(JournalError { path, context: "syncing", error: error.clone() });
         }
         for commit in self.commits.iter_mut().take_while(|commit| commit.sequence <= sync.upto) {
             assert_ne!(commit.state, State::InFlight, "a sync follows the writes that it covers");
@@ -605,7 +597,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Moves the two prefixes over what has completed.
+    /// Advances the written and durable sequences.
     fn advance(&mut self) {
         while let Some(commit) = self.commits.get((self.written - self.durable) as usize)
             && commit.state != State::InFlight
@@ -624,7 +616,7 @@ impl Journal {
         self.ring.reclaim(self.durable_ordinal);
     }
 
-    /// Submits a sync when the first commit that has to be durable, and all before it, are written but not stable.
+    /// Submits a sync if the written prefix contains a commit awaiting durability, or too many unsynced commits.
     fn sync_what_is_waited_for(&mut self, ids: &mut Ids, actions: &mut Vec<Action>) {
         if self.syncing.is_some() || self.written == self.durable {
             return;
@@ -650,8 +642,8 @@ impl Journal {
         actions.push(Action::Io { op, steps });
     }
 
-    /// Makes everything that was appended so far durable, whatever its level. The sequence to wait for is returned;
-    /// what is still being gathered goes out with the next [`Self::cut`].
+    /// Requests durability for everything appended so far and returns the sequence to wait for. Buffered entries are
+    /// written by the next [`Self::submit_pending`].
     pub fn request_sync(&mut self, ids: &mut Ids, actions: &mut Vec<Action>) -> u64 {
         for pending in self.full.iter_mut().chain(self.open.as_mut()) {
             pending.durable = true;
@@ -669,16 +661,16 @@ impl Journal {
         self.next_sequence - 1
     }
 
-    /// Nothing below `ordinal` is needed any more: call it after the checkpoint that says so is synced. The files are
-    /// used again as soon as a later one holds a durable commit.
+    /// Releases the files below `ordinal`. Call once the checkpoint covering them is durable. They are recycled when a
+    /// later file holds a durable commit.
     pub fn release(&mut self, ordinal: u64) {
-        assert!(ordinal <= self.next_ordinal, "only what was written can be released");
+        assert!(ordinal <= self.next_ordinal, "cannot release a future ordinal");
         self.ring.release(ordinal);
         self.ring.reclaim(self.durable_ordinal);
     }
 
-    /// The checkpoint or snapshot of this generation is durable: commits say so from now on. Call it before what that one
-    /// does not need is released, so that a start that misses it knows.
+    /// Records a durable checkpoint or snapshot generation in future commits. Call before [`Self::release`], so that
+    /// recovery can detect the loss of that checkpoint.
     pub fn saved(&mut self, generation: u64) {
         self.copy_generation = u32::try_from(generation).unwrap_or(u32::MAX);
     }
@@ -688,10 +680,10 @@ impl Journal {
         self.ring.is_short()
     }
 
-    /// When [`Self::close_if_idle`] or [`Self::cut`] wants to be called.
+    /// Returns when [`Self::close_if_idle`] or [`Self::submit_pending`] must next be called.
     pub fn next_deadline_us(&self) -> Option<u64> {
         let prepare = if self.failed || self.closed { None } else { self.ring.prepare_again_at_us() };
-        // With a write in flight, its completion brings the next cut.
+        // An in-flight write triggers the next submission when it completes.
         let gathered = self.open.as_ref().filter(|_| self.writes.is_empty()).and_then(|open| open.gathers_until_us);
         self.closing_due_us().into_iter().chain(prepare).chain(gathered).min()
     }
@@ -700,7 +692,7 @@ impl Journal {
         self.wants_closing().then_some(self.last_cut_us + CLOSE_AFTER_US)
     }
 
-    /// Whether entries are durable that no mark on disk covers, and nothing is on its way that will.
+    /// Returns whether the journal is idle with durable entries that no durability mark on disk covers.
     fn wants_closing(&self) -> bool {
         !self.failed && self.is_idle() && self.marked < self.durable_entries && self.has_block()
     }
@@ -718,9 +710,8 @@ impl Journal {
         }
     }
 
-    /// Writes a closing commit at once if the journal is idle and needs one: at a clean stop. Says whether the journal
-    /// is closed: nothing is in flight, no file is being prepared and no closing commit is needed any more. Call it until it
-    /// says so; from then on no file is prepared.
+    /// Closes the journal for a clean shutdown, writing a closing commit if needed. Call repeatedly until it returns
+    /// true, which means that no I/O is in flight and no further file will be prepared.
     pub fn close(&mut self, now_us: u64, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) -> bool {
         if self.wants_closing() {
             self.write_closing(now_us, metadata_offset, ids, actions);

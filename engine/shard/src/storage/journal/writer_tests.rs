@@ -1,4 +1,4 @@
-//! The writer's order of things, completion by completion, without a disk.
+//! Journal writer tests with manually ordered I/O completions.
 
 use alloc::collections::VecDeque;
 use alloc::string::ToString;
@@ -22,7 +22,6 @@ const BLOCK: usize = 4096;
 struct Bench {
     journal: Journal,
     ids: Ids,
-    /// What was asked for and has not completed.
     asked: Vec<(OpId, Steps)>,
 }
 
@@ -32,12 +31,12 @@ impl Bench {
         Self::growing_to(files, files, blocks)
     }
 
-    /// The same, which grows to `files_max` files.
+    /// Like `new`, but may grow to `files_max` files.
     fn growing_to(files_max: usize, files: usize, blocks: u64) -> Self {
         Self::gathering(0, files_max, files, blocks)
     }
 
-    /// The same, which lets commits of fewer bytes wait.
+    /// Like `growing_to`, but delays small commits.
     fn gathering(gather_bytes: usize, files_max: usize, files: usize, blocks: u64) -> Self {
         let mut ids = Ids::new();
         let slots: Vec<Slot> = (0..files).map(|_| Slot::Ready(ids.file())).collect();
@@ -59,7 +58,7 @@ impl Bench {
         Self { journal: Journal::new(geometry, ring, origin), ids, asked: Vec::new() }
     }
 
-    /// Appends an entry and ends the turn; returns its sequence.
+    /// Returns the entry's sequence.
     fn turn(&mut self, level: Durability, len: usize) -> u64 {
         let sequence = self.append(level, len);
         self.cut();
@@ -94,12 +93,12 @@ impl Bench {
 
     fn take(&mut self, actions: Vec<Action>) {
         for action in actions {
-            let Action::Io { op, steps } = action else { panic!("the journal asked for {action:?}") };
+            let Action::Io { op, steps } = action else { panic!("unexpected action {action:?}") };
             self.asked.push((op, steps));
         }
     }
 
-    /// Completes the `index`th of what was asked for.
+    /// Completes the in-flight operation at `index`.
     fn complete(&mut self, index: usize) {
         let (op, _) = self.asked.remove(index);
         let mut actions = Vec::new();
@@ -134,7 +133,7 @@ impl Bench {
 }
 
 #[test]
-fn the_prefix_moves_only_without_gaps() {
+fn watermarks_advance_without_gaps() {
     let mut bench = Bench::new(3, 16);
     for sequence in 1..=3 {
         assert_eq!(bench.turn(Durability::Fsync, 10), sequence);
@@ -149,7 +148,7 @@ fn the_prefix_moves_only_without_gaps() {
 }
 
 #[test]
-fn lower_levels_are_written_without_a_flush() {
+fn weaker_durability_skips_sync() {
     let mut bench = Bench::new(3, 16);
     bench.turn(Durability::Write, 10);
     bench.turn(Durability::Memory, 10);
@@ -161,20 +160,20 @@ fn lower_levels_are_written_without_a_flush() {
 }
 
 #[test]
-fn a_durable_write_waits_for_a_sync_of_what_came_before_it() {
+fn durable_commit_waits_for_sync_of_predecessors() {
     let mut bench = Bench::new(3, 16);
     bench.turn(Durability::Write, 10);
     bench.turn(Durability::Fsync, 10);
     bench.turn(Durability::Write, 10);
     bench.complete(1);
-    assert_eq!((bench.prefixes(), bench.asked.len()), ((0, 0), 2), "the first is still on its way");
+    assert_eq!((bench.prefixes(), bench.asked.len()), ((0, 0), 2), "first write is in flight");
     bench.complete(0);
     assert_eq!((bench.prefixes(), bench.synced(1)), ((2, 0), vec![FileId(1)]));
-    // The third completes behind the sync's back and is not covered by it.
+    // The third write completes after the sync was submitted, so it is not covered.
     bench.complete(0);
     bench.complete(0);
     assert_eq!(bench.prefixes(), (3, 2));
-    assert!(bench.asked.is_empty(), "nobody waits for the third");
+    assert!(bench.asked.is_empty(), "third commit needs no sync");
     let mut actions = Vec::new();
     assert_eq!(bench.journal.request_sync(&mut bench.ids, &mut actions), 3);
     bench.take(actions);
@@ -183,7 +182,7 @@ fn a_durable_write_waits_for_a_sync_of_what_came_before_it() {
 }
 
 #[test]
-fn a_sync_covers_every_file_concerned() {
+fn sync_covers_all_dirty_files() {
     let mut bench = Bench::new(4, 4);
     bench.turn(Durability::Write, 6000);
     bench.turn(Durability::Write, 6000);
@@ -204,7 +203,7 @@ impl Bench {
 }
 
 #[test]
-fn a_request_makes_what_is_gathered_durable() {
+fn request_sync_covers_buffered_entries() {
     let mut bench = Bench::new(3, 16);
     bench.append(Durability::Memory, 10);
     let mut actions = Vec::new();
@@ -217,7 +216,7 @@ fn a_request_makes_what_is_gathered_durable() {
 }
 
 #[test]
-fn what_nobody_waits_for_gathers_for_a_moment() {
+fn memory_level_commit_lingers() {
     let mut bench = Bench::gathering(4 * BLOCK, 3, 3, 16);
     bench.append(Durability::Memory, 10);
     bench.cut_at(100);
@@ -233,16 +232,16 @@ fn what_nobody_waits_for_gathers_for_a_moment() {
     bench.cut_at(5_000);
     bench.append(Durability::Write, 10);
     bench.cut_at(5_000);
-    assert_eq!(bench.asked.len(), 1, "somebody waits for the second");
+    assert_eq!(bench.asked.len(), 1, "an awaited entry ends the linger");
     bench.complete(0);
 
     bench.append(Durability::Memory, 4 * BLOCK);
     bench.cut_at(6_000);
-    assert_eq!(bench.asked.len(), 1, "so much need not wait");
+    assert_eq!(bench.asked.len(), 1, "a large commit does not linger");
 }
 
 #[test]
-fn what_nobody_waits_for_is_synced_in_the_end() {
+fn unsynced_commit_limit_forces_sync() {
     let mut bench = Bench::new(3, 4096);
     for _ in 0..UNSYNCED_COMMITS_MAX {
         bench.turn(Durability::Write, 1);
@@ -254,7 +253,7 @@ fn what_nobody_waits_for_is_synced_in_the_end() {
 }
 
 #[test]
-fn entries_gather_while_enough_is_in_flight() {
+fn entries_accumulate_at_full_depth() {
     let mut bench = Bench::new(3, 1024);
     for _ in 0..4 {
         bench.turn(Durability::Fsync, 10);
@@ -262,14 +261,14 @@ fn entries_gather_while_enough_is_in_flight() {
     assert_eq!((0..5).map(|_| bench.turn(Durability::Fsync, 10)).collect::<Vec<_>>(), [5; 5]);
     assert_eq!(bench.asked.len(), 4);
     bench.complete(0);
-    assert_eq!(bench.asked.len(), 3, "nothing goes out between turns");
+    assert_eq!(bench.asked.len(), 3, "a completion alone submits nothing");
     bench.cut();
     let (header, _) = CommitHeader::decode(bench.write(3).2).unwrap();
     assert_eq!((header.sequence, header.entries, header.durable_sequence), (5, 5, 1));
 }
 
 #[test]
-fn a_commit_gathers_no_more_than_its_bound() {
+fn commit_size_is_bounded() {
     let mut bench = Bench::new(3, 4096);
     let third = COMMIT_BYTES_MAX / 3;
     let sequences: Vec<u64> = (0..5).map(|_| bench.append(Durability::Fsync, third)).collect();
@@ -285,7 +284,7 @@ fn a_commit_gathers_no_more_than_its_bound() {
 }
 
 #[test]
-fn too_much_that_is_unwritten_holds_producers_back() {
+fn unwritten_bytes_cause_backpressure() {
     let mut bench = Bench::new(3, 8192);
     assert!(bench.journal.has_room(UNWRITTEN_BYTES_MAX), "a single large one passes");
     while bench.journal.has_room(1 << 20) {
@@ -298,7 +297,7 @@ fn too_much_that_is_unwritten_holds_producers_back() {
 }
 
 #[test]
-fn the_first_commit_brings_the_file_header() {
+fn first_commit_includes_file_header() {
     let mut bench = Bench::new(3, 8);
     bench.turn(Durability::Fsync, 13_000);
     bench.turn(Durability::Fsync, 13_000);
@@ -312,7 +311,7 @@ fn the_first_commit_brings_the_file_header() {
 }
 
 #[test]
-fn producers_leave_a_file_for_the_journal_itself() {
+fn producers_cannot_use_reserve_file() {
     let mut bench = Bench::new(3, 8);
     let len = 4 * BLOCK;
     bench.turn(Durability::Fsync, len);
@@ -324,7 +323,7 @@ fn producers_leave_a_file_for_the_journal_itself() {
     assert!(!bench.journal.has_room(1) && !bench.journal.has_reserve(len));
     assert_eq!(bench.journal.files_in_use(), 3);
 
-    // What is released is free once a later file holds something durable.
+    // A released file is free once a later file has a durable commit.
     bench.journal.release(3);
     assert_eq!((bench.journal.oldest_ordinal(), bench.journal.files_free()), (Some(2), 1));
     bench.complete_all();
@@ -332,7 +331,7 @@ fn producers_leave_a_file_for_the_journal_itself() {
     assert!(bench.journal.has_room(len));
     assert_eq!(bench.journal.bytes_in_use(), 5 * BLOCK as u64);
 
-    // Even the newest file can be given up: the next commit starts another one.
+    // The newest file can be released after rolling.
     bench.journal.end_file();
     bench.journal.release(4);
     bench.turn(Durability::Fsync, 10);
@@ -342,7 +341,7 @@ fn producers_leave_a_file_for_the_journal_itself() {
 }
 
 #[test]
-fn an_idle_journal_is_closed_once() {
+fn idle_journal_writes_one_closing_commit() {
     let mut bench = Bench::new(3, 4);
     assert_eq!(bench.journal.next_deadline_us(), None, "there is nothing to mark");
     bench.turn(Durability::Fsync, 10);
@@ -361,14 +360,14 @@ fn an_idle_journal_is_closed_once() {
     bench.complete(0);
     assert_eq!(bench.journal.next_deadline_us(), None);
 
-    // The last block of a file is for closing it, and there is always one.
+    // The last block of each file is reserved for a closing commit.
     bench.turn(Durability::Fsync, 10);
     assert_eq!(bench.journal.newest_ordinal(), Some(2));
     bench.complete_all();
 }
 
 #[test]
-fn a_closed_journal_prepares_no_file() {
+fn closed_journal_prepares_no_file() {
     let mut bench = Bench::growing_to(3, 2, 16);
     bench.turn(Durability::Fsync, 10);
     let (op, steps) = bench.asked.remove(0);
@@ -381,18 +380,18 @@ fn a_closed_journal_prepares_no_file() {
     bench.complete_all();
 
     let mut actions = Vec::new();
-    assert!(!bench.journal.close(1, 0, &mut bench.ids, &mut actions), "a closing commit is on its way");
+    assert!(!bench.journal.close(1, 0, &mut bench.ids, &mut actions), "closing commit is in flight");
     bench.take(actions);
     bench.complete_all();
     let mut actions = Vec::new();
     assert!(bench.journal.close(2, 0, &mut bench.ids, &mut actions));
     assert_eq!(bench.journal.next_deadline_us(), None);
     bench.journal.cut(2 * PREPARE_AGAIN_AFTER_US, 0, &mut bench.ids, &mut actions);
-    assert!(actions.is_empty(), "nobody would wait for it: {actions:?}");
+    assert!(actions.is_empty(), "I/O after close: {actions:?}");
 }
 
 #[test]
-fn the_memory_of_commits_is_used_again() {
+fn commit_buffers_are_reused() {
     let mut bench = Bench::new(3, 1024);
     bench.turn(Durability::Fsync, 10);
     bench.complete(0);
@@ -404,7 +403,7 @@ fn the_memory_of_commits_is_used_again() {
     }
     assert!(addresses.iter().all(|address| *address == addresses[0]));
 
-    // Not while somebody holds it.
+    // A buffer that is still referenced is not reused.
     bench.turn(Durability::Fsync, 10);
     let held = bench.write(0).2.clone();
     bench.complete(0);
@@ -413,7 +412,7 @@ fn the_memory_of_commits_is_used_again() {
 }
 
 #[test]
-fn an_error_is_final() {
+fn write_error_is_permanent() {
     let mut bench = Bench::new(3, 16);
     bench.turn(Durability::Fsync, 10);
     bench.turn(Durability::Fsync, 10);
@@ -423,14 +422,14 @@ fn an_error_is_final() {
     let failure = bench.journal.completed(op, &Err(error), &mut bench.ids, &mut actions).unwrap_err();
     assert_eq!((failure.path.as_str(), failure.error.errno), ("shard-0/journal-0000", EIO));
     bench.complete(0);
-    assert_eq!(bench.prefixes(), (0, 0), "not even what completes afterwards counts");
+    assert_eq!(bench.prefixes(), (0, 0), "later completions must not advance the watermarks");
     assert!(!bench.journal.has_room(1) && !bench.journal.has_reserve(1));
     bench.turn(Durability::Fsync, 10);
     assert!(bench.asked.is_empty());
 }
 
 #[test]
-fn operations_of_others_are_left_to_them() {
+fn ignores_foreign_completions() {
     let mut bench = Bench::new(3, 16);
     bench.turn(Durability::Fsync, 10);
     let foreign = bench.ids.op();
@@ -439,7 +438,7 @@ fn operations_of_others_are_left_to_them() {
 }
 
 #[test]
-fn a_file_can_be_looked_at() {
+fn inspect_lists_regions() {
     let mut bench = Bench::new(3, 8);
     bench.append(Durability::Fsync, 100);
     bench.turn(Durability::Write, 5000);
@@ -471,14 +470,14 @@ fn a_file_can_be_looked_at() {
 
     file[5000] ^= 1;
     let parts = short(&inspect(&file, BLOCK));
-    assert_eq!(parts[4], "4464 to 9464: CORRUPT: the payload does not match its checksum");
+    assert_eq!(parts[4], "4464 to 9464: CORRUPT: payload checksum mismatch");
     assert_eq!(parts.len(), intact.len() + 1);
     file[4100] ^= 1;
     let parts = short(&inspect(&file, BLOCK));
-    assert_eq!(parts[1], "4096 to 8192: CORRUPT: a commit header: the checksum does not match");
-    assert!(parts[3].starts_with("12288: behind the break: commit 2 of incarnation 1, 1 entries"), "{parts:?}");
+    assert_eq!(parts[1], "4096 to 8192: CORRUPT: commit header: checksum mismatch");
+    assert!(parts[3].starts_with("12288: after chain break: commit 2 of incarnation 1, 1 entries"), "{parts:?}");
     file[0] = 0;
-    assert_eq!(short(&inspect(&file, BLOCK))[0], "0 to 4096: CORRUPT: there is no file header");
+    assert_eq!(short(&inspect(&file, BLOCK))[0], "0 to 4096: CORRUPT: missing file header");
     assert_eq!(inspect(&[0; 100], BLOCK), [Part::Blank(0..100)]);
     assert!(inspect(&[], BLOCK).iter().all(|part| matches!(part, Part::Blank(_))));
 }

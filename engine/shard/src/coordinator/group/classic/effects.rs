@@ -1,4 +1,4 @@
-//! What a group wants done: answers to those who wait, records to be stored, lines for the log.
+//! Outputs of the group state machine.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -10,63 +10,41 @@ use corelog_wire::error_code::ErrorCode;
 use super::{MemberId, StoredGroup};
 use crate::io::LogLevel;
 
-/// What the coordinator does for a group, in the order in which it stands.
+/// An action for the coordinator. Effects must be executed in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Effect<T> {
-    /// Answer a JoinGroup request.
-    Join {
-        /// Who waits.
-        waiter: T,
-        /// The answer.
-        answer: JoinAnswer,
-    },
-    /// Answer a SyncGroup request.
-    Sync {
-        /// Who waits.
-        waiter: T,
-        /// The answer.
-        answer: SyncAnswer,
-    },
-    /// Append the group's metadata to its partition, in the order of these effects, and call
-    /// [`super::Group::persisted`] with the ticket when it is durable or refused. What is answered only then comes out
-    /// of that call.
-    Persist {
-        /// Names it in [`super::Group::persisted`].
-        ticket: PersistTicket,
-        /// What is stored.
-        stored: StoredGroup,
-    },
-    /// Something a person may want to read.
+    /// Respond to a JoinGroup request.
+    Join { waiter: T, answer: JoinAnswer },
+    /// Respond to a SyncGroup request.
+    Sync { waiter: T, answer: SyncAnswer },
+    /// Append the group's metadata, and call [`super::Group::persisted`] once it is durable or has failed.
+    Persist { ticket: PersistTicket, stored: StoredGroup },
+    /// Log a message.
     Log(LogLevel, String),
 }
 
-/// One [`Effect::Persist`] of a group.
+/// Identifies an [`Effect::Persist`] within its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct PersistTicket(pub(crate) u64);
 
-/// The answer to a JoinGroup request.
+/// Version-independent JoinGroup response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct JoinAnswer {
-    /// Why it did not join, or none.
     pub(crate) error: ErrorCode,
-    /// The generation; -1 with an error.
+    /// -1 on error.
     pub(crate) generation: i32,
-    /// The kind of group.
     pub(crate) protocol_type: Option<Arc<str>>,
-    /// The assignor chosen.
     pub(crate) protocol_name: Option<Arc<str>>,
     /// The leader's member id; empty with an error.
     pub(crate) leader: MemberId,
-    /// Whether a leader must not assign, since the group's assignment stands (KIP-814).
+    /// Tells the leader to keep the current assignment (KIP-814).
     pub(crate) skip_assignment: bool,
-    /// The member's id.
     pub(crate) member_id: MemberId,
-    /// For the leader: every member of the generation.
+    /// All members for the leader; empty for followers.
     pub(crate) members: Vec<JoinedMember>,
 }
 
 impl JoinAnswer {
-    /// A refusal.
     pub(super) fn refused(error: ErrorCode, member_id: &str) -> Self {
         Self {
             error,
@@ -81,32 +59,26 @@ impl JoinAnswer {
     }
 }
 
-/// A member, as its leader sees it.
+/// A member in the leader's JoinGroup response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct JoinedMember {
-    /// The member's id.
     pub(crate) member_id: MemberId,
-    /// Its instance id, if it is static.
     pub(crate) instance_id: Option<Arc<str>>,
-    /// Its metadata for the assignor chosen.
+    /// Metadata for the selected protocol.
     pub(crate) metadata: Bytes,
 }
 
-/// The answer to a SyncGroup request.
+/// Version-independent SyncGroup response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SyncAnswer {
-    /// Why there is no assignment, or none.
     pub(crate) error: ErrorCode,
-    /// The kind of group.
     pub(crate) protocol_type: Option<Arc<str>>,
-    /// The assignor chosen.
     pub(crate) protocol_name: Option<Arc<str>>,
-    /// What the leader assigned to the member; empty with an error.
+    /// Empty on error.
     pub(crate) assignment: Bytes,
 }
 
 impl SyncAnswer {
-    /// A refusal.
     pub(super) fn refused(error: ErrorCode) -> Self {
         Self { error, protocol_type: None, protocol_name: None, assignment: Bytes::new() }
     }

@@ -1,4 +1,4 @@
-//! JoinGroup: who is let in, as whom, and whether that begins a rebalance.
+//! JoinGroup handling: admission, member ids and static member replacement.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -12,36 +12,33 @@ use super::{Effect, Group, GroupState, JoinAnswer, JoinedMember, MemberId, SyncA
 use crate::limits;
 use crate::types::Now;
 
-/// How long a new member waits for its first generation at most. It cannot send heartbeats and may be gone; if it is
-/// not, it asks again. Kafka's value.
+/// Time a new member may wait for its first generation, as in Kafka. It cannot heartbeat yet and may have died.
 const NEW_MEMBER_WAIT_US: u64 = 5 * 60 * 1_000_000;
 
-/// A static member that came back with another id while the group was Stable.
+/// A static member that rejoined a Stable group and got a new id.
 #[derive(Debug)]
 pub(super) struct Replacement {
     pub(super) old_id: MemberId,
     pub(super) new_id: MemberId,
-    /// What the member said of itself before.
+    /// Kept for rollback.
     pub(super) old_profile: Profile,
     pub(super) supports_skip_assignment: bool,
 }
 
-/// What becomes of a JoinGroup request.
+/// The action to take for a JoinGroup request.
 enum Verdict {
-    /// It is answered at once.
+    /// Respond immediately.
     Answer(JoinAnswer),
-    /// A member is added.
     Add(MemberId),
-    /// A static member came back: the first id is replaced by the second.
+    /// Replace a static member's old id (first) with a new one (second).
     Replace(MemberId, MemberId),
-    /// The member takes part in the next generation.
+    /// An existing member joins the next generation.
     Rejoin(MemberId),
 }
 
 impl<T> Group<T> {
-    /// JoinGroup. The answer comes as an [`Effect::Join`], now or later. The group id's own validity, and whether there
-    /// is such a group at all, are the caller's to check (a member with an id that no group knows is answered
-    /// `UNKNOWN_MEMBER_ID`).
+    /// Handles a JoinGroup request. The response is an [`Effect::Join`], now or later. The caller validates the group
+    /// id.
     pub(crate) fn join(
         &mut self,
         now: Now,
@@ -84,8 +81,8 @@ impl<T> Group<T> {
         if joining.member_id.is_empty() { self.admit_new(now, joining) } else { self.admit_known(joining) }
     }
 
-    /// Members are counted when a generation has begun, else those who wait for it: after the bound was lowered, the last
-    /// to rejoin are turned away. A static member that comes back takes its own place; Kafka turns it away.
+    /// Enforces `group.max.size`. During a rebalance only joined members count, so lowering the limit evicts the last
+    /// to rejoin. Unlike in Kafka, a restarted static member can rejoin a full group.
     fn has_room_for(&self, joining: &Joining<'_>, size_max: usize) -> bool {
         let member_id = match joining.instance_id.and_then(|instance_id| self.members.static_id(instance_id)) {
             Some(current) if joining.member_id.is_empty() => &**current,
@@ -131,7 +128,7 @@ impl<T> Group<T> {
     }
 
     fn admit_known(&self, joining: &Joining<'_>) -> Verdict {
-        // Ids are told to dynamic members only.
+        // Only dynamic members can be pending.
         if joining.instance_id.is_none()
             && let Some(id) = self.members.pending_id(joining.member_id)
         {
@@ -146,9 +143,9 @@ impl<T> Group<T> {
             member.profile.matches(&joining.protocols)
         };
         match self.state {
-            // It may have missed the answer: it gets it again.
+            // The member may have missed the response; resend it.
             GroupState::CompletingRebalance if says_the_same() => Verdict::Answer(self.joined(&id)),
-            // A leader that joins again wants a rebalance, because the topics have changed.
+            // A rejoining leader always triggers a rebalance, as topic metadata may have changed.
             GroupState::Stable if !self.is_leader(&id) && says_the_same() => Verdict::Answer(self.joined(&id)),
             _ => Verdict::Rejoin(id),
         }
@@ -195,13 +192,13 @@ impl<T> Group<T> {
 
     fn wait_to_join(&mut self, id: &MemberId, waiter: T, out: &mut Vec<Effect<T>>) {
         if let Some(waiter) = self.members.wait_to_join(id, waiter) {
-            // The member has asked again, most likely on another connection. Kafka leaves the first request without an
-            // answer; with this one, whoever still listens asks once more.
+            // A retry, probably on a new connection. Kafka never responds to the first request; we fail it with a
+            // retriable error.
             out.push(Effect::Join { waiter, answer: JoinAnswer::refused(ErrorCode::REBALANCE_IN_PROGRESS, id) });
         }
     }
 
-    /// A static member came back without its id: from now on it has a new one, and whoever used the old one is fenced.
+    /// Assigns a new id to a static member that joined without one, fencing the old id.
     fn replace_static(
         &mut self,
         now: Now,
@@ -218,7 +215,7 @@ impl<T> Group<T> {
         self.members.renew_session(now.monotonic_us, new_id);
         match self.state {
             GroupState::Stable if self.keeps_protocol(&old_profile, new_id) => {
-                assert!(!was_leader || self.is_leader(new_id), "the leader keeps its part");
+                assert!(!was_leader || self.is_leader(new_id), "leadership follows the new id");
                 self.next_replacements.push(Replacement {
                     old_id: MemberId::clone(old_id),
                     new_id: MemberId::clone(new_id),
@@ -227,15 +224,15 @@ impl<T> Group<T> {
                 });
                 self.persist_replacements(out);
             }
-            // In CompletingRebalance too: the leader may have been told the old id, and would assign nothing to the new one.
+            // Also in CompletingRebalance: the leader may be computing an assignment for the old id.
             _ => {
-                let reason = format_args!("static member {} came back", Short(new_id));
+                let reason = format_args!("static member {} rejoined", Short(new_id));
                 self.rebalance_or_complete(now, reason, out);
             }
         }
     }
 
-    /// Gives a static member another id. Whoever waits under the old one is fenced.
+    /// Changes a static member's id and fences requests waiting under the old one.
     fn rename(&mut self, old_id: &MemberId, new_id: &MemberId, out: &mut Vec<Effect<T>>) -> Profile {
         let (old, joining, syncing) = self.members.remove(old_id).expect("only members are renamed");
         let error = ErrorCode::FENCED_INSTANCE_ID;
@@ -249,13 +246,13 @@ impl<T> Group<T> {
         old.profile
     }
 
-    /// Whether the members would choose the same assignor after one of them changed what it says of itself.
+    /// Returns whether the selected protocol is unaffected by a member's new profile.
     fn keeps_protocol(&self, old_profile: &Profile, id: &str) -> bool {
         let profile = &self.members.get(id).expect("just renamed").profile;
         profile.votes_as(old_profile) || self.members.select_protocol() == self.protocol_name
     }
 
-    /// Static members that came back are stored together, as many as came while others were being stored.
+    /// Persists all queued replacements in one record, unless such a write is already in flight.
     pub(super) fn persist_replacements(&mut self, out: &mut Vec<Effect<T>>) {
         if self.replacing.is_none() && !self.next_replacements.is_empty() {
             self.replacements = core::mem::take(&mut self.next_replacements);
@@ -263,11 +260,11 @@ impl<T> Group<T> {
         }
     }
 
-    /// Static members that came back are stored: they go on with their assignments, without a rebalance.
+    /// Responds to the replaced members, which keep their assignments without a rebalance.
     pub(super) fn replacements_stored(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
         for replacement in core::mem::take(&mut self.replacements) {
             let id = &replacement.new_id;
-            // It may have come back once more.
+            // It may have been replaced again.
             let Some(waiter) = self.members.take_joining(id) else {
                 continue;
             };
@@ -277,7 +274,7 @@ impl<T> Group<T> {
                 if replacement.supports_skip_assignment {
                     answer.skip_assignment = true;
                 } else {
-                    // It would assign anew if it knew.
+                    // Hide the leadership, or the client would compute a new assignment.
                     answer.leader = replacement.old_id;
                     answer.members = Vec::new();
                 }
@@ -286,7 +283,7 @@ impl<T> Group<T> {
         }
     }
 
-    /// Static members that came back cannot be stored: they keep their old ids.
+    /// Restores the old ids after a failed write.
     pub(super) fn replacements_refused(&mut self, now: Now, error: ErrorCode, out: &mut Vec<Effect<T>>) {
         for replacement in core::mem::take(&mut self.replacements) {
             let Some(waiter) = self.members.take_joining(&replacement.new_id) else {
@@ -299,7 +296,7 @@ impl<T> Group<T> {
         }
     }
 
-    /// The answer for a member of this generation.
+    /// Builds a successful JoinGroup response for the current generation.
     pub(super) fn joined(&self, id: &MemberId) -> JoinAnswer {
         JoinAnswer {
             error: ErrorCode::NONE,

@@ -1,4 +1,4 @@
-//! Signs of life and their absence: Heartbeat, commits, LeaveGroup, and sessions that end.
+//! Member liveness: Heartbeat, offset commit validation, LeaveGroup and session expiration.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -12,7 +12,7 @@ use crate::io::LogLevel;
 use crate::types::Now;
 
 impl<T> Group<T> {
-    /// Heartbeat.
+    /// Handles a Heartbeat request.
     pub(crate) fn heartbeat(
         &mut self,
         now: Now,
@@ -33,8 +33,7 @@ impl<T> Group<T> {
         }
     }
 
-    /// Whether a member, or a client outside the group, may commit offsets now (OffsetCommit; TxnOffsetCommit with
-    /// `is_transactional`). OffsetCommit counts as a sign of life.
+    /// Validates an OffsetCommit, or a TxnOffsetCommit if `is_transactional`. Only the former renews the session.
     pub(crate) fn check_commit(
         &mut self,
         now: Now,
@@ -45,13 +44,13 @@ impl<T> Group<T> {
     ) -> Result<(), ErrorCode> {
         match self.state {
             GroupState::Dead => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
-            // An operator, or a consumer that assigns itself.
+            // An admin client, or a consumer with manual assignment.
             GroupState::Empty if generation < 0 => return Ok(()),
             _ => {}
         }
         let is_anonymous = generation < 0 && member_id.is_empty() && instance_id.is_none();
         if is_anonymous {
-            // Before TxnOffsetCommit named members, transactions committed without.
+            // TxnOffsetCommit has no member fields before KIP-447.
             return if is_transactional { Ok(()) } else { Err(ErrorCode::UNKNOWN_MEMBER_ID) };
         }
         self.check_generation(member_id, instance_id, generation)?;
@@ -68,7 +67,7 @@ impl<T> Group<T> {
         if generation == self.generation { Ok(()) } else { Err(ErrorCode::ILLEGAL_GENERATION) }
     }
 
-    /// LeaveGroup: a code for each member, or one for the whole request.
+    /// Handles a LeaveGroup request. Returns an error code per member, or a top-level error.
     pub(crate) fn leave(
         &mut self,
         now: Now,
@@ -81,7 +80,7 @@ impl<T> Group<T> {
         let size = self.members.len();
         let codes: Vec<_> = members.iter().map(|leaving| self.leave_one(leaving, out)).collect();
         if self.members.len() == size {
-            // Of those who were about to join, some may be awaited no more.
+            // A pending member may have left.
             self.maybe_complete_join(now, out);
         } else if let Some((first, _)) = members.iter().zip(&codes).find(|(_, code)| code.is_none()) {
             let name: String = first.instance_id.unwrap_or(first.member_id).into();
@@ -109,7 +108,7 @@ impl<T> Group<T> {
         }
     }
 
-    /// Removes a member. Whoever waits in its name learns that it is none; if it lives, it joins anew.
+    /// Removes a member and fails its waiting requests with `UNKNOWN_MEMBER_ID`. Returns whether it existed.
     pub(super) fn remove_member(&mut self, id: &str, out: &mut Vec<Effect<T>>) -> bool {
         let Some((_, joining, syncing)) = self.members.remove(id) else {
             return false;
@@ -123,7 +122,7 @@ impl<T> Group<T> {
         true
     }
 
-    /// Lets everything happen whose time has come. Call it when [`Self::next_deadline_us`] has passed.
+    /// Fires all due timers. Call when [`Self::next_deadline_us`] has passed.
     pub(crate) fn expire(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
         let is_over = |ends_us: Option<u64>| ends_us.is_some_and(|ends_us| ends_us <= now.monotonic_us);
         loop {
@@ -141,12 +140,12 @@ impl<T> Group<T> {
 
     fn give_up(&mut self, now: Now, expired: &Expired, out: &mut Vec<Effect<T>>) {
         match expired {
-            // Only a rebalance waits for those who are about to join.
+            // A pending member can only have been delaying the join phase.
             Expired::Pending(_) => self.maybe_complete_join(now, out),
             Expired::Member(id) => {
-                self.log(LogLevel::Info, format_args!("has not heard of member {} in time", Short(id)), out);
+                self.log(LogLevel::Info, format_args!("is removing member {}: session timed out", Short(id)), out);
                 self.remove_member(id, out);
-                self.rebalance_or_complete(now, format_args!("member {} is gone", Short(id)), out);
+                self.rebalance_or_complete(now, format_args!("member {} timed out", Short(id)), out);
             }
         }
     }

@@ -1,11 +1,10 @@
-//! The members of a group: who they are, who of them waits for what, and when each was heard of last.
+//! Member table of a classic group, with waiting requests and session timers.
 //!
 //! Invariants:
-//! - Counts of waiting members, of supporters of each protocol and of bytes agree with the members, whatever is done to
-//!   them.
-//! - The timers name each member at most once, never later than its session ends. A sign of life only moves the end; the
-//!   timer finds out when it fires, so that a heartbeat costs a look-up.
-//! - Some protocol is supported by every member: who joins otherwise is turned away before.
+//! - The cached counts (joining members, protocol support, memory) always match the members.
+//! - Each member has at most one timer, no later than its session deadline. A heartbeat only moves the deadline; the
+//!   timer is rescheduled when it fires.
+//! - At least one protocol is supported by all members. Callers reject joins that would violate this.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -18,75 +17,69 @@ use corelog_wire::error_code::ErrorCode;
 use super::{MemberId, subscription};
 use crate::limits;
 
-/// What a member takes besides the texts that it sends, about.
+/// Estimated fixed memory per member.
 const MEMBER_BYTES: usize = 512;
-/// What an assignor of a member takes besides its name and the metadata, about.
+/// Estimated fixed memory per protocol of a member.
 const PROTOCOL_BYTES: usize = 192;
-/// What an id that was given to a client takes besides its text, about.
+/// Estimated fixed memory per pending member.
 const PENDING_BYTES: usize = 192;
 
 /// A member of a group.
 #[derive(Debug)]
 pub(super) struct Member<T> {
-    /// Who it is across restarts, if it is static. Never changes.
+    /// `group.instance.id` of a static member. Immutable.
     pub(super) instance_id: Option<Arc<str>>,
-    /// What its last JoinGroup said of it. Changed only by [`Members::update`].
+    /// Change only through [`Members::update`].
     pub(super) profile: Profile,
-    /// What the leader of the generation gave it; empty before.
     pub(super) assignment: Bytes,
-    /// What the leader gave it, while that is being stored.
+    /// The new assignment while it is being persisted.
     pub(super) next_assignment: Option<Bytes>,
-    /// Whether it waits for its first generation, without knowing its id, or at least without sending heartbeats.
+    /// Whether the member awaits its first generation, and so cannot heartbeat.
     pub(super) is_new: bool,
-    /// Whether it was read from the log and has not been heard of since.
+    /// Whether the member was loaded from the log and has sent no request since.
     pub(super) is_unheard: bool,
     joining: Option<T>,
     syncing: Option<T>,
     owes_sync: bool,
-    /// When it is given up; none while it waits for an answer, which then sets it.
+    /// `None` if the session lapsed while a request was waiting. The response restarts it.
     session_ends_us: Option<u64>,
     timer_us: Option<u64>,
 }
 
-/// What a member says of itself when it joins.
+/// Member attributes from its latest JoinGroup request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Profile {
-    /// The client id.
     pub(super) client_id: Arc<str>,
-    /// The client's address.
     pub(super) client_host: Arc<str>,
-    /// After so long without a sign of life it is removed.
     pub(super) session_timeout_ms: i32,
-    /// How long a rebalance waits for it.
     pub(super) rebalance_timeout_ms: i32,
-    /// Its assignors by preference, each once, at least one.
+    /// In order of preference. Non-empty and without duplicates.
     pub(super) protocols: Vec<Protocol>,
 }
 
 /// An assignor that a member supports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Protocol {
-    /// The assignor's name.
     pub(super) name: Arc<str>,
-    /// What the member tells the leader.
+    /// Opaque data for the leader, such as a subscription.
     pub(super) metadata: Bytes,
 }
 
-/// Whose time has come.
+/// An expired timer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Expired {
-    /// A client that was told an id did not join with it.
+    /// A pending member did not join with its assigned id.
     Pending(MemberId),
-    /// A member was not heard of.
+    /// A member's session timed out.
     Member(MemberId),
 }
 
-/// The members of a group, and the ids that were given to clients who have not joined with them yet.
+/// A group's members, and its pending members: clients that were assigned an id but have not joined (KIP-394).
 #[derive(Debug)]
 pub(super) struct Members<T> {
     by_id: BTreeMap<MemberId, Member<T>>,
     static_ids: BTreeMap<Arc<str>, MemberId>,
-    /// Until when each is kept.
+    /// Deadline of each pending member.
     pending: BTreeMap<MemberId, u64>,
     pending_timers: BTreeSet<(u64, MemberId)>,
     supporters: BTreeMap<Arc<str>, usize>,
@@ -94,13 +87,12 @@ pub(super) struct Members<T> {
     owing_sync: usize,
     timers: BTreeSet<(u64, MemberId)>,
     memory: usize,
-    /// How many members were looked at one after the other.
+    /// Number of members iterated over, for complexity tests.
     #[cfg(test)]
     pub(super) visits: core::cell::Cell<usize>,
 }
 
 impl<T> Member<T> {
-    /// A member that waits for nothing and has no session yet.
     pub(super) fn new(instance_id: Option<Arc<str>>, profile: Profile, assignment: Bytes) -> Self {
         Self {
             instance_id,
@@ -117,17 +109,17 @@ impl<T> Member<T> {
         }
     }
 
-    /// Whether it waits for the next generation.
+    /// Returns whether a JoinGroup request is waiting.
     pub(super) fn is_joining(&self) -> bool {
         self.joining.is_some()
     }
 
-    /// Whether it waits for its assignment.
+    /// Returns whether a SyncGroup request is waiting.
     pub(super) fn is_syncing(&self) -> bool {
         self.syncing.is_some()
     }
 
-    /// What it said of itself for an assignor; empty if it does not support it.
+    /// Returns the metadata for `protocol`; empty if it is unsupported.
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
         let found = self.profile.protocols.iter().find(|supported| *supported.name == *protocol);
         found.map(|supported| supported.metadata.clone()).unwrap_or_default()
@@ -135,13 +127,13 @@ impl<T> Member<T> {
 }
 
 impl Profile {
-    /// The memory that it takes, about.
+    /// Returns the estimated size in bytes.
     pub(super) fn memory(&self) -> usize {
         let protocols = self.protocols.iter().map(|it| PROTOCOL_BYTES + it.name.len() + it.metadata.len());
         self.client_id.len() + self.client_host.len() + protocols.sum::<usize>()
     }
 
-    /// Whether a JoinGroup brings the same assignors with the same metadata.
+    /// Compares protocol names and metadata with those of a JoinGroup request.
     pub(super) fn matches(&self, protocols: &[(&str, &[u8])]) -> bool {
         self.protocols.len() == protocols.len()
             && self
@@ -151,7 +143,7 @@ impl Profile {
                 .all(|(known, (name, metadata))| *known.name == **name && known.metadata == *metadata)
     }
 
-    /// Whether it votes as another does, whatever the candidates are.
+    /// Compares protocol names and their order.
     pub(super) fn votes_as(&self, other: &Self) -> bool {
         self.protocols.len() == other.protocols.len()
             && self.protocols.iter().zip(&other.protocols).all(|(mine, other)| mine.name == other.name)
@@ -159,7 +151,6 @@ impl Profile {
 }
 
 impl<T> Members<T> {
-    /// None.
     pub(super) fn new() -> Self {
         Self {
             by_id: BTreeMap::new(),
@@ -176,71 +167,63 @@ impl<T> Members<T> {
         }
     }
 
-    /// How many there are, without those that are pending.
+    /// Excludes pending members.
     pub(super) fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// Whether there is none.
     pub(super) fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
 
-    /// The memory that they take without their assignments, and those who are pending, about.
+    /// Returns the estimated bytes used, including pending members but not assignments.
     pub(super) fn memory(&self) -> usize {
         self.memory
     }
 
-    /// A member.
     pub(super) fn get(&self, id: &str) -> Option<&Member<T>> {
         self.by_id.get(id)
     }
 
-    /// A member.
     pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut Member<T>> {
         self.by_id.get_mut(id)
     }
 
-    /// A member's id, shared.
+    /// Returns a member's interned id.
     pub(super) fn id(&self, id: &str) -> Option<MemberId> {
         self.by_id.get_key_value(id).map(|(id, _)| MemberId::clone(id))
     }
 
-    /// The first by id.
     pub(super) fn first_id(&self) -> Option<MemberId> {
         self.by_id.keys().next().cloned()
     }
 
-    /// All, by their ids.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&MemberId, &Member<T>)> {
         #[cfg(test)]
         self.count_visits();
         self.by_id.iter()
     }
 
-    /// All, by their ids.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&MemberId, &mut Member<T>)> {
         #[cfg(test)]
         self.count_visits();
         self.by_id.iter_mut()
     }
 
-    /// The member that a static member's instance id stands for now.
+    /// Returns the current member id of a static instance.
     pub(super) fn static_id(&self, instance_id: &str) -> Option<&MemberId> {
         self.static_ids.get(instance_id)
     }
 
-    /// How many are static.
     pub(super) fn static_len(&self) -> usize {
         self.static_ids.len()
     }
 
-    /// Whether a request speaks for a member: its id is known, and belongs to the instance id if one is given.
+    /// Checks that `id` is a member and matches `instance_id`, if given.
     ///
-    /// A static member hears of a new id when a generation begins, before the generation is stored. If the coordinator
-    /// fails in between, the log has the old id: until that is heard of, it proves nobody a stranger, and whoever comes
-    /// with another is to join anew instead of being fenced for good; unless what it asks is not `of_later_generation`, for
-    /// then the log knows better.
+    /// A static member learns its new id before the generation is persisted, so after a coordinator failure the log may
+    /// hold the old id. While that id is unconfirmed, a mismatch from a later generation gets `UNKNOWN_MEMBER_ID`,
+    /// which makes the client rejoin, instead of the fatal `FENCED_INSTANCE_ID`.
     pub(super) fn validate(
         &self,
         id: &str,
@@ -257,21 +240,21 @@ impl<T> Members<T> {
         if self.by_id.contains_key(id) { Ok(()) } else { Err(ErrorCode::UNKNOWN_MEMBER_ID) }
     }
 
-    /// Adds a member; a pending one with its id is pending no more.
+    /// Adds a member, replacing any pending member with that id.
     pub(super) fn insert(&mut self, id: &MemberId, member: Member<T>) {
         assert!(member.joining.is_none() && member.syncing.is_none() && member.timer_us.is_none());
         self.remove_pending(id);
         if let Some(instance_id) = &member.instance_id {
             let before = self.static_ids.insert(Arc::clone(instance_id), MemberId::clone(id));
-            assert!(before.is_none(), "a static member is there once");
+            assert!(before.is_none(), "duplicate instance id");
         }
         Self::support(&mut self.supporters, &member.profile);
         self.memory += MEMBER_BYTES + id.len() + member.profile.memory();
         let before = self.by_id.insert(MemberId::clone(id), member);
-        assert!(before.is_none(), "a member is added once");
+        assert!(before.is_none(), "duplicate member id");
     }
 
-    /// Removes a member, and gives it back with those who wait: for a generation, and for an assignment.
+    /// Removes a member and returns it with its waiting JoinGroup and SyncGroup requests.
     pub(super) fn remove(&mut self, id: &str) -> Option<(Member<T>, Option<T>, Option<T>)> {
         let joining = self.take_joining(id);
         let syncing = self.take_syncing(id);
@@ -288,7 +271,7 @@ impl<T> Members<T> {
         Some((Member { timer_us: None, session_ends_us: None, ..member }, joining, syncing))
     }
 
-    /// A member says something else of itself.
+    /// Replaces a member's profile.
     pub(super) fn update(&mut self, id: &str, profile: Profile) {
         let member = self.by_id.get_mut(id).expect("only members are updated");
         Self::withdraw(&mut self.supporters, &member.profile);
@@ -297,12 +280,12 @@ impl<T> Members<T> {
         member.profile = profile;
     }
 
-    /// Whether every member supports one of these. Without members, any will do.
+    /// Returns whether one of `names` is supported by all members.
     pub(super) fn all_support_one_of<'a>(&self, mut names: impl Iterator<Item = &'a str>) -> bool {
         names.any(|name| self.supporters.get(name).copied().unwrap_or(0) == self.by_id.len())
     }
 
-    /// The assignor for which most members vote; of several the first by name.
+    /// Selects the common protocol that most members prefer. Ties are broken by name.
     pub(super) fn select_protocol(&self) -> Option<Arc<str>> {
         let candidate = |name: &Arc<str>| self.supporters.get(name) == Some(&self.by_id.len());
         let mut votes: BTreeMap<&Arc<str>, usize> = BTreeMap::new();
@@ -314,13 +297,13 @@ impl<T> Members<T> {
         best.map(|(name, _)| Arc::clone(name))
     }
 
-    /// The longest time that a rebalance waits for one of them, in microseconds, at least a millisecond.
+    /// Returns the members' largest rebalance timeout, at least 1 ms.
     pub(super) fn rebalance_timeout_us(&self) -> u64 {
         let longest_ms = self.iter().map(|(_, member)| member.profile.rebalance_timeout_ms).max();
         millis_to_us(longest_ms.unwrap_or(0)).max(1_000)
     }
 
-    /// The topics to which they are subscribed as their metadata for an assignor say, if all can be read and are not too many.
+    /// Returns the union of all subscriptions, or `None` if one is malformed or there are too many topics.
     pub(super) fn subscribed_topics(&self, protocol: &str) -> Option<BTreeSet<String>> {
         let (mut topics, mut left) = (BTreeSet::new(), limits::GROUP_TOPICS_READ_MAX);
         for (_, member) in self.iter() {
@@ -329,12 +312,12 @@ impl<T> Members<T> {
         Some(topics)
     }
 
-    /// Whether all wait for the next generation and nobody is about to join.
+    /// Returns whether all members have joined and none is pending.
     pub(super) fn have_all_joined(&self) -> bool {
         self.joining == self.by_id.len() && self.pending.is_empty()
     }
 
-    /// Those of a kind who do not wait for the next generation.
+    /// Returns the matching members that have not joined.
     pub(super) fn not_joining(&self, is_meant: impl Fn(&Member<T>) -> bool) -> Vec<MemberId> {
         if self.joining == self.by_id.len() {
             return Vec::new();
@@ -343,12 +326,11 @@ impl<T> Members<T> {
         found.map(|(id, _)| MemberId::clone(id)).collect()
     }
 
-    /// How many wait for the next generation.
     pub(super) fn joining_len(&self) -> usize {
         self.joining
     }
 
-    /// The member waits for the next generation; gives back who did in its name before.
+    /// Stores a waiting JoinGroup request and returns the one it replaces.
     pub(super) fn wait_to_join(&mut self, id: &str, waiter: T) -> Option<T> {
         let member = self.by_id.get_mut(id).expect("only members wait");
         member.is_unheard = false;
@@ -357,14 +339,12 @@ impl<T> Members<T> {
         before
     }
 
-    /// The member waits for the next generation no more.
     pub(super) fn take_joining(&mut self, id: &str) -> Option<T> {
         let waiter = self.by_id.get_mut(id)?.joining.take();
         self.joining -= usize::from(waiter.is_some());
         waiter
     }
 
-    /// Nobody waits for the next generation any more.
     pub(super) fn take_all_joining(&mut self) -> Vec<(MemberId, T)> {
         self.joining = 0;
         let waiting =
@@ -372,24 +352,22 @@ impl<T> Members<T> {
         waiting.flatten().collect()
     }
 
-    /// The member waits for its assignment; gives back who did in its name before.
+    /// Stores a waiting SyncGroup request and returns the one it replaces.
     pub(super) fn wait_to_sync(&mut self, id: &str, waiter: T) -> Option<T> {
         self.by_id.get_mut(id).expect("only members wait").syncing.replace(waiter)
     }
 
-    /// The member waits for its assignment no more.
     pub(super) fn take_syncing(&mut self, id: &str) -> Option<T> {
         self.by_id.get_mut(id)?.syncing.take()
     }
 
-    /// Nobody waits for an assignment any more.
     pub(super) fn take_all_syncing(&mut self) -> Vec<(MemberId, T)> {
         let waiting =
             self.by_id.iter_mut().map(|(id, member)| member.syncing.take().map(|waiter| (id.clone(), waiter)));
         waiting.flatten().collect()
     }
 
-    /// Whether a member has to ask for its assignment of this generation yet.
+    /// Sets whether a member still has to send SyncGroup in this generation.
     pub(super) fn set_owes_sync(&mut self, id: &str, owes: bool) {
         if let Some(member) = self.by_id.get_mut(id) {
             self.owing_sync -= usize::from(member.owes_sync);
@@ -398,12 +376,11 @@ impl<T> Members<T> {
         }
     }
 
-    /// Whether all have asked for their assignment of this generation.
     pub(super) fn have_all_synced(&self) -> bool {
         self.owing_sync == 0
     }
 
-    /// Nobody has to ask for an assignment any more; gives back who had to.
+    /// Returns the members that have not sent SyncGroup and clears their flags.
     pub(super) fn take_owing_sync(&mut self) -> Vec<MemberId> {
         if self.owing_sync == 0 {
             return Vec::new();
@@ -415,29 +392,27 @@ impl<T> Members<T> {
         self.iter_mut().filter_map(owing).collect()
     }
 
-    /// A client was told an id, and has until then to join with it. Of too many, the one whose time is up first is given up.
+    /// Adds a pending member. At `len_max`, evicts the one with the earliest deadline.
     pub(super) fn add_pending(&mut self, id: &MemberId, until_us: u64, len_max: usize) {
         while self.pending.len() >= len_max {
             let (_, id) = self.pending_timers.first().cloned().expect("each pending one has a timer");
             self.remove_pending(&id);
         }
-        assert!(!self.by_id.contains_key(id), "a member is pending no more");
+        assert!(!self.by_id.contains_key(id), "already a member");
         self.memory += PENDING_BYTES + id.len();
         self.pending.insert(MemberId::clone(id), until_us);
         self.pending_timers.insert((until_us, MemberId::clone(id)));
     }
 
-    /// An id given to a client that has not joined with it yet, shared.
+    /// Returns a pending member's interned id.
     pub(super) fn pending_id(&self, id: &str) -> Option<MemberId> {
         self.pending.get_key_value(id).map(|(id, _)| MemberId::clone(id))
     }
 
-    /// How many ids were given to clients that have not joined with them yet.
     pub(super) fn pending_len(&self) -> usize {
         self.pending.len()
     }
 
-    /// Nobody is expected under this id any more.
     pub(super) fn remove_pending(&mut self, id: &str) -> bool {
         let Some((id, until_us)) = self.pending.remove_entry(id) else {
             return false;
@@ -447,20 +422,19 @@ impl<T> Members<T> {
         true
     }
 
-    /// The member was heard of: it has its session timeout from now on.
+    /// Restarts the session timeout and confirms that the member is alive.
     pub(super) fn renew_session(&mut self, now_us: u64, id: &str) {
         self.begin_session(now_us, id);
         self.by_id.get_mut(id).expect("just found").is_unheard = false;
     }
 
-    /// The member has its session timeout from now on, heard of or not.
+    /// Restarts the session timeout without confirming the member.
     pub(super) fn begin_session(&mut self, now_us: u64, id: &str) {
         let member = self.by_id.get(id).expect("only members have sessions");
         let ends_us = now_us.saturating_add(millis_to_us(member.profile.session_timeout_ms));
         self.end_session_at(ends_us, id);
     }
 
-    /// The member's session ends then.
     pub(super) fn end_session_at(&mut self, ends_us: u64, id: &str) {
         let (id, _) = self.by_id.get_key_value(id).expect("only members have sessions");
         let id = MemberId::clone(id);
@@ -474,13 +448,13 @@ impl<T> Members<T> {
         }
     }
 
-    /// When [`Self::next_expired`] may have something.
+    /// Returns the earliest time at which [`Self::next_expired`] can yield.
     pub(super) fn next_timer_us(&self) -> Option<u64> {
         let firsts = [self.timers.first(), self.pending_timers.first()];
         firsts.into_iter().flatten().map(|(at_us, _)| *at_us).min()
     }
 
-    /// Somebody whose time has come. A pending one is pending no more; a member is still there, without a session.
+    /// Returns the next expiration. A pending member is removed here; the caller removes a full member.
     pub(super) fn next_expired(&mut self, now_us: u64) -> Option<Expired> {
         if let Some((_, id)) = self.pending_timers.first().filter(|(at_us, _)| *at_us <= now_us).cloned() {
             self.remove_pending(&id);
@@ -497,7 +471,7 @@ impl<T> Members<T> {
                 }
                 Some(_) => {
                     member.session_ends_us = None;
-                    // Who waits for an answer cannot send heartbeats; the answer begins a new session.
+                    // A member awaiting a response cannot heartbeat. The response restarts its session.
                     if member.is_new || !(member.is_joining() || member.is_syncing()) {
                         return Some(Expired::Member(id));
                     }
@@ -530,19 +504,19 @@ impl<T> Members<T> {
     }
 }
 
-/// A time of the protocol in microseconds; a negative one is none.
+/// Converts a timeout to microseconds, treating negative values as zero.
 pub(super) fn millis_to_us(millis: i32) -> u64 {
     u64::try_from(millis).unwrap_or(0) * 1_000
 }
 
 #[cfg(test)]
 impl<T> Members<T> {
-    /// All, without counting it as work.
+    /// Iterates without counting visits.
     pub(super) fn by_id_for_tests(&self) -> impl Iterator<Item = (&MemberId, &Member<T>)> {
         self.by_id.iter()
     }
 
-    /// Checks the counts and timers against the members; gives how many answers are owed.
+    /// Asserts the invariants and returns the number of waiting requests.
     pub(super) fn check(&self) -> usize {
         let mut supporters: BTreeMap<Arc<str>, usize> = BTreeMap::new();
         let (mut joining, mut syncing, mut owing_sync, mut timers) = (0, 0, 0, 0);

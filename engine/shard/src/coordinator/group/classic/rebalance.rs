@@ -1,5 +1,4 @@
-//! The phases of a rebalance: waiting for the members to join, choosing a leader and an assignor, waiting for the
-//! assignment, and storing it.
+//! Rebalance phases: join, leader and protocol selection, sync, and persisting the assignment.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -15,31 +14,30 @@ use super::{Effect, Group, GroupState, MemberId, StoredGroup, StoredMember, Sync
 use crate::io::LogLevel;
 use crate::types::Now;
 
-/// How long a group whose members are all away waits for one of them at least, in microseconds.
+/// Minimum extension of a join phase that no member has joined.
 const ABSENT_WAIT_US_MIN: u64 = 1_000_000;
 
-/// The wait for members to join.
+/// State of the PreparingRebalance phase.
 #[derive(Debug)]
 pub(super) struct JoinPhase {
-    /// When it ends, whoever has joined.
     pub(super) ends_us: u64,
-    /// The group was Empty: it waits a while for more members, even if all that there are have joined.
+    /// Set if the group was Empty. The phase then continues even after all known members have joined.
     pub(super) initial: Option<InitialDelay>,
-    /// It has ended before, and nobody had joined.
+    /// Whether the phase has already timed out with no member joined.
     is_prolonged: bool,
 }
 
-/// What remains of the wait for the members of a new group (KIP-134).
+/// Initial rebalance delay of a new group (KIP-134).
 #[derive(Debug)]
 pub(super) struct InitialDelay {
     delay_us: u64,
     remaining_us: u64,
-    /// Whether a member joined since the wait began or was prolonged.
+    /// Whether a member joined during the current delay.
     pub(super) has_grown: bool,
 }
 
 impl<T> Group<T> {
-    /// An Empty group has its first member: it waits for more.
+    /// Starts the initial rebalance delay when an Empty group gets a member.
     pub(super) fn begin_first_rebalance(&mut self, now: Now, delay_ms: i32, out: &mut Vec<Effect<T>>) {
         let delay_us = millis_to_us(delay_ms);
         self.enter(now, GroupState::PreparingRebalance);
@@ -52,10 +50,10 @@ impl<T> Group<T> {
             }),
             is_prolonged: false,
         });
-        self.log(LogLevel::Info, format_args!("has a first member and waits {delay_ms} ms for more"), out);
+        self.log(LogLevel::Info, format_args!("is delaying its initial rebalance by {delay_ms} ms"), out);
     }
 
-    /// Something changed: a rebalance begins, or perhaps the one that runs has all members now.
+    /// After a membership change, starts a rebalance or tries to complete the current join phase.
     pub(super) fn rebalance_or_complete(&mut self, now: Now, reason: fmt::Arguments<'_>, out: &mut Vec<Effect<T>>) {
         match self.state {
             GroupState::CompletingRebalance | GroupState::Stable => self.prepare_rebalance(now, reason, out),
@@ -64,7 +62,7 @@ impl<T> Group<T> {
         }
     }
 
-    /// All members have to join again.
+    /// Enters PreparingRebalance, requiring all members to rejoin.
     pub(super) fn prepare_rebalance(&mut self, now: Now, reason: fmt::Arguments<'_>, out: &mut Vec<Effect<T>>) {
         if self.state == GroupState::CompletingRebalance {
             self.take_back_assignment(now, ErrorCode::REBALANCE_IN_PROGRESS, out);
@@ -73,22 +71,22 @@ impl<T> Group<T> {
         self.sync_ends_us = None;
         self.forget_persists();
         self.enter(now, GroupState::PreparingRebalance);
-        self.log(LogLevel::Info, format_args!("rebalances after generation {}: {reason}", self.generation), out);
+        self.log(LogLevel::Info, format_args!("is rebalancing after generation {}: {reason}", self.generation), out);
         let ends_us = now.monotonic_us.saturating_add(self.members.rebalance_timeout_us());
         self.join_phase = Some(JoinPhase { ends_us, initial: None, is_prolonged: false });
         self.maybe_complete_join(now, out);
     }
 
-    /// Ends the wait for members if none is missing. A new group waits on for members that nobody knows of.
+    /// Completes the join phase if all members have joined, except during the initial delay.
     pub(super) fn maybe_complete_join(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
         if self.join_phase.as_ref().is_some_and(|phase| phase.initial.is_none()) && self.members.have_all_joined() {
             self.complete_join(now, out);
         }
     }
 
-    /// The wait for members has come to its end.
+    /// Extends the initial delay if the group grew; otherwise completes the join phase.
     pub(super) fn join_timed_out(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
-        let phase = self.join_phase.as_mut().expect("the caller saw it end");
+        let phase = self.join_phase.as_mut().expect("group is in the join phase");
         if let Some(initial) = &mut phase.initial
             && core::mem::take(&mut initial.has_grown)
             && initial.remaining_us > 0
@@ -101,12 +99,13 @@ impl<T> Group<T> {
         self.complete_join(now, out);
     }
 
-    /// The next generation begins with those who have joined.
+    /// Starts the next generation with the members that have joined.
     fn complete_join(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
         assert_eq!(self.state, GroupState::PreparingRebalance);
         self.remove_absent(out);
         if !self.members.is_empty() && !self.elect_joined_leader() {
-            // Static members that are away: their sessions decide. Some want nobody to wait for them.
+            // Only absent static members remain; wait for their sessions to expire. The minimum avoids spinning on a
+            // zero rebalance timeout.
             let wait_us = self.members.rebalance_timeout_us().max(ABSENT_WAIT_US_MIN);
             let ends_us = now.monotonic_us.saturating_add(wait_us);
             let before = self.join_phase.replace(JoinPhase { ends_us, initial: None, is_prolonged: true });
@@ -137,11 +136,15 @@ impl<T> Group<T> {
         }
         if let [first, rest @ ..] = &absent[..] {
             let more = rest.len();
-            self.log(LogLevel::Info, format_args!("goes on without {} and {more} more: no join", Short(first)), out);
+            self.log(
+                LogLevel::Info,
+                format_args!("removed {} and {more} more members that did not rejoin", Short(first)),
+                out,
+            );
         }
     }
 
-    /// Whether there is a leader that has joined; one that has not is replaced.
+    /// Ensures that the leader is a joined member. Returns false if there is none.
     fn elect_joined_leader(&mut self) -> bool {
         let has_joined = |id: &MemberId| self.members.get(id).is_some_and(Member::is_joining);
         if !self.leader.as_ref().is_some_and(has_joined) {
@@ -153,12 +156,12 @@ impl<T> Group<T> {
         true
     }
 
-    /// Answers everybody who has joined and waits for the leader's assignment. Static members that are away get their part,
-    /// too, and have as long as the others to ask for it.
+    /// Responds to all joins and enters CompletingRebalance. Absent static members stay in the generation and have the
+    /// same sync deadline.
     fn begin_generation(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
         self.enter(now, GroupState::CompletingRebalance);
         let (generation, size) = (self.generation, self.members.len());
-        self.log(LogLevel::Info, format_args!("begins generation {generation} with {size} members"), out);
+        self.log(LogLevel::Info, format_args!("started generation {generation} with {size} members"), out);
         let away = self.members.not_joining(|_| true);
         for (id, waiter) in self.members.take_all_joining() {
             out.push(Effect::Join { waiter, answer: self.joined(&id) });
@@ -173,7 +176,7 @@ impl<T> Group<T> {
         self.sync_ends_us = Some(now.monotonic_us.saturating_add(self.members.rebalance_timeout_us()));
     }
 
-    /// Members that have joined but not asked for their assignment are given up.
+    /// Removes the members that did not send SyncGroup in time.
     pub(super) fn sync_timed_out(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
         self.sync_ends_us = None;
         let late = self.members.take_owing_sync();
@@ -182,14 +185,14 @@ impl<T> Group<T> {
         }
         if let [first, rest @ ..] = &late[..] {
             let more = rest.len();
-            self.prepare_rebalance(now, format_args!("no sync from {} and {more} more", Short(first)), out);
+            self.prepare_rebalance(now, format_args!("no SyncGroup from {} and {more} more", Short(first)), out);
         }
     }
 
-    /// The leader's assignment is stored: everybody gets its part.
+    /// Enters Stable and sends each waiting member its now durable assignment.
     fn assignment_stored(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
         for (_, member) in self.members.iter_mut() {
-            member.assignment = member.next_assignment.take().expect("the leader's answer gave every member something");
+            member.assignment = member.next_assignment.take().expect("every member has a pending assignment");
         }
         self.enter(now, GroupState::Stable);
         for (id, waiter) in self.members.take_all_syncing() {
@@ -198,7 +201,7 @@ impl<T> Group<T> {
         }
     }
 
-    /// There will be no assignment in this generation.
+    /// Clears all assignments and fails waiting SyncGroup requests.
     fn take_back_assignment(&mut self, now: Now, error: ErrorCode, out: &mut Vec<Effect<T>>) {
         for (_, member) in self.members.iter_mut() {
             member.assignment = Bytes::new();
@@ -211,7 +214,7 @@ impl<T> Group<T> {
         }
     }
 
-    /// An [`Effect::Persist`] is durable, or refused with the log's error.
+    /// Handles the result of an [`Effect::Persist`].
     pub(crate) fn persisted(
         &mut self,
         now: Now,
@@ -221,7 +224,7 @@ impl<T> Group<T> {
     ) {
         let result = result.map_err(as_answer);
         if let Err(error) = result {
-            self.log(LogLevel::Warn, format_args!("could not be stored: {error}"), out);
+            self.log(LogLevel::Warn, format_args!("could not be persisted: {error}"), out);
         }
         if self.assigning == Some(ticket) {
             self.assigning = None;
@@ -229,7 +232,7 @@ impl<T> Group<T> {
                 Ok(()) => self.assignment_stored(now, out),
                 Err(error) => {
                     self.take_back_assignment(now, error, out);
-                    self.prepare_rebalance(now, format_args!("its assignment could not be stored"), out);
+                    self.prepare_rebalance(now, format_args!("failed to persist the assignment"), out);
                 }
             }
         } else if self.replacing == Some(ticket) {
@@ -240,10 +243,10 @@ impl<T> Group<T> {
             }
             self.persist_replacements(out);
         }
-        // Anything else has been overtaken by a rebalance, whose end is stored in its turn.
+        // Any other write was superseded by a rebalance, which persists its own result.
     }
 
-    /// Whatever is being stored, nobody waits for it any more.
+    /// Ignores the results of all in-flight writes.
     pub(super) fn forget_persists(&mut self) {
         self.assigning = None;
         self.replacing = None;
@@ -251,7 +254,7 @@ impl<T> Group<T> {
         self.next_replacements = Vec::new();
     }
 
-    /// Has the group stored as it is, or as it is going to be with the leader's assignment.
+    /// Requests a write of the group's metadata, including any pending assignment.
     pub(super) fn persist(&mut self, out: &mut Vec<Effect<T>>) -> PersistTicket {
         self.last_ticket.0 += 1;
         out.push(Effect::Persist { ticket: self.last_ticket, stored: self.stored() });
@@ -285,7 +288,7 @@ impl<T> Group<T> {
     }
 }
 
-/// What members are told when the log refuses.
+/// Maps a log append error to the error sent to members.
 fn as_answer(error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::REQUEST_TIMED_OUT => {

@@ -1,4 +1,4 @@
-//! What members ask of a group, decoded, with the bounds that the broker's configuration sets.
+//! Inputs of the group state machine: version-independent requests and settings.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -6,7 +6,7 @@ use core::fmt;
 
 use super::MemberId;
 
-/// The broker's bounds for classic groups, passed with each call that needs them so that a change takes effect at once.
+/// Broker settings for classic groups. Passed per call so that dynamic changes apply immediately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GroupSettings {
     /// `group.min.session.timeout.ms`.
@@ -15,7 +15,7 @@ pub(crate) struct GroupSettings {
     pub(crate) max_session_timeout_ms: i32,
     /// `group.initial.rebalance.delay.ms`.
     pub(crate) initial_rebalance_delay_ms: i32,
-    /// `group.max.size`: the most members of one group.
+    /// `group.max.size`.
     pub(crate) max_size: usize,
 }
 
@@ -24,27 +24,23 @@ pub(crate) struct GroupSettings {
 pub(crate) struct Joining<'a> {
     /// The member's id; empty if it has none yet.
     pub(crate) member_id: &'a str,
-    /// Who it is across restarts (static membership, KIP-345).
+    /// Set for static members (KIP-345).
     pub(crate) instance_id: Option<&'a str>,
-    /// The client id of the request's header.
     pub(crate) client_id: &'a str,
-    /// The peer's address, as it is shown to operators.
     pub(crate) client_host: &'a str,
-    /// After so long without a sign of life the member is removed.
     pub(crate) session_timeout_ms: i32,
-    /// How long a rebalance waits for the member; in version 0 the session timeout.
+    /// The session timeout in version 0.
     pub(crate) rebalance_timeout_ms: i32,
-    /// The kind of group, `consumer` for consumers.
     pub(crate) protocol_type: &'a str,
     /// Assignors by preference, with the member's metadata for each.
     pub(crate) protocols: Vec<(&'a str, &'a [u8])>,
-    /// From version 4 on: a dynamic member without an id is told one first and joins with it (KIP-394).
+    /// Version 4+: a new dynamic member is assigned an id and must rejoin with it (KIP-394).
     pub(crate) requires_known_member_id: bool,
-    /// From version 9 on: a leader may be told not to assign (KIP-814).
+    /// Version 9+ (KIP-814).
     pub(crate) supports_skip_assignment: bool,
-    /// Why the member joins, from version 8 on (KIP-800).
+    /// Version 8+ (KIP-800).
     pub(crate) reason: Option<&'a str>,
-    /// Makes up the id of a new member.
+    /// Used if a member id has to be generated.
     pub(crate) new_member_id: MemberSuffix,
 }
 
@@ -53,13 +49,13 @@ pub(crate) struct Joining<'a> {
 pub(crate) struct MemberSuffix(pub(crate) [u8; 16]);
 
 impl MemberSuffix {
-    /// The id of a new member: its instance id, or else its client id, a dash and the bits as a random UUID.
+    /// Returns the member id `<name>-<uuid>`, where `name` is the instance id or client id.
     pub(super) fn after(self, name: &str) -> MemberId {
         format!("{name}-{self}").into()
     }
 }
 
-/// The text form of a UUID of version 4.
+/// Formats as a version 4 UUID.
 impl fmt::Display for MemberSuffix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bytes = self.0;
@@ -78,32 +74,28 @@ impl fmt::Display for MemberSuffix {
 /// A SyncGroup request.
 #[derive(Clone, Debug)]
 pub(crate) struct Syncing<'a> {
-    /// The member's id.
     pub(crate) member_id: &'a str,
-    /// Its instance id, if it is static.
     pub(crate) instance_id: Option<&'a str>,
-    /// The generation that it joined.
     pub(crate) generation: i32,
-    /// From version 5 on, checked against the group's (KIP-559).
+    /// Version 5+; must match the group's (KIP-559).
     pub(crate) protocol_type: Option<&'a str>,
-    /// From version 5 on, checked against the group's (KIP-559).
+    /// Version 5+; must match the group's (KIP-559).
     pub(crate) protocol_name: Option<&'a str>,
-    /// The leader's assignment for each member; empty from the others.
+    /// Assignments by member id. Empty unless sent by the leader.
     pub(crate) assignments: Vec<(&'a str, &'a [u8])>,
 }
 
-/// One member that leaves, of a LeaveGroup request.
+/// A member in a LeaveGroup request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Leaving<'a> {
     /// The member's id; empty if an operator removes a static member by its instance id.
     pub(crate) member_id: &'a str,
-    /// Its instance id, if it is static.
     pub(crate) instance_id: Option<&'a str>,
-    /// Why, from version 5 on (KIP-800).
+    /// Version 5+ (KIP-800).
     pub(crate) reason: Option<&'a str>,
 }
 
-/// What a client sent, cut and escaped for the log.
+/// Displays a client-supplied string truncated and escaped for logging.
 pub(super) struct Short<'a>(pub(super) &'a str);
 
 impl fmt::Display for Short<'_> {

@@ -1,9 +1,9 @@
-//! The topics in a consumer's metadata (ConsumerProtocolSubscription, the part that all versions have in common).
+//! Parser for the topic list that starts every version of ConsumerProtocolSubscription.
 
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 
-/// Adds the topics of one member's metadata; `None` if it cannot be read, or names more than are `left`.
+/// Adds a member's topics, charging them to the budget `left`. Returns `None` if malformed or over budget.
 pub(super) fn add_topics(metadata: &[u8], topics: &mut BTreeSet<String>, left: &mut usize) -> Option<()> {
     let mut rest = metadata;
     take::<2>(&mut rest)?;
@@ -39,14 +39,14 @@ mod tests {
     }
 
     #[test]
-    fn topics_are_read_from_what_all_versions_share() {
+    fn parses_topics_of_any_version() {
         let version_3 = b"\0\x03\0\0\0\x02\0\x01b\0\x02aa\xff\xff\xff\xff\0\0\0\0\0\0\0\x01\0\x01r";
         assert_eq!(topics(version_3), Some(["aa".into(), "b".into()].into()));
         assert_eq!(topics(b"\0\0\0\0\0\0"), Some(Vec::new()));
     }
 
     #[test]
-    fn metadata_of_another_form_is_refused() {
+    fn rejects_malformed_subscription() {
         let whole = b"\0\0\0\0\0\x01\0\x02aa";
         for len in 0..whole.len() {
             assert_eq!(topics(&whole[..len]), None, "{len} bytes");

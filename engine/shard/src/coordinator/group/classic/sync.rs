@@ -1,4 +1,4 @@
-//! SyncGroup: the leader brings the assignment of a generation, and every member fetches its part.
+//! SyncGroup handling: receives the leader's assignment and distributes it.
 
 use alloc::vec::Vec;
 
@@ -11,7 +11,7 @@ use crate::io::LogLevel;
 use crate::types::Now;
 
 impl<T> Group<T> {
-    /// SyncGroup, which is a sign of life. The answer comes as an [`Effect::Sync`], now or later.
+    /// Handles a SyncGroup request and renews the session. The response is an [`Effect::Sync`], now or later.
     pub(crate) fn sync(&mut self, now: Now, syncing: Syncing<'_>, waiter: T, out: &mut Vec<Effect<T>>) {
         if let Err(error) = self.check_sync(&syncing) {
             out.push(Effect::Sync { waiter, answer: SyncAnswer::refused(error) });
@@ -29,10 +29,10 @@ impl<T> Group<T> {
         }
         assert_eq!(self.state, GroupState::CompletingRebalance);
         if let Some(waiter) = self.members.wait_to_sync(id, waiter) {
-            // The member has asked again, most likely on another connection.
+            // A retry, probably on a new connection.
             out.push(Effect::Sync { waiter, answer: SyncAnswer::refused(ErrorCode::REBALANCE_IN_PROGRESS) });
         }
-        // A leader that asks again waits for what it said first.
+        // If the leader retries, its first assignment stands.
         if self.is_leader(id) && self.assigning.is_none() {
             self.assign(&syncing.assignments, out);
         }
@@ -61,7 +61,7 @@ impl<T> Group<T> {
         }
     }
 
-    /// Takes the leader's assignment and has it stored. Whom it does not name gets nothing.
+    /// Persists the leader's assignment. Omitted members get an empty one.
     fn assign(&mut self, assignments: &[(&str, &[u8])], out: &mut Vec<Effect<T>>) {
         for (_, member) in self.members.iter_mut() {
             member.next_assignment = Some(Bytes::new());
@@ -75,12 +75,12 @@ impl<T> Group<T> {
             }
         }
         let (size, static_size) = (self.members.len(), self.members.static_len());
-        let what = format_args!("has an assignment for {size} members, {static_size} of them static");
+        let what = format_args!("received an assignment for {size} members ({static_size} static)");
         self.log(LogLevel::Info, what, out);
         self.assigning = Some(self.persist(out));
     }
 
-    /// The answer for a member of a Stable generation.
+    /// Builds a successful SyncGroup response.
     pub(super) fn synced(&self, id: &str) -> SyncAnswer {
         SyncAnswer {
             error: ErrorCode::NONE,

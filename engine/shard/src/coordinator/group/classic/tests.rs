@@ -1,4 +1,4 @@
-//! Groups under test: clients whose requests are written out, a log that is told when to answer, a clock that is moved.
+//! Test fixture for classic groups, with a fake log and a manual clock.
 
 mod joining;
 mod large_groups;
@@ -28,7 +28,7 @@ const SESSION_MS: u64 = 10_000;
 const REBALANCE_MS: u64 = 60_000;
 const OK: ErrorCode = ErrorCode::NONE;
 
-/// A group with its surroundings.
+/// A group and its recorded effects.
 struct Bench {
     group: Group<u32>,
     settings: GroupSettings,
@@ -36,15 +36,15 @@ struct Bench {
     waiters: u32,
     joined: BTreeMap<u32, JoinAnswer>,
     synced: BTreeMap<u32, SyncAnswer>,
-    /// What is not stored yet.
+    /// Pending writes.
     persists: VecDeque<(PersistTicket, StoredGroup)>,
-    /// What is stored.
+    /// Completed writes.
     log: Vec<StoredGroup>,
-    /// Whether everything is stored at once.
+    /// Whether writes complete immediately.
     stores_at_once: bool,
 }
 
-/// What a client sends when it joins.
+/// A client's JoinGroup parameters.
 #[derive(Clone)]
 struct Client {
     member_id: String,
@@ -57,7 +57,7 @@ struct Client {
     supports_skip_assignment: bool,
 }
 
-/// A client without an id that supports one assignor, as before version 4.
+/// Returns a new dynamic member with one protocol, using JoinGroup before version 4.
 fn client() -> Client {
     Client {
         member_id: String::new(),
@@ -125,14 +125,14 @@ impl Bench {
         }
     }
 
-    /// A Stable group of these, the first being the leader, each with its id as its assignment.
+    /// Creates a Stable group. The first client leads, and each member's assignment is its id.
     fn stable(clients: &[Client]) -> (Self, Vec<String>) {
         let mut bench = Self::new();
         let ids = bench.settle_with(clients);
         (bench, ids)
     }
 
-    /// Lets all of them join an Empty group and fetch their assignments.
+    /// Joins and syncs all clients in an Empty group.
     fn settle_with(&mut self, clients: &[Client]) -> Vec<String> {
         let waiters: Vec<_> = clients.iter().map(|client| self.join(client)).collect();
         self.pass_ms(3_000);
@@ -173,7 +173,7 @@ impl Bench {
         waiter
     }
 
-    /// Joins and gives the answer, which must come at once.
+    /// Joins and expects an immediate response.
     fn join_now(&mut self, client: &Client) -> JoinAnswer {
         let waiter = self.join(client);
         self.join_answer(waiter)
@@ -204,7 +204,7 @@ impl Bench {
         waiter
     }
 
-    /// A SyncGroup, which assigns to every member its id if it comes from the leader.
+    /// Sends SyncGroup. The leader assigns each member its own id.
     fn sync_own(&mut self, id: &str) -> u32 {
         let ids: Vec<_> = self.group.members.iter().map(|(id, _)| MemberId::clone(id)).collect();
         let assignments: Vec<_> = ids.iter().map(|id| (&**id, id.as_bytes())).collect();
@@ -220,7 +220,7 @@ impl Bench {
     fn leave(&mut self, members: &[(&str, Option<&str>)]) -> Vec<ErrorCode> {
         let mut leaving = Vec::new();
         for (member_id, instance_id) in members {
-            leaving.push(Leaving { member_id, instance_id: *instance_id, reason: Some("it was told to") });
+            leaving.push(Leaving { member_id, instance_id: *instance_id, reason: Some("test") });
         }
         let mut out = Vec::new();
         let codes = self.group.leave(self.now, &leaving, &mut out).unwrap();
@@ -228,7 +228,7 @@ impl Bench {
         codes
     }
 
-    /// Time passes, event by event.
+    /// Advances the clock, firing each timer at its deadline.
     fn pass_ms(&mut self, ms: u64) {
         let until_us = self.now.monotonic_us + ms * 1_000;
         while let Some(at_us) = self.group.next_deadline_us().filter(|at_us| *at_us <= until_us) {
@@ -244,10 +244,10 @@ impl Bench {
         let mut out = Vec::new();
         self.group.expire(self.now, &mut out);
         self.take(out);
-        assert!(self.group.next_deadline_us().is_none_or(|next_us| next_us > at_us), "what is due is done");
+        assert!(self.group.next_deadline_us().is_none_or(|next_us| next_us > at_us), "all due timers fired");
     }
 
-    /// Time passes while these send heartbeats.
+    /// Advances the clock while `ids` heartbeat every second.
     fn pass_ms_with_heartbeats(&mut self, ms: u64, ids: &[&str]) {
         for _ in 0..ms / 1_000 {
             self.pass_ms(1_000);
@@ -258,7 +258,7 @@ impl Bench {
     }
 
     fn store(&mut self, result: Result<(), ErrorCode>) {
-        let (ticket, stored) = self.persists.pop_front().expect("something waits to be stored");
+        let (ticket, stored) = self.persists.pop_front().expect("a write is pending");
         if result.is_ok() {
             self.log.push(stored);
         }
@@ -272,10 +272,10 @@ impl Bench {
             match effect {
                 Effect::Join { waiter, answer } => {
                     assert_eq!(answer.generation >= 0, answer.error.is_none());
-                    assert!(self.joined.insert(waiter, answer).is_none(), "answered once");
+                    assert!(self.joined.insert(waiter, answer).is_none(), "duplicate response");
                 }
                 Effect::Sync { waiter, answer } => {
-                    assert!(self.synced.insert(waiter, answer).is_none(), "answered once");
+                    assert!(self.synced.insert(waiter, answer).is_none(), "duplicate response");
                 }
                 Effect::Persist { ticket, stored } => self.persists.push_back((ticket, stored)),
                 Effect::Log(_, line) => assert!(line.starts_with("group g ")),
@@ -287,11 +287,11 @@ impl Bench {
     }
 
     fn join_answer(&self, waiter: u32) -> JoinAnswer {
-        self.joined.get(&waiter).expect("the JoinGroup is answered").clone()
+        self.joined.get(&waiter).expect("JoinGroup response").clone()
     }
 
     fn sync_answer(&self, waiter: u32) -> SyncAnswer {
-        self.synced.get(&waiter).expect("the SyncGroup is answered").clone()
+        self.synced.get(&waiter).expect("SyncGroup response").clone()
     }
 
     fn is_answered(&self, waiter: u32) -> bool {

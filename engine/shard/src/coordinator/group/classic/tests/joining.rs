@@ -1,9 +1,9 @@
-//! JoinGroup of dynamic members, the first rebalance and those after it.
+//! JoinGroup tests with dynamic members.
 
 use super::*;
 
 #[test]
-fn a_first_member_waits_for_others_and_leads() {
+fn first_member_leads_after_initial_delay() {
     let mut bench = Bench::new();
     let first = bench.join(&client());
     assert_eq!(bench.state(), GroupState::PreparingRebalance);
@@ -21,7 +21,7 @@ fn a_first_member_waits_for_others_and_leads() {
 }
 
 #[test]
-fn member_ids_are_a_name_and_a_random_uuid() {
+fn member_id_format() {
     let mut bench = Bench::new();
     let id = bench.join_now(&client().requiring_id()).member_id;
     assert_eq!(&*id, "app-00000000-0000-4000-8000-000000000001");
@@ -32,23 +32,23 @@ fn member_ids_are_a_name_and_a_random_uuid() {
 }
 
 #[test]
-fn newcomers_prolong_the_first_wait() {
+fn new_member_extends_initial_delay() {
     let mut bench = Bench::new();
     let first = bench.join(&client());
     bench.pass_ms(2_000);
     let second = bench.join(&client());
     bench.pass_ms(1_000);
-    assert!(!bench.is_answered(first), "somebody came: another delay begins");
+    assert!(!bench.is_answered(first), "delay was extended");
     bench.pass_ms(2_999);
     assert!(!bench.is_answered(first));
     bench.pass_ms(1);
-    assert_eq!(bench.join_answer(first).members.len(), 2, "nobody came: it is over");
+    assert_eq!(bench.join_answer(first).members.len(), 2, "delay ends without new members");
     assert_eq!(bench.join_answer(second).members.len(), 0, "a follower does not assign");
     assert_eq!(bench.join_answer(second).leader, bench.join_answer(first).member_id);
 }
 
 #[test]
-fn the_first_wait_lasts_no_longer_than_the_rebalance_timeout() {
+fn initial_delay_is_capped_by_rebalance_timeout() {
     let mut bench = Bench::new();
     let hurried = Client { rebalance_timeout_ms: 7_000, ..client() };
     let first = bench.join(&hurried);
@@ -63,7 +63,7 @@ fn the_first_wait_lasts_no_longer_than_the_rebalance_timeout() {
 }
 
 #[test]
-fn without_a_delay_the_first_generation_begins_with_the_next_tick() {
+fn zero_initial_delay_completes_on_next_tick() {
     let mut bench = Bench::new();
     bench.settings.initial_rebalance_delay_ms = 0;
     let first = bench.join(&client());
@@ -74,7 +74,7 @@ fn without_a_delay_the_first_generation_begins_with_the_next_tick() {
 }
 
 #[test]
-fn the_longest_rebalance_timeout_counts() {
+fn longest_rebalance_timeout_applies() {
     let (mut bench, ids) = Bench::stable(&[client(), Client { rebalance_timeout_ms: 5_000, ..client() }]);
     let newcomer = bench.join(&Client { rebalance_timeout_ms: 1_000, ..client() });
     bench.pass_ms_with_heartbeats(59_000, &[&ids[0], &ids[1]]);
@@ -84,7 +84,7 @@ fn the_longest_rebalance_timeout_counts() {
 }
 
 #[test]
-fn who_needs_an_id_is_told_one_first() {
+fn new_member_gets_member_id_required() {
     let mut bench = Bench::new();
     let told = bench.join_now(&client().requiring_id());
     assert_eq!((told.error, told.generation), (ErrorCode::MEMBER_ID_REQUIRED, -1));
@@ -98,7 +98,7 @@ fn who_needs_an_id_is_told_one_first() {
 }
 
 #[test]
-fn who_was_told_an_id_has_its_session_timeout_to_join() {
+fn pending_member_expires_after_session_timeout() {
     let mut bench = Bench::new();
     let told = bench.join_now(&client().requiring_id());
     bench.pass_ms(SESSION_MS - 1);
@@ -110,7 +110,7 @@ fn who_was_told_an_id_has_its_session_timeout_to_join() {
 }
 
 #[test]
-fn a_rebalance_waits_for_who_was_told_an_id() {
+fn rebalance_waits_for_pending_member() {
     let (mut bench, ids) = Bench::stable(&[client()]);
     let told = bench.join_now(&client().requiring_id());
     assert_eq!(bench.state(), GroupState::Stable, "nobody joined yet");
@@ -122,7 +122,7 @@ fn a_rebalance_waits_for_who_was_told_an_id() {
 }
 
 #[test]
-fn a_rebalance_goes_on_when_who_was_told_an_id_does_not_come() {
+fn rebalance_completes_when_pending_member_expires() {
     let (mut bench, ids) = Bench::stable(&[client()]);
     bench.join_now(&client().requiring_id());
     let leader = bench.join(&client().with_id(&ids[0]));
@@ -133,7 +133,7 @@ fn a_rebalance_goes_on_when_who_was_told_an_id_does_not_come() {
 }
 
 #[test]
-fn of_too_many_that_were_told_an_id_the_first_has_to_ask_again() {
+fn pending_member_limit_evicts_oldest() {
     let mut bench = Bench::new();
     let first = bench.join_now(&client().requiring_id()).member_id;
     let second = bench.join_now(&client().requiring_id()).member_id;
@@ -146,7 +146,7 @@ fn of_too_many_that_were_told_an_id_the_first_has_to_ask_again() {
 }
 
 #[test]
-fn refused_joins_change_nothing() {
+fn rejected_join_has_no_effect() {
     let not_allowed = [
         (Client { session_timeout_ms: 999, ..client() }, ErrorCode::INVALID_SESSION_TIMEOUT),
         (Client { session_timeout_ms: 600_001, ..client() }, ErrorCode::INVALID_SESSION_TIMEOUT),
@@ -177,7 +177,7 @@ fn refused_joins_change_nothing() {
 }
 
 #[test]
-fn a_group_without_members_takes_any_kind() {
+fn empty_group_accepts_any_protocol_type() {
     let (mut bench, ids) = Bench::stable(&[client()]);
     bench.leave(&[(&ids[0], None)]);
     assert_eq!(bench.group.protocol_type(), Some("consumer"));
@@ -187,7 +187,7 @@ fn a_group_without_members_takes_any_kind() {
 }
 
 #[test]
-fn members_vote_among_what_all_support() {
+fn selects_most_preferred_common_protocol() {
     let cases: [(&[&[&'static str]], &str); 5] = [
         (&[&["a", "b"], &["b", "a"], &["b", "a"]], "b"),
         (&[&["a", "b", "c"], &["b", "c"], &["c", "b"]], "b"),
@@ -203,7 +203,7 @@ fn members_vote_among_what_all_support() {
 }
 
 #[test]
-fn a_follower_that_says_nothing_new_gets_its_generation_again() {
+fn unchanged_follower_rejoins_without_rebalance() {
     let (mut bench, ids) = Bench::stable(&[client(), client()]);
     let answer = bench.join_now(&client().with_id(&ids[1]));
     assert_eq!((answer.error, answer.generation, &*answer.leader), (OK, 1, &*ids[0]));
@@ -213,7 +213,7 @@ fn a_follower_that_says_nothing_new_gets_its_generation_again() {
 }
 
 #[test]
-fn a_leader_or_a_follower_with_news_rebalances_a_stable_group() {
+fn leader_or_changed_follower_triggers_rebalance() {
     for (who, what) in
         [(0, client()), (1, client().with_topics(&["t", "u"])), (1, client().with_protocols(&["range", "x"]))]
     {
@@ -229,7 +229,7 @@ fn a_leader_or_a_follower_with_news_rebalances_a_stable_group() {
 }
 
 #[test]
-fn a_member_that_missed_the_answer_gets_it_again() {
+fn retried_join_gets_same_response() {
     let mut bench = Bench::new();
     let (first, second) = (bench.join(&client()), bench.join(&client()));
     bench.pass_ms(6_000);
@@ -240,7 +240,7 @@ fn a_member_that_missed_the_answer_gets_it_again() {
 }
 
 #[test]
-fn news_before_the_assignment_begin_the_rebalance_again() {
+fn changed_metadata_restarts_completing_rebalance() {
     let mut bench = Bench::new();
     let (first, second) = (bench.join(&client()), bench.join(&client()));
     bench.pass_ms(6_000);
@@ -253,7 +253,7 @@ fn news_before_the_assignment_begin_the_rebalance_again() {
 }
 
 #[test]
-fn members_that_do_not_rejoin_are_removed_and_a_leader_replaced() {
+fn rebalance_timeout_removes_absent_members_and_leader() {
     let (mut bench, ids) = Bench::stable(&[client(), client(), client()]);
     let newcomer = bench.join(&client());
     let follower = bench.join(&client().with_id(&ids[1]));
@@ -268,7 +268,7 @@ fn members_that_do_not_rejoin_are_removed_and_a_leader_replaced() {
 }
 
 #[test]
-fn a_member_that_asks_twice_is_answered_twice() {
+fn duplicate_join_fails_earlier_request() {
     let (mut bench, ids) = Bench::stable(&[client(), client()]);
     let first = bench.join(&client().with_id(&ids[0]));
     let again = bench.join(&client().with_id(&ids[0]));
@@ -279,7 +279,7 @@ fn a_member_that_asks_twice_is_answered_twice() {
 }
 
 #[test]
-fn new_members_do_not_wait_for_ever() {
+fn new_member_join_times_out() {
     let (mut bench, ids) = Bench::stable(&[Client { rebalance_timeout_ms: 900_000, ..client() }]);
     let newcomer = bench.join(&client());
     bench.pass_ms_with_heartbeats(299_000, &[&ids[0]]);
@@ -291,7 +291,7 @@ fn new_members_do_not_wait_for_ever() {
 }
 
 #[test]
-fn a_full_group_turns_newcomers_away() {
+fn full_group_rejects_new_members() {
     for newcomer in [client(), client().requiring_id(), client().with_instance("i")] {
         let mut bench = Bench::new();
         bench.settings.max_size = 2;
@@ -303,12 +303,12 @@ fn a_full_group_turns_newcomers_away() {
         let ids = waiting.map(|waiter| bench.join_answer(waiter).member_id);
         bench.sync_own(&ids[0]);
         assert_eq!(bench.join_error(&newcomer), full, "Stable");
-        assert_eq!(bench.join_error(&client().with_id(&ids[1])), OK, "a member is none more");
+        assert_eq!(bench.join_error(&client().with_id(&ids[1])), OK, "existing members can rejoin");
     }
 }
 
 #[test]
-fn of_a_group_that_is_too_large_now_the_last_to_rejoin_are_removed() {
+fn lowered_max_size_evicts_last_to_rejoin() {
     let (mut bench, ids) = Bench::stable(&[client(), client(), client()]);
     bench.settings.max_size = 2;
     let first = bench.join(&client().with_id(&ids[0]));
@@ -316,12 +316,12 @@ fn of_a_group_that_is_too_large_now_the_last_to_rejoin_are_removed() {
     assert!(!bench.is_answered(first));
     let last = bench.join_now(&client().with_id(&ids[2]));
     assert_eq!((last.error, &*last.member_id), (ErrorCode::GROUP_MAX_SIZE_REACHED, ""));
-    assert_eq!(bench.join_answer(first).members.len(), 2, "nobody is missing any more");
+    assert_eq!(bench.join_answer(first).members.len(), 2, "join phase completed");
     assert_eq!(bench.join_answer(second).generation, 2);
 }
 
 #[test]
-fn a_dead_group_sends_clients_to_look_for_another_coordinator() {
+fn dead_group_returns_coordinator_not_available() {
     let (mut bench, ids) = Bench::stable(&[client()]);
     let mut out = Vec::new();
     bench.group.shut_down(ErrorCode::NOT_COORDINATOR, &mut out);
@@ -336,7 +336,7 @@ fn a_dead_group_sends_clients_to_look_for_another_coordinator() {
 }
 
 #[test]
-fn the_topics_of_a_generation_are_known() {
+fn tracks_subscribed_topics() {
     let (mut bench, ids) = Bench::stable(&[client().with_topics(&["a"]), client().with_topics(&["b", "a"])]);
     assert_eq!(bench.group.subscribed_topics, Some(["a".into(), "b".into()].into()));
     assert!(bench.group.is_subscribed_to("b") && !bench.group.is_subscribed_to("c"));
@@ -345,7 +345,7 @@ fn the_topics_of_a_generation_are_known() {
     assert!(!bench.group.is_subscribed_to("b"));
     assert_eq!(bench.group.offset_expiry(), OffsetExpiry::SinceEmpty(bench.now.wall_ms));
     let (bench, _) = Bench::stable(&[Client { protocols: vec![("range", b"?".to_vec())], ..client() }]);
-    assert!(bench.group.is_subscribed_to("anything"), "what cannot be read may be subscribed");
+    assert!(bench.group.is_subscribed_to("anything"), "an unparsable subscription matches all topics");
     assert_eq!(bench.group.offset_expiry(), OffsetExpiry::Never);
     let (bench, _) = Bench::stable(&[Client { protocol_type: "connect", ..client() }]);
     assert_eq!(bench.group.subscribed_topics, None);
@@ -353,7 +353,7 @@ fn the_topics_of_a_generation_are_known() {
 }
 
 #[test]
-fn offsets_of_clients_outside_a_group_expire_by_their_commits() {
+fn simple_group_offsets_expire_by_commit_time() {
     let bench = Bench::new();
     assert_eq!(bench.group.offset_expiry(), OffsetExpiry::SinceCommit);
 }

@@ -1,17 +1,17 @@
-//! A thousand members at once: the work is counted, and grows with their number, not with its square.
+//! Complexity tests: the work of a rebalance is linear in the number of members.
 
 use super::*;
 
 const MEMBERS: usize = 1_000;
-/// How often each member may be looked at in one rebalance.
+/// Maximum visits per member and rebalance.
 const VISITS_EACH_MAX: usize = 15;
 
-/// Members looked at since this was asked last.
+/// Returns and resets the visit count.
 fn visits(bench: &Bench) -> usize {
     bench.group.members.visits.replace(0)
 }
 
-/// All fetch their assignments, the leader last.
+/// Syncs all members, the leader last.
 fn sync_all(bench: &mut Bench, ids: &[String]) {
     let leader: String = (**bench.group.leader.as_ref().unwrap()).into();
     let followers: Vec<_> = ids.iter().filter(|id| **id != leader).map(|id| bench.sync(id, &[])).collect();
@@ -21,7 +21,7 @@ fn sync_all(bench: &mut Bench, ids: &[String]) {
     assert_eq!(bench.state(), GroupState::Stable);
 }
 
-/// A thousand clients that need an id first settle in one generation.
+/// Creates a Stable group of `MEMBERS` dynamic members.
 fn stormed() -> (Bench, Vec<String>) {
     let mut bench = Bench::new();
     let joins = |bench: &mut Bench| {
@@ -36,14 +36,14 @@ fn stormed() -> (Bench, Vec<String>) {
 }
 
 #[test]
-fn a_thousand_members_settle_in_one_generation() {
+fn mass_join_takes_one_generation() {
     let (bench, _) = stormed();
     assert_eq!((bench.group.generation, bench.group.size(), bench.log.len()), (1, MEMBERS, 1));
     assert!(visits(&bench) <= VISITS_EACH_MAX * MEMBERS);
 }
 
 #[test]
-fn a_thousand_more_take_one_more_generation() {
+fn doubling_takes_one_generation() {
     let (mut bench, ids) = stormed();
     visits(&bench);
     let newcomers: Vec<_> = (0..MEMBERS).map(|_| bench.join(&client())).collect();
@@ -56,7 +56,7 @@ fn a_thousand_more_take_one_more_generation() {
 }
 
 #[test]
-fn a_thousand_members_that_go_are_removed_together() {
+fn mass_leave_takes_one_generation() {
     let (mut bench, _) = stormed();
     visits(&bench);
     bench.pass_ms(SESSION_MS);
@@ -72,7 +72,7 @@ fn a_thousand_members_that_go_are_removed_together() {
 }
 
 #[test]
-fn heartbeats_look_at_nobody_else() {
+fn heartbeat_visits_no_other_members() {
     let (mut bench, ids) = stormed();
     visits(&bench);
     for _ in 0..3 {
@@ -83,7 +83,7 @@ fn heartbeats_look_at_nobody_else() {
 }
 
 #[test]
-fn a_thousand_static_members_come_back_in_two_records() {
+fn mass_static_restart_writes_two_records() {
     let instances: Vec<&'static str> = (0..MEMBERS).map(|n| &*alloc::format!("i{n:04}").leak()).collect();
     let clients: Vec<_> = instances.iter().map(|instance| client().with_instance(instance)).collect();
     let (mut bench, _) = Bench::stable(&clients);

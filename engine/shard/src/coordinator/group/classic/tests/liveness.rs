@@ -1,4 +1,4 @@
-//! Heartbeat, commits, LeaveGroup, sessions that end, and groups that go.
+//! Tests of heartbeats, commit validation, LeaveGroup, session expiration and group deletion.
 
 use super::*;
 
@@ -11,7 +11,7 @@ fn commit_in_transaction(bench: &mut Bench, id: &str, generation: i32) -> ErrorC
 }
 
 #[test]
-fn heartbeats_say_where_the_group_stands() {
+fn heartbeat_error_reflects_group_state() {
     let mut bench = Bench::new();
     assert_eq!(bench.heartbeat("m"), ErrorCode::UNKNOWN_MEMBER_ID, "Empty");
     let waiters = [bench.join(&client()), bench.join(&client())];
@@ -29,7 +29,7 @@ fn heartbeats_say_where_the_group_stands() {
 }
 
 #[test]
-fn heartbeats_keep_a_session() {
+fn heartbeat_renews_session() {
     let (mut bench, ids) = Bench::stable(&[client(), client()]);
     bench.pass_ms_with_heartbeats(60_000, &[&ids[0], &ids[1]]);
     assert_eq!((bench.state(), bench.group.size()), (GroupState::Stable, 2));
@@ -40,7 +40,7 @@ fn heartbeats_keep_a_session() {
 }
 
 #[test]
-fn commits_keep_a_session_but_not_those_of_transactions() {
+fn only_non_transactional_commit_renews_session() {
     let (mut bench, ids) = Bench::stable(&[client()]);
     for _ in 0..5 {
         bench.pass_ms(SESSION_MS - 1);
@@ -53,12 +53,12 @@ fn commits_keep_a_session_but_not_those_of_transactions() {
 }
 
 #[test]
-fn a_group_whose_members_all_go_silent_is_empty() {
+fn group_empties_when_all_sessions_expire() {
     let (mut bench, _) = Bench::stable(&[client(), client(), client()]);
     bench.pass_ms(SESSION_MS);
     assert_eq!((bench.state(), bench.group.generation), (GroupState::Empty, 2));
     assert!(bench.group.is_empty_and_idle());
-    assert_eq!(bench.group.memory(), Bench::new().group.memory(), "what was assigned is gone, too");
+    assert_eq!(bench.group.memory(), Bench::new().group.memory(), "assignment memory is released");
     let stored = bench.log.last().unwrap();
     assert_eq!((stored.generation, stored.members.len(), stored.leader.as_ref()), (2, 0, None));
     assert_eq!((stored.protocol_type.as_deref(), stored.protocol_name.as_ref()), (Some("consumer"), None));
@@ -66,7 +66,7 @@ fn a_group_whose_members_all_go_silent_is_empty() {
 }
 
 #[test]
-fn who_asks_for_its_assignment_is_alive() {
+fn sync_renews_session() {
     let mut bench = Bench::new();
     let waiters = [bench.join(&client()), bench.join(&client())];
     bench.pass_ms(6_000);
@@ -81,7 +81,7 @@ fn who_asks_for_its_assignment_is_alive() {
 }
 
 #[test]
-fn members_that_do_not_rejoin_may_go_before_the_rebalance_times_out() {
+fn session_can_expire_during_rebalance() {
     let (mut bench, ids) = Bench::stable(&[client(), client()]);
     let rejoins = bench.join(&client().with_id(&ids[0]));
     bench.pass_ms(SESSION_MS);
@@ -89,7 +89,7 @@ fn members_that_do_not_rejoin_may_go_before_the_rebalance_times_out() {
 }
 
 #[test]
-fn commits_are_taken_from_members_of_the_generation() {
+fn commit_requires_current_member_and_generation() {
     let (mut bench, ids) = Bench::stable(&[client(), client()]);
     let cases = [
         (&*ids[0], None, 1, OK),
@@ -103,10 +103,10 @@ fn commits_are_taken_from_members_of_the_generation() {
     for (id, instance_id, generation, error) in cases {
         assert_eq!(commit(&mut bench, id, instance_id, generation), error, "{id} {generation}");
     }
-    assert_eq!(commit_in_transaction(&mut bench, "", -1), OK, "old clients name nobody");
+    assert_eq!(commit_in_transaction(&mut bench, "", -1), OK, "old clients send no member id");
     assert_eq!(commit_in_transaction(&mut bench, "stranger", 1), ErrorCode::UNKNOWN_MEMBER_ID);
     bench.join(&client().with_id(&ids[0]));
-    assert_eq!(commit(&mut bench, &ids[1], None, 1), OK, "a rebalance waits for it");
+    assert_eq!(commit(&mut bench, &ids[1], None, 1), OK, "allowed before rejoining");
     bench.join(&client().with_id(&ids[1]));
     assert_eq!(bench.state(), GroupState::CompletingRebalance);
     assert_eq!(commit(&mut bench, &ids[1], None, 1), ErrorCode::ILLEGAL_GENERATION);
@@ -115,17 +115,17 @@ fn commits_are_taken_from_members_of_the_generation() {
 }
 
 #[test]
-fn commits_to_an_empty_group_are_taken_from_anybody_outside() {
+fn empty_group_accepts_commit_without_generation() {
     let mut bench = Bench::new();
     assert_eq!(commit(&mut bench, "", None, -1), OK);
-    assert_eq!(commit(&mut bench, "somebody", None, -1), OK, "Kafka does not ask");
+    assert_eq!(commit(&mut bench, "somebody", None, -1), OK, "Kafka ignores the member id");
     assert_eq!(commit(&mut bench, "somebody", None, 0), ErrorCode::UNKNOWN_MEMBER_ID);
     bench.group.delete().unwrap();
     assert_eq!(commit(&mut bench, "", None, -1), ErrorCode::COORDINATOR_NOT_AVAILABLE);
 }
 
 #[test]
-fn leaving_rebalances_the_rest() {
+fn leave_triggers_rebalance() {
     let (mut bench, ids) = Bench::stable(&[client(), client()]);
     assert_eq!(bench.leave(&[("stranger", None)]), [ErrorCode::UNKNOWN_MEMBER_ID]);
     assert_eq!(bench.leave(&[("", None)]), [ErrorCode::UNKNOWN_MEMBER_ID]);
@@ -141,13 +141,13 @@ fn leaving_rebalances_the_rest() {
 }
 
 #[test]
-fn who_leaves_while_it_waits_is_told() {
+fn leave_fails_waiting_requests() {
     let mut bench = Bench::new();
     let joins = bench.join(&client());
     let id = bench.ids().remove(0);
     assert_eq!(bench.leave(&[(&id, None)]), [OK]);
     assert_eq!(bench.join_answer(joins).error, ErrorCode::UNKNOWN_MEMBER_ID);
-    assert_eq!(bench.state(), GroupState::PreparingRebalance, "the first wait goes on");
+    assert_eq!(bench.state(), GroupState::PreparingRebalance, "initial delay continues");
     bench.pass_ms(3_000);
     assert_eq!(bench.state(), GroupState::Empty);
     let waiters = [bench.join(&client()), bench.join(&client())];
@@ -159,7 +159,7 @@ fn who_leaves_while_it_waits_is_told() {
 }
 
 #[test]
-fn who_was_told_an_id_can_leave() {
+fn pending_member_can_leave() {
     let (mut bench, ids) = Bench::stable(&[client()]);
     let told = bench.join_now(&client().requiring_id()).member_id;
     let rejoins = bench.join(&client().with_id(&ids[0]));
@@ -169,7 +169,7 @@ fn who_was_told_an_id_can_leave() {
     bench.sync_own(&ids[0]);
     let told = bench.join_now(&client().requiring_id()).member_id;
     assert_eq!(bench.leave(&[(&told, None)]), [OK]);
-    assert_eq!((bench.state(), bench.group.generation), (GroupState::Stable, 2), "nobody has to join again for that");
+    assert_eq!((bench.state(), bench.group.generation), (GroupState::Stable, 2), "no rebalance");
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn only_empty_groups_are_deleted() {
 }
 
 #[test]
-fn offsets_are_deleted_where_nobody_uses_them() {
+fn offset_delete_requires_empty_or_consumer_group() {
     let (mut bench, ids) = Bench::stable(&[client()]);
     assert_eq!(bench.group.check_offset_delete(), Ok(()), "by topic");
     bench.leave(&[(&ids[0], None)]);
@@ -204,7 +204,7 @@ fn offsets_are_deleted_where_nobody_uses_them() {
 }
 
 #[test]
-fn a_coordinator_that_goes_answers_everybody() {
+fn shutdown_fails_waiting_requests() {
     let mut bench = Bench::new();
     let joins = bench.join(&client());
     let mut out = Vec::new();

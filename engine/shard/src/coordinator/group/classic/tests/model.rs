@@ -1,5 +1,5 @@
-//! Random histories of clients, a log that may fail, and a broker that may be killed. After every step the group keeps
-//! its invariants; once the faults end, all clients settle in one generation; once the clients end, nothing waits.
+//! Model test with random client actions, write failures and broker crashes. Checks the invariants after every step,
+//! convergence once faults stop, and cleanup once clients stop.
 
 use alloc::format;
 
@@ -10,19 +10,18 @@ use super::*;
 const CLIENTS: usize = 6;
 /// The first clients are static.
 const INSTANCES: [&str; 2] = ["i0", "i1"];
-/// Longer than all timeouts that may follow each other.
+/// Exceeds the longest chain of timeouts.
 const SETTLED_WITHIN_S: u64 = 900;
 
-/// One thing that happens.
 #[derive(Clone, Debug)]
 enum Op {
-    /// A client does what comes next.
+    /// A client takes its next protocol step.
     Step(usize),
-    /// A client joins, whatever it waits for.
+    /// A client joins regardless of its phase.
     Join(usize),
-    /// A client subscribes to something else.
+    /// A client changes its subscription.
     Subscribe(usize, u8),
-    /// A client is killed and starts anew; if it is static, under the same instance id.
+    /// A client restarts, keeping only its instance id.
     Restart(usize),
     /// A client leaves.
     Leave(usize),
@@ -30,11 +29,11 @@ enum Op {
     Commit(usize),
     /// An operator removes a static member.
     Remove(usize),
-    /// Time passes.
+    /// The clock advances by this many milliseconds.
     Pass(u64),
-    /// The log stores what it has to, or refuses it.
+    /// The oldest pending write succeeds or fails.
     Store(bool),
-    /// The broker is killed: what was stored remains.
+    /// The broker crashes and reloads the group from the log.
     Kill,
 }
 
@@ -54,7 +53,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// What a client waits for, or has.
+/// A client's protocol state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
     Out,
@@ -75,7 +74,7 @@ struct World {
     bench: Bench,
     clients: Vec<Simulated>,
     generation_before: i32,
-    /// Requests of a broker that was killed: nobody answers them any more.
+    /// Number of requests dropped by broker crashes.
     lost: u32,
 }
 
@@ -181,7 +180,6 @@ impl World {
         }
     }
 
-    /// Clients take notice of their answers.
     fn hear(&mut self) {
         for who in 0..CLIENTS {
             match self.clients[who].phase {
@@ -234,7 +232,7 @@ impl World {
         let group = &bench.group;
         let owed = group.members.check();
         let answered = bench.joined.len() + bench.synced.len();
-        assert_eq!(answered + owed + self.lost as usize, bench.waiters as usize, "every request has one answer");
+        assert_eq!(answered + owed + self.lost as usize, bench.waiters as usize, "one response per request");
         assert!(group.generation >= self.generation_before);
         self.generation_before = group.generation;
         let leader = group.leader.as_ref().map(|id| group.members.get(id).is_some());
@@ -247,7 +245,7 @@ impl World {
             GroupState::PreparingRebalance => assert!(members().all(|(_, member)| !member.is_syncing())),
             GroupState::CompletingRebalance => {
                 assert!(members().all(|(_, member)| !member.is_joining()));
-                assert!(group.assigning.is_some() || group.sync_ends_us.is_some(), "somebody has to act");
+                assert!(group.assigning.is_some() || group.sync_ends_us.is_some(), "a write or timer must be pending");
             }
             GroupState::Stable => {
                 let prefix = format!("{}:", group.generation);
@@ -266,7 +264,7 @@ impl World {
                     assert!(stored.eq(members().map(|(id, member)| (id, &member.assignment))));
                 }
             }
-            GroupState::Dead => unreachable!("nobody deletes it"),
+            GroupState::Dead => unreachable!("the model never deletes the group"),
         }
     }
 
@@ -292,7 +290,7 @@ impl World {
             }
             self.bench.pass_ms(1_000);
             self.hear();
-            assert!(second < SETTLED_WITHIN_S, "somebody is stuck: {:?}", self.bench.group);
+            assert!(second < SETTLED_WITHIN_S, "group did not converge: {:?}", self.bench.group);
         }
     }
 
@@ -303,7 +301,7 @@ impl World {
                 self.run(&Op::Store(true));
             }
         }
-        assert_eq!(self.bench.group.members.check(), 0, "nobody waits");
+        assert_eq!(self.bench.group.members.check(), 0, "no request is waiting");
         assert!(self.bench.group.is_empty_and_idle());
         assert_eq!(self.bench.group.next_deadline_us(), None);
     }
@@ -313,7 +311,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_history_keeps_the_invariants_and_settles(ops in proptest::collection::vec(op(), 1..150)) {
+    fn random_histories_converge(ops in proptest::collection::vec(op(), 1..150)) {
         let mut world = World::new();
         for op in &ops {
             world.run(op);

@@ -1,4 +1,4 @@
-//! Groups that come back from the log.
+//! Tests of groups restored from the log.
 
 use super::*;
 
@@ -8,7 +8,7 @@ fn restored(bench: &Bench, settings: &GroupSettings) -> Bench {
 }
 
 #[test]
-fn a_group_goes_on_where_it_was_stored() {
+fn restores_stable_group() {
     let (before, ids) = Bench::stable(&[client(), client().with_topics(&["u"]), client().with_instance("i")]);
     let mut bench = restored(&before, &SETTINGS);
     assert_eq!((bench.state(), bench.group.generation), (GroupState::Stable, 1));
@@ -31,7 +31,7 @@ fn a_group_goes_on_where_it_was_stored() {
 }
 
 #[test]
-fn an_empty_group_keeps_its_generation() {
+fn empty_group_keeps_generation() {
     let (mut before, ids) = Bench::stable(&[client()]);
     before.leave(&[(&ids[0], None)]);
     let since_ms = before.now.wall_ms;
@@ -45,7 +45,7 @@ fn an_empty_group_keeps_its_generation() {
 }
 
 #[test]
-fn a_group_that_is_too_large_now_rebalances() {
+fn oversized_group_rebalances() {
     let (before, ids) = Bench::stable(&[client(), client(), client()]);
     let mut bench = restored(&before, &GroupSettings { max_size: 2, ..SETTINGS });
     bench.settings.max_size = 2;
@@ -58,7 +58,7 @@ fn a_group_that_is_too_large_now_rebalances() {
 }
 
 #[test]
-fn records_that_make_little_sense_are_taken_for_what_they_are() {
+fn tolerates_inconsistent_record() {
     let member = |id: &str, instance_id: Option<&str>| StoredMember {
         member_id: id.into(),
         instance_id: instance_id.map(Into::into),
@@ -82,7 +82,7 @@ fn records_that_make_little_sense_are_taken_for_what_they_are() {
     assert_eq!(bench.ids(), ["b", "c"]);
     assert_eq!(bench.group.leader.as_deref(), Some("b"));
     assert_eq!(bench.group.protocol_type(), None);
-    assert_eq!(bench.group.members.rebalance_timeout_us(), 6_000_000, "as a record of version 0 means it");
+    assert_eq!(bench.group.members.rebalance_timeout_us(), 6_000_000, "falls back to the session timeout");
     let waiter = bench.sync("c", &[]);
     assert_eq!(bench.sync_answer(waiter).error, OK);
     bench.pass_ms(6_000);
@@ -90,7 +90,7 @@ fn records_that_make_little_sense_are_taken_for_what_they_are() {
 }
 
 #[test]
-fn a_static_member_whose_new_id_was_lost_is_not_fenced() {
+fn static_member_with_unpersisted_id_is_not_fenced() {
     let fixed = client().with_instance("i");
     let (before, ids) = Bench::stable(&[client(), fixed.clone()]);
     let mut bench = restored(&before, &SETTINGS);
@@ -100,7 +100,7 @@ fn a_static_member_whose_new_id_was_lost_is_not_fenced() {
     assert_eq!(bench.group.heartbeat(now, "told-and-lost", Some("i"), generation + 1), unknown);
     assert_eq!(bench.join_error(&told_and_lost), unknown);
     let back = bench.join_now(&fixed);
-    assert_eq!((back.error, bench.state()), (OK, GroupState::Stable), "it joins anew");
+    assert_eq!((back.error, bench.state()), (OK, GroupState::Stable), "rejoins with a new id");
     assert_eq!(bench.join_error(&told_and_lost), ErrorCode::FENCED_INSTANCE_ID);
     let mut bench = restored(&before, &SETTINGS);
     assert_eq!(bench.group.heartbeat(now, &ids[1], Some("i"), generation), OK);
@@ -108,7 +108,7 @@ fn a_static_member_whose_new_id_was_lost_is_not_fenced() {
 }
 
 #[test]
-fn who_was_replaced_before_stays_fenced() {
+fn replaced_member_stays_fenced() {
     let fixed = client().with_instance("i");
     let (mut before, ids) = Bench::stable(&[client(), fixed.clone()]);
     let successor = before.join_now(&fixed).member_id;

@@ -1,4 +1,4 @@
-//! Static members (KIP-345, KIP-814): they come back as who they were.
+//! Static membership tests (KIP-345, KIP-814).
 
 use super::*;
 
@@ -15,7 +15,7 @@ fn stable() -> (Bench, Vec<String>) {
 }
 
 #[test]
-fn a_follower_that_comes_back_goes_on_without_a_rebalance() {
+fn follower_restart_avoids_rebalance() {
     let (mut bench, ids) = stable();
     bench.stores_at_once = false;
     let back = bench.join(&follower());
@@ -27,7 +27,7 @@ fn a_follower_that_comes_back_goes_on_without_a_rebalance() {
     assert_eq!((bench.state(), answer.members.len()), (GroupState::Stable, 0));
     assert!(bench.log.last().unwrap().members.iter().any(|member| member.member_id == answer.member_id));
     let syncs = bench.sync(&answer.member_id, &[]);
-    assert_eq!(bench.sync_answer(syncs).assignment, ids[1].as_bytes(), "it has what it had");
+    assert_eq!(bench.sync_answer(syncs).assignment, ids[1].as_bytes(), "assignment is unchanged");
     let now = bench.now;
     let generation = bench.group.generation;
     let fenced = ErrorCode::FENCED_INSTANCE_ID;
@@ -49,15 +49,15 @@ fn a_follower_that_comes_back_goes_on_without_a_rebalance() {
 }
 
 #[test]
-fn a_leader_that_comes_back_does_not_assign() {
+fn restarted_leader_skips_assignment() {
     let (mut bench, ids) = stable();
     let answer = bench.join_now(&leader());
-    assert_eq!((answer.error, &*answer.leader, answer.members.len()), (OK, &*ids[0], 0), "it must not know");
+    assert_eq!((answer.error, &*answer.leader, answer.members.len()), (OK, &*ids[0], 0), "leadership is hidden");
     assert_eq!(bench.group.leader.as_ref(), Some(&answer.member_id));
     assert!(!answer.skip_assignment);
     let (mut bench, _) = stable();
     let answer = bench.join_now(&Client { supports_skip_assignment: true, ..leader() });
-    assert_eq!((&answer.leader, answer.members.len()), (&answer.member_id, 2), "it can watch the topics");
+    assert_eq!((&answer.leader, answer.members.len()), (&answer.member_id, 2), "leader sees all subscriptions");
     assert!(answer.skip_assignment);
     assert_eq!(bench.state(), GroupState::Stable);
     let follower = bench.join_now(&Client { supports_skip_assignment: true, ..follower() });
@@ -65,7 +65,7 @@ fn a_leader_that_comes_back_does_not_assign() {
 }
 
 #[test]
-fn coming_back_with_another_preference_rebalances_if_the_choice_changes() {
+fn restart_rebalances_if_selected_protocol_changes() {
     let (mut bench, ids) = stable();
     let same_choice = bench.join_now(&follower().with_protocols(&["roundrobin", "range"]));
     assert_eq!((same_choice.error, bench.state()), (OK, GroupState::Stable));
@@ -77,7 +77,7 @@ fn coming_back_with_another_preference_rebalances_if_the_choice_changes() {
 }
 
 #[test]
-fn who_cannot_be_stored_keeps_its_old_id() {
+fn failed_write_restores_old_id() {
     let (mut bench, ids) = stable();
     bench.stores_at_once = false;
     let back = bench.join(&Client { session_timeout_ms: 2_000, ..leader().with_protocols(&["range"]) });
@@ -92,7 +92,7 @@ fn who_cannot_be_stored_keeps_its_old_id() {
 }
 
 #[test]
-fn those_who_come_back_together_are_stored_together() {
+fn concurrent_replacements_are_batched() {
     let instances = ["a", "b", "c", "d"];
     let clients = instances.map(|instance| client().with_instance(instance));
     let (mut bench, ids) = Bench::stable(&clients);
@@ -117,7 +117,7 @@ fn those_who_come_back_together_are_stored_together() {
 }
 
 #[test]
-fn a_rebalance_takes_in_who_is_being_stored() {
+fn rebalance_supersedes_pending_replacement() {
     for result in [Ok(()), Err(ErrorCode::NOT_ENOUGH_REPLICAS)] {
         let (mut bench, ids) = stable();
         bench.stores_at_once = false;
@@ -132,7 +132,7 @@ fn a_rebalance_takes_in_who_is_being_stored() {
 }
 
 #[test]
-fn whoever_waits_under_the_old_id_is_fenced() {
+fn requests_with_old_id_are_fenced() {
     let (mut bench, ids) = stable();
     bench.join(&client());
     let waits = bench.join(&follower().with_id(&ids[1]));
@@ -146,11 +146,11 @@ fn whoever_waits_under_the_old_id_is_fenced() {
     let syncs = bench.sync(&new_id, &[]);
     bench.join(&follower());
     assert_eq!(bench.sync_answer(syncs).error, ErrorCode::FENCED_INSTANCE_ID);
-    assert_eq!(bench.state(), GroupState::PreparingRebalance, "the leader may have been told the old id");
+    assert_eq!(bench.state(), GroupState::PreparingRebalance, "the leader may have seen the old id");
 }
 
 #[test]
-fn ids_must_belong_to_their_instance() {
+fn member_id_must_match_instance_id() {
     let (mut bench, ids) = stable();
     assert_eq!(bench.join_error(&follower().with_id(&ids[0])), ErrorCode::FENCED_INSTANCE_ID);
     assert_eq!(bench.join_error(&leader().with_id(&ids[1])), ErrorCode::FENCED_INSTANCE_ID);
@@ -158,12 +158,12 @@ fn ids_must_belong_to_their_instance() {
     assert_eq!(bench.join_error(&unknown), ErrorCode::UNKNOWN_MEMBER_ID);
     let told = bench.join_now(&client().with_protocols(&["range"]).requiring_id()).member_id;
     let pending = client().with_id(&told).with_instance("new");
-    assert_eq!(bench.join_error(&pending), ErrorCode::UNKNOWN_MEMBER_ID, "ids are told to dynamic members only");
+    assert_eq!(bench.join_error(&pending), ErrorCode::UNKNOWN_MEMBER_ID, "only dynamic members can be pending");
     assert_eq!(bench.state(), GroupState::Stable);
 }
 
 #[test]
-fn with_its_id_it_is_a_member_like_any_other() {
+fn rejoin_with_id_behaves_like_dynamic_member() {
     let (mut bench, ids) = stable();
     let again = bench.join_now(&follower().with_id(&ids[1]));
     assert_eq!((again.error, again.generation, &*again.member_id), (OK, 1, &*ids[1]));
@@ -172,14 +172,14 @@ fn with_its_id_it_is_a_member_like_any_other() {
 }
 
 #[test]
-fn who_is_away_keeps_its_place_for_one_more_generation() {
+fn absent_member_stays_for_one_generation() {
     let long = |client: Client| Client { session_timeout_ms: 200_000, ..client };
     let (mut bench, ids) = Bench::stable(&[long(leader()), long(follower())]);
     let newcomer = bench.join(&client());
     let back = bench.join(&follower().with_id(&ids[1]));
     bench.pass_ms(REBALANCE_MS);
     let answer = bench.join_answer(newcomer);
-    assert_eq!((answer.generation, bench.group.size()), (2, 3), "the leader is away");
+    assert_eq!((answer.generation, bench.group.size()), (2, 3), "absent leader stays a member");
     assert_ne!(*answer.leader, *ids[0]);
     assert_eq!(bench.join_answer(back).leader, answer.leader);
     for id in [&*answer.member_id, &*ids[1]] {
@@ -189,11 +189,11 @@ fn who_is_away_keeps_its_place_for_one_more_generation() {
     bench.pass_ms_with_heartbeats(REBALANCE_MS - 1_000, &[&answer.member_id, &ids[1]]);
     assert_eq!((bench.state(), bench.group.size()), (GroupState::Stable, 3));
     bench.pass_ms_with_heartbeats(1_000, &[&answer.member_id, &ids[1]]);
-    assert_eq!((bench.state(), bench.group.size()), (GroupState::PreparingRebalance, 2), "it did not ask for its part");
+    assert_eq!((bench.state(), bench.group.size()), (GroupState::PreparingRebalance, 2), "removed by the sync timeout");
 }
 
 #[test]
-fn a_rebalance_that_nobody_joins_waits_for_the_sessions() {
+fn rebalance_without_joins_waits_for_session_timeouts() {
     let long = |client: Client| Client { session_timeout_ms: 150_000, ..client };
     let (mut bench, ids) = Bench::stable(&[long(leader()), long(follower())]);
     assert_eq!(bench.leave(&[("", Some("follower"))]), [OK]);
@@ -204,7 +204,7 @@ fn a_rebalance_that_nobody_joins_waits_for_the_sessions() {
 }
 
 #[test]
-fn an_operator_removes_members_by_their_instance() {
+fn leave_by_instance_id() {
     let (mut bench, ids) = stable();
     let codes = bench.leave(&[("", Some("unknown")), ("", Some("follower")), (&ids[0], Some("follower"))]);
     assert_eq!(codes, [ErrorCode::UNKNOWN_MEMBER_ID, OK, ErrorCode::UNKNOWN_MEMBER_ID]);
@@ -214,7 +214,7 @@ fn an_operator_removes_members_by_their_instance() {
 }
 
 #[test]
-fn coming_back_to_a_rebalance_takes_the_leaders_part_along() {
+fn leader_restart_during_rebalance_keeps_leadership() {
     let (mut bench, ids) = stable();
     bench.join(&follower().with_id(&ids[1]).with_topics(&["u"]));
     let back = bench.join(&leader());
@@ -224,7 +224,7 @@ fn coming_back_to_a_rebalance_takes_the_leaders_part_along() {
 }
 
 #[test]
-fn a_full_group_has_room_for_who_comes_back() {
+fn full_group_accepts_restarted_member() {
     let (mut bench, _) = stable();
     bench.settings.max_size = 2;
     assert_eq!(bench.join_error(&client().with_instance("third")), ErrorCode::GROUP_MAX_SIZE_REACHED);

@@ -1,8 +1,8 @@
-//! SyncGroup: assignments, what is stored, and members that do not ask.
+//! SyncGroup tests.
 
 use super::*;
 
-/// A group of two that has begun its first generation.
+/// Creates a two-member group in CompletingRebalance.
 fn begun() -> (Bench, [MemberId; 2]) {
     let mut bench = Bench::new();
     let waiters = [bench.join(&client()), bench.join(&client())];
@@ -13,7 +13,7 @@ fn begun() -> (Bench, [MemberId; 2]) {
 }
 
 #[test]
-fn everybody_gets_what_the_leader_assigned_when_it_is_stored() {
+fn assignment_is_sent_once_durable() {
     let (mut bench, ids) = begun();
     bench.stores_at_once = false;
     let follower = bench.sync(&ids[1], &[]);
@@ -33,7 +33,7 @@ fn everybody_gets_what_the_leader_assigned_when_it_is_stored() {
 }
 
 #[test]
-fn a_follower_that_asks_late_is_answered_at_once() {
+fn late_follower_gets_immediate_response() {
     let (mut bench, ids) = begun();
     bench.sync_own(&ids[0]);
     assert_eq!(bench.state(), GroupState::Stable);
@@ -44,7 +44,7 @@ fn a_follower_that_asks_late_is_answered_at_once() {
 }
 
 #[test]
-fn who_is_not_assigned_anything_gets_nothing() {
+fn omitted_member_gets_empty_assignment() {
     let (mut bench, ids) = begun();
     let waiters = [bench.sync(&ids[1], &[]), bench.sync(&ids[0], &[])];
     for waiter in waiters {
@@ -54,7 +54,7 @@ fn who_is_not_assigned_anything_gets_nothing() {
 }
 
 #[test]
-fn syncs_that_do_not_fit_are_refused() {
+fn rejects_invalid_sync() {
     let (mut bench, ids) = begun();
     let good = Syncing {
         member_id: &ids[1],
@@ -90,14 +90,14 @@ fn syncs_that_do_not_fit_are_refused() {
 }
 
 #[test]
-fn an_empty_group_knows_no_member() {
+fn empty_group_returns_unknown_member() {
     let mut bench = Bench::new();
     let waiter = bench.sync("m", &[]);
     assert_eq!(bench.sync_answer(waiter).error, ErrorCode::UNKNOWN_MEMBER_ID);
 }
 
 #[test]
-fn an_assignment_that_cannot_be_stored_begins_the_rebalance_again() {
+fn failed_assignment_write_restarts_rebalance() {
     let cases = [
         (ErrorCode::NOT_ENOUGH_REPLICAS, ErrorCode::COORDINATOR_NOT_AVAILABLE),
         (ErrorCode::REQUEST_TIMED_OUT, ErrorCode::COORDINATOR_NOT_AVAILABLE),
@@ -123,7 +123,7 @@ fn an_assignment_that_cannot_be_stored_begins_the_rebalance_again() {
 }
 
 #[test]
-fn an_assignment_of_an_old_generation_reaches_nobody() {
+fn stale_assignment_is_discarded() {
     let (mut bench, ids) = begun();
     bench.stores_at_once = false;
     let leader = bench.sync_own(&ids[0]);
@@ -137,7 +137,7 @@ fn an_assignment_of_an_old_generation_reaches_nobody() {
 }
 
 #[test]
-fn a_leader_that_asks_again_waits_for_its_first_assignment() {
+fn leader_retry_keeps_first_assignment() {
     let (mut bench, ids) = begun();
     bench.stores_at_once = false;
     let first = bench.sync(&ids[0], &[(&ids[0], b"first")]);
@@ -149,7 +149,7 @@ fn a_leader_that_asks_again_waits_for_its_first_assignment() {
 }
 
 #[test]
-fn who_does_not_sync_in_time_is_removed() {
+fn sync_timeout_removes_member() {
     let cases: [(&[usize], &[usize]); 4] = [(&[], &[]), (&[0], &[0]), (&[1], &[1]), (&[0, 1], &[0, 1])];
     for (syncing, staying) in cases {
         let (mut bench, ids) = begun();
@@ -165,7 +165,7 @@ fn who_does_not_sync_in_time_is_removed() {
             (&[0], _) => assert_eq!(bench.state(), GroupState::PreparingRebalance),
             _ => {
                 assert_eq!(bench.sync_answer(waiters[0]).error, ErrorCode::REBALANCE_IN_PROGRESS);
-                assert_eq!(bench.state(), GroupState::PreparingRebalance, "a leader that did not assign is gone");
+                assert_eq!(bench.state(), GroupState::PreparingRebalance, "leader was removed");
                 assert_eq!(bench.group.leader.as_ref(), Some(&ids[1]));
             }
         }
@@ -173,7 +173,7 @@ fn who_does_not_sync_in_time_is_removed() {
 }
 
 #[test]
-fn waiting_for_an_assignment_takes_no_heartbeats() {
+fn waiting_sync_needs_no_heartbeats() {
     let (mut bench, ids) = begun();
     let follower = bench.sync(&ids[1], &[]);
     bench.pass_ms_with_heartbeats(50_000, &[&ids[0]]);
@@ -181,7 +181,7 @@ fn waiting_for_an_assignment_takes_no_heartbeats() {
     bench.sync_own(&ids[0]);
     assert_eq!(bench.sync_answer(follower).error, OK);
     bench.pass_ms_with_heartbeats(SESSION_MS - 1_000, &[&ids[0]]);
-    assert_eq!(bench.group.size(), 2, "the answer began a session");
+    assert_eq!(bench.group.size(), 2, "the response restarted the session");
     bench.pass_ms_with_heartbeats(1_000, &[&ids[0]]);
     assert_eq!(bench.ids(), [&*ids[0]]);
 }
