@@ -19,7 +19,7 @@ use corelog_shard::mesh::Message;
 use corelog_shard::metrics::Figures;
 use corelog_shard::recovery::{self, StartOptions, StartReport};
 use corelog_shard::shard::{Shard, StartError, StartErrorKind};
-use corelog_shard::storage::write_back::TOPICS;
+use corelog_shard::storage::paths::TOPICS;
 use corelog_shard::types::{Now, SHARDS_MAX};
 
 use nix::sched::{CpuSet, sched_getaffinity};

@@ -15,7 +15,7 @@ mod text;
 
 pub(crate) use report::Report;
 
-use corelog_shard::storage::segment::parse_cleaned_name;
+use corelog_shard::storage::paths::parse_cleaned_name;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;

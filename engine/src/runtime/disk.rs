@@ -11,7 +11,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use corelog_shard::io::{DirEntry, Disk, IoError, Step};
-use corelog_shard::storage::segment::is_folder;
+use corelog_shard::storage::paths::is_folder;
 use corelog_wire::buffer::AlignedBuf;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, FallocateFlags, OFlag};

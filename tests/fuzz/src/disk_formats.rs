@@ -8,15 +8,16 @@ use corelog_replication::metadata::{MetadataImage, MetadataRecord, PartitionAssi
 use corelog_replication::quorum::{HardState, LogEntry, Quorum, Recovered};
 use corelog_shard::config::TopicConfig;
 use corelog_shard::ids::Ids;
+use corelog_shard::storage::PartitionId;
 use corelog_shard::storage::ab_file::Copy;
 use corelog_shard::storage::checkpoint::{Checkpoint, PartitionCheckpoint};
-use corelog_shard::storage::index::SegmentIndex;
 use corelog_shard::storage::journal::format::ENTRY_HEADER_LEN;
 use corelog_shard::storage::journal::inspect::{Part, inspect};
 use corelog_shard::storage::journal::{EntryKind, Files as JournalFiles, Geometry, Journal, JournalKind};
-use corelog_shard::storage::partition::Partition;
+use corelog_shard::storage::log::index::SegmentIndex;
+use corelog_shard::storage::log::partition_log::Partition;
+use corelog_shard::storage::log::producer_snapshot;
 use corelog_shard::storage::superblock::Superblock;
-use corelog_shard::storage::{PartitionId, producer_snapshot};
 
 use crate::corruption::{Files, seal};
 use crate::disk::{BLOCK, MemoryDisk};

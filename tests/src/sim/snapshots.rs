@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_shard::storage::producer_snapshot::{ProducerEntry, decode};
+use corelog_shard::storage::log::producer_snapshot::{ProducerEntry, decode};
 use corelog_wire::record_batch::RecordBatch;
 
 use super::disk::FaultDisk;
@@ -29,7 +29,7 @@ pub fn check(disk: &FaultDisk, is_compacted: impl Fn(&str) -> bool) -> Found {
     let mut folders: BTreeMap<String, Folder> = BTreeMap::new();
     for path in disk.paths().into_iter().filter(|path| path.starts_with("topics/")) {
         let (folder, name) = path.rsplit_once('/').expect("it lies in a folder");
-        let Some((offset, extension)) = corelog_shard::storage::segment::parse_name(name) else { continue };
+        let Some((offset, extension)) = corelog_shard::storage::paths::parse_name(name) else { continue };
         let folder = folders.entry(folder.to_owned()).or_default();
         let bytes = disk.bytes(&path).expect("it is listed");
         match extension {

@@ -5,7 +5,7 @@
 
 use super::surroundings::base_offset;
 use super::{DumpError, Options, Report};
-use corelog_shard::storage::producer_snapshot::{MalformedSnapshot, decode};
+use corelog_shard::storage::log::producer_snapshot::{MalformedSnapshot, decode};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;

@@ -5,10 +5,10 @@
 
 use super::copies::newest_checkpoint;
 use corelog_shard::storage::checkpoint::PartitionCheckpoint;
-use corelog_shard::storage::cleaner::Replacement;
+use corelog_shard::storage::compaction::Replacement;
 use corelog_shard::storage::journal::format::{ENTRY_HEADER_LEN, EntryHeader, EntryKind};
 use corelog_shard::storage::journal::inspect::{Part, inspect};
-use corelog_shard::storage::segment::{parse_cleaned_name, parse_name};
+use corelog_shard::storage::paths::{parse_cleaned_name, parse_name};
 use corelog_shard::storage::superblock::BLOCK_MIN;
 use std::path::{Path, PathBuf};
 

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use corelog_shard::storage::ab_file::Copy;
 use corelog_shard::storage::checkpoint::{self, Checkpoint, PartitionCheckpoint, SealedSegment};
-use corelog_shard::storage::index::{OffsetEntry, TimeEntry, encode_offsets, encode_times};
 use corelog_shard::storage::journal::format::{CommitHeader, FileHeader};
 use corelog_shard::storage::journal::{Durability, EntryHeader, EntryKind, JournalKind};
-use corelog_shard::storage::producer_snapshot::{self, ProducerEntry};
+use corelog_shard::storage::log::index::{OffsetEntry, TimeEntry, encode_offsets, encode_times};
+use corelog_shard::storage::log::producer_snapshot::{self, ProducerEntry};
 use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
 use std::path::{Path, PathBuf};

@@ -10,7 +10,7 @@ use corelog_wire::ids::TopicId;
 
 use super::{Commits, LogCounts, PartitionCounts, Requests};
 use crate::shard::Shard;
-use crate::storage::cleaner::CleanerStats;
+use crate::storage::compaction::CleanerStats;
 
 /// Places of partitions that one call of [`Shard::figures_of_partitions`] looks at.
 pub const FIGURES_PARTITIONS_PER_CALL: usize = 1_024;

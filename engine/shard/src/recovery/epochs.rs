@@ -6,7 +6,7 @@
 use super::{Run, StartError, refuse};
 use crate::metadata::Metadata;
 use crate::storage::Logs;
-use crate::storage::partition::Partition;
+use crate::storage::log::partition_log::Partition;
 use crate::types::ShardTopology;
 use alloc::format;
 use alloc::vec;

@@ -8,6 +8,7 @@
 
 mod epochs;
 mod event;
+mod flush;
 mod layout;
 mod metadata_log;
 mod partition_dirs;
@@ -25,12 +26,15 @@ use crate::io::{Action, Disk, IoError, LogLevel, Step};
 use crate::metadata::{self, Metadata};
 use crate::server::Front;
 use crate::shard::{Shard, StartError, StartErrorKind, create_partitions, set_dynamic, topic_config};
-use crate::storage::cleaner::replacement;
+use crate::storage::compaction::replacement;
 use crate::storage::journal::{Files, Journal, JournalKind, OpenError};
+use crate::storage::log::producer_snapshot;
+use crate::storage::paths;
+use crate::storage::paths::TOPICS;
 use crate::storage::superblock::{NewDirectory, Superblock};
-use crate::storage::write_back::{TOPICS, WriteBack};
 use crate::storage::{LogLimits, Logs, producer_snapshot, segment};
 use crate::types::{METADATA_SHARD, Now, SHARDS_MAX, ShardId, ShardTopology};
+use crate::storage::writeback::WriteBack;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -359,7 +363,7 @@ impl Run<'_> {
             for p in
                 logs.iter().filter(|p| p.has_folder && (p.config.cleanup_policy.compact || p.cleaning.cleanings > 0))
             {
-                let entries = self.disk.list(&segment::folder(&p.topic, p.index)).map_err(refuse)?;
+                let entries = self.disk.list(&paths::folder(&p.topic, p.index)).map_err(refuse)?;
                 let steps = replacement::steps_at_start(p, entries.iter().map(|entry| entry.name.as_str()));
                 if !steps.is_empty() {
                     self.report.findings.insert(Finding::CleanedSegment);

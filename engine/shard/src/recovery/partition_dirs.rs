@@ -9,10 +9,11 @@ use crate::ids::Ids;
 use crate::io::{DirEntry, Disk, ENOENT, OpenMode, Step};
 use crate::storage::Flushed;
 use crate::storage::ab_file::read_file;
-use crate::storage::partition::Partition;
-use crate::storage::segment;
-use crate::storage::tail::ChunkPool;
-use crate::storage::write_back::{DOOMED, TOPICS, doomed_folder};
+use crate::storage::log::partition_log::Partition;
+use crate::storage::log::tail::ChunkPool;
+use crate::storage::paths;
+use crate::storage::paths::{DOOMED, TOPICS};
+use crate::storage::writeback::doomed_folder;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
@@ -36,7 +37,7 @@ impl Unclaimed {
         let entries = list(disk, TOPICS)?;
         let paths = entries
             .into_iter()
-            .filter(|e| e.is_dir && segment::is_folder(&e.name))
+            .filter(|e| e.is_dir && paths::is_folder(&e.name))
             .map(|e| format!("{TOPICS}/{}", e.name))
             .collect();
         Ok(Self { paths, is_unsynced: false, strays: 0, missing: 0 })
@@ -44,7 +45,7 @@ impl Unclaimed {
 
     /// Counts missing directories, for the error message about the first one.
     pub(super) fn count_missing<'a>(&mut self, partitions: impl Iterator<Item = &'a Partition>) {
-        let is_missing = |p: &&Partition| p.has_folder && !self.paths.contains(&segment::folder(&p.topic, p.index));
+        let is_missing = |p: &&Partition| p.has_folder && !self.paths.contains(&paths::folder(&p.topic, p.index));
         self.missing = partitions.filter(is_missing).count();
     }
 
@@ -53,7 +54,7 @@ impl Unclaimed {
     /// Call only after all journals and checkpoints have been validated. Returns whether the log start offset moved
     /// past lost segments; the caller must journal it before any append.
     pub(super) fn claim(&mut self, run: &mut Run<'_>, p: &mut Partition) -> Result<bool, StartError> {
-        let path = segment::folder(&p.topic, p.index);
+        let path = paths::folder(&p.topic, p.index);
         let is_there = self.paths.remove(&path);
         if p.has_folder {
             // A symlink is not listed as a directory.
@@ -136,7 +137,7 @@ fn has_segment_to_write(run: &mut Run<'_>, p: &Partition, folder: &str) -> Resul
     if p.flushed.position == 0 || written_end(p) <= p.log_start {
         return Ok(true);
     }
-    let (file, path) = (run.ids.file(), segment::file(folder, p.flushed.segment, "log"));
+    let (file, path) = (run.ids.file(), paths::file(folder, p.flushed.segment, "log"));
     let open = Step::Open { file, path, mode: OpenMode { create: false, ..OpenMode::WRITE } };
     match run_chain(run.disk, [open, Step::Close { file }]) {
         Ok(_) => Ok(true),
@@ -163,7 +164,7 @@ fn begin_anew(run: &mut Run<'_>, p: &mut Partition, path: &str, missing: usize) 
         return Ok(false);
     }
     let gone = match p.has_part_of_folder {
-        true => segment::file(path, p.flushed.segment, "log"),
+        true => paths::file(path, p.flushed.segment, "log"),
         false => String::from(path),
     };
     let line = format!("{gone} is missing; it held acknowledged records");

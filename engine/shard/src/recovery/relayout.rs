@@ -7,6 +7,7 @@
 //! The old layout stays valid until that write: segments only grow past its flushed positions, with the bytes it would
 //! write itself. A crash therefore leaves one complete layout, and the next start removes the other.
 
+use super::flush::flush;
 use super::layout::Layout;
 use super::partition_dirs::Unclaimed;
 use super::shard_files::{ShardFiles, geometry};
@@ -17,9 +18,8 @@ use crate::shard::topic_config;
 use crate::storage::PartitionId;
 use crate::storage::ab_file::Copy;
 use crate::storage::checkpoint::{self, Checkpoint, PartitionCheckpoint};
-use crate::storage::flush::flush;
 use crate::storage::journal::JournalKind;
-use crate::storage::partition::Partition;
+use crate::storage::log::partition_log::Partition;
 use crate::storage::superblock::Superblock;
 use crate::types::ShardTopology;
 use alloc::format;

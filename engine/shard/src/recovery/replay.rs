@@ -5,12 +5,12 @@
 
 use super::{Finding, Run, StartError, refuse};
 use crate::storage::checkpoint::{Checkpoint, PartitionCheckpoint};
-use crate::storage::cleaner::Replacement;
+use crate::storage::compaction::Replacement;
 use crate::storage::journal::{EntryHeader, EntryKind};
-use crate::storage::partition::{NewBatch, Partition, Place};
-use crate::storage::producer_state::ProducerBatch;
-use crate::storage::segment::can_span;
-use crate::storage::tail::ChunkPool;
+use crate::storage::log::partition_log::{NewBatch, Partition, Place};
+use crate::storage::log::producer_state::ProducerBatch;
+use crate::storage::log::segment::can_span;
+use crate::storage::log::tail::ChunkPool;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use bytes::Bytes;

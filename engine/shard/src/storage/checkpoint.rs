@@ -4,16 +4,16 @@
 //! what that one needs is still in the journal: nothing is released before the newer one is durable. When it rots later,
 //! the commits tell that there was one. Format: the crate's README.
 
-use super::Flushed;
-use super::checkpoint_v1;
-use super::cleaner::Cleaning;
-use super::index::SegmentIndex;
-use super::leader_epochs::EpochStart;
-use super::partition::Partition;
-use super::producer_state::{AppendedBatch, Producer, ProducerState};
-use super::segment::{OFFSET_MAX, SEGMENT_BYTES_MAX, Segment, can_span};
+use crate::storage::Flushed;
 use crate::storage::ab_file::{Copy, Kind};
+use crate::storage::checkpoint_v1;
+use crate::storage::compaction::Cleaning;
 use crate::storage::journal::format::COUNT_MAX;
+use crate::storage::log::index::SegmentIndex;
+use crate::storage::log::leader_epochs::EpochStart;
+use crate::storage::log::partition_log::Partition;
+use crate::storage::log::producer_state::{AppendedBatch, Producer, ProducerState};
+use crate::storage::log::segment::{OFFSET_MAX, SEGMENT_BYTES_MAX, Segment, can_span};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -211,7 +211,7 @@ impl PartitionCheckpoint {
             index_loaded,
             ..Segment::new(flushed.segment, self.created_ms)
         });
-        partition.epochs = super::leader_epochs::LeaderEpochs::restore(
+        partition.epochs = crate::storage::log::leader_epochs::LeaderEpochs::restore(
             self.epochs.iter().map(|&(epoch, start_offset)| EpochStart { epoch, start_offset }).collect(),
         );
         let mut producers = ProducerState::default();
@@ -274,7 +274,7 @@ impl ProducerCheckpoint {
             };
         Producer {
             epoch: self.epoch,
-            batches: self.batches.iter().take(super::producer_state::BATCHES_KEPT).map(batch).collect(),
+            batches: self.batches.iter().take(crate::storage::log::producer_state::BATCHES_KEPT).map(batch).collect(),
             last_timestamp_ms: self.last_timestamp_ms,
         }
     }
@@ -404,7 +404,7 @@ mod tests {
         let saved = &checkpoint.partitions[0];
         let config = crate::config::TopicConfig::default();
         let id = corelog_wire::ids::TopicId(saved.topic_id);
-        let mut partition = Partition::new(super::super::PartitionId(0), id, saved.topic.clone(), 3, 4_096, config);
+        let mut partition = Partition::new(crate::storage::PartitionId(0), id, saved.topic.clone(), 3, 4_096, config);
         saved.restore(&mut partition);
         assert_eq!(PartitionCheckpoint::of(&partition).as_ref(), Some(saved));
     }

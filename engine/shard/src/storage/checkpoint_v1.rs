@@ -1,6 +1,6 @@
 //! Version 1 of the checkpoint's content, read only: written by programs that did not clean compacted topics.
 
-use super::checkpoint::{self, ProducerCheckpoint};
+use crate::storage::checkpoint::{self, ProducerCheckpoint};
 use alloc::string::String;
 use alloc::vec::Vec;
 use rkyv::{Archive, Deserialize, Serialize};

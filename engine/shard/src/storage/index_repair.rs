@@ -6,14 +6,15 @@
 //! batch; every batch is verified before it is entered; a segment is tried once in the life of a process; the files are
 //! written while no other job touches the folder. Nothing depends on the outcome, so no error here ends the process.
 
-use super::PartitionId;
-use super::index::SegmentIndex;
-use super::index_files::{self, NewEntries};
-use super::logs::Logs;
-use super::partition::Partition;
-use super::segment::{self, AppendedToSegment, Segment};
 use crate::ids::Ids;
 use crate::io::{Action, FileId, IoError, LogLevel, OpId, OpenMode, Step};
+use crate::storage::PartitionId;
+use crate::storage::log::index::SegmentIndex;
+use crate::storage::log::index_files::{self, NewEntries};
+use crate::storage::log::partition_log::Partition;
+use crate::storage::log::segment::{AppendedToSegment, Segment};
+use crate::storage::paths;
+use crate::storage::store::Logs;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
@@ -39,7 +40,7 @@ pub(super) struct IndexRepair {
 #[derive(Debug)]
 struct Job {
     id: PartitionId,
-    /// Of which files: see [`super::cleaner::Cleaning`].
+    /// Of which files: see [`crate::storage::compaction::Cleaning`].
     switches: u64,
     /// What of the segment has been gone through, with its index.
     rebuilt: Segment,
@@ -134,7 +135,7 @@ impl Logs {
         let target = sealed(p, rebuilt.base_offset).expect("the caller found it");
         let end = (rebuilt.len + len).min(target.len).next_multiple_of(block);
         let offset = rebuilt.len - rebuilt.len % block;
-        let path = segment::file(&segment::folder(&p.topic, p.index), rebuilt.base_offset, "log");
+        let path = paths::file(&paths::folder(&p.topic, p.index), rebuilt.base_offset, "log");
         let (op, file) = (self.ids.op(), self.ids.file());
         let steps = vec![
             Step::Open { file, path, mode: OpenMode::READ },
@@ -180,7 +181,7 @@ impl Logs {
             Next::Read(len) => self.read_for_repair(id, rebuilt, len, actions),
             Next::Complete => self.repair.job = Some(Job { id, switches, rebuilt, stage: Stage::Complete }),
             Next::Damaged(what) => {
-                let path = segment::file(&segment::folder(&p.topic, p.index), rebuilt.base_offset, "log");
+                let path = paths::file(&paths::folder(&p.topic, p.index), rebuilt.base_offset, "log");
                 let message = format!("the index files of {path} are damaged and cannot be written anew: {what}");
                 Self::log(actions, LogLevel::Warn, message);
             }
@@ -196,7 +197,7 @@ impl Logs {
         actions: &mut Vec<Action>,
     ) {
         let Some(p) = self.partitions[id.0 as usize].as_deref() else { return };
-        let path = segment::file(&segment::folder(&p.topic, p.index), base_offset, "log");
+        let path = paths::file(&paths::folder(&p.topic, p.index), base_offset, "log");
         let (level, message) = match error {
             None => (LogLevel::Info, format!("the index files of {path} were lost or damaged; they are written anew")),
             Some(error) => {
@@ -254,7 +255,8 @@ fn take(rebuilt: &mut Segment, target: &Segment, data: &[u8], asked: u64, limits
         if !follows || rebuilt.len + batch.size() as u64 > target.len || !batch.has_valid_crc() {
             return Next::Damaged(format!("the batch at byte {} is not what was written there", rebuilt.len));
         }
-        let full = (rebuilt.index_entries() as u64 + 1) * super::index::OFFSET_ENTRY_BYTES as u64 > limits.index_bytes;
+        let full = (rebuilt.index_entries() as u64 + 1) * crate::storage::log::index::OFFSET_ENTRY_BYTES as u64
+            > limits.index_bytes;
         let appended = AppendedToSegment {
             base_offset: batch.base_offset(),
             last_offset: batch.last_offset(),

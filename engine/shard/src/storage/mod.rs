@@ -3,37 +3,24 @@
 pub mod ab_file;
 pub mod checkpoint;
 mod checkpoint_v1;
-pub mod cleaner;
-mod closed_chunks;
-mod disk_room;
-mod file_removal;
-pub(crate) mod flush;
-mod folder_removal;
-mod in_place;
-pub mod index;
-mod index_files;
+pub mod compaction;
+mod disk_space;
 mod index_repair;
 pub mod journal;
-mod known_producers;
-pub mod leader_epochs;
-mod log_starts;
-pub mod logs;
-pub mod partition;
-pub mod producer_snapshot;
-pub mod producer_state;
-pub mod reads;
-pub mod segment;
+pub mod log;
+pub mod paths;
+mod producer_limit;
+mod read;
+mod removal;
+mod retention;
+mod store;
 pub mod superblock;
-mod synced_together;
-pub mod tail;
-mod tail_memory;
-mod timestamps;
-pub mod write_back;
-mod write_back_steps;
+mod tail_cache;
+pub mod writeback;
 
 pub use crate::types::Durability;
-pub use cleaner::CleanerStats;
-pub use logs::{AppendRefused, Appended, LogLimits, Logs, Lookup, Read, TimestampTarget, Volume};
+pub use compaction::CleanerStats;
+pub use store::{AppendRefused, Appended, LogLimits, Logs, Lookup, Read, TimestampTarget, Volume};
 
 use crate::io::FileRange;
 use alloc::vec::Vec;
@@ -132,7 +119,7 @@ impl Flushed {
     }
 
     /// Moves the flushed offset behind a batch of the segment.
-    fn pass(&mut self, batch: &tail::Batch) {
+    fn pass(&mut self, batch: &log::tail::Batch) {
         if self.offset_position == 0 {
             self.first_timestamp_ms = batch.max_timestamp_ms;
         }

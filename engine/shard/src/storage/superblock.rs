@@ -3,6 +3,7 @@
 //! The invalid or older copy is written and synced first, so a crash always leaves one valid copy. Reading modifies
 //! nothing; the next write repairs an invalid copy. Losing both copies is fatal.
 
+use crate::storage::paths;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -15,8 +16,7 @@ use crate::ids::Ids;
 use crate::io::{Disk, ENOENT, IoError, OpenMode, Step};
 use crate::metadata;
 use crate::storage::journal::format::COUNT_MAX;
-use crate::storage::segment;
-use crate::storage::write_back::TOPICS;
+use crate::storage::paths::TOPICS;
 
 /// The newest superblock format version.
 pub const VERSION: u16 = 2;
@@ -146,7 +146,7 @@ impl Superblock {
                     return Err(SuperblockError::Kafka);
                 }
                 // An empty topics directory may just be a mount point.
-                let has_topics = disk.list(TOPICS)?.iter().any(|entry| segment::is_folder(&entry.name));
+                let has_topics = disk.list(TOPICS)?.iter().any(|entry| paths::is_folder(&entry.name));
                 let used = |name: &String| match name.as_str() {
                     TOPICS => has_topics,
                     name => name.starts_with("shard-") || name == metadata::FOLDER,

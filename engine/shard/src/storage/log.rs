@@ -1,0 +1,11 @@
+//! The log of one partition: segments, indexes, in-memory tail, leader epochs and producer state.
+
+pub mod compaction_state;
+pub mod index;
+pub(crate) mod index_files;
+pub mod leader_epochs;
+pub mod partition_log;
+pub mod producer_snapshot;
+pub mod producer_state;
+pub mod segment;
+pub mod tail;

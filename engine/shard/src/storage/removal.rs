@@ -1,0 +1,4 @@
+//! Removal of files and directories.
+
+pub(super) mod dirs;
+pub(super) mod files;

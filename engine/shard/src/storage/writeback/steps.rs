@@ -1,0 +1,210 @@
+//! The steps that bring a partition's bytes, indexes and small files to the disk, in the order in which they count.
+
+use crate::ids::Ids;
+use crate::io::{Buffers, OpenMode, Step, WRITE_PIECE_BYTES};
+use crate::storage::Flushed;
+use crate::storage::log::index::{OffsetEntry, SegmentIndex};
+use crate::storage::log::index_files::{self, NewEntries};
+use crate::storage::log::partition_log::{Partition, WriteBackPlan};
+use crate::storage::log::producer_snapshot::{self, ProducerEntry};
+use crate::storage::log::segment::Segment;
+use crate::storage::paths;
+use crate::storage::paths::TOPICS;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use corelog_wire::buffer::{ALIGN, AlignedBuf};
+use smallvec::smallvec;
+
+/// Segment files get their space ahead: twice what they have, and at most this at a time.
+const ALLOCATION_BYTES: u64 = 64 << 20;
+/// With less than this left for producers, no file gets space ahead of its need.
+const ALLOCATION_ROOM_BYTES: u64 = 16 * ALLOCATION_BYTES;
+
+/// The space that a segment file of `len` bytes gets: many small partitions must not take many times what they hold.
+fn allocation(len: u64) -> u64 {
+    if len < ALLOCATION_BYTES && len > 0 { len.next_power_of_two() } else { len.next_multiple_of(ALLOCATION_BYTES) }
+}
+
+/// The space that a segment's file gets before a write-back, when it is more than it has. `room` is what is left for producers.
+pub(crate) fn space_ahead(p: &Partition, plan: &WriteBackPlan, room: u64, block: usize) -> Option<u64> {
+    let ahead = allocation(plan.to);
+    let most = p.config.segment_bytes.next_multiple_of(block as u64).max(plan.to);
+    (ahead > allocation(plan.from) && room >= ALLOCATION_ROOM_BYTES).then(|| ahead.min(most))
+}
+
+/// The steps that make a plan durable. With `indexed`, so many of the segment's index entries go to its files; they are all
+/// when the segment is sealed. With `allocate` the file gets so much space.
+pub(crate) fn write_back_steps(
+    p: &Partition,
+    plan: &WriteBackPlan,
+    indexed: Option<(usize, usize)>,
+    allocate: Option<u64>,
+    ids: &mut Ids,
+) -> Vec<Step> {
+    let folder = paths::folder(&p.topic, p.index);
+    let mut steps = Vec::with_capacity(12);
+    if !p.has_folder {
+        create_folder(p, &folder, ids, &mut steps);
+    }
+    let file = ids.file();
+    // To open what may have to be created wakes a worker of the ring.
+    let mode = OpenMode { create: plan.from == 0, ..OpenMode::WRITE };
+    steps.push(Step::Open { file, path: paths::file(&folder, plan.segment, "log"), mode });
+    if plan.from == 0 {
+        steps.push(Step::SyncDir { path: folder.clone() });
+    }
+    steps.extend(allocate.map(|len| Step::Allocate { file, len }));
+    let mut data = Buffers::new();
+    // A small write syncs by itself: a step is a worker of the ring that has to be woken.
+    let durable = plan.seal.is_none() && plan.to > plan.from && plan.to - plan.from <= WRITE_PIECE_BYTES;
+    if plan.to > plan.from {
+        p.tail.slices(plan.segment, plan.from, plan.to, &mut data);
+        steps.push(Step::Write { file, offset: plan.from, data, durable });
+    }
+    steps.extend(plan.seal.map(|len| Step::SetLen { file, len }));
+    if !durable {
+        steps.push(Step::Sync { file });
+    }
+    steps.push(Step::Close { file });
+    if let Some(count) = indexed {
+        let current = &p.segments[p.segment_of(plan.segment)];
+        let new = NewEntries { index: &current.index, count, behind: current.index_written };
+        index_files::writes(&folder, current.base_offset, new, plan.seal.is_some(), ids, &mut steps);
+    }
+    if plan.seal.is_some() {
+        let epochs = p.epochs.to_checkpoint_file(plan.after.offset);
+        small_file(format!("{folder}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
+        let producers = producer_snapshot::producers_at(p, plan.after.offset);
+        producer_file(&folder, plan.after.offset, &producers, ids, &mut steps);
+        steps.push(Step::SyncDir { path: folder });
+    }
+    steps
+}
+
+/// The steps that remove the files of segments.
+pub(crate) fn removal_steps(p: &Partition, gone: &[Segment]) -> Vec<Step> {
+    let folder = paths::folder(&p.topic, p.index);
+    let files = ["log", "index", "timeindex", "snapshot"];
+    let remove = |s: &Segment, extension| Step::RemoveFile { path: paths::file(&folder, s.base_offset, extension) };
+    gone.iter().flat_map(|s| files.map(|extension| remove(s, extension))).collect()
+}
+
+/// A plan is durable, and so many index entries are in their files.
+pub(crate) fn note_written_back(p: &mut Partition, plan: &WriteBackPlan, indexed: (usize, usize)) {
+    p.has_folder = true;
+    p.written_back(plan.after);
+    let at = p.segment_of(plan.segment);
+    let segment = &mut p.segments[at];
+    segment.index.forget_first(indexed.0, indexed.1);
+    segment.index_written = (segment.index_written.0 + indexed.0, segment.index_written.1 + indexed.1);
+    if plan.seal.is_some() {
+        assert!(segment.index.memory() == 0, "the whole index of a sealed segment is in its files");
+        segment.index = SegmentIndex::default();
+        segment.index_loaded = false;
+    }
+}
+
+/// The index files of a segment that is being written back were read, as far as there are any.
+pub(crate) fn note_index(p: &mut Partition, base_offset: i64, files: &[Bytes]) {
+    let Flushed { segment, offset, offset_position, .. } = p.flushed;
+    assert!(segment == base_offset, "the segments before it are sealed, and nothing of those behind it is written");
+    let at = p.segment_of(base_offset);
+    let segment = &mut p.segments[at];
+    let position = u32::try_from(offset_position).unwrap_or(u32::MAX);
+    let end = OffsetEntry { relative_offset: segment.relative(offset), position };
+    let empty = Bytes::new();
+    let (offsets, times) = (files.first().unwrap_or(&empty), files.get(1).unwrap_or(&empty));
+    segment.index_written = segment.index.follow(&SegmentIndex::decode(offsets, times, offset_position), end);
+    segment.index_loaded = true;
+}
+
+/// The steps of a clean stop: the last block of the active segment, its files cut to length, and what Kafka's tools read.
+pub(crate) fn settle_steps(p: &Partition, folder: &str, block: usize, ids: &mut Ids) -> Vec<Step> {
+    let mut steps = Vec::new();
+    if !p.has_folder {
+        create_folder(p, folder, ids, &mut steps);
+    }
+    let active = p.active();
+    assert!(active.base_offset == p.flushed.segment, "the last pass sealed every complete segment");
+    let file = ids.file();
+    steps.push(Step::Open { file, path: paths::file(folder, active.base_offset, "log"), mode: OpenMode::WRITE });
+    let from = p.flushed.position;
+    if active.len > from {
+        let mut pieces = Vec::new();
+        p.tail.slices(active.base_offset, from, active.len, &mut pieces);
+        let len = (active.len - from) as usize;
+        let mut data = AlignedBuf::with_capacity_and_align(len.next_multiple_of(block), block.max(ALIGN));
+        pieces.iter().for_each(|piece| data.extend_from_slice(piece));
+        data.pad_with_zeros_to(len.next_multiple_of(block));
+        steps.push(Step::Write { file, offset: from, data: smallvec![data.freeze()], durable: false });
+    }
+    steps.push(Step::SetLen { file, len: active.len });
+    steps.push(Step::Sync { file });
+    steps.push(Step::Close { file });
+    let count = (active.index.offsets_from(0).len(), active.index.times_from(0).len());
+    let new = NewEntries { index: &active.index, count, behind: active.index_written };
+    index_files::writes(folder, active.base_offset, new, true, ids, &mut steps);
+    let epochs = p.epochs.to_checkpoint_file(p.log_end);
+    small_file(format!("{folder}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
+    producer_file(folder, p.log_end, &producer_snapshot::producers_at_end(p), ids, &mut steps);
+    // The next start syncs a folder that it did not know, and relies on none of the files: should the power go before the system
+    // has written them, the journal has what is in them.
+    leave_out_syncs(&mut steps);
+    steps
+}
+
+/// Has the steps do the same, nothing of it durable.
+pub(crate) fn leave_out_syncs(steps: &mut Vec<Step>) {
+    steps.retain(|step| !matches!(step, Step::Sync { .. } | Step::SyncDir { .. }));
+    for step in steps {
+        if let Step::Write { durable, .. } = step {
+            *durable = false;
+        }
+    }
+}
+
+fn create_folder(p: &Partition, folder: &str, ids: &mut Ids, steps: &mut Vec<Step>) {
+    // One of an older topic of that name may stand there, on whose files another shard still works.
+    steps.push(Step::CreateDir { path: String::from(folder), is_new: !p.has_part_of_folder });
+    steps.push(Step::SyncDir { path: String::from(TOPICS) });
+    let text = format!("version: 0\ntopic_id: {}\n", p.topic_id);
+    small_file(format!("{folder}/partition.metadata"), text.into_bytes(), ids, steps);
+}
+
+fn small_file(path: String, content: Vec<u8>, ids: &mut Ids, steps: &mut Vec<Step>) {
+    let file = ids.file();
+    let len = content.len() as u64;
+    steps.push(Step::Open { file, path, mode: OpenMode::BUFFERED });
+    steps.push(Step::SetLen { file, len });
+    steps.push(Step::Write { file, offset: 0, data: smallvec![Bytes::from(content)], durable: false });
+    steps.push(Step::Sync { file });
+    steps.push(Step::Close { file });
+}
+
+/// A snapshot of the producers at an offset. Nothing for none, which is what no file means.
+fn producer_file(folder: &str, offset: i64, producers: &[ProducerEntry], ids: &mut Ids, steps: &mut Vec<Step>) {
+    if !producers.is_empty() {
+        small_file(paths::file(folder, offset, "snapshot"), producer_snapshot::encode(producers), ids, steps);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_gets_twice_its_bytes_and_then_a_step_ahead() {
+        for (len, given) in [
+            (0, 0),
+            (1, 1),
+            (300 << 10, 512 << 10),
+            (33 << 20, 64 << 20),
+            (ALLOCATION_BYTES, ALLOCATION_BYTES),
+            (ALLOCATION_BYTES + 1, 2 * ALLOCATION_BYTES),
+        ] {
+            assert_eq!(allocation(len), given, "{len}");
+        }
+    }
+}
