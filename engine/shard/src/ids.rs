@@ -1,47 +1,60 @@
-//! Where a shard's identifiers for the host come from.
-//!
-//! Invariant: neither an [`OpId`] nor a [`FileId`] is given out twice in the life of a shard.
+//! Allocation of [`OpId`]s and [`FileId`]s. The log store, the metadata log and the superblock use disjoint ranges.
 
-use crate::io::{FileId, OpId};
+use crate::io::{FileId, OpId, OpOwner, StorageTask};
 use crate::types::ShardId;
 use corelog_wire::ids::TopicId;
 
-/// How far apart the ids of two shards begin: no shard ever gives out so many.
-const PER_SHARD: u64 = 1 << 48;
-
-/// The one source of a shard's [`OpId`]s and [`FileId`]s.
-#[derive(Debug, Default)]
+/// The id allocator of one component of a shard.
+#[derive(Debug)]
 pub struct Ids {
+    shard: ShardId,
+    owner: OpOwner,
     ops: u64,
     files: u64,
 }
 
+impl Default for Ids {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Ids {
-    /// A source that has given out nothing.
+    /// Creates the allocator of shard 0's log store.
     pub const fn new() -> Self {
-        Self { ops: 0, files: 0 }
+        Self::of_shard(ShardId(0))
     }
 
-    /// A source for a shard of several, whose ids no other shard gives out.
+    /// Creates the allocator of a shard's log store. Its [`Self::op`] ids belong to the journal.
     pub const fn of_shard(shard: ShardId) -> Self {
-        let first = shard.0 as u64 * PER_SHARD;
-        Self { ops: first, files: first }
+        Self::owned_by(shard, OpOwner::Storage(StorageTask::Journal))
     }
 
-    /// An operation id that was never given out before.
+    /// Creates the allocator of `owner`. There must be only one per shard and owner.
+    pub(crate) const fn owned_by(shard: ShardId, owner: OpOwner) -> Self {
+        Self { shard, owner, ops: 0, files: (shard.0 as u64) << 48 | owner.tag() << 44 }
+    }
+
+    /// Allocates an operation id for the allocator's owner.
     pub fn op(&mut self) -> OpId {
         self.ops += 1;
-        OpId(self.ops)
+        OpId::new(self.shard, self.ops, self.owner)
     }
 
-    /// A file id that was never given out before.
+    /// Allocates an operation id for a task of the log store.
+    pub(crate) fn op_for(&mut self, task: StorageTask) -> OpId {
+        self.ops += 1;
+        OpId::new(self.shard, self.ops, OpOwner::Storage(task))
+    }
+
+    /// Allocates a file id.
     pub fn file(&mut self) -> FileId {
         self.files += 1;
         FileId(self.files)
     }
 }
 
-/// Draws from a seeded generator (SplitMix64): identifiers that hardly ever meet.
+/// Generates a pseudorandom topic id (SplitMix64).
 pub(crate) fn draw_topic_id(state: &mut u64) -> TopicId {
     let mut next = || {
         *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -59,7 +72,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_never_given_out_twice() {
+    fn ids_are_unique_and_carry_shard_and_owner() {
+        for owner in OpOwner::BY_TAG {
+            let op = OpId::new(ShardId(2), u64::MAX, owner);
+            assert_eq!((op.shard(), op.owner()), (ShardId(2), owner));
+        }
+        assert_ne!(Ids::new().file(), Ids::owned_by(ShardId(0), OpOwner::Metadata).file());
         let mut ids = Ids::new();
         assert_ne!(ids.op(), ids.op());
         assert_ne!(ids.file(), ids.file());

@@ -1,11 +1,7 @@
-//! The contract between the shard, which decides, and its host, which does.
+//! The sans-I/O interface of a shard: input events, output actions and file operations.
 //!
-//! Owns the vocabulary only: identifiers, time, events, actions, and the steps that touch a disk. The same [`Step`]s
-//! run on an io_uring ring, through plain system calls at start, and on the simulated disk of the tests, so each step's
-//! meaning is defined here and nowhere else.
-//!
-//! Invariants: an [`OpId`] and a [`FileId`] are never used twice in the life of a shard, so that a late completion is
-//! recognised; completions arrive in any order; what depends on order is sequenced by the shard.
+//! The same [`Step`]s run on the reactor's I/O backend, synchronously during recovery, and on the simulated disk. Their
+//! semantics are specified here. Operations complete in any order, so the shard sequences dependent ones itself.
 
 use crate::config::ConnectionBounds;
 use crate::mesh::Message;
@@ -17,32 +13,88 @@ use core::net::SocketAddr;
 use corelog_wire::encoder::Segments;
 use smallvec::SmallVec;
 
-/// Writes that are not durable reach the device in pieces of this size; see [`Step::Write`].
+/// Non-durable writes are submitted in pieces of this size; see [`Step::Write`].
 pub const WRITE_PIECE_BYTES: u64 = 1 << 20;
 
-/// One asynchronous file operation in flight.
+/// Identifies an asynchronous file operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);
 
 impl OpId {
-    /// The shard that asked for it.
+    /// Packs the shard (16 bits), a wrapping sequence number (44 bits) and the owner (4 bits).
+    pub(crate) fn new(shard: ShardId, sequence: u64, owner: OpOwner) -> Self {
+        Self(u64::from(shard.0) << 48 | (sequence & ((1 << 44) - 1)) << 4 | owner.tag())
+    }
+
+    /// Returns the component that handles the completion.
+    pub(crate) fn owner(self) -> OpOwner {
+        OpOwner::BY_TAG[(self.0 & 0xf) as usize]
+    }
+
+    /// Returns the shard that started the operation.
     pub fn shard(self) -> ShardId {
         ShardId((self.0 >> 48) as u16)
     }
 }
 
-/// A file that the shard has asked the host to open. Chosen by the shard.
+/// The component of a shard that started an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OpOwner {
+    Storage(StorageTask),
+    Metadata,
+    Superblock,
+}
+
+/// The task of the log store that started an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StorageTask {
+    Journal,
+    WriteBack,
+    Read,
+    Compaction,
+    IndexRepair,
+    Removal,
+    /// Closing files; the result is ignored.
+    Close,
+}
+
+impl OpOwner {
+    pub(crate) const BY_TAG: [Self; 9] = [
+        Self::Metadata,
+        Self::Superblock,
+        Self::Storage(StorageTask::Journal),
+        Self::Storage(StorageTask::WriteBack),
+        Self::Storage(StorageTask::Read),
+        Self::Storage(StorageTask::Compaction),
+        Self::Storage(StorageTask::IndexRepair),
+        Self::Storage(StorageTask::Removal),
+        Self::Storage(StorageTask::Close),
+    ];
+
+    pub(crate) const fn tag(self) -> u64 {
+        match self {
+            Self::Metadata => 0,
+            Self::Superblock => 1,
+            Self::Storage(task) => 2 + task as u64,
+        }
+    }
+}
+
+/// The data of an operation's `Read` steps, in order, or its first error.
+pub type IoResult = Result<Vec<Bytes>, IoError>;
+
+/// Identifies an open file. Allocated by the shard and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileId(pub u64);
 
 impl FileId {
-    /// The shard that opened it, or for which it was opened.
+    /// Returns the shard that owns the file.
     pub fn shard(self) -> ShardId {
         ShardId((self.0 >> 48) as u16)
     }
 }
 
-/// What happened.
+/// An input to the shard.
 #[derive(Debug)]
 pub enum Event<M = Message> {
     /// A client connected.
@@ -52,27 +104,26 @@ pub enum Event<M = Message> {
         /// The client's address, for logs.
         peer: SocketAddr,
     },
-    /// The connection is gone: closed by the client, by an error, or as the shard asked. Nothing more arrives for it.
+    /// The connection was closed by the client, by an error or by [`Action::Close`]. This is its last event.
     ConnectionClosed {
         /// The connection that ended.
         connection: ConnectionId,
     },
-    /// A file that a reply named ended too early or could not be read, in the middle of the frame. The host has said so in
-    /// its log and closes the connection.
+    /// A file range of a response was truncated or unreadable. The reactor logs this and closes the connection.
     ReplyFailed {
-        /// To whom the reply went.
+        /// The recipient of the response.
         connection: ConnectionId,
         /// The file.
         file: FileId,
     },
-    /// Everything that was replied to the connection has been sent: its memory is free again.
+    /// All queued responses of the connection have been sent and their memory released.
     Drained {
         /// The connection.
         connection: ConnectionId,
     },
-    /// A whole request frame, without its four bytes of length.
+    /// A complete request frame, without its length prefix.
     Frame {
-        /// Where it came from.
+        /// The connection it arrived on.
         connection: ConnectionId,
         /// The request header and body.
         frame: Bytes,
@@ -84,41 +135,39 @@ pub enum Event<M = Message> {
         /// What.
         message: M,
     },
-    /// An [`Action::Io`] ended.
+    /// An [`Action::Io`] completed.
     Completed {
-        /// Which one.
+        /// The operation.
         op: OpId,
-        /// The bytes of the chain's `Read` steps in order, or the first error. After an error no later step was run.
+        /// The data of its `Read` steps in order, or the first error. Steps after an error are not run.
         result: Result<Vec<Bytes>, IoError>,
     },
-    /// How many bytes the data directory's file system has left for this user. Sent at start and then every second.
+    /// A measurement of the data directory's file system, sent at startup and then every second.
     FreeSpace {
         /// Free bytes.
         bytes: u64,
         /// Bytes of the whole file system.
         total_bytes: u64,
     },
-    /// The deadline that [`crate::shard::Shard::next_deadline_us`] named has passed, or some time has.
+    /// Time has passed, possibly up to the shard's next deadline.
     Tick,
-    /// Stop: answer what is in flight, write back, and report [`Action::Stopped`].
+    /// Requests a graceful shutdown, which ends with [`Action::Stopped`].
     Stop,
 }
 
-/// What the host has to do.
+/// An output of the shard, executed by the reactor.
 #[derive(Debug)]
 pub enum Action<M = Message> {
-    /// Run the steps one after the other, stop at the first error, then report [`Event::Completed`]. Different chains
-    /// run concurrently and complete in any order.
+    /// Runs the steps in order until the first error, then reports [`Event::Completed`]. Operations run concurrently.
     Io {
-        /// Named in the completion.
+        /// Echoed in the completion.
         op: OpId,
-        /// The chain, never empty.
+        /// At least one step.
         steps: Steps,
     },
-    /// Send the pieces, in order, as they are (the frame's length prefix is in the first). Replies of one connection
-    /// are sent in the order in which they are issued.
+    /// Sends a response frame, including its length prefix. Responses on one connection keep their order.
     Reply {
-        /// To whom.
+        /// The recipient.
         connection: ConnectionId,
         /// The frame in pieces.
         pieces: Pieces,
@@ -130,42 +179,40 @@ pub enum Action<M = Message> {
         /// What.
         message: M,
     },
-    /// Read no more from this connection until told otherwise.
+    /// Stops reading from the connection.
     PauseInput(ConnectionId),
-    /// Read from this connection again.
+    /// Resumes reading from the connection.
     ResumeInput(ConnectionId),
-    /// Send what was already replied, then close.
+    /// Flushes queued responses, then closes the connection.
     Close(ConnectionId),
-    /// From now on take in so many connections. Those that are open stay.
+    /// Sets the limits for new connections. Open connections are unaffected.
     LimitConnections(ConnectionBounds),
-    /// Something a person may want to read.
+    /// Writes a line to the broker log.
     Log {
-        /// How important.
+        /// The severity.
         level: LogLevel,
-        /// One line, in words.
+        /// The text, without a line break.
         message: String,
     },
-    /// The shard cannot go on (a sync failed, an invariant of the disk is broken). The host ends the process with a
-    /// distinct exit status and runs no further action.
+    /// An unrecoverable error, such as a failed sync. The process exits without running further actions.
     Fatal {
-        /// What happened, where, and what to do.
+        /// The cause and its remedy.
         message: String,
     },
-    /// The answer to [`Event::Stop`]: everything is written back; no further action follows.
+    /// Shutdown is complete. No further action follows.
     Stopped,
 }
 
-/// A reply in pieces: most have one.
+/// The parts of a response frame, usually just one.
 pub type Pieces = Segments<Piece>;
 
-/// A piece of a reply.
+/// One part of a response frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Piece {
-    /// These bytes.
+    /// Bytes in memory.
     Memory(Bytes),
-    /// Bytes that are sent from the page cache without being looked at. The file was opened with
-    /// [`OpenMode::READ_BUFFERED`] and is the host's from now on, which closes it when the bytes have left or the
-    /// connection is gone; until then it may be removed or renamed, and its bytes still leave.
+    /// Bytes sent zero-copy from a file opened with [`OpenMode::READ_BUFFERED`]. The reactor takes ownership of the
+    /// file and closes it afterwards. Removing or renaming the file does not affect the send.
     File(FileRange),
 }
 
@@ -176,7 +223,7 @@ impl From<Bytes> for Piece {
 }
 
 impl Piece {
-    /// How many bytes of memory it holds.
+    /// Returns the memory held, in bytes.
     pub fn memory(&self) -> usize {
         match self {
             Self::Memory(bytes) => bytes.len(),
@@ -185,97 +232,94 @@ impl Piece {
     }
 }
 
-/// A part of an open file.
+/// A byte range of an open file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileRange {
     /// An open file.
     pub file: FileId,
-    /// Where it begins, in bytes.
+    /// Start position in bytes.
     pub position: u64,
-    /// Its length in bytes, more than 0.
+    /// Length in bytes, not zero.
     pub len: usize,
 }
 
-/// The importance of an [`Action::Log`].
+/// The severity of an [`Action::Log`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogLevel {
     /// The operator must act.
     Error,
-    /// Something is wrong, the broker copes.
+    /// A problem that the broker can tolerate.
     Warn,
-    /// Worth knowing.
+    /// A notable event in normal operation.
     Info,
-    /// For whoever hunts a bug.
+    /// Diagnostic detail.
     Debug,
 }
 
-/// A chain of steps. A commit is one, and takes no memory of its own.
+/// The steps of one operation. A single step, such as a journal commit, does not allocate.
 pub type Steps = SmallVec<[Step; 1]>;
 
-/// What one step writes, in pieces: a commit with a large batch has three.
+/// The buffers of a vectored write. A commit with one large batch has three.
 pub type Buffers = SmallVec<[Bytes; 3]>;
 
-/// One thing done to a disk. Paths are UTF-8, relative to the data directory, with `/` between names.
+/// A file system operation. Paths are UTF-8, `/`-separated and relative to the data directory.
 ///
-/// Durability: a step that completed is visible to later steps of the process. It survives a power cut only as said
-/// at each step. A write that is not yet durable may be lost, torn at any block, or land while an earlier one does not.
+/// A completed step is visible to later steps, but survives power loss only as documented for each variant. Writes that
+/// are not yet durable may be lost, torn at any block, or reordered.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// Opens a file for direct, block-aligned I/O (see [`OpenMode`]).
+    /// Opens a file.
     Open {
-        /// The name under which the shard will speak of it.
+        /// The id by which later steps refer to the file.
         file: FileId,
-        /// Where it is.
+        /// The file's path.
         path: String,
-        /// How it is opened.
+        /// The open flags.
         mode: OpenMode,
     },
-    /// Closes it. Durable or not, its writes stay as they are. It is no error if it is not open.
+    /// Closes a file without syncing it. Succeeds if the file is not open.
     Close {
         /// An open file.
         file: FileId,
     },
-    /// Writes the pieces back to back at `offset`. On a direct file, the offset and every piece's length and address
-    /// are multiples of the block size. With `durable`, the completed write survives a power cut (`RWF_DSYNC`) and
-    /// *nothing else does*: earlier writes that were not synced stay volatile, as a device with FUA behaves.
-    /// A write beyond the end extends the file; the new length is durable with the data if `durable` is set. One that is
-    /// not durable reaches the device in pieces of [`WRITE_PIECE_BYTES`], one after the other: bulk that nobody waits
-    /// for must not stand in front of what somebody waits for.
+    /// Writes the buffers consecutively at `offset`, extending the file if necessary.
+    ///
+    /// For direct I/O, the offset and each buffer's length and address must be block-aligned. With `durable`
+    /// (`RWF_DSYNC`), this write and the new file length survive power loss, but *earlier unsynced writes may not*, as
+    /// with FUA. Other writes are submitted sequentially in pieces of [`WRITE_PIECE_BYTES`], so that they do not delay
+    /// journal commits.
     Write {
         /// An open file.
         file: FileId,
         /// Position in bytes.
         offset: u64,
-        /// What is written.
+        /// The data.
         data: Buffers,
         /// Whether it is on stable storage when it completes.
         durable: bool,
     },
-    /// Reads up to `len` bytes at `offset`; fewer at the end of the file. On a direct file both are multiples of the
-    /// block size. The completion carries the bytes.
+    /// Reads `len` bytes at `offset`, or fewer at the end of the file. For direct I/O, both must be block-aligned.
     Read {
         /// An open file.
         file: FileId,
         /// Position in bytes.
         offset: u64,
-        /// How many bytes.
+        /// Length in bytes.
         len: usize,
     },
-    /// `fdatasync`: every write to the file that completed before, and its length, survive a power cut.
+    /// `fdatasync`: makes the file's length and all its completed writes durable.
     Sync {
         /// An open file.
         file: FileId,
     },
-    /// `syncfs`: everything that completed before, in whatever file or directory, survives a power cut. It waits for what
-    /// other programs have written to the file system as well.
+    /// `syncfs`: makes all completed steps durable. Also waits for other processes' writes to the file system.
     SyncAll,
-    /// `fsync` of a directory: its entries (created, renamed, removed) survive a power cut.
+    /// `fsync` of a directory: makes the creation, renaming and removal of its entries durable.
     SyncDir {
         /// The directory; the empty path is the data directory itself.
         path: String,
     },
-    /// `fallocate` with mode 0 up to `len`: space is reserved, the file is at least so long, new bytes read as zero.
-    /// Durable with the next `Sync`.
+    /// `fallocate` (mode 0): reserves space and zero-extends the file to at least `len`. Durable with the next `Sync`.
     Allocate {
         /// An open file.
         file: FileId,
@@ -293,7 +337,7 @@ pub enum Step {
     CreateDir {
         /// The new directory.
         path: String,
-        /// Whether it is an error (`EEXIST`) if it is there already.
+        /// Fail with `EEXIST` if it already exists.
         is_new: bool,
     },
     /// Renames a file or directory, replacing a file of that name. Atomic. Durable with `SyncDir` of both parents.
@@ -303,19 +347,19 @@ pub enum Step {
         /// The new path.
         to: String,
     },
-    /// Removes a file; it is no error if there is none. Durable with `SyncDir` of the parent.
+    /// Removes a file if it exists. Durable with `SyncDir` of the parent.
     RemoveFile {
         /// The file.
         path: String,
     },
-    /// Removes a directory with the files in it; it is no error if there is none. Durable with `SyncDir` of the parent.
+    /// Removes a directory and its files, if it exists. Durable with `SyncDir` of the parent.
     RemoveDir {
         /// The directory.
         path: String,
     },
 }
 
-/// How [`Step::Open`] opens a file.
+/// Flags of [`Step::Open`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OpenMode {
     /// Bypass the page cache (`O_DIRECT`). All I/O on the file is then block-aligned.
@@ -341,15 +385,15 @@ impl OpenMode {
     pub const JOURNAL: Self = Self { direct: true, create: true, write: true, lock: true };
 }
 
-/// An operating system's error for a step.
+/// The OS error of a failed step.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{what} failed (errno {errno})")]
 pub struct IoError {
-    /// The step's position in its chain.
+    /// Index of the step within its operation.
     pub step: usize,
     /// The `errno`, in Linux's numbering.
     pub errno: i32,
-    /// The step in words: what was done to which file.
+    /// Describes the step and its file.
     pub what: String,
 }
 
@@ -357,23 +401,23 @@ pub struct IoError {
 pub const ENOENT: i32 = 2;
 /// Input/output error.
 pub const EIO: i32 = 5;
-/// Somebody else holds the lock.
+/// The lock is held by another process.
 pub const EWOULDBLOCK: i32 = 11;
-/// There is something of that name already.
+/// File exists.
 pub const EEXIST: i32 = 17;
 /// No space left on device.
 pub const ENOSPC: i32 = 28;
 /// Disk quota exceeded.
 pub const EDQUOT: i32 = 122;
 
-/// Whether the same may work later: there was no space, no descriptor, or no memory.
+/// Returns whether the error is transient: out of disk space, file descriptors or memory.
 pub fn may_pass(error: &IoError) -> bool {
     const OUT_OF_MEMORY: i32 = 12;
     const TOO_MANY_FILES: [i32; 2] = [23, 24];
     is_full(error) || error.errno == OUT_OF_MEMORY || TOO_MANY_FILES.contains(&error.errno)
 }
 
-/// Whether there was no space, on the device or within the quota.
+/// Returns whether the device is full or the disk quota is exceeded.
 pub fn is_full(error: &IoError) -> bool {
     [ENOSPC, EDQUOT].contains(&error.errno)
 }
@@ -381,7 +425,7 @@ pub fn is_full(error: &IoError) -> bool {
 /// An entry of a directory.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DirEntry {
-    /// The last part of its path.
+    /// The file name.
     pub name: String,
     /// Whether it is a directory.
     pub is_dir: bool,
@@ -389,9 +433,7 @@ pub struct DirEntry {
     pub len: u64,
 }
 
-/// A disk that runs steps one at a time while the caller waits: used at start, for recovery, and by offline tools.
-///
-/// While the broker serves clients, the same steps travel as [`Action::Io`] instead.
+/// Blocking execution of [`Step`]s, for recovery and offline tools.
 pub trait Disk {
     /// Runs one step. `Read` returns the bytes, every other step returns an empty value.
     fn run(&mut self, step: Step) -> Result<Bytes, IoError>;
@@ -399,6 +441,6 @@ pub trait Disk {
     /// The entries of a directory in no particular order; an empty list when it does not exist.
     fn list(&mut self, path: &str) -> Result<Vec<DirEntry>, IoError>;
 
-    /// The unit of direct I/O in bytes, a power of two, at least 512 (asked of the file system, not assumed).
+    /// Returns the file system's direct I/O alignment: a power of two, at least 512 bytes.
     fn block_size(&self) -> usize;
 }

@@ -4,10 +4,11 @@
 //! allow journal files to be recycled.
 
 use crate::ids::Ids;
-use crate::io::{Action, FileId, IoError, LogLevel, OpId, Step, may_pass};
+use crate::io::{Action, FileId, IoError, LogLevel, OpId, OpOwner, Step, may_pass};
 use crate::storage::ab_file::{Copy, Kind};
 use crate::storage::journal::{Durability, EntryKind, Journal, JournalError, NewEntry};
 use crate::types::Now;
+use crate::types::ShardId;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -239,9 +240,9 @@ impl Metadata {
     }
 
     /// Persists, commits and applies pending entries. Call at the end of each iteration and after completions.
-    pub fn turn(&mut self, now: Now, ids: &mut Ids, actions: &mut Vec<Action>) {
+    pub fn turn(&mut self, now: Now, actions: &mut Vec<Action>) {
         if let Some(log) = self.log_mut() {
-            log.turn(now, ids, actions);
+            log.turn(now, actions);
         }
     }
 
@@ -253,10 +254,9 @@ impl Metadata {
         &mut self,
         op: OpId,
         result: &Result<Vec<Bytes>, IoError>,
-        ids: &mut Ids,
         actions: &mut Vec<Action>,
     ) -> Result<bool, MetadataError> {
-        self.log_mut().map_or(Ok(false), |log| log.completed(op, result, ids, actions))
+        self.log_mut().map_or(Ok(false), |log| log.completed(op, result, actions))
     }
 
     /// Returns whether all proposals are applied and no I/O is in flight. Ignores a snapshot waiting for disk space,
@@ -266,8 +266,8 @@ impl Metadata {
     }
 
     /// Closes the journal for a clean shutdown. Call repeatedly until it returns true.
-    pub fn close(&mut self, now: Now, ids: &mut Ids, actions: &mut Vec<Action>) -> bool {
-        self.log_mut().is_none_or(|log| log.close(now, ids, actions))
+    pub fn close(&mut self, now: Now, actions: &mut Vec<Action>) -> bool {
+        self.log_mut().is_none_or(|log| log.close(now, actions))
     }
 
     /// Returns the next timer deadline in monotonic microseconds.
@@ -281,6 +281,7 @@ pub struct MetadataLog {
     quorum: Quorum,
     image: MetadataImage,
     journal: Journal,
+    ids: Ids,
     block: usize,
     incarnation: u64,
     generation: u64,
@@ -349,6 +350,7 @@ impl MetadataLog {
             persisting: VecDeque::new(),
             snapshot: None,
             closing: None,
+            ids: Ids::owned_by(ShardId(0), OpOwner::Metadata),
             applied: Vec::new(),
             proposed: Proposed::default(),
         };
@@ -370,13 +372,13 @@ impl MetadataLog {
         Ok(id)
     }
 
-    fn turn(&mut self, now: Now, ids: &mut Ids, actions: &mut Vec<Action>) {
+    fn turn(&mut self, now: Now, actions: &mut Vec<Action>) {
         loop {
             while let Some(ready) = self.quorum.poll_ready() {
                 self.persist(ready.number, ready.hard_state, &ready.entries);
             }
             self.proposed = Proposed::default();
-            self.journal.cut(now.monotonic_us, self.image.offset().0, ids, actions);
+            self.journal.cut(now.monotonic_us, self.image.offset().0, &mut self.ids, actions);
             let durable = self.journal.durable_sequence();
             while let Some((number, _)) = self.persisting.pop_front_if(|(_, sequence)| *sequence <= durable) {
                 self.quorum.persisted(number);
@@ -390,10 +392,10 @@ impl MetadataLog {
                 self.applied.push(Applied { delta, entry });
             }
         }
-        self.snapshot_turn(now, ids, actions);
+        self.snapshot_turn(now, actions);
         // Submit a snapshot's hard state now: nothing else would trigger another poll.
-        self.journal.cut(now.monotonic_us, self.image.offset().0, ids, actions);
-        self.journal.close_if_idle(now.monotonic_us, self.image.offset().0, ids, actions);
+        self.journal.cut(now.monotonic_us, self.image.offset().0, &mut self.ids, actions);
+        self.journal.close_if_idle(now.monotonic_us, self.image.offset().0, &mut self.ids, actions);
     }
 
     fn persist(&mut self, number: ReadyNumber, hard_state: Option<HardState>, entries: &[LogEntry]) {
@@ -423,7 +425,7 @@ impl MetadataLog {
         self.journal.append(entry, &[payload]).sequence
     }
 
-    fn snapshot_turn(&mut self, now: Now, ids: &mut Ids, actions: &mut Vec<Action>) {
+    fn snapshot_turn(&mut self, now: Now, actions: &mut Vec<Action>) {
         if let Some(snapshot) = &mut self.snapshot {
             let is_next = match &mut snapshot.stage {
                 SnapshotStage::HardState { sequence } => *sequence <= self.journal.durable_sequence(),
@@ -433,8 +435,8 @@ impl MetadataLog {
                 SnapshotStage::Writing { .. } => false,
             };
             if is_next {
-                let op = ids.op();
-                let steps = SNAPSHOT.write(FOLDER, &snapshot.copy, self.block, ids);
+                let op = self.ids.op();
+                let steps = SNAPSHOT.write(FOLDER, &snapshot.copy, self.block, &mut self.ids);
                 let file = steps.iter().find_map(|s| if let Step::Open { file, .. } = s { Some(*file) } else { None });
                 actions.push(Action::Io { op, steps: steps.into() });
                 snapshot.stage = SnapshotStage::Writing { op, file };
@@ -465,7 +467,6 @@ impl MetadataLog {
         &mut self,
         op: OpId,
         result: &Result<Vec<Bytes>, IoError>,
-        ids: &mut Ids,
         actions: &mut Vec<Action>,
     ) -> Result<bool, MetadataError> {
         let is_snapshot =
@@ -487,7 +488,7 @@ impl MetadataLog {
                     if let SnapshotStage::Writing { file: Some(file), .. } = snapshot.stage
                         && error.step > 0
                     {
-                        let op = ids.op();
+                        let op = self.ids.op();
                         actions.push(Action::Io { op, steps: vec![Step::Close { file }].into() });
                         self.closing = Some(op);
                     }
@@ -498,7 +499,7 @@ impl MetadataLog {
                 Err(error) => Err(MetadataError::SnapshotWrite(error.clone())),
             };
         }
-        Ok(self.journal.completed(op, result, ids, actions)?)
+        Ok(self.journal.completed(op, result, &mut self.ids, actions)?)
     }
 
     fn is_quiet(&self) -> bool {
@@ -506,8 +507,8 @@ impl MetadataLog {
         self.persisting.is_empty() && waits && self.closing.is_none() && self.journal.is_idle()
     }
 
-    fn close(&mut self, now: Now, ids: &mut Ids, actions: &mut Vec<Action>) -> bool {
-        self.is_quiet() && self.journal.close(now.monotonic_us, self.image.offset().0, ids, actions)
+    fn close(&mut self, now: Now, actions: &mut Vec<Action>) -> bool {
+        self.is_quiet() && self.journal.close(now.monotonic_us, self.image.offset().0, &mut self.ids, actions)
     }
 
     fn next_deadline_us(&self) -> Option<u64> {

@@ -2,3 +2,4 @@
 
 pub(crate) mod fetch_session;
 pub(crate) mod purgatory;
+pub(crate) mod replica;

@@ -12,8 +12,10 @@ mod shard_sync;
 use crate::config::{BrokerConfig, ConnectionBounds, TopicConfig, is_inert, is_inert_for_groups};
 use crate::context::Context;
 pub use crate::coordinator::stats::{CommittedOffset, GroupNumbers};
-use crate::io::{Action, Event, IoError, LogLevel, OpId};
+use crate::ids::Ids;
+use crate::io::{Action, Event, IoError, LogLevel, OpId, OpOwner};
 use crate::metadata::{Applied, Metadata};
+use crate::partition::replica;
 use crate::quota::Quotas;
 use crate::server::Front;
 use crate::storage::superblock::Superblock;
@@ -201,7 +203,7 @@ impl Shard {
     pub fn end_of_turn(&mut self, now: Now, actions: &mut Vec<Action>) {
         self.has_more = true;
         for _ in 0..ROUNDS_MAX {
-            self.metadata.turn(now, self.logs.ids_mut(), actions);
+            self.metadata.turn(now, actions);
             for applied in self.metadata.take_applied() {
                 self.apply(now, applied, actions);
             }
@@ -213,7 +215,7 @@ impl Shard {
                 self.logs.reuse(progress);
             }
             self.with_front(now, actions, Front::end_of_turn);
-            self.logs.end_of_turn(now, actions);
+            self.logs.poll(now, &replica::high_watermark, actions);
             if !self.logs.has_progress() && !self.metadata.has_applied() && !self.metadata.has_proposed() {
                 self.has_more = false;
                 break;
@@ -266,23 +268,27 @@ impl Shard {
     }
 
     fn completed(&mut self, now: Now, op: OpId, result: Result<Vec<Bytes>, IoError>, actions: &mut Vec<Action>) {
-        if self.stop == (Stop::MarkingClean { op }) {
-            if let Err(error) = &result {
-                let message = format!("the clean stop could not be noted: {} (errno {})", error.what, error.errno);
-                actions.push(Action::Log { level: LogLevel::Error, message });
+        match op.owner() {
+            OpOwner::Storage(task) => {
+                if let Err(error) =
+                    self.logs.handle_completion(now, task, op, result, &replica::high_watermark, actions)
+                {
+                    actions.push(Action::Fatal { message: format!("{error}") });
+                }
             }
-            self.stop = Stop::Done;
-            actions.push(Action::Stopped);
-            return;
-        }
-        match self.metadata.completed(op, &result, self.logs.ids_mut(), actions) {
-            Ok(true) => return,
-            Ok(false) => {}
-            Err(error) => return actions.push(Action::Fatal { message: format!("{error}") }),
-        }
-        match self.logs.completed(now, op, result, actions) {
-            Ok(ours) => assert!(ours, "every operation belongs to a part of the shard"),
-            Err(message) => actions.push(Action::Fatal { message }),
+            OpOwner::Metadata => match self.metadata.completed(op, &result, actions) {
+                Ok(is_known) => assert!(is_known, "the metadata log tracks its operations"),
+                Err(error) => actions.push(Action::Fatal { message: format!("{error}") }),
+            },
+            OpOwner::Superblock => {
+                assert_eq!(self.stop, Stop::MarkingClean { op });
+                if let Err(error) = &result {
+                    let message = format!("the clean stop could not be noted: {} (errno {})", error.what, error.errno);
+                    actions.push(Action::Log { level: LogLevel::Error, message });
+                }
+                self.stop = Stop::Done;
+                actions.push(Action::Stopped);
+            }
         }
     }
 
@@ -416,7 +422,7 @@ impl Shard {
             self.front.end_changes();
             self.logs.begin_stop();
             self.stop = Stop::WritingBack { since_us: now.monotonic_us };
-            self.logs.end_of_turn(now, actions);
+            self.logs.poll(now, &replica::high_watermark, actions);
         }
         if let Stop::WritingBack { since_us } = self.stop {
             if self.logs.is_stopped() {
@@ -439,8 +445,8 @@ impl Shard {
                 self.stop = Stop::ClosingMetadata;
             }
         }
-        if self.stop == Stop::ClosingMetadata && self.metadata.close(now, self.logs.ids_mut(), actions) {
-            let ids = self.logs.ids_mut();
+        if self.stop == Stop::ClosingMetadata && self.metadata.close(now, actions) {
+            let ids = &mut Ids::owned_by(self.seat.me, OpOwner::Superblock);
             let op = ids.op();
             let superblock = self.superblock.as_mut().expect("the first shard keeps it");
             let steps = superblock.mark_clean(ids);

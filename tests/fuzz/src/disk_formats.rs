@@ -29,10 +29,9 @@ fn on_disk(files: &Files) -> MemoryDisk {
 
 /// The input is one byte that says which directory and how to start, and edits of its files.
 pub fn data_directory(input: &[u8]) {
-    static FOLDERS: LazyLock<Vec<Files>> =
-        LazyLock::new(|| ["v2-killed", "v2-stopped", "v1-killed", "v1-stopped"].map(Files::of_format).into());
+    static FOLDERS: LazyLock<Vec<Files>> = LazyLock::new(|| ["v2-killed", "v2-stopped"].map(Files::of_format).into());
     let Some((how, edits)) = input.split_first() else { return };
-    let mut files = FOLDERS[usize::from(how % 4)].clone();
+    let mut files = FOLDERS[usize::from(how % 2)].clone();
     files.edit(edits);
     seal(&mut files.files);
     let shards = if how & 4 == 0 { 1 } else { 2 };
@@ -87,10 +86,9 @@ pub fn journal_file(input: &[u8]) {
     inspect(&files[0].1, 512).iter().for_each(|part| drop(part.to_string()));
 }
 
-/// The input is a version and the content of a checkpoint. Each partition in it can be restored, and described again.
+/// The input is the content of a checkpoint. Each partition in it can be restored, and described again.
 pub fn checkpoint(input: &[u8]) {
-    let Some((version, content)) = input.split_first() else { return };
-    let (version, content) = (u16::from(version % 2) + 1, Bytes::copy_from_slice(content));
+    let (version, content) = (corelog_shard::storage::checkpoint::KIND.version, Bytes::copy_from_slice(input));
     let Ok(checkpoint) =
         Checkpoint::from_copy(&Copy { version, generation: 1, first_ordinal: 1, incarnation: 1, content })
     else {
@@ -216,7 +214,7 @@ pub fn segment_index(input: &[u8]) {
 /// Seeds for the functions above: their targets, names and bytes, taken from the directories that are kept of every format.
 pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut seeds = Vec::new();
-    for folder in ["v1", "v1-counts", "v1-killed", "v1-stopped", "v2-killed", "v2-stopped"] {
+    for folder in ["v1", "v1-counts", "v2-killed", "v2-stopped"] {
         for (path, content) in Files::of_format(folder).files {
             let name = format!("{folder}-{}", path.replace('/', "-"));
             // Behind the header of a file that is kept in two copies, as long as it says.
@@ -225,7 +223,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
             };
             match path.rsplit(['/', '.']).next().unwrap_or_default() {
                 "checkpoint-a" | "checkpoint-b" if content.starts_with(b"CLCP") => {
-                    seeds.push(("checkpoint", name, [&[u8::from(folder.starts_with("v2"))], &body()[..]].concat()));
+                    seeds.push(("checkpoint", name, body()));
                 }
                 "snapshot-a" | "snapshot-b" => seeds.push(("metadata_snapshot", name, body())),
                 "snapshot" => seeds.push(("producer_snapshot", name, content[6..].to_vec())),

@@ -245,7 +245,7 @@ fn a_segment_that_was_cut_short_ends_the_connection_and_is_named() -> Result<()>
         }
     };
     assert_eq!(last, ErrorCode::KAFKA_STORAGE_ERROR);
-    await_that("the damage is named", || spliced.stderr().contains(&format!("{name} is damaged")));
+    await_that("the damage is named", || spliced.stderr().contains(&format!("{name} is corrupt")));
     Ok(())
 }
 

@@ -32,7 +32,7 @@ const SHORT: (TopicId, &str) = (TopicId([2; 16]), "short");
 const PLAIN_RECORDS: i64 = 12;
 const SHORT_RECORDS: i64 = 40;
 /// Every folder of this kind, the oldest first.
-const FOLDERS: [&str; 4] = ["v1-stopped", "v1-killed", "v2-stopped", "v2-killed"];
+const FOLDERS: [&str; 2] = ["v2-stopped", "v2-killed"];
 /// What the script writes today.
 const NEWEST: [&str; 2] = ["v2-stopped", "v2-killed"];
 

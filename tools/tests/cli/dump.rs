@@ -162,9 +162,9 @@ fn producer_snapshots_are_shown_and_checked() {
     corrupt(&write(&producer_snapshot::encode(&[producer(7, 19), producer(7, 20)])), 10 + 46, "cannot be there");
     let mut bad = whole.clone();
     bad[30] ^= 1;
-    corrupt(&write(&bad), 2, "the CRC is");
-    corrupt(&write(&whole[..4]), 4, "ends before");
-    corrupt(&write(&[0, 2, 0, 0, 0, 0]), 0, "its version is 2");
+    corrupt(&write(&bad), 2, "CRC mismatch");
+    corrupt(&write(&whole[..4]), 4, "truncated header");
+    corrupt(&write(&[0, 2, 0, 0, 0, 0]), 0, "unsupported version 2");
 }
 
 #[test]

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use corelog_wire::ids::TopicId;
 
 use super::{Commits, LogCounts, PartitionCounts, Requests};
+use crate::partition::replica;
 use crate::shard::Shard;
 use crate::storage::compaction::CleanerStats;
 
@@ -236,7 +237,7 @@ impl Shard {
                     segments: partition.segments.len() as u64,
                     log_start_offset: partition.log_start,
                     log_end_offset: partition.log_end,
-                    high_watermark: partition.high_watermark,
+                    high_watermark: replica::high_watermark(partition),
                 });
             }
         }

@@ -33,7 +33,7 @@ impl Run<'_> {
             self.report.warn(format!("bumping leader epochs lost from the metadata log: {lost}"));
             let records = vec![MetadataRecord::RaiseLeaderEpochs { broker_id: node }; lost as usize];
             metadata.propose(&records).map_err(|e| refuse(format!("cannot bump leader epochs: {e}")))?;
-            self.drive_metadata(metadata, logs[0].1.ids_mut())?;
+            self.drive_metadata(metadata)?;
             adopt(metadata.image(), logs);
         }
         match lost_epochs(logs) {

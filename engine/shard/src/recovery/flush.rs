@@ -1,8 +1,7 @@
-//! Takes a whole partition to its segments while nobody writes to it: for a start that lays the shards out anew.
+//! Synchronous write-back of a whole partition, used when the shard count changes.
 //!
-//! Invariant: until a checkpoint says so, nothing of it counts. A start that is cut off after this finds the partition as it
-//! was and writes the same bytes to the same places. Nothing is synced here: one sync of the file system does for all
-//! partitions, before the checkpoint.
+//! Nothing takes effect before the next checkpoint: after a crash, recovery writes the same bytes again. The caller
+//! syncs the file system once for all partitions.
 
 use crate::ids::Ids;
 use crate::io::{Disk, IoError, Step};
@@ -17,11 +16,11 @@ use crate::storage::writeback::steps::{
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-/// Writes back all that only the journal holds; it must be durable there. A segment whose end does not fill a block is
-/// sealed; one that lies below the log start goes, of which there may be nothing left.
+/// Writes all unflushed batches, which must be durable in the journal. Seals a segment that ends in a partial block,
+/// and deletes segments below the log start offset.
 ///
 /// # Errors
-/// What the disk said. The partition is of no use then.
+/// An I/O error, after which the partition must be discarded.
 pub(crate) fn flush(disk: &mut dyn Disk, p: &mut Partition, block: usize, ids: &mut Ids) -> Result<(), IoError> {
     let block = block as u64;
     let gone = p.advance_log_start(p.log_start, 0, &mut ChunkPool::default());
@@ -45,7 +44,7 @@ pub(crate) fn flush(disk: &mut dyn Disk, p: &mut Partition, block: usize, ids: &
     Ok(())
 }
 
-/// The index files of a segment, as far as they can be read: they are derivable.
+/// Reads a segment's index files, treating unreadable ones as empty.
 fn read_index(disk: &mut dyn Disk, p: &Partition, base_offset: i64, ids: &mut Ids) -> Vec<Bytes> {
     let current = &p.segments[p.segment_of(base_offset)];
     let steps = index_files::reads(&paths::folder(&p.topic, p.index), current, ids);
@@ -53,7 +52,7 @@ fn read_index(disk: &mut dyn Disk, p: &Partition, base_offset: i64, ids: &mut Id
     let opened: Vec<_> = opened.collect();
     run_chain(disk, steps).unwrap_or_else(|_| {
         for file in opened {
-            // There is nothing to be done about an error of close, and nothing was written.
+            // The files were only read, so errors from closing them are harmless.
             let _ = disk.run(Step::Close { file });
         }
         Vec::new()
@@ -84,8 +83,7 @@ mod tests {
         p.append(&new, place, &[&vec![7; size as usize]], 0, &mut ChunkPool::default());
     }
 
-    /// A partition whose segment at `base` is flushed up to `position`, in the middle of a batch that begins at
-    /// `offset_position`.
+    /// Builds a partition flushed up to `position`, inside a batch that starts at `offset_position`.
     fn flushed_within_a_batch(offset: i64, offset_position: u64, position: u64) -> Partition {
         let topic = String::from("t");
         let mut p = Partition::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default());
@@ -97,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_lost_batch_is_cut_off() {
+    fn truncates_remainder_of_lost_batch() {
         let mut p = flushed_within_a_batch(3, 3_000, 8_192);
         p.cut_lost();
         append(&mut p, 100);

@@ -22,7 +22,6 @@ impl Run<'_> {
         metadata: &mut Metadata,
         config: &BrokerConfig,
         superblock: &Superblock,
-        ids: &mut Ids,
     ) -> Result<(), StartError> {
         let contents = superblock.contents();
         let (host, port) = self.options.advertised.clone();
@@ -33,13 +32,15 @@ impl Run<'_> {
             port,
             directory_id: DirectoryId(contents.directory_id),
         };
-        self.drive_metadata(metadata, ids)?;
+        self.drive_metadata(metadata)?;
         metadata
             .propose(&controller::start_broker(&broker, self.report.was_clean))
             .map_err(|e| refuse(format!("cannot register the broker: {e}")))?;
-        self.drive_metadata(metadata, ids)?;
+        self.drive_metadata(metadata)?;
         // On a full disk, snapshots must still succeed, or the log fills up and topics cannot be deleted.
-        metadata::SNAPSHOT.keep_space(self.disk, metadata::FOLDER, metadata::SNAPSHOT_BYTES_KEPT, ids).map_err(refuse)
+        metadata::SNAPSHOT
+            .keep_space(self.disk, metadata::FOLDER, metadata::SNAPSHOT_BYTES_KEPT, &mut self.ids)
+            .map_err(refuse)
     }
 
     /// Recovers the metadata log without appending. Also returns the image with all entries applied.
@@ -83,10 +84,10 @@ impl Run<'_> {
     }
 
     /// Runs the metadata log's I/O synchronously until it is idle.
-    pub(super) fn drive_metadata(&mut self, metadata: &mut Metadata, ids: &mut Ids) -> Result<(), StartError> {
+    pub(super) fn drive_metadata(&mut self, metadata: &mut Metadata) -> Result<(), StartError> {
         loop {
             let mut actions = Vec::new();
-            metadata.turn(self.options.now, ids, &mut actions);
+            metadata.turn(self.options.now, &mut actions);
             let completions = self.run_io(actions);
             if completions.is_empty() && metadata.is_caught_up() && metadata.is_quiet() {
                 return Ok(());
@@ -94,9 +95,9 @@ impl Run<'_> {
             assert!(!completions.is_empty(), "a single-node metadata log only waits for its own I/O");
             for (op, result) in completions {
                 let mut more = Vec::new();
-                metadata.completed(op, &result, ids, &mut more).map_err(refuse)?;
+                metadata.completed(op, &result, &mut more).map_err(refuse)?;
                 for (op, result) in self.run_io(more) {
-                    metadata.completed(op, &result, ids, &mut Vec::new()).map_err(refuse)?;
+                    metadata.completed(op, &result, &mut Vec::new()).map_err(refuse)?;
                 }
             }
         }

@@ -32,9 +32,9 @@ use crate::storage::log::producer_snapshot;
 use crate::storage::paths;
 use crate::storage::paths::TOPICS;
 use crate::storage::superblock::{NewDirectory, Superblock};
-use crate::storage::{LogLimits, Logs, producer_snapshot, segment};
-use crate::types::{METADATA_SHARD, Now, SHARDS_MAX, ShardId, ShardTopology};
 use crate::storage::writeback::WriteBack;
+use crate::storage::{LogLimits, Logs};
+use crate::types::{METADATA_SHARD, Now, SHARDS_MAX, ShardId, ShardTopology};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -217,7 +217,7 @@ pub fn recover(
     }
     // Must precede metadata writes, which would hide that topics were lost rather than deleted.
     unclaimed.settle(&mut run)?;
-    run.register(&mut metadata, &config, &superblock, logs[0].1.ids_mut())?;
+    run.register(&mut metadata, &config, &superblock)?;
     adopt(metadata.image(), &mut logs);
     run.raise_epochs(&mut metadata, &mut logs, node)?;
     let journal_files = logs.iter().map(|(_, logs)| logs.journal_files()).min().unwrap_or(0);
@@ -320,8 +320,7 @@ impl Run<'_> {
         journal.saved(shard.generation);
         let seed = self.options.seed ^ u64::from(shard.seat.me.0).wrapping_mul(SEED_STEP);
         let limits = log_limits(config, seed);
-        let write_back =
-            WriteBack::new(shard.folder, contents.incarnation, shard.generation, shard.first_ordinal, &limits);
+        let write_back = WriteBack::new(shard.folder, contents.incarnation, shard.generation, &limits);
         let mut logs = Logs::new(contents.block as usize, ids, journal, limits, write_back);
         logs.set_metadata_offset(image.offset().0);
         let mut actions = Vec::new();

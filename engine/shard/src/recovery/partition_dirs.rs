@@ -13,7 +13,6 @@ use crate::storage::log::partition_log::Partition;
 use crate::storage::log::tail::ChunkPool;
 use crate::storage::paths;
 use crate::storage::paths::{DOOMED, TOPICS};
-use crate::storage::writeback::doomed_folder;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
@@ -75,7 +74,7 @@ impl Unclaimed {
             return Ok(false);
         }
         if folder_topic(run.disk, &path, &mut run.ids)? != Some(p.topic_id) {
-            self.put_away(run, path, doomed_folder(p))?;
+            self.put_away(run, path, p.deleted_dir())?;
         } else if p.log_end == 0 && has_records(run.disk, &path)? {
             // An accepted loss took the record of how much of these segments is valid.
             self.keep(run, path)?;

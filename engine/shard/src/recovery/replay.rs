@@ -132,7 +132,7 @@ impl Replay {
             });
         }
         partition.cut_lost();
-        partition.high_watermark = partition.log_end;
+        partition.durable_end = partition.log_end;
         partition.log_start = log_start.min(partition.log_end);
         partition.epochs.drop_before(partition.log_start);
         Ok(())

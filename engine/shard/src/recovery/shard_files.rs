@@ -36,8 +36,6 @@ pub(super) struct RecoveredShard {
     pub(super) journal: Recovered,
     /// The newest checkpoint's generation, 0 without one.
     pub(super) generation: u64,
-    /// First journal file that the checkpoint needs.
-    pub(super) first_ordinal: u64,
     pub(super) replay: Replay,
 }
 
@@ -127,14 +125,7 @@ impl ShardFiles {
         check_metadata_offset(&self.folder, applied, image, run)?;
         judge_damage(&journal.damage, &replay, &saved, image, run)?;
         run.report.entries += replay.entries;
-        Ok(RecoveredShard {
-            seat: self.seat,
-            folder: self.folder,
-            journal,
-            generation: saved.generation,
-            first_ordinal: saved.first_ordinal,
-            replay,
-        })
+        Ok(RecoveredShard { seat: self.seat, folder: self.folder, journal, generation: saved.generation, replay })
     }
 }
 

@@ -1,29 +1,27 @@
-//! The shard's checkpoint: for every partition, what recovery must know that the journal no longer tells.
+//! The shard checkpoint: per-partition state at the flushed offset, from which recovery replays the journal.
 //!
-//! Fault model: that of `copies`, which owns the file around it. When the newer copy is torn, the older one counts, and
-//! what that one needs is still in the journal: nothing is released before the newer one is durable. When it rots later,
-//! the commits tell that there was one. Format: the crate's README.
+//! It is stored as an A/B file. If the newer slot is torn, recovery uses the older one, which is safe because journal
+//! files are released only after the newer slot is durable. Journal commits record the checkpoint generation, so later
+//! corruption of the newer slot is detected. The crate's README specifies the format.
 
 use crate::storage::Flushed;
 use crate::storage::ab_file::{Copy, Kind};
-use crate::storage::checkpoint_v1;
-use crate::storage::compaction::Cleaning;
 use crate::storage::journal::format::COUNT_MAX;
+use crate::storage::log::compaction_state::Cleaning;
 use crate::storage::log::index::SegmentIndex;
 use crate::storage::log::leader_epochs::EpochStart;
 use crate::storage::log::partition_log::Partition;
 use crate::storage::log::producer_state::{AppendedBatch, Producer, ProducerState};
 use crate::storage::log::segment::{OFFSET_MAX, SEGMENT_BYTES_MAX, Segment, can_span};
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
-/// The file's magic and format version. Version 1 knows nothing of cleaning.
-pub const KIND: Kind = Kind { magic: *b"CLCP", version: 2, oldest: 1, name: "checkpoint" };
+/// Magic number and format version of the checkpoint file.
+pub const KIND: Kind = Kind { magic: *b"CLCP", version: 2, oldest: 2, name: "checkpoint" };
 
-/// What a checkpoint says.
+/// The contents of a checkpoint file.
 #[derive(Clone, Debug, Default, PartialEq, Archive, Serialize, Deserialize)]
 pub struct Checkpoint {
     /// The offset of the metadata log that the shard had applied.
@@ -32,7 +30,7 @@ pub struct Checkpoint {
     pub partitions: Vec<PartitionCheckpoint>,
 }
 
-/// One partition at its flushed offset.
+/// The state of one partition at its flushed offset.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
 pub struct PartitionCheckpoint {
     /// Topic id.
@@ -43,72 +41,72 @@ pub struct PartitionCheckpoint {
     pub index: i32,
     /// First offset of the log.
     pub log_start: i64,
-    /// Whether its folder exists.
+    /// Whether the partition directory exists.
     pub has_folder: bool,
     /// Base offset of the segment that was being written back.
     pub flushed_segment: i64,
-    /// Flushed position in it.
+    /// Durable length of that segment, in bytes.
     pub flushed_position: u64,
-    /// Flushed offset.
+    /// First offset that recovery must replay from the journal.
     pub flushed_offset: i64,
-    /// Where the batch at the flushed offset begins.
+    /// Byte position of the batch at the flushed offset.
     pub flushed_offset_position: u64,
-    /// Largest timestamp of its first batch, or -1.
+    /// Largest timestamp of the segment's first batch, or -1.
     pub first_timestamp_ms: i64,
     /// Largest timestamp below the flushed offset, or -1.
     pub max_timestamp_ms: i64,
-    /// Which record has it, or -1.
+    /// Offset of the record with that timestamp, or -1.
     pub offset_of_max_timestamp: i64,
     /// Wall clock at the creation of the segment.
     pub created_ms: i64,
-    /// The segments before it.
+    /// The sealed segments, oldest first.
     pub sealed: Vec<SealedSegment>,
     /// Leader epochs that began before the flushed offset: epoch and start offset.
     pub epochs: Vec<(i32, i64)>,
     /// Producers at the flushed offset.
     pub producers: Vec<ProducerCheckpoint>,
-    /// The number of the last replacement of segments, 0 for none.
+    /// Number of the last segment replacement, or 0.
     pub cleanings: u64,
-    /// Up to where it was cleaned: records from here on have not been compared with those before.
+    /// First offset that has not been compacted.
     pub first_dirty: i64,
 }
 
 /// A segment that is complete on disk.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
 pub struct SealedSegment {
-    /// Its base offset.
+    /// Base offset.
     pub base_offset: i64,
-    /// Offset behind its last record.
+    /// End offset (exclusive).
     pub next_offset: i64,
-    /// Its length in bytes.
+    /// Length in bytes.
     pub len: u64,
     /// Largest timestamp, or -1.
     pub max_timestamp_ms: i64,
-    /// Which record has it, or -1.
+    /// Offset of the record with that timestamp, or -1.
     pub offset_of_max_timestamp: i64,
-    /// Wall clock at its creation.
+    /// Wall-clock creation time.
     pub created_ms: i64,
     /// Largest timestamp of its first batch, or -1.
     pub first_timestamp_ms: i64,
-    /// The number of the cleaning that made it, 0 when it is as it was appended.
+    /// Number of the compaction that wrote it, or 0 if it was never compacted.
     pub cleaned: u64,
 }
 
 /// An idempotent producer.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
 pub struct ProducerCheckpoint {
-    /// Its id.
+    /// Producer id.
     pub id: i64,
-    /// Its epoch.
+    /// Producer epoch.
     pub epoch: i16,
-    /// When it wrote last.
+    /// Largest timestamp of the last batch.
     pub last_timestamp_ms: i64,
     /// Base sequence, last sequence, base offset, last offset, timestamp of its last batches, oldest first.
     pub batches: Vec<(i32, i32, i64, i64, i64)>,
 }
 
 impl PartitionCheckpoint {
-    /// What a checkpoint keeps of a partition; `None` when it has nothing that an empty one has not.
+    /// Captures a partition's state. Returns `None` if it equals that of a new partition.
     pub fn of(partition: &Partition) -> Option<Self> {
         let flushed = partition.flushed;
         let segments = &partition.segments;
@@ -141,43 +139,43 @@ impl PartitionCheckpoint {
         })
     }
 
-    /// Checks that a partition can have been like that: whoever goes on from here relies on it.
+    /// Validates the invariants that [`Self::restore`] relies on.
     fn check(&self) -> Result<(), &'static str> {
         let is_offset = |offset: i64| (0..=OFFSET_MAX).contains(&offset);
         if !is_offset(self.log_start) || !is_offset(self.first_dirty) || self.cleanings > COUNT_MAX {
-            return Err("a number in it is out of range");
+            return Err("an offset or counter is out of range");
         }
         if !can_span(self.flushed_segment, self.flushed_offset)
             || self.flushed_offset_position > self.flushed_position
             || self.flushed_position > SEGMENT_BYTES_MAX
         {
-            return Err("its flushed offset is not in its segment");
+            return Err("the flushed offset is outside its segment");
         }
         let mut end = 0;
         for segment in &self.sealed {
             if segment.base_offset < end || !segment.is_possible() {
-                return Err("its segments do not follow each other");
+                return Err("segments overlap or are out of order");
             }
             end = segment.next_offset;
         }
         if end > self.flushed_segment {
-            return Err("its segments do not follow each other");
+            return Err("sealed segments overlap the flushed segment");
         }
         let mut before = (-1, -1);
         for &(epoch, start_offset) in &self.epochs {
             if epoch <= before.0 || start_offset <= before.1 || start_offset > self.flushed_offset {
-                return Err("its leader epochs do not follow each other");
+                return Err("leader epochs are out of order");
             }
             before = (epoch, start_offset);
         }
         let mut batches = self.producers.iter().flat_map(|producer| &producer.batches);
         if batches.any(|&(_, _, base_offset, last_offset, _)| !can_span(base_offset, last_offset)) {
-            return Err("a batch of a producer ends before it begins");
+            return Err("a producer batch has an invalid offset range");
         }
         Ok(())
     }
 
-    /// The flushed state it stands for.
+    /// Returns the flush point.
     pub fn flushed(&self) -> Flushed {
         Flushed {
             segment: self.flushed_segment,
@@ -190,14 +188,14 @@ impl PartitionCheckpoint {
         }
     }
 
-    /// Puts a new partition into the state that this describes.
+    /// Restores this state into a newly created partition.
     pub fn restore(&self, partition: &mut Partition) {
         let flushed = self.flushed();
         partition.log_start = self.log_start;
         partition.has_folder = self.has_folder;
         partition.flushed = flushed;
         partition.log_end = flushed.offset;
-        partition.high_watermark = flushed.offset;
+        partition.durable_end = flushed.offset;
         partition.segments = self.sealed.iter().map(SealedSegment::restore).collect();
         let index_loaded = flushed.position == 0;
         let index = if flushed.offset_position == 0 { SegmentIndex::default() } else { SegmentIndex::resume() };
@@ -223,7 +221,7 @@ impl PartitionCheckpoint {
 }
 
 impl SealedSegment {
-    /// Whether there can be such a segment.
+    /// Returns whether the offset range and length are within a segment's limits.
     pub(super) fn is_possible(&self) -> bool {
         can_span(self.base_offset, self.next_offset) && self.len <= SEGMENT_BYTES_MAX
     }
@@ -281,31 +279,36 @@ impl ProducerCheckpoint {
 }
 
 impl Checkpoint {
-    /// The content of the file.
+    /// Serializes the checkpoint.
     pub fn to_bytes(&self) -> Bytes {
         let body = rkyv::to_bytes::<rancor::Error>(self).expect("a checkpoint serialises into memory");
         Bytes::from_owner(body)
     }
 
-    /// Reads the content of a file.
+    /// Decodes and validates the contents of an A/B file slot.
     ///
     /// # Errors
-    /// In words, when the bytes are no valid archive of their version, or contradict themselves.
-    pub fn from_copy(copy: &Copy) -> Result<Self, String> {
+    /// The archive is malformed or inconsistent.
+    pub fn from_copy(copy: &Copy) -> Result<Self, CheckpointError> {
         let mut body = rkyv::util::AlignedVec::<16>::with_capacity(copy.content.len());
         body.extend_from_slice(&copy.content);
-        let read = match copy.version {
-            1 => rkyv::from_bytes::<checkpoint_v1::Checkpoint, rancor::Error>(&body).map(Self::from),
-            _ => rkyv::from_bytes::<Self, rancor::Error>(&body),
-        };
-        let checkpoint = read.map_err(|e| format!("the checkpoint is no archive: {e}"))?;
-        for partition in &checkpoint.partitions {
-            partition.check().map_err(|what| {
-                format!("the checkpoint contradicts itself about {}-{}: {what}", partition.topic, partition.index)
-            })?;
+        let checkpoint = rkyv::from_bytes::<Self, rancor::Error>(&body).map_err(|_| CheckpointError::Malformed)?;
+        for p in &checkpoint.partitions {
+            p.check().map_err(|reason| CheckpointError::Inconsistent(p.topic.clone(), p.index, reason))?;
         }
         Ok(checkpoint)
     }
+}
+
+/// An invalid checkpoint.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CheckpointError {
+    /// The bytes fail archive validation.
+    #[error("malformed checkpoint archive")]
+    Malformed,
+    /// The state of a partition (topic, index) violates an invariant.
+    #[error("inconsistent checkpoint for {0}-{1}: {2}")]
+    Inconsistent(String, i32, &'static str),
 }
 
 #[cfg(test)]
@@ -357,18 +360,16 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_round_trips_and_rubbish_is_refused() {
+    fn round_trips_and_rejects_garbage() {
         let checkpoint = sample();
         let bytes = checkpoint.to_bytes();
         assert_eq!(Checkpoint::from_copy(&copy(2, &bytes)), Ok(checkpoint));
-        for version in [1, 2] {
-            assert!(Checkpoint::from_copy(&copy(version, &bytes[..bytes.len() / 2])).is_err());
-            assert!(Checkpoint::from_copy(&copy(version, &[0xff; 200])).is_err());
-        }
+        assert!(Checkpoint::from_copy(&copy(2, &bytes[..bytes.len() / 2])).is_err());
+        assert!(Checkpoint::from_copy(&copy(2, &[0xff; 200])).is_err());
     }
 
     #[test]
-    fn a_checkpoint_that_contradicts_itself_is_refused() {
+    fn rejects_inconsistent_state() {
         let changes: [fn(&mut PartitionCheckpoint); 9] = [
             |p| p.log_start = -1,
             |p| p.flushed_offset = 99,
@@ -384,22 +385,15 @@ mod tests {
             let mut checkpoint = sample();
             change(&mut checkpoint.partitions[0]);
             let read = Checkpoint::from_copy(&copy(2, &checkpoint.to_bytes()));
-            assert!(read.is_err_and(|what| what.contains("contradicts itself about orders-3")), "change {number}");
+            assert!(
+                matches!(read, Err(CheckpointError::Inconsistent(topic, 3, _)) if topic == "orders"),
+                "change {number}"
+            );
         }
     }
 
     #[test]
-    fn what_an_older_program_wrote_is_read_as_never_cleaned() {
-        let mut wanted = sample();
-        let bytes = checkpoint_v1::tests::archive(&wanted);
-        let partition = &mut wanted.partitions[0];
-        (partition.cleanings, partition.first_dirty) = (0, 0);
-        (partition.sealed[0].cleaned, partition.sealed[0].first_timestamp_ms) = (0, 1);
-        assert_eq!(Checkpoint::from_copy(&copy(1, &bytes)), Ok(wanted));
-    }
-
-    #[test]
-    fn a_partition_comes_back_as_it_was() {
+    fn restore_inverts_capture() {
         let checkpoint = sample();
         let saved = &checkpoint.partitions[0];
         let config = crate::config::TopicConfig::default();

@@ -1,17 +1,15 @@
-//! Compaction: of every key in a compacted topic the newest record stays (`cleanup.policy=compact`).
+//! Log compaction (`cleanup.policy=compact`), following the rules of Kafka's `LogCleaner`.
 //!
-//! One partition at a time, the dirtiest first, in the background. A cleaning notes the newest offset of each key in the
-//! dirty part of the log ([`keys`]), then copies the log from its beginning, segment by segment, without what is superseded
-//! ([`filter`]), and puts each cleaned segment in the place of those that it was made of ([`replacement`]). The rules are
-//! Kafka's (`LogCleaner`, `LogCleanerManager`); which segments it may touch is in [`choice`].
+//! One partition is compacted at a time, the dirtiest first ([`selection`]). A job maps each key in the dirty range to
+//! its latest offset ([`offset_map`]), copies the log without superseded records ([`filter`]), and swaps each new
+//! segment for its sources ([`replacement`]).
 //!
-//! Invariants: only segments are read and replaced that are sealed in both copies of the checkpoint and wholly visible;
-//! offsets never change, and every offset stays within the span of a segment; memory is bounded by that for the keys, one
-//! chunk, one batch and what is to be written; a turn handles [`WORK_BYTES_PER_TURN`] or one batch; files are written while
-//! nobody else works on the folder; what the journal announced is brought to its end, everything else may be given up at
-//! any time and leaves the log as it was.
-//!
-//! Fault model: what cannot be read, or not written, ends the cleaning and nothing else; see [`replacement`] for the rest.
+//! Invariants:
+//! - Source segments are below the caller's bound and sealed in both checkpoint slots.
+//! - Offsets never change, and every offset stays within the range of some segment.
+//! - A poll processes [`WORK_BYTES_PER_TURN`] or one batch. Memory use is the offset map plus I/O buffers.
+//! - Files are written only while the job holds the partition's job slot.
+//! - A journaled replacement is always completed. Before that, an I/O error or abort leaves the log unchanged.
 
 mod filter;
 mod job;
@@ -20,18 +18,24 @@ mod output;
 pub(crate) mod replacement;
 mod selection;
 mod source;
-mod swap;
 mod throttle;
 mod transactions;
 
-pub use crate::storage::log::compaction_state::Cleaning;
 pub use replacement::Replacement;
 
 use crate::config::{CleanerConfig, Ratio};
-use crate::io::{Action, LogLevel, OpId};
+use crate::io::{IoResult, LogLevel};
+use crate::storage::disk_space::DiskSpace;
+use crate::storage::job_slots::JobSlots;
+use crate::storage::journal::Journal;
+use crate::storage::partitions::Partitions;
+use crate::storage::read::Reads;
+use crate::storage::removal::Removals;
+use crate::storage::submit::Io;
+use crate::storage::tail_cache::TailCache;
+use crate::storage::writeback::WriteBack;
+use crate::storage::{Bound, PartitionId, Progress, StorageError};
 use crate::types::Now;
-use crate::storage::PartitionId;
-use crate::storage::store::Logs;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -42,64 +46,83 @@ use source::Source;
 use throttle::Throttle;
 use transactions::Transactions;
 
-/// Bytes of records, unfolded, that a turn looks at; a single batch may be longer.
+/// Decompressed bytes processed per poll. A single batch may exceed this.
 const WORK_BYTES_PER_TURN: usize = 64 << 10;
-/// What is read or written at a time.
+/// Bounds on the size of one read or write.
 const CHUNK_BYTES_MIN: u64 = 4 << 10;
 const CHUNK_BYTES_MAX: u64 = 512 << 10;
-/// Partitions that a turn looks at in search of a dirty one.
+/// Partitions scanned per poll.
 const PARTITIONS_PER_TURN: usize = 1_000;
-/// When something is not possible just now, it is tried again after so long.
+/// Delay before a blocked step is retried.
 const RETRY_US: u64 = 100_000;
-/// Dirty segments of which no checkpoint knows are brought into both copies of it, once in `log.cleaner.backoff.ms`, with
-/// so much time for each.
+/// Checkpoints requested per `log.cleaner.backoff.ms` to get dirty segments into both slots, and the wait after each.
 const CHECKPOINTS_MAX: u32 = 2;
 const CHECKPOINT_US: u64 = 1_000_000;
 
-/// A cleaning begins where there is space for one part in so many of what it may write: mostly little stays.
+/// A job starts if its worst-case output divided by this fits on disk. The actual output is usually small.
 const WORTH_A_TRY: u64 = 8;
 
-/// What the cleaner of a shard has done, and found when it last looked.
+/// Compaction counters, and the results of the last scan.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct CleanerStats {
-    /// Cleanings that came to their end.
+    /// Completed compactions.
     pub cleanings: u64,
-    /// Bytes read of segments, those for the keys among them.
+    /// Segment bytes read, including those read to build the offset map.
     pub bytes_read: u64,
     /// Bytes written to cleaned segments.
     pub bytes_written: u64,
-    /// Partitions that were to be cleaned.
+    /// Partitions due for compaction.
     pub cleanable_partitions: u64,
-    /// Partitions that cannot be cleaned, because of damage say.
+    /// Partitions excluded after an error such as corruption.
     pub uncleanable_partitions: u64,
-    /// The share of the dirtiest partition that was dirty, from 0 to 1.
+    /// Highest dirty ratio of any partition, from 0 to 1.
     pub max_dirty_ratio: f64,
-    /// When a cleaning last came to its end, in milliseconds since 1970; 0 for never.
+    /// Unix time of the last completed compaction in milliseconds, or 0.
     pub last_cleaned_ms: i64,
 }
 
-/// See the module's description.
+/// Selects partitions for compaction and runs one job at a time.
 #[derive(Debug)]
 pub(super) struct Cleaner {
-    config: CleanerConfig,
-    /// The memory that there is for keys.
+    /// Memory limit of the offset map.
     keys_bytes_max: u64,
     secret: (u64, u64),
-    /// When it looks for something to clean.
+    /// Time of the next scan.
     due_us: u64,
     look: Option<Look>,
     job: Option<Box<Job>>,
-    throttle: Throttle,
-    /// No names are given before.
-    retry_us: u64,
-    /// Another turn is wanted, at this time.
-    again_us: Option<u64>,
+    pacer: Pacer,
     checkpoints_left: u32,
     checkpoints_reset_us: u64,
+}
+
+/// Settings, rate limit, timers and counters, which outlive individual jobs.
+#[derive(Debug)]
+struct Pacer {
+    config: CleanerConfig,
+    throttle: Throttle,
+    /// Earliest retry of a failed swap.
+    retry_us: u64,
+    /// Time of the next poll, if no completion will trigger one.
+    again_us: Option<u64>,
     stats: CleanerStats,
 }
 
-/// A search for the dirtiest partition.
+/// The parts of the store that compaction borrows.
+pub(super) struct CompactionContext<'a> {
+    pub(super) io: Io<'a>,
+    pub(super) partitions: &'a mut Partitions,
+    pub(super) journal: &'a mut Journal,
+    pub(super) tails: &'a mut TailCache,
+    pub(super) disk: &'a mut DiskSpace,
+    pub(super) slots: &'a mut JobSlots,
+    pub(super) removals: &'a mut Removals,
+    pub(super) reads: &'a mut Reads,
+    pub(super) write_back: &'a mut WriteBack,
+    pub(super) progress: &'a mut Progress,
+}
+
+/// An incremental scan for the dirtiest partition.
 #[derive(Debug, Default)]
 struct Look {
     next: usize,
@@ -107,50 +130,11 @@ struct Look {
     dirtiest: Ratio,
     cleanable: u64,
     uncleanable: u64,
-    /// Something is dirty that no checkpoint knows as sealed.
+    /// Some dirty segment is not yet sealed in both checkpoint slots.
     is_unsettled: bool,
 }
-impl Cleaner {
-    /// Rests. The memory for keys is at most `keys_bytes_max`; `seed` is known to nobody outside.
-    pub(super) fn new(config: CleanerConfig, keys_bytes_max: u64, seed: u64) -> Self {
-        let secret = (seed.rotate_left(32) ^ 0x7365_676d_656e_7473, seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
-        Self {
-            config,
-            keys_bytes_max,
-            secret,
-            due_us: 0,
-            look: None,
-            job: None,
-            throttle: Throttle::default(),
-            retry_us: 0,
-            again_us: None,
-            checkpoints_left: CHECKPOINTS_MAX,
-            checkpoints_reset_us: 0,
-            stats: CleanerStats::default(),
-        }
-    }
 
-    pub(super) fn owns(&self, op: OpId) -> bool {
-        let reading = self.job.as_ref().and_then(|job| job.source.reading);
-        reading.is_some_and(|(reading, _)| reading == op)
-    }
-
-    pub(super) fn next_deadline_us(&self) -> Option<u64> {
-        let due = (self.config.is_enabled && self.job.is_none()).then_some(self.due_us);
-        [self.again_us, due].into_iter().flatten().min()
-    }
-
-    /// Whether a cleaning is under way.
-    pub(super) fn is_at_work(&self) -> bool {
-        self.job.is_some()
-    }
-
-    /// Whether segments are being replaced: no checkpoint may be made meanwhile.
-    pub(super) fn is_replacing(&self) -> bool {
-        let stage = self.job.as_ref().map(|job| &job.stage);
-        matches!(stage, Some(Stage::Announced { .. } | Stage::Switching { .. }))
-    }
-
+impl Pacer {
     fn chunk_bytes(&self) -> u64 {
         (self.config.buffer_bytes / 2).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX)
     }
@@ -164,47 +148,90 @@ impl Cleaner {
     }
 }
 
-impl Logs {
-    /// How compacted topics are cleaned from now on.
-    pub fn set_cleaner(&mut self, config: CleanerConfig) {
-        if config.bytes_per_second != self.cleaner.config.bytes_per_second {
-            // What was read at the old rate is not paid for at it.
-            self.cleaner.throttle = Throttle::default();
+impl Cleaner {
+    /// Creates an idle compactor. `seed` keys the offset map's hash and must be secret.
+    pub(super) fn new(config: CleanerConfig, keys_bytes_max: u64, seed: u64) -> Self {
+        let (throttle, stats) = Default::default();
+        Self {
+            keys_bytes_max,
+            secret: (seed.rotate_left(32) ^ 0x7365_676d_656e_7473, seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
+            due_us: 0,
+            look: None,
+            job: None,
+            pacer: Pacer { config, throttle, retry_us: 0, again_us: None, stats },
+            checkpoints_left: CHECKPOINTS_MAX,
+            checkpoints_reset_us: 0,
         }
-        self.cleaner.config = config;
     }
 
-    /// What the cleaner has done so far.
-    pub fn cleaner_stats(&self) -> CleanerStats {
-        self.cleaner.stats
+    pub(super) fn reconfigure(&mut self, config: CleanerConfig) {
+        if config.bytes_per_second != self.pacer.config.bytes_per_second {
+            // Discard the delay accumulated at the old rate.
+            self.pacer.throttle = Throttle::default();
+        }
+        self.pacer.config = config;
     }
 
-    /// Goes on with cleaning. Part of every end of turn.
-    pub(super) fn clean_turn(&mut self, now: Now, actions: &mut Vec<Action>) {
-        self.cleaner.again_us = None;
-        if let Some(job) = self.cleaner.job.take() {
-            return self.go_on_cleaning(now, job, actions);
+    pub(super) fn stats(&self) -> CleanerStats {
+        self.pacer.stats
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.job.is_none()
+    }
+
+    /// Returns whether a journaled replacement is incomplete, which blocks checkpoints.
+    pub(super) fn is_replacing(&self) -> bool {
+        matches!(self.job.as_ref().map(|job| &job.stage), Some(Stage::Announced { .. } | Stage::Switching { .. }))
+    }
+
+    pub(super) fn next_deadline_us(&self) -> Option<u64> {
+        let due = (self.pacer.config.is_enabled && self.job.is_none()).then_some(self.due_us);
+        [self.pacer.again_us, due].into_iter().flatten().min()
+    }
+
+    /// Handles the completion of the job's one operation in flight.
+    pub(super) fn handle_completion(
+        &mut self,
+        now: Now,
+        result: IoResult,
+        cx: &mut CompactionContext<'_>,
+    ) -> Result<(), StorageError> {
+        let mut job = self.job.take().expect("a job outlives its I/O");
+        match job.handle_completion(now, result, &mut self.pacer, cx)? {
+            Turn::On | Turn::Wait => self.job = Some(job),
+            end => self.end_cleaning(now, *job, end, cx),
         }
-        if !self.cleaner.config.is_enabled || self.is_stopping() {
-            self.cleaner.look = None;
-            if self.is_stopping() {
-                // Nothing will be cleaned any more: no turn is wanted for it.
-                self.cleaner.due_us = u64::MAX;
+        Ok(())
+    }
+
+    /// Advances the current job or scan. Only offsets below `bound` are compacted.
+    #[inline]
+    pub(super) fn poll(&mut self, now: Now, bound: Bound<'_>, cx: &mut CompactionContext<'_>) {
+        self.pacer.again_us = None;
+        if let Some(job) = self.job.take() {
+            return self.go_on_cleaning(now, job, cx);
+        }
+        if !self.pacer.config.is_enabled || cx.slots.is_stopping {
+            self.look = None;
+            if cx.slots.is_stopping {
+                // Cancel the scan timer.
+                self.due_us = u64::MAX;
             }
             return;
         }
-        if self.cleaner.look.is_none() && now.monotonic_us >= self.cleaner.due_us {
-            self.cleaner.look = Some(Look::default());
+        if self.look.is_none() && now.monotonic_us >= self.due_us {
+            self.look = Some(Look::default());
         }
-        if let Some(look) = self.cleaner.look.take() {
-            self.look_for_dirt(now, look, actions);
+        if let Some(look) = self.look.take() {
+            self.look_for_dirt(now, bound, look, cx);
         }
     }
 
-    fn look_for_dirt(&mut self, now: Now, mut look: Look, actions: &mut Vec<Action>) {
-        let room = if self.write_back.is_out_of_space() { 0 } else { self.disk_room };
-        let end = (look.next + PARTITIONS_PER_TURN).min(self.partitions.len());
-        for partition in self.partitions[look.next..end].iter().flatten() {
+    fn look_for_dirt(&mut self, now: Now, bound: Bound<'_>, mut look: Look, cx: &mut CompactionContext<'_>) {
+        let room = if cx.write_back.is_out_of_space() { 0 } else { cx.disk.available };
+        let (page, next) = cx.partitions.page(look.next, PARTITIONS_PER_TURN);
+        for partition in page {
             if !partition.config.cleanup_policy.compact {
                 continue;
             }
@@ -213,13 +240,13 @@ impl Logs {
                 continue;
             }
             let settled = Some(partition.cleaning.settled());
-            let Some(all) = selection::dirt(partition, None, now.wall_ms) else { continue };
+            let Some(all) = selection::dirt(partition, bound(partition), None, now.wall_ms) else { continue };
             look.dirtiest = look.dirtiest.max(all.ratio);
             if !all.is_due {
                 continue;
             }
             look.cleanable += 1;
-            let ready = selection::dirt(partition, settled, now.wall_ms);
+            let ready = selection::dirt(partition, bound(partition), settled, now.wall_ms);
             look.is_unsettled |= ready.is_none_or(|ready| ready.bound < all.bound);
             let parts = if partition.cleaning.lacked_room { 1 } else { WORTH_A_TRY };
             if let Some(ready) =
@@ -229,40 +256,39 @@ impl Logs {
                 look.best = Some((ready.ratio, partition.id));
             }
         }
-        look.next = end;
-        if end < self.partitions.len() {
-            self.cleaner.look = Some(look);
-            return self.cleaner.again(0);
+        if let Some(next) = next {
+            look.next = next;
+            self.look = Some(look);
+            return self.pacer.again(0);
         }
-        let cleaner = &mut self.cleaner;
-        cleaner.stats.cleanable_partitions = look.cleanable;
-        cleaner.stats.uncleanable_partitions = look.uncleanable;
-        cleaner.stats.max_dirty_ratio = look.dirtiest.share();
-        cleaner.due_us = now.monotonic_us.saturating_add(cleaner.backoff_us());
-        if now.monotonic_us >= cleaner.checkpoints_reset_us {
-            cleaner.checkpoints_left = CHECKPOINTS_MAX;
-            cleaner.checkpoints_reset_us = cleaner.due_us;
+        self.pacer.stats.cleanable_partitions = look.cleanable;
+        self.pacer.stats.uncleanable_partitions = look.uncleanable;
+        self.pacer.stats.max_dirty_ratio = look.dirtiest.share();
+        self.due_us = now.monotonic_us.saturating_add(self.pacer.backoff_us());
+        if now.monotonic_us >= self.checkpoints_reset_us {
+            self.checkpoints_left = CHECKPOINTS_MAX;
+            self.checkpoints_reset_us = self.due_us;
         }
-        if look.is_unsettled && cleaner.checkpoints_left > 0 {
-            cleaner.checkpoints_left -= 1;
-            cleaner.due_us = cleaner.due_us.min(now.monotonic_us + CHECKPOINT_US);
-            self.write_back.want_checkpoint();
-            // This turn's part of it is over.
-            self.cleaner.again(0);
+        if look.is_unsettled && self.checkpoints_left > 0 {
+            self.checkpoints_left -= 1;
+            self.due_us = self.due_us.min(now.monotonic_us + CHECKPOINT_US);
+            cx.write_back.want_checkpoint();
+            // Poll again so that the checkpoint starts promptly.
+            self.pacer.again(0);
         }
         if let Some((_, id)) = look.best {
-            self.begin_cleaning(now, id, actions);
+            self.begin_cleaning(now, bound, id, cx);
         }
     }
 
-    fn begin_cleaning(&mut self, now: Now, id: PartitionId, actions: &mut Vec<Action>) {
-        // The search may have taken several turns, and its topic may be gone.
-        let Some(p) = self.partitions[id.0 as usize].as_deref() else { return };
-        let Some(dirt) = selection::dirt(p, Some(p.cleaning.settled()), now.wall_ms) else { return };
-        let config = self.cleaner.config;
-        let bytes = config.keys_bytes.min(self.cleaner.keys_bytes_max);
+    fn begin_cleaning(&mut self, now: Now, bound: Bound<'_>, id: PartitionId, cx: &mut CompactionContext<'_>) {
+        // The topic may have been deleted during the scan.
+        let Some(p) = cx.partitions.get(id) else { return };
+        let Some(dirt) = selection::dirt(p, bound(p), Some(p.cleaning.settled()), now.wall_ms) else { return };
+        let config = self.pacer.config;
+        let bytes = config.keys_bytes.min(self.keys_bytes_max);
         let offsets = (dirt.bound - dirt.first_dirty).unsigned_abs();
-        let keys = Keys::new(offsets, bytes, config.load.parts(), dirt.first_dirty, self.cleaner.secret);
+        let keys = Keys::new(offsets, bytes, config.load.parts(), dirt.first_dirty, self.secret);
         let first = (p.segments.iter()).find(|s| s.next_offset > dirt.first_dirty).expect("something is dirty");
         let job = Job {
             id,
@@ -271,60 +297,61 @@ impl Logs {
             first_dirty: dirt.first_dirty,
             bound: dirt.bound,
             keys,
-            // There are no transactions yet that could be aborted.
+            // Transactions are not implemented, so none are aborted.
             transactions: Transactions::new(Vec::new()),
             source: Source::new(first.base_offset),
             groups: VecDeque::new(),
             stage: Stage::Mapping,
             bytes_read: 0,
             bytes_written: 0,
+            writing: None,
         };
-        self.go_on_cleaning(now, Box::new(job), actions);
+        self.go_on_cleaning(now, Box::new(job), cx);
     }
 
-    fn go_on_cleaning(&mut self, now: Now, mut job: Box<Job>, actions: &mut Vec<Action>) {
+    fn go_on_cleaning(&mut self, now: Now, mut job: Box<Job>, cx: &mut CompactionContext<'_>) {
         let mut budget = WORK_BYTES_PER_TURN as isize;
         let end = loop {
-            match self.clean_step(now, &mut job, &mut budget, actions) {
+            match job.step(now, &mut budget, &mut self.pacer, cx) {
                 Turn::On => {}
                 Turn::Wait => {
-                    self.cleaner.job = Some(job);
+                    self.job = Some(job);
                     return;
                 }
                 end => break end,
             }
         };
-        self.end_cleaning(now, *job, end, actions);
+        self.end_cleaning(now, *job, end, cx);
     }
 
-    fn end_cleaning(&mut self, now: Now, job: Job, end: Turn, actions: &mut Vec<Action>) {
-        let Some(p) = self.partitions[job.id.0 as usize].as_deref_mut() else { return };
+    fn end_cleaning(&mut self, now: Now, job: Job, end: Turn, cx: &mut CompactionContext<'_>) {
+        let Some(p) = cx.partitions.get_mut(job.id) else { return };
         if let Stage::Copying { output, .. } | Stage::Writing { output, .. } | Stage::Written(output) = &job.stage {
             let steps = replacement::removal_steps(p, output.segment.base_offset, output.number);
-            self.write_back.remove_files(job.id, steps, &mut self.ids, actions);
+            cx.removals.remove_files(job.id, steps, &mut cx.io);
         }
         match end {
             Turn::Complete => {
                 p.cleaning.lacked_room = false;
                 p.cleaning.first_dirty = p.cleaning.first_dirty.max(job.keys.latest() + 1);
-                let stats = &mut self.cleaner.stats;
+                let stats = &mut self.pacer.stats;
                 stats.cleanings += 1;
                 stats.last_cleaned_ms = now.wall_ms;
-                // As long as there is something to clean, there is no rest.
-                self.cleaner.due_us = now.monotonic_us;
+                // Skip the backoff: more partitions may be due.
+                self.due_us = now.monotonic_us;
                 let message = format!(
                     "cleaned {}-{} up to offset {}: {:?}, {} bytes read, {} written",
                     p.topic, p.index, p.cleaning.first_dirty, job.keys, job.bytes_read, job.bytes_written
                 );
-                Self::log(actions, LogLevel::Debug, message);
+                cx.io.log(LogLevel::Debug, message);
             }
             Turn::Impossible(what) => {
                 p.cleaning.is_uncleanable = true;
-                let message = format!("{}-{} cannot be cleaned before the next start: {what}", p.topic, p.index);
-                Self::log(actions, LogLevel::Error, message);
+                let message = format!("{}-{} is uncleanable until the next restart: {what}", p.topic, p.index);
+                cx.io.log(LogLevel::Error, message);
             }
-            // Whatever was in the way, it may still be there: nothing is read again and again for it.
-            _ => self.cleaner.due_us = now.monotonic_us.saturating_add(self.cleaner.backoff_us()),
+            // Back off, since the cause of the abort may persist.
+            _ => self.due_us = now.monotonic_us.saturating_add(self.pacer.backoff_us()),
         }
     }
 }
@@ -335,14 +362,14 @@ mod tests {
     use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
     #[test]
-    fn a_cleaning_that_found_no_space_waits_until_there_is_enough() {
+    fn retry_after_full_disk_waits_for_space() {
         let mut host = Host::with(|config| {
             config.set("corelog.segment.bytes.min", "4096").unwrap();
         });
         host.create_topic("t", 1, &[("cleanup.policy", "compact"), ("segment.bytes", "16384")]);
         for key in 1..30 {
             let mut builder = BatchBuilder::new();
-            // A little goes, most stays.
+            // Most of the data survives compaction.
             for (key, value) in [(0, &[0][..]), (key, &[0; 3_000])] {
                 builder.append(&NewRecord { timestamp: 1, key: Some(&[key]), value: Some(value), headers: &[] });
             }
@@ -354,7 +381,7 @@ mod tests {
                 host.advance_ms(16_000);
                 host.commit();
             }
-            let given_up = host.messages.iter().filter(|(_, text)| text.contains("is given up for now")).count();
+            let given_up = host.messages.iter().filter(|(_, text)| text.contains("postponed")).count();
             (given_up, host.logs().cleaner_stats().cleanings > 0)
         };
         assert_eq!(given_up_and_cleaned(16_000), (1, false));

@@ -1,125 +1,108 @@
-//! How much the disk still has for producers, and who is told when that is too little.
-//!
-//! Invariant: the operator hears of a full disk once, and again when the largest batch that was refused would fit.
-
-use alloc::collections::BTreeMap;
-use alloc::format;
-use alloc::string::{String, ToString};
-use alloc::vec::Vec;
-
-use corelog_wire::error_code::ErrorCode;
-use corelog_wire::ids::TopicId;
+//! Free disk space accounting, and rejection of appends when the disk is full.
 
 use crate::io::{Action, LogLevel};
-use crate::storage::PartitionId;
+use crate::storage::journal::Journal;
+use crate::storage::log::partition_log::Partition;
 use crate::storage::log::producer_state::ProducerBatch;
-use crate::storage::store::{AppendRefused, Logs, Volume};
+use crate::storage::{AppendError, Volume};
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use corelog_wire::ids::TopicId;
 
-/// What was refused since the disk is full.
+const REJECTED_PRODUCERS_MAX: usize = 1_024;
+
 #[derive(Debug, Default)]
-pub(super) struct FullDisk {
-    /// The largest batch; nothing was refused if that is 0.
-    refused_bytes: u64,
-    is_told: bool,
-    refused_first: RefusedFirst,
-}
-
-/// So many producers are remembered whose first batch was refused.
-const REFUSED_FIRST_MAX: usize = 1_024;
-
-/// By partition and producer, of which nothing is stored there: epoch and sequence of the first batch that was refused. What was
-/// sent behind it may be smaller, or come when there is space again, and a log takes any sequence as a producer's first: then
-/// librdkafka would count the refused one as written.
-type RefusedFirst = BTreeMap<(TopicId, i32, i64), (i16, i32)>;
-
-impl FullDisk {
-    /// Whether batches were refused, and would be again.
-    pub(super) fn is_full(&self) -> bool {
-        self.refused_bytes > 0
-    }
-
-    /// Refuses a batch of so many bytes.
-    pub(super) fn refuse(&mut self, bytes: usize) -> AppendRefused {
-        self.refused_bytes = self.refused_bytes.max(bytes as u64);
-        let message = "the data directory's file system is full".to_string();
-        AppendRefused { error: ErrorCode::KAFKA_STORAGE_ERROR, message }
-    }
-}
-
-impl Logs {
-    /// Whether a batch, which is new, may be stored.
+pub(super) struct DiskSpace {
+    /// Bytes that may still be written before the next measurement.
+    pub(super) available: u64,
+    pub(super) volume: Option<Volume>,
+    reserve_bytes: u64,
+    /// Size of the largest batch rejected since the disk became full, or 0.
+    rejected_bytes: u64,
+    is_reported: bool,
+    /// Epoch and sequence of a producer's rejected first batch, by topic, partition and producer id.
     ///
-    /// # Errors
-    /// There is no room for it, or was none for what comes before it.
-    pub(super) fn take_room(
+    /// An unknown producer may start at any sequence, so a pipelined successor would otherwise be accepted, and librdkafka
+    /// would then consider the rejected batch written.
+    rejected_first: BTreeMap<(TopicId, i32, i64), (i16, i32)>,
+}
+
+impl DiskSpace {
+    pub(super) fn new(reserve_bytes: u64) -> Self {
+        Self { available: u64::MAX, reserve_bytes, ..Self::default() }
+    }
+
+    /// Returns whether a batch was rejected and would still not fit.
+    pub(super) fn is_full(&self) -> bool {
+        self.rejected_bytes > 0
+    }
+
+    /// Checks that a new batch fits and does not follow a rejected first batch.
+    pub(super) fn check_append(
         &mut self,
-        id: PartitionId,
+        log: &Partition,
         bytes: usize,
         producer: Option<ProducerBatch>,
-    ) -> Result<(), AppendRefused> {
-        let has_room = self.disk_room >= bytes as u64;
-        if has_room && self.full_disk.refused_first.is_empty() {
+    ) -> Result<(), AppendError> {
+        let fits = self.available >= bytes as u64;
+        if fits && self.rejected_first.is_empty() {
             return Ok(());
         }
-        let partition = self.partition(id);
-        let key = |batch: &ProducerBatch| (partition.topic_id, partition.index, batch.producer_id);
-        let first = producer.filter(|batch| !partition.producers.knows(batch.producer_id));
-        let first = first.map(|batch| (key(&batch), (batch.producer_epoch, batch.base_sequence)));
-        let FullDisk { refused_first, refused_bytes, .. } = &mut self.full_disk;
-        let before = first.and_then(|(key, (epoch, _))| refused_first.get(&key).filter(|refused| refused.0 == epoch));
-        if before.is_some_and(|before| first.is_some_and(|(_, batch)| batch > *before)) {
-            let message = "there was no space for what this producer sent before".to_string();
-            // A producer that has given that up begins anew when it hears of the gap.
-            let is_over = has_room && self.disk_room >= *refused_bytes;
-            let error = if is_over { ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER } else { ErrorCode::KAFKA_STORAGE_ERROR };
-            return Err(AppendRefused { error, message });
-        }
-        if let Some((key, batch)) = first {
-            refused_first.remove(&key);
-            if !has_room {
-                if refused_first.len() >= REFUSED_FIRST_MAX {
-                    refused_first.pop_first();
+        if let Some(batch) = producer.filter(|batch| !log.producers.knows(batch.producer_id)) {
+            let key = (log.topic_id, log.index, batch.producer_id);
+            if let Some(&(epoch, sequence)) = self.rejected_first.get(&key)
+                && epoch == batch.producer_epoch
+                && sequence < batch.base_sequence
+            {
+                // Once there is space, report the gap so that a producer that dropped the first batch resets.
+                let has_space = fits && self.available >= self.rejected_bytes;
+                return Err(if has_space {
+                    AppendError::OutOfOrderSequence(batch, sequence)
+                } else {
+                    AppendError::DiskFull
+                });
+            }
+            self.rejected_first.remove(&key);
+            if !fits {
+                if self.rejected_first.len() >= REJECTED_PRODUCERS_MAX {
+                    self.rejected_first.pop_first();
                 }
-                refused_first.insert(key, batch);
+                self.rejected_first.insert(key, (batch.producer_epoch, batch.base_sequence));
             }
         }
-        if has_room { Ok(()) } else { Err(self.full_disk.refuse(bytes)) }
+        if !fits {
+            self.rejected_bytes = self.rejected_bytes.max(bytes as u64);
+            return Err(AppendError::DiskFull);
+        }
+        Ok(())
     }
 
-    /// What the host measured of the file system, of which these logs may take `bytes`: those of other shards lie on it
-    /// too. What is dirty has no place in it yet. The journal grows only where as much again as it may take is left to
-    /// producers.
-    pub fn set_free_bytes(&mut self, volume: Volume, bytes: u64, actions: &mut Vec<Action>) {
+    /// Divides `free_bytes` between the reserve, journal growth (at most half of the rest) and producers.
+    pub(super) fn update(&mut self, volume: Volume, free_bytes: u64, journal: &mut Journal, actions: &mut Vec<Action>) {
         self.volume = Some(volume);
-        // Whatever the file system says of itself: there may be a quota.
-        let bytes = if self.write_back.is_out_of_space() || self.journal.is_stuck() { 0 } else { bytes };
-        let room = bytes.saturating_sub(self.dirty_bytes).saturating_sub(self.limits.reserve_bytes);
-        let growth = self.journal.growth_bytes();
-        let may_grow = room / 2 >= growth;
-        self.journal.set_may_grow(may_grow);
-        self.disk_room = if may_grow { room - growth } else { room };
-        if self.full_disk.is_told && self.disk_room >= self.full_disk.refused_bytes {
-            (self.full_disk.refused_bytes, self.full_disk.is_told) = (0, false);
-            Self::log(actions, LogLevel::Warn, String::from("there is space again: produce requests are taken"));
+        let usable = free_bytes.saturating_sub(self.reserve_bytes);
+        let growth = journal.growth_bytes();
+        let may_grow = usable / 2 >= growth;
+        journal.set_may_grow(may_grow);
+        self.available = if may_grow { usable - growth } else { usable };
+        if self.is_reported && self.available >= self.rejected_bytes {
+            (self.rejected_bytes, self.is_reported) = (0, false);
+            let message = String::from("the disk has free space again: accepting produce requests");
+            actions.push(Action::Log { level: LogLevel::Warn, message });
         }
     }
 
-    /// There is room for so many bytes on the disk, in a test.
-    #[cfg(test)]
-    pub(crate) fn set_disk_room(&mut self, bytes: u64) {
-        self.disk_room = bytes;
-    }
-
-    /// Says that the disk is full, unless that was said.
-    pub(super) fn tell_of_full_disk(&mut self, actions: &mut Vec<Action>) {
-        if !self.full_disk.is_full() || core::mem::replace(&mut self.full_disk.is_told, true) {
-            return;
+    /// Logs an error once each time the disk becomes full.
+    pub(super) fn report_if_full(&mut self, actions: &mut Vec<Action>) {
+        if self.is_full() && !core::mem::replace(&mut self.is_reported, true) {
+            let message = format!(
+                "the data directory's file system is full ({} MiB reserved): rejecting produce requests until space \
+                 is freed",
+                self.reserve_bytes >> 20
+            );
+            actions.push(Action::Log { level: LogLevel::Error, message });
         }
-        let message = format!(
-            "the data directory's file system is full but for a reserve of {} MiB: produce requests are refused until \
-             retention or you make space",
-            self.limits.reserve_bytes >> 20
-        );
-        Self::log(actions, LogLevel::Error, message);
     }
 }

@@ -1,166 +1,156 @@
-//! Index files of sealed segments that are lost or damaged are written anew from the segment, in the background.
+//! Background rebuild of missing or corrupt index files of sealed segments.
 //!
-//! Whoever reads such files says so ([`IndexRepair::suspect`]); until they are there again, reads search the segment.
-//!
-//! Invariants: one segment at a time, one read of it in flight, a turn looks at what that brought: [`CHUNK_BYTES`] or one
-//! batch; every batch is verified before it is entered; a segment is tried once in the life of a process; the files are
-//! written while no other job touches the folder. Nothing depends on the outcome, so no error here ends the process.
+//! The read path reports suspect indexes, and scans the segment until they are rebuilt. One segment is read at a time,
+//! in chunks, and every batch is verified. Each segment is attempted once per process. Indexes are derivable, so errors
+//! here are never fatal.
 
 use crate::ids::Ids;
-use crate::io::{Action, FileId, IoError, LogLevel, OpId, OpenMode, Step};
+use crate::io::{FileId, IoResult, LogLevel, OpId, Step, StorageTask};
 use crate::storage::PartitionId;
-use crate::storage::log::index::SegmentIndex;
-use crate::storage::log::index_files::{self, NewEntries};
-use crate::storage::log::partition_log::Partition;
+use crate::storage::job_slots::JobSlots;
+use crate::storage::log::index_files;
+use crate::storage::log::index_files::NewEntries;
 use crate::storage::log::segment::{AppendedToSegment, Segment};
-use crate::storage::paths;
-use crate::storage::store::Logs;
-use alloc::collections::BTreeSet;
+use crate::storage::partitions::Partitions;
+use crate::storage::read::Reads;
+use crate::storage::removal::Removals;
+use crate::storage::submit::{Io, opened_files};
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
-use alloc::vec;
 use alloc::vec::Vec;
-use bytes::Bytes;
 use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 
-/// What is read of a segment at a time, unless a batch is larger.
+/// Size of one read, unless a batch is larger.
 const CHUNK_BYTES: u64 = 1 << 20;
-/// Segments that wait. More are not remembered: whoever reads them next finds them damaged again.
+/// Queue limit. Dropped segments are reported again by their next read.
 const WAITING_MAX: usize = 1_024;
-/// So much of a segment may always be without an entry.
-const GAP_BYTES_MIN: u64 = 4 << 20;
 
-/// See the module's description.
+/// The repair queue and the rebuild in progress.
 #[derive(Debug, Default)]
 pub(super) struct IndexRepair {
     waiting: BTreeSet<(PartitionId, i64)>,
     job: Option<Job>,
+    /// Index writes in flight: partition, segment base offset and opened files.
+    writes: BTreeMap<OpId, (PartitionId, i64, Vec<FileId>)>,
+}
+
+/// The parts of the store that index repair borrows.
+pub(super) struct RepairContext<'a> {
+    pub(super) io: Io<'a>,
+    pub(super) partitions: &'a mut Partitions,
+    pub(super) slots: &'a mut JobSlots,
+    pub(super) removals: &'a mut Removals,
+    pub(super) reads: &'a mut Reads,
 }
 
 #[derive(Debug)]
 struct Job {
     id: PartitionId,
-    /// Of which files: see [`crate::storage::compaction::Cleaning`].
+    /// The partition's file generation when the last read started.
     switches: u64,
-    /// What of the segment has been gone through, with its index.
+    /// The scanned prefix of the segment, with its new index.
     rebuilt: Segment,
     stage: Stage,
 }
 
 #[derive(Debug)]
 enum Stage {
-    /// So many bytes from the end of `rebuilt` on are being read.
-    Reading { op: OpId, file: FileId, len: u64 },
-    /// The index waits until its files can be written.
+    /// Reading the `len` bytes that follow `rebuilt`.
+    Reading { file: FileId, len: u64 },
+    /// Waiting for a job slot to write the index files.
     Complete,
 }
 
-/// What a piece of a segment leads to.
+/// The result of scanning one chunk.
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
-    /// So many bytes more.
+    /// Read this many more bytes.
     Read(u64),
     Complete,
     Damaged(String),
 }
 
 impl IndexRepair {
-    /// The index files of a segment do not say what they should.
-    fn suspect(&mut self, id: PartitionId, base_offset: i64) {
-        if self.waiting.len() < WAITING_MAX {
-            self.waiting.insert((id, base_offset));
-        }
-    }
-
     pub(super) fn is_reading(&self) -> bool {
         self.job.as_ref().is_some_and(|job| matches!(job.stage, Stage::Reading { .. }))
     }
 
-    pub(super) fn owns(&self, op: OpId) -> bool {
-        self.job.as_ref().is_some_and(|job| matches!(job.stage, Stage::Reading { op: reading, .. } if reading == op))
-    }
-}
-
-/// Whether what was read from the index files of a sealed segment is not all of it: the largest timestamp has to be
-/// there, and no long stretch may be without an entry.
-pub(super) fn is_damaged(p: &Partition, base_offset: i64, index: &SegmentIndex) -> bool {
-    let Some(segment) = sealed(p, base_offset) else { return false };
-    let newest = index.times_from(0).last().map(|t| t.timestamp_ms);
-    // Timestamp 0 is what Kafka leaves at the end of an index that it has not closed.
-    let times_end_early = segment.max_timestamp_ms > 0 && newest != Some(segment.max_timestamp_ms);
-    let widest = p.config.index_interval_bytes.saturating_add(p.config.message_bytes_max() as u64);
-    times_end_early || index.largest_gap(segment.len) > widest.saturating_mul(2).max(GAP_BYTES_MIN)
-}
-
-fn sealed(p: &Partition, base_offset: i64) -> Option<&Segment> {
-    let segment = &p.segments[p.segment_of(base_offset)];
-    (segment.base_offset == base_offset && base_offset < p.flushed.segment).then_some(segment)
-}
-
-impl Logs {
-    /// Goes on with what is damaged. Part of every end of turn.
-    pub(super) fn repair_turn(&mut self, actions: &mut Vec<Action>) {
-        for (id, base_offset) in self.reads.take_suspects() {
-            self.repair.suspect(id, base_offset);
-        }
-        if self.is_stopping() {
-            return;
-        }
-        if let Some(job) = self.repair.job.take_if(|job| matches!(job.stage, Stage::Complete)) {
-            let is_there = self.sealed_segment(job.id, job.rebuilt.base_offset).is_some();
-            // A cleaned one has an index of its own.
-            let is_same = is_there && self.partition(job.id).cleaning.switches == job.switches;
-            if is_same && !self.write_index(job.id, &job.rebuilt, actions) {
-                self.repair.job = Some(job);
+    /// Queues newly reported segments, writes a finished index and starts the next rebuild.
+    #[inline]
+    pub(super) fn poll(&mut self, cx: &mut RepairContext<'_>) {
+        for suspect in cx.reads.take_suspects() {
+            if self.waiting.len() < WAITING_MAX {
+                self.waiting.insert(suspect);
             }
         }
-        while self.repair.job.is_none() {
-            let Some((id, base_offset)) = self.repair.waiting.pop_first() else { break };
-            let Some(segment) = self.sealed_segment(id, base_offset).filter(|s| !s.index_repaired) else { continue };
-            segment.index_repaired = true;
-            self.read_for_repair(id, Segment::new(base_offset, 0), CHUNK_BYTES, actions);
+        if cx.slots.is_stopping {
+            return;
+        }
+        if let Some(job) = self.job.take_if(|job| matches!(job.stage, Stage::Complete)) {
+            self.write(job, cx);
+        }
+        while self.job.is_none() {
+            let Some((id, base_offset)) = self.waiting.pop_first() else { break };
+            let Some(p) = cx.partitions.get_mut(id).filter(|p| p.sealed(base_offset).is_some()) else { continue };
+            let at = p.segment_of(base_offset);
+            if !core::mem::replace(&mut p.segments[at].index_repaired, true) {
+                self.read_for_repair(id, Segment::new(base_offset, 0), CHUNK_BYTES, cx);
+            }
         }
     }
 
-    fn sealed_segment(&mut self, id: PartitionId, base_offset: i64) -> Option<&mut Segment> {
-        let p = self.partitions.get_mut(id.0 as usize)?.as_deref_mut()?;
-        sealed(p, base_offset)?;
-        let at = p.segment_of(base_offset);
-        p.segments.get_mut(at)
+    fn write(&mut self, job: Job, cx: &mut RepairContext<'_>) {
+        let Some(p) = cx.partitions.get_mut(job.id) else { return };
+        // The segment may have been deleted or compacted meanwhile.
+        if p.sealed(job.rebuilt.base_offset).is_none() || p.cleaning.switches != job.switches {
+            return;
+        }
+        if p.busy || cx.slots.is_full() {
+            self.job = Some(job);
+            return;
+        }
+        cx.slots.acquire(p);
+        let steps = rewrite_steps(&p.dir(), &job.rebuilt, cx.io.ids);
+        let write = (job.id, job.rebuilt.base_offset, opened_files(&steps));
+        self.writes.insert(cx.io.submit(StorageTask::IndexRepair, steps), write);
     }
 
-    fn read_for_repair(&mut self, id: PartitionId, rebuilt: Segment, len: u64, actions: &mut Vec<Action>) {
-        let p = self.partitions[id.0 as usize].as_deref().expect("the caller found it");
-        let block = self.block as u64;
-        let target = sealed(p, rebuilt.base_offset).expect("the caller found it");
-        let end = (rebuilt.len + len).min(target.len).next_multiple_of(block);
-        let offset = rebuilt.len - rebuilt.len % block;
-        let path = paths::file(&paths::folder(&p.topic, p.index), rebuilt.base_offset, "log");
-        let (op, file) = (self.ids.op(), self.ids.file());
-        let steps = vec![
-            Step::Open { file, path, mode: OpenMode::READ },
-            Step::Read { file, offset, len: (end - offset) as usize },
-            Step::Close { file },
-        ];
-        let switches = p.cleaning.switches;
-        self.repair.job = Some(Job { id, switches, rebuilt, stage: Stage::Reading { op, file, len } });
-        actions.push(Action::Io { op, steps: steps.into() });
+    fn read_for_repair(&mut self, id: PartitionId, rebuilt: Segment, len: u64, cx: &mut RepairContext<'_>) {
+        let p = &cx.partitions[id];
+        let end = (rebuilt.len + len).min(p.sealed(rebuilt.base_offset).expect("the segment exists").len);
+        let file = cx.io.read(StorageTask::IndexRepair, p.segment_path(rebuilt.base_offset), rebuilt.len, end);
+        self.job = Some(Job { id, switches: p.cleaning.switches, rebuilt, stage: Stage::Reading { file, len } });
     }
 
-    /// A read for a repair has ended.
-    pub(super) fn repair_completed(&mut self, result: Result<Vec<Bytes>, IoError>, actions: &mut Vec<Action>) {
-        let Some(Job { id, switches, mut rebuilt, stage: Stage::Reading { file, len, .. } }) = self.repair.job.take()
-        else {
-            unreachable!("the caller asked whether a read of it is in flight")
+    pub(super) fn handle_completion(&mut self, op: OpId, result: IoResult, cx: &mut RepairContext<'_>) {
+        let Some((id, base_offset, opened)) = self.writes.remove(&op) else { return self.handle_read(result, cx) };
+        if result.is_err() {
+            cx.io.close(opened);
+        }
+        cx.slots.release(id, cx.partitions, cx.removals);
+        let Some(path) = cx.partitions.get(id).map(|p| p.segment_path(base_offset)) else { return };
+        match result {
+            Ok(_) => cx.io.log(LogLevel::Info, format!("rebuilt the missing or corrupt index files of {path}")),
+            Err(error) => {
+                cx.io.log(LogLevel::Warn, format!("cannot rebuild the corrupt index files of {path}: {error}"))
+            }
+        }
+        cx.reads.index_written(id, base_offset);
+    }
+
+    fn handle_read(&mut self, result: IoResult, cx: &mut RepairContext<'_>) {
+        let Some(Job { id, switches, mut rebuilt, stage: Stage::Reading { file, len, .. } }) = self.job.take() else {
+            unreachable!("the only other operation is the job's read")
         };
         let failed = result.is_err();
         if failed {
-            self.close_files(vec![file], actions);
+            cx.io.close([file]);
         }
-        let (block, stopping) = (self.block as u64, self.is_stopping());
-        let p = self.partitions[id.0 as usize].as_deref();
-        // Retention or a deletion may have taken it away.
-        let Some((p, target)) = p.and_then(|p| Some((p, sealed(p, rebuilt.base_offset)?))) else { return };
+        let (block, stopping) = (cx.io.block as u64, cx.slots.is_stopping);
+        let p = cx.partitions.get(id);
+        // The segment or its topic may have been deleted.
+        let Some((p, target)) = p.and_then(|p| Some((p, p.sealed(rebuilt.base_offset)?))) else { return };
         if stopping || p.cleaning.switches != switches {
             return;
         }
@@ -175,43 +165,22 @@ impl Logs {
                 };
                 take(&mut rebuilt, target, &data[skipped..], len, limits)
             }
-            Err(error) => Next::Damaged(format!("{} failed with error {}", error.what, error.errno)),
+            Err(error) => Next::Damaged(format!("{error}")),
         };
         match next {
-            Next::Read(len) => self.read_for_repair(id, rebuilt, len, actions),
-            Next::Complete => self.repair.job = Some(Job { id, switches, rebuilt, stage: Stage::Complete }),
+            Next::Read(len) => self.read_for_repair(id, rebuilt, len, cx),
+            Next::Complete => self.job = Some(Job { id, switches, rebuilt, stage: Stage::Complete }),
             Next::Damaged(what) => {
-                let path = paths::file(&paths::folder(&p.topic, p.index), rebuilt.base_offset, "log");
-                let message = format!("the index files of {path} are damaged and cannot be written anew: {what}");
-                Self::log(actions, LogLevel::Warn, message);
+                let path = p.segment_path(rebuilt.base_offset);
+                let message = format!("cannot rebuild the corrupt index files of {path}: {what}");
+                cx.io.log(LogLevel::Warn, message);
             }
         }
     }
-
-    /// The index files of a segment have been written anew, or could not be.
-    pub(super) fn index_rewritten(
-        &mut self,
-        id: PartitionId,
-        base_offset: i64,
-        error: Option<&IoError>,
-        actions: &mut Vec<Action>,
-    ) {
-        let Some(p) = self.partitions[id.0 as usize].as_deref() else { return };
-        let path = paths::file(&paths::folder(&p.topic, p.index), base_offset, "log");
-        let (level, message) = match error {
-            None => (LogLevel::Info, format!("the index files of {path} were lost or damaged; they are written anew")),
-            Some(error) => {
-                let what = format!("{} failed with error {}", error.what, error.errno);
-                (LogLevel::Warn, format!("the index files of {path} are damaged and cannot be written anew: {what}"))
-            }
-        };
-        Self::log(actions, level, message);
-        self.reads.index_written(id, base_offset);
-    }
 }
 
-/// The steps that put a rebuilt index in the place of what there is.
-pub(super) fn rewrite_steps(folder: &str, rebuilt: &Segment, ids: &mut Ids) -> Vec<Step> {
+/// Returns the steps that overwrite a segment's index files.
+fn rewrite_steps(folder: &str, rebuilt: &Segment, ids: &mut Ids) -> Vec<Step> {
     let index = &rebuilt.index;
     let count = (index.offsets_from(0).len(), index.times_from(0).len());
     let mut steps = Vec::new();
@@ -221,18 +190,18 @@ pub(super) fn rewrite_steps(folder: &str, rebuilt: &Segment, ids: &mut Ids) -> V
     steps
 }
 
-/// What holds for a segment and its index.
+/// Topic settings that apply to a rebuild.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
-    /// Between two entries.
+    /// `index.interval.bytes`.
     interval_bytes: u64,
-    /// Of the index file.
+    /// `segment.index.bytes`.
     index_bytes: u64,
-    /// Of a batch.
+    /// Largest valid batch size.
     batch_bytes: usize,
 }
 
-/// Goes through what was read behind `rebuilt` of a segment; `asked` bytes were wanted.
+/// Verifies and indexes `data`, the result of reading `asked` bytes after the `rebuilt` prefix.
 fn take(rebuilt: &mut Segment, target: &Segment, data: &[u8], asked: u64, limits: Limits) -> Next {
     let mut left = data;
     let begin = rebuilt.len;
@@ -253,7 +222,10 @@ fn take(rebuilt: &mut Segment, target: &Segment, data: &[u8], asked: u64, limits
             && batch.last_offset_delta() >= 0
             && batch.next_offset() <= target.next_offset;
         if !follows || rebuilt.len + batch.size() as u64 > target.len || !batch.has_valid_crc() {
-            return Next::Damaged(format!("the batch at byte {} is not what was written there", rebuilt.len));
+            return Next::Damaged(format!(
+                "the batch at byte {} has an invalid offset, length or checksum",
+                rebuilt.len
+            ));
         }
         let full = (rebuilt.index_entries() as u64 + 1) * crate::storage::log::index::OFFSET_ENTRY_BYTES as u64
             > limits.index_bytes;
@@ -261,7 +233,7 @@ fn take(rebuilt: &mut Segment, target: &Segment, data: &[u8], asked: u64, limits
             base_offset: batch.base_offset(),
             last_offset: batch.last_offset(),
             size: batch.size() as u64,
-            // What was emptied has a timestamp of records that are gone.
+            // An emptied batch retains the timestamp of its removed records.
             max_timestamp_ms: if batch.record_count() == 0 { -1 } else { batch.max_timestamp() },
             offset_of_max_timestamp: batch.last_offset(),
         };
@@ -269,7 +241,7 @@ fn take(rebuilt: &mut Segment, target: &Segment, data: &[u8], asked: u64, limits
         left = &left[batch.size()..];
     }
     if target.cleaned == 0 && rebuilt.next_offset != target.next_offset {
-        return Next::Damaged(format!("it ends at offset {}", rebuilt.next_offset));
+        return Next::Damaged(format!("the segment ends early, at offset {}", rebuilt.next_offset));
     }
     rebuilt.complete();
     Next::Complete
@@ -278,11 +250,12 @@ fn take(rebuilt: &mut Segment, target: &Segment, data: &[u8], asked: u64, limits
 #[cfg(test)]
 mod tests {
     use super::*;
+    use alloc::vec;
     use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
     const LIMITS: Limits = Limits { interval_bytes: 4_096, index_bytes: 1 << 20, batch_bytes: 1 << 20 };
 
-    /// A segment of so many batches of 1 to 3 records, as it was appended, and its bytes.
+    /// Builds a segment of batches with 1 to 3 records each, and its file contents.
     fn segment(batches: usize) -> (Segment, Vec<u8>) {
         let mut segment = Segment::new(500, 0);
         let mut bytes = Vec::new();
@@ -311,7 +284,7 @@ mod tests {
         (segment, bytes)
     }
 
-    /// Goes through the bytes in reads of `most` bytes, and larger ones where a batch is larger. How many those were?
+    /// Rebuilds with reads of `most` bytes, doubled for larger batches. Also returns the read count.
     fn rebuild(target: &Segment, bytes: &[u8], most: usize) -> (Segment, Next, usize) {
         let mut rebuilt = Segment::new(target.base_offset, 0);
         let (mut asked, mut reads) = (most as u64, 0);
@@ -327,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_index_is_that_of_the_appended_batches_however_they_are_read() {
+    fn rebuild_is_independent_of_read_size() {
         let (target, bytes) = segment(400);
         assert!(target.index.offsets_from(0).len() > 50 && target.index.times_from(0).len() > 2);
         for most in [100, 1_000, 5_000, 1 << 20] {
@@ -338,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_no_batch_has_is_damage() {
+    fn oversized_batch_is_corruption() {
         let (target, bytes) = segment(2);
         let read = |batch_bytes| {
             let limits = Limits { batch_bytes, ..LIMITS };
@@ -349,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_the_segment_has_no_index() {
+    fn corrupt_segment_is_not_indexed() {
         let (target, bytes) = segment(20);
         let judge = |bytes: &[u8]| matches!(rebuild(&target, bytes, 1 << 20).1, Next::Damaged(_));
         assert!(!judge(&bytes));

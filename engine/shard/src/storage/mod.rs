@@ -1,38 +1,50 @@
-//! The log of every partition of a shard: appending, reading, writing back, recycling, retention.
+//! Durable storage of a shard's partitions.
+//!
+//! An append goes to the [`journal`] and to the partition's in-memory tail ([`log`]). [`writeback`] later flushes it to
+//! a segment file and records that in a [`checkpoint`]. [`Logs`] is the entry point. Storage tracks durability only;
+//! the high watermark belongs to the replica layer.
 
 pub mod ab_file;
 pub mod checkpoint;
-mod checkpoint_v1;
 pub mod compaction;
 mod disk_space;
+mod error;
 mod index_repair;
+mod job_slots;
 pub mod journal;
 pub mod log;
+mod partitions;
 pub mod paths;
 mod producer_limit;
 mod read;
 mod removal;
 mod retention;
 mod store;
+mod submit;
 pub mod superblock;
 mod tail_cache;
 pub mod writeback;
 
 pub use crate::types::Durability;
 pub use compaction::CleanerStats;
-pub use store::{AppendRefused, Appended, LogLimits, Logs, Lookup, Read, TimestampTarget, Volume};
+pub use error::{AppendError, StorageError};
+pub use store::Logs;
 
+use crate::config::CleanerConfig;
 use crate::io::FileRange;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_wire::error_code::ErrorCode;
 use smallvec::SmallVec;
 
-/// A partition's number within its shard: dense, never used twice while the process lives.
+/// Maps a partition to the exclusive upper bound of the offsets that a task may touch. Supplied by the replica layer.
+pub type Bound<'a> = &'a dyn Fn(&log::partition_log::Partition) -> i64;
+
+/// Shard-local id of a partition. Ids are dense and not reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PartitionId(pub u32);
 
-/// What an answer waits for: how far the journal must have come.
+/// The journal sequences that must be reached before a write is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AckPoint {
     /// Commits up to this one are written.
@@ -42,10 +54,10 @@ pub struct AckPoint {
 }
 
 impl AckPoint {
-    /// Reached from the beginning.
+    /// Always reached.
     pub const NOW: Self = Self { written: 0, durable: 0 };
 
-    /// Reached when a commit has come as far as a level asks for.
+    /// Returns the point at which commit `sequence` has the durability `level`.
     #[must_use]
     pub const fn of(sequence: u64, level: Durability) -> Self {
         match level {
@@ -55,14 +67,14 @@ impl AckPoint {
         }
     }
 
-    /// Reached when both are.
+    /// Returns the point at which both are reached.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self { written: self.written.max(other.written), durable: self.durable.max(other.durable) }
     }
 }
 
-/// How far the journal has come. All commits up to a sequence, inclusive.
+/// The journal's progress, as inclusive commit sequences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reached {
     /// Written.
@@ -72,12 +84,12 @@ pub struct Reached {
 }
 
 impl Reached {
-    /// Whether an answer that waits for `ack` may leave.
+    /// Returns whether `ack` is reached.
     pub fn is_reached(self, ack: AckPoint) -> bool {
         ack.written <= self.written && ack.durable <= self.durable
     }
 
-    /// What is left of it to be reached.
+    /// Returns `ack` with the sequences already reached set to zero.
     #[must_use]
     pub fn left_of(self, ack: AckPoint) -> AckPoint {
         let left = |wanted: u64, reached: u64| if wanted <= reached { 0 } else { wanted };
@@ -85,27 +97,27 @@ impl Reached {
     }
 }
 
-/// Up to where the segments of a partition hold its log, durably. Recovery begins here.
+/// The point up to which a log is durable in its segment files. Recovery replays the journal from here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flushed {
     /// Base offset of the segment that is being written back; those before it are sealed.
     pub segment: i64,
-    /// Everything below is in the segment's file. A multiple of the block size.
+    /// Durable length of the segment file, a multiple of the block size.
     pub position: u64,
-    /// Base offset of the batch that holds the byte at `position`, or of the first one behind it.
+    /// Base offset of the first batch that is not entirely below `position`.
     pub offset: i64,
-    /// Where that batch begins.
+    /// Byte position of that batch.
     pub offset_position: u64,
     /// Largest timestamp of the segment's first batch, or -1 while none is below `offset`.
     pub first_timestamp_ms: i64,
     /// Largest timestamp of the segment's batches below `offset`, or -1.
     pub max_timestamp_ms: i64,
-    /// Which record has it, or -1.
+    /// Offset of the record with that timestamp, or -1.
     pub offset_of_max_timestamp: i64,
 }
 
 impl Flushed {
-    /// Nothing of the segment at `base_offset` is written.
+    /// Returns the point at the start of a segment.
     pub fn begin(base_offset: i64) -> Self {
         Self {
             segment: base_offset,
@@ -118,7 +130,7 @@ impl Flushed {
         }
     }
 
-    /// Moves the flushed offset behind a batch of the segment.
+    /// Advances the flushed offset past `batch`.
     fn pass(&mut self, batch: &log::tail::Batch) {
         if self.offset_position == 0 {
             self.first_timestamp_ms = batch.max_timestamp_ms;
@@ -132,19 +144,19 @@ impl Flushed {
     }
 }
 
-/// A read or lookup that waits for the disk.
+/// Identifies a pending read or timestamp lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 
-/// The bytes of whole batches, in as many pieces as the memory that holds them: one, most of the time.
+/// Whole batches as slices of the buffers that hold them, usually just one.
 pub type Slices = SmallVec<[Bytes; 1]>;
 
-/// What a read brought.
+/// The result of a disk read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fetched {
     /// Whole batches.
     Memory(Slices),
-    /// Where they stand. The open file belongs to whoever takes this: to a reply, or to [`Logs::close_file`].
+    /// A file range. The receiver must pass the open file to a response or to [`Logs::close_file`].
     InPlace(SegmentRange),
 }
 
@@ -154,7 +166,7 @@ impl Fetched {
         Self::Memory(Slices::new())
     }
 
-    /// How many bytes of records it is.
+    /// Returns the size of the batches in bytes.
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Memory(segments) => segments.iter().map(|segment| segment.len()).sum(),
@@ -163,12 +175,12 @@ impl Fetched {
     }
 }
 
-/// Whole batches of a sealed segment that were left where they are.
+/// Batches in a sealed segment file, for a zero-copy send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentRange {
     /// The bytes.
     pub range: FileRange,
-    /// Whose they are.
+    /// The partition.
     pub partition: PartitionId,
     /// The base offset of their segment.
     pub segment: i64,
@@ -177,40 +189,138 @@ pub struct SegmentRange {
 /// A record found by its timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FoundOffset {
-    /// Its offset.
+    /// The record's offset.
     pub offset: i64,
-    /// Its timestamp in milliseconds.
+    /// The record's timestamp in milliseconds.
     pub timestamp_ms: i64,
     /// The leader epoch of its batch.
     pub leader_epoch: i32,
 }
 
-/// What happened in the logs since it was last taken.
+/// Events that may complete delayed operations.
 #[derive(Debug, Default)]
 pub struct Progress {
-    /// The journal moved: an [`AckPoint`] may be reached that was not.
+    /// The journal advanced, so more [`AckPoint`]s may be reached.
     pub acks: bool,
-    /// Partitions whose high watermark moved; one may be named twice.
+    /// Partitions whose durable end offset advanced. May contain duplicates.
     pub advanced: Vec<PartitionId>,
-    /// Reads that ended, with what they brought.
+    /// Completed reads.
     pub reads: Vec<(ReadId, Result<Fetched, ErrorCode>)>,
-    /// Lookups that ended.
+    /// Completed timestamp lookups.
     pub lookups: Vec<(ReadId, Result<Option<FoundOffset>, ErrorCode>)>,
     /// Partitions that were removed.
     pub gone: Vec<PartitionId>,
 }
 
 impl Progress {
-    /// Whether nothing happened.
+    /// Returns whether there are no events.
     pub fn is_empty(&self) -> bool {
         let nothing_read = self.reads.is_empty() && self.lookups.is_empty();
         !self.acks && self.advanced.is_empty() && nothing_read && self.gone.is_empty()
     }
 
-    /// Nothing, with the list that most turns need.
+    /// Clears the events, keeping the allocation of `advanced`.
     fn emptied(self) -> Self {
         let mut advanced = self.advanced;
         advanced.clear();
         Self { advanced, ..Self::default() }
     }
+}
+
+/// Memory limits and settings of a [`Logs`].
+#[derive(Clone, Copy, Debug)]
+pub struct LogLimits {
+    /// Memory of the tail cache, clean and dirty, in bytes.
+    pub tail_bytes: usize,
+    /// Memory for reads from disk in flight, in bytes.
+    pub read_bytes: usize,
+    /// `log.retention.check.interval.ms`.
+    pub retention_check_ms: u64,
+    /// `producer.id.expiration.ms`.
+    pub producer_expiration_ms: u64,
+    /// Compaction settings.
+    pub cleaner: CleanerConfig,
+    /// Memory for the compaction offset map, in bytes.
+    pub cleaner_bytes: u64,
+    /// `corelog.syncfs.partitions.min`.
+    pub syncfs_partitions_min: usize,
+    /// Secret seed for the offset map's hash.
+    pub seed: u64,
+    /// Bytes of the file system that stay free for checkpoints and deletion.
+    pub reserve_bytes: u64,
+}
+
+/// Size and free space of a file system.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Volume {
+    /// Total size.
+    pub total_bytes: u64,
+    /// Space available to this process.
+    pub free_bytes: u64,
+}
+
+/// The result of a successful append.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Appended {
+    /// Offset of the first record; for a duplicate, that of the original.
+    pub base_offset: i64,
+    /// The broker's timestamp in milliseconds for `LogAppendTime` topics, otherwise -1.
+    pub log_append_time_ms: i64,
+    /// First offset of the log.
+    pub log_start_offset: i64,
+    /// The journal position at which the append may be acknowledged.
+    pub ack: AckPoint,
+}
+
+/// Parameters of [`Logs::read`].
+#[derive(Clone, Copy, Debug)]
+pub struct ReadRequest {
+    /// The read starts with the batch containing this offset.
+    pub from: i64,
+    /// Exclusive upper bound: only batches entirely below it are returned.
+    pub end: i64,
+    /// Size limit of the result.
+    pub max_bytes: usize,
+    /// Return the first batch even if it exceeds `max_bytes` (KIP-74).
+    pub whole_first: bool,
+    /// Allow a file range as the result, for zero-copy sends.
+    pub in_place: bool,
+}
+
+/// The immediate result of a read.
+#[derive(Debug)]
+pub enum Read {
+    /// Whole batches; empty at the upper bound.
+    Records {
+        /// The bytes.
+        segments: Slices,
+        /// Total length.
+        bytes: usize,
+    },
+    /// The offset is below the log start or above the upper bound.
+    OutOfRange,
+    /// A disk read was started. The result arrives in [`Progress::reads`].
+    Pending(ReadId),
+    /// The read failed.
+    Failed(ErrorCode),
+}
+
+/// The target of a timestamp lookup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimestampTarget {
+    /// The first record at or after this time, in milliseconds.
+    At(i64),
+    /// The first record with the largest timestamp of the partition (KIP-734).
+    Max,
+}
+
+/// The immediate result of a timestamp lookup.
+#[derive(Debug)]
+pub enum Lookup {
+    /// The record, or none.
+    Done(Option<FoundOffset>),
+    /// The result arrives later in [`Progress::lookups`].
+    Pending(ReadId),
+    /// The lookup failed.
+    Failed(ErrorCode),
 }

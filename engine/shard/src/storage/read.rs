@@ -1,49 +1,47 @@
-//! Reads of what is no longer in memory: fetches and timestamp lookups on segment files.
+//! Disk reads for fetches and timestamp lookups that miss the tail cache.
 //!
-//! A job goes through at most three stages: the segment's index files (cached), a search for the first batch from the
-//! position that the index names, and the batches wanted (`search`). Every batch is verified (CRC, offset, leader epoch)
-//! before it is handed out, so what rotted on disk is an error and never data.
+//! A job loads the segment's index ([`cache`]) and scans from the indexed position ([`search`]). Every returned batch
+//! is verified (CRC, offsets, leader epoch). Zero-copy fetches read only batch headers and return a file range
+//! ([`zero_copy`]).
 //!
-//! A fetch that is to leave the batches of a sealed segment in place looks at headers only; see `in_place`. It ends with
-//! an open file and a range of it, or goes on as any other.
-//!
-//! Invariants: memory of reads in flight stays within the limit (further jobs wait in line); a read never goes past the
-//! flushed offset, since what is behind it is in memory; while segments are replaced by cleaned ones no read is begun, and what
-//! was read of the old ones is not looked at, but read again; an index is only believed after the batch at its position
-//! fits, otherwise the segment is searched from its beginning; a file that a job has opened is closed by its chain, by
-//! whatever ends the job, or belongs to who gets the range.
+//! Invariants:
+//! - Buffers in flight stay within the memory limit; further jobs queue in FIFO order.
+//! - A read never passes the flushed offset; later data is in the tail cache.
+//! - No read starts during a compaction swap, and reads that overlap one are repeated.
+//! - An index entry is trusted only if the batch at its position matches; otherwise the whole segment is scanned.
+//! - Every opened file is closed or handed over with its file range.
 
 mod cache;
-mod lookups;
 mod search;
 mod timestamps;
 mod zero_copy;
 
-pub(in crate::storage) use self::lookups::SEARCHED_BYTES_PER_TURN;
 use self::search::{Next, advance};
-use crate::ids::Ids;
-use crate::io::{Action, ENOENT, FileId, FileRange, IoError, LogLevel, OpId, OpenMode, Step};
+use crate::io::{ENOENT, FileId, FileRange, IoResult, LogLevel, OpId, OpenMode, Step, StorageTask};
 use crate::storage::log::index::{OffsetEntry, SegmentIndex, TimeEntry};
 use crate::storage::log::index_files;
 use crate::storage::log::partition_log::Partition;
 use crate::storage::log::segment::Segment;
-use crate::storage::paths;
-use crate::storage::read::timestamps::{find_in_tail, largest_timestamp, later};
+use crate::storage::partitions::Partitions;
+use crate::storage::read::cache::ReadCache;
+use crate::storage::read::timestamps::{find_in_tail, hidden_segment, largest_timestamp, later};
 use crate::storage::read::zero_copy::Look;
-use crate::storage::store::{Read, TimestampTarget};
-use crate::storage::{Fetched, FoundOffset, PartitionId, Progress, ReadId, SegmentRange, Slices};
+use crate::storage::submit::{Io, opened_files};
+use crate::storage::{
+    Bound, Fetched, FoundOffset, Lookup, PartitionId, Progress, ReadId, ReadRequest, SegmentRange, Slices, paths,
+};
+use crate::storage::{Read, TimestampTarget};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
-use alloc::string::String;
-use alloc::vec;
 use alloc::vec::Vec;
-use bytes::Bytes;
 use corelog_wire::error_code::ErrorCode;
 
-/// The most bytes that one read asks the disk for, unless a single batch is larger.
+/// Maximum size of one read, unless a single batch is larger.
 const READ_BYTES_MAX: u64 = 1 << 20;
-/// The fewest: small requests in a row find the next batches in the same read.
+/// Minimum size of one read.
 const READ_BYTES_MIN: u64 = 64 << 10;
+/// Bytes of cached batches that timestamp lookups may scan per iteration. A compressed batch uses the whole budget.
+const SEARCHED_BYTES_PER_TURN: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
 enum Purpose {
@@ -55,7 +53,7 @@ enum Purpose {
     Time {
         at_ms: i64,
     },
-    /// The largest timestamp in what one segment has on disk, from the log start on.
+    /// The largest timestamp in the on-disk part of one segment, at or after offset `from`.
     Latest {
         from: i64,
         best: Option<FoundOffset>,
@@ -65,7 +63,7 @@ enum Purpose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Index,
-    /// A look at headers, without the batches behind them.
+    /// Reading batch headers for a zero-copy fetch.
     Headers {
         position: u64,
         len: u64,
@@ -83,33 +81,44 @@ struct Job {
     id: ReadId,
     partition: PartitionId,
     purpose: Purpose,
+    /// Exclusive upper bound on the offsets returned.
+    end: i64,
     segment: i64,
     stage: Stage,
     expected: Option<i64>,
-    /// What the index says of the batch to which it led: its last offset.
+    /// Last offset of the first batch, according to the offset index.
     led_to: Option<i64>,
-    /// What the time index says of a batch at or behind the position: its last offset, and its largest timestamp.
+    /// Last offset and largest timestamp of a batch at or after the start position, according to the time index.
     claimed: Option<(i64, i64)>,
     reserved: usize,
-    /// Which files of the partition it reads: see [`crate::storage::compaction::Cleaning`].
+    /// The partition's file generation when the job started.
     switches: u64,
-    /// What the chain in flight opens.
+    /// Files opened by the operation in flight.
     opened: Vec<FileId>,
-    /// The batches are to be left where they are.
+    /// Whether the result should be a file range.
     in_place: bool,
-    /// The segment, open for that.
+    /// The segment file, kept open for a zero-copy result.
     file: Option<FileId>,
 }
 
-/// Where an index leads a search.
+impl Job {
+    /// Moves a lookup's bound up to the current one: per-segment timestamp maxima describe only the current log.
+    fn refresh_bound(&mut self, p: &Partition, bound: Bound<'_>) {
+        if !matches!(self.purpose, Purpose::Fetch { .. }) {
+            self.end = bound(p);
+        }
+    }
+}
+
+/// The start of a scan, as suggested by the indexes.
 struct Lead {
-    /// `None`: to the beginning of the segment.
+    /// `None` means the start of the segment.
     entry: Option<OffsetEntry>,
     /// See [`Job::claimed`].
     claimed: Option<(i64, i64)>,
 }
 
-/// An operation in flight for which nobody waits any more.
+/// An operation in flight whose partition was removed.
 #[derive(Debug)]
 struct Abandoned {
     reserved: usize,
@@ -117,62 +126,39 @@ struct Abandoned {
     file: Option<FileId>,
 }
 
-/// The reads of a shard.
-#[derive(Debug)]
-pub struct Reads {
+/// The parts of the store that reads borrow.
+pub(super) struct ReadContext<'a> {
+    pub(super) io: Io<'a>,
+    pub(super) progress: &'a mut Progress,
+}
+
+/// The disk reads of a shard, queued and in flight.
+#[derive(Debug, Default)]
+pub(super) struct Reads {
     limit_bytes: usize,
     reserved_bytes: usize,
     next_id: u64,
     jobs: BTreeMap<OpId, Job>,
     abandoned: BTreeMap<OpId, Abandoned>,
     waiting: VecDeque<Job>,
-    /// Jobs that wait until segments are replaced.
+    /// Jobs waiting for a compaction swap to finish.
     held: Vec<Job>,
-    closing: Vec<OpId>,
-    cursors: BTreeMap<(PartitionId, i64), (i64, u64)>,
-    cursor_order: VecDeque<(PartitionId, i64)>,
-    indexes: BTreeMap<(PartitionId, i64), SegmentIndex>,
-    index_order: VecDeque<(PartitionId, i64)>,
-    index_bytes: usize,
-    /// Reads of index files in flight that do not bring what these hold by now.
+    cache: ReadCache,
+    /// Index reads in flight whose files have since been written.
     outdated: BTreeSet<OpId>,
-    /// Segments whose index files were found lost or damaged.
+    /// Segments with missing or corrupt index files.
     suspects: Vec<(PartitionId, i64)>,
-    /// Searches by time that memory can answer, but not in this turn.
+    /// Timestamp lookups deferred by the scan budget.
     lookups: VecDeque<(ReadId, PartitionId, TimestampTarget)>,
-    /// Bytes that such searches have looked at in this turn.
+    /// Scan budget used in this iteration.
     searched_bytes: usize,
-    /// Segments that could not be sent from their place: they are verified from then on.
+    /// Segments excluded from zero-copy reads after a failed send.
     distrusted: BTreeSet<(PartitionId, i64)>,
 }
 
 impl Reads {
-    /// No reads; at most `limit_bytes` of memory for those to come.
-    pub fn new(limit_bytes: usize) -> Self {
-        Self {
-            limit_bytes,
-            reserved_bytes: 0,
-            next_id: 0,
-            jobs: BTreeMap::new(),
-            abandoned: BTreeMap::new(),
-            waiting: VecDeque::new(),
-            held: Vec::new(),
-            closing: Vec::new(),
-            cursors: BTreeMap::new(),
-            cursor_order: VecDeque::new(),
-            indexes: BTreeMap::new(),
-            index_order: VecDeque::new(),
-            index_bytes: 0,
-            outdated: BTreeSet::new(),
-            suspects: Vec::new(),
-            lookups: VecDeque::new(),
-            searched_bytes: 0,
-            distrusted: BTreeSet::new(),
-        }
-    }
-
-    pub(super) fn owns(&self, op: OpId) -> bool {
-        self.jobs.contains_key(&op) || self.abandoned.contains_key(&op) || self.closing.contains(&op)
+    pub(super) fn new(limit_bytes: usize) -> Self {
+        Self { limit_bytes, cache: ReadCache::new(limit_bytes), ..Self::default() }
     }
 
     /// Memory of reads in flight.
@@ -180,45 +166,96 @@ impl Reads {
         self.reserved_bytes
     }
 
-    /// Memory of indexes.
+    /// Memory of cached indexes.
     pub(super) fn index_bytes(&self) -> usize {
-        self.index_bytes
+        self.cache.index_bytes
     }
 
     pub(super) fn partition_of(&self, op: OpId) -> Option<PartitionId> {
         self.jobs.get(&op).map(|job| job.partition)
     }
 
-    /// Starts a fetch from the segment files. With `in_place` the batches of a sealed segment are left in it.
-    #[expect(clippy::too_many_arguments, reason = "the request and the three sinks of every effect")]
-    pub(super) fn fetch(
-        &mut self,
-        partition: &Partition,
-        from: i64,
-        max_bytes: usize,
-        whole_first: bool,
-        in_place: bool,
-        block: usize,
-        ids: &mut Ids,
-        actions: &mut Vec<Action>,
-    ) -> Read {
+    /// Starts a fetch from the segment files.
+    pub(super) fn fetch(&mut self, partition: &Partition, request: ReadRequest, cx: &mut ReadContext<'_>) -> Read {
+        let ReadRequest { from, end, max_bytes, whole_first, in_place } = request;
         let segment = segment_for(partition, from);
         let purpose = Purpose::Fetch { from, max_bytes, whole_first };
         let base_offset = segment.base_offset;
         let in_place = in_place
-            && zero_copy::is_possible(partition, base_offset)
+            && zero_copy::is_possible(partition, base_offset, end)
             && !self.distrusted.contains(&(partition.id, base_offset));
-        let mut job = Self::new_job(self.new_id(), partition, purpose, base_offset, in_place);
-        match self.take_cursor(partition.id, from) {
+        let mut job = Self::new_job(self.new_id(), partition, purpose, end, base_offset, in_place);
+        match self.cache.take_cursor(partition.id, from) {
             Some((base, position)) if base == base_offset && !in_place => {
                 job.expected = Some(from);
-                job.stage = Stage::Data { position, len: wanted_len(&purpose, block), trusted: true };
+                job.stage = Stage::Data { position, len: wanted_len(&purpose, cx.io.block), trusted: true };
             }
-            _ => self.set_first_stage(partition, &mut job, block),
+            _ => self.set_first_stage(partition, &mut job, cx.io.block),
         }
         let id = job.id;
-        self.submit(partition, job, block, ids, actions);
+        self.submit(partition, job, cx);
         Read::Pending(id)
+    }
+
+    /// Finds a record by timestamp below offset `end`, or defers the lookup if the scan budget is exhausted.
+    pub(super) fn lookup(
+        &mut self,
+        p: &Partition,
+        target: TimestampTarget,
+        end: i64,
+        cx: &mut ReadContext<'_>,
+    ) -> Lookup {
+        let id = self.new_id();
+        if !self.lookups.is_empty() || self.searched_bytes >= SEARCHED_BYTES_PER_TURN {
+            self.lookups.push_back((id, p.id, target));
+            return Lookup::Pending(id);
+        }
+        self.lookup_as(id, p, target, end, cx)
+    }
+
+    fn lookup_as(
+        &mut self,
+        id: ReadId,
+        partition: &Partition,
+        target: TimestampTarget,
+        end: i64,
+        cx: &mut ReadContext<'_>,
+    ) -> Lookup {
+        let (purpose, segment) = match target {
+            TimestampTarget::Max => {
+                let known = largest_timestamp(partition, end, &mut self.searched_bytes);
+                let Some(segment) = hidden_segment(partition, known) else { return Lookup::Done(known) };
+                (Purpose::Latest { from: partition.log_start, best: None }, segment)
+            }
+            TimestampTarget::At(at_ms) => {
+                let candidate = partition
+                    .segments
+                    .iter()
+                    .find(|s| s.len > 0 && s.max_timestamp_ms >= at_ms && s.next_offset > partition.log_start);
+                let Some(segment) = candidate else { return Lookup::Done(None) };
+                let begin = segment.base_offset.max(partition.log_start);
+                if partition.tail.first_offset().is_some_and(|first| first <= begin) {
+                    return match find_in_tail(partition, at_ms, end, &mut self.searched_bytes) {
+                        Ok(found) => Lookup::Done(found),
+                        Err(_) => Lookup::Failed(ErrorCode::CORRUPT_MESSAGE),
+                    };
+                }
+                (Purpose::Time { at_ms }, segment.base_offset)
+            }
+        };
+        let mut job = Self::new_job(id, partition, purpose, end, segment, false);
+        self.set_first_stage(partition, &mut job, cx.io.block);
+        self.submit(partition, job, cx);
+        Lookup::Pending(id)
+    }
+
+    /// Resets the scan budget.
+    pub(super) fn end_lookups(&mut self) {
+        self.searched_bytes = 0;
+    }
+
+    pub(super) fn next_deadline_us(&self) -> Option<u64> {
+        (!self.lookups.is_empty()).then_some(0)
     }
 
     fn new_id(&mut self) -> ReadId {
@@ -226,11 +263,12 @@ impl Reads {
         ReadId(self.next_id)
     }
 
-    fn new_job(id: ReadId, partition: &Partition, purpose: Purpose, segment: i64, in_place: bool) -> Job {
+    fn new_job(id: ReadId, partition: &Partition, purpose: Purpose, end: i64, segment: i64, in_place: bool) -> Job {
         Job {
             id,
             partition: partition.id,
             purpose,
+            end,
             segment,
             stage: Stage::Index,
             expected: None,
@@ -252,8 +290,8 @@ impl Reads {
         let position = entry.map_or(0, |entry| entry.position.into());
         job.led_to = entry.map(|entry| job.segment + i64::from(entry.relative_offset));
         job.claimed = claimed;
-        // A sealed segment has its index in its files alone.
-        let index = self.indexes.get(&(p.id, job.segment));
+        // A sealed segment has no index entries in memory other than the cached files.
+        let index = self.cache.indexes.get(&(p.id, job.segment));
         job.in_place = job.in_place && index.is_some_and(|index| !zero_copy::is_index_lost(p, job.segment, index));
         job.stage = if job.in_place {
             Stage::Headers { position, len: zero_copy::FIRST_LOOK_BYTES, looks: 1 }
@@ -262,13 +300,13 @@ impl Reads {
         };
     }
 
-    /// Where a search begins, as the entries in memory say that are not in the index files yet, or else those of the files.
-    /// `None` when these have to be read first.
+    /// Looks up the start of a scan in the unwritten index entries, then in the cached index files. Returns `None` if
+    /// the files must be loaded first.
     fn indexed_position(&self, p: &Partition, base_offset: i64, purpose: &Purpose) -> Option<Lead> {
         let segment = &p.segments[p.segment_of(base_offset)];
         let nothing = SegmentIndex::default();
         let in_files = !segment.index_loaded || segment.index_written != (0, 0);
-        let files = if in_files { self.indexes.get(&(p.id, base_offset)) } else { Some(&nothing) };
+        let files = if in_files { self.cache.indexes.get(&(p.id, base_offset)) } else { Some(&nothing) };
         let (relative, claimed) = match *purpose {
             Purpose::Fetch { from, .. } | Purpose::Latest { from, .. } => {
                 (u32::try_from(from.max(base_offset) - base_offset).unwrap_or(u32::MAX), None)
@@ -289,32 +327,24 @@ impl Reads {
         Some(Lead { entry, claimed })
     }
 
-    fn submit(&mut self, p: &Partition, job: Job, block: usize, ids: &mut Ids, actions: &mut Vec<Action>) {
-        // Nobody overtakes those who wait for memory, or who needs much of it would wait for ever.
+    fn submit(&mut self, p: &Partition, job: Job, cx: &mut ReadContext<'_>) {
+        // Strict FIFO order keeps large reads from starving.
         let is_first = self.waiting.is_empty();
-        self.submit_as(is_first, p, job, block, ids, actions);
+        self.submit_as(is_first, p, job, cx);
     }
 
-    fn submit_as(
-        &mut self,
-        is_first: bool,
-        p: &Partition,
-        mut job: Job,
-        block: usize,
-        ids: &mut Ids,
-        actions: &mut Vec<Action>,
-    ) {
+    fn submit_as(&mut self, is_first: bool, p: &Partition, mut job: Job, cx: &mut ReadContext<'_>) {
         if p.cleaning.switching {
             return self.held.push(job);
         }
-        let folder = paths::folder(&p.topic, p.index);
+        let folder = p.dir();
         let segment = &p.segments[p.segment_of(job.segment)];
         let mut kept = job.file;
         let steps = match job.stage {
-            Stage::Index => index_files::reads(&folder, segment, ids),
+            Stage::Index => index_files::reads(&folder, segment, cx.io.ids),
             Stage::Headers { position, len, .. } => {
                 let mut steps = Vec::with_capacity(2);
-                let file = kept.unwrap_or_else(|| ids.file());
+                let file = kept.unwrap_or_else(|| cx.io.ids.file());
                 if kept.is_none() {
                     let path = paths::file(&folder, job.segment, "log");
                     steps.push(Step::Open { file, path, mode: OpenMode::READ_BUFFERED });
@@ -325,10 +355,11 @@ impl Reads {
                 steps
             }
             Stage::Data { position, len, .. } => {
-                let file = ids.file();
-                let block = block as u64;
+                let file = cx.io.ids.file();
+                let block = cx.io.block as u64;
                 let on_disk = on_disk_len(p, job.segment);
-                // An index in memory also knows what is not on the disk yet: then nothing is read, and the search goes on there.
+                // In-memory index entries may point past the file. The read is then empty and the search continues in
+                // the tail.
                 let offset = position.min(on_disk) / block * block;
                 let end = (position + len).min(on_disk).next_multiple_of(block);
                 let path = paths::file(&folder, job.segment, "log");
@@ -349,216 +380,186 @@ impl Reads {
         }
         self.reserved_bytes += job.reserved;
         job.file = kept;
-        job.opened =
-            steps.iter().filter_map(|s| if let Step::Open { file, .. } = s { Some(*file) } else { None }).collect();
-        let op = ids.op();
-        self.jobs.insert(op, job);
-        actions.push(Action::Io { op, steps: steps.into() });
+        job.opened = opened_files(&steps);
+        self.jobs.insert(cx.io.submit(StorageTask::Read, steps), job);
     }
 
-    /// Jobs that waited for memory: to be called with each partition that may have one.
-    pub(super) fn next_waiting(&self) -> Option<PartitionId> {
-        let job = self.waiting.front()?;
-        (self.reserved_bytes == 0 || self.reserved_bytes + job.reserved <= self.limit_bytes).then_some(job.partition)
-    }
-
-    /// Starts the job at the head of the line.
-    pub(super) fn start_waiting(
-        &mut self,
-        p: &Partition,
-        block: usize,
-        ids: &mut Ids,
-        progress: &mut Progress,
-        actions: &mut Vec<Action>,
-    ) {
-        match self.waiting.pop_front() {
-            Some(job) if job.switches != p.cleaning.switches => self.begin_again(p, job, block, ids, progress, actions),
-            Some(job) if is_gone(p, job.segment) => self.segment_gone(p, job, block, ids, progress, actions),
-            Some(job) => self.submit_as(true, p, job, block, ids, actions),
-            None => {}
+    /// Starts deferred lookups and queued reads as far as the scan budget and the memory limit allow.
+    #[inline]
+    pub(super) fn poll(&mut self, partitions: &Partitions, bound: Bound<'_>, cx: &mut ReadContext<'_>) {
+        while let Some((id, partition, target)) =
+            self.lookups.pop_front_if(|_| self.searched_bytes < SEARCHED_BYTES_PER_TURN)
+        {
+            let p = &partitions[partition];
+            match self.lookup_as(id, p, target, bound(p), cx) {
+                Lookup::Done(found) => cx.progress.lookups.push((id, Ok(found))),
+                Lookup::Failed(error) => cx.progress.lookups.push((id, Err(error))),
+                Lookup::Pending(_) => {}
+            }
+        }
+        while let Some(mut job) = self
+            .waiting
+            .pop_front_if(|job| self.reserved_bytes == 0 || self.reserved_bytes + job.reserved <= self.limit_bytes)
+        {
+            let p = &partitions[job.partition];
+            job.refresh_bound(p, bound);
+            if job.switches != p.cleaning.switches {
+                self.begin_again(p, job, cx);
+            } else if is_gone(p, job.segment) {
+                self.segment_gone(p, job, cx);
+            } else {
+                self.submit_as(true, p, job, cx);
+            }
         }
     }
 
-    /// The segments of a partition were replaced: who waited for that goes on.
-    pub(super) fn segments_replaced(
-        &mut self,
-        p: &Partition,
-        block: usize,
-        ids: &mut Ids,
-        progress: &mut Progress,
-        actions: &mut Vec<Action>,
-    ) {
+    /// Restarts the jobs that waited for a compaction swap.
+    pub(super) fn segments_replaced(&mut self, p: &Partition, cx: &mut ReadContext<'_>) {
         let held = core::mem::take(&mut self.held);
         let (ours, others) = held.into_iter().partition(|job| job.partition == p.id);
         self.held = others;
         let ours: Vec<Job> = ours;
-        ours.into_iter().for_each(|job| self.begin_again(p, job, block, ids, progress, actions));
+        ours.into_iter().for_each(|job| self.begin_again(p, job, cx));
     }
 
-    /// The segments are not those of which a job has read: it begins again with the one that has their place.
-    fn begin_again(
-        &mut self,
-        p: &Partition,
-        mut job: Job,
-        block: usize,
-        ids: &mut Ids,
-        progress: &mut Progress,
-        actions: &mut Vec<Action>,
-    ) {
-        self.close(job.file.take().into_iter().collect(), ids, actions);
+    /// Restarts a job whose segment may have been replaced by compaction.
+    fn begin_again(&mut self, p: &Partition, mut job: Job, cx: &mut ReadContext<'_>) {
+        cx.io.close(job.file.take());
         (job.expected, job.claimed, job.switches) = (None, None, p.cleaning.switches);
         match job.purpose {
             Purpose::Fetch { from, .. } if from < p.log_start => {
-                finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), progress);
+                finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), cx.progress);
             }
             Purpose::Fetch { from, .. } => {
                 job.segment = segment_for(p, from).base_offset;
-                job.in_place = job.in_place && zero_copy::is_possible(p, job.segment);
+                job.in_place = job.in_place && zero_copy::is_possible(p, job.segment, job.end);
                 let from = from.max(job.segment);
-                self.fetch_on(p, job, from, block, ids, progress, actions);
+                self.fetch_on(p, job, from, cx);
             }
             Purpose::Time { .. } | Purpose::Latest { .. } => {
                 job.segment = p.segments[p.segment_of(job.segment.max(p.log_start))].base_offset;
-                self.set_first_stage(p, &mut job, block);
-                self.submit(p, job, block, ids, actions);
+                self.set_first_stage(p, &mut job, cx.io.block);
+                self.submit(p, job, cx);
             }
         }
     }
 
-    /// A fetch goes on with another segment, at `at`, which may be in memory.
-    #[expect(clippy::too_many_arguments, reason = "the job and the four sinks of every effect")]
-    fn fetch_on(
-        &mut self,
-        p: &Partition,
-        mut job: Job,
-        at: i64,
-        block: usize,
-        ids: &mut Ids,
-        progress: &mut Progress,
-        actions: &mut Vec<Action>,
-    ) {
+    /// Continues a fetch at offset `at` of another segment, which may be in the tail cache.
+    fn fetch_on(&mut self, p: &Partition, mut job: Job, at: i64, cx: &mut ReadContext<'_>) {
         let Purpose::Fetch { max_bytes, whole_first, .. } = job.purpose else { unreachable!("the caller saw it") };
-        if let Some((pieces, _)) = p.read_tail(at, max_bytes, whole_first) {
-            return finish(&job, Ok(Found::Batches(pieces)), progress);
+        if let Some((pieces, _)) = p.read_tail(at, job.end, max_bytes, whole_first) {
+            return finish(&job, Ok(Found::Batches(pieces)), cx.progress);
         }
-        self.set_first_stage(p, &mut job, block);
-        self.submit(p, job, block, ids, actions);
+        self.set_first_stage(p, &mut job, cx.io.block);
+        self.submit(p, job, cx);
     }
 
-    /// Retention took the segment away from under the job: what was asked for is below the log start now.
-    fn segment_gone(
-        &mut self,
-        p: &Partition,
-        mut job: Job,
-        block: usize,
-        ids: &mut Ids,
-        progress: &mut Progress,
-        actions: &mut Vec<Action>,
-    ) {
-        self.close(job.file.take().into_iter().collect(), ids, actions);
+    /// Handles a job whose segment was deleted by retention.
+    fn segment_gone(&mut self, p: &Partition, mut job: Job, cx: &mut ReadContext<'_>) {
+        cx.io.close(job.file.take());
         match job.purpose {
-            Purpose::Fetch { .. } => finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), progress),
-            Purpose::Time { .. } | Purpose::Latest { .. } => self.next_segment(p, job, block, ids, progress, actions),
+            Purpose::Fetch { .. } => finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), cx.progress),
+            Purpose::Time { .. } | Purpose::Latest { .. } => self.next_segment(p, job, cx),
         }
     }
 
-    /// An operation has ended for which nobody waits any more.
-    pub(super) fn abandoned(&mut self, op: OpId, failed: bool, ids: &mut Ids, actions: &mut Vec<Action>) {
+    /// Releases the memory and files of a completed operation whose partition was removed.
+    pub(super) fn abandoned(&mut self, op: OpId, failed: bool, cx: &mut ReadContext<'_>) {
         if let Some(abandoned) = self.abandoned.remove(&op) {
             self.reserved_bytes -= abandoned.reserved;
             let mut open: Vec<FileId> = abandoned.file.into_iter().collect();
             if failed {
                 open.extend(abandoned.opened);
             }
-            self.close(open, ids, actions);
+            cx.io.close(open);
         }
-        self.closing.retain(|closing| *closing != op);
     }
 
-    /// An operation has ended: its job goes on or is done.
-    #[expect(clippy::too_many_arguments, reason = "the completion and the four sinks of every effect")]
-    pub(super) fn completed(
+    /// Advances or finishes the job of a completed operation.
+    pub(super) fn handle_completion(
         &mut self,
-        partition: &mut Partition,
+        partition: &Partition,
         op: OpId,
-        result: Result<Vec<Bytes>, IoError>,
-        block: usize,
-        ids: &mut Ids,
-        progress: &mut Progress,
-        actions: &mut Vec<Action>,
+        result: IoResult,
+        bound: Bound<'_>,
+        cx: &mut ReadContext<'_>,
     ) {
-        let mut job = self.jobs.remove(&op).expect("the caller found its partition");
+        let mut job = self.jobs.remove(&op).expect("the operation is in flight");
+        job.refresh_bound(partition, bound);
         self.reserved_bytes -= job.reserved;
         let is_outdated = job.switches != partition.cleaning.switches;
         if is_outdated || is_gone(partition, job.segment) {
             if result.is_err() {
-                self.close(core::mem::take(&mut job.opened), ids, actions);
+                cx.io.close(core::mem::take(&mut job.opened));
             }
             if is_outdated {
                 self.outdated.remove(&op);
-                return self.begin_again(partition, job, block, ids, progress, actions);
+                return self.begin_again(partition, job, cx);
             }
-            return self.segment_gone(partition, job, block, ids, progress, actions);
+            return self.segment_gone(partition, job, cx);
         }
         let files = match result {
             Ok(files) => files,
             Err(error) => {
-                self.close(core::mem::take(&mut job.opened), ids, actions);
+                cx.io.close(core::mem::take(&mut job.opened));
                 if job.stage == Stage::Index {
                     if error.errno != ENOENT {
-                        actions.push(Action::Log { level: LogLevel::Warn, message: could_not_read(&error) });
+                        cx.io.log(LogLevel::Warn, format!("{error}"));
                     }
                     self.suspects.push((partition.id, job.segment));
                     Vec::new()
                 } else {
-                    self.close(job.file.take().into_iter().collect(), ids, actions);
-                    actions.push(Action::Log { level: LogLevel::Error, message: could_not_read(&error) });
-                    return finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), progress);
+                    cx.io.close(job.file.take());
+                    cx.io.log(LogLevel::Error, format!("{error}"));
+                    return finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.progress);
                 }
             }
         };
         if job.stage == Stage::Index {
-            // What has been written meanwhile is in neither place: the files are read again.
+            // Entries written during the read are neither in its result nor in memory, so it must be repeated.
             if !self.outdated.remove(&op) {
-                self.remember_index(partition, job.segment, &files);
+                let index = SegmentIndex::from_files(&files, on_disk_len(partition, job.segment));
+                if is_damaged(partition, job.segment, &index) {
+                    self.suspects.push((partition.id, job.segment));
+                }
+                self.cache.remember_index(partition.id, job.segment, index);
             }
-            self.set_first_stage(partition, &mut job, block);
-            return self.submit(partition, job, block, ids, actions);
+            self.set_first_stage(partition, &mut job, cx.io.block);
+            return self.submit(partition, job, cx);
         }
         let data = files.into_iter().next().unwrap_or_default();
         if let Stage::Headers { position, looks, .. } = job.stage {
-            return self.looked(partition, job, position, looks, &data, block, ids, progress, actions);
+            return self.looked(partition, job, position, looks, &data, cx);
         }
-        match advance(partition, &mut job, &data, block) {
+        match advance(partition, &mut job, &data, cx.io.block) {
             Next::At { position, len, expected } => {
                 job.stage = Stage::Data { position, len, trusted: true };
                 job.expected = expected;
-                self.submit(partition, job, block, ids, actions);
+                self.submit(partition, job, cx);
             }
             Next::FromTheBeginning => {
                 self.suspects.push((partition.id, job.segment));
-                self.forget_segment(partition.id, job.segment);
-                let len = wanted_len(&job.purpose, block);
+                self.cache.forget_segment(partition.id, job.segment);
+                let len = wanted_len(&job.purpose, cx.io.block);
                 (job.expected, job.claimed) = (None, None);
                 job.stage = Stage::Data { position: 0, len, trusted: true };
-                self.submit(partition, job, block, ids, actions);
+                self.submit(partition, job, cx);
             }
             Next::Batches(bytes, end, next_offset) => {
-                self.remember_cursor((partition.id, next_offset), (job.segment, end as u64));
+                self.cache.remember_cursor((partition.id, next_offset), (job.segment, end as u64));
                 let pieces = Some(bytes).into_iter().filter(|bytes| !bytes.is_empty()).collect();
-                finish(&job, Ok(Found::Batches(pieces)), progress);
+                finish(&job, Ok(Found::Batches(pieces)), cx.progress);
             }
-            Next::Found(found) => finish(&job, Ok(Found::Offset(Some(found))), progress),
-            Next::Exhausted => self.next_segment(partition, job, block, ids, progress, actions),
+            Next::Found(found) => finish(&job, Ok(Found::Offset(Some(found))), cx.progress),
+            Next::Exhausted => self.next_segment(partition, job, cx),
             Next::Damaged(message) => {
-                actions.push(Action::Log { level: LogLevel::Error, message });
-                finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), progress);
+                cx.io.log(LogLevel::Error, message);
+                finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.progress);
             }
         }
     }
 
-    /// A look at the headers of a segment has ended.
-    #[expect(clippy::too_many_arguments, reason = "the completion and the four sinks of every effect")]
+    /// Handles the batch headers read for a zero-copy fetch.
     fn looked(
         &mut self,
         p: &Partition,
@@ -566,71 +567,60 @@ impl Reads {
         position: u64,
         looks: u32,
         data: &[u8],
-        block: usize,
-        ids: &mut Ids,
-        progress: &mut Progress,
-        actions: &mut Vec<Action>,
+        cx: &mut ReadContext<'_>,
     ) {
         let Purpose::Fetch { from, max_bytes, whole_first } = job.purpose else {
-            unreachable!("only what is fetched is left in place")
+            unreachable!("only fetches are zero-copy")
         };
         match zero_copy::look(p, job.segment, from, position, (job.expected, job.led_to), data) {
             Look::Found { size, .. } if size > max_bytes && !whole_first => {
-                self.close(job.file.take().into_iter().collect(), ids, actions);
-                finish(&job, Ok(Found::Batches(Slices::new())), progress);
+                cx.io.close(job.file.take());
+                finish(&job, Ok(Found::Batches(Slices::new())), cx.progress);
             }
             Look::Found { position, size } => {
-                let index = self.indexes.get(&(p.id, job.segment));
+                let index = self.cache.indexes.get(&(p.id, job.segment));
                 let len = zero_copy::len_to_send(p, job.segment, index, position, size, max_bytes);
                 let file = job.file.take().expect("its headers were read");
                 let range = FileRange { file, position, len };
                 let found = SegmentRange { range, partition: p.id, segment: job.segment };
-                progress.reads.push((job.id, Ok(Fetched::InPlace(found))));
+                cx.progress.reads.push((job.id, Ok(Fetched::InPlace(found))));
             }
             Look::GoOn { position, expected } if looks < zero_copy::LOOKS_MAX => {
                 job.stage = Stage::Headers { position, len: zero_copy::NEXT_LOOK_BYTES, looks: looks + 1 };
                 job.expected = Some(expected);
-                self.submit(p, job, block, ids, actions);
+                self.submit(p, job, cx);
             }
             Look::GoOn { .. } | Look::Odd => {
                 job.in_place = false;
                 job.expected = None;
-                self.set_first_stage(p, &mut job, block);
-                self.submit(p, job, block, ids, actions);
+                self.set_first_stage(p, &mut job, cx.io.block);
+                self.submit(p, job, cx);
             }
         }
     }
 
-    /// A search came to the end of what its segment holds on disk.
-    fn next_segment(
-        &mut self,
-        p: &Partition,
-        mut job: Job,
-        block: usize,
-        ids: &mut Ids,
-        progress: &mut Progress,
-        actions: &mut Vec<Action>,
-    ) {
+    /// Continues a job that reached the end of its segment's on-disk data.
+    fn next_segment(&mut self, p: &Partition, mut job: Job, cx: &mut ReadContext<'_>) {
         let at_ms = match job.purpose {
             Purpose::Time { at_ms } => at_ms,
             Purpose::Fetch { from, .. } => {
-                self.close(job.file.take().into_iter().collect(), ids, actions);
-                // A segment that was cleaned may end before the offsets that it stands for. What is still written to does
-                // not: the log moved on below the reader, who asks again and finds the rest in memory.
+                cx.io.close(job.file.take());
+                // A compacted segment may end before its offset range does, so try the next one. For an unsealed
+                // segment, return nothing: the client's next fetch finds the rest in the tail cache.
                 let is_sealed = job.segment < p.flushed.segment;
                 let behind = |s: &&Segment| is_sealed && s.base_offset > job.segment && s.len > 0;
                 let Some(next) = p.segments.iter().find(behind).map(|s| s.base_offset) else {
-                    return finish(&job, Ok(Found::Batches(Slices::new())), progress);
+                    return finish(&job, Ok(Found::Batches(Slices::new())), cx.progress);
                 };
                 (job.segment, job.expected, job.claimed, job.in_place) = (next, None, None, false);
-                return self.fetch_on(p, job, from.max(next), block, ids, progress, actions);
+                return self.fetch_on(p, job, from.max(next), cx);
             }
             Purpose::Latest { best, .. } => {
                 let best = best.filter(|found| found.offset >= p.log_start);
                 return finish(
                     &job,
-                    Ok(Found::Offset(later(best, largest_timestamp(p, &mut self.searched_bytes)))),
-                    progress,
+                    Ok(Found::Offset(later(best, largest_timestamp(p, job.end, &mut self.searched_bytes)))),
+                    cx.progress,
                 );
             }
         };
@@ -640,52 +630,45 @@ impl Reads {
         if let Some(next) = next.filter(|s| s.base_offset <= p.flushed.segment) {
             job.segment = next.base_offset;
             job.expected = None;
-            self.set_first_stage(p, &mut job, block);
-            return self.submit(p, job, block, ids, actions);
+            self.set_first_stage(p, &mut job, cx.io.block);
+            return self.submit(p, job, cx);
         }
-        let found = find_in_tail(p, at_ms, &mut self.searched_bytes).map(Found::Offset);
-        finish(&job, found.map_err(|_| ErrorCode::CORRUPT_MESSAGE), progress);
+        let found = find_in_tail(p, at_ms, job.end, &mut self.searched_bytes).map(Found::Offset);
+        finish(&job, found.map_err(|_| ErrorCode::CORRUPT_MESSAGE), cx.progress);
     }
 
-    fn close(&mut self, opened: Vec<FileId>, ids: &mut Ids, actions: &mut Vec<Action>) {
-        if !opened.is_empty() {
-            let op = ids.op();
-            self.closing.push(op);
-            actions.push(Action::Io { op, steps: opened.into_iter().map(|file| Step::Close { file }).collect() });
-        }
+    /// Takes the segments whose index files were found missing or corrupt.
+    pub(super) fn take_suspects(&mut self) -> Vec<(PartitionId, i64)> {
+        core::mem::take(&mut self.suspects)
     }
 
-    /// The batches of a segment could not be sent from their place: from now on they are verified before they are sent.
+    /// Invalidates the cached index of a segment, and any reads of it in flight.
+    pub(super) fn index_written(&mut self, partition: PartitionId, segment: i64) {
+        self.cache.forget_index(partition, segment);
+        let reading = |j: &Job| j.partition == partition && j.segment == segment && j.stage == Stage::Index;
+        self.outdated.extend(self.jobs.iter().filter(|(_, j)| reading(j)).map(|(op, _)| *op));
+    }
+
+    /// Excludes a segment from zero-copy reads.
     pub(super) fn distrust(&mut self, partition: PartitionId, segment: i64) {
         self.distrusted.insert((partition, segment));
     }
 
-    /// A file that was opened for somebody is not needed.
-    pub(super) fn close_file(&mut self, file: FileId, ids: &mut Ids, actions: &mut Vec<Action>) {
-        self.close(vec![file], ids, actions);
-    }
-
-    /// A segment is removed.
+    /// Drops the state of a removed segment.
     pub(super) fn segment_removed(&mut self, partition: PartitionId, segment: i64) {
-        self.forget_segment(partition, segment);
+        self.cache.forget_segment(partition, segment);
         self.distrusted.remove(&(partition, segment));
     }
 
-    /// A partition is gone: whoever reads it is told so.
-    pub(super) fn forget_partition(
-        &mut self,
-        partition: PartitionId,
-        ids: &mut Ids,
-        progress: &mut Progress,
-        actions: &mut Vec<Action>,
-    ) {
+    /// Fails all reads of a removed partition and drops its state.
+    pub(super) fn forget_partition(&mut self, partition: PartitionId, cx: &mut ReadContext<'_>) {
         let ended: Vec<OpId> = self.jobs.iter().filter(|(_, j)| j.partition == partition).map(|(op, _)| *op).collect();
         for op in ended {
             self.outdated.remove(&op);
             if let Some(mut job) = self.jobs.remove(&op) {
                 let (reserved, opened, file) = (job.reserved, core::mem::take(&mut job.opened), job.file.take());
                 self.abandoned.insert(op, Abandoned { reserved, opened, file });
-                finish(&job, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), progress);
+                finish(&job, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), cx.progress);
             }
         }
         let (gone, kept) = core::mem::take(&mut self.waiting).into_iter().partition(|j| j.partition == partition);
@@ -695,15 +678,18 @@ impl Reads {
         self.held = others;
         let held: Vec<Job> = held;
         gone.extend(held);
-        self.close(gone.iter().filter_map(|job| job.file).collect(), ids, actions);
-        gone.iter().for_each(|job| finish(job, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), progress));
-        self.forget_lookups(partition, progress);
+        cx.io.close(gone.iter().filter_map(|job| job.file));
+        gone.iter().for_each(|job| finish(job, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION), cx.progress));
+        for (id, ..) in self.lookups.iter().filter(|(_, of, _)| *of == partition) {
+            cx.progress.lookups.push((*id, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)));
+        }
+        self.lookups.retain(|(_, of, _)| *of != partition);
         self.distrusted.retain(|(p, _)| *p != partition);
-        self.forget_all_of(partition);
+        self.cache.forget_all_of(partition);
     }
 
     /// Whether nothing is being read.
-    pub fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.lookups.is_empty()
             && self.jobs.is_empty()
             && self.abandoned.is_empty()
@@ -731,10 +717,6 @@ fn finish(job: &Job, found: Result<Found, ErrorCode>, progress: &mut Progress) {
     }
 }
 
-fn could_not_read(error: &IoError) -> String {
-    format!("{} failed with error {}", error.what, error.errno)
-}
-
 fn wanted_len(purpose: &Purpose, block: usize) -> u64 {
     let wanted = match *purpose {
         Purpose::Fetch { max_bytes, .. } => (max_bytes as u64).clamp(READ_BYTES_MIN, READ_BYTES_MAX),
@@ -744,8 +726,7 @@ fn wanted_len(purpose: &Purpose, block: usize) -> u64 {
     wanted + block as u64
 }
 
-/// The segment in which the batch that holds `from` is to be looked for, or the first one behind it: an offset behind the
-/// span of a segment (a gap) is found in the next one, and one of a segment that was emptied, too.
+/// Returns the first non-empty segment that ends after `from`, skipping gaps and segments emptied by compaction.
 pub(super) fn segment_for(p: &Partition, from: i64) -> &Segment {
     let at = p.segment_of(from);
     let found = p.segments.range(at..).find(|s| s.next_offset > from && s.len > 0);
@@ -760,4 +741,16 @@ fn is_gone(p: &Partition, base_offset: i64) -> bool {
 /// Bytes of whole batches that the file of a segment holds.
 fn on_disk_len(p: &Partition, base_offset: i64) -> u64 {
     if base_offset == p.flushed.segment { p.flushed.offset_position } else { p.segments[p.segment_of(base_offset)].len }
+}
+
+/// Returns whether a sealed segment's index is incomplete: it lacks the largest timestamp or has a large gap.
+fn is_damaged(p: &Partition, base_offset: i64, index: &SegmentIndex) -> bool {
+    /// Gaps between index entries up to this size never count as corruption.
+    const GAP_BYTES_MIN: u64 = 4 << 20;
+    let Some(segment) = p.sealed(base_offset) else { return false };
+    let newest = index.times_from(0).last().map(|t| t.timestamp_ms);
+    // Timestamp 0 is never indexed: it is indistinguishable from preallocated space.
+    let times_end_early = segment.max_timestamp_ms > 0 && newest != Some(segment.max_timestamp_ms);
+    let widest = p.config.index_interval_bytes.saturating_add(p.config.message_bytes_max() as u64);
+    times_end_early || index.largest_gap(segment.len) > widest.saturating_mul(2).max(GAP_BYTES_MIN)
 }

@@ -1,4 +1,79 @@
-//! Removal of files and directories.
+//! Background removal of segment files and partition directories.
 
-pub(super) mod dirs;
-pub(super) mod files;
+mod dirs;
+mod files;
+
+use crate::io::{ENOENT, IoResult, LogLevel, OpId, Step, StorageTask};
+use crate::storage::PartitionId;
+use crate::storage::log::partition_log::Partition;
+use crate::storage::submit::Io;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use alloc::{format, vec};
+use dirs::{FolderRemovals, Removal};
+use files::FileRemovals;
+
+#[derive(Debug)]
+enum Job {
+    Files(PartitionId),
+    Dir(Removal),
+}
+
+/// Queued and running removals. Failures are logged; recovery removes the remaining files.
+#[derive(Debug, Default)]
+pub(super) struct Removals {
+    pub(super) files: FileRemovals,
+    pub(super) folders: FolderRemovals,
+    jobs: BTreeMap<OpId, Job>,
+}
+
+impl Removals {
+    pub(super) fn in_flight(&self) -> usize {
+        self.jobs.len()
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.files.is_empty() && self.folders.is_empty()
+    }
+
+    /// Queues steps that remove files of a partition. The names must never be reused.
+    pub(super) fn remove_files(&mut self, id: PartitionId, steps: Vec<Step>, io: &mut Io<'_>) {
+        self.files.add(id, steps);
+        self.poll(io);
+    }
+
+    /// Queues the directory of a deleted partition, to be removed after the jobs running in it.
+    pub(super) fn remove_dir(&mut self, log: &Partition) {
+        if log.busy || log.may_have_files() {
+            self.folders.add(log.id, log.dir(), log.deleted_dir(), usize::from(log.busy) + self.files.of(log.id));
+        }
+    }
+
+    /// Starts queued removals, up to the concurrency limits.
+    pub(super) fn poll(&mut self, io: &mut Io<'_>) {
+        while let Some((id, steps)) = self.files.begin() {
+            self.jobs.insert(io.submit(StorageTask::Removal, steps), Job::Files(id));
+        }
+        while let Some(removal) = self.folders.begin() {
+            self.jobs.insert(io.submit(StorageTask::Removal, vec![removal.step()]), Job::Dir(removal));
+        }
+    }
+
+    pub(super) fn handle_completion(&mut self, op: OpId, result: IoResult, io: &mut Io<'_>) {
+        let job = self.jobs.remove(&op).expect("the operation is in flight");
+        // A failed rename falls back to removal in place, and a failed write may never have created its files.
+        if let Err(error) = &result
+            && error.errno != ENOENT
+            && !matches!(job, Job::Dir(Removal::Rename { .. }))
+        {
+            io.log(LogLevel::Warn, format!("{error}: files of deleted data remain"));
+        }
+        match job {
+            Job::Files(id) => {
+                self.files.ended(id);
+                self.folders.job_ended(id);
+            }
+            Job::Dir(removal) => self.folders.ended(removal, result.err().map(|error| error.errno)),
+        }
+    }
+}

@@ -1,127 +1,144 @@
-//! Where logs begin: retention, DeleteRecords, and the segments that go.
+//! Advancing the log start offset (retention and DeleteRecords), segment deletion and producer expiration.
 //!
-//! Invariant: a log start is durable in the journal before it is in force, and in force before a segment goes, so that it
-//! never falls back.
+//! Invariant: a log start offset is durable in the journal before it takes effect, and takes effect before segments are
+//! deleted. It therefore never moves backwards across a crash.
 
+use crate::io::Step;
+use crate::storage::journal::{EntryKind, Journal, NewEntry};
+use crate::storage::log::partition_log::Partition;
+use crate::storage::partitions::Partitions;
+use crate::storage::read::Reads;
+use crate::storage::removal::Removals;
+use crate::storage::submit::Io;
+use crate::storage::tail_cache::TailCache;
+use crate::storage::writeback::steps::removal_steps;
+use crate::storage::{AckPoint, Bound, Durability, PartitionId};
+use crate::types::Now;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-use crate::io::Action;
-use crate::storage::journal::{EntryKind, NewEntry};
-use crate::types::Now;
-use crate::storage::log::partition_log::Partition;
-use crate::storage::store::Logs;
-use crate::storage::{AckPoint, Durability, PartitionId};
+/// The parts of the store that segment deletion borrows.
+pub(super) struct RetentionContext<'a> {
+    pub(super) io: Io<'a>,
+    pub(super) partitions: &'a mut Partitions,
+    pub(super) tails: &'a mut TailCache,
+    pub(super) removals: &'a mut Removals,
+    pub(super) reads: &'a mut Reads,
+}
 
-impl Logs {
-    /// Moves the log starts of partitions that hold more, or older records, than they are to keep.
-    pub(super) fn retain(&mut self, now: Now) {
-        if self.is_stopping() {
-            // What is outdated goes after the next start: a stop waits for no removal that begins behind its last pass.
-            self.retention_due_us = u64::MAX;
-        }
-        if now.monotonic_us < self.retention_due_us {
+#[derive(Debug, Default)]
+pub(super) struct Retention {
+    check_interval_ms: u64,
+    pub(super) producer_expiration_ms: u64,
+    next_check_us: u64,
+    /// Log start offsets that are not yet durable: commit sequence, partition, offset.
+    pending: VecDeque<(u64, PartitionId, i64)>,
+    /// Partitions whose segments are deleted once their running job ends.
+    deferred: Vec<PartitionId>,
+}
+
+impl Retention {
+    pub(super) fn new(check_interval_ms: u64, producer_expiration_ms: u64) -> Self {
+        Self { check_interval_ms, producer_expiration_ms, ..Self::default() }
+    }
+
+    pub(super) fn next_deadline_us(&self) -> Option<u64> {
+        Some(self.next_check_us)
+    }
+
+    /// Cancels further checks, so that no deletion starts after the final write-back pass.
+    pub(super) fn stop(&mut self) {
+        self.next_check_us = u64::MAX;
+    }
+
+    /// Runs the periodic check if it is due. Only offsets below `bound` are deleted.
+    #[inline]
+    pub(super) fn poll(&mut self, now: Now, bound: Bound<'_>, partitions: &mut Partitions, journal: &mut Journal) {
+        if now.monotonic_us < self.next_check_us {
             return;
         }
-        self.retention_due_us = now.monotonic_us.saturating_add(self.limits.retention_check_ms.saturating_mul(1_000));
-        let expired_ms = now.wall_ms.saturating_sub_unsigned(self.limits.producer_expiration_ms);
-        for index in 0..self.partitions.len() {
-            let Some(partition) = self.partitions[index].as_deref_mut() else { continue };
-            partition.expire_producers(expired_ms);
-            // Without room in the journal the next check does it.
-            let target = partition.retention_target(now.wall_ms).filter(|_| self.journal.has_reserve(0));
-            if let Some(target) = target {
-                let id = partition.id;
-                self.begin_log_start(id, target);
+        self.next_check_us = now.monotonic_us.saturating_add(self.check_interval_ms.saturating_mul(1_000));
+        let expired_ms = now.wall_ms.saturating_sub_unsigned(self.producer_expiration_ms);
+        for log in partitions.iter_mut() {
+            log.expire_producers(expired_ms);
+            // If the journal is full, the next check retries.
+            if let Some(target) = log.retention_target(now.wall_ms, bound(log)).filter(|_| journal.has_reserve(0)) {
+                self.begin_log_start(log, target, journal);
             }
         }
     }
 
-    /// As [`Self::begin_log_start`], if the journal has room for that.
-    pub fn try_begin_log_start(&mut self, id: PartitionId, offset: i64) -> Option<AckPoint> {
-        self.journal.has_reserve(0).then(|| self.begin_log_start(id, offset))
-    }
-
-    /// Writes a new log start into the journal; once it is durable the log begins there and segments go.
-    pub fn begin_log_start(&mut self, id: PartitionId, offset: i64) -> AckPoint {
-        let partition = self.partitions[id.0 as usize].as_deref_mut().expect("the caller found it");
-        assert!(offset <= partition.high_watermark, "only what was visible is deleted");
-        if offset <= partition.log_start {
+    /// Journals a new log start offset, unless the current or a pending one already covers it.
+    pub(super) fn begin_log_start(&mut self, log: &mut Partition, offset: i64, journal: &mut Journal) -> AckPoint {
+        assert!(offset <= log.durable_end, "the log start does not exceed the durable end");
+        if offset <= log.log_start {
             return AckPoint::NOW;
         }
-        if let Some((pending, ack)) = partition.log_start_pending
-            && offset <= pending
-        {
+        if let Some((_, ack)) = log.log_start_pending.filter(|(pending, _)| offset <= *pending) {
             return ack;
         }
-        let placed = self.journal.append(entry(partition, offset), &[]);
-        self.log_starts.push_back((placed.sequence, id, offset));
+        let placed = journal.append(log_start_entry(log, offset), &[]);
+        self.pending.push_back((placed.sequence, log.id, offset));
         let ack = AckPoint::of(placed.sequence, Durability::Fsync);
-        partition.log_start_pending = Some((offset, ack));
+        log.log_start_pending = Some((offset, ack));
         ack
     }
 
-    /// At a start: the log begins where it does for a reason that the journal does not know yet.
-    pub(crate) fn write_log_start(&mut self, id: PartitionId) {
-        let partition = self.partition(id);
-        let entry = entry(partition, partition.log_start);
-        self.journal.append(entry, &[]);
-    }
-
-    /// Log starts that have become durable are in force.
-    pub(super) fn apply_log_starts(&mut self, now: Now, actions: &mut Vec<Action>) {
-        let mut later = VecDeque::new();
-        while let Some((sequence, id, offset)) = self.log_starts.pop_front() {
-            if sequence > self.reached.durable {
-                later.push_back((sequence, id, offset));
-                continue;
-            }
-            let Some(partition) = self.partitions[id.0 as usize].as_deref_mut() else { continue };
-            partition.log_start = partition.log_start.max(offset);
-            if partition.log_start_pending.is_some_and(|(pending, _)| pending == offset) {
-                partition.log_start_pending = None;
-            }
-            if partition.busy {
-                self.write_back.trim_later(id);
-            } else {
-                self.trim(now, id, actions);
-            }
-        }
-        self.log_starts = later;
-    }
-
-    /// Drops the segments below the log start, in memory and on disk. Not while a write-back of the partition runs.
-    pub(super) fn trim(&mut self, now: Now, id: PartitionId, actions: &mut Vec<Action>) {
-        let Some(partition) = self.partitions[id.0 as usize].as_deref_mut() else { return };
-        let (dirty, memory, log_start) = (partition.dirty_bytes(), partition.tail.memory(), partition.log_start);
-        let gone = partition.advance_log_start(log_start, now.wall_ms, &mut self.chunk_pool);
-        self.dirty_bytes = self.dirty_bytes - dirty + partition.dirty_bytes();
-        self.tail_memory = self.tail_memory - memory + partition.tail.memory();
-        if !gone.is_empty() && partition.may_have_files() {
-            self.write_back.remove_segments(partition, &gone, &mut self.ids, actions);
-        }
-        for segment in &gone {
-            self.reads.segment_removed(id, segment.base_offset);
+    /// Applies the log start offsets of commits up to sequence `durable`.
+    #[inline]
+    pub(super) fn handle_durable(&mut self, now: Now, durable: u64, cx: &mut RetentionContext<'_>) {
+        while let Some((_, id, offset)) = self.pending.pop_front_if(|(sequence, ..)| *sequence <= durable) {
+            let Some(log) = cx.partitions.get_mut(id) else { continue };
+            log.log_start = log.log_start.max(offset);
+            log.log_start_pending.take_if(|(pending, _)| *pending == offset);
+            self.trim(now, id, cx);
         }
     }
 
-    /// After a start: segments below the log start, whose removal was cut off, go in the first turn. What comes before that
-    /// goes to another segment: the file of this one may be gone.
-    pub(crate) fn trim_after_start(&mut self) {
-        let is_below = |p: &&mut Partition| p.segments[0].next_offset <= p.log_start && p.log_start > 0;
-        for p in self.partitions.iter_mut().flatten().map(|p| &mut **p).filter(is_below) {
-            if p.active().len > 0 && p.active().next_offset <= p.log_start {
-                let dirty = p.dirty_bytes();
-                p.roll(0);
-                self.dirty_bytes = self.dirty_bytes - dirty + p.dirty_bytes();
+    /// Retries the deletions that a running job blocked.
+    #[inline]
+    pub(super) fn trim_deferred(&mut self, now: Now, cx: &mut RetentionContext<'_>) {
+        for id in core::mem::take(&mut self.deferred) {
+            self.trim(now, id, cx);
+        }
+    }
+
+    /// Deletes the segments below the log start offset, in memory and on disk.
+    fn trim(&mut self, now: Now, id: PartitionId, cx: &mut RetentionContext<'_>) {
+        let Some(log) = cx.partitions.get_mut(id) else { return };
+        if log.busy {
+            return self.deferred.push(id);
+        }
+        let (dirty, memory) = (log.dirty_bytes(), log.tail.memory());
+        let deleted = log.advance_log_start(log.log_start, now.wall_ms, &mut cx.tails.pool);
+        cx.tails.dirty_bytes = cx.tails.dirty_bytes - dirty + log.dirty_bytes();
+        cx.tails.memory = cx.tails.memory - memory + log.tail.memory();
+        if !deleted.is_empty() && log.may_have_files() {
+            let mut steps = removal_steps(log, &deleted);
+            steps.push(Step::SyncDir { path: log.dir() });
+            cx.removals.remove_files(id, steps, &mut cx.io);
+        }
+        for segment in &deleted {
+            cx.reads.segment_removed(id, segment.base_offset);
+        }
+    }
+
+    /// Schedules the deletions that a crash interrupted. An affected active segment is rolled first, because its file may
+    /// already be gone.
+    pub(super) fn resume_trims(&mut self, partitions: &mut Partitions, tails: &mut TailCache) {
+        for log in partitions.iter_mut().filter(|log| log.segments[0].next_offset <= log.log_start && log.log_start > 0)
+        {
+            if log.active().len > 0 && log.active().next_offset <= log.log_start {
+                let dirty = log.dirty_bytes();
+                log.roll(0);
+                tails.dirty_bytes = tails.dirty_bytes - dirty + log.dirty_bytes();
             }
-            self.write_back.trim_later(p.id);
+            self.deferred.push(log.id);
         }
     }
 }
 
-/// What the journal keeps of a log start.
-fn entry(partition: &Partition, offset: i64) -> NewEntry {
+pub(super) fn log_start_entry(partition: &Partition, offset: i64) -> NewEntry {
     NewEntry {
         kind: EntryKind::LogStart,
         level: Durability::Fsync,

@@ -1,206 +1,123 @@
-//! All partitions of a shard over one journal: appending, acknowledging, reading, retention.
+//! The log store: all partition logs of a shard on one journal.
 //!
-//! Routes; the rules live in `partition`, `log_starts`, `write_back`, `reads` and in the journal.
-//!
-//! Invariants: an entry is in the tail cache and in a journal commit from the same call on, so that what recovery finds
-//! is what memory held; nothing is visible or answered before the journal says its commit reached the level.
+//! Invariants: an append enters the tail cache and a journal commit in the same call, so recovery reproduces the
+//! in-memory state. The durable end offset passes a batch only after its commit has reached the batch's durability
+//! level.
 
 use crate::config::{CleanerConfig, TopicConfig};
 use crate::ids::Ids;
-use crate::io::{Action, FileId, IoError, LogLevel, OpId};
+use crate::io::{Action, FileId, IoResult, OpId, StorageTask};
 use crate::limits;
 use crate::metrics::{Commits, LogCounts, LogFigures};
-use crate::storage::compaction::Cleaner;
-use crate::storage::disk_space::FullDisk;
-use crate::storage::index_repair::IndexRepair;
+use crate::storage::compaction::{Cleaner, CleanerStats, CompactionContext};
+use crate::storage::disk_space::DiskSpace;
+use crate::storage::index_repair::{IndexRepair, RepairContext};
+use crate::storage::job_slots::JobSlots;
 use crate::storage::journal::{EntryKind, Journal, NewEntry};
-use crate::types::Now;
 use crate::storage::log::partition_log::{NewBatch, Partition, Place};
 use crate::storage::log::producer_state::{ProducerBatch, Verdict};
-use crate::storage::log::tail::ChunkPool;
+use crate::storage::partitions::Partitions;
 use crate::storage::producer_limit::KnownProducers;
-use crate::storage::read::Reads;
-use crate::storage::tail_cache::closed_chunks::ClosedChunks;
-use crate::storage::writeback::WriteBack;
-use crate::storage::{AckPoint, Durability, FoundOffset, PartitionId, Progress, Reached, ReadId, Slices};
-use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, VecDeque};
-use alloc::format;
-use alloc::string::{String, ToString};
+use crate::storage::read::{ReadContext, Reads};
+use crate::storage::removal::Removals;
+use crate::storage::retention::{Retention, RetentionContext, log_start_entry};
+use crate::storage::submit::Io;
+use crate::storage::tail_cache::TailCache;
+use crate::storage::writeback::{StoreStatus, WriteBack, WriteBackContext};
+use crate::storage::{
+    AckPoint, AppendError, Appended, Bound, Durability, LogLimits, Lookup, PartitionId, Progress, Reached, Read,
+    ReadRequest, Slices, StorageError, TimestampTarget, Volume,
+};
+use crate::types::Now;
+use alloc::collections::VecDeque;
+use alloc::string::ToString;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::Range;
-use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
-use corelog_wire::record_batch::{self, HeaderPatch, RecordBatch, Validated};
+use corelog_wire::record_batch;
+use corelog_wire::record_batch::{HeaderPatch, RecordBatch, Validated};
 
-/// Where a batch's header has its CRC.
+/// Position of the CRC in a record batch header.
 const CRC_FIELD: Range<usize> = 17..21;
 
-/// The sizes that `Logs` keeps within.
-#[derive(Clone, Copy, Debug)]
-pub struct LogLimits {
-    /// Memory of the tail cache, clean and dirty, in bytes.
-    pub tail_bytes: usize,
-    /// Memory for reads from disk in flight, in bytes.
-    pub read_bytes: usize,
-    /// `log.retention.check.interval.ms`.
-    pub retention_check_ms: u64,
-    /// `producer.id.expiration.ms`.
-    pub producer_expiration_ms: u64,
-    /// How compacted topics are cleaned.
-    pub cleaner: CleanerConfig,
-    /// Memory for the keys of one cleaning, in bytes.
-    pub cleaner_bytes: u64,
-    /// `corelog.syncfs.partitions.min`.
-    pub syncfs_partitions_min: usize,
-    /// Randomness that nobody outside knows.
-    pub seed: u64,
-    /// Bytes of the file system that stay free for checkpoints and deletion.
-    pub reserve_bytes: u64,
-}
-
-/// A file system.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Volume {
-    /// All its bytes.
-    pub total_bytes: u64,
-    /// Those that this process may still use.
-    pub free_bytes: u64,
-}
-
-/// What became of an append.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Appended {
-    /// Offset of the first record; for a duplicate, the one it got at first.
-    pub base_offset: i64,
-    /// The broker's timestamp in milliseconds for `LogAppendTime` topics, otherwise -1.
-    pub log_append_time_ms: i64,
-    /// First offset of the log.
-    pub log_start_offset: i64,
-    /// When the answer may leave.
-    pub ack: AckPoint,
-}
-
-/// Why a batch was not appended. Nothing of it is stored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AppendRefused {
-    /// Kafka's error.
-    pub error: ErrorCode,
-    /// What is wrong, for people.
-    pub message: String,
-}
-
-/// What a read found.
-#[derive(Debug)]
-pub enum Read {
-    /// Whole batches; none at the high watermark.
-    Records {
-        /// The bytes.
-        segments: Slices,
-        /// Their sum.
-        bytes: usize,
-    },
-    /// Below the log start or above the high watermark.
-    OutOfRange,
-    /// On disk: [`Progress::reads`] brings it.
-    Pending(ReadId),
-    /// It cannot be read now.
-    Failed(ErrorCode),
-}
-
-/// Which record a timestamp lookup wants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TimestampTarget {
-    /// The first record at or after this time, in milliseconds.
-    At(i64),
-    /// The first record with the largest timestamp of the partition (KIP-734).
-    Max,
-}
-
-/// What a timestamp lookup found.
-#[derive(Debug)]
-pub enum Lookup {
-    /// The record, or none.
-    Done(Option<FoundOffset>),
-    /// On disk: [`Progress::lookups`] brings it.
-    Pending(ReadId),
-    /// It cannot be looked up now.
-    Failed(ErrorCode),
-}
-
-/// See the module's description.
+/// Owns the journal, the partition logs and their background tasks.
+///
+/// In each iteration the shard delivers requests and I/O completions, calls [`Self::note_reached`], drains
+/// [`Self::take_progress`], and then calls [`Self::poll`].
 pub struct Logs {
-    pub(super) block: usize,
-    pub(super) ids: Ids,
-    pub(super) journal: Journal,
-    pub(super) limits: LogLimits,
-    pub(super) metadata_offset: u64,
-    pub(super) partitions: Vec<Option<Box<Partition>>>,
-    by_key: BTreeMap<(TopicId, i32), PartitionId>,
+    block: usize,
+    ids: Ids,
+    journal: Journal,
+    metadata_offset: u64,
+    partitions: Partitions,
+    /// Partitions whose durable end may advance once a journal sequence is synced.
     awaiting_durable: VecDeque<(u64, PartitionId)>,
+    /// Likewise, once a sequence is written.
     awaiting_written: VecDeque<(u64, PartitionId)>,
-    pub(super) log_starts: VecDeque<(u64, PartitionId, i64)>,
-    /// Which partitions have entries in which use of a journal file, oldest first.
-    pub(super) users: VecDeque<(u64, Vec<PartitionId>)>,
-    pub(super) closed_chunks: ClosedChunks,
-    pub(super) chunk_pool: ChunkPool,
-    /// Empty between two appends.
+    /// Scratch buffer, empty between appends.
     shared: Vec<Bytes>,
-    pub(super) tail_memory: usize,
-    /// The partition whose tail was shrunk last for want of memory.
-    pub(super) next_shrunk: usize,
-    pub(super) dirty_bytes: u64,
-    /// Bytes that producers may still write until free space is measured again.
-    pub(super) disk_room: u64,
-    pub(super) volume: Option<Volume>,
-    /// Somebody waits until less is dirty: until there is room for so many bytes, the most since the last pass began.
-    pub(super) room_wanted: usize,
-    pub(super) full_disk: FullDisk,
-    pub(super) known_producers: KnownProducers,
-    pub(super) retention_due_us: u64,
-    /// When what is not flushed has to be, because of `flush.ms`.
+    /// Deadline for the journal sync required by `flush.ms`.
     flush_due_us: Option<u64>,
-    /// In this turn.
+    /// Bytes recompressed in this iteration.
     reencoded_bytes: usize,
-    pub(super) write_back: WriteBack,
-    pub(super) reads: Reads,
-    pub(super) repair: IndexRepair,
-    pub(super) cleaner: Cleaner,
-    pub(super) progress: Progress,
-    pub(super) reached: Reached,
+    tails: TailCache,
+    disk: DiskSpace,
+    slots: JobSlots,
+    pub(super) known_producers: KnownProducers,
+    write_back: WriteBack,
+    retention: Retention,
+    removals: Removals,
+    reads: Reads,
+    repair: IndexRepair,
+    cleaner: Cleaner,
+    progress: Progress,
+    reached: Reached,
     counts: LogCounts,
     commits: Commits,
 }
 
+/// Borrows the fields of the store that make up a task's context.
+macro_rules! context {
+    (Io, $store:ident, $actions:ident) => {
+        Io { ids: &mut $store.ids, actions: &mut *$actions, block: $store.block }
+    };
+    ($name:ident { $($field:ident),* }, $store:ident, $actions:ident) => {
+        &mut $name { io: context!(Io, $store, $actions), $($field: &mut $store.$field),* }
+    };
+    (Read, $($args:tt)*) => { context!(ReadContext { progress }, $($args)*) };
+    (Repair, $($args:tt)*) => { context!(RepairContext { partitions, slots, removals, reads }, $($args)*) };
+    (Retention, $($args:tt)*) => { context!(RetentionContext { partitions, tails, removals, reads }, $($args)*) };
+    (WriteBack, $($args:tt)*) => {
+        context!(WriteBackContext { partitions, journal, tails, disk, slots, removals, reads }, $($args)*)
+    };
+    (Compaction, $($args:tt)*) => {
+        context!(
+            CompactionContext { partitions, journal, tails, disk, slots, removals, reads, write_back, progress },
+            $($args)*
+        )
+    };
+}
+
 impl Logs {
-    /// Logs without partitions, over a journal that was started.
+    /// Creates an empty store on a started journal.
     pub fn new(block: usize, ids: Ids, journal: Journal, limits: LogLimits, write_back: WriteBack) -> Self {
         let reached = Reached { written: journal.written_sequence(), durable: journal.durable_sequence() };
         Self {
             block,
             ids,
             journal,
-            limits,
             metadata_offset: 0,
-            partitions: Vec::new(),
-            by_key: BTreeMap::new(),
+            partitions: Partitions::default(),
             awaiting_durable: VecDeque::new(),
             awaiting_written: VecDeque::new(),
-            log_starts: VecDeque::new(),
-            users: VecDeque::new(),
-            closed_chunks: ClosedChunks::new(),
-            chunk_pool: ChunkPool::default(),
             shared: Vec::new(),
-            tail_memory: 0,
-            next_shrunk: 0,
-            dirty_bytes: 0,
-            disk_room: u64::MAX,
-            volume: None,
-            room_wanted: 0,
-            full_disk: FullDisk::default(),
+            tails: TailCache::new(limits.tail_bytes),
+            disk: DiskSpace::new(limits.reserve_bytes),
+            slots: JobSlots::default(),
             known_producers: KnownProducers::new(limits.tail_bytes),
-            retention_due_us: 0,
+            retention: Retention::new(limits.retention_check_ms, limits.producer_expiration_ms),
+            removals: Removals::default(),
             flush_due_us: None,
             reencoded_bytes: 0,
             write_back,
@@ -214,9 +131,9 @@ impl Logs {
         }
     }
 
-    /// The partition of a topic that this shard owns.
+    /// Looks up a partition stored on this shard.
     pub fn find(&self, topic: TopicId, partition: i32) -> Option<PartitionId> {
-        self.by_key.get(&(topic, partition)).copied()
+        self.partitions.find(topic, partition)
     }
 
     /// Adds an empty partition.
@@ -228,96 +145,114 @@ impl Logs {
         epoch: i32,
         config: TopicConfig,
     ) -> PartitionId {
-        let id = PartitionId(u32::try_from(self.partitions.len()).expect("fewer than 2^32 partitions in a lifetime"));
+        let id = PartitionId(u32::try_from(self.partitions.id_count()).expect("partition ids fit 32 bits"));
         let mut partition = Partition::new(id, topic_id, topic.to_string(), index, self.block, config);
         partition.leader_epoch = epoch;
-        let before = self.by_key.insert((topic_id, index), id);
-        assert!(before.is_none(), "a partition is created once");
-        self.partitions.push(Some(Box::new(partition)));
+        self.partitions.insert(partition);
         id
     }
 
-    /// A partition that exists.
+    /// Returns a partition's log. Panics if it was removed.
     pub fn partition(&self, id: PartitionId) -> &Partition {
-        self.partitions[id.0 as usize].as_deref().expect("ids of removed partitions are not used")
+        &self.partitions[id]
     }
 
     pub(crate) fn partition_mut(&mut self, id: PartitionId) -> &mut Partition {
-        self.partitions[id.0 as usize].as_deref_mut().expect("ids of removed partitions are not used")
+        &mut self.partitions[id]
     }
 
     /// Whether the partition still exists.
     pub fn exists(&self, id: PartitionId) -> bool {
-        self.partitions.get(id.0 as usize).is_some_and(|p| p.is_some())
+        self.partitions.get(id).is_some()
     }
 
-    /// The partitions that exist.
+    /// Iterates over all partitions.
     pub fn iter(&self) -> impl Iterator<Item = &Partition> {
-        self.partitions.iter().flatten().map(|p| &**p)
+        self.partitions.iter()
     }
 
-    /// Partitions that exist, of so many places from this one on, and the place behind them if there are more.
-    pub fn some(&self, from: usize, places: usize) -> (impl Iterator<Item = &Partition>, Option<usize>) {
-        let end = from.saturating_add(places).min(self.partitions.len());
-        let some = self.partitions.get(from..end).unwrap_or_default().iter().flatten().map(|p| &**p);
-        (some, (end < self.partitions.len()).then_some(end))
+    /// Returns the partitions among `count` ids starting at `from`, and the start of the next page if there is one.
+    pub fn some(&self, from: usize, count: usize) -> (impl Iterator<Item = &Partition>, Option<usize>) {
+        self.partitions.page(from, count)
     }
 
-    /// Changes a topic's configuration; it counts from the next append on.
+    /// Replaces a partition's topic configuration, effective from the next append.
     pub fn reconfigure(&mut self, id: PartitionId, config: TopicConfig) {
         self.partition_mut(id).config = config;
     }
 
-    /// How long the state of a producer that sends nothing is kept, in milliseconds.
+    /// Sets `producer.id.expiration.ms`.
     pub fn set_producer_expiration(&mut self, ms: u64) {
-        self.limits.producer_expiration_ms = ms;
+        self.retention.producer_expiration_ms = ms;
     }
 
-    /// This node leads the partition in a new epoch.
+    /// Replaces the compaction settings.
+    pub fn set_cleaner(&mut self, config: CleanerConfig) {
+        self.cleaner.reconfigure(config);
+    }
+
+    /// Returns the compaction counters.
+    pub fn cleaner_stats(&self) -> CleanerStats {
+        self.cleaner.stats()
+    }
+
+    /// Records a free space measurement, of which this shard may use `bytes`.
+    pub fn set_free_bytes(&mut self, volume: Volume, bytes: u64, actions: &mut Vec<Action>) {
+        // A failed write overrides the measurement, which does not reflect disk quotas.
+        let bytes = if self.write_back.is_out_of_space() || self.journal.is_stuck() { 0 } else { bytes };
+        self.disk.update(volume, bytes.saturating_sub(self.tails.dirty_bytes), &mut self.journal, actions);
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_disk_room(&mut self, bytes: u64) {
+        self.disk.available = bytes;
+    }
+
+    /// Sets the leader epoch stamped on subsequent appends.
     pub fn set_leader_epoch(&mut self, id: PartitionId, leader_epoch: i32) {
         let partition = self.partition_mut(id);
         assert!(partition.leader_epoch <= leader_epoch, "leader epochs grow");
         partition.leader_epoch = leader_epoch;
     }
 
-    /// The metadata log has been applied up to here; every commit from now on says so.
+    /// Sets the applied metadata offset, which subsequent journal commits record.
     pub fn set_metadata_offset(&mut self, offset: u64) {
         assert!(offset >= self.metadata_offset, "metadata is applied in order");
         self.metadata_offset = offset;
     }
 
-    /// The file system that the partitions lie on, once the host has measured it.
+    /// Returns the last measurement of the data directory's file system.
     pub fn volume(&self) -> Option<Volume> {
-        self.volume
+        self.disk.volume
     }
 
-    /// Makes room for so many bytes of produce at most, in a test.
+    /// Shrinks the tail cache so that it accepts about `bytes` more.
     #[cfg(test)]
     pub(crate) fn set_room(&mut self, bytes: usize) {
-        self.limits.tail_bytes = (self.dirty_bytes as usize).saturating_add(bytes).saturating_mul(4).div_ceil(3);
+        self.tails.limit = (self.tails.dirty_bytes as usize).saturating_add(bytes).saturating_mul(4).div_ceil(3);
     }
 
-    /// How many files the journal has at least.
+    /// Returns the minimum number of journal files.
     pub fn journal_files(&self) -> u32 {
         self.journal.files()
     }
 
     /// Memory of the tail cache, clean and dirty, in bytes.
     pub fn tail_memory(&self) -> usize {
-        self.tail_memory
+        self.tails.memory
     }
 
-    /// What was counted beside the partitions.
+    /// Returns the counters that belong to no live partition.
     pub fn counts(&self) -> &LogCounts {
         &self.counts
     }
 
-    /// The commits of the journal.
+    /// Returns the journal's commit statistics.
     pub fn commits(&self) -> &Commits {
         &self.commits
     }
 
-    /// Records for this partition were refused.
+    /// Counts a failed produce request.
     pub(crate) fn note_refused(&mut self, topic: TopicId, partition: i32) {
         if let Some(id) = self.find(topic, partition) {
             let counts = &mut self.partition_mut(id).counts;
@@ -326,15 +261,16 @@ impl Logs {
         }
     }
 
-    /// What the logs hold.
+    /// Returns a snapshot of the store's metrics.
     pub fn figures(&self) -> LogFigures {
-        let (journal, volume) = (&self.journal, self.volume);
+        let (journal, volume) = (&self.journal, self.disk.volume);
         LogFigures {
             counts: self.counts,
-            tail_bytes: self.tail_memory as u64,
-            tail_bytes_max: self.limits.tail_bytes as u64,
-            dirty_bytes: self.dirty_bytes,
-            write_back_jobs: self.write_back.jobs_in_flight() as u64,
+            tail_bytes: self.tails.memory as u64,
+            tail_bytes_max: self.tails.limit as u64,
+            dirty_bytes: self.tails.dirty_bytes,
+            write_back_jobs: (self.slots.in_use() + self.write_back.syncs_in_flight() + self.removals.in_flight())
+                as u64,
             read_bytes: self.reads.reserved_bytes() as u64,
             index_bytes: self.reads.index_bytes() as u64,
             journal_files_used: journal.files_in_use() as u64,
@@ -343,70 +279,67 @@ impl Logs {
             journal_file_bytes: journal.geometry().file_len,
             journal_written_bytes: journal.submitted_bytes(),
             journal_unwritten_bytes: journal.unwritten_bytes() as u64,
-            is_disk_full: self.full_disk.is_full(),
+            is_disk_full: self.disk.is_full(),
             volume_free_bytes: volume.map_or(0, |volume| volume.free_bytes),
             volume_bytes: volume.map_or(0, |volume| volume.total_bytes),
         }
     }
 
-    /// Whether what was to be written back last found no space.
+    /// Returns whether the last write-back failed for lack of disk space.
     pub fn is_out_of_space(&self) -> bool {
         self.write_back.is_out_of_space()
     }
 
-    /// Whether `bytes` more of produce can be taken now, or have to be refused since the disk is full. If not, intake pauses
-    /// until they can.
+    /// Returns whether a produce request of `bytes` can be processed now; otherwise the caller applies back-pressure. A
+    /// full disk does not block: the append fails instead.
     pub fn can_accept(&mut self, bytes: usize) -> bool {
         self.may_reencode() > 0 && self.has_room(bytes)
     }
 
-    /// As [`Self::can_accept`], for records that are written as they are.
+    /// Like [`Self::can_accept`], but ignores the recompression budget.
     pub fn has_room(&mut self, bytes: usize) -> bool {
-        if self.disk_room < bytes.max(1) as u64 {
+        if self.disk.available < bytes.max(1) as u64 {
             return true;
         }
-        let fits = (self.dirty_bytes as usize).saturating_add(bytes) <= self.dirty_bytes_max();
-        // Nothing else may come that would ask for a write-back.
+        let fits = (self.tails.dirty_bytes as usize).saturating_add(bytes) <= self.tails.dirty_bytes_max();
+        // Request a write-back pass, since nothing else may trigger one.
         if !fits {
-            self.room_wanted = self.room_wanted.max(bytes).max(1);
+            self.write_back.request_capacity(bytes);
         }
         fits && self.journal.has_room(bytes)
     }
 
-    /// So much is not written back at most, but for what has no room to wait for.
-    pub(super) fn dirty_bytes_max(&self) -> usize {
-        self.limits.tail_bytes / 4 * 3
-    }
-
-    /// How many bytes this turn may still bring into another codec.
+    /// Returns the remaining recompression budget of this iteration, in bytes.
     pub fn may_reencode(&self) -> usize {
         limits::REENCODED_BYTES_PER_TURN.saturating_sub(self.reencoded_bytes)
     }
 
-    /// So many bytes were brought into another codec.
+    /// Charges `bytes` to the recompression budget.
     pub fn note_reencoded(&mut self, bytes: usize) {
         self.reencoded_bytes += bytes;
     }
 
-    /// The turn is over. Returns whether it has brought as much as it may into another codec: somebody may wait for the
-    /// next one.
+    /// Resets the recompression budget. Returns whether it was exhausted, in which case requests may be waiting.
     pub fn end_reencoding(&mut self) -> bool {
         core::mem::take(&mut self.reencoded_bytes) >= limits::REENCODED_BYTES_PER_TURN
     }
 
-    /// Appends one validated batch as the producer sent it.
+    /// Assigns offsets to a validated batch and appends it. A duplicate returns the original's offset.
     ///
     /// # Errors
-    /// The producer's epoch or sequence does not fit, or the disk is full.
+    /// The producer's epoch or sequence is invalid, or the disk is full. Nothing is stored.
     pub fn append(
         &mut self,
         now: Now,
         id: PartitionId,
         batch: &RecordBatch<'_>,
         v: &Validated,
-    ) -> Result<Appended, AppendRefused> {
+    ) -> Result<Appended, AppendError> {
+        assert!(v.size == batch.size(), "the validation result belongs to this batch");
+        assert!(v.last_offset_delta >= 0, "a batch spans at least one offset");
         let producer = ProducerBatch::new(v.producer_id, v.producer_epoch, v.base_sequence, v.last_offset_delta);
-        let partition = self.partition(id);
+        let partition = &self.partitions[id];
+        assert!(partition.durable_end <= partition.log_end, "the durable end does not exceed the log end");
         if let Some(producer) = producer {
             match partition.producers.check(producer) {
                 Ok(Verdict::New) => {}
@@ -418,19 +351,11 @@ impl Logs {
                         ack: partition.visible_at,
                     });
                 }
-                Err(error) => return Err(Self::refused_producer(error, producer, partition)),
+                Err(error) => return Err(error),
             }
         }
-        self.take_room(id, v.size, producer)?;
+        self.disk.check_append(partition, v.size, producer)?;
         Ok(self.append_checked(now, id, batch, v, producer))
-    }
-
-    fn refused_producer(error: ErrorCode, batch: ProducerBatch, partition: &Partition) -> AppendRefused {
-        let message = format!(
-            "producer {} epoch {} sent sequence {} to {}-{}, which does not follow what it wrote before",
-            batch.producer_id, batch.producer_epoch, batch.base_sequence, partition.topic, partition.index
-        );
-        AppendRefused { error, message }
     }
 
     fn append_checked(
@@ -441,7 +366,7 @@ impl Logs {
         v: &Validated,
         producer: Option<ProducerBatch>,
     ) -> Appended {
-        let partition = self.partitions[id.0 as usize].as_deref_mut().expect("the caller found it");
+        let partition = &mut self.partitions[id];
         let (base_offset, leader_epoch) = (partition.log_end, partition.leader_epoch);
         let patch = HeaderPatch { base_offset, leader_epoch, timestamp: v.timestamp_patch };
         let header = record_batch::patched_header(batch, &patch);
@@ -456,8 +381,8 @@ impl Logs {
             producer,
         };
         if partition.roll_if_due(&new, now.wall_ms) {
-            self.closed_chunks.push(id, 1);
-            self.dirty_bytes += partition.tail.segment_memory();
+            self.tails.closed_chunks.push(id, 1);
+            self.tails.dirty_bytes += partition.tail.segment_memory();
         }
         let level = partition.level_of(v.record_count.unsigned_abs().into());
         if level != Durability::Fsync && partition.config.flush_ms < u64::MAX / 2_000 {
@@ -481,28 +406,28 @@ impl Logs {
         let place = Place { ordinal: placed.ordinal, sequence: placed.sequence, level, leader_epoch };
         let position = partition.active().len;
         let producers = partition.producers.len();
-        let closed = partition.append(&new, place, &pieces, now.wall_ms, &mut self.chunk_pool);
+        let closed = partition.append(&new, place, &pieces, now.wall_ms, &mut self.tails.pool);
         if shares {
-            // What the tail keeps now is written from there.
+            // The journal writes large batches straight from the tail cache, avoiding a copy.
             let end = position + v.size as u64;
             self.shared.clear();
             partition.tail.slices(entry.segment_base_offset, position, end, &mut self.shared);
             self.journal.push_shared(&entry, position, &self.shared);
             self.shared.clear();
         }
-        // Who waits for what was reached would wait behind others.
+        // Clear sequences already reached, so that this acknowledgement does not queue after unrelated ones.
         partition.visible_at = self.reached.left_of(partition.visible_at);
         self.known_producers.add(partition.producers.len() - producers);
-        self.closed_chunks.push(id, closed);
-        self.tail_memory += partition.tail.memory() - memory;
-        self.dirty_bytes += v.size as u64;
+        self.tails.closed_chunks.push(id, closed);
+        self.tails.memory += partition.tail.memory() - memory;
+        self.tails.dirty_bytes += v.size as u64;
         partition.counts.produce_requests += 1;
         partition.counts.bytes_in += v.size as u64;
         partition.counts.records_in += v.record_count.unsigned_abs() as u64;
-        self.disk_room -= v.size as u64;
+        self.disk.available -= v.size as u64;
         if partition.listed_ordinal != placed.ordinal {
             partition.listed_ordinal = placed.ordinal;
-            list_user(&mut self.users, placed.ordinal, id);
+            self.write_back.track(placed.ordinal, id);
         }
         let appended = Appended {
             base_offset,
@@ -520,69 +445,72 @@ impl Logs {
 
     fn advance(&mut self, id: PartitionId) {
         let reached = self.reached;
-        let Some(partition) = self.partitions[id.0 as usize].as_deref_mut() else { return };
-        if partition.advance_high_watermark(reached) {
+        let Some(partition) = self.partitions.get_mut(id) else { return };
+        if partition.advance_durable_end(reached) {
             self.progress.advanced.push(id);
         }
     }
 
-    /// Whether an answer that waits for `ack` may leave.
+    /// Returns whether the journal has reached `ack`.
     pub fn reached(&self, ack: AckPoint) -> bool {
         self.reached.is_reached(ack)
     }
 
-    /// Reads whole visible batches from the one that holds `from`, at most `max_bytes`; with `whole_first` the first one
-    /// whatever its size. With `in_place` those of a sealed segment may be left where they are.
-    pub fn read(
-        &mut self,
-        id: PartitionId,
-        from: i64,
-        max_bytes: usize,
-        whole_first: bool,
-        in_place: bool,
-        actions: &mut Vec<Action>,
-    ) -> Read {
-        let partition = self.partitions[id.0 as usize].as_deref_mut().expect("the caller found it");
+    /// Reads whole batches from the tail cache, or starts a disk read.
+    pub fn read(&mut self, id: PartitionId, request: ReadRequest, actions: &mut Vec<Action>) -> Read {
+        let ReadRequest { from, end, max_bytes, whole_first, .. } = request;
+        let partition = &mut self.partitions[id];
         partition.counts.fetch_requests += 1;
-        if from < partition.log_start || from > partition.high_watermark {
+        assert!(end <= partition.log_end, "the read bound does not exceed the log end");
+        if from < partition.log_start || from > end {
             partition.counts.failed_fetch_requests += 1;
             return Read::OutOfRange;
         }
-        if from == partition.high_watermark {
+        if from == end {
             return Read::Records { segments: Slices::new(), bytes: 0 };
         }
-        // Segments that were emptied are passed over.
+        // Skip segments that compaction emptied.
         let at = crate::storage::read::segment_for(partition, from).base_offset.max(from);
-        if let Some((segments, bytes)) = partition.read_tail(at, max_bytes, whole_first) {
+        if let Some((segments, bytes)) = partition.read_tail(at, end, max_bytes, whole_first) {
             partition.counts.bytes_out += bytes as u64;
             self.counts.tail_hits += 1;
             return Read::Records { segments, bytes };
         }
         self.counts.tail_misses += 1;
-        self.reads.fetch(partition, from, max_bytes, whole_first, in_place, self.block, &mut self.ids, actions)
+        self.reads.fetch(partition, request, context!(Read, self, actions))
     }
 
-    /// A file that came with [`crate::storage::Fetched::InPlace`] will not be sent.
+    /// Closes the file of a zero-copy read result that will not be sent.
     pub fn close_file(&mut self, file: FileId, actions: &mut Vec<Action>) {
-        self.reads.close_file(file, &mut self.ids, actions);
+        context!(Io, self, actions).close([file]);
     }
 
-    /// The batches of a segment could not be sent from their place: the next reads verify them and say what is wrong.
+    /// Disables zero-copy reads of a segment after a failed send, so that verified reads diagnose it.
     pub fn distrust_segment(&mut self, id: PartitionId, segment: i64) {
         if self.exists(id) {
             self.reads.distrust(id, segment);
         }
     }
 
-    /// Finds a record by its timestamp, below the high watermark.
-    pub fn lookup_timestamp(&mut self, id: PartitionId, target: TimestampTarget, actions: &mut Vec<Action>) -> Lookup {
-        let partition = self.partitions[id.0 as usize].as_deref().expect("the caller found it");
-        self.reads.lookup(partition, target, self.block, &mut self.ids, actions)
+    /// Finds a record by timestamp below offset `end`.
+    pub fn lookup_timestamp(
+        &mut self,
+        id: PartitionId,
+        target: TimestampTarget,
+        end: i64,
+        actions: &mut Vec<Action>,
+    ) -> Lookup {
+        self.reads.lookup(&self.partitions[id], target, end, context!(Read, self, actions))
     }
 
-    /// Bytes between `from` and the high watermark; an estimate below the tail.
-    pub fn available_bytes(&self, id: PartitionId, from: i64) -> u64 {
-        self.partition(id).available_bytes(from)
+    /// Like [`Self::begin_log_start`], but returns `None` if the journal is full.
+    pub fn try_begin_log_start(&mut self, id: PartitionId, offset: i64) -> Option<AckPoint> {
+        self.journal.has_reserve(0).then(|| self.begin_log_start(id, offset))
+    }
+
+    /// Journals a new log start offset, which takes effect when the returned point is reached.
+    pub fn begin_log_start(&mut self, id: PartitionId, offset: i64) -> AckPoint {
+        self.retention.begin_log_start(&mut self.partitions[id], offset, &mut self.journal)
     }
 
     /// First offset of the log.
@@ -590,9 +518,9 @@ impl Logs {
         self.partition(id).log_start
     }
 
-    /// Offsets below it are visible.
-    pub fn high_watermark(&self, id: PartitionId) -> i64 {
-        self.partition(id).high_watermark
+    /// Returns the offset below which every batch has reached its durability level.
+    pub fn durable_end_offset(&self, id: PartitionId) -> i64 {
+        self.partition(id).durable_end
     }
 
     /// Offset of the next record.
@@ -605,75 +533,84 @@ impl Logs {
         self.partition(id).leader_epoch
     }
 
-    /// Stops serving a partition whose topic was deleted, and removes its files when nothing is in flight on them.
+    /// Removes a partition. Its directory is deleted once no I/O is in flight on it.
     pub fn remove(&mut self, id: PartitionId, actions: &mut Vec<Action>) {
-        let Some(mut partition) = self.partitions[id.0 as usize].take() else { return };
-        self.by_key.remove(&(partition.topic_id, partition.index));
+        let Some(mut partition) = self.partitions.remove(id) else { return };
         self.counts.removed.add(&partition.counts);
-        self.tail_memory -= partition.tail.memory();
-        self.dirty_bytes -= partition.dirty_bytes();
-        // Who waits for its records is told that it is gone, and must not look at it before.
+        self.tails.memory -= partition.tail.memory();
+        self.tails.dirty_bytes -= partition.dirty_bytes();
+        // Waiters must not be woken to read a removed partition.
         self.progress.advanced.retain(|advanced| *advanced != id);
         self.progress.gone.push(id);
-        self.reads.forget_partition(id, &mut self.ids, &mut self.progress, actions);
-        partition.tail.drop_before(i64::MAX, &mut self.chunk_pool);
-        self.write_back.remove_folder(&partition);
+        self.reads.forget_partition(id, context!(Read, self, actions));
+        partition.tail.drop_before(i64::MAX, &mut self.tails.pool);
+        self.removals.remove_dir(&partition);
     }
 
-    /// An operation that the shard started has ended. Returns whether it was one of the logs'.
+    /// Routes an I/O completion to the task that started it. See [`Self::poll`] for `bound`.
     ///
     /// # Errors
-    /// In words, when the process must not go on.
-    pub fn completed(
+    /// The on-disk state is unknown and the process must exit.
+    pub(crate) fn handle_completion(
         &mut self,
         now: Now,
+        task: StorageTask,
         op: OpId,
-        result: Result<Vec<Bytes>, IoError>,
+        result: IoResult,
+        bound: Bound<'_>,
         actions: &mut Vec<Action>,
-    ) -> Result<bool, String> {
-        if self.write_back.owns(op) {
-            self.write_back_completed(now, op, result, actions)?;
-            return Ok(true);
+    ) -> Result<(), StorageError> {
+        match task {
+            StorageTask::Journal => {
+                let is_known = self.journal.completed(op, &result, &mut self.ids, actions)?;
+                assert!(is_known, "the journal tracks its operations");
+            }
+            StorageTask::WriteBack => {
+                self.write_back.handle_completion(now, op, result, context!(WriteBack, self, actions))?
+            }
+            StorageTask::Compaction => {
+                self.cleaner.handle_completion(now, result, context!(Compaction, self, actions))?
+            }
+            StorageTask::IndexRepair => self.repair.handle_completion(op, result, context!(Repair, self, actions)),
+            StorageTask::Removal => self.removals.handle_completion(op, result, &mut context!(Io, self, actions)),
+            StorageTask::Read => self.read_completed(op, result, bound, actions),
+            StorageTask::Close => {}
         }
-        if self.reads.owns(op) {
-            self.read_completed(op, result, actions);
-            return Ok(true);
-        }
-        if self.repair.owns(op) {
-            self.repair_completed(result, actions);
-            return Ok(true);
-        }
-        if self.cleaner.owns(op) {
-            self.clean_read_completed(now, result, actions);
-            return Ok(true);
-        }
-        match self.journal.completed(op, &result, &mut self.ids, actions) {
-            Ok(ours) => Ok(ours),
-            Err(error) => Err(error.to_string()),
-        }
+        Ok(())
     }
 
-    fn read_completed(&mut self, op: OpId, result: Result<Vec<Bytes>, IoError>, actions: &mut Vec<Action>) {
-        // The reads of a partition that is removed are abandoned with it.
+    fn read_completed(&mut self, op: OpId, result: IoResult, bound: Bound<'_>, actions: &mut Vec<Action>) {
         let Some(id) = self.reads.partition_of(op) else {
-            return self.reads.abandoned(op, result.is_err(), &mut self.ids, actions);
+            return self.reads.abandoned(op, result.is_err(), context!(Read, self, actions));
         };
-        let partition = self.partitions[id.0 as usize].as_deref_mut().expect("its reads are not abandoned");
+        let partition = &mut self.partitions[id];
         let before = self.progress.reads.len();
-        self.reads.completed(partition, op, result, self.block, &mut self.ids, &mut self.progress, actions);
+        self.reads.handle_completion(partition, op, result, bound, context!(Read, self, actions));
         for (_, result) in &self.progress.reads[before..] {
             self.counts.segment_bytes += partition.counts.fetched(result);
         }
     }
 
-    /// The end of a turn: commits are cut, watermarks moved, disk jobs started.
-    pub fn end_of_turn(&mut self, now: Now, actions: &mut Vec<Action>) {
-        self.tell_of_full_disk(actions);
-        self.retain(now);
-        self.bound_producers(now, actions);
-        // In this order: a stop waits for the end of a cleaning, which may bring no other turn.
-        self.clean_turn(now, actions);
-        self.write_back_turn(now, actions);
+    /// Submits the journal commit of this iteration and advances the background tasks.
+    ///
+    /// Retention, compaction and pending timestamp lookups only touch offsets below a partition's `bound`.
+    pub fn poll(&mut self, now: Now, bound: Bound<'_>, actions: &mut Vec<Action>) {
+        self.disk.report_if_full(actions);
+        self.retention.poll(now, bound, &mut self.partitions, &mut self.journal);
+        self.known_producers.poll(now, &mut self.partitions, actions);
+        // Compaction precedes write-back: shutdown waits for the job to end, which may not trigger another poll.
+        self.cleaner.poll(now, bound, context!(Compaction, self, actions));
+        self.retention.trim_deferred(now, context!(Retention, self, actions));
+        self.removals.poll(&mut context!(Io, self, actions));
+        let status = StoreStatus {
+            metadata_offset: self.metadata_offset,
+            is_replacing: self.cleaner.is_replacing(),
+            may_close: self.slots.is_stopping
+                && self.cleaner.is_idle()
+                && !self.repair.is_reading()
+                && self.reads.is_idle(),
+        };
+        self.write_back.poll(now, status, context!(WriteBack, self, actions));
         if self.flush_due_us.take_if(|due_us| *due_us <= now.monotonic_us).is_some() {
             self.journal.request_sync(&mut self.ids, actions);
         }
@@ -681,20 +618,12 @@ impl Logs {
         self.commits.submitted(self.journal.submitted_sequence(), now.monotonic_us);
         self.journal.close_if_idle(now.monotonic_us, self.metadata_offset, &mut self.ids, actions);
         self.note_reached(now, actions);
-        self.evict();
-        self.repair_turn(actions);
-        while let Some(id) = self.reads.next_lookup() {
-            let partition =
-                self.partitions[id.0 as usize].as_deref().expect("who searches in one that goes is told so");
-            self.reads.go_on_with_lookup(partition, self.block, &mut self.ids, &mut self.progress, actions);
-        }
-        while let Some(id) = self.reads.next_waiting() {
-            let Some(partition) = self.partitions[id.0 as usize].as_deref() else { break };
-            self.reads.start_waiting(partition, self.block, &mut self.ids, &mut self.progress, actions);
-        }
+        self.tails.evict(&mut self.partitions);
+        self.repair.poll(context!(Repair, self, actions));
+        self.reads.poll(&self.partitions, bound, context!(Read, self, actions));
     }
 
-    /// Moves everything that waited for the journal.
+    /// Advances the durable end offsets and log start offsets that were waiting for the journal.
     pub fn note_reached(&mut self, now: Now, actions: &mut Vec<Action>) {
         let reached = Reached { written: self.journal.written_sequence(), durable: self.journal.durable_sequence() };
         if reached == self.reached {
@@ -709,86 +638,90 @@ impl Logs {
         while let Some((_, id)) = self.awaiting_written.pop_front_if(|(sequence, _)| *sequence <= reached.written) {
             self.advance(id);
         }
-        self.apply_log_starts(now, actions);
+        self.retention.handle_durable(now, reached.durable, context!(Retention, self, actions));
     }
 
-    /// Where this shard's identifiers come from.
-    pub(crate) fn ids_mut(&mut self) -> &mut Ids {
-        &mut self.ids
+    /// Starts shutdown: write back, checkpoint, finalize the active segments and close the journal.
+    pub fn begin_stop(&mut self) {
+        self.slots.is_stopping = true;
+        self.retention.stop();
+        self.write_back.begin_stop();
     }
 
-    /// Whether [`Self::take_progress`] has something to tell.
+    /// Returns whether shutdown is complete.
+    pub fn is_stopped(&self) -> bool {
+        self.write_back.is_stopped()
+    }
+
+    /// Returns whether [`Self::take_progress`] would return any event.
     pub fn has_progress(&self) -> bool {
         !self.progress.is_empty()
     }
 
-    /// A turn of the shard is over: the next one searches again.
+    /// Resets the per-iteration budget of timestamp lookups.
     pub fn end_lookups(&mut self) {
         self.reads.end_lookups();
     }
 
-    /// Takes what happened since the last call.
+    /// Takes the events since the last call.
     pub fn take_progress(&mut self) -> Progress {
         core::mem::take(&mut self.progress)
     }
 
-    /// Somebody is done with what [`Self::take_progress`] gave: its lists are used again.
+    /// Recycles the allocation returned by [`Self::take_progress`].
     pub(crate) fn reuse(&mut self, progress: Progress) {
         if self.progress.is_empty() {
             self.progress = progress.emptied();
         }
     }
 
-    /// When the logs want a tick, in microseconds of the monotonic clock.
+    /// Returns the monotonic time by which [`Self::poll`] must be called, in microseconds.
     pub fn next_deadline_us(&self) -> Option<u64> {
         let journal = self.journal.next_deadline_us();
         let (write_back, cleaner) = (self.write_back.next_deadline_us(), self.cleaner.next_deadline_us());
-        let searches = self.reads.has_lookups().then_some(0);
-        let own = [Some(self.retention_due_us), journal, write_back, cleaner, self.flush_due_us, searches];
-        own.into_iter().flatten().min()
+        let (retention, reads) = (self.retention.next_deadline_us(), self.reads.next_deadline_us());
+        [retention, journal, write_back, cleaner, self.flush_due_us, reads].into_iter().flatten().min()
     }
 
-    /// Says something to the operator.
-    pub(super) fn log(actions: &mut Vec<Action>, level: LogLevel, message: String) {
-        actions.push(Action::Log { level, message });
+    /// Journals a log start offset that recovery advanced.
+    pub(crate) fn write_log_start(&mut self, id: PartitionId) {
+        let partition = &self.partitions[id];
+        self.journal.append(log_start_entry(partition, partition.log_start), &[]);
     }
 
-    /// Takes part of a recovered partition into the account, after `replay` filled it.
+    /// Resumes segment deletions that the previous process did not finish.
+    pub(crate) fn trim_after_start(&mut self) {
+        self.retention.resume_trims(&mut self.partitions, &mut self.tails);
+    }
+
+    /// Allocates and faults in the tail cache's memory up front.
+    pub(crate) fn touch_memory(&mut self) {
+        self.tails.prefault(self.block);
+    }
+
+    /// Adds a replayed partition to the memory accounting and the write-back schedule.
     pub(crate) fn account_recovered(&mut self, id: PartitionId) {
-        let partition = self.partitions[id.0 as usize].as_deref().expect("it was just recovered");
-        self.tail_memory += partition.tail.memory();
-        self.dirty_bytes += partition.dirty_bytes();
+        let partition = &self.partitions[id];
+        self.tails.memory += partition.tail.memory();
+        self.tails.dirty_bytes += partition.dirty_bytes();
         self.known_producers.add(partition.producers.len());
         let mut ordinals: Vec<u64> = partition.unflushed().map(|b| b.ordinal).collect();
         ordinals.dedup();
         if ordinals.is_empty() && partition.flushed.segment != partition.active().base_offset {
-            // After a loss there may be a segment to be sealed without a batch that would bring it into a pass.
+            // After accepted data loss, a segment may need sealing although it has no unflushed batch.
             ordinals.push(self.journal.oldest_ordinal().unwrap_or(0));
         }
         let chunks = partition.tail.chunk_count();
         for ordinal in ordinals {
-            list_user(&mut self.users, ordinal, id);
+            self.write_back.track(ordinal, id);
         }
-        self.closed_chunks.push(id, chunks);
+        self.tails.closed_chunks.push(id, chunks);
     }
 }
 
 fn push_once(queue: &mut VecDeque<(u64, PartitionId)>, item: (u64, PartitionId)) {
     if queue.back() != Some(&item) {
         queue.push_back(item);
-    }
-}
-
-/// Notes that a partition has an entry in a use of a journal file.
-pub(super) fn list_user(users: &mut VecDeque<(u64, Vec<PartitionId>)>, ordinal: u64, id: PartitionId) {
-    let at = users.partition_point(|(o, _)| *o < ordinal);
-    match users.get_mut(at) {
-        Some((o, ids)) if *o == ordinal => {
-            if ids.last() != Some(&id) {
-                ids.push(id);
-            }
-        }
-        _ => users.insert(at, (ordinal, alloc::vec![id])),
     }
 }
 

@@ -1,52 +1,77 @@
-//! The memory that the tails of a shard's partitions take together: what is over its bound goes, the oldest clean bytes first.
+//! Shard-wide memory accounting and eviction for the partitions' in-memory tails. The oldest flushed chunks go first.
 
-pub(super) mod closed_chunks;
+mod closed_chunks;
 
 use crate::storage::PartitionId;
-use crate::storage::store::Logs;
+use crate::storage::log::tail::ChunkPool;
+use crate::storage::partitions::Partitions;
+use closed_chunks::ClosedChunks;
 
-/// A tail that is full has chunks to spare all the same, one part in so many.
-const SPARE_SHARE: usize = 16;
-/// Partitions that are looked at in a turn.
-const SHRUNK_PER_TURN: usize = 16;
+/// A full cache still pools spare chunks, up to its limit divided by this.
+const SPARE_DIVISOR: usize = 16;
+/// Partitions visited per call of [`TailCache::shrink_open_chunks`].
+const SHRINK_BATCH: usize = 16;
 
-impl Logs {
-    pub(super) fn evict(&mut self) {
-        let partitions = &self.partitions;
-        let chunks = |id: PartitionId| partitions[id.0 as usize].as_deref().map_or(0, |p| p.tail.chunk_count());
-        self.closed_chunks.forget_gone(chunks);
-        while self.tail_memory > self.limits.tail_bytes {
+pub(super) struct TailCache {
+    /// Memory limit, in bytes.
+    pub(super) limit: usize,
+    /// Memory in use, clean and dirty.
+    pub(super) memory: usize,
+    /// Bytes not yet written back to segments.
+    pub(super) dirty_bytes: u64,
+    pub(super) pool: ChunkPool,
+    pub(super) closed_chunks: ClosedChunks,
+    shrink_cursor: usize,
+}
+
+impl TailCache {
+    pub(super) fn new(limit: usize) -> Self {
+        Self {
+            limit,
+            memory: 0,
+            dirty_bytes: 0,
+            pool: ChunkPool::default(),
+            closed_chunks: ClosedChunks::new(),
+            shrink_cursor: 0,
+        }
+    }
+
+    /// Returns the dirty size at which producers are back-pressured.
+    pub(super) fn dirty_bytes_max(&self) -> usize {
+        self.limit / 4 * 3
+    }
+
+    /// Evicts flushed data while memory use exceeds the limit.
+    pub(super) fn evict(&mut self, partitions: &mut Partitions) {
+        self.closed_chunks.forget_gone(|id| partitions.get(id).map_or(0, |log| log.tail.chunk_count()));
+        while self.memory > self.limit {
             let Some(id) = self.closed_chunks.pop() else { break };
-            let Some(partition) = self.partitions[id.0 as usize].as_deref_mut() else { continue };
-            let flushed = partition.flushed;
-            match partition.tail.evict_oldest(&flushed, &mut self.chunk_pool) {
-                Some(freed) => self.tail_memory -= freed,
+            let Some(log) = partitions.get_mut(id) else { continue };
+            match log.tail.evict_oldest(&log.flushed, &mut self.pool) {
+                Some(freed) => self.memory -= freed,
                 None => self.closed_chunks.set_aside(id),
             }
         }
-        if self.tail_memory > self.limits.tail_bytes {
-            self.shrink_some();
+        if self.memory > self.limit {
+            self.shrink_open_chunks(partitions);
         }
-        let room = self.limits.tail_bytes.saturating_sub(self.tail_memory);
-        self.chunk_pool.shrink_to(room.max(self.limits.tail_bytes / SPARE_SHARE));
+        self.pool.shrink_to(self.limit.saturating_sub(self.memory).max(self.limit / SPARE_DIVISOR));
     }
 
-    /// What is left is in chunks that still take records, one of each partition, and most of it may be on the disk. That goes,
-    /// and so does the room of partitions that hardly need it. A few at a time, all in turn.
-    fn shrink_some(&mut self) {
-        for _ in 0..self.partitions.len().min(SHRUNK_PER_TURN) {
-            self.next_shrunk = (self.next_shrunk + 1) % self.partitions.len();
-            let Some(partition) = self.partitions[self.next_shrunk].as_deref_mut() else { continue };
-            let before = partition.tail.memory();
-            partition.tail.drop_before(partition.flushed.offset, &mut self.chunk_pool);
-            partition.tail.shrink();
-            self.tail_memory -= before - partition.tail.memory();
+    /// Frees flushed data and unused capacity in the last chunk of a few partitions, round-robin.
+    fn shrink_open_chunks(&mut self, partitions: &mut Partitions) {
+        for _ in 0..partitions.id_count().min(SHRINK_BATCH) {
+            self.shrink_cursor = (self.shrink_cursor + 1) % partitions.id_count();
+            let Some(log) = partitions.get_mut(PartitionId(self.shrink_cursor as u32)) else { continue };
+            let before = log.tail.memory();
+            log.tail.drop_before(log.flushed.offset, &mut self.pool);
+            log.tail.shrink();
+            self.memory -= before - log.tail.memory();
         }
     }
 
-    /// Takes the memory that the tail may have from the system now, not when it is needed.
-    pub(crate) fn touch_memory(&mut self) {
-        let room = self.limits.tail_bytes.saturating_sub(self.tail_memory);
-        self.chunk_pool.fill_to(room, self.block);
+    /// Fills the pool up to the limit and faults in its pages.
+    pub(super) fn prefault(&mut self, block: usize) {
+        self.pool.fill_to(self.limit.saturating_sub(self.memory), block);
     }
 }

@@ -1,75 +1,66 @@
-//! Takes dirty bytes from memory to the segments, and frees journal files: the disk jobs of `Logs`.
+//! Write-back: flushes the tail cache to segment files, writes checkpoints and releases journal files.
 //!
-//! A *pass* runs when the journal is half full or much is dirty: every partition with entries in the files to be freed
-//! is written back in whole blocks, what does not fill a block is carried to the journal's head (or its segment is
-//! sealed), then a checkpoint is written and synced, then the files are released. The order and its reasons are in the
-//! crate's README, "Who must be durable before whom".
+//! A *pass* starts when the journal is half full or enough data is dirty. Each partition with entries in the journal
+//! files to be released is written in whole blocks. The remainder is *carried* (appended again at the journal's head),
+//! or its segment is sealed. Once all of that is durable a checkpoint is synced, and only then are the journal files
+//! released.
 //!
-//! Fault model: a full disk delays a job and keeps everything; any other error ends the process, since what the device
-//! then holds is unknown.
+//! A full disk delays a job without losing data. Other I/O errors are fatal, because the on-disk state is then unknown.
 
 mod foreign_dir;
-mod shutdown;
 pub(crate) mod steps;
 mod syncfs;
 #[cfg(test)]
 mod tests;
 
-use crate::ids::Ids;
-use crate::io::{Action, EEXIST, ENOENT, IoError, LogLevel, OpId, Step, WRITE_PIECE_BYTES, is_full, may_pass};
+use crate::io::{
+    EEXIST, FileId, IoError, IoResult, LogLevel, OpId, Step, StorageTask, WRITE_PIECE_BYTES, is_full, may_pass,
+};
 use crate::storage::ab_file::Copy;
-use crate::storage::checkpoint::{self, Checkpoint, PartitionCheckpoint};
-use crate::storage::index_repair;
+use crate::storage::checkpoint::{Checkpoint, PartitionCheckpoint};
+use crate::storage::disk_space::DiskSpace;
+use crate::storage::job_slots::JobSlots;
 use crate::storage::journal::format::ENTRY_HEADER_LEN;
-use crate::storage::journal::{EntryKind, NewEntry};
+use crate::storage::journal::{EntryKind, Journal, NewEntry};
 use crate::storage::log::index_files;
 use crate::storage::log::partition_log::{Partition, WriteBackPlan};
-use crate::storage::log::segment::Segment;
 use crate::storage::log::tail::Batch;
-use crate::storage::paths::{self, DOOMED, TOPICS};
-use crate::storage::removal::dirs::{FolderRemovals, Removal};
-use crate::storage::removal::files::FileRemovals;
-use crate::storage::store::{Logs, list_user};
+use crate::storage::partitions::Partitions;
+use crate::storage::read::Reads;
+use crate::storage::removal::Removals;
+use crate::storage::submit::{Io, opened_files};
+use crate::storage::tail_cache::TailCache;
 use crate::storage::writeback::steps::{
-    leave_out_syncs, note_index, note_written_back, removal_steps, space_ahead, write_back_steps,
+    leave_out_syncs, note_index, note_written_back, settle_steps, space_ahead, write_back_steps,
 };
 use crate::storage::writeback::syncfs::{SyncedTogether, Written};
-use crate::storage::{Durability, PartitionId};
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use crate::storage::{Durability, PartitionId, StorageError, checkpoint};
 use crate::types::Now;
-use alloc::format;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
-use alloc::vec;
 use alloc::vec::Vec;
-use bytes::Bytes;
+use alloc::{format, vec};
 use core::mem::discriminant;
 use foreign_dir::ForeignFolder;
-use shutdown::Stop;
 
-/// Jobs of partitions in flight at once. None is begun while those in flight give the device [`WRITE_PIECE_BYTES`] at a
-/// time: a synced journal write stands behind whatever the device has taken.
-const JOBS_MAX: usize = 8;
-/// The same at a stop, when nobody waits for the journal any more: small files cost waiting, which goes on side by side.
-const STOP_JOBS_MAX: usize = 32;
-/// Partitions that are looked at in vain in a turn, at most: all of a large topic may wait for folders of an older one.
+/// Maximum blocked partitions skipped per poll. A whole topic may be waiting for its predecessor's directories to go.
 const PUT_OFF_MAX: usize = 64;
-/// Below this a tail is carried rather than written, while the carried share of a pass lasts.
+/// Smaller tails are carried instead of written, while the pass's carry budget lasts.
 const WORTH_WRITING_BYTES: u64 = 256 << 10;
-/// What does not fill a block, with the batch that it is the end of, is small up to so many blocks.
+/// Tails of up to this many blocks get a larger carry budget.
 const SMALL_TAIL_BLOCKS: u64 = 8;
-/// So much is carried before it is durable, about: producers and groups wait behind it. The end of its write brings the next turn.
+/// Approximate limit on carried bytes that are not yet durable, since client writes queue after them.
 const CARRIED_AT_ONCE_BYTES: u64 = 4 << 20;
-/// Index entries that are gathered before the index files of an active segment are written: so many of each kind, 24
-/// bytes together, a partition holds in memory besides those of its dirty bytes.
+/// Index entries buffered in memory before an active segment's index files are appended to.
 const INDEX_ENTRIES_GATHERED: usize = 256;
-/// After a full disk, the next try comes so much later.
+/// Retry delay after a transient error such as a full disk.
 const RETRY_US: u64 = 1_000_000;
-/// Where the folder of an older topic of that name stands, until another shard has put it away.
+/// Retry delay while another shard removes the directory of a deleted topic with the same name.
 const RETRY_FOLDER_US: u64 = 10_000;
 
 #[derive(Debug)]
-pub(super) enum Job {
-    /// With `together` it is durable only when a [`Self::SyncTogether`] has ended.
+enum Job {
+    /// If `together`, the write is durable only after the next [`Self::SyncTogether`].
     WriteBack {
         what: Written,
         together: bool,
@@ -81,110 +72,126 @@ pub(super) enum Job {
         id: PartitionId,
         segment: i64,
     },
-    RewriteIndex {
-        id: PartitionId,
-        segment: i64,
-    },
     Settle {
         id: PartitionId,
     },
     Checkpoint {
         first_ordinal: u64,
     },
-    Clean {
-        id: PartitionId,
-        bytes: u64,
-    },
-    RemoveFiles {
-        id: PartitionId,
-    },
-    RemoveFolder(Removal),
-    Close,
 }
 
 impl Job {
-    /// What it has the device write at the same time, at most.
+    /// Maximum bytes this job has queued at the device at any time.
     fn bytes_at_device(&self) -> u64 {
         match self {
             Self::WriteBack { what: Written { plan, .. }, .. } => (plan.to - plan.from).min(WRITE_PIECE_BYTES),
-            Self::Clean { bytes, .. } => *bytes,
             _ => 0,
         }
     }
 }
 
-/// Where a pass is.
+/// The phase of the current pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pass {
-    /// None runs.
     Idle,
-    /// Partitions are written back and carried; files below `target` will be free. Of the carried bytes so many are durable.
-    Flushing { target: u64, carried_bytes: u64, carried_durable: u64, carried_sequence: u64 },
-    /// Everything is written; what was carried is awaited, then removals.
-    Carrying { target: u64, carried_sequence: u64 },
+    /// Writing or carrying partitions, in order to release the journal files below ordinal `target`.
+    Flushing {
+        target: u64,
+        carried_bytes: u64,
+        carried_durable: u64,
+        carried_sequence: u64,
+    },
+    /// Waiting for carried entries to become durable and for removals and segment swaps to finish.
+    Carrying {
+        target: u64,
+        carried_sequence: u64,
+    },
     /// The checkpoint is being written.
     Checkpointing,
 }
 
-/// The state of all disk jobs but reads.
+/// The phase of shutdown. Nothing is written after the journal's closing commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stop {
+    Running,
+    Draining,
+    LastPass,
+    Settling,
+    Closing,
+    Done,
+}
+
+/// The parts of the store that write-back borrows.
+pub(super) struct WriteBackContext<'a> {
+    pub(super) io: Io<'a>,
+    pub(super) partitions: &'a mut Partitions,
+    pub(super) journal: &'a mut Journal,
+    pub(super) tails: &'a mut TailCache,
+    pub(super) disk: &'a DiskSpace,
+    pub(super) slots: &'a mut JobSlots,
+    pub(super) removals: &'a mut Removals,
+    pub(super) reads: &'a mut Reads,
+}
+
+/// State outside write-back that checkpoints and shutdown depend on.
+#[derive(Clone, Copy)]
+pub(super) struct StoreStatus {
+    pub(super) metadata_offset: u64,
+    /// A journaled segment replacement is incomplete.
+    pub(super) is_replacing: bool,
+    /// Shutdown has begun, and no read or compaction remains that could cause further I/O.
+    pub(super) may_close: bool,
+}
+
+/// The write-back and shutdown state machine of a shard.
 #[derive(Debug)]
 pub struct WriteBack {
     folder: String,
     incarnation: u64,
     generation: u64,
-    jobs: BTreeMap<OpId, (Job, Vec<crate::io::FileId>)>,
-    partition_jobs: usize,
-    /// What the jobs in flight have the device write at the same time, at most.
-    bytes_at_device: u64,
-    removals: FileRemovals,
+    jobs: BTreeMap<OpId, (Job, Vec<FileId>)>,
+    /// The partitions with entries in each journal file, by ascending ordinal.
+    users: VecDeque<(u64, Vec<PartitionId>)>,
+    /// Size of the largest append blocked by the dirty limit since the last pass began.
+    room_wanted: usize,
+    syncfs_partitions_min: usize,
     pass: Pass,
-    pub(super) together: SyncedTogether,
+    together: SyncedTogether,
     queue: VecDeque<PartitionId>,
     to_settle: VecDeque<PartitionId>,
-    trims: Vec<PartitionId>,
-    folders: FolderRemovals,
     dirty_trigger: u64,
-    /// The pass writes everything back that fills blocks: somebody waits for room, and little is dirty.
+    /// Write every whole block: an append is blocked although little is dirty.
     all: bool,
-    /// What does not fill a block goes, too, and ends its segment: without it there would still be no room.
+    /// Also seal segments to flush partial blocks, since the blocked append needs that memory too.
     seals_all: bool,
-    /// Partitions are so many that what does not fill a block in each of them is much together.
+    /// There are so many partitions that their partial blocks alone take significant memory.
     are_many: bool,
     /// The cleaner waits for a checkpoint.
     checkpoint_wanted: bool,
-    /// The files below it were to be freed by the last pass.
+    /// The `target` of the last pass.
     last_target: u64,
     retry_at_us: Option<u64>,
     /// The last write-back found no space.
     out_of_space: bool,
     foreign_folder: ForeignFolder,
     stop: Stop,
-    first_ordinal: u64,
 }
 
 impl WriteBack {
-    /// `folder` is the shard's; `generation` that of the newest checkpoint on disk.
-    pub fn new(
-        folder: String,
-        incarnation: u64,
-        generation: u64,
-        first_ordinal: u64,
-        limits: &crate::storage::LogLimits,
-    ) -> Self {
+    /// Creates the state for a shard directory whose newest checkpoint has `generation`.
+    pub fn new(folder: String, incarnation: u64, generation: u64, limits: &crate::storage::LogLimits) -> Self {
         Self {
             folder,
             incarnation,
             generation,
             jobs: BTreeMap::new(),
-            partition_jobs: 0,
-            bytes_at_device: 0,
-            removals: FileRemovals::default(),
+            users: VecDeque::new(),
+            room_wanted: 0,
+            syncfs_partitions_min: limits.syncfs_partitions_min,
             pass: Pass::Idle,
             together: SyncedTogether::default(),
             queue: VecDeque::new(),
             to_settle: VecDeque::new(),
-            trims: Vec::new(),
-            folders: FolderRemovals::default(),
             dirty_trigger: limits.tail_bytes as u64 / 4,
             all: false,
             seals_all: false,
@@ -195,223 +202,166 @@ impl WriteBack {
             out_of_space: false,
             foreign_folder: ForeignFolder::default(),
             stop: Stop::Running,
-            first_ordinal,
         }
-    }
-
-    pub(super) fn owns(&self, op: OpId) -> bool {
-        self.jobs.contains_key(&op)
     }
 
     pub(super) fn is_out_of_space(&self) -> bool {
         self.out_of_space
     }
 
-    pub(super) fn jobs_in_flight(&self) -> usize {
-        self.jobs.len()
+    /// Returns the number of checkpoints and `syncfs` calls in flight.
+    pub(super) fn syncs_in_flight(&self) -> usize {
+        self.jobs.values().filter(|(job, _)| matches!(job, Job::Checkpoint { .. } | Job::SyncTogether { .. })).count()
     }
 
     pub(super) fn next_deadline_us(&self) -> Option<u64> {
         self.retry_at_us
     }
 
-    /// The next checkpoint is made soon.
+    /// Requests a pass, which ends in a checkpoint.
     pub(super) fn want_checkpoint(&mut self) {
         self.checkpoint_wanted = true;
     }
 
-    /// Whether a checkpoint will be made without anything else being written back before.
+    /// Returns whether the pass has finished flushing and is about to write its checkpoint.
     pub(super) fn is_before_checkpoint(&self) -> bool {
         matches!(self.pass, Pass::Carrying { .. })
     }
 
-    pub(super) fn trim_later(&mut self, id: PartitionId) {
-        self.trims.push(id);
+    /// Requests a pass that frees enough dirty memory for an append of `bytes`.
+    pub(super) fn request_capacity(&mut self, bytes: usize) {
+        self.room_wanted = self.room_wanted.max(bytes).max(1);
     }
 
-    /// Whether another partition may have a job.
-    fn may_begin_job(&self) -> bool {
-        match self.stop {
-            Stop::Running => self.partition_jobs < JOBS_MAX && self.bytes_at_device < WRITE_PIECE_BYTES,
-            _ => self.partition_jobs < STOP_JOBS_MAX,
+    /// Records that a partition has an entry in the journal file with this ordinal.
+    pub(super) fn track(&mut self, ordinal: u64, id: PartitionId) {
+        let at = self.users.partition_point(|(o, _)| *o < ordinal);
+        match self.users.get_mut(at).filter(|(o, _)| *o == ordinal) {
+            Some((_, listed)) if listed.last() == Some(&id) => {}
+            Some((_, listed)) => listed.push(id),
+            None => self.users.insert(at, (ordinal, vec![id])),
         }
     }
 
-    pub(super) fn submit(&mut self, job: Job, steps: Vec<Step>, ids: &mut Ids, actions: &mut Vec<Action>) {
-        let op = ids.op();
-        let opened = steps.iter().filter_map(|s| if let Step::Open { file, .. } = s { Some(*file) } else { None });
-        self.bytes_at_device += job.bytes_at_device();
-        self.jobs.insert(op, (job, opened.collect()));
-        actions.push(Action::Io { op, steps: steps.into() });
-    }
-
-    /// The job of an operation that has ended, and the files that it opened.
-    fn take(&mut self, op: OpId) -> (Job, Vec<crate::io::FileId>) {
-        let (job, opened) = self.jobs.remove(&op).expect("the caller asked whether it is ours");
-        self.bytes_at_device -= job.bytes_at_device();
-        (job, opened)
-    }
-
-    /// Removes the files of segments that lie below the log start.
-    pub(super) fn remove_segments(
-        &mut self,
-        p: &Partition,
-        gone: &[Segment],
-        ids: &mut Ids,
-        actions: &mut Vec<Action>,
-    ) {
-        let mut steps = removal_steps(p, gone);
-        steps.push(Step::SyncDir { path: paths::folder(&p.topic, p.index) });
-        self.remove_files(p.id, steps, ids, actions);
-    }
-
-    /// Runs steps that remove files of a partition, whose names it does not use again.
-    pub(super) fn remove_files(&mut self, id: PartitionId, steps: Vec<Step>, ids: &mut Ids, actions: &mut Vec<Action>) {
-        self.removals.add(id, steps);
-        self.begin_removals(ids, actions);
-    }
-
-    /// Removes the folder of a partition whose topic was deleted: soon, or when the jobs on it have ended.
-    pub(super) fn remove_folder(&mut self, p: &Partition) {
-        if p.busy || p.may_have_files() {
-            let folder = paths::folder(&p.topic, p.index);
-            let jobs = usize::from(p.busy) + self.removals.of(p.id);
-            self.folders.add(p.id, folder, doomed_folder(p), jobs);
+    pub(super) fn begin_stop(&mut self) {
+        if self.stop == Stop::Running {
+            self.stop = Stop::Draining;
         }
     }
 
-    fn begin_removals(&mut self, ids: &mut Ids, actions: &mut Vec<Action>) {
-        while let Some((id, steps)) = self.removals.begin() {
-            self.submit(Job::RemoveFiles { id }, steps, ids, actions);
-        }
-        while let Some(removal) = self.folders.begin() {
-            let step = removal.step();
-            self.submit(Job::RemoveFolder(removal), vec![step], ids, actions);
-        }
+    pub(super) fn is_stopped(&self) -> bool {
+        self.stop == Stop::Done
     }
-}
 
-/// The name under which a deleted partition's folder waits for its removal. That of a topic may take all the length there is.
-pub fn doomed_folder(p: &Partition) -> String {
-    let id: String = p.topic_id.0.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("{TOPICS}/{id}-{}{DOOMED}", p.index)
-}
+    fn submit(&mut self, job: Job, steps: Vec<Step>, cx: &mut WriteBackContext<'_>) {
+        cx.slots.bytes_at_device += job.bytes_at_device();
+        let opened = opened_files(&steps);
+        self.jobs.insert(cx.io.submit(StorageTask::WriteBack, steps), (job, opened));
+    }
 
-impl Logs {
-    /// Starts what is due. Part of every end of turn.
-    pub(super) fn write_back_turn(&mut self, now: Now, actions: &mut Vec<Action>) {
-        let trims = core::mem::take(&mut self.write_back.trims);
-        for id in trims {
-            match self.partitions[id.0 as usize].as_deref() {
-                Some(p) if p.busy => self.write_back.trims.push(id),
-                Some(_) => self.trim(now, id, actions),
-                None => {}
-            }
-        }
-        self.write_back.begin_removals(&mut self.ids, actions);
-        if self.write_back.retry_at_us.is_some_and(|at| at > now.monotonic_us) {
+    /// Starts or advances a pass, and shutdown.
+    pub(super) fn poll(&mut self, now: Now, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
+        if self.retry_at_us.is_some_and(|at| at > now.monotonic_us) {
             return;
         }
-        self.write_back.retry_at_us = None;
-        // A step that needs no disk leads to the next one at once: nothing else would bring another turn.
+        self.retry_at_us = None;
+        // Loop over transitions that need no I/O, since no completion would trigger the next poll.
         loop {
             let step = |wb: &WriteBack| (discriminant(&wb.pass), wb.stop);
-            let before = step(&self.write_back);
-            self.pass_turn(actions);
-            self.stop_turn(now, actions);
-            if before == step(&self.write_back) {
+            let before = step(self);
+            self.pass_turn(status, cx);
+            self.stop_turn(now, status, cx);
+            if before == step(self) {
                 break;
             }
         }
     }
 
-    fn pass_turn(&mut self, actions: &mut Vec<Action>) {
-        if self.write_back.pass == Pass::Idle && self.pass_is_due() {
-            self.begin_pass(actions);
+    fn pass_turn(&mut self, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
+        if self.pass == Pass::Idle && self.pass_is_due(cx) {
+            self.begin_pass(cx);
         }
-        if let Pass::Flushing { .. } = self.write_back.pass {
-            self.flush_queue(actions);
+        if let Pass::Flushing { .. } = self.pass {
+            self.flush_queue(cx);
         }
-        if let Pass::Carrying { target, carried_sequence } = self.write_back.pass
-            && carried_sequence <= self.journal.durable_sequence()
-            && self.write_back.removals.is_empty()
-            && !self.cleaner.is_replacing()
+        if let Pass::Carrying { target, carried_sequence } = self.pass
+            && carried_sequence <= cx.journal.durable_sequence()
+            && cx.removals.files.is_empty()
+            && !status.is_replacing
         {
-            self.begin_checkpoint(target, actions);
+            self.begin_checkpoint(target, status, cx);
         }
     }
 
-    fn pass_is_due(&self) -> bool {
-        match self.write_back.stop {
+    fn pass_is_due(&self, cx: &WriteBackContext<'_>) -> bool {
+        match self.stop {
             Stop::Running => {
-                let used = self.journal.files_in_use();
-                let frees = self.journal.newest_ordinal().is_some_and(|newest| newest > self.write_back.last_target);
-                let is_full = || used * 2 > self.journal.geometry().files_max || self.journal.is_short();
+                let used = cx.journal.files_in_use();
+                let frees = cx.journal.newest_ordinal().is_some_and(|newest| newest > self.last_target);
+                let is_full = || used * 2 > cx.journal.geometry().files_max || cx.journal.is_short();
                 used >= 2 && frees && is_full()
-                    || self.dirty_bytes > self.write_back.dirty_trigger
-                    || self.room_wanted > 0 && self.dirty_bytes > 0
-                    || self.write_back.checkpoint_wanted
+                    || cx.tails.dirty_bytes > self.dirty_trigger
+                    || self.room_wanted > 0 && cx.tails.dirty_bytes > 0
+                    || self.checkpoint_wanted
             }
             _ => false,
         }
     }
 
-    fn begin_pass(&mut self, actions: &mut Vec<Action>) {
-        let target = self.journal.newest_ordinal().unwrap_or(0);
-        self.write_back.last_target = target;
-        self.write_back.checkpoint_wanted = false;
-        // Otherwise the large pieces make room, or being pressed does.
-        let little = self.dirty_bytes <= self.limits.tail_bytes as u64 / 2;
-        // Whoever waited while the last pass ran may have room by now.
+    fn begin_pass(&mut self, cx: &mut WriteBackContext<'_>) {
+        let target = cx.journal.newest_ordinal().unwrap_or(0);
+        self.last_target = target;
+        self.checkpoint_wanted = false;
+        // With more dirty data than this, the normal rules free enough memory.
+        let little = cx.tails.dirty_bytes <= cx.tails.limit as u64 / 2;
+        // The previous pass may already have freed enough.
         let wanted = core::mem::take(&mut self.room_wanted);
-        let lacks_room = wanted > 0 && self.dirty_bytes as usize + wanted > self.dirty_bytes_max();
-        self.write_back.all = lacks_room && little;
-        // Also what is not carried has to be durable before its file goes: a log start is in no segment.
-        let carried_sequence = self.journal.request_sync(&mut self.ids, actions);
+        let lacks_room = wanted > 0 && cx.tails.dirty_bytes as usize + wanted > cx.tails.dirty_bytes_max();
+        self.all = lacks_room && little;
+        // Entries that are not carried, such as log start offsets, must also be durable before their file is released.
+        let carried_sequence = cx.journal.request_sync(cx.io.ids, cx.io.actions);
         let mut seen = BTreeSet::new();
-        let queue = &mut self.write_back.queue;
+        let queue = &mut self.queue;
         queue.clear();
         queue.extend(self.users.iter().flat_map(|(_, ids)| ids).copied().filter(|id| seen.insert(*id)));
-        let together = queue.len() >= self.limits.syncfs_partitions_min;
-        // Less than a block of each partition is left when everything is written that fills blocks.
-        let kept = queue.len() * self.block;
-        self.write_back.are_many = kept > self.limits.tail_bytes / 4;
-        self.write_back.seals_all = self.write_back.all && kept + wanted > self.dirty_bytes_max();
-        self.write_back.together.begin_pass(together, self.limits.tail_bytes);
-        self.write_back.pass = Pass::Flushing { target, carried_bytes: 0, carried_durable: 0, carried_sequence };
+        let together = queue.len() >= self.syncfs_partitions_min;
+        // Writing whole blocks leaves less than one block per partition.
+        let kept = queue.len() * cx.io.block;
+        self.are_many = kept > cx.tails.limit / 4;
+        self.seals_all = self.all && kept + wanted > cx.tails.dirty_bytes_max();
+        self.together.begin_pass(together, cx.tails.limit);
+        self.pass = Pass::Flushing { target, carried_bytes: 0, carried_durable: 0, carried_sequence };
     }
 
-    fn flush_queue(&mut self, actions: &mut Vec<Action>) {
-        let Pass::Flushing { target, mut carried_bytes, mut carried_durable, mut carried_sequence } =
-            self.write_back.pass
-        else {
+    fn flush_queue(&mut self, cx: &mut WriteBackContext<'_>) {
+        let Pass::Flushing { target, mut carried_bytes, mut carried_durable, mut carried_sequence } = self.pass else {
             return;
         };
-        let file_len = self.journal.geometry().file_len;
-        let freed_files = self.journal.oldest_ordinal().map_or(0, |oldest| target.saturating_sub(oldest));
+        let file_len = cx.journal.geometry().file_len;
+        let freed_files = cx.journal.oldest_ordinal().map_or(0, |oldest| target.saturating_sub(oldest));
         let mut later = VecDeque::new();
-        if carried_sequence <= self.journal.durable_sequence() {
+        if carried_sequence <= cx.journal.durable_sequence() {
             carried_durable = carried_bytes;
         }
-        // Each of those that are put off waits for something that brings another turn, and so does what is carried.
-        while self.write_back.may_begin_job()
+        // Skipped partitions and carried entries both wait for I/O, whose completion triggers another poll.
+        while cx.slots.has_capacity()
             && later.len() < PUT_OFF_MAX
             && carried_bytes - carried_durable < CARRIED_AT_ONCE_BYTES
         {
-            // Many small tails together can fill the dirty budget: then each of them is worth a write, and if they are very
-            // many, even a segment that ends early.
-            let pressed = self.write_back.all || self.dirty_bytes > self.limits.tail_bytes as u64 / 2;
-            let seals = self.write_back.seals_all || pressed && self.write_back.are_many;
-            let Some(id) = self.write_back.queue.pop_front() else { break };
-            let durable = self.journal.durable_sequence();
-            let Some(p) = self.partitions[id.0 as usize].as_deref_mut() else { continue };
-            if p.busy || self.write_back.folders.contains(&paths::folder(&p.topic, p.index)) {
+            // Many small tails can fill the dirty budget. Then write each of them, and if necessary seal segments
+            // early.
+            let pressed = self.all || cx.tails.dirty_bytes > cx.tails.limit as u64 / 2;
+            let seals = self.seals_all || pressed && self.are_many;
+            let Some(id) = self.queue.pop_front() else { break };
+            let durable = cx.journal.durable_sequence();
+            let Some(p) = cx.partitions.get_mut(id) else { continue };
+            if p.busy || cx.removals.folders.contains(&p.dir()) {
                 later.push_back(id);
                 continue;
             }
-            let plan = match p.plan_write_back(durable, self.block as u64) {
+            let plan = match p.plan_write_back(durable, cx.io.block as u64) {
                 Some(plan) if plan.seal.is_some() || plan.to - plan.from >= WORTH_WRITING_BYTES => {
-                    self.begin_write_back(id, plan, actions);
+                    self.begin_write_back(id, plan, cx);
                     continue;
                 }
                 plan => plan,
@@ -420,11 +370,11 @@ impl Logs {
             let tail = p.unflushed().filter(|b| b.ordinal < target);
             let size = |b: &Batch| u64::from(b.size) + ENTRY_HEADER_LEN as u64;
             let (tail_count, tail_bytes) = tail.fold((0, 0), |(n, bytes), b| (n + 1, bytes + size(b)));
-            let is_small = tail_bytes <= SMALL_TAIL_BLOCKS * self.block as u64;
-            // What does not fill a block has nowhere else to go, so most of the share is for that.
+            let is_small = tail_bytes <= SMALL_TAIL_BLOCKS * cx.io.block as u64;
+            // Partial blocks cannot be written, so they get most of the carry budget.
             let may_carry = if plan.is_some() { !pressed } else { !seals };
             let share = match plan {
-                None if is_small && self.journal.files_free() > 1 => (freed_files * file_len / 2).max(file_len / 4),
+                None if is_small && cx.journal.files_free() > 1 => (freed_files * file_len / 2).max(file_len / 4),
                 _ => file_len / 4,
             };
             match plan {
@@ -432,41 +382,42 @@ impl Logs {
                 _ if needed
                     && may_carry
                     && carried_bytes + tail_bytes <= share
-                    && self.journal.has_reserve_for(tail_count, tail_bytes as usize) =>
+                    && cx.journal.has_reserve_for(tail_count, tail_bytes as usize) =>
                 {
                     carried_bytes += tail_bytes;
-                    carried_sequence = carried_sequence.max(self.carry(id, target));
+                    carried_sequence = carried_sequence.max(self.carry(id, target, cx));
                 }
-                Some(plan) => self.begin_write_back(id, plan, actions),
+                Some(plan) => self.begin_write_back(id, plan, cx),
                 None if !needed && !seals => {}
                 None if p.unflushed().any(|b| b.sequence > durable) => {
-                    // Below level fsync nobody else may ever ask for it.
-                    self.journal.request_sync(&mut self.ids, actions);
+                    // Below the fsync durability level, nothing else may request this sync.
+                    cx.journal.request_sync(cx.io.ids, cx.io.actions);
                     later.push_back(id);
                 }
                 None => {
-                    // What is left does not fill a block, and carrying has had its share or does not help: seal it.
+                    // A partial block remains that cannot be carried: roll, so that the segment gets sealed.
                     p.roll(0);
-                    self.dirty_bytes += p.tail.segment_memory();
-                    self.closed_chunks.push(id, 1);
-                    self.write_back.queue.push_front(id);
+                    cx.tails.dirty_bytes += p.tail.segment_memory();
+                    cx.tails.closed_chunks.push(id, 1);
+                    self.queue.push_front(id);
                 }
             }
         }
-        self.write_back.queue.append(&mut later);
-        self.sync_together(actions);
-        let wb = &self.write_back;
-        let done = wb.queue.is_empty() && wb.partition_jobs == 0 && wb.together.is_idle();
-        self.write_back.pass = match done {
+        self.queue.append(&mut later);
+        if let Some(written) = self.together.take_due() {
+            self.submit(Job::SyncTogether { written }, vec![Step::SyncAll], cx);
+        }
+        let done = self.queue.is_empty() && cx.slots.in_use() == 0 && self.together.is_idle();
+        self.pass = match done {
             true => Pass::Carrying { target, carried_sequence },
             false => Pass::Flushing { target, carried_bytes, carried_durable, carried_sequence },
         };
     }
 
-    /// Appends again, at the journal's head, what recovery needs of a partition from files below `target`.
-    fn carry(&mut self, id: PartitionId, target: u64) -> u64 {
-        let p = self.partitions[id.0 as usize].as_deref_mut().expect("the caller found it");
-        self.tail_memory -= p.tail.shrink();
+    /// Re-appends a partition's unflushed batches from journal files below `target`. Returns the last commit sequence.
+    fn carry(&mut self, id: PartitionId, target: u64, cx: &mut WriteBackContext<'_>) -> u64 {
+        let p = &mut cx.partitions[id];
+        cx.tails.memory -= p.tail.shrink();
         let carried: Vec<_> = p.unflushed().filter(|b| b.ordinal < target).copied().collect();
         let mut sequence = 0;
         for batch in carried {
@@ -481,107 +432,80 @@ impl Logs {
                 segment_base_offset: batch.segment,
                 payload_crc: batch.crc,
             };
-            let placed = self.journal.append(entry, &p.tail.pieces(&batch));
+            let placed = cx.journal.append(entry, &p.tail.pieces(&batch));
             sequence = placed.sequence;
             p.tail.relocate(batch.base_offset, placed.ordinal);
-            list_user(&mut self.users, placed.ordinal, id);
+            self.track(placed.ordinal, id);
         }
         sequence
     }
 
-    fn begin_write_back(&mut self, id: PartitionId, plan: WriteBackPlan, actions: &mut Vec<Action>) {
-        let (ids, block) = (&mut self.ids, self.block);
-        let p = self.partitions[id.0 as usize].as_deref_mut().expect("the caller found it");
-        p.busy = true;
-        self.write_back.partition_jobs += 1;
-        let folder = paths::folder(&p.topic, p.index);
+    fn begin_write_back(&mut self, id: PartitionId, plan: WriteBackPlan, cx: &mut WriteBackContext<'_>) {
+        let p = &mut cx.partitions[id];
+        cx.slots.acquire(p);
+        let folder = p.dir();
         let current = &p.segments[p.segment_of(plan.segment)];
         let durable = index_files::entries_below(current, &plan);
         let write_index = plan.seal.is_some() || durable.0 >= INDEX_ENTRIES_GATHERED;
         if write_index && !current.index_loaded {
-            let steps = index_files::reads(&folder, current, ids);
+            let steps = index_files::reads(&folder, current, cx.io.ids);
             let job = Job::LoadIndex { id, segment: plan.segment };
-            return self.write_back.submit(job, steps, ids, actions);
+            return self.submit(job, steps, cx);
         }
         let large = plan.to - plan.from >= WORTH_WRITING_BYTES && plan.seal.is_none();
-        let allocate = if large { space_ahead(p, &plan, self.disk_room, block) } else { None };
+        let allocate = if large { space_ahead(p, &plan, cx.disk.available, cx.io.block) } else { None };
         let indexed = write_index.then_some(durable);
-        let together = self.write_back.together.begin();
-        let mut steps = write_back_steps(p, &plan, indexed, allocate, ids);
+        let together = self.together.begin();
+        let mut steps = write_back_steps(p, &plan, indexed, allocate, cx.io.ids);
         if together {
             leave_out_syncs(&mut steps);
         }
         let what = Written { id, plan, indexed: indexed.unwrap_or_default() };
-        self.write_back.submit(Job::WriteBack { what, together }, steps, ids, actions);
+        self.submit(Job::WriteBack { what, together }, steps, cx);
     }
 
-    pub(super) fn write_back_completed(
+    pub(super) fn handle_completion(
         &mut self,
         now: Now,
         op: OpId,
-        result: Result<Vec<Bytes>, IoError>,
-        actions: &mut Vec<Action>,
-    ) -> Result<(), String> {
-        let (job, opened) = self.write_back.take(op);
+        result: IoResult,
+        cx: &mut WriteBackContext<'_>,
+    ) -> Result<(), StorageError> {
+        let (job, opened) = self.jobs.remove(&op).expect("the operation is in flight");
+        cx.slots.bytes_at_device -= job.bytes_at_device();
         match (job, result) {
-            (Job::Close, _) => {}
             (Job::LoadIndex { id, segment }, result) => {
-                let missing = result.is_err();
-                if missing {
-                    self.close_files(opened, actions);
-                }
-                self.index_loaded(id, segment, result.unwrap_or_default());
-                self.partition_job_ended(id);
-            }
-            (Job::RewriteIndex { id, segment }, result) => {
                 if result.is_err() {
-                    self.close_files(opened, actions);
+                    cx.io.close(opened);
                 }
-                self.index_rewritten(id, segment, result.err().as_ref(), actions);
-                self.partition_job_ended(id);
-            }
-            (Job::Clean { id, .. }, result) => {
-                if result.is_err() {
-                    self.close_files(opened, actions);
+                if let Some(p) = cx.partitions.get_mut(id) {
+                    note_index(p, segment, &result.unwrap_or_default());
+                    self.queue.push_front(id);
                 }
-                self.partition_job_ended(id);
-                let error = result.err();
-                let is_retried = error.as_ref().is_some_and(is_retried);
-                self.cleaning_written(now, id, error.as_ref(), is_retried, actions)?;
+                cx.slots.release(id, cx.partitions, cx.removals);
             }
-            (Job::RemoveFiles { id }, result) => {
-                self.write_back.removals.ended(id);
-                self.write_back.folders.job_ended(id);
-                Self::removal_ended(result.err(), actions);
-            }
-            (Job::RemoveFolder(removal), result) => {
-                // What did not get another name is removed as it is.
-                let is_last = matches!(removal, Removal::Remove { .. });
-                self.write_back.folders.ended(removal, result.as_ref().err().map(|error| error.errno));
-                Self::removal_ended(result.err().filter(|_| is_last), actions);
-            }
-            (job, Err(error)) => self.job_failed(now, job, opened, &error, actions)?,
+            (job, Err(error)) => self.job_failed(now, job, opened, &error, cx)?,
             (Job::WriteBack { what, together: true }, Ok(_)) => {
-                self.write_back.partition_jobs -= 1;
-                self.write_back.together.ended(Some(what));
+                cx.slots.release_slot();
+                self.together.ended(Some(what));
             }
             (Job::WriteBack { what, together: false }, Ok(_)) => {
-                self.write_back.partition_jobs -= 1;
-                self.written_back(what);
+                cx.slots.release_slot();
+                self.written_back(what, cx);
             }
             (Job::SyncTogether { written }, Ok(_)) => {
-                self.write_back.together.synced();
-                written.into_iter().for_each(|what| self.written_back(what));
+                self.together.synced();
+                written.into_iter().for_each(|what| self.written_back(what, cx));
             }
             (Job::Settle { id }, Ok(_)) => {
-                if let Some(p) = self.partitions[id.0 as usize].as_deref_mut() {
+                if let Some(p) = cx.partitions.get_mut(id) {
                     p.has_folder = true;
                 }
-                self.partition_job_ended(id);
+                cx.slots.release(id, cx.partitions, cx.removals);
             }
             (Job::Checkpoint { first_ordinal }, Ok(_)) => {
-                self.write_back.out_of_space = false;
-                self.checkpoint_written(first_ordinal);
+                self.out_of_space = false;
+                self.checkpoint_written(first_ordinal, cx);
             }
         }
         Ok(())
@@ -591,201 +515,187 @@ impl Logs {
         &mut self,
         now: Now,
         job: Job,
-        opened: Vec<crate::io::FileId>,
+        opened: Vec<FileId>,
         error: &IoError,
-        actions: &mut Vec<Action>,
-    ) -> Result<(), String> {
+        cx: &mut WriteBackContext<'_>,
+    ) -> Result<(), StorageError> {
         if !is_retried(error) {
-            return Err(format!(
-                "{} failed with error {}; the disk must be checked before the next start",
-                error.what, error.errno
-            ));
+            return Err(StorageError::Io(error.clone()));
         }
         let is_in_the_way = error.errno == EEXIST;
         if !is_in_the_way {
-            let words = format!("{} failed with error {} (is the disk full?); trying again", error.what, error.errno);
-            Self::log(actions, LogLevel::Error, words);
+            cx.io.log(LogLevel::Error, format!("{error} (is the disk full?); retrying"));
         }
-        self.close_files(opened, actions);
-        self.write_back.out_of_space |= is_full(error);
-        self.write_back.retry_at_us = Some(now.monotonic_us + if is_in_the_way { RETRY_FOLDER_US } else { RETRY_US });
+        cx.io.close(opened);
+        self.out_of_space |= is_full(error);
+        self.retry_at_us = Some(now.monotonic_us + if is_in_the_way { RETRY_FOLDER_US } else { RETRY_US });
         if let (true, Job::WriteBack { what: Written { id, .. }, .. } | Job::Settle { id }) = (is_in_the_way, &job) {
-            self.write_back.folders.not_made(*id);
-            let is_over = |id: PartitionId| self.partitions[id.0 as usize].as_deref().is_none_or(|p| p.has_folder);
-            if self.write_back.foreign_folder.is_met(*id, now.monotonic_us, is_over) {
-                let words = format!("{} fails: something is there that is not this broker's; move it away", error.what);
-                Self::log(actions, LogLevel::Error, words);
-                // A stop does not wait for that.
-                self.write_back.out_of_space |= self.is_stopping();
+            cx.removals.folders.not_made(*id);
+            let is_over = |id: PartitionId| cx.partitions.get(id).is_none_or(|p| p.has_folder);
+            if self.foreign_folder.is_met(*id, now.monotonic_us, is_over) {
+                cx.io.log(
+                    LogLevel::Error,
+                    format!("{error}: the path exists and does not belong to this broker; move it away"),
+                );
+                // Let shutdown time out, as it does on a full disk.
+                self.out_of_space |= cx.slots.is_stopping;
             }
         }
         match job {
             Job::WriteBack { what, together } => {
                 if together {
-                    self.write_back.together.ended(None);
+                    self.together.ended(None);
                 }
-                self.write_back.partition_jobs -= 1;
-                self.write_again(what.id, error.step > 0);
+                cx.slots.release_slot();
+                self.write_again(what.id, error.step > 0, cx);
             }
             Job::SyncTogether { written } => {
-                self.write_back.together.synced();
-                written.into_iter().rev().for_each(|what| self.write_again(what.id, true));
+                self.together.synced();
+                written.into_iter().rev().for_each(|what| self.write_again(what.id, true, cx));
             }
             Job::Settle { id } => {
-                self.note_part_of_folder(id, error.step > 0);
-                self.write_back.to_settle.push_back(id);
-                self.partition_job_ended(id);
+                Self::note_part_of_folder(id, error.step > 0, cx);
+                self.to_settle.push_back(id);
+                cx.slots.release(id, cx.partitions, cx.removals);
             }
             Job::Checkpoint { first_ordinal } => {
-                self.write_back.pass = Pass::Carrying { target: first_ordinal, carried_sequence: 0 };
+                self.pass = Pass::Carrying { target: first_ordinal, carried_sequence: 0 };
             }
-            _ => {}
+            Job::LoadIndex { .. } => {}
         }
         Ok(())
     }
 
-    /// What a partition has to write back was not written, or may not be durable. `has_begun`: more than the first step.
-    fn write_again(&mut self, id: PartitionId, has_begun: bool) {
-        self.note_part_of_folder(id, has_begun);
+    /// Requeues a partition after a failed write or sync. `has_begun` means that the first step succeeded.
+    fn write_again(&mut self, id: PartitionId, has_begun: bool, cx: &mut WriteBackContext<'_>) {
+        Self::note_part_of_folder(id, has_begun, cx);
         match has_begun {
-            true => self.write_back.queue.push_front(id),
-            false => self.write_back.queue.push_back(id),
+            true => self.queue.push_front(id),
+            false => self.queue.push_back(id),
         }
-        self.free_folder(id);
+        JobSlots::unlock(id, cx.partitions, cx.removals);
     }
 
-    /// Where there is no folder, the first step makes it.
-    fn note_part_of_folder(&mut self, id: PartitionId, has_begun: bool) {
-        if let Some(p) = self.partitions[id.0 as usize].as_deref_mut() {
+    /// Records that a failed job has already created the directory, which is its first step.
+    fn note_part_of_folder(id: PartitionId, has_begun: bool, cx: &mut WriteBackContext<'_>) {
+        if let Some(p) = cx.partitions.get_mut(id) {
             p.has_part_of_folder |= has_begun && !p.has_folder;
         }
     }
 
-    fn removal_ended(error: Option<IoError>, actions: &mut Vec<Action>) {
-        // A job that failed may have made nothing of what is removed.
-        if let Some(IoError { what, errno, .. }) = error.filter(|error| error.errno != ENOENT) {
-            let words = format!("{what} failed with error {errno}: files of deleted data remain");
-            Self::log(actions, LogLevel::Warn, words);
-        }
-    }
-
-    /// Closes what a chain that failed may have left open.
-    pub(super) fn close_files(&mut self, opened: Vec<crate::io::FileId>, actions: &mut Vec<Action>) {
-        if !opened.is_empty() {
-            let steps = opened.into_iter().map(|file| Step::Close { file }).collect();
-            self.write_back.submit(Job::Close, steps, &mut self.ids, actions);
-        }
-    }
-
-    /// Writes the index files of a sealed segment as one whole; false when the folder is not free.
-    pub(super) fn write_index(&mut self, id: PartitionId, rebuilt: &Segment, actions: &mut Vec<Action>) -> bool {
-        let p = self.partitions[id.0 as usize].as_deref_mut().expect("the caller found it");
-        if p.busy || self.write_back.partition_jobs >= JOBS_MAX {
-            return false;
-        }
-        p.busy = true;
-        self.write_back.partition_jobs += 1;
-        let folder = paths::folder(&p.topic, p.index);
-        let steps = index_repair::rewrite_steps(&folder, rebuilt, &mut self.ids);
-        let job = Job::RewriteIndex { id, segment: rebuilt.base_offset };
-        self.write_back.submit(job, steps, &mut self.ids, actions);
-        true
-    }
-
-    /// Whether the cleaner may write in the folder of a partition, which exists.
-    pub(super) fn is_folder_free(&self, id: PartitionId) -> bool {
-        !self.partition(id).busy && self.write_back.may_begin_job()
-    }
-
-    /// Nobody else writes in the folder of a partition until [`Self::partition_job_ended`].
-    pub(super) fn take_folder(&mut self, id: PartitionId) {
-        let p = self.partition_mut(id);
-        assert!(!p.busy, "the folder is free");
-        p.busy = true;
-        self.write_back.partition_jobs += 1;
-    }
-
-    /// Runs steps of the cleaner in a folder that it has taken; their end gives it up. They write so many bytes.
-    pub(super) fn submit_cleaning(&mut self, id: PartitionId, bytes: u64, steps: Vec<Step>, actions: &mut Vec<Action>) {
-        self.write_back.submit(Job::Clean { id, bytes }, steps, &mut self.ids, actions);
-    }
-
-    pub(super) fn partition_job_ended(&mut self, id: PartitionId) {
-        self.write_back.partition_jobs -= 1;
-        self.free_folder(id);
-    }
-
-    fn free_folder(&mut self, id: PartitionId) {
-        match self.partitions[id.0 as usize].as_deref_mut() {
-            Some(p) => p.busy = false,
-            None => self.write_back.folders.job_ended(id),
-        }
-    }
-
-    /// A write-back is durable.
-    fn written_back(&mut self, Written { id, plan, indexed }: Written) {
-        self.write_back.out_of_space = false;
-        self.free_folder(id);
-        let Some(p) = self.partitions[id.0 as usize].as_deref_mut() else { return };
+    /// Advances a partition's flush point after its write-back became durable.
+    fn written_back(&mut self, Written { id, plan, indexed }: Written, cx: &mut WriteBackContext<'_>) {
+        self.out_of_space = false;
+        JobSlots::unlock(id, cx.partitions, cx.removals);
+        let Some(p) = cx.partitions.get_mut(id) else { return };
         let dirty = p.dirty_bytes();
         note_written_back(p, &plan, indexed);
         if indexed != (0, 0) || plan.seal.is_some() {
-            self.reads.index_written(id, plan.segment);
+            cx.reads.index_written(id, plan.segment);
         }
-        self.dirty_bytes = self.dirty_bytes - dirty + p.dirty_bytes();
-        self.closed_chunks.written_back(id, p.tail.chunk_count());
-        if let Pass::Flushing { target, .. } = self.write_back.pass {
+        cx.tails.dirty_bytes = cx.tails.dirty_bytes - dirty + p.dirty_bytes();
+        cx.tails.closed_chunks.written_back(id, p.tail.chunk_count());
+        if let Pass::Flushing { target, .. } = self.pass {
             let old = p.is_needed_below(target);
-            let stopping = self.write_back.stop != Stop::Running;
-            if old || stopping || self.dirty_bytes > self.limits.tail_bytes as u64 / 8 {
-                self.write_back.queue.push_back(id);
+            let stopping = self.stop != Stop::Running;
+            if old || stopping || cx.tails.dirty_bytes > cx.tails.limit as u64 / 8 {
+                self.queue.push_back(id);
             }
         }
     }
 
-    fn index_loaded(&mut self, id: PartitionId, base_offset: i64, files: Vec<Bytes>) {
-        let Some(p) = self.partitions[id.0 as usize].as_deref_mut() else { return };
-        note_index(p, base_offset, &files);
-        self.write_back.queue.push_front(id);
-    }
-
-    fn begin_checkpoint(&mut self, target: u64, actions: &mut Vec<Action>) {
-        // What is not durable yet in the journal is not in a checkpoint either: the flushed offset only covers durable bytes.
-        let first_ordinal = self.first_needed_ordinal().min(target);
-        let generation = self.write_back.generation + 1;
-        for p in self.partitions.iter_mut().flatten() {
+    fn begin_checkpoint(&mut self, target: u64, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
+        // The flushed offset only covers durable journal entries, so the checkpoint cannot be ahead of the journal.
+        let first_ordinal = Self::first_needed_ordinal(cx).min(target);
+        let generation = self.generation + 1;
+        for p in cx.partitions.iter_mut() {
             p.cleaning.checkpoint_begun(p.flushed.segment);
         }
-        let partitions = self.iter().filter_map(PartitionCheckpoint::of).collect();
-        let content = Checkpoint { metadata_offset: self.metadata_offset, partitions }.to_bytes();
-        let (version, incarnation) = (checkpoint::KIND.version, self.write_back.incarnation);
+        let partitions = cx.partitions.iter().filter_map(PartitionCheckpoint::of).collect();
+        let content = Checkpoint { metadata_offset: status.metadata_offset, partitions }.to_bytes();
+        let (version, incarnation) = (checkpoint::KIND.version, self.incarnation);
         let copy = Copy { version, generation, first_ordinal, incarnation, content };
-        let steps = checkpoint::KIND.write(&self.write_back.folder, &copy, self.block, &mut self.ids);
-        self.write_back.pass = Pass::Checkpointing;
-        self.write_back.submit(Job::Checkpoint { first_ordinal }, steps, &mut self.ids, actions);
+        let steps = checkpoint::KIND.write(&self.folder, &copy, cx.io.block, cx.io.ids);
+        self.pass = Pass::Checkpointing;
+        self.submit(Job::Checkpoint { first_ordinal }, steps, cx);
     }
 
-    fn first_needed_ordinal(&self) -> u64 {
-        let needed = self.iter().filter_map(Partition::oldest_needed_ordinal).min();
-        needed.unwrap_or(u64::MAX).min(self.journal.newest_ordinal().unwrap_or(0))
+    fn first_needed_ordinal(cx: &WriteBackContext<'_>) -> u64 {
+        let needed = cx.partitions.iter().filter_map(Partition::oldest_needed_ordinal).min();
+        needed.unwrap_or(u64::MAX).min(cx.journal.newest_ordinal().unwrap_or(0))
     }
 
-    fn checkpoint_written(&mut self, first_ordinal: u64) {
-        self.write_back.generation += 1;
-        self.partitions.iter_mut().flatten().for_each(|p| p.cleaning.checkpoint_written());
-        self.write_back.first_ordinal = first_ordinal;
-        self.journal.saved(self.write_back.generation);
-        self.journal.release(first_ordinal);
+    fn checkpoint_written(&mut self, first_ordinal: u64, cx: &mut WriteBackContext<'_>) {
+        self.generation += 1;
+        cx.partitions.iter_mut().for_each(|p| p.cleaning.checkpoint_written());
+        cx.journal.saved(self.generation);
+        cx.journal.release(first_ordinal);
         while self.users.front().is_some_and(|(ordinal, _)| *ordinal < first_ordinal) {
             self.users.pop_front();
         }
-        let limit = self.limits.tail_bytes as u64;
-        self.write_back.dirty_trigger = (limit / 4).max(self.dirty_bytes + limit / 16);
-        self.write_back.pass = Pass::Idle;
+        let limit = cx.tails.limit as u64;
+        self.dirty_trigger = (limit / 4).max(cx.tails.dirty_bytes + limit / 16);
+        self.pass = Pass::Idle;
+    }
+
+    fn stop_turn(&mut self, now: Now, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
+        match self.stop {
+            Stop::Running | Stop::Done => {}
+            Stop::Draining => {
+                cx.journal.request_sync(cx.io.ids, cx.io.actions);
+                if self.pass == Pass::Idle && cx.journal.is_idle() {
+                    self.begin_pass(cx);
+                    self.stop = Stop::LastPass;
+                }
+            }
+            Stop::LastPass => {
+                if self.pass == Pass::Idle {
+                    let unsettled =
+                        cx.partitions.iter().filter(|p| p.log_end > p.log_start || p.may_have_files()).map(|p| p.id);
+                    self.to_settle = unsettled.collect();
+                    self.stop = Stop::Settling;
+                }
+            }
+            Stop::Settling => self.settle(status, cx),
+            Stop::Closing => {
+                if cx.journal.close(now.monotonic_us, status.metadata_offset, cx.io.ids, cx.io.actions) {
+                    self.stop = Stop::Done;
+                }
+            }
+        }
+    }
+
+    /// Writes the last partial block of each active segment and truncates the files to their exact length, so that
+    /// external tools can read them. Recovery still takes these bytes from the journal.
+    fn settle(&mut self, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
+        while cx.slots.has_capacity() {
+            let Some(id) = self.to_settle.pop_front() else { break };
+            let Some(p) = cx.partitions.get_mut(id) else { continue };
+            let folder = p.dir();
+            if p.busy || cx.removals.folders.contains(&folder) {
+                self.to_settle.push_back(id);
+                break;
+            }
+            cx.slots.acquire(p);
+            let active = p.active();
+            if !active.index_loaded {
+                let job = Job::LoadIndex { id, segment: active.base_offset };
+                let steps = index_files::reads(&folder, active, cx.io.ids);
+                self.to_settle.push_back(id);
+                self.submit(job, steps, cx);
+                continue;
+            }
+            let steps = settle_steps(p, &folder, cx.io.block, cx.io.ids);
+            self.submit(Job::Settle { id }, steps, cx);
+        }
+        let is_written = self.to_settle.is_empty() && cx.slots.in_use() == 0;
+        if is_written && status.may_close && cx.removals.is_idle() {
+            self.stop = Stop::Closing;
+        }
     }
 }
 
-/// Whether what failed may work later.
+/// Returns whether a failed operation may succeed later.
 pub(super) fn is_retried(error: &IoError) -> bool {
     may_pass(error) || error.errno == EEXIST
 }

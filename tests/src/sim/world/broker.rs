@@ -177,7 +177,7 @@ impl World {
                 let owner = first.seat().owner(topic.id(), partition);
                 let logs = process.cores[core_of(owner)].shard.logs();
                 let id = logs.find(topic.id(), partition).ok_or_else(|| format!("{name}-{partition} is gone"))?;
-                let offsets = (logs.log_start_offset(id), logs.high_watermark(id));
+                let offsets = (logs.log_start_offset(id), logs.durable_end_offset(id));
                 found.push((name.clone(), partition, offsets, logs.leader_epoch(id)));
             }
         }
@@ -207,7 +207,7 @@ impl World {
         let first = &process.cores[0].shard;
         let Some(id) = first.metadata().image().topic_by_name(topic).map(|topic| topic.id()) else { return };
         let logs = process.cores[core_of(first.seat().owner(id, partition))].shard.logs();
-        let high_watermark = logs.find(id, partition).map_or(i64::MAX, |found| logs.high_watermark(found));
+        let high_watermark = logs.find(id, partition).map_or(i64::MAX, |found| logs.durable_end_offset(found));
         if high_watermark < end {
             let what = format!("{topic}-{partition}: records up to {end} are acknowledged");
             self.history.fail(format!("{what}, and readers are shown those up to {high_watermark}"));
@@ -381,7 +381,7 @@ impl World {
                 self.history.fail(format!("{bytes} bytes of records are in memory, of {tail_bytes_max}"));
             }
             for partition in logs.iter() {
-                let (log_start, high_watermark) = (partition.log_start, partition.high_watermark);
+                let (log_start, high_watermark) = (partition.log_start, partition.durable_end);
                 self.history.told(&partition.topic, partition.index, log_start, high_watermark);
             }
             for group in core.shard.groups() {

@@ -100,11 +100,11 @@ impl World {
                         false => return Err(format!("{what} would be gone")),
                     }
                 };
-                let (log_start, end) = (after.logs().log_start_offset(id), after.logs().high_watermark(id));
-                if end < now.high_watermark || log_start < now.log_start {
+                let (log_start, end) = (after.logs().log_start_offset(id), after.logs().durable_end_offset(id));
+                if end < now.durable_end || log_start < now.log_start {
                     return Err(format!(
                         "{what} would go from {log_start} to {end}; clients can be told {} to {}",
-                        now.log_start, now.high_watermark
+                        now.log_start, now.durable_end
                     ));
                 }
                 let after = after.logs().partition(id);

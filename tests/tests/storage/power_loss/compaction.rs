@@ -319,7 +319,7 @@ fn a_disk_that_fails_or_is_full_stops_a_cleaning_and_nothing_else() {
             broker.clean(&mut |_, _| {});
             broker.write(0, 10, &mut |_, _| {});
         }
-        let told = broker.node.messages.iter().any(|(_, text)| text.contains(&format!("error {errno}")));
+        let told = broker.node.messages.iter().any(|(_, text)| text.contains(&format!("errno {errno}")));
         assert!(told, "{on:?} of {path}: {:?}", broker.node.messages);
         let stats = broker.node.shard().logs().cleaner_stats();
         let hopeless = errno == EIO;
@@ -348,7 +348,7 @@ fn a_name_that_cannot_be_given_ends_the_process_and_the_next_one_gives_it() {
         }
     }
     let message = broker.node.fatal.clone().expect("it cannot go on");
-    assert!(message.contains("error 5") && message.contains(".cleaned"), "{message}");
+    assert!(message.contains("errno 5") && message.contains(".cleaned"), "{message}");
     for disk in [broker.node.disk.kill(1), broker.node.disk.restart(1)] {
         check(disk, broker.model.clone(), 1, true);
     }

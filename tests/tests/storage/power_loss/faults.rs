@@ -205,12 +205,12 @@ fn what_came_since_free_space_was_measured_does_not_take_the_reserve() {
     assert!(taken + 6_000 > room, "{taken} of {room} bytes");
     assert_eq!(journal_files(&world.node.disk), files.max(3), "the journal does not grow into the reserve");
     let told = |world: &World, words: &str| world.node.messages.iter().any(|(_, text)| text.contains(words));
-    assert!(told(&world, "is full but for a reserve"), "{:?}", world.node.messages);
+    assert!(told(&world, "file system is full"), "{:?}", world.node.messages);
     // What was refused does not fit into so little.
     world.node.event(Event::FreeSpace { bytes: 2 * JOURNAL_FILE + 1_000, total_bytes: 2 << 40 });
-    assert!(!told(&world, "there is space again"), "{:?}", world.node.messages);
+    assert!(!told(&world, "free space again"), "{:?}", world.node.messages);
     world.node.event(Event::FreeSpace { bytes: 1 << 40, total_bytes: 2 << 40 });
-    assert!(told(&world, "there is space again"), "{:?}", world.node.messages);
+    assert!(told(&world, "free space again"), "{:?}", world.node.messages);
 }
 
 /// A world whose segments take no more, with a produce request that waited for room. The journal has the files that it

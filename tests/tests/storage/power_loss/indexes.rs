@@ -113,7 +113,7 @@ fn index_files(disk: &FaultDisk) -> BTreeMap<String, Vec<u8>> {
 fn fetch_backwards(ledger: &mut Ledger, node: &mut Node, place: (TopicId, usize)) {
     let logs = node.shard().logs();
     let id = logs.find(place.0, 0).unwrap();
-    let (begin, end) = (logs.log_start_offset(id), logs.high_watermark(id));
+    let (begin, end) = (logs.log_start_offset(id), logs.durable_end_offset(id));
     for from in (begin..end).rev() {
         fetch_one(ledger, node, place, from);
     }
@@ -158,7 +158,7 @@ fn lost_and_damaged_index_files_are_written_anew() {
     fetch_backwards(&mut ledger, &mut node, place);
     node.settle();
     assert_eq!(index_files(&node.disk), whole, "{:?}", node.messages);
-    let told = node.messages.iter().filter(|(_, text)| text.contains("written anew")).count();
+    let told = node.messages.iter().filter(|(_, text)| text.contains("corrupt index files")).count();
     assert!(told > 10 && node.messages.iter().all(|(_, text)| !text.contains("cannot")), "{:?}", node.messages);
 
     // They are found again, and were it for the last time in this process.
@@ -176,7 +176,7 @@ fn lost_and_damaged_index_files_are_written_anew() {
     for stop_at in 0..60 {
         let (mut node, _) = Node::start(damaged.clone(), &ledger.config, ledger.now, false).ok().unwrap();
         let logs = node.shard().logs();
-        let begin = logs.high_watermark(logs.find(place.0, 0).unwrap()) / 2;
+        let begin = logs.durable_end_offset(logs.find(place.0, 0).unwrap()) / 2;
         for from in (begin - 3..begin).rev().flat_map(|from| [from, from / 2]) {
             fetch_one(&mut ledger, &mut node, place, from);
         }
@@ -207,7 +207,7 @@ fn an_index_is_not_made_of_a_segment_that_rots() {
     let (mut node, _) = Node::start(disk, &ledger.config, ledger.now, false).ok().unwrap();
     fetch_one(&mut ledger, &mut node, place, 0);
     node.settle();
-    let told = |(_, text): &&(_, String)| text.contains(log) && text.contains("cannot be written anew");
+    let told = |(_, text): &&(_, String)| text.contains(log) && text.contains("cannot rebuild");
     assert_eq!(node.messages.iter().filter(told).count(), 1, "{:?}", node.messages);
     assert_eq!(node.disk.bytes(&log.replace(".log", ".index")), None);
 }

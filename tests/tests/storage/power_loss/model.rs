@@ -320,7 +320,7 @@ impl Ledger {
                 }
                 let logs = node.logs_of(*id, index as i32);
                 let found = logs.find(*id, index as i32).expect("a topic has its partitions");
-                let (log_start, visible) = (logs.log_start_offset(found), logs.high_watermark(found));
+                let (log_start, visible) = (logs.log_start_offset(found), logs.durable_end_offset(found));
                 let log_end = logs.log_end_offset(found);
                 let what = format!("{}-{index} after {end:?}", topic.name);
                 assert!(log_start <= visible && visible <= log_end, "{what}: {log_start} {visible} {log_end}");
@@ -363,7 +363,7 @@ impl Ledger {
         for place in places {
             let logs = node.logs_of(place.0, place.1 as i32);
             let found = logs.find(place.0, place.1 as i32).unwrap();
-            let (mut at, end) = (logs.log_start_offset(found), logs.high_watermark(found));
+            let (mut at, end) = (logs.log_start_offset(found), logs.durable_end_offset(found));
             while at < end {
                 let pending = self.fetch(&mut node, connection, place, at, 30_000);
                 let reply = wait_for(&mut node, connection);

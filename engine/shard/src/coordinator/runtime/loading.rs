@@ -17,6 +17,7 @@ use crate::coordinator::records::{self, Said};
 use crate::coordinator::{Coordinator, settings};
 use crate::io::{Action, LogLevel};
 use crate::limits;
+use crate::partition::replica;
 use crate::storage::{Fetched, Read, ReadId};
 use corelog_wire::error_code::ErrorCode;
 
@@ -118,7 +119,7 @@ impl Coordinator {
             return 0;
         }
         let bytes_max = bytes_max.min(cx.config.groups.load_buffer_bytes.max(1));
-        match cx.logs.read(log, from, bytes_max, true, false, cx.actions) {
+        match replica::read(cx.logs, log, from, bytes_max, true, false, cx.actions) {
             Read::Records { segments, bytes } if bytes > 0 => {
                 self.replay(cx, index, &segments);
                 self.set_stage(index, Stage::Ready);

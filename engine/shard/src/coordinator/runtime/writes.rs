@@ -293,7 +293,7 @@ fn append(cx: &mut Context<'_>, log: PartitionId, builder: BatchBuilder) -> Resu
     };
     match cx.logs.append(cx.now, log, &batch, &validated) {
         Ok(appended) => Ok(appended.ack),
-        Err(refused) => Err(client_error(refused.error)),
+        Err(refused) => Err(client_error(refused.code())),
     }
 }
 

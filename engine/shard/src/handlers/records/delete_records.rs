@@ -17,6 +17,7 @@ use crate::handlers::subrequest::{PerPartition, Place, ShareAnswer, place};
 use crate::handlers::topics::metadata;
 use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait, deadline_us};
 use crate::limits;
+use crate::partition::replica;
 use crate::storage::{AckPoint, PartitionId};
 use crate::types::ShardId;
 
@@ -103,8 +104,8 @@ fn delete(cx: &mut Context<'_>, id: PartitionId, offset: i64) -> Result<AckPoint
     if policy.compact && !policy.delete {
         return Err(ErrorCode::POLICY_VIOLATION);
     }
-    let offset = if offset == HIGH_WATERMARK { partition.high_watermark } else { offset };
-    if offset < 0 || offset > partition.high_watermark {
+    let offset = if offset == HIGH_WATERMARK { replica::high_watermark(partition) } else { offset };
+    if offset < 0 || offset > replica::high_watermark(partition) {
         return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
     }
     // Without room in the journal the client asks again, once what is written back has made some.

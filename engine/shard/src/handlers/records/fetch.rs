@@ -36,6 +36,7 @@ use crate::io::FileRange;
 use crate::partition::fetch_session::{
     FetchContext, FetchPartition, FetchPartitions, NO_SESSION, News, SessionRequest, TopicKey,
 };
+use crate::partition::replica;
 use crate::quota::Client;
 use crate::storage::{Fetched, Logs, PartitionId, Read, ReadId, SegmentRange};
 use crate::types::ShardId;
@@ -281,7 +282,7 @@ fn find(cx: &Context<'_>, wanted: &FetchPartition) -> Found {
         there: None,
         error: ErrorCode::NONE,
         counted: 0,
-        high_watermark: cx.logs.high_watermark(id),
+        high_watermark: replica::high_watermark(cx.logs.partition(id)),
         log_start_offset: log_start,
         diverging,
         leader: None,
@@ -327,12 +328,12 @@ fn diverging_epoch(
 /// What a partition counts towards the bytes a client waits for.
 fn count(logs: &Logs, found: &Found, wanted: &FetchPartition, min_bytes: u64) -> u64 {
     let Some(id) = found.id.filter(|_| found.diverging.is_none()) else { return 0 };
-    if wanted.fetch_offset >= logs.high_watermark(id) {
+    if wanted.fetch_offset >= replica::high_watermark(logs.partition(id)) {
         return 0;
     }
     // The partition's own limit does not count below what is waited for: the first batch comes whole anyway.
     let limit = u64::try_from(wanted.max_bytes).unwrap_or(0).max(min_bytes);
-    logs.available_bytes(id, wanted.fetch_offset).min(limit)
+    replica::available_bytes(logs, id, wanted.fetch_offset).min(limit)
 }
 
 impl Pending {
@@ -449,14 +450,14 @@ impl Pending {
                 continue;
             }
             let in_place = in_place_max > 0;
-            match cx.logs.read(id, wanted.fetch_offset, limit, whole_first, in_place, cx.actions) {
+            match replica::read(cx.logs, id, wanted.fetch_offset, limit, whole_first, in_place, cx.actions) {
                 Read::Records { segments, bytes } => {
                     left = left.saturating_sub(bytes);
                     whole_first = whole_first && bytes == 0;
                     found.records = Fetched::Memory(segments);
                 }
                 Read::Pending(read) => {
-                    let available = cx.logs.available_bytes(id, wanted.fetch_offset);
+                    let available = replica::available_bytes(cx.logs, id, wanted.fetch_offset);
                     let expected = usize::try_from(available).unwrap_or(usize::MAX).min(limit);
                     reads.push((read, index, expected));
                     left = left.saturating_sub(expected);

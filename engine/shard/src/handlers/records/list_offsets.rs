@@ -14,6 +14,7 @@ use corelog_wire::error_code::ErrorCode;
 use crate::context::Context;
 use crate::handlers::subrequest::{PerPartition, Place, ShareAnswer, place};
 use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait};
+use crate::partition::replica;
 use crate::storage::{FoundOffset, Lookup, PartitionId, ReadId, TimestampTarget};
 use crate::types::ShardId;
 
@@ -148,7 +149,7 @@ fn look_up(
     }
     let target = match wanted.timestamp {
         LATEST_TIMESTAMP => {
-            answer.offset = cx.logs.high_watermark(id);
+            answer.offset = replica::high_watermark(cx.logs.partition(id));
             answer.leader_epoch = cx.logs.leader_epoch(id);
             return None;
         }
@@ -162,7 +163,7 @@ fn look_up(
         MAX_TIMESTAMP => TimestampTarget::Max,
         timestamp => TimestampTarget::At(timestamp),
     };
-    match cx.logs.lookup_timestamp(id, target, cx.actions) {
+    match replica::lookup_timestamp(cx.logs, id, target, cx.actions) {
         Lookup::Done(found) => {
             fill_in(answer, found);
             None

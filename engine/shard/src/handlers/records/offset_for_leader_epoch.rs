@@ -16,6 +16,7 @@ use crate::context::Context;
 use crate::handlers::records::list_offsets;
 use crate::handlers::subrequest::{PerPartition, Place, ShareAnswer, place};
 use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait};
+use crate::partition::replica;
 use crate::types::ShardId;
 
 /// A request that waits for other shards.
@@ -91,7 +92,7 @@ fn look_up(cx: &Context<'_>, found: Result<Place, ErrorCode>, wanted: &OffsetFor
     let partition = cx.logs.partition(id);
     match partition.epochs.end_of(wanted.leader_epoch, partition.leader_epoch, partition.log_end) {
         Some((leader_epoch, end)) => {
-            EpochEndOffset { leader_epoch, end_offset: end.min(partition.high_watermark), ..nothing }
+            EpochEndOffset { leader_epoch, end_offset: end.min(replica::high_watermark(partition)), ..nothing }
         }
         None => nothing,
     }

@@ -34,7 +34,7 @@ use crate::handlers::topics::metadata;
 use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait, deadline_us};
 use crate::limits;
 use crate::quota::Kind;
-use crate::storage::{AckPoint, AppendRefused, PartitionId};
+use crate::storage::{AckPoint, PartitionId};
 use crate::types::ShardId;
 
 /// Kafka's admin client; it alone may write to internal topics.
@@ -359,7 +359,8 @@ fn append_batch(
             ack: appended.ack,
             ..result
         },
-        Err(AppendRefused { error, message }) => {
+        Err(error) => {
+            let (error, message) = (error.code(), alloc::format!("{error}"));
             let log_start_offset = cx.logs.log_start_offset(id);
             PartitionResult { log_start_offset, ..result.refused_because(error, message) }
         }

@@ -1,51 +1,49 @@
-//! What stays of a batch (Kafka's `Cleaner.cleanInto` and `MemoryRecords.filterTo`).
+//! The compaction filter: decides which records of a batch to retain (Kafka's `Cleaner.cleanInto`).
 //!
-//! Invariants: offsets never change; the newest record of every key stays, unless it is a tombstone whose time is over; a
-//! batch of which something is needed besides its records stays without them; what cannot be judged is kept.
+//! The latest record of each key is retained, unless it is a tombstone past its delete horizon (KIP-534). So are
+//! records beyond the offset map. Offsets never change.
 
 use crate::storage::compaction::offset_map::Keys;
 use alloc::vec::Vec;
 use corelog_wire::record_batch::{Compacted, HEADER_LEN, Record, RecordBatch, RecordsError, emptied};
 
-/// What is known besides the batch.
+/// Inputs to the filter other than the batch and the offset map.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Circumstances {
-    /// When the cleaning began, in milliseconds.
+    /// Wall-clock start time of the compaction.
     pub(super) now_ms: i64,
     /// `delete.retention.ms`.
     pub(super) delete_retention_ms: i64,
-    /// Nobody needs its records for a transaction: its data was aborted, or its marker has no data any more.
+    /// The batch is aborted data, or a transaction marker whose data is gone.
     pub(super) is_void: bool,
-    /// Its header is needed: it is the last one of its producer, or of what is cleaned.
+    /// Retain the header even without records: this is the last batch of its producer or of the cleaned range.
     pub(super) is_needed: bool,
 }
 
-/// What becomes of a batch.
+/// The result of filtering a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
-    /// Nothing of it stays.
+    /// Drop the batch.
     Gone,
-    /// All of it stays as it is.
+    /// Copy the batch unmodified.
     Unchanged(Newest),
-    /// This stays, to be brought into the batch's codec.
+    /// Write this uncompressed batch, after recompressing it with the original codec.
     Changed(Vec<u8>, Newest),
-    /// Its header stays.
+    /// Write only this header.
     Emptied([u8; HEADER_LEN]),
 }
 
-/// The largest timestamp of the records that stay, in milliseconds, and the first record that has it.
+/// The first retained record with the largest timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Newest {
-    /// The timestamp.
     pub(super) timestamp_ms: i64,
-    /// The record's offset.
     pub(super) offset: i64,
 }
 
-/// Judges a batch with its records, unfolded.
+/// Filters a batch, given its decompressed `payload`.
 ///
 /// # Errors
-/// The records cannot be read.
+/// The records are malformed.
 pub(super) fn filter(
     batch: &RecordBatch<'_>,
     payload: &[u8],
@@ -55,13 +53,13 @@ pub(super) fn filter(
     let is_control = batch.attributes().is_control();
     let horizon_ms = batch.attributes().has_delete_horizon().then(|| batch.base_timestamp());
     let is_over = horizon_ms.is_some_and(|at_ms| at_ms <= known.now_ms);
-    // A byte for each: a batch may have a million records.
+    // One byte per record, since a batch may hold a million.
     let mut kept: Vec<bool> = Vec::new();
     let mut has_tombstones = false;
     let mut newest: Option<Newest> = None;
     for record in batch.records(payload) {
         let record = record?;
-        // What lies behind has not been compared yet. A tombstone there still hides values before it.
+        // Retain records beyond the offset map: a tombstone there may still shadow earlier values.
         let is_compared = record.offset <= keys.latest();
         let stays = match (is_control, known.is_void) {
             (true, is_void) => !(is_void && is_over),
@@ -85,7 +83,7 @@ pub(super) fn filter(
             (true, false) => Outcome::Emptied(emptied(batch)),
         });
     };
-    // The time of tombstones begins when what they delete is gone, that of markers when their data is.
+    // The delete horizon starts once a tombstone's earlier values, or a marker's data, have been removed.
     let expires = has_tombstones && batch.last_offset() <= keys.latest() || is_control && known.is_void;
     let set_horizon_ms = known.now_ms.saturating_add(known.delete_retention_ms);
     let new_horizon_ms = (expires && horizon_ms.is_none()).then_some(set_horizon_ms);
@@ -99,7 +97,7 @@ pub(super) fn filter(
     Ok(Outcome::Changed(compacted.finish(batch), newest))
 }
 
-/// A record without a key has no place in a compacted topic.
+/// Returns whether this is the latest record of its key. Records without a key are dropped.
 fn is_newest(record: &Record<'_>, keys: &Keys) -> bool {
     record.key.is_some_and(|key| keys.newest(key).is_none_or(|newest| newest <= record.offset))
 }
@@ -125,7 +123,7 @@ mod tests {
         builder.build()
     }
 
-    /// Every record up to `latest` was noted: these keys have these newest offsets.
+    /// Builds an offset map that is complete up to `latest`.
     fn keys(noted: &[(&str, i64)], latest: i64) -> Keys {
         let mut keys = Keys::new(10, 1 << 20, 900_000_000, 0, (3, 4));
         while keys.make_room(usize::MAX) > 0 {}
@@ -151,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_record_of_each_key_stays() {
+    fn retains_latest_record_per_key() {
         let bytes = batch(&[(Some("a"), true), (Some("b"), true), (None, true), (Some("c"), true), (Some("a"), true)]);
         let outcome = run(&bytes, &keys(&[("a", 14), ("b", 20), ("c", 5)], 30), PLAIN);
         assert_eq!(offsets(&outcome), [13, 14]);
@@ -160,13 +158,13 @@ mod tests {
         assert_eq!((after.base_offset(), after.last_offset(), after.last_sequence()), (10, 14, 11));
         assert_eq!(newest, Newest { timestamp_ms: NOW - 96, offset: 13 });
         assert_eq!(after.max_timestamp(), NOW - 96);
-        // What lies behind the map is not judged.
+        // Records beyond the offset map are retained.
         assert_eq!(offsets(&run(&bytes, &keys(&[("a", 10), ("b", 11)], 12), PLAIN)), [10, 11, 13, 14]);
         assert!(matches!(run(&bytes, &keys(&[], 9), PLAIN), Outcome::Unchanged(_)));
     }
 
     #[test]
-    fn a_batch_without_records_goes_unless_it_is_needed() {
+    fn drops_empty_batch_unless_header_is_needed() {
         let bytes = batch(&[(Some("a"), true), (Some("b"), true)]);
         let all = keys(&[("a", 20), ("b", 21)], 30);
         assert_eq!(run(&bytes, &all, PLAIN), Outcome::Gone);
@@ -177,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tombstone_stays_until_its_horizon() {
+    fn retains_tombstone_until_delete_horizon() {
         let bytes = batch(&[(Some("a"), false), (Some("b"), true)]);
         let map = keys(&[("a", 10), ("b", 11)], 30);
         let first = run(&bytes, &map, PLAIN);
@@ -197,11 +195,11 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_a_tombstone_begins_when_what_it_deletes_is_gone() {
+    fn delete_horizon_starts_once_tombstone_is_mapped() {
         let bytes = batch(&[(Some("a"), true), (Some("b"), false)]);
         assert!(matches!(run(&bytes, &keys(&[("a", 10)], 10), PLAIN), Outcome::Unchanged(_)), "b was not compared");
         let Outcome::Changed(marked, _) = run(&bytes, &keys(&[("a", 10), ("b", 11)], 11), PLAIN) else {
-            panic!("its time begins")
+            panic!("expected a delete horizon")
         };
         let late = Circumstances { now_ms: NOW + 500, ..PLAIN };
         assert!(matches!(run(&marked, &keys(&[("a", 10)], 10), late), Outcome::Unchanged(_)), "nor is it now");
@@ -209,12 +207,12 @@ mod tests {
     }
 
     #[test]
-    fn a_marker_stays_with_its_data_and_then_until_its_horizon() {
+    fn retains_marker_with_its_data_then_until_horizon() {
         let bytes = end_transaction_marker(ControlType::Commit, 4, 0, 1, NOW - 5);
         let map = keys(&[], 30);
         assert!(matches!(run(&bytes, &map, PLAIN), Outcome::Unchanged(_)), "its data is there");
         let void = Circumstances { is_void: true, ..PLAIN };
-        let Outcome::Changed(marked, _) = run(&bytes, &map, void) else { panic!("its time begins") };
+        let Outcome::Changed(marked, _) = run(&bytes, &map, void) else { panic!("expected a delete horizon") };
         let (view, _) = RecordBatch::split_from(&marked).unwrap();
         assert!(view.attributes().is_control() && view.attributes().has_delete_horizon());
         let at = |now_ms, is_needed| run(&marked, &map, Circumstances { now_ms, is_needed, ..void });
@@ -226,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn records_that_cannot_be_read_are_an_error() {
+    fn rejects_malformed_records() {
         let mut bytes = batch(&[(Some("a"), true)]);
         let last = bytes.len() - 1;
         bytes.truncate(last);

@@ -1,70 +1,71 @@
-//! One cleaning, step by step: what is read, noted, filtered and written.
+//! State machine of one compaction job: map keys, copy surviving records, journal the replacement, swap files.
 
-use super::super::{PartitionId, segment};
-use crate::io::{Action, IoError, LogLevel, OpenMode, Step};
-use crate::types::Now;
-use crate::storage::PartitionId;
-use crate::storage::compaction::filter::{self, Circumstances, Newest, Outcome};
+use crate::io::{FileId, IoError, IoResult, LogLevel, Step, StorageTask};
+use crate::storage::compaction::filter::{Circumstances, Newest, Outcome};
 use crate::storage::compaction::offset_map::Keys;
 use crate::storage::compaction::output::Output;
 use crate::storage::compaction::replacement::Replacement;
 use crate::storage::compaction::source::{Next, Source};
 use crate::storage::compaction::transactions::Transactions;
-use crate::storage::compaction::{RETRY_US, selection};
+use crate::storage::compaction::{CompactionContext, Pacer, RETRY_US, filter, replacement, selection};
+use crate::storage::journal::{EntryKind, NewEntry};
 use crate::storage::log::partition_log::Partition;
-use crate::storage::paths;
-use crate::storage::store::Logs;
+use crate::storage::read::ReadContext;
+use crate::storage::submit::{Io, opened_files};
 use crate::storage::writeback::is_retried;
+use crate::storage::{Durability, PartitionId, StorageError};
+use crate::types::Now;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
-use alloc::vec;
 use alloc::vec::Vec;
-use bytes::Bytes;
-use corelog_wire::compression::Compression;
+use corelog_wire::compression::{Compression, CompressionError};
 use corelog_wire::limits::{BATCH_RECORDS_MAX_DEFAULT, DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT};
-use corelog_wire::record_batch::{RecordBatch, Reencoding};
+use corelog_wire::record_batch::{RecordBatch, RecordsError, Reencoding};
 
-/// How far a batch may unfold: as far as one that a client may send, and a cleaning may have made its records' times longer.
+/// Decompression limit: the limit for produced batches, plus timestamp deltas widened by an earlier compaction.
 const CLEANED_BYTES_MAX: usize = DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT + 8 * BATCH_RECORDS_MAX_DEFAULT;
 
-/// A cleaning.
+/// The compaction of one partition.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) id: PartitionId,
     pub(super) now_ms: i64,
     pub(super) delete_retention_ms: i64,
     pub(super) first_dirty: i64,
-    /// Behind the last segment that may be cleaned.
+    /// End offset of the last cleanable segment.
     pub(super) bound: i64,
     pub(super) keys: Keys,
     pub(super) transactions: Transactions,
     pub(super) source: Source,
-    /// The segments of which one is made each, the one at the front now.
+    /// Remaining groups of source segments. The first is in progress.
     pub(super) groups: VecDeque<Vec<i64>>,
     pub(super) stage: Stage,
     pub(super) bytes_read: u64,
     pub(super) bytes_written: u64,
+    /// Size of the write in flight, and the files it opens.
+    pub(super) writing: Option<(u64, Vec<FileId>)>,
 }
 
 #[derive(Debug)]
 pub(super) enum Stage {
-    /// The newest offset of each key is noted.
+    /// Building the offset map.
     Mapping,
-    /// Segments are copied.
+    /// Filtering segment `at` of the current group into `output`.
     Copying { output: Output, at: usize, encoding: Option<Box<Encoding>> },
-    /// Bytes are on their way to the cleaned segment. With `last` they are its end.
+    /// A write of the output is in flight; the final one if `last`.
     Writing { output: Output, at: usize, last: bool },
-    /// The cleaned segment is durable under its own name.
+    /// The output is durable under its temporary name.
     Written(Output),
-    /// The journal is to say so. The folder is the cleaner's. So many of the steps that follow are done already.
+    /// The replacement is journaled and the job holds the partition's slot. `done` counts swap steps that succeeded in
+    /// earlier attempts.
     Announced { sequence: u64, replacement: Replacement, gone: Vec<i64>, done: usize },
-    /// The files get their names.
+    /// The renames and removals are in flight.
     Switching { sequence: u64, replacement: Replacement, gone: Vec<i64>, done: usize },
 }
 
-/// A changed batch on its way into its codec.
+/// A filtered batch being recompressed.
 pub(super) struct Encoding {
     pub(super) plain: Vec<u8>,
     pub(super) work: Reencoding,
@@ -77,59 +78,69 @@ impl core::fmt::Debug for Encoding {
     }
 }
 
-/// What a step led to.
+/// The result of one step.
 pub(super) enum Turn {
-    /// It goes on when something has ended, or in the next turn.
+    /// Waiting for a completion or a later poll.
     Wait,
-    /// At once.
+    /// Ready for the next step.
     On,
-    /// The whole log is clean up to what fitted.
+    /// Compacted as far as the offset map reached.
     Complete,
-    /// It is given up, for a while.
+    /// Aborted; retried after the backoff.
     GivenUp,
-    /// It is given up for good.
+    /// Failed for the given reason; the partition becomes uncleanable.
     Impossible(String),
 }
 
-impl Logs {
-    pub(super) fn clean_step(
+#[derive(Debug, thiserror::Error)]
+enum BatchError {
+    #[error(transparent)]
+    Records(#[from] RecordsError),
+    #[error(transparent)]
+    Compression(#[from] CompressionError),
+}
+
+impl Job {
+    /// Does one unit of work and charges it to `budget`.
+    pub(super) fn step(
         &mut self,
         now: Now,
-        job: &mut Job,
+
         budget: &mut isize,
-        actions: &mut Vec<Action>,
+        pacer: &mut Pacer,
+        cx: &mut CompactionContext<'_>,
     ) -> Turn {
-        match &job.stage {
-            Stage::Announced { .. } => return self.switch_segments(now, job, actions),
+        match &self.stage {
+            Stage::Announced { .. } => return self.switch_segments(now, pacer, cx),
             Stage::Switching { .. } | Stage::Writing { .. } => return Turn::Wait,
-            _ if job.source.reading.is_some() => return Turn::Wait,
+            _ if self.source.reading.is_some() => return Turn::Wait,
             _ => {}
         }
-        let stopping = self.is_stopping();
+        let stopping = cx.slots.is_stopping;
         let may_go_on = |p: &&Partition| p.config.cleanup_policy.compact && !stopping;
-        let enabled = self.cleaner.config.is_enabled;
-        let p = self.partitions[job.id.0 as usize].as_deref().filter(may_go_on).filter(|_| enabled);
+        let enabled = pacer.config.is_enabled;
+        let p = cx.partitions.get(self.id).filter(may_go_on).filter(|_| enabled);
         let Some(p) = p else { return Turn::GivenUp };
-        if let Some(at_us) = self.cleaner.throttle.wait_until_us(now.monotonic_us) {
-            self.cleaner.again(at_us);
+        if let Some(at_us) = pacer.throttle.wait_until_us(now.monotonic_us) {
+            pacer.again(at_us);
             return Turn::Wait;
         }
         if *budget <= 0 {
-            self.cleaner.again(0);
+            pacer.again(0);
             return Turn::Wait;
         }
-        match &mut job.stage {
+        match &mut self.stage {
             Stage::Mapping => {
-                let made = job.keys.make_room((*budget).unsigned_abs());
+                let made = self.keys.make_room((*budget).unsigned_abs());
                 if made > 0 {
                     *budget -= made as isize;
                     return Turn::On;
                 }
             }
-            Stage::Written(_) => return self.announce(now, job, actions),
+            Stage::Written(_) => return self.announce(now, pacer, cx),
             Stage::Copying { output, encoding, .. } => {
                 if let Some(mut work) = encoding.take() {
-                    let (batch, _) = RecordBatch::split_from(&work.plain).expect("it was made here");
+                    let (batch, _) = RecordBatch::split_from(&work.plain).expect("the filter builds valid batches");
                     let done = work.work.step(&batch, (*budget).unsigned_abs());
                     *budget -= done as isize;
                     if done > 0 {
@@ -139,33 +150,33 @@ impl Logs {
                     }
                     return Turn::On;
                 }
-                if output.pending() as u64 >= self.cleaner.chunk_bytes().max(self.block as u64) {
-                    return self.write_cleaned(now, job, false, actions);
+                if output.pending() as u64 >= pacer.chunk_bytes().max(cx.io.block as u64) {
+                    return self.write_cleaned(now, false, pacer, cx);
                 }
             }
             _ => {}
         }
-        let segment = p.segments.get(p.segment_of(job.source.segment));
-        let Some(segment) = segment.filter(|s| s.base_offset == job.source.segment) else {
-            // Retention was faster.
+        let segment = p.segments.get(p.segment_of(self.source.segment));
+        let Some(segment) = segment.filter(|s| s.base_offset == self.source.segment) else {
+            // Retention deleted the segment.
             return Turn::GivenUp;
         };
-        match job.source.next(p, segment, self.cleaner.chunk_bytes()) {
-            Next::Read(len) => self.read_to_clean(now, job, len, actions),
+        match self.source.next(p, segment, pacer.chunk_bytes()) {
+            Next::Read(len) => self.read_to_clean(now, len, pacer, cx),
             Next::Damaged(what) => Turn::Impossible(what),
-            Next::End => self.segment_ended(now, job, actions),
+            Next::End => self.segment_ended(now, pacer, cx),
             Next::Batch(size) => {
-                let data = job.source.data.slice(..size);
-                let (batch, _) = RecordBatch::split_from(&data).expect("it was just looked at");
-                let taken = match job.stage {
-                    Stage::Mapping => map_batch(job, &batch),
-                    _ => copy_batch(p, job, &batch),
+                let data = self.source.data.slice(..size);
+                let (batch, _) = RecordBatch::split_from(&data).expect("the source validated the batch");
+                let taken = match self.stage {
+                    Stage::Mapping => map_batch(self, &batch),
+                    _ => copy_batch(p, self, &batch),
                 };
                 match taken {
                     Ok((bytes, is_full)) => {
                         *budget -= bytes as isize;
-                        job.source.pass(&batch);
-                        if is_full { self.begin_copying(job) } else { Turn::On }
+                        self.source.pass(&batch);
+                        if is_full { self.begin_copying(cx) } else { Turn::On }
                     }
                     Err(what) => Turn::Impossible(format!("the batch at offset {}: {what}", batch.base_offset())),
                 }
@@ -173,157 +184,282 @@ impl Logs {
         }
     }
 
-    fn read_to_clean(&mut self, now: Now, job: &mut Job, len: u64, actions: &mut Vec<Action>) -> Turn {
-        let p = self.partitions[job.id.0 as usize].as_deref().expect("the caller found it");
-        let (block, position) = (self.block as u64, job.source.position);
-        let offset = position - position % block;
-        let end = (position + len).next_multiple_of(block);
-        let path = paths::file(&paths::folder(&p.topic, p.index), job.source.segment, "log");
-        let (op, file) = (self.ids.op(), self.ids.file());
-        let steps = vec![
-            Step::Open { file, path, mode: OpenMode::READ },
-            Step::Read { file, offset, len: (end - offset) as usize },
-            Step::Close { file },
-        ];
-        job.source.begin_read(len, op, file);
-        job.bytes_read += len;
-        self.cleaner.stats.bytes_read += len;
-        self.cleaner.throttle.note(len, self.cleaner.config.bytes_per_second, now.monotonic_us);
-        actions.push(Action::Io { op, steps: steps.into() });
+    fn read_to_clean(&mut self, now: Now, len: u64, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> Turn {
+        let p = &cx.partitions[self.id];
+        let Source { segment, position, .. } = self.source;
+        self.source
+            .begin_read(len, cx.io.read(StorageTask::Compaction, p.segment_path(segment), position, position + len));
+        self.bytes_read += len;
+        pacer.stats.bytes_read += len;
+        pacer.throttle.note(len, pacer.config.bytes_per_second, now.monotonic_us);
         Turn::Wait
     }
 
-    /// A read of the cleaner has ended.
-    pub(in crate::storage) fn clean_read_completed(
-        &mut self,
-        now: Now,
-        result: Result<Vec<Bytes>, IoError>,
-        actions: &mut Vec<Action>,
-    ) {
-        let mut job = self.cleaner.job.take().expect("the caller asked whether it is its read");
-        let (_, file) = job.source.reading.take().expect("the same");
-        match result {
-            Ok(read) => {
-                job.source.fill(&read.into_iter().next().unwrap_or_default(), self.block as u64);
-                self.cleaner.job = Some(job);
-            }
-            Err(error) => {
-                self.close_files(vec![file], actions);
-                let p = self.partitions[job.id.0 as usize].as_deref();
-                let is_there = p.is_some_and(|p| p.segments.iter().any(|s| s.base_offset == job.source.segment));
-                let words = format!("{} failed with error {}", error.what, error.errno);
-                let end = match (is_there, is_retried(&error)) {
-                    (true, false) => Turn::Impossible(words),
-                    (true, true) => {
-                        Self::log(actions, LogLevel::Warn, format!("{words}: a cleaning is given up for now"));
-                        Turn::GivenUp
-                    }
-                    (false, _) => Turn::GivenUp,
-                };
-                self.end_cleaning(now, *job, end, actions);
-            }
-        }
-    }
-
-    /// The source has come to the end of a segment.
-    fn segment_ended(&mut self, now: Now, job: &mut Job, actions: &mut Vec<Action>) -> Turn {
-        let p = self.partitions[job.id.0 as usize].as_deref().expect("the caller found it");
-        match &mut job.stage {
+    /// Moves on to the next source segment or stage.
+    fn segment_ended(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> Turn {
+        let p = &cx.partitions[self.id];
+        match &mut self.stage {
             Stage::Mapping => {
-                let at = p.segment_of(job.source.segment);
-                job.keys.complete_to(p.segments[at].next_offset - 1);
-                match p.segments.get(at + 1).filter(|next| next.next_offset <= job.bound) {
-                    Some(next) => job.source = Source::new(next.base_offset),
-                    None => return self.begin_copying(job),
+                let at = p.segment_of(self.source.segment);
+                self.keys.complete_to(p.segments[at].next_offset - 1);
+                match p.segments.get(at + 1).filter(|next| next.next_offset <= self.bound) {
+                    Some(next) => self.source = Source::new(next.base_offset),
+                    None => return self.begin_copying(cx),
                 }
                 Turn::On
             }
             Stage::Copying { at, .. } => {
                 *at += 1;
-                match job.groups.front().and_then(|group| group.get(*at)) {
-                    Some(&next) => job.source = Source::new(next),
-                    None => return self.write_cleaned(now, job, true, actions),
+                match self.groups.front().and_then(|group| group.get(*at)) {
+                    Some(&next) => self.source = Source::new(next),
+                    None => return self.write_cleaned(now, true, pacer, cx),
                 }
                 Turn::On
             }
-            _ => unreachable!("nothing is read in any other stage"),
+            Stage::Writing { .. } | Stage::Written(_) | Stage::Announced { .. } | Stage::Switching { .. } => {
+                unreachable!("no segment is read in this stage")
+            }
         }
     }
 
-    /// Every key that fits is noted.
-    fn begin_copying(&mut self, job: &mut Job) -> Turn {
-        let p = self.partitions[job.id.0 as usize].as_deref().expect("the caller found it");
-        job.groups = selection::groups(p, job.keys.latest());
-        job.transactions = Transactions::new(Vec::new());
-        self.begin_group(job)
+    /// Starts the copy phase once the offset map is complete or full.
+    fn begin_copying(&mut self, cx: &mut CompactionContext<'_>) -> Turn {
+        let p = &cx.partitions[self.id];
+        self.groups = selection::groups(p, self.keys.latest());
+        self.transactions = Transactions::new(Vec::new());
+        self.begin_group(cx)
     }
 
-    pub(super) fn begin_group(&mut self, job: &mut Job) -> Turn {
-        let Some(group) = job.groups.front() else { return Turn::Complete };
-        let p = self.partitions[job.id.0 as usize].as_deref().expect("the caller found it");
+    fn begin_group(&mut self, cx: &mut CompactionContext<'_>) -> Turn {
+        let Some(group) = self.groups.front() else { return Turn::Complete };
+        let p = &cx.partitions[self.id];
         let find = |base: i64| p.segments.iter().find(|s| s.base_offset == base);
         let Some(segments) = group.iter().map(|base| find(*base)).collect::<Option<Vec<_>>>() else {
             return Turn::GivenUp;
         };
         let created_ms = segments.last().expect("a group is not empty").created_ms;
-        let number = self.partition_mut(job.id).cleaning.next_number();
-        let output = Output::new(self.partition(job.id), number, group[0], created_ms, self.block);
-        job.source = Source::new(group[0]);
-        job.stage = Stage::Copying { output, at: 0, encoding: None };
+        let number = cx.partitions[self.id].cleaning.next_number();
+        let output = Output::new(&cx.partitions[self.id], number, group[0], created_ms, cx.io.block);
+        self.source = Source::new(group[0]);
+        self.stage = Stage::Copying { output, at: 0, encoding: None };
         Turn::On
     }
 
-    /// Takes what was gathered to the cleaned segment, or its end.
-    fn write_cleaned(&mut self, now: Now, job: &mut Job, last: bool, actions: &mut Vec<Action>) -> Turn {
-        if !self.is_folder_free(job.id) {
-            self.cleaner.again(now.monotonic_us + RETRY_US);
+    /// Writes the buffered output. With `last`, also finishes and syncs the segment.
+    fn write_cleaned(&mut self, now: Now, last: bool, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> Turn {
+        if cx.partitions[self.id].busy || !cx.slots.has_capacity() {
+            pacer.again(now.monotonic_us + RETRY_US);
             return Turn::Wait;
         }
-        let Stage::Copying { mut output, at, .. } = core::mem::replace(&mut job.stage, Stage::Mapping) else {
-            unreachable!("only what is copied is written")
+        let Stage::Copying { mut output, at, .. } = core::mem::replace(&mut self.stage, Stage::Mapping) else {
+            unreachable!("output is written only while copying")
         };
-        let p = self.partitions[job.id.0 as usize].as_deref().expect("the caller found it");
+        let p = &cx.partitions[self.id];
         let bytes = output.pending() as u64;
-        // What was begun in the hope that little stays leaves producers as much as it has taken.
+        // A job that started without room for its worst case leaves producers as much space as it has used.
         let spared = if p.cleaning.lacked_room { 0 } else { output.segment.len };
-        if self.disk_room < bytes + spared || self.write_back.is_out_of_space() {
-            let message =
-                format!("the cleaning of {}-{} is given up for now: there is no space for it", p.topic, p.index);
-            Self::log(actions, LogLevel::Warn, message);
-            // Its files are removed.
-            job.stage = Stage::Copying { output, at, encoding: None };
-            self.partition_mut(job.id).cleaning.lacked_room = true;
+        if cx.disk.available < bytes + spared || cx.write_back.is_out_of_space() {
+            let message = format!("compaction of {}-{} postponed: not enough disk space", p.topic, p.index);
+            cx.io.log(LogLevel::Warn, message);
+            // Restore the stage so that the temporary files get removed.
+            self.stage = Stage::Copying { output, at, encoding: None };
+            cx.partitions[self.id].cleaning.lacked_room = true;
             return Turn::GivenUp;
         }
-        self.disk_room -= bytes;
+        cx.disk.available -= bytes;
         let steps = match last {
-            false => output.write_steps(p, &mut self.ids),
+            false => output.write_steps(p, cx.io.ids),
             true => {
-                let group = job.groups.front().expect("its segments are copied");
+                let group = self.groups.front().expect("its segments are copied");
                 let end = p.segments[p.segment_of(*group.last().expect("a group is not empty"))].next_offset;
-                output.finish_steps(p, end, &mut self.ids)
+                output.finish_steps(p, end, cx.io.ids)
             }
         };
-        job.bytes_written += bytes;
-        self.cleaner.stats.bytes_written += bytes;
-        self.cleaner.throttle.note(bytes, self.cleaner.config.bytes_per_second, now.monotonic_us);
-        self.take_folder(job.id);
-        self.submit_cleaning(job.id, bytes, steps, actions);
-        job.stage = Stage::Writing { output, at, last };
+        self.bytes_written += bytes;
+        pacer.stats.bytes_written += bytes;
+        pacer.throttle.note(bytes, pacer.config.bytes_per_second, now.monotonic_us);
+        cx.slots.acquire(&mut cx.partitions[self.id]);
+        self.writing = Some(submit_write(bytes, steps, cx));
+        self.stage = Stage::Writing { output, at, last };
         Turn::Wait
+    }
+
+    /// Journals the replacement once the output is durable, or discards an output identical to its source.
+    fn announce(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> Turn {
+        let Stage::Written(output) = &self.stage else { unreachable!("the caller saw it") };
+        let group = self.groups.front().expect("its segments were copied");
+        let p = &cx.partitions[self.id];
+        let bases: Vec<i64> = p.segments.iter().map(|s| s.base_offset).collect();
+        let Some(at) = bases.iter().position(|base| *base == group[0]) else { return Turn::GivenUp };
+        if !bases[at..].starts_with(group) {
+            return Turn::GivenUp;
+        }
+        if !output.is_changed && group.len() == 1 {
+            let steps = replacement::removal_steps(p, output.segment.base_offset, output.number);
+            cx.removals.remove_files(self.id, steps, &mut cx.io);
+            self.groups.pop_front();
+            return self.begin_group(cx);
+        }
+        let is_last = self.groups.len() == 1;
+        let first_dirty = if is_last { self.keys.latest() + 1 } else { p.cleaning.first_dirty };
+        let replacement = Replacement::new(output.number, &output.segment, first_dirty);
+        let payload = replacement.encode();
+        let is_free = !p.busy && cx.slots.has_capacity();
+        if !is_free || !cx.journal.has_reserve(payload.len()) || cx.write_back.is_before_checkpoint() {
+            pacer.again(now.monotonic_us + RETRY_US);
+            return Turn::Wait;
+        }
+        let entry = NewEntry {
+            kind: EntryKind::Replaced,
+            level: Durability::Fsync,
+            topic_id: p.topic_id.0,
+            partition: p.index,
+            leader_epoch: p.leader_epoch,
+            base_offset: replacement.segment.base_offset,
+            last_offset: replacement.number as i64,
+            segment_base_offset: replacement.segment.base_offset,
+            payload_crc: crc32c::crc32c(&payload),
+        };
+        let gone = group.clone();
+        let placed = cx.journal.append(entry, &[&payload]);
+        cx.write_back.track(placed.ordinal, self.id);
+        cx.slots.acquire(&mut cx.partitions[self.id]);
+        self.stage = Stage::Announced { sequence: placed.sequence, replacement, gone, done: 0 };
+        Turn::Wait
+    }
+
+    /// Starts the file swap once the journal entry is durable.
+    fn switch_segments(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> Turn {
+        let Stage::Announced { sequence, replacement, gone, done } = &self.stage else {
+            unreachable!("the caller saw it")
+        };
+        let Some(p) = cx.partitions.get_mut(self.id) else {
+            // The topic was deleted. Unblock the removal of its directory.
+            cx.slots.release(self.id, cx.partitions, cx.removals);
+            return Turn::GivenUp;
+        };
+        if *sequence > cx.journal.durable_sequence() {
+            return Turn::Wait;
+        }
+        if now.monotonic_us < pacer.retry_us {
+            let retry_us = pacer.retry_us;
+            pacer.again(retry_us);
+            return Turn::Wait;
+        }
+        p.cleaning.switching = true;
+        p.cleaning.switches += 1;
+        let steps = replacement.steps(p, gone).split_off(*done);
+        for base in gone {
+            cx.reads.segment_removed(self.id, *base);
+        }
+        self.writing = Some(submit_write(0, steps, cx));
+        let (sequence, replacement, gone, done) = (*sequence, replacement.clone(), gone.clone(), *done);
+        self.stage = Stage::Switching { sequence, replacement, gone, done };
+        Turn::Wait
+    }
+
+    /// Installs the compacted segment in memory after the file swap.
+    fn segments_replaced(id: PartitionId, replacement: &Replacement, cx: &mut CompactionContext<'_>) {
+        let Some(p) = cx.partitions.get_mut(id) else { return };
+        let memory = p.tail.memory();
+        p.replace_segments(replacement).expect("the job held the partition's slot");
+        // Cached batches have the byte positions of the old segments.
+        p.tail.drop_before(replacement.segment.next_offset, &mut cx.tails.pool);
+        p.cleaning.switching = false;
+        p.cleaning.switches += 1;
+        cx.tails.memory -= memory - p.tail.memory();
+        cx.reads.segments_replaced(
+            p,
+            &mut ReadContext { io: Io { ids: cx.io.ids, actions: cx.io.actions, ..cx.io }, progress: cx.progress },
+        );
+    }
+
+    /// Handles the completion of the read or write in flight. Fails if a journaled replacement cannot be completed.
+    pub(super) fn handle_completion(
+        &mut self,
+        now: Now,
+        result: IoResult,
+        pacer: &mut Pacer,
+        cx: &mut CompactionContext<'_>,
+    ) -> Result<Turn, StorageError> {
+        let Some((bytes, opened)) = self.writing.take() else { return Ok(self.handle_read(result, cx)) };
+        cx.slots.bytes_at_device -= bytes;
+        if result.is_err() {
+            cx.io.close(opened);
+        }
+        cx.slots.release(self.id, cx.partitions, cx.removals);
+        match (core::mem::replace(&mut self.stage, Stage::Mapping), result) {
+            (Stage::Writing { output, last: true, .. }, Ok(_)) => self.stage = Stage::Written(output),
+            (Stage::Writing { output, at, .. }, Ok(_)) => self.stage = Stage::Copying { output, at, encoding: None },
+            (stage @ Stage::Writing { .. }, Err(error)) => {
+                self.stage = stage;
+                return Ok(abort(&error, cx));
+            }
+            (Stage::Switching { replacement, .. }, Ok(_)) => {
+                Self::segments_replaced(self.id, &replacement, cx);
+                self.groups.pop_front();
+                return Ok(if cx.partitions.get(self.id).is_some() { self.begin_group(cx) } else { Turn::GivenUp });
+            }
+            (Stage::Switching { sequence, replacement, gone, done }, Err(error)) => {
+                if !is_retried(&error) {
+                    return Err(StorageError::Io(error));
+                }
+                cx.io.log(LogLevel::Error, format!("{error}; retrying"));
+                let Some(p) = cx.partitions.get_mut(self.id) else { return Ok(Turn::GivenUp) };
+                cx.slots.acquire(p);
+                self.stage = Stage::Announced { sequence, replacement, gone, done: done + error.step };
+                pacer.retry_us = now.monotonic_us + RETRY_US;
+            }
+            (Stage::Mapping | Stage::Copying { .. } | Stage::Written(_) | Stage::Announced { .. }, _) => {
+                unreachable!("no write is in flight in this stage")
+            }
+        }
+        Ok(Turn::Wait)
+    }
+
+    fn handle_read(&mut self, result: IoResult, cx: &mut CompactionContext<'_>) -> Turn {
+        let file = self.source.reading.take().expect("a read is in flight");
+        match result {
+            Ok(read) => {
+                self.source.fill(&read.into_iter().next().unwrap_or_default(), cx.io.block as u64);
+                Turn::Wait
+            }
+            Err(error) => {
+                cx.io.close([file]);
+                let exists = cx.partitions.get(self.id).is_some_and(|p| p.sealed(self.source.segment).is_some());
+                if exists { abort(&error, cx) } else { Turn::GivenUp }
+            }
+        }
     }
 }
 
-/// Notes the keys of a batch. Returns how much was looked at, and whether there is no more room.
-fn map_batch(job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), String> {
+/// Starts a write of `bytes` and returns the value for [`Job::writing`]. Its completion releases the job slot.
+fn submit_write(bytes: u64, steps: Vec<Step>, cx: &mut CompactionContext<'_>) -> (u64, Vec<FileId>) {
+    let opened = opened_files(&steps);
+    cx.slots.bytes_at_device += bytes;
+    cx.io.submit(StorageTask::Compaction, steps);
+    (bytes, opened)
+}
+
+/// Classifies an I/O error that occurred before the replacement was journaled.
+fn abort(error: &IoError, cx: &mut CompactionContext<'_>) -> Turn {
+    if !is_retried(error) {
+        return Turn::Impossible(format!("{error}"));
+    }
+    cx.io.log(LogLevel::Warn, format!("compaction postponed: {error}"));
+    Turn::GivenUp
+}
+
+/// Adds a batch's keys to the offset map. Returns the bytes processed and whether the map is full.
+fn map_batch(job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), BatchError> {
     if batch.last_offset() < job.first_dirty && !batch.attributes().is_transactional() {
         return Ok((batch.size(), false));
     }
-    let payload = batch.decompressed_payload(CLEANED_BYTES_MAX).map_err(|error| format!("{error}"))?;
+    let payload = batch.decompressed_payload(CLEANED_BYTES_MAX)?;
     let is_void = job.transactions.pass(batch, &payload);
     if !batch.attributes().is_control() && !is_void {
         for record in batch.records(&payload) {
-            let record = record.map_err(|error| format!("{error}"))?;
+            let record = record?;
             if record.offset < job.first_dirty {
                 continue;
             }
@@ -339,16 +475,16 @@ fn map_batch(job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), St
     Ok((payload.len().max(batch.size()), false))
 }
 
-/// Copies what stays of a batch. Returns how much was looked at.
-fn copy_batch(p: &Partition, job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), String> {
-    let payload = batch.decompressed_payload(CLEANED_BYTES_MAX).map_err(|error| format!("{error}"))?;
+/// Copies the surviving records of a batch. Returns the same pair as [`map_batch`], never full.
+fn copy_batch(p: &Partition, job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), BatchError> {
+    let payload = batch.decompressed_payload(CLEANED_BYTES_MAX)?;
     let known = Circumstances {
         now_ms: job.now_ms,
         delete_retention_ms: job.delete_retention_ms,
         is_void: job.transactions.pass(batch, &payload),
         is_needed: p.producers.is_last_batch(batch) || batch.next_offset() == job.bound,
     };
-    let outcome = filter::filter(batch, &payload, &job.keys, known).map_err(|error| format!("{error}"))?;
+    let outcome = filter::filter(batch, &payload, &job.keys, known)?;
     let looked_at = payload.len().max(batch.size());
     let Stage::Copying { output, encoding, .. } = &mut job.stage else { unreachable!("batches are copied in it") };
     output.is_changed |= !matches!(outcome, Outcome::Unchanged(_));
@@ -359,8 +495,8 @@ fn copy_batch(p: &Partition, job: &mut Job, batch: &RecordBatch<'_>) -> Result<(
         Outcome::Changed(plain, newest) => match batch.attributes().compression().unwrap_or(Compression::None) {
             Compression::None => output.append(&plain, newest),
             codec => {
-                let (view, _) = RecordBatch::split_from(&plain).expect("it was made here");
-                let work = Reencoding::new(&view, codec, None, usize::MAX).map_err(|error| format!("{error}"))?;
+                let (view, _) = RecordBatch::split_from(&plain).expect("the filter builds valid batches");
+                let work = Reencoding::new(&view, codec, None, usize::MAX)?;
                 *encoding = Some(Box::new(Encoding { plain, work, newest }));
             }
         },

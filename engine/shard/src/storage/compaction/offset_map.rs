@@ -1,30 +1,28 @@
-//! The newest offset of every key in a stretch of a log, in memory of fixed size (Kafka's `SkimpyOffsetMap`).
+//! Fixed-size map from record key to latest offset (Kafka's `SkimpyOffsetMap`).
 //!
-//! A key is remembered by a hash of 128 bits: 24 bytes for each, however long it is. Two keys with the same hash would be
-//! taken for one and a record would be lost, so the hash is SipHash-2-4 with 128 bits of output under a key that nobody
-//! outside knows: for keys that cannot be chosen to collide, ten thousand million of them do with a probability of 10^-19. It
-//! takes a fraction of the time of a cryptographic digest.
+//! Only a 128-bit hash of each key is stored. A collision would lose a record, so the hash is SipHash-2-4 with a secret
+//! key: clients cannot construct collisions, and 10^10 keys collide by chance with a probability of 10^-19.
 
 use alloc::vec::Vec;
 use core::hash::Hasher;
 use siphasher::sip128::{Hasher128, SipHasher24};
 
-/// Bytes that a key takes.
+/// Size of one entry.
 pub(in crate::storage) const KEY_BYTES: u64 = 24;
-/// Fuller than this, looking up takes too long.
+/// Maximum load factor, in parts per billion.
 const PARTS_FULL_MAX: u64 = 950_000_000;
 const PARTS: u64 = 1_000_000_000;
 
-/// See the module's description.
+/// A hash table with linear probing.
 pub(super) struct Keys {
-    /// Hash, then offset plus one; 0 there for a free one.
+    /// Two words of hash, then the offset plus one, or 0 in an empty slot.
     slots: Vec<[u64; 3]>,
-    /// How many of them there are to be.
+    /// Number of slots once fully initialized.
     count: usize,
     secret: (u64, u64),
     len: usize,
     len_max: usize,
-    /// Every record up to here is in it, or has no key.
+    /// All keyed records up to this offset are in the map.
     latest: i64,
 }
 
@@ -35,8 +33,8 @@ impl core::fmt::Debug for Keys {
 }
 
 impl Keys {
-    /// Room for `wanted` keys, as far as that many `bytes` are enough when they are filled to `load` parts of a thousand
-    /// million; always for one. Everything below `first` is passed over. [`Self::make_room`] comes before anything else.
+    /// Creates a map for offsets from `first`, sized for `wanted` keys at `load` parts per billion, within `bytes`. It
+    /// holds at least one key. Call [`Self::make_room`] until it returns 0 before use.
     pub(super) fn new(wanted: u64, bytes: u64, load: u64, first: i64, secret: (u64, u64)) -> Self {
         let load = load.clamp(1, PARTS_FULL_MAX);
         let most = (bytes / KEY_BYTES).max(2);
@@ -49,15 +47,14 @@ impl Keys {
         Self { slots, count, secret, len: 0, len_max: as_size(len_max), latest: first - 1 }
     }
 
-    /// Makes about so many bytes of the memory ready: all of it at once would take a turn of many milliseconds. Returns how
-    /// many it were; 0 when everything is ready.
+    /// Zeroes about `bytes` more of the table, to avoid one long stall. Returns the bytes zeroed, or 0 when done.
     pub(super) fn make_room(&mut self, bytes: usize) -> usize {
         let more = (self.count - self.slots.len()).min(bytes / KEY_BYTES as usize + 1);
         self.slots.resize(self.slots.len() + more, [0; 3]);
         more * KEY_BYTES as usize
     }
 
-    /// Notes that `offset` has the key; it is above all noted before. False when there is no room for another key.
+    /// Inserts or updates a key. Offsets must increase. Returns `false` if the key is new and the map is full.
     pub(super) fn put(&mut self, key: &[u8], offset: i64) -> bool {
         assert!(offset > self.latest, "offsets grow");
         let hash = self.hash(key);
@@ -76,12 +73,12 @@ impl Keys {
         self.slots[self.find(self.hash(key))][2].checked_sub(1).map(|offset| offset as i64)
     }
 
-    /// Every record up to `offset` was noted.
+    /// Records that all keys up to `offset` have been inserted.
     pub(super) fn complete_to(&mut self, offset: i64) {
         self.latest = self.latest.max(offset);
     }
 
-    /// Up to where it is complete.
+    /// Returns the last offset that the map covers.
     pub(super) fn latest(&self) -> i64 {
         self.latest
     }
@@ -93,10 +90,10 @@ impl Keys {
         [hash.h1, hash.h2]
     }
 
-    /// The place of a hash, or the free one where it belongs: there always is one.
+    /// Returns the slot of `hash`, or the empty slot where it belongs. The table always has an empty slot.
     fn find(&self, hash: [u64; 2]) -> usize {
         let count = self.slots.len();
-        assert_eq!(count, self.count, "there is room for all keys before the first is looked for");
+        assert_eq!(count, self.count, "the table is initialized");
         let mut at = ((u128::from(hash[0]) * count as u128) >> 64) as usize;
         loop {
             let slot = &self.slots[at];
@@ -116,7 +113,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_agrees_with_a_map_until_it_is_full(
+        fn matches_btree_map_until_full(
             keys in prop::collection::vec(0_u16..300, 0..600), room in 0_u64..20_000, load in 0_u64..2_000_000_000,
         ) {
             let mut map = Keys::new(keys.len() as u64, room, load, 100, (1, 2));
@@ -143,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_what_was_given_whatever_is_wanted() {
+    fn respects_memory_limit() {
         let map = Keys::new(u64::MAX / 2, 24_000, 900_000_000, 0, (0, 0));
         assert_eq!((map.count, map.len_max), (1_000, 900));
         let small = Keys::new(10, 1 << 30, 900_000_000, 0, (0, 0));

@@ -1,4 +1,4 @@
-//! The segment that a cleaning writes, in the order of offsets, and its index.
+//! Buffered writer of a compacted segment and its indexes.
 
 use crate::ids::Ids;
 use crate::io::{OpenMode, Step};
@@ -13,20 +13,19 @@ use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use corelog_wire::record_batch::RecordBatch;
 use smallvec::smallvec;
 
-/// See the module's description.
+/// A compacted segment under construction.
 pub(super) struct Output {
-    /// The number of its cleaning.
+    /// The compaction number in its temporary file names.
     pub(super) number: u64,
-    /// What it is so far.
     pub(super) segment: Segment,
-    /// Whether it differs from the segment that it was made of.
+    /// Whether any batch was modified or dropped.
     pub(super) is_changed: bool,
-    /// The bytes from `written` on.
+    /// Buffered bytes, starting at file position `written`.
     pending: AlignedBuf,
     written: u64,
     /// The block size of the disk.
     block: usize,
-    /// The interval of the index and the size of its file.
+    /// `index.interval.bytes` and `segment.index.bytes`.
     index_limits: (u64, u64),
 }
 
@@ -37,7 +36,6 @@ impl core::fmt::Debug for Output {
 }
 
 impl Output {
-    /// Nothing yet, for a disk with this block size.
     pub(super) fn new(p: &Partition, number: u64, base_offset: i64, created_ms: i64, block: usize) -> Self {
         Self {
             number,
@@ -50,9 +48,9 @@ impl Output {
         }
     }
 
-    /// Appends a batch; `newest` is of its records.
+    /// Appends one batch, whose largest record timestamp is `newest`.
     pub(super) fn append(&mut self, bytes: &[u8], newest: Newest) {
-        let (batch, rest) = RecordBatch::split_from(bytes).expect("a batch was read, or made");
+        let (batch, rest) = RecordBatch::split_from(bytes).expect("the batch is valid");
         assert!(rest.is_empty(), "one batch at a time");
         let full = (self.segment.index_entries() as u64 + 1) * crate::storage::log::index::OFFSET_ENTRY_BYTES as u64
             > self.index_limits.1;
@@ -73,12 +71,12 @@ impl Output {
         self.pending.extend_from_slice(bytes);
     }
 
-    /// Bytes that are not on their way to the disk.
+    /// Returns the number of buffered bytes.
     pub(super) fn pending(&self) -> usize {
         self.pending.len()
     }
 
-    /// The steps that write the whole blocks that there are.
+    /// Returns the steps that write all whole blocks in the buffer.
     pub(super) fn write_steps(&mut self, p: &Partition, ids: &mut Ids) -> Vec<Step> {
         let whole = self.pending.len() - self.pending.len() % self.block;
         let mut rest = memory(self.pending.capacity(), self.block);
@@ -94,8 +92,8 @@ impl Output {
         steps
     }
 
-    /// Everything was appended: it stands for the offsets below `next_offset`. The steps that write its end and its index,
-    /// and make it durable.
+    /// Ends the segment at `next_offset`. Returns the steps that write the remaining data and the indexes, and sync
+    /// them.
     pub(super) fn finish_steps(&mut self, p: &Partition, next_offset: i64, ids: &mut Ids) -> Vec<Step> {
         self.segment.next_offset = next_offset;
         self.segment.complete();
@@ -114,7 +112,7 @@ impl Output {
         steps.push(Step::SetLen { file, len: self.segment.len });
         steps.push(Step::Sync { file });
         steps.push(Step::Close { file });
-        let folder = paths::folder(&p.topic, p.index);
+        let folder = p.dir();
         let index = &self.segment.index;
         let count = (index.offsets_from(0).len(), index.times_from(0).len());
         let new = NewEntries { index, count, behind: (0, 0) };
@@ -124,9 +122,9 @@ impl Output {
         steps
     }
 
-    /// Opens its file; what may have been left of an earlier try goes.
+    /// Returns the steps that open the output file, truncating it before the first write.
     fn open(&self, p: &Partition, ids: &mut Ids) -> (crate::io::FileId, Vec<Step>) {
-        let (file, folder) = (ids.file(), paths::folder(&p.topic, p.index));
+        let (file, folder) = (ids.file(), p.dir());
         let path = paths::cleaned_file(&folder, self.segment.base_offset, "log", self.number);
         let mut steps = vec![Step::Open { file, path, mode: OpenMode::WRITE }];
         if self.written == 0 {
@@ -136,7 +134,7 @@ impl Output {
     }
 }
 
-/// Memory that may be written directly.
+/// Allocates a buffer aligned for direct I/O.
 fn memory(capacity: usize, block: usize) -> AlignedBuf {
     AlignedBuf::with_capacity_and_align(capacity, block.max(ALIGN))
 }

@@ -1,8 +1,8 @@
-//! One cleaned segment takes the place of one or more: what the journal says of it, and the steps on the files.
+//! Crash-safe replacement of segments by a compacted one.
 //!
-//! The order, each step durable before the next: the cleaned segment under a name of its own; the journal's entry, which is
-//! the change; the names. A start that finds the entry, or a checkpoint that knows of it, gives the files their names if that
-//! is not done yet. The number of the cleaning is in the name, so no file is ever taken for another one's.
+//! Each step is durable before the next: the new segment is written under a temporary name, a journal entry commits the
+//! replacement, and the files are renamed. Recovery finishes the renames of a committed replacement. Temporary names
+//! contain the compaction number, so files of different attempts cannot be confused.
 
 use crate::io::Step;
 use crate::storage::checkpoint::SealedSegment;
@@ -11,34 +11,49 @@ use crate::storage::log::partition_log::Partition;
 use crate::storage::log::segment::{OFFSET_MAX, Segment};
 use crate::storage::paths;
 use alloc::format;
-use alloc::string::String;
 use alloc::vec::Vec;
 
-/// The files of a segment that a cleaning writes. The first two are derivable, so they go before the third.
+/// Extensions of the files that compaction writes, in rename order: derivable indexes first.
 const FILES: [&str; 3] = ["index", "timeindex", "log"];
 
 const VERSION: u64 = 1;
 const FIELDS: usize = 10;
 
-/// See the module's description.
+/// An invalid replacement entry in the journal.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReplacementError {
+    /// The payload has an unknown version, or the wrong length for its version.
+    #[error("unsupported payload (version {0}; expected version {VERSION})")]
+    Version(u64),
+    /// The payload ends before the version.
+    #[error("truncated payload")]
+    Truncated,
+    /// A field exceeds the limits of a segment.
+    #[error("segment field out of range")]
+    OutOfRange,
+    /// The log has no matching sealed segments. Holds the compaction number, first offset and last offset.
+    #[error("compaction {0} replaced offsets {1} to {2}, but those segments do not exist")]
+    NoSuchSegments(u64, i64, i64),
+}
+
+/// The journal entry that commits a segment replacement.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Replacement {
-    /// Above that of every earlier one of the partition.
+    /// Compaction number, strictly increasing per partition.
     pub number: u64,
-    /// The new segment. It stands for the offsets of those that it replaces.
+    /// The new segment, covering the offset range of its sources.
     pub segment: SealedSegment,
-    /// Up to where the partition is clean from now on.
+    /// The partition's first dirty offset after the replacement.
     pub first_dirty: i64,
 }
 
 impl Replacement {
-    /// The new segment as it was written.
     pub(super) fn new(number: u64, segment: &Segment, first_dirty: i64) -> Self {
         let segment = SealedSegment { cleaned: number, ..SealedSegment::of(segment) };
         Self { number, segment, first_dirty }
     }
 
-    /// The payload of the journal's entry: numbers of eight bytes each, little-endian.
+    /// Encodes the journal payload as little-endian 64-bit fields.
     pub fn encode(&self) -> [u8; FIELDS * 8] {
         let s = &self.segment;
         let fields = [
@@ -58,16 +73,16 @@ impl Replacement {
         out
     }
 
-    /// Reads the payload.
+    /// Decodes the journal payload.
     ///
     /// # Errors
-    /// In words: it is none, or of a later version.
-    pub fn decode(payload: &[u8]) -> Result<Self, String> {
+    /// The payload is malformed or has an unknown version.
+    pub fn decode(payload: &[u8]) -> Result<Self, ReplacementError> {
         let field = |at: usize| payload.get(at * 8..at * 8 + 8).and_then(|b| b.try_into().ok()).map(u64::from_le_bytes);
         match field(0) {
             Some(VERSION) if payload.len() == FIELDS * 8 => {}
-            Some(version) => return Err(format!("its version is {version}, this program knows {VERSION}")),
-            None => return Err(String::from("it is too short")),
+            Some(version) => return Err(ReplacementError::Version(version)),
+            None => return Err(ReplacementError::Truncated),
         }
         let field = |at| field(at).expect("the length was checked");
         let number = field(1);
@@ -83,14 +98,14 @@ impl Replacement {
         };
         let first_dirty = field(9) as i64;
         if !segment.is_possible() || !(0..=OFFSET_MAX).contains(&first_dirty) || number > COUNT_MAX {
-            return Err(String::from("it tells of a segment that cannot be"));
+            return Err(ReplacementError::OutOfRange);
         }
         Ok(Self { number, segment, first_dirty })
     }
 
-    /// The steps that give the cleaned files their names, in place of those of the segments that go.
+    /// Returns the steps that rename the new files into place and remove the source segments `gone`.
     pub(super) fn steps(&self, p: &Partition, gone: &[i64]) -> Vec<Step> {
-        let folder = paths::folder(&p.topic, p.index);
+        let folder = p.dir();
         let base = self.segment.base_offset;
         let mut steps: Vec<Step> = FILES.into_iter().map(|file| rename(&folder, base, file, self.number)).collect();
         for &gone in gone.iter().filter(|gone| **gone != base) {
@@ -110,18 +125,17 @@ fn rename(folder: &str, base_offset: i64, extension: &str, number: u64) -> Step 
     }
 }
 
-/// The steps that remove what a cleaning wrote that came to nothing.
+/// Returns the steps that remove the temporary files of an abandoned output.
 pub(super) fn removal_steps(p: &Partition, base_offset: i64, number: u64) -> Vec<Step> {
-    let folder = paths::folder(&p.topic, p.index);
+    let folder = p.dir();
     let path = |extension| paths::cleaned_file(&folder, base_offset, extension, number);
     FILES.into_iter().map(|extension| Step::RemoveFile { path: path(extension) }).collect()
 }
 
-/// The steps that bring the files of a partition to what is known of its segments, from the names in its folder: what a
-/// cleaning had not finished is finished, what it wrote for nothing goes, and so does what it left behind. None when all is
-/// well.
+/// Returns the recovery steps for a partition directory containing `names`: finish committed replacements, and remove
+/// uncommitted outputs and replaced segments.
 pub(crate) fn steps_at_start<'a>(p: &Partition, names: impl Iterator<Item = &'a str>) -> Vec<Step> {
-    let folder = paths::folder(&p.topic, p.index);
+    let folder = p.dir();
     let known = |base_offset: i64| p.segments.iter().find(|s| s.base_offset == base_offset);
     let mut steps = Vec::new();
     for name in names {
@@ -145,11 +159,8 @@ pub(crate) fn steps_at_start<'a>(p: &Partition, names: impl Iterator<Item = &'a 
 }
 
 impl Partition {
-    /// Puts a cleaned segment in the place of those that it replaces. Returns their base offsets.
-    ///
-    /// # Errors
-    /// In words: they are not there as they were.
-    pub(crate) fn replace_segments(&mut self, replacement: &Replacement) -> Result<Vec<i64>, String> {
+    /// Applies a replacement to the segment list. Returns the base offsets of the replaced segments.
+    pub(crate) fn replace_segments(&mut self, replacement: &Replacement) -> Result<Vec<i64>, ReplacementError> {
         let new = &replacement.segment;
         let first = self.segments.iter().position(|s| s.base_offset == new.base_offset);
         let behind = self.segments.iter().position(|s| s.next_offset == new.next_offset).map(|last| last + 1);
@@ -157,12 +168,7 @@ impl Partition {
         let is_sealed = new.next_offset <= self.flushed.segment;
         let is_next = replacement.number > self.cleaning.cleanings;
         let Some((first, behind)) = range.filter(|_| is_sealed && is_next) else {
-            return Err(format!(
-                "cleaning {} replaced the segments of offsets {} to {}, which are not there",
-                replacement.number,
-                new.base_offset,
-                new.next_offset - 1
-            ));
+            return Err(ReplacementError::NoSuchSegments(replacement.number, new.base_offset, new.next_offset - 1));
         };
         let gone: Vec<i64> = self.segments.drain(first..behind).map(|s| s.base_offset).collect();
         self.segments.insert(first, new.restore());
@@ -177,6 +183,7 @@ mod tests {
     use super::*;
     use crate::config::TopicConfig;
     use crate::storage::{Flushed, PartitionId};
+    use alloc::string::String;
     use corelog_wire::ids::TopicId;
 
     fn sealed(base_offset: i64, next_offset: i64) -> Segment {
@@ -197,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_round_trips_and_rubbish_is_refused() {
+    fn round_trips_and_rejects_garbage() {
         let one = replacement(3, 10, 30);
         let bytes = one.encode();
         assert_eq!(Replacement::decode(&bytes), Ok(one));
@@ -213,15 +220,15 @@ mod tests {
         for change in impossible {
             let mut wrong = replacement(3, 10, 30);
             change(&mut wrong);
-            assert!(Replacement::decode(&wrong.encode()).is_err_and(|what| what.contains("cannot be")));
+            assert_eq!(Replacement::decode(&wrong.encode()), Err(ReplacementError::OutOfRange));
         }
         let mut later = bytes;
         later[0] = 2;
-        assert!(Replacement::decode(&later).is_err_and(|what| what.contains("version is 2")));
+        assert_eq!(Replacement::decode(&later), Err(ReplacementError::Version(2)));
     }
 
     #[test]
-    fn segments_are_replaced_once_and_only_where_they_are() {
+    fn rejects_repeated_or_misaligned_replacement() {
         let mut p = partition();
         assert_eq!(p.replace_segments(&replacement(1, 10, 30)), Ok([10, 20].into()));
         let bases = |p: &Partition| p.segments.iter().map(|s| (s.base_offset, s.cleaned)).collect::<Vec<_>>();
@@ -235,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_finishes_what_counts_and_removes_the_rest() {
+    fn recovery_finishes_committed_swaps_and_removes_orphans() {
         let mut p = partition();
         p.replace_segments(&replacement(7, 10, 30)).unwrap();
         let names = [

@@ -1,25 +1,26 @@
-//! Which part of a partition may be cleaned, and how much it wants it (Kafka's `LogCleanerManager`).
+//! Selection of the partitions and segments to compact (Kafka's `LogCleanerManager`).
 
 use crate::config::Ratio;
 use crate::storage::log::partition_log::Partition;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// What there is to clean in a partition.
+/// The cleanable range of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Dirt {
-    /// Records from here on have not been compared with those before.
+    /// First offset that has not been compacted.
     pub(super) first_dirty: i64,
-    /// Behind the last segment that may be cleaned.
+    /// End offset of the last cleanable segment.
     pub(super) bound: i64,
-    /// The share of what would be cleaned that is dirty.
+    /// Dirty bytes as a fraction of all bytes below `bound`.
     pub(super) ratio: Ratio,
-    /// Whether it is time: it is dirty enough, or has waited long enough.
+    /// Whether `min.cleanable.dirty.ratio` or `max.compaction.lag.ms` is exceeded.
     pub(super) is_due: bool,
 }
 
-/// Looks at a compacted partition. With `settled` only at segments that may be replaced now. `None` where nothing is dirty.
-pub(super) fn dirt(p: &Partition, settled: Option<i64>, now_ms: i64) -> Option<Dirt> {
+/// Returns the cleanable range below `end`, or `None` if it has no dirty data. With `settled`, only segments whose base
+/// offset is below it are considered.
+pub(super) fn dirt(p: &Partition, end: i64, settled: Option<i64>, now_ms: i64) -> Option<Dirt> {
     let config = &p.config;
     let known = p.cleaning.first_dirty;
     let first_dirty = if (p.log_start..=p.log_end).contains(&known) { known } else { p.log_start };
@@ -32,7 +33,7 @@ pub(super) fn dirt(p: &Partition, settled: Option<i64>, now_ms: i64) -> Option<D
     for (index, segment) in p.segments.iter().enumerate() {
         let is_clean = segment.next_offset <= first_dirty;
         let may_go = segment.base_offset < active
-            && segment.next_offset <= p.high_watermark
+            && segment.next_offset <= end
             && settled.is_none_or(|settled| segment.base_offset < settled)
             && (is_clean || !is_recent(index));
         if !may_go {
@@ -54,8 +55,8 @@ pub(super) fn dirt(p: &Partition, settled: Option<i64>, now_ms: i64) -> Option<D
     (dirty_bytes > 0).then_some(dirt)
 }
 
-/// The segments of which one is made each, by their base offsets: as many in a row as one takes, up to the segment that
-/// holds `last`.
+/// Groups consecutive segments, up to the one containing `last`, so that each group fits one output segment. Returns
+/// their base offsets.
 pub(super) fn groups(p: &Partition, last: i64) -> VecDeque<Vec<i64>> {
     let config = &p.config;
     let index_bytes = |len: u64| {
@@ -83,7 +84,7 @@ pub(super) fn groups(p: &Partition, last: i64) -> VecDeque<Vec<i64>> {
     out
 }
 
-/// What the segments of one of the [`groups`] take at most: there has to be room for another one like it.
+/// Upper bound on the size of one of the [`groups`], and thus on the extra disk space a job needs.
 pub(super) fn group_bytes_max(p: &Partition) -> u64 {
     let longest = p.segments.iter().map(|s| s.len).max().unwrap_or(0);
     p.size_bytes().min(longest.max(p.config.segment_bytes))
@@ -100,7 +101,7 @@ mod tests {
 
     const NOW: i64 = 1_000_000;
 
-    /// Segments of ten offsets each with these lengths, whose batches are from so long ago, and an active one.
+    /// Builds a log from `(length, age)` pairs, ten offsets per segment, plus an active segment.
     fn partition(segments: &[(u64, i64)]) -> Partition {
         let topic = String::from("t");
         let mut p = Partition::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default());
@@ -117,35 +118,35 @@ mod tests {
         let end = segments.len() as i64 * 10;
         p.segments.push_back(Segment { next_offset: end + 5, len: 7, ..Segment::new(end, 0) });
         p.flushed = Flushed::begin(end);
-        (p.log_end, p.high_watermark) = (end + 5, end + 5);
+        (p.log_end, p.durable_end) = (end + 5, end + 5);
         p
     }
 
     fn look(p: &Partition) -> Option<(i64, i64, u64, bool)> {
-        dirt(p, None, NOW).map(|d| (d.first_dirty, d.bound, (d.ratio.share() * 100.0) as u64, d.is_due))
+        dirt(p, p.durable_end, None, NOW).map(|d| (d.first_dirty, d.bound, (d.ratio.share() * 100.0) as u64, d.is_due))
     }
 
     #[test]
-    fn the_active_segment_and_what_is_not_visible_are_left_alone() {
+    fn excludes_active_and_uncommitted_segments() {
         let mut p = partition(&[(100, 50), (100, 40), (200, 30)]);
         assert_eq!(look(&p), Some((0, 30, 100, true)));
         p.cleaning.first_dirty = 20;
-        assert_eq!(look(&p), Some((20, 30, 50, false)), "as much as the ratio is not more");
+        assert_eq!(look(&p), Some((20, 30, 50, false)), "the ratio must be exceeded");
         p.config.min_cleanable_dirty_ratio = Ratio::new(0.49);
         assert_eq!(look(&p), Some((20, 30, 50, true)));
-        p.high_watermark = 29;
+        p.durable_end = 29;
         assert_eq!(look(&p), None);
         p.cleaning.first_dirty = 12;
         assert_eq!(look(&p), Some((12, 20, 50, true)), "a segment that is clean in part is dirty");
         p.log_start = 15;
         assert_eq!(look(&p).map(|d| d.0), Some(15));
         p.cleaning.first_dirty = 1_000;
-        assert_eq!(look(&p).map(|d| d.0), Some(15), "it lies behind the log");
-        assert_eq!(dirt(&p, Some(10), NOW), None, "it is in no checkpoint yet");
+        assert_eq!(look(&p).map(|d| d.0), Some(15), "first_dirty is past the log end");
+        assert_eq!(dirt(&p, p.durable_end, Some(10), NOW), None, "it is in no checkpoint yet");
     }
 
     #[test]
-    fn the_least_lag_protects_and_the_longest_forces() {
+    fn honors_min_and_max_compaction_lag() {
         let mut p = partition(&[(100, 50), (100, 40), (100, 30)]);
         p.config.min_compaction_lag_ms = 40;
         assert_eq!(look(&p), Some((0, 20, 100, true)));
@@ -167,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn small_segments_are_taken_together() {
+    fn groups_small_segments() {
         let mut p = partition(&[(100, 0), (100, 0), (0, 0), (250, 0), (60, 0), (60, 0)]);
         p.config.segment_bytes = 300;
         assert_eq!(groups(&p, 59), [Vec::from([0, 10, 20]), Vec::from([30]), Vec::from([40, 50])]);

@@ -1,44 +1,42 @@
-//! What a cleaning reads: sealed segments, batch by batch, from their files.
+//! Sequential, verifying reader of the segments being compacted.
 //!
-//! Invariant: a batch that is handed out is whole, in its place and has the right checksum. Anything else ends the cleaning:
-//! what is damaged is not copied.
+//! A batch with an invalid length, offset or checksum fails the compaction, so corruption is never copied.
 
-use crate::io::{FileId, OpId};
+use crate::io::FileId;
 use crate::storage::log::partition_log::Partition;
 use crate::storage::log::segment::Segment;
-use crate::storage::paths;
 use alloc::format;
 use alloc::string::String;
 use bytes::Bytes;
 use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 
-/// A place in a segment, with what was read from there on.
+/// A cursor into a segment file, with its read buffer.
 #[derive(Debug)]
 pub(super) struct Source {
     /// The base offset of the segment.
     pub(super) segment: i64,
     /// Where the next batch begins, in bytes.
     pub(super) position: u64,
-    /// The bytes from there on, as far as they were read.
+    /// Buffered bytes starting at `position`.
     pub(super) data: Bytes,
-    /// The offset that the next batch begins with, or lies behind if the segment was cleaned.
+    /// Base offset of the next batch; only a lower bound in a compacted segment.
     expected: i64,
-    /// How much was asked for.
+    /// Bytes requested from `position` on. Exceeds the buffer's length after a short read.
     asked: u64,
-    /// The read in flight.
-    pub(super) reading: Option<(OpId, FileId)>,
+    /// The file of the read in flight.
+    pub(super) reading: Option<FileId>,
 }
 
-/// What comes next.
+/// The result of [`Source::next`].
 #[derive(Debug)]
 pub(super) enum Next {
     /// A batch of this many bytes at the front of the data.
     Batch(usize),
-    /// So many bytes have to be read.
+    /// This many bytes must be read first.
     Read(u64),
-    /// The segment is over.
+    /// End of the segment.
     End,
-    /// It cannot be read on: why.
+    /// The segment is corrupt, as described by this log message.
     Damaged(String),
 }
 
@@ -49,15 +47,15 @@ impl Source {
         Self { segment: base_offset, position: 0, data, expected, asked: 0, reading: None }
     }
 
-    /// Looks at what is there; `chunk` is what is read at a time, unless a batch is longer.
+    /// Peeks at the next batch. Reads are `chunk` bytes long unless the batch is larger.
     pub(super) fn next(&self, p: &Partition, segment: &Segment, chunk: u64) -> Next {
         if self.position == segment.len {
             return Next::End;
         }
         let left = segment.len - self.position;
         let damaged = |what: &str| {
-            let path = paths::file(&paths::folder(&p.topic, p.index), segment.base_offset, "log");
-            Next::Damaged(format!("{path} is damaged: the batch at byte {}: {what}", self.position))
+            let path = p.segment_path(segment.base_offset);
+            Next::Damaged(format!("{path} is corrupt: batch at byte {}: {what}", self.position))
         };
         let batch = match RecordBatch::split_from(&self.data) {
             Ok((batch, _)) => batch,
@@ -65,7 +63,7 @@ impl Source {
                 if needed as u64 <= left && needed <= p.config.stored_batch_bytes_max() =>
             {
                 return match self.asked >= needed as u64 {
-                    true => damaged("the file ends within it"),
+                    true => damaged("unexpected end of file"),
                     false => Next::Read(chunk.max(needed as u64).min(left)),
                 };
             }
@@ -76,23 +74,23 @@ impl Source {
             && batch.next_offset() <= segment.next_offset;
         match follows && batch.has_valid_crc() {
             true => Next::Batch(batch.size()),
-            false => damaged("it is not what was written there"),
+            false => damaged("invalid offset or checksum"),
         }
     }
 
-    /// So many bytes from the position on are being read.
-    pub(super) fn begin_read(&mut self, len: u64, op: OpId, file: FileId) {
+    /// Records that a read of `len` bytes has started.
+    pub(super) fn begin_read(&mut self, len: u64, file: FileId) {
         self.asked = len;
-        self.reading = Some((op, file));
+        self.reading = Some(file);
     }
 
-    /// They have been read, in whole blocks.
+    /// Fills the buffer from the result of a block-aligned read.
     pub(super) fn fill(&mut self, read: &Bytes, block: u64) {
         let skipped = ((self.position % block) as usize).min(read.len());
         self.data = read.slice(skipped..read.len().min(skipped + self.asked as usize));
     }
 
-    /// Goes on behind the batch at the front.
+    /// Advances past the first buffered batch.
     pub(super) fn pass(&mut self, batch: &RecordBatch<'_>) {
         let size = batch.size();
         self.expected = batch.next_offset();

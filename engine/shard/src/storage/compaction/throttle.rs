@@ -1,20 +1,20 @@
-//! How much the cleaner may read and write in a second.
+//! I/O rate limit of compaction (`log.cleaner.io.max.bytes.per.second`).
 
-/// Lets bytes through at a rate, a piece at a time: the next piece waits until the one before has been paid for.
+/// Delays each operation by the time cost of the previous one. Idle time earns no credit.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     free_at_us: u64,
 }
 
 impl Throttle {
-    /// So many bytes were read or written.
+    /// Charges `bytes` of I/O.
     pub(super) fn note(&mut self, bytes: u64, bytes_per_second: u64, now_us: u64) {
         let cost_us = u128::from(bytes) * 1_000_000 / u128::from(bytes_per_second.max(1));
         let cost_us = u64::try_from(cost_us).unwrap_or(u64::MAX);
         self.free_at_us = self.free_at_us.max(now_us).saturating_add(cost_us);
     }
 
-    /// When the next piece may go, if not now.
+    /// Returns the time at which the next operation may start, if it is in the future.
     pub(super) fn wait_until_us(&self, now_us: u64) -> Option<u64> {
         (self.free_at_us > now_us).then_some(self.free_at_us)
     }
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_go_at_the_rate_and_idle_time_is_not_saved_up() {
+    fn limits_rate_without_burst_credit() {
         let mut throttle = Throttle::default();
         let (mut now_us, mut bytes) = (5_000_000, 0_u64);
         while now_us < 15_000_000 {

@@ -1,7 +1,7 @@
-//! Which markers of transactions are still needed (Kafka's `CleanedTransactionMetadata`).
+//! Transaction tracking during compaction (Kafka's `CleanedTransactionMetadata`).
 //!
-//! Invariant: a marker stays as long as data of its transaction does, and after that until its delete horizon, so that a
-//! reader who began before sees how the transaction ended.
+//! A marker is retained while its transaction has data, and then until its delete horizon, so that a consumer that read
+//! the data still sees the outcome.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -10,16 +10,14 @@ use corelog_wire::record_batch::{ControlRecord, ControlType, RecordBatch};
 /// A transaction that was aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Aborted {
-    /// Who wrote it.
     pub(super) producer_id: i64,
-    /// Where its first batch begins.
     pub(super) first_offset: i64,
 }
 
-/// The transactions under way at a place of a log that is gone through from the front.
+/// The transactions open at the current position of a forward scan.
 #[derive(Debug, Default)]
 pub(super) struct Transactions {
-    /// Those aborted that lie ahead, in the order of their first offsets.
+    /// Aborted transactions not yet reached, ordered by first offset.
     ahead: VecDeque<Aborted>,
     /// Producers in a transaction that will be aborted, and whether data of it was seen.
     aborted: BTreeMap<i64, bool>,
@@ -28,14 +26,13 @@ pub(super) struct Transactions {
 }
 
 impl Transactions {
-    /// Before the first batch. All transactions that are aborted in what follows have to be named.
+    /// Starts a scan. `aborted` must list every aborted transaction in the scanned range.
     pub(super) fn new(mut aborted: Vec<Aborted>) -> Self {
         aborted.sort_by_key(|a| a.first_offset);
         Self { ahead: aborted.into(), ..Self::default() }
     }
 
-    /// Passes over a batch. Returns whether nobody needs it for its transaction: data that was aborted, or a marker without
-    /// data.
+    /// Advances past a batch. Returns whether it is discardable: aborted data, or a marker without data.
     pub(super) fn pass(&mut self, batch: &RecordBatch<'_>, payload: &[u8]) -> bool {
         while let Some(next) = self.ahead.pop_front_if(|next| next.first_offset <= batch.last_offset()) {
             self.aborted.entry(next.producer_id).or_insert(false);

@@ -1,35 +1,34 @@
-//! What a partition knows of its cleaning.
+//! Per-partition compaction progress.
 
 use crate::storage::checkpoint::PartitionCheckpoint;
 
-/// How far a partition is cleaned, and what of it may be.
+/// Tracks how far a partition is compacted and which segments may be replaced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cleaning {
-    /// The number of the last replacement of segments, 0 for none. They grow, and some may be missing.
+    /// Number of the last committed replacement, or 0. Numbers increase and may have gaps.
     pub cleanings: u64,
-    /// Up to where it was cleaned (Kafka's cleaner-offset-checkpoint): records from here on have not been compared with
-    /// those before.
+    /// First offset that has not been compacted (Kafka's `cleaner-offset-checkpoint`).
     pub first_dirty: i64,
-    /// The last number that a cleaned segment was given in the life of the process, whether it came to count or not.
+    /// The last number allocated by this process, committed or not.
     given: u64,
-    /// Segments are being replaced: their files are not to be opened by name.
+    /// A swap is in progress, so segment files must not be opened.
     pub(in crate::storage) switching: bool,
-    /// +1 whenever segments were replaced, in the life of the process: what was read before is of other files.
+    /// Incremented before and after each swap. Reads that observe a change are stale.
     pub(in crate::storage) switches: u64,
     /// The segments below it are sealed in the newest checkpoint.
     sealed: i64,
-    /// And in the one before, which counts when the newest is lost.
+    /// The same for the older checkpoint slot, which recovery uses if the newer one is lost.
     sealed_before: i64,
-    /// What the checkpoint says that is being written.
+    /// The same for the checkpoint being written.
     sealed_next: i64,
-    /// Something in it cannot be cleaned. Tried again by the next process.
+    /// Compaction failed and is disabled until the next restart.
     pub(in crate::storage) is_uncleanable: bool,
-    /// The last cleaning was given up for want of space: the next one waits until there is enough for all that may stay.
+    /// The last job ran out of disk space, so the next one requires space for its worst case.
     pub(in crate::storage) lacked_room: bool,
 }
 
 impl Cleaning {
-    /// As a checkpoint has it. What the other copy of it says is not known.
+    /// Restores the state from a checkpoint, assuming that nothing is sealed in the other slot.
     pub(in crate::storage) fn restore(saved: &PartitionCheckpoint) -> Self {
         Self {
             cleanings: saved.cleanings,
@@ -40,7 +39,7 @@ impl Cleaning {
         }
     }
 
-    /// A number for the files of a cleaned segment, which no others have or had: those may still be on their way out.
+    /// Allocates a number for temporary files. Numbers are not reused, since old files may still await removal.
     pub(in crate::storage) fn next_number(&mut self) -> u64 {
         self.given = self.given.max(self.cleanings) + 1;
         self.given
@@ -51,13 +50,13 @@ impl Cleaning {
         self.sealed_next = flushed_segment;
     }
 
-    /// It is on stable storage, in the place of the older copy.
+    /// Records that the checkpoint is durable and has overwritten the older slot.
     pub(in crate::storage) fn checkpoint_written(&mut self) {
         self.sealed_before = core::mem::replace(&mut self.sealed, self.sealed_next);
     }
 
-    /// Segments that begin below this are sealed whichever copy of the checkpoint a start finds. Others may not be replaced: a
-    /// start would write them anew, from the journal.
+    /// Returns the offset below which segments are sealed in both checkpoint slots. Later segments must not be
+    /// replaced, because recovery could rewrite them from the journal.
     pub fn settled(&self) -> i64 {
         self.sealed.min(self.sealed_before)
     }

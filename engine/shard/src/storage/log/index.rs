@@ -1,10 +1,7 @@
-//! The sparse indexes of a segment: offset to position, timestamp to offset, in Kafka's file formats.
+//! Sparse offset and time indexes of a segment, in Kafka's file formats.
 //!
-//! Nothing depends on them for correctness: they are derivable from the segment, may be missing or wrong, and whoever
-//! follows an entry checks what stands at its position. An entry is added for the first batch after every
-//! `index.interval.bytes` of the log. Both name a batch by its last offset, as Kafka does.
-//!
-//! Of a segment that grows, only the entries that are not in its files yet are kept in memory.
+//! An entry is added every `index.interval.bytes` and identifies a batch by its last offset. Indexes are only hints:
+//! readers verify the batch at the indexed position. An active segment keeps only its unwritten entries in memory.
 
 use alloc::vec::Vec;
 
@@ -31,24 +28,24 @@ pub const OFFSET_ENTRY_BYTES: usize = 8;
 /// Bytes of a [`TimeEntry`] in its file.
 pub const TIME_ENTRY_BYTES: usize = 12;
 
-/// Entries of the two indexes of one segment: of a file, or those that are to be appended to it.
+/// Offset and time index entries, either decoded from files or waiting to be appended to them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SegmentIndex {
     offsets: Vec<OffsetEntry>,
     times: Vec<TimeEntry>,
     bytes_since_entry: u64,
-    /// The newest time entry, wherever it is by now.
+    /// Timestamp of the last time entry, including entries already written.
     newest_time_ms: Option<i64>,
 }
 
 impl SegmentIndex {
-    /// The index of a segment that goes on behind batches whose entries are not known: the next batch gets one.
+    /// Creates the index of a recovered, partly written segment. The next batch gets an entry.
     pub fn resume() -> Self {
         Self { bytes_since_entry: u64::from(u32::MAX), ..Self::default() }
     }
 
-    /// Takes note of a batch, as Kafka's `LogSegment.append` does. `largest` is the largest timestamp of the segment
-    /// including this batch, where it is known whose it is.
+    /// Accounts for a batch, adding entries if the interval has passed. `largest` is the segment's maximum timestamp
+    /// including this batch, if its offset is known.
     pub fn append(&mut self, interval_bytes: u64, batch: OffsetEntry, size: u64, largest: Option<TimeEntry>) {
         if self.bytes_since_entry > interval_bytes {
             self.offsets.push(batch);
@@ -58,8 +55,8 @@ impl SegmentIndex {
         self.bytes_since_entry += size;
     }
 
-    /// Adds the largest timestamp of the segment: when an offset entry is added and when the segment is complete. Timestamp 0
-    /// says nothing that the beginning of the segment does not say, and in a file it looks like what was never written.
+    /// Adds a time entry if its timestamp is a new maximum. Timestamp 0 is skipped, since it looks like unwritten
+    /// space.
     pub fn append_time(&mut self, largest: Option<TimeEntry>) {
         let newer = |t: &TimeEntry| t.timestamp_ms > 0 && self.newest_time_ms.is_none_or(|n| n < t.timestamp_ms);
         if let Some(entry) = largest.filter(newer) {
@@ -68,35 +65,32 @@ impl SegmentIndex {
         }
     }
 
-    /// The entry from whose batch on a scan finds the batch that holds `relative_offset`, or `None` when only older entries
-    /// could say (none: the beginning).
-    ///
-    /// Kafka's entries name a batch by its *last* offset, so the entry at or below may be the batch itself or one before.
+    /// Returns the last entry at or below `relative_offset`. It points to the batch containing that offset or an
+    /// earlier one.
     pub fn entry_before_offset(&self, relative_offset: u32) -> Option<OffsetEntry> {
         let after = self.offsets.partition_point(|e| e.relative_offset <= relative_offset);
         after.checked_sub(1).map(|i| self.offsets[i])
     }
 
-    /// The last position at or below `limit` where a batch begins that is in the index.
+    /// Returns the largest indexed position at or below `limit`.
     pub fn last_position_until(&self, limit: u64) -> Option<u32> {
         let after = self.offsets.partition_point(|e| u64::from(e.position) <= limit);
         after.checked_sub(1).map(|i| self.offsets[i].position)
     }
 
-    /// The entry from whose batch on a scan finds the first record at or after `timestamp_ms`, or `None` when only older
-    /// entries could say (none: the beginning).
+    /// Returns the last entry with a timestamp below `timestamp_ms`.
     pub fn entry_before_time(&self, timestamp_ms: i64) -> Option<TimeEntry> {
         let after = self.times.partition_point(|e| e.timestamp_ms < timestamp_ms);
         after.checked_sub(1).map(|i| self.times[i])
     }
 
-    /// The first entries are in the files now, so many of each: they leave memory.
+    /// Drops the given numbers of leading entries, after they have been written.
     pub fn forget_first(&mut self, offsets: usize, times: usize) {
         self.offsets = self.offsets.split_off(offsets);
         self.times = self.times.split_off(times);
     }
 
-    /// The largest stretch of a segment of `len` bytes without an offset entry, in bytes.
+    /// Returns the largest unindexed byte range in a segment of `len` bytes.
     pub fn largest_gap(&self, len: u64) -> u64 {
         let ends = self.offsets.iter().map(|e| u64::from(e.position)).chain([len]);
         ends.scan(0, |begin, end| Some(end.saturating_sub(core::mem::replace(begin, end)))).max().unwrap_or(0)
@@ -117,11 +111,10 @@ impl SegmentIndex {
         self.offsets.capacity() * size_of::<OffsetEntry>() + self.times.capacity() * size_of::<TimeEntry>()
     }
 
-    /// Counts the entries that stand in the files before those of this index, which is behind them: `files` is what the
-    /// files of a segment say that a former process began, `end` the offset and the position where its flushed batches end.
+    /// Returns how many offset and time entries of `files`, written by a previous process, precede this index.
     ///
-    /// The next entries are written behind those that count. So none does that names a later batch by one of its fields: the
-    /// other may have been misread.
+    /// `end` is the flush point. An entry counts only if both of its fields are in range, since either may be corrupt.
+    /// New entries overwrite the rest.
     pub fn follow(&mut self, files: &Self, end: OffsetEntry) -> (usize, usize) {
         let end = self.offsets.first().copied().filter(|first| first.position < end.position).unwrap_or(end);
         let is_before = |e: &OffsetEntry| e.position < end.position && e.relative_offset < end.relative_offset;
@@ -134,8 +127,7 @@ impl SegmentIndex {
         (offsets, times)
     }
 
-    /// Reads the two files. What is not in order, or lies at or above `valid_len` of the segment, ends the reading:
-    /// the rest is not trusted.
+    /// Decodes both files up to the first entry that is out of order or points at or past `valid_len`.
     pub fn decode(offset_file: &[u8], time_file: &[u8], valid_len: u64) -> Self {
         let mut index = Self::default();
         for raw in offset_file.chunks_exact(OFFSET_ENTRY_BYTES) {
@@ -152,11 +144,11 @@ impl SegmentIndex {
         for raw in time_file.chunks_exact(TIME_ENTRY_BYTES) {
             let timestamp_ms = (i64::from(be_u32(&raw[..4])) << 32) | i64::from(be_u32(&raw[4..8]));
             let entry = TimeEntry { timestamp_ms, relative_offset: be_u32(&raw[8..]) };
-            // An entry may be cut between its two fields by a block that the power took.
+            // Power loss can tear an entry between its two fields.
             let in_order = index.times.last().is_none_or(|last| {
                 last.timestamp_ms < entry.timestamp_ms && last.relative_offset < entry.relative_offset
             });
-            // Older programs began with an entry of timestamp 0 where records have it; without an offset it is no entry.
+            // Kafka may write a first entry with timestamp 0. If the offset is also 0, it is unwritten space.
             let is_first = index.times.is_empty() && timestamp_ms == 0 && entry.relative_offset > 0;
             if !in_order || timestamp_ms <= 0 && !is_first {
                 break;
@@ -166,9 +158,15 @@ impl SegmentIndex {
         }
         index
     }
+
+    /// Like [`Self::decode`], for the result of reading both files. Missing files count as empty.
+    pub(crate) fn from_files(files: &[bytes::Bytes], valid_len: u64) -> Self {
+        let file = |at: usize| files.get(at).map_or(&[][..], |bytes| bytes);
+        Self::decode(file(0), file(1), valid_len)
+    }
 }
 
-/// The bytes of offset entries in their file.
+/// Encodes entries in the `.index` format.
 pub fn encode_offsets(entries: &[OffsetEntry]) -> Vec<u8> {
     let mut out = Vec::with_capacity(entries.len() * OFFSET_ENTRY_BYTES);
     for e in entries {
@@ -178,7 +176,7 @@ pub fn encode_offsets(entries: &[OffsetEntry]) -> Vec<u8> {
     out
 }
 
-/// The bytes of time entries in their file.
+/// Encodes entries in the `.timeindex` format.
 pub fn encode_times(entries: &[TimeEntry]) -> Vec<u8> {
     let mut out = Vec::with_capacity(entries.len() * TIME_ENTRY_BYTES);
     for e in entries {
@@ -207,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_stand_at_intervals_and_lead_to_or_before_the_batch() {
+    fn lookup_lands_within_one_interval() {
         let index = sample();
         assert_eq!(index.offsets_from(0).len(), 49);
         for offset in 0..1_000_u32 {
@@ -218,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn files_round_trip_and_rubbish_is_not_trusted() {
+    fn round_trips_and_ignores_garbage() {
         let index = sample();
         let (offsets, times) = (encode_offsets(index.offsets_from(0)), encode_times(index.times_from(0)));
         let read = SegmentIndex::decode(&offsets, &times, 300_000);
@@ -234,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn timestamp_0_does_not_hide_those_behind_it() {
+    fn timestamp_zero_does_not_hide_later_entries() {
         let mut index = SegmentIndex::default();
         let time = |i: u32, timestamp_ms| TimeEntry { timestamp_ms, relative_offset: i * 10 + 9 };
         let times = [time(0, 0), time(2, 0), time(4, 1_000), time(6, 2_000)];
@@ -245,13 +243,13 @@ mod tests {
         assert_eq!(index.times_from(0), &times[2..]);
         let files = (encode_offsets(index.offsets_from(0)), encode_times(index.times_from(0)));
         assert_eq!(SegmentIndex::decode(&files.0, &files.1, 300_000).times_from(0), &times[2..]);
-        // As older programs wrote it, and Kafka does.
+        // Kafka does write the entry with timestamp 0.
         let older = encode_times(&times[1..]);
         assert_eq!(SegmentIndex::decode(&files.0, &older, 300_000).times_from(0), &times[1..]);
     }
 
     #[test]
-    fn what_is_in_the_files_leaves_memory_and_is_not_entered_again() {
+    fn written_entries_are_freed_and_not_repeated() {
         let whole = sample();
         let mut late = whole.clone();
         late.forget_first(30, 29);
@@ -266,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_process_goes_on_where_the_files_end() {
+    fn resumes_after_existing_files() {
         let whole = sample();
         let mut late = whole.clone();
         late.forget_first(20, 20);
@@ -275,7 +273,7 @@ mod tests {
         files.times.truncate(25);
         let end = OffsetEntry { relative_offset: 1_000, position: 300_000 };
         let counted = late.follow(&files, end);
-        assert_eq!(counted, (20, 20), "what was in the files behind its own first entry is written again");
+        assert_eq!(counted, (20, 20), "overlapping file entries are overwritten");
         let mut nothing = SegmentIndex::default();
         assert_eq!(nothing.follow(&files, end), (30, 25));
         nothing.append_time(files.times.last().copied());
@@ -283,10 +281,10 @@ mod tests {
     }
 
     #[test]
-    fn entries_stay_in_order_whichever_bit_of_them_is_misread() {
+    fn entries_stay_ordered_under_any_bit_flip() {
         let whole = sample();
         let (offsets, times) = (encode_offsets(whole.offsets_from(0)), encode_times(whole.times_from(0)));
-        // The second half of the batches was not flushed: they come again.
+        // The second half of the batches is replayed from the journal.
         let end = OffsetEntry { relative_offset: 500, position: 150_000 };
         let mut late = SegmentIndex::resume();
         for i in 50..100_u32 {
@@ -317,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_are_seen_at_both_ends_and_between() {
+    fn largest_gap_includes_both_ends() {
         let mut index = sample();
         assert_eq!(index.largest_gap(300_000), 6_000);
         assert_eq!(index.largest_gap(400_000), 400_000 - u64::from(index.offsets[48].position));

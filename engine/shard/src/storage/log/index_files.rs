@@ -1,7 +1,7 @@
-//! The steps on the index files of a segment, which are small and go through the page cache.
+//! Buffered reads and writes of a segment's index files.
 //!
-//! Appended to while the segment is written back, and neither synced nor believed further than it counts; cut to length
-//! and synced when it is sealed.
+//! Entries are appended without syncing during write-back. The files are truncated and synced when the segment is
+//! sealed.
 
 use crate::ids::Ids;
 use crate::io::{OpenMode, Step};
@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use smallvec::smallvec;
 
-/// How many of the offset and time entries in memory describe what a plan makes durable.
+/// Returns how many unwritten offset and time entries refer to data that `plan` flushes.
 pub(crate) fn entries_below(segment: &Segment, plan: &WriteBackPlan) -> (usize, usize) {
     let (offsets, times) = (segment.index.offsets_from(0), segment.index.times_from(0));
     if plan.seal.is_some() {
@@ -29,11 +29,11 @@ pub(crate) fn entries_below(segment: &Segment, plan: &WriteBackPlan) -> (usize, 
     )
 }
 
-/// Reads both index files of a segment; the completion carries them in this order.
+/// Returns the steps that read the offset index and then the time index.
 pub(crate) fn reads(folder: &str, s: &Segment, ids: &mut Ids) -> Vec<Step> {
     const FILE_BYTES_MAX: usize = 10 << 20;
     let mut steps = Vec::with_capacity(6);
-    // An entry stands for at least one batch of at least 61 bytes.
+    // There is at most one entry per batch, and a batch has at least 61 bytes.
     let most = (s.len / 61 + 1) as usize;
     let (offsets, times) = if s.index_loaded { s.index_written } else { (most, most) };
     for (extension, entries, entry_bytes) in
@@ -52,18 +52,17 @@ pub(crate) fn reads(folder: &str, s: &Segment, ids: &mut Ids) -> Vec<Step> {
     steps
 }
 
-/// Index entries on their way to the files of a segment.
+/// Index entries to append to a segment's files.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NewEntries<'a> {
-    /// Where they are.
     pub(crate) index: &'a SegmentIndex,
-    /// How many of the first offset and time entries there.
+    /// Number of leading offset and time entries of `index` to write.
     pub(crate) count: (usize, usize),
-    /// How many stand in the files before them.
+    /// Number of offset and time entries already in the files.
     pub(crate) behind: (usize, usize),
 }
 
-/// Appends to both index files of a segment. With `last` the files end there, and are synced.
+/// Adds the steps that append to both index files. With `last`, they also truncate and sync the files.
 pub(crate) fn writes(
     folder: &str,
     base_offset: i64,
@@ -75,7 +74,7 @@ pub(crate) fn writes(
     writes_to(|extension| paths::file(folder, base_offset, extension), new, last, ids, steps);
 }
 
-/// The same for files of other names: `name` is given the extension.
+/// Like [`writes`], with `name` mapping an extension to a path.
 pub(crate) fn writes_to(
     name: impl Fn(&str) -> String,
     new: NewEntries<'_>,

@@ -1,13 +1,13 @@
-//! Which leader epoch began at which offset of a partition (KIP-101).
+//! The leader epoch cache: the start offset of each leader epoch (KIP-101).
 //!
-//! Invariant: epochs and start offsets both grow strictly. The cache is derived from the batches, which carry their
-//! epoch; Kafka's `leader-epoch-checkpoint` file is written from it.
+//! Epochs and start offsets increase strictly. The cache is derived from the batches and exported as Kafka's
+//! `leader-epoch-checkpoint` file.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Write;
 
-/// Who does not know a leader epoch says this.
+/// The protocol's value for an unknown epoch.
 const NO_EPOCH: i32 = -1;
 
 /// The start of one leader epoch.
@@ -33,7 +33,7 @@ impl LeaderEpochs {
                 assert!(last.epoch == epoch, "a log never goes back to an older leader epoch");
             }
             Some(last) if last.start_offset == offset => {
-                // The epoch before wrote nothing that remained.
+                // The previous epoch has no records left.
                 self.starts.pop();
                 self.append(epoch, offset);
             }
@@ -52,11 +52,10 @@ impl LeaderEpochs {
         self.starts.last().map(|s| s.epoch)
     }
 
-    /// Where `epoch` ends in the log of a leader of `leader_epoch`, whose log ends at `log_end`: with the highest epoch not
-    /// above it that is known, or itself where all known ones are newer. `None` if the leader has yet to come to it.
-    /// (Kafka's `LeaderEpochFileCache.endOffsetFor`.)
+    /// Returns the largest known epoch at or below `epoch` (or `epoch` itself if there is none) and its end offset,
+    /// like Kafka's `LeaderEpochFileCache.endOffsetFor`. Returns `None` for an undefined or future epoch.
     pub fn end_of(&self, epoch: i32, leader_epoch: i32, log_end: i64) -> Option<(i32, i64)> {
-        assert!(self.latest().is_none_or(|latest| latest <= leader_epoch), "nobody wrote in an epoch to come");
+        assert!(self.latest().is_none_or(|latest| latest <= leader_epoch), "no batch has a future epoch");
         if epoch == NO_EPOCH || epoch > leader_epoch {
             return None;
         }
@@ -64,13 +63,13 @@ impl LeaderEpochs {
             return Some((epoch, log_end));
         }
         let after = self.starts.partition_point(|s| s.epoch <= epoch);
-        // A leader's epoch begins with the leader; as long as nothing is written in it, that is the log end.
+        // Until it has records, the current epoch starts at the log end.
         let end = self.starts.get(after).map_or(log_end, |next| next.start_offset);
         let found = after.checked_sub(1).map_or(epoch, |at| self.starts[at].epoch);
         Some((found, end))
     }
 
-    /// Forgets epochs that ended before `log_start`; the one that contains it begins there.
+    /// Drops the epochs that end before `log_start` and moves the start of the first remaining one there.
     pub fn drop_before(&mut self, log_start: i64) {
         let after = self.starts.partition_point(|s| s.start_offset <= log_start);
         if after > 0 {
@@ -84,7 +83,7 @@ impl LeaderEpochs {
         &self.starts
     }
 
-    /// Restores what a checkpoint holds.
+    /// Restores the cache from a checkpoint.
     pub fn restore(starts: Vec<EpochStart>) -> Self {
         Self { starts }
     }
@@ -105,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_offset_belongs_to_the_epoch_that_began_at_or_before_it() {
+    fn maps_offsets_to_epochs() {
         let mut epochs = LeaderEpochs::default();
         epochs.append(1, 0);
         epochs.append(1, 5);

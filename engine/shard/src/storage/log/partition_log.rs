@@ -1,58 +1,59 @@
-//! One partition: where its log begins and ends, what of it is visible, written back, and in memory.
+//! In-memory state of one partition's log. It performs no I/O.
 //!
-//! Decides about this partition alone and performs nothing: `Logs` owns the journal, the disk jobs and the budgets.
-//!
-//! Invariants: log start <= high watermark <= log end; the flushed offset never passes what the journal made durable;
-//! the spans of segments are contiguous, the last one takes appends, those below the flushed segment are sealed; the producer state
-//! `flushed_producers` is exactly that of the flushed offset, but for those who were forgotten since.
+//! Invariants:
+//! - log start <= durable end <= log end.
+//! - The flushed offset covers only batches that are durable in the journal.
+//! - Segment offset ranges are contiguous. The last segment is active; those before the flushed segment are sealed.
+//! - `flushed_producers` is the producer state at the flushed offset, less producers that expired or were evicted.
 
 use crate::config::TopicConfig;
 use crate::metrics::PartitionCounts;
-use crate::types::Durability;
 use crate::storage::log::compaction_state::Cleaning;
 use crate::storage::log::leader_epochs::LeaderEpochs;
 use crate::storage::log::producer_state::{ProducerBatch, ProducerState};
 use crate::storage::log::segment::{AppendedToSegment, Segment};
 use crate::storage::log::tail::{Batch, ChunkPool, Tail};
-use crate::storage::{AckPoint, Flushed, PartitionId, Reached, Slices};
+use crate::storage::{AckPoint, Flushed, PartitionId, Reached, Slices, paths};
+use crate::types::Durability;
 use alloc::collections::VecDeque;
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use corelog_wire::ids::TopicId;
 
-/// The most bytes one write-back of a partition takes, so that jobs of many partitions share the disk.
+/// Maximum size of one write-back job, for fairness between partitions.
 pub const WRITE_BACK_BYTES_MAX: u64 = 8 << 20;
 
-/// See the module's description.
+/// The offsets, segments, cached tail and producer state of a partition.
 #[derive(Debug)]
 pub struct Partition {
-    /// Its number within the shard.
+    /// Shard-local id.
     pub id: PartitionId,
-    /// Its topic.
+    /// Topic id.
     pub topic_id: TopicId,
-    /// The topic's name, which names its folder.
+    /// Topic name.
     pub topic: String,
-    /// Its index within the topic.
+    /// Partition index within the topic.
     pub index: i32,
     /// The topic's configuration.
     pub config: TopicConfig,
     /// The epoch in which this node leads it.
     pub leader_epoch: i32,
-    /// First offset that clients may read. What is below is deleted or about to be.
+    /// Log start offset. Earlier records are deleted or awaiting deletion.
     pub log_start: i64,
     /// Offset of the next record.
     pub log_end: i64,
-    /// Wall clock at the last append of this process in milliseconds, at its start when there was none.
+    /// Wall-clock time of the last append, or of recovery if there was none.
     pub appended_ms: i64,
-    /// Offsets below it are visible to consumers.
-    pub high_watermark: i64,
-    /// When everything that was appended is visible: a batch may have to wait for one before it, of a stricter level.
+    /// Every batch below this offset has reached its durability level.
+    pub durable_end: i64,
+    /// The journal position at which the durable end reaches the current log end.
     pub visible_at: AckPoint,
     /// All segments, oldest first; never empty.
     pub segments: VecDeque<Segment>,
-    /// Up to where the segments hold the log.
+    /// Progress of write-back.
     pub flushed: Flushed,
-    /// What is in memory.
+    /// Recently appended batches.
     pub tail: Tail,
     /// Leader epochs with records.
     pub epochs: LeaderEpochs,
@@ -60,34 +61,34 @@ pub struct Partition {
     pub producers: ProducerState,
     /// Idempotent producers at the flushed offset.
     pub flushed_producers: ProducerState,
-    /// Whether its folder exists, durably.
+    /// Whether the partition directory exists durably.
     pub has_folder: bool,
-    /// A job that was to make the folder failed: some of it may be there.
+    /// Whether a failed job left the directory partly initialized.
     pub has_part_of_folder: bool,
-    /// Whether a write-back or a removal of its files is in flight.
+    /// Whether a background job has locked the directory.
     pub busy: bool,
-    /// The newest journal file use in which it is listed as having entries.
+    /// The newest journal file ordinal under which write-back tracks this partition.
     pub listed_ordinal: u64,
-    /// Records since one was last flushed before its acknowledgement.
+    /// Records appended since the last fsync-level batch, for `flush.messages`.
     pub unflushed_records: u64,
-    /// How far it is cleaned, where it is compacted.
+    /// Compaction progress.
     pub cleaning: Cleaning,
-    /// The last log start that is in the journal and not durable yet, and when it will be.
+    /// The newest journaled log start offset that is not yet durable.
     pub log_start_pending: Option<(i64, AckPoint)>,
-    /// What was counted.
+    /// Traffic counters.
     pub counts: PartitionCounts,
 }
 
-/// A batch about to be appended, as validation described it.
+/// Metadata of a validated batch to append.
 #[derive(Clone, Copy, Debug)]
 pub struct NewBatch {
-    /// Bytes.
+    /// Size in bytes.
     pub size: u32,
-    /// Records less one.
+    /// Last offset minus base offset.
     pub last_offset_delta: i32,
     /// Largest timestamp in milliseconds, or -1.
     pub max_timestamp_ms: i64,
-    /// Which record has it.
+    /// Offset delta of the record with that timestamp.
     pub max_timestamp_delta: i32,
     /// Its CRC field.
     pub crc: u32,
@@ -95,18 +96,18 @@ pub struct NewBatch {
     pub producer: Option<ProducerBatch>,
 }
 
-/// What a write-back takes to the disk.
+/// The byte range of a segment that one write-back job flushes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteBackPlan {
     /// Base offset of the segment.
     pub segment: i64,
     /// First byte, a multiple of the block size.
     pub from: u64,
-    /// End, a multiple of the block size (behind the data when the segment is sealed).
+    /// End position, a multiple of the block size. Includes padding if the job seals the segment.
     pub to: u64,
     /// The segment's final length when this write-back seals it.
     pub seal: Option<u64>,
-    /// What holds once it is durable.
+    /// The flush point once the write is durable.
     pub after: Flushed,
 }
 
@@ -132,7 +133,7 @@ impl Partition {
             log_start: 0,
             log_end: 0,
             appended_ms: 0,
-            high_watermark: 0,
+            durable_end: 0,
             visible_at: AckPoint::NOW,
             segments,
             flushed: Flushed::begin(0),
@@ -151,13 +152,33 @@ impl Partition {
         }
     }
 
-    /// The segment that takes appends.
+    /// Returns the active segment.
     pub fn active(&self) -> &Segment {
         self.segments.back().expect("a partition has a segment")
     }
 
-    /// Begins a new segment if the next batch does not belong into the active one (Kafka's `LogSegment.shouldRoll`).
-    /// Returns whether the old one was left behind, complete.
+    /// Returns the sealed segment that starts at `base_offset`.
+    pub(crate) fn sealed(&self, base_offset: i64) -> Option<&Segment> {
+        let segment = &self.segments[self.segment_of(base_offset)];
+        (segment.base_offset == base_offset && base_offset < self.flushed.segment).then_some(segment)
+    }
+
+    /// Returns the partition directory.
+    pub(crate) fn dir(&self) -> String {
+        paths::folder(&self.topic, self.index)
+    }
+
+    /// Returns the directory's name while it awaits removal. It uses the topic id, since the name may be too long to extend.
+    pub(crate) fn deleted_dir(&self) -> String {
+        format!("{}/{:032x}-{}{}", paths::TOPICS, u128::from_be_bytes(self.topic_id.0), self.index, paths::DOOMED)
+    }
+
+    /// Returns the path of a segment's `.log` file.
+    pub(crate) fn segment_path(&self, base_offset: i64) -> String {
+        paths::file(&self.dir(), base_offset, "log")
+    }
+
+    /// Rolls the active segment if `batch` would exceed a size, offset or age limit. Returns whether it did.
     pub fn roll_if_due(&mut self, batch: &NewBatch, now_ms: i64) -> bool {
         let active = self.active();
         if active.len == 0 {
@@ -173,7 +194,7 @@ impl Partition {
         } else {
             now_ms.saturating_sub(active.created_ms)
         };
-        // Different for every segment, and the same whoever asks.
+        // Deterministic per-segment jitter.
         let [.., a, b, c, d] = self.topic_id.0;
         let partition = u64::from(u32::from_le_bytes([a, b, c, d])) << 32 | u64::from(self.index.unsigned_abs());
         let draw = (partition ^ active.base_offset.unsigned_abs()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
@@ -194,7 +215,7 @@ impl Partition {
         self.segments.push_back(Segment::new(self.log_end, now_ms));
     }
 
-    /// Goes on at `offset`, behind a gap that retention left or a loss to which the operator agreed.
+    /// Skips ahead to `offset`, over a gap left by retention or accepted data loss.
     pub fn restart_at(&mut self, offset: i64, now_ms: i64) {
         assert!(offset > self.log_end, "a gap lies ahead");
         self.log_end = offset;
@@ -209,8 +230,7 @@ impl Partition {
         self.segments.push_back(Segment::new(offset, now_ms));
     }
 
-    /// After a loss to which the operator agreed, what is below the flushed position may be of a batch that is gone: the
-    /// segment ends before it, or begins anew.
+    /// After accepted data loss, discards the flushed prefix of a lost batch by rolling or restarting its segment.
     pub fn cut_lost(&mut self) {
         let active = self.active();
         if active.base_offset != self.flushed.segment || active.len >= self.flushed.position {
@@ -222,8 +242,8 @@ impl Partition {
         }
     }
 
-    /// The level at which so many records are to be acknowledged: the topic's, or fsync where `flush.messages` or
-    /// `flush.ms` allows no less.
+    /// Counts `records` and returns their durability level: the topic's, or fsync if `flush.messages` or `flush.ms`
+    /// requires it.
     pub fn level_of(&mut self, records: u64) -> Durability {
         let config = &self.config;
         self.unflushed_records = self.unflushed_records.saturating_add(records);
@@ -237,7 +257,7 @@ impl Partition {
         config.durability
     }
 
-    /// Appends a batch at the log end. `place` says where in the journal it went. Returns how many chunks became full.
+    /// Appends a batch that was journaled at `place`. Returns the number of tail chunks it filled.
     pub fn append(
         &mut self,
         batch: &NewBatch,
@@ -289,24 +309,24 @@ impl Partition {
         self.tail.append(tail_batch, pieces, pool)
     }
 
-    /// Moves the high watermark over every batch that reached its level. Returns whether it moved.
-    pub fn advance_high_watermark(&mut self, reached: Reached) -> bool {
-        let before = self.high_watermark;
+    /// Advances the durable end over the batches that reached their durability level. Returns whether it moved.
+    pub fn advance_durable_end(&mut self, reached: Reached) -> bool {
+        let before = self.durable_end;
         let batches = self.tail.batches();
         let first = self.tail.find(before);
         for batch in batches.range(first..) {
             if !reached.is_reached(AckPoint::of(batch.sequence, batch.level)) {
                 break;
             }
-            self.high_watermark = batch.last_offset + 1;
+            self.durable_end = batch.last_offset + 1;
         }
-        assert!(self.high_watermark <= self.log_end, "the high watermark does not pass the log end");
-        self.high_watermark > before
+        assert!(self.durable_end <= self.log_end, "the durable end does not exceed the log end");
+        self.durable_end > before
     }
 
-    /// Reads whole visible batches from memory, beginning with the one that holds `from`: at most `max_bytes`, but with
-    /// `whole_first` the first one whatever its size. `None` when `from` is not in memory.
-    pub fn read_tail(&self, from: i64, max_bytes: usize, whole_first: bool) -> Option<(Slices, usize)> {
+    /// Reads whole cached batches from offset `from` up to `bound`, within `max_bytes` (except the first batch if
+    /// `whole_first`). Returns the data and its length, or `None` on a cache miss.
+    pub fn read_tail(&self, from: i64, bound: i64, max_bytes: usize, whole_first: bool) -> Option<(Slices, usize)> {
         let in_memory = self.tail.first_offset().is_some_and(|first| first <= from);
         if !in_memory {
             return None;
@@ -318,7 +338,7 @@ impl Partition {
         for batch in batches.range(self.tail.find(from)..) {
             let size = batch.size as usize;
             let fits = total + size <= max_bytes || (total == 0 && whole_first);
-            if batch.last_offset >= self.high_watermark || !fits {
+            if batch.last_offset >= bound || !fits {
                 break;
             }
             total += size;
@@ -338,13 +358,13 @@ impl Partition {
         Some((out, total))
     }
 
-    /// Bytes between `from` and the high watermark: exact in memory, an upper estimate below (whole segments count).
-    pub fn available_bytes(&self, from: i64) -> u64 {
-        if from >= self.high_watermark {
+    /// Returns the bytes between `from` and `bound`: exact within one cached segment, otherwise an upper estimate.
+    pub fn available_bytes(&self, from: i64, bound: i64) -> u64 {
+        if from >= bound {
             return 0;
         }
         let batches = self.tail.batches();
-        let visible_end = match self.tail.find(self.high_watermark) {
+        let visible_end = match self.tail.find(bound) {
             0 => None,
             n => batches.get(n - 1),
         };
@@ -361,12 +381,12 @@ impl Partition {
         }
     }
 
-    /// The place in [`Self::segments`] of the segment that holds `offset` (or would).
+    /// Returns the index of the last segment starting at or before `offset`, or 0.
     pub fn segment_of(&self, offset: i64) -> usize {
         self.segments.partition_point(|s| s.base_offset <= offset).saturating_sub(1)
     }
 
-    /// Bytes that are in memory only (and in the journal), with [`Tail::segment_memory`] for each segment that was begun since.
+    /// Returns the unflushed bytes, plus [`Tail::segment_memory`] for each segment after the flushed one.
     pub fn dirty_bytes(&self) -> u64 {
         let first = self.segment_of(self.flushed.segment);
         let total: u64 = self.segments.range(first..).map(|s| s.len).sum();
@@ -374,23 +394,22 @@ impl Partition {
         total.saturating_sub(self.flushed.position) + begun as u64 * self.tail.segment_memory()
     }
 
-    /// The oldest journal file use that recovery needs for this partition.
+    /// Returns the ordinal of the oldest journal file holding an unflushed batch.
     pub fn oldest_needed_ordinal(&self) -> Option<u64> {
         self.unflushed().map(|b| b.ordinal).min()
     }
 
-    /// Whether recovery needs a use of a journal file before this one for the partition.
+    /// Returns whether a journal file before `ordinal` holds an unflushed batch.
     pub fn is_needed_below(&self, ordinal: u64) -> bool {
         self.unflushed().any(|b| b.ordinal < ordinal)
     }
 
-    /// The batches that recovery still takes from the journal.
+    /// Iterates over the batches that recovery would replay from the journal.
     pub fn unflushed(&self) -> impl Iterator<Item = &Batch> {
         self.tail.batches().range(self.tail.find(self.flushed.offset)..)
     }
 
-    /// What can be written back now: everything up to `durable_sequence` in whole blocks, or to its end if the segment
-    /// is complete. `None` when that is nothing.
+    /// Plans the next write-back of batches up to `durable_sequence`: whole blocks, or the rest of a rolled segment.
     pub fn plan_write_back(&self, durable_sequence: u64, block: u64) -> Option<WriteBackPlan> {
         let Flushed { segment, position: from, .. } = self.flushed;
         let complete = self.active().base_offset != segment;
@@ -411,7 +430,7 @@ impl Partition {
         if complete && all_durable {
             let next = self.segments[self.segment_of(segment) + 1].base_offset;
             let len = self.segments[self.segment_of(segment)].len;
-            // A segment whose last batch was lost, to which the operator agreed, is cut before what is written of it.
+            // After accepted data loss, a segment may be shorter than its flushed length.
             assert!(data_end == len || len < from, "a sealed segment is written to its end");
             let (data_end, to) = (len, data_end.next_multiple_of(block).max(from));
             return Some(WriteBackPlan { segment, from, to, seal: Some(data_end), after: Flushed::begin(next) });
@@ -427,15 +446,18 @@ impl Partition {
         Some(WriteBackPlan { segment, from, to, seal: None, after })
     }
 
-    /// The plan is durable.
+    /// Advances the flush point, and the producer state kept for it.
     pub fn written_back(&mut self, after: Flushed) {
-        assert!(after.segment > self.flushed.segment || after.position > self.flushed.position, "flushing moves on");
+        assert!(
+            after.segment > self.flushed.segment || after.position > self.flushed.position,
+            "the flush point advances"
+        );
         let first = self.tail.find(self.flushed.offset);
         for batch in self.tail.batches().range(first..) {
             if batch.base_offset >= after.offset {
                 break;
             }
-            // One that was forgotten meanwhile stays forgotten.
+            // Do not resurrect expired or evicted producers.
             if let Some(producer) = batch.producer.filter(|producer| self.producers.knows(producer.producer_id)) {
                 let ts = batch.max_timestamp_ms;
                 self.flushed_producers.append(producer, batch.base_offset, batch.last_offset, ts, batch.sequence);
@@ -444,30 +466,30 @@ impl Partition {
         self.flushed = after;
     }
 
-    /// Forgets the idempotent producers whose last records are from `deadline_ms` or before.
+    /// Expires the producers whose last timestamp is at or before `deadline_ms`.
     pub fn expire_producers(&mut self, deadline_ms: i64) {
         self.producers.expire(deadline_ms);
         self.flushed_producers.keep_known(&self.producers);
     }
 
-    /// Forgets the idempotent producers that were not heard of since.
+    /// Evicts the producers with no activity after `last_heard`.
     pub fn forget_producers(&mut self, last_heard: (u64, i64)) {
         self.producers.forget_until(last_heard);
         self.flushed_producers.keep_known(&self.producers);
     }
 
-    /// Whether anything of it may be on the disk besides what the journal holds.
+    /// Returns whether the partition directory may exist.
     pub fn may_have_files(&self) -> bool {
         self.has_folder || self.has_part_of_folder
     }
 
-    /// What its segments take, written back or not, in bytes.
+    /// Returns the total size of all segments, including unflushed data.
     pub fn size_bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.len).sum()
     }
 
-    /// How new the newest record of a segment is, in milliseconds: its largest timestamp, or, where records carry none, when
-    /// it was last appended to at the latest (Kafka asks when its file was last changed). The next segment began after that.
+    /// Returns a segment's largest timestamp. Without record timestamps, the creation time of the next segment or the
+    /// time of the last append stands in for the file modification time that Kafka uses.
     pub fn newest_ms(&self, index: usize) -> i64 {
         let segment = &self.segments[index];
         if segment.max_timestamp_ms >= 0 {
@@ -476,9 +498,9 @@ impl Partition {
         self.segments.range(index + 1..).find(|later| later.len > 0).map_or(self.appended_ms, |later| later.created_ms)
     }
 
-    /// Where retention wants the log to begin, if that is further on (Kafka's `deleteOldSegments`): `retention.bytes`,
-    /// `retention.ms`. Only what consumers could see is deleted. May say the log end, which empties the partition.
-    pub fn retention_target(&self, now_ms: i64) -> Option<i64> {
+    /// Returns the new log start offset required by `retention.bytes` and `retention.ms`, if any. It is at most `bound`
+    /// and may equal the log end.
+    pub fn retention_target(&self, now_ms: i64, bound: i64) -> Option<i64> {
         if !self.config.cleanup_policy.delete {
             return None;
         }
@@ -488,7 +510,7 @@ impl Partition {
             let over_size = u64::try_from(self.config.retention_bytes).is_ok_and(|most| size - segment.len >= most);
             let age_ms = now_ms.saturating_sub(self.newest_ms(index));
             let over_age = self.config.retention_ms >= 0 && age_ms > self.config.retention_ms;
-            if !(over_size || over_age) || segment.next_offset > self.high_watermark {
+            if !(over_size || over_age) || segment.next_offset > bound {
                 break;
             }
             size -= segment.len;
@@ -497,11 +519,11 @@ impl Partition {
         (target > self.log_start).then_some(target)
     }
 
-    /// The log begins at `offset` from now on. Returns the segments that are wholly below, which are forgotten; the
-    /// caller removes their files. Must not be called while a write-back is in flight.
+    /// Advances the log start offset and returns the segments entirely below it, whose files the caller removes. The
+    /// directory must not be locked.
     pub fn advance_log_start(&mut self, offset: i64, now_ms: i64, pool: &mut ChunkPool) -> Vec<Segment> {
-        assert!(!self.busy, "segments do not go away under a write-back");
-        assert!(offset <= self.high_watermark, "only what was visible is deleted");
+        assert!(!self.busy, "no job is running on the partition");
+        assert!(offset <= self.durable_end, "the log start does not exceed the durable end");
         self.log_start = self.log_start.max(offset);
         let active = self.active();
         if active.len > 0 && active.next_offset <= offset {
@@ -521,14 +543,14 @@ impl Partition {
     }
 }
 
-/// Where an appended batch went.
+/// The journal location and attributes of an appended batch.
 #[derive(Clone, Copy, Debug)]
 pub struct Place {
-    /// The use of a journal file.
+    /// Ordinal of the journal file.
     pub ordinal: u64,
-    /// The commit.
+    /// Commit sequence.
     pub sequence: u64,
-    /// How far that must have come before anybody is shown the batch.
+    /// Durability required before the batch is acknowledged.
     pub level: Durability,
     /// The leader epoch stamped on it.
     pub leader_epoch: i32,
@@ -557,27 +579,31 @@ mod tests {
         };
         let place = Place { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: 0 };
         p.append(&new, place, &[&[0; 100]], now_ms, &mut ChunkPool::default());
-        p.high_watermark = p.log_end;
+        p.durable_end = p.log_end;
     }
 
     #[test]
-    fn records_without_timestamps_are_as_old_as_the_last_append_to_their_segment() {
+    fn retention_uses_append_time_without_timestamps() {
         let mut p = partition();
         p.config.retention_ms = 7 * DAY_MS;
         append(&mut p, 0, None);
         append(&mut p, 10 * DAY_MS, None);
-        assert_eq!(p.retention_target(11 * DAY_MS), None, "the newest record is a day old");
+        assert_eq!(p.retention_target(11 * DAY_MS, p.log_end), None, "the newest record is a day old");
         p.roll(12 * DAY_MS);
-        assert_eq!((p.newest_ms(0), p.retention_target(17 * DAY_MS)), (10 * DAY_MS, None), "nothing is in the new one");
+        assert_eq!(
+            (p.newest_ms(0), p.retention_target(17 * DAY_MS, p.log_end)),
+            (10 * DAY_MS, None),
+            "nothing is in the new one"
+        );
         append(&mut p, 13 * DAY_MS, None);
         append(&mut p, 19 * DAY_MS, None);
-        assert_eq!(p.retention_target(20 * DAY_MS), None);
-        assert_eq!(p.retention_target(20 * DAY_MS + 1), Some(2), "the next segment began seven days ago");
-        assert_eq!(p.retention_target(26 * DAY_MS + 1), Some(4));
+        assert_eq!(p.retention_target(20 * DAY_MS, p.log_end), None);
+        assert_eq!(p.retention_target(20 * DAY_MS + 1, p.log_end), Some(2), "the next segment began seven days ago");
+        assert_eq!(p.retention_target(26 * DAY_MS + 1, p.log_end), Some(4));
     }
 
     #[test]
-    fn a_producer_that_was_forgotten_does_not_come_back_when_its_records_are_written_back() {
+    fn write_back_does_not_resurrect_expired_producer() {
         let mut p = partition();
         append(&mut p, 0, ProducerBatch::new(7, 0, 0, 0));
         p.expire_producers(0);

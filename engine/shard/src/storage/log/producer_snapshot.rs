@@ -1,10 +1,7 @@
-//! Producer snapshots: what a partition knew of its idempotent producers at an offset, in a file named after it
-//! (`<offset>.snapshot`), in version 1 of Kafka's format (`ProducerSnapshot`, KIP-98).
+//! Producer snapshot files (`<offset>.snapshot`) in Kafka's format, version 1 (KIP-98).
 //!
-//! Written for Kafka's tools, and for Kafka itself should it ever take over a folder: at the beginning of every segment
-//! but the first, and at the log end when the broker stops. Nothing here reads them; the checkpoint has the authority. So
-//! they gate nothing, and a partition without producers gets none: Kafka takes an absent one for an empty one, and goes
-//! on from the latest that is there.
+//! They are written at each segment boundary and at shutdown, only for compatibility with Kafka and its tools; recovery
+//! uses the checkpoint. No file is written for a partition without producers.
 //!
 //! ```text
 //! i16 version (1), u32 CRC-32C of all that follows, i32 number of producers, then of each: i64 id, i16 epoch,
@@ -18,9 +15,8 @@ use crate::storage::paths;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::fmt;
 
-/// The format version that is written, and the only one there is.
+/// The format version.
 pub const VERSION: i16 = 1;
 
 const CRC_AT: usize = 2;
@@ -31,21 +27,21 @@ const NONE: i32 = -1;
 /// A producer in a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerEntry {
-    /// Its id.
+    /// Producer id.
     pub producer_id: i64,
-    /// Its current epoch.
+    /// Producer epoch.
     pub producer_epoch: i16,
     /// Sequence of the last record it wrote, or -1 when it wrote none in this epoch.
     pub last_sequence: i32,
     /// Offset of that record, or -1.
     pub last_offset: i64,
-    /// Records of its last batch less one.
+    /// Last offset delta of the last batch.
     pub offset_delta: i32,
     /// Largest timestamp of its last batch in milliseconds, or -1.
     pub timestamp_ms: i64,
-    /// Epoch of the last transaction coordinator that ended a transaction of it, or -1.
+    /// Coordinator epoch of the last transaction marker, or -1.
     pub coordinator_epoch: i32,
-    /// Where its transaction under way begins, or -1 when there is none.
+    /// First offset of the open transaction, or -1.
     pub transaction_first_offset: i64,
 }
 
@@ -65,9 +61,9 @@ impl ProducerEntry {
     }
 }
 
-/// The producers at an offset where a segment begins, at or behind the flushed offset, in the order of their ids.
+/// Returns the producer state at `offset`, which must not precede the flushed offset, ordered by id.
 pub(crate) fn producers_at(p: &Partition, offset: i64) -> Vec<ProducerEntry> {
-    assert!(p.flushed.offset <= offset, "what lies below the flushed offset is no longer known one by one");
+    assert!(p.flushed.offset <= offset, "producer state before the flushed offset is unavailable");
     let mut newer = BTreeMap::new();
     for batch in p.unflushed().take_while(|b| b.base_offset < offset) {
         if let Some(producer) = batch.producer {
@@ -95,11 +91,11 @@ pub(crate) fn producers_at_end(p: &Partition) -> Vec<ProducerEntry> {
     p.producers.iter().map(|(id, producer)| ProducerEntry::of(id, producer)).collect()
 }
 
-/// The snapshot that a clean stop may have left at the log end of a partition that was just recovered: from the next
-/// append on no segment goes with it.
+/// Returns the path of the snapshot that a clean shutdown may have written mid-segment. Recovery removes it, since no
+/// segment deletion would.
 pub(crate) fn left_by_stop(p: &Partition) -> Option<String> {
     let stray = p.has_folder && !p.producers.is_empty() && p.active().base_offset != p.log_end;
-    stray.then(|| paths::file(&paths::folder(&p.topic, p.index), p.log_end, "snapshot"))
+    stray.then(|| paths::file(&p.dir(), p.log_end, "snapshot"))
 }
 
 fn offset_delta(base_offset: i64, last_offset: i64) -> i32 {
@@ -112,7 +108,7 @@ impl AppendedBatch {
     }
 }
 
-/// The content of the file.
+/// Encodes a snapshot file.
 pub fn encode(producers: &[ProducerEntry]) -> Vec<u8> {
     let count = i32::try_from(producers.len()).expect("fewer than 2^31 producers");
     let mut out = Vec::with_capacity(ENTRIES_AT + 4 + producers.len() * ENTRY_BYTES);
@@ -134,44 +130,37 @@ pub fn encode(producers: &[ProducerEntry]) -> Vec<u8> {
     out
 }
 
-/// Why a file is no producer snapshot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// An invalid producer snapshot file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MalformedSnapshot {
-    /// A version that this program does not know.
+    /// Unknown format version.
+    #[error("unsupported version {0} (expected {VERSION})")]
     Version(i16),
-    /// The checksum does not fit.
+    /// Checksum mismatch.
+    #[error("CRC mismatch: stored {stored:#010x}, computed {computed:#010x}")]
     Crc {
-        /// What the file says.
+        /// The checksum in the header.
         stored: u32,
-        /// What its bytes give.
+        /// The checksum of the contents.
         computed: u32,
     },
-    /// It is shorter or longer than the number of producers it announces takes.
+    /// The file length does not match the producer count.
+    #[error("{len} bytes do not match the count of {announced} producers")]
     Len {
-        /// How many producers it announces.
+        /// The producer count in the header.
         announced: i32,
-        /// Its bytes.
+        /// The file length.
         len: usize,
     },
-    /// Too short for what stands in front of the producers.
+    /// The file is shorter than the header.
+    #[error("truncated header")]
     Short,
 }
 
-impl fmt::Display for MalformedSnapshot {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Version(version) => write!(f, "its version is {version}, this program knows version {VERSION}"),
-            Self::Crc { stored, computed } => write!(f, "the CRC is {stored:#010x}, the bytes give {computed:#010x}"),
-            Self::Len { announced, len } => write!(f, "it announces {announced} producers and has {len} bytes"),
-            Self::Short => write!(f, "it ends before its first producer"),
-        }
-    }
-}
-
-/// Reads the content of the file.
+/// Decodes a snapshot file.
 ///
 /// # Errors
-/// When the bytes are no whole and intact snapshot.
+/// The file is truncated, corrupt or of an unknown version.
 pub fn decode(content: &[u8]) -> Result<Vec<ProducerEntry>, MalformedSnapshot> {
     let mut fields = Fields { left: content };
     let version = fields.take().map(i16::from_be_bytes).ok_or(MalformedSnapshot::Short)?;
@@ -276,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_kafkas() {
+    fn encoding_matches_kafka() {
         let bytes = encode(&[entry(0x0102, 3, 4, 5, 6, 7)]);
         let fields: [&[u8]; 9] = [
             &[0, 0, 0, 1],
@@ -295,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_whole_is_refused() {
+    fn rejects_corrupt_files() {
         let whole = encode(&[entry(1, 0, 9, 9, 9, 5), entry(2, 1, 0, 10, 0, 6)]);
         assert_eq!(decode(&whole).unwrap().len(), 2);
         assert_eq!(decode(&encode(&[])), Ok(vec![]));
@@ -315,7 +304,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn anything_can_be_decoded_or_not(version in 0_i16..3, count in any::<i32>(), rest in prop::collection::vec(any::<u8>(), 0..100)) {
+        fn decodes_arbitrary_input_consistently(version in 0_i16..3, count in any::<i32>(), rest in prop::collection::vec(any::<u8>(), 0..100)) {
             let mut body = count.to_be_bytes().to_vec();
             body.extend_from_slice(&rest);
             let mut bytes = version.to_be_bytes().to_vec();
@@ -328,11 +317,11 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_begins_with_the_state_of_all_before_it_and_none_behind() {
+    fn snapshot_covers_only_earlier_batches() {
         let mut p = partition();
         append(&mut p, 7, 0, 0, 10, 50);
         append(&mut p, 9, 2, 0, 1, 60);
-        p.high_watermark = p.log_end;
+        p.durable_end = p.log_end;
         // The first batch is written back, the second is not.
         p.written_back(Flushed { offset: 10, offset_position: SIZE.into(), position: SIZE.into(), ..p.flushed });
         append(&mut p, -1, -1, -1, 4, 65);
@@ -348,11 +337,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_snapshot_within_a_segment_is_left_over() {
+    fn only_mid_segment_snapshot_is_orphaned() {
         let mut p = partition();
         p.has_folder = true;
         append(&mut p, -1, -1, -1, 10, 50);
-        assert_eq!(left_by_stop(&p), None, "nobody wrote one");
+        assert_eq!(left_by_stop(&p), None, "there are no producers");
         append(&mut p, 7, 0, 0, 10, 50);
         assert_eq!(left_by_stop(&p).as_deref(), Some("topics/t-0/00000000000000000020.snapshot"));
         p.roll(0);

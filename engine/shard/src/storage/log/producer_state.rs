@@ -1,14 +1,12 @@
-//! What a partition remembers of each idempotent producer: its epoch and its last five batches.
+//! Idempotent producer state of a partition: each producer's epoch and last five batches (KIP-98, KIP-360).
 //!
-//! Invariants: the batches of a producer are in sequence and at most [`BATCHES_KEPT`]; the rules are Kafka's
-//! (`ProducerAppendInfo`, KIP-98, KIP-360). A partition keeps two of these: one at its log end, one exactly at the
-//! flushed offset, which is what a checkpoint stores.
+//! A partition keeps one instance at its log end, and one at the flushed offset for the checkpoint.
 
+use crate::storage::AppendError;
 use alloc::collections::{BTreeMap, VecDeque};
-use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::RecordBatch;
 
-/// How many batches of a producer are remembered for the recognition of duplicates.
+/// Batches kept per producer for duplicate detection.
 pub const BATCHES_KEPT: usize = 5;
 
 /// The producer fields of one batch. Sequences count records and wrap from `i32::MAX` to 0.
@@ -57,7 +55,7 @@ pub struct AppendedBatch {
     pub last_offset: i64,
     /// Its largest timestamp, in milliseconds.
     pub timestamp_ms: i64,
-    /// The commit that it came with, 0 for what a start has recovered.
+    /// Journal commit sequence, or 0 for a recovered batch.
     pub sequence: u64,
 }
 
@@ -73,19 +71,18 @@ pub struct Producer {
 }
 
 impl Producer {
-    /// When it was heard of last, for a comparison: the commit of its last batch, and for those whom a start has recovered
-    /// their timestamps, which anybody may make up.
+    /// Returns the eviction key: the last commit sequence, then the client-supplied timestamp as a tie-breaker.
     pub fn last_heard(&self) -> (u64, i64) {
         (self.batches.back().map_or(0, |batch| batch.sequence), self.last_timestamp_ms)
     }
 }
 
-/// What a new batch means to the state.
+/// The result of a successful sequence check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It continues its producer's sequence.
+    /// The batch continues the producer's sequence.
     New,
-    /// It was appended before, there.
+    /// The batch is a retry of this one.
     Duplicate(AppendedBatch),
 }
 
@@ -96,41 +93,34 @@ pub struct ProducerState {
 }
 
 impl ProducerState {
-    /// Judges a batch before it is appended.
+    /// Validates a batch's epoch and sequence before it is appended.
+    ///
+    /// An unknown producer may start at any sequence, since retention may have deleted its records.
     ///
     /// # Errors
-    /// `INVALID_PRODUCER_EPOCH` for an epoch older than the producer's, `OUT_OF_ORDER_SEQUENCE_NUMBER` for a gap. A
-    /// producer that is not known may start at any sequence, since its records may have been deleted by retention.
-    pub fn check(&self, batch: ProducerBatch) -> Result<Verdict, ErrorCode> {
-        let Some(producer) = self.producers.get(&batch.producer_id) else {
-            return Ok(Verdict::New);
-        };
+    /// The epoch is stale or the sequence is out of order.
+    pub fn check(&self, batch: ProducerBatch) -> Result<Verdict, AppendError> {
+        let Some(producer) = self.producers.get(&batch.producer_id) else { return Ok(Verdict::New) };
         if batch.producer_epoch < producer.epoch {
-            return Err(ErrorCode::INVALID_PRODUCER_EPOCH);
+            return Err(AppendError::StaleEpoch(batch, producer.epoch));
         }
-        if batch.producer_epoch > producer.epoch {
-            return if batch.base_sequence == 0 {
-                Ok(Verdict::New)
-            } else {
-                Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER)
-            };
+        let mut expected = 0;
+        if batch.producer_epoch == producer.epoch {
+            let is_same =
+                |b: &&AppendedBatch| b.base_sequence == batch.base_sequence && b.last_sequence == batch.last_sequence;
+            if let Some(original) = producer.batches.iter().find(is_same) {
+                return Ok(Verdict::Duplicate(*original));
+            }
+            expected = producer.batches.back().map_or(0, |last| add_to_sequence(last.last_sequence, 1));
         }
-        let repeated = producer
-            .batches
-            .iter()
-            .find(|b| b.base_sequence == batch.base_sequence && b.last_sequence == batch.last_sequence);
-        if let Some(original) = repeated {
-            return Ok(Verdict::Duplicate(*original));
-        }
-        match producer.batches.back() {
-            Some(last) if add_to_sequence(last.last_sequence, 1) == batch.base_sequence => Ok(Verdict::New),
-            Some(_) => Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER),
-            None if batch.base_sequence == 0 => Ok(Verdict::New),
-            None => Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER),
+        if batch.base_sequence == expected {
+            Ok(Verdict::New)
+        } else {
+            Err(AppendError::OutOfOrderSequence(batch, expected))
         }
     }
 
-    /// Records a batch that was appended (or replayed). What is not newer than the state leaves it unchanged.
+    /// Records an appended or replayed batch. Batches already covered by the state are ignored.
     pub fn append(
         &mut self,
         batch: ProducerBatch,
@@ -165,17 +155,17 @@ impl ProducerState {
         producer.last_timestamp_ms = timestamp_ms;
     }
 
-    /// Forgets whom the state at the log end has forgotten.
+    /// Retains only the producers that are also in `at_end`.
     pub fn keep_known(&mut self, at_end: &Self) {
         self.producers.retain(|id, _| at_end.producers.contains_key(id));
     }
 
-    /// Forgets producers that were not heard of since.
+    /// Evicts the producers with no activity after `last_heard`.
     pub fn forget_until(&mut self, last_heard: (u64, i64)) {
         self.producers.retain(|_, producer| producer.last_heard() > last_heard);
     }
 
-    /// Whether a batch is the last one of its producer: it tells where the producer goes on.
+    /// Returns whether this is its producer's last batch, whose header compaction must retain.
     pub fn is_last_batch(&self, batch: &RecordBatch<'_>) -> bool {
         self.producers.get(&batch.producer_id()).is_some_and(|producer| match producer.batches.back() {
             Some(last) => last.last_offset == batch.last_offset(),
@@ -189,8 +179,8 @@ impl ProducerState {
         self.producers.insert(producer_id, producer);
     }
 
-    /// Forgets producers whose last batch is from `deadline_ms` or before (`producer.id.expiration.ms`), by the timestamps of
-    /// its records: as in Kafka, one that writes old records may be forgotten while it writes. It goes on at any sequence.
+    /// Expires the producers whose last record timestamp is at or before `deadline_ms`. As in Kafka, this includes
+    /// active producers that write old timestamps.
     pub fn expire(&mut self, deadline_ms: i64) {
         self.producers.retain(|_, p| p.last_timestamp_ms > deadline_ms);
     }
@@ -200,17 +190,17 @@ impl ProducerState {
         self.producers.iter().map(|(id, p)| (*id, p))
     }
 
-    /// Whether a producer is remembered.
+    /// Returns whether the producer is known.
     pub fn knows(&self, producer_id: i64) -> bool {
         self.producers.contains_key(&producer_id)
     }
 
-    /// How many producers are remembered.
+    /// Returns the number of producers.
     pub fn len(&self) -> usize {
         self.producers.len()
     }
 
-    /// Whether no producer is remembered.
+    /// Returns whether there are no producers.
     pub fn is_empty(&self) -> bool {
         self.producers.is_empty()
     }
@@ -231,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_five_batches_are_duplicates_and_an_older_one_is_out_of_order() {
+    fn detects_duplicates_of_last_five_batches() {
         let mut state = ProducerState::default();
         for i in 0..7 {
             append(&mut state, batch(0, i * 10, 10), i64::from(i) * 10);
@@ -242,17 +232,17 @@ mod tests {
                 other => panic!("batch {i}: {other:?}"),
             }
         }
-        assert_eq!(state.check(batch(0, 10, 10)), Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER));
-        assert_eq!(state.check(batch(0, 80, 10)), Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER));
+        assert!(matches!(state.check(batch(0, 10, 10)), Err(AppendError::OutOfOrderSequence(_, 70))));
+        assert!(matches!(state.check(batch(0, 80, 10)), Err(AppendError::OutOfOrderSequence(_, 70))));
         assert_eq!(state.check(batch(0, 70, 10)), Ok(Verdict::New));
     }
 
     #[test]
-    fn an_older_epoch_is_fenced_and_a_newer_one_starts_at_zero() {
+    fn fences_old_epoch_and_resets_sequence_on_new() {
         let mut state = ProducerState::default();
         append(&mut state, batch(3, 0, 1), 0);
-        assert_eq!(state.check(batch(2, 1, 1)), Err(ErrorCode::INVALID_PRODUCER_EPOCH));
-        assert_eq!(state.check(batch(4, 1, 1)), Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER));
+        assert!(matches!(state.check(batch(2, 1, 1)), Err(AppendError::StaleEpoch(_, 3))));
+        assert!(matches!(state.check(batch(4, 1, 1)), Err(AppendError::OutOfOrderSequence(_, 0))));
         append(&mut state, batch(4, 0, 1), 1);
         assert_eq!(state.check(batch(4, 1, 1)), Ok(Verdict::New));
     }
@@ -266,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn replay_of_what_is_known_changes_nothing() {
+    fn replay_is_idempotent() {
         let mut state = ProducerState::default();
         append(&mut state, batch(0, 0, 5), 0);
         append(&mut state, batch(0, 5, 5), 5);
@@ -283,7 +273,7 @@ mod tests {
         assert_eq!(state.len(), 1);
         state.expire(1_000);
         assert!(state.is_empty());
-        // It goes on where it is.
+        // An expired producer can continue its sequence.
         assert_eq!(state.check(batch(0, 1, 1)), Ok(Verdict::New));
     }
 }

@@ -1,51 +1,51 @@
-//! One segment of a partition: what is known of it without reading it, and the names of its files.
+//! In-memory metadata of a log segment.
 //!
-//! A segment is *sealed* once everything in it was written back, cut to length and synced; the segments after that
-//! live in the tail cache, wholly or in part; the last one is *active* and takes appends.
+//! A segment is *sealed* once it is fully written back, truncated to its length and synced. Later segments are at least
+//! partly in the tail cache. The last one is *active* and receives appends.
 
 use crate::storage::log::index::{OffsetEntry, SegmentIndex, TimeEntry};
 
-/// The last offset that a log comes to: behind it there is room for more batches than a journal holds.
+/// Largest valid offset. Leaves enough headroom that journal replay cannot overflow.
 pub const OFFSET_MAX: i64 = i64::MAX >> 1;
-/// How many offsets a segment stands for at most: its indexes have 32 bits for them.
+/// Maximum number of offsets in a segment, limited by the 32-bit relative offsets of its indexes.
 pub const SPAN_MAX: i64 = 1 << 31;
-/// What a segment has at most, in bytes: more than any setting allows.
+/// Upper bound on a segment's size, above any valid `segment.bytes`.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 32;
 
-/// Whether a segment can hold the offsets from `from` to the one before `to`.
+/// Returns whether `from..to` is a valid offset range for a segment.
 pub fn can_span(from: i64, to: i64) -> bool {
     0 <= from && from <= to && to <= OFFSET_MAX && to - from <= SPAN_MAX
 }
 
-/// A segment's description. It stands for all offsets from its base offset to the next segment's; where it was cleaned,
-/// batches may be missing at its end and between others, or all of them. Offsets and positions are those of the log, whether written back or not.
+/// Metadata of a segment, including its unflushed batches. After compaction its offset range may have gaps or no
+/// batches at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
     /// Offset of its first record, which names its files.
     pub base_offset: i64,
-    /// Offset behind its last record.
+    /// End offset (exclusive).
     pub next_offset: i64,
-    /// Bytes of its batches.
+    /// Length in bytes.
     pub len: u64,
-    /// Largest timestamp of its first batch in milliseconds, or -1: what roll by time compares with.
+    /// Largest timestamp of the first batch, or -1. The reference for `segment.ms`.
     pub first_timestamp_ms: i64,
     /// Largest timestamp in it, or -1.
     pub max_timestamp_ms: i64,
-    /// Offset of the record that has it (the first such), or -1.
+    /// Offset of the first record with that timestamp, or -1.
     pub offset_of_max_timestamp: i64,
-    /// Last offset of the first batch that has it; `None` when a former process wrote that batch.
+    /// Last offset of that record's batch; `None` if it was flushed by a previous process.
     pub last_offset_of_max_batch: Option<i64>,
-    /// The number of the cleaning that made it, 0 when it is as it was appended.
+    /// Number of the compaction that wrote it, or 0 if it was never compacted.
     pub cleaned: u64,
-    /// Wall clock at its creation in milliseconds: roll by time where records carry no timestamp.
+    /// Wall-clock creation time. The reference for `segment.ms` if records have no timestamps.
     pub created_ms: i64,
-    /// What is to be appended to the index files; nothing once the segment is sealed.
+    /// Index entries not yet written. Empty once sealed.
     pub index: SegmentIndex,
-    /// How many offset and time entries stand in the index files of a segment that is not sealed.
+    /// Number of offset and time entries in the index files of an unsealed segment.
     pub index_written: (usize, usize),
-    /// Whether `index_written` says so; not for a segment that a former process began, until its files are read.
+    /// Whether `index_written` is valid. For a recovered segment the files must be read first.
     pub index_loaded: bool,
-    /// Whether this process has found the index files damaged, and has written them anew or given up.
+    /// Whether this process has attempted to rebuild the index files.
     pub index_repaired: bool,
 }
 
@@ -69,7 +69,7 @@ impl Segment {
         }
     }
 
-    /// Takes note of a batch that was appended at the end.
+    /// Updates the metadata and indexes for an appended batch.
     pub fn append(&mut self, batch: AppendedToSegment, index_interval_bytes: u64) {
         assert!(batch.base_offset >= self.next_offset, "the offsets of batches grow");
         if self.len == 0 {
@@ -88,17 +88,17 @@ impl Segment {
         self.next_offset = batch.last_offset + 1;
     }
 
-    /// Nothing more is appended to it.
+    /// Adds the final time index entry when the segment is rolled.
     pub fn complete(&mut self) {
         self.index.append_time(self.largest_time());
     }
 
-    /// Whether a batch that begins at `base_offset` can stand behind those below `expected`: only cleaning leaves gaps.
+    /// Returns whether `base_offset` is valid where `expected` is the next offset. Only compacted segments have gaps.
     pub fn can_go_on(&self, expected: i64, base_offset: i64) -> bool {
         base_offset == expected || self.cleaned > 0 && base_offset > expected
     }
 
-    /// Offset entries in its index files and those that are to come there.
+    /// Returns the number of offset index entries, written or not.
     pub fn index_entries(&self) -> usize {
         self.index_written.0 + self.index.offsets_from(0).len()
     }
@@ -108,24 +108,24 @@ impl Segment {
         self.last_offset_of_max_batch.map(|o| TimeEntry { timestamp_ms, relative_offset: self.relative(o) })
     }
 
-    /// An offset of this segment as its indexes hold it.
+    /// Converts an offset to the relative form used in indexes.
     pub fn relative(&self, offset: i64) -> u32 {
         u32::try_from(offset - self.base_offset).expect("a segment spans fewer than 2^31 offsets and holds this one")
     }
 }
 
-/// A batch as a segment sees it.
+/// The batch metadata passed to [`Segment::append`].
 #[derive(Clone, Copy, Debug)]
 pub struct AppendedToSegment {
     /// Offset of its first record.
     pub base_offset: i64,
     /// Offset of its last record.
     pub last_offset: i64,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
     /// Its largest timestamp.
     pub max_timestamp_ms: i64,
-    /// Which record has it.
+    /// Offset of the record with that timestamp.
     pub offset_of_max_timestamp: i64,
 }
 
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_knows_its_largest_timestamp_and_its_end() {
+    fn tracks_max_timestamp_and_end() {
         let mut segment = Segment::new(100, 7);
         let batch = |base: i64, ts| AppendedToSegment {
             base_offset: base,

@@ -1,11 +1,10 @@
-//! The tail cache of a partition: what was appended recently, in memory, in the layout of its segments.
+//! The in-memory tail of a partition's log.
 //!
-//! Owns the chunks (aligned buffers that mirror block-aligned ranges of a segment file) and a descriptor per batch.
-//! The same bytes serve consumers, write-back and carrying; they are copied in once and never moved.
+//! Batches are copied once into *chunks*: aligned buffers that mirror block-aligned ranges of a segment file. Fetches,
+//! write-back and the journal all use these buffers.
 //!
-//! Invariants: the batches' offsets grow; those of one segment are contiguous in positions; every byte of
-//! every batch lies in a chunk; a chunk begins at a multiple of the block size and belongs to one segment; a batch may
-//! straddle chunks, never segments. Bytes that recovery may still need (from the flushed offset on) are never evicted.
+//! Invariants: offsets increase, and the batches of a segment are contiguous. A chunk belongs to one segment; a batch
+//! may span chunks. Data at or after the flushed offset is never evicted.
 
 use crate::storage::log::producer_state::ProducerBatch;
 use crate::storage::{Durability, Flushed};
@@ -14,13 +13,13 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_wire::buffer::{ALIGN, AppendBuf};
 
-/// The largest chunk, and so the largest single piece of a write-back, in bytes.
+/// Maximum chunk size.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
 
-/// A partition keeps room for so many batches, also when it has fewer.
+/// Descriptor lists up to this capacity are not shrunk.
 const BATCHES_KEPT: usize = 256;
 
-/// A batch in the tail.
+/// Descriptor of a cached batch.
 #[derive(Clone, Copy, Debug)]
 pub struct Batch {
     /// Offset of its first record.
@@ -29,19 +28,19 @@ pub struct Batch {
     pub last_offset: i64,
     /// Base offset of its segment.
     pub segment: i64,
-    /// Where it begins in the segment, in bytes.
+    /// Byte position in the segment.
     pub position: u64,
-    /// Its bytes.
+    /// Size in bytes.
     pub size: u32,
     /// Its CRC field.
     pub crc: u32,
     /// The leader epoch it was written in.
     pub leader_epoch: i32,
-    /// The use of a journal file that holds it.
+    /// Ordinal of the journal file that holds it.
     pub ordinal: u64,
     /// The journal commit that holds it.
     pub sequence: u64,
-    /// What its acknowledgement waits for.
+    /// Durability required for its acknowledgement.
     pub level: Durability,
     /// Its largest timestamp in milliseconds, or -1.
     pub max_timestamp_ms: i64,
@@ -52,15 +51,13 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Where it ends in the segment.
+    /// Returns the end position in the segment.
     pub fn end(&self) -> u64 {
         self.position + u64::from(self.size)
     }
 }
 
-/// Chunks of the largest size whose content is no longer wanted. A shard whose tail is as large as it may be takes no fresh
-/// memory, also when topics with much in memory go and others come: pages that the system has to find first are dear, above
-/// all in virtual machines.
+/// Free list of maximum-size chunks. Reuse avoids page faults, which are especially costly in virtual machines.
 #[derive(Debug, Default)]
 pub struct ChunkPool {
     spare: Vec<AppendBuf>,
@@ -73,18 +70,18 @@ impl ChunkPool {
     }
 
     fn give(&mut self, mut chunk: AppendBuf) {
-        // What a slow consumer or the disk still reads is freed with its last reader.
+        // A chunk still referenced by a response or a write is freed with its last reference instead.
         if chunk.capacity() == CHUNK_BYTES_MAX && chunk.reuse() {
             self.spare.push(chunk);
         }
     }
 
-    /// Frees what is above `bytes`.
+    /// Frees pooled chunks in excess of `bytes`.
     pub fn shrink_to(&mut self, bytes: usize) {
         self.spare.truncate(bytes / CHUNK_BYTES_MAX);
     }
 
-    /// Takes memory from the system until there are chunks of `bytes`, and touches every page of it.
+    /// Allocates and faults in chunks until the pool holds `bytes`.
     pub fn fill_to(&mut self, bytes: usize, block: usize) {
         while self.spare.len() < bytes / CHUNK_BYTES_MAX {
             let mut chunk = AppendBuf::with_capacity_and_align(CHUNK_BYTES_MAX, block.max(ALIGN));
@@ -107,7 +104,7 @@ impl Chunk {
     }
 }
 
-/// See the module's description.
+/// The cached batches of a partition and the chunks holding their bytes.
 #[derive(Debug)]
 pub struct Tail {
     block: u64,
@@ -171,7 +168,7 @@ impl Tail {
         &self.batches
     }
 
-    /// The batch at `base_offset` has been carried into another use of a journal file.
+    /// Records that a batch was carried into the journal file `ordinal`.
     pub fn relocate(&mut self, base_offset: i64, ordinal: u64) {
         let at = self.find(base_offset);
         let batch = &mut self.batches[at];
@@ -184,10 +181,9 @@ impl Tail {
         self.batches.front().map(|b| b.base_offset)
     }
 
-    /// The place in [`Self::batches`] of the batch that holds `offset` or, when none does, of the first one behind it.
+    /// Returns the index of the first batch whose last offset is at least `offset`.
     ///
-    /// It searches from the newest in steps that double: most who ask are at the log end, and a search from the middle would
-    /// touch batches that have long left the processor's cache.
+    /// Gallops backwards from the newest batch: most lookups are near the log end, where the CPU cache is warm.
     pub fn find(&self, offset: i64) -> usize {
         let is_before = |batch: &Batch| batch.last_offset < offset;
         let (skipped, batches) = match self.batches.as_slices() {
@@ -202,10 +198,10 @@ impl Tail {
         skipped + start + batches[start..end].partition_point(is_before)
     }
 
-    /// The bytes `from..to` of a segment, which must be in memory, in as few pieces as there are chunks.
+    /// Appends bytes `from..to` of a segment to `out`, one slice per chunk. Panics if they are not cached.
     pub fn slices(&self, segment: i64, from: u64, to: u64, out: &mut impl Extend<Bytes>) {
         let chunks = self.chunks.range(self.first_chunk(segment, from)..);
-        // Counted first, so that a list takes its memory at once.
+        // Count first, so that `out` allocates once.
         let before_last = chunks.clone().take_while(|c| c.end() < to).count();
         let mut at = from;
         out.extend(chunks.take(before_last + 1).map(|chunk| {
@@ -218,7 +214,7 @@ impl Tail {
         assert!(at >= to, "the range is in memory");
     }
 
-    /// A batch's bytes, in as many pieces as chunks hold it.
+    /// Returns a batch's bytes, one slice per chunk.
     pub fn pieces(&self, batch: &Batch) -> Vec<&[u8]> {
         let mut out = Vec::with_capacity(2);
         let mut at = batch.position;
@@ -234,12 +230,12 @@ impl Tail {
         out
     }
 
-    /// How many chunks there are.
+    /// Returns the number of chunks.
     pub fn chunk_count(&self) -> usize {
         self.chunks.len()
     }
 
-    /// A batch's bytes in one piece.
+    /// Copies a batch into a contiguous buffer.
     pub fn copy(&self, batch: &Batch) -> Vec<u8> {
         self.pieces(batch).concat()
     }
@@ -248,7 +244,7 @@ impl Tail {
         self.chunks.partition_point(|c| (c.segment, c.end()) <= (segment, position))
     }
 
-    /// Fills the last block of a segment with zeros, so that it can be written as a whole. Nothing is appended to it after.
+    /// Zero-pads the last block of a rolled segment for direct I/O.
     pub fn pad(&mut self, segment: i64) {
         let last = self.chunks.iter_mut().rev().find(|c| c.segment == segment);
         if let Some(chunk) = last {
@@ -257,7 +253,7 @@ impl Tail {
         }
     }
 
-    /// Drops the oldest chunk if recovery no longer needs any batch in it. Returns the memory that came free.
+    /// Evicts the oldest chunk if it is closed and flushed. Returns the bytes freed.
     pub fn evict_oldest(&mut self, flushed: &Flushed, pool: &mut ChunkPool) -> Option<usize> {
         let front = self.chunks.front()?;
         let (segment, end) = (front.segment, front.end());
@@ -268,7 +264,7 @@ impl Tail {
 
     fn drop_oldest(&mut self, segment: i64, end: u64, pool: &mut ChunkPool) -> usize {
         let before = self.memory;
-        let chunk = self.chunks.pop_front().expect("the caller saw it");
+        let chunk = self.chunks.pop_front().expect("the tail has a chunk");
         self.memory -= chunk.buffer.capacity();
         pool.give(chunk.buffer);
         while self.batches.front().is_some_and(|b| (b.segment, b.position) < (segment, end)) {
@@ -287,21 +283,21 @@ impl Tail {
         }
         let (segment, position) = self.batches.front().map_or((i64::MAX, 0), |b| (b.segment, b.position));
         while self.chunks.front().is_some_and(|c| (c.segment, c.end()) <= (segment, position)) {
-            let chunk = self.chunks.pop_front().expect("seen just now");
+            let chunk = self.chunks.pop_front().expect("the tail has a chunk");
             self.memory -= chunk.buffer.capacity();
             pool.give(chunk.buffer);
         }
         self.shrink_list();
     }
 
-    /// A partition that was busy once does not keep the room for its batches.
+    /// Releases excess descriptor capacity after a burst.
     fn shrink_list(&mut self) {
         if self.batches.capacity() > BATCHES_KEPT && self.batches.len() < self.batches.capacity() / 4 {
             self.batches.shrink_to(self.batches.len() * 2);
         }
     }
 
-    /// Moves what is left of an idle partition into a chunk of just its size. Returns the memory that came free.
+    /// Moves the contents of a single, mostly unused chunk into a smaller one. Returns the bytes freed.
     pub fn shrink(&mut self) -> usize {
         let before = self.memory;
         let (Some(first), 1) = (self.batches.front().copied(), self.chunks.len()) else { return 0 };
@@ -319,7 +315,7 @@ impl Tail {
         before - self.memory
     }
 
-    /// The memory that a segment takes until it is written back, however little is in it.
+    /// Returns the minimum memory that an unflushed segment occupies.
     pub fn segment_memory(&self) -> u64 {
         self.block.max(ALIGN as u64)
     }
@@ -355,9 +351,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is appended, rolled and evicted: what remains reads back as it was written.
         #[test]
-        fn the_tail_agrees_with_a_plain_list(
+        fn matches_model_under_append_roll_and_evict(
             sizes in prop::collection::vec((1_u32..30_000, prop::bool::weighted(0.1)), 1..60),
             evictions in 0_usize..6,
         ) {
@@ -395,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn every_offset_is_found_while_the_list_of_batches_goes_round() {
+    fn find_handles_ring_wraparound() {
         let (mut tail, pool) = (Tail::new(4096), &mut ChunkPool::default());
         assert_eq!(tail.find(0), 0);
         for number in 0..100 {
@@ -421,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_partition_shrinks_to_what_it_holds() {
+    fn shrinks_idle_tail() {
         let mut tail = Tail::new(4096);
         tail.append(batch(0, 0, 0, 900_000), &[&[1; 900_000]], &mut ChunkPool::default());
         tail.append(batch(1, 0, 900_000, 100), &[&[2; 100]], &mut ChunkPool::default());

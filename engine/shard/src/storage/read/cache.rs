@@ -1,78 +1,69 @@
-//! What reads remember from one to the next: the indexes of sealed segments, and where sequential readers go on. All of it
-//! is bounded, and can be found again.
+//! Bounded FIFO caches of the read path: decoded index files, and the file positions of sequential readers.
 
 use crate::storage::PartitionId;
-use crate::storage::index_repair::is_damaged;
 use crate::storage::log::index::SegmentIndex;
-use crate::storage::log::partition_log::Partition;
-use crate::storage::read::{Job, Reads, Stage, on_disk_len};
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
-use bytes::Bytes;
 use core::ops::RangeInclusive;
 
-/// Places remembered where sequential readers go on.
+/// Maximum number of cached cursors.
 const CURSORS_MAX: usize = 4_096;
-/// Memory for the indexes of sealed segments: this part of what there is for reads, and at most so many bytes.
+/// The index cache gets the read memory limit divided by this, up to the maximum below.
 const INDEX_CACHE_SHARE: usize = 2;
 const INDEX_CACHE_BYTES_MAX: usize = 32 << 20;
 
-/// Everything that is remembered of a partition.
+/// The key range of one partition.
 fn of(partition: PartitionId) -> RangeInclusive<(PartitionId, i64)> {
     (partition, i64::MIN)..=(partition, i64::MAX)
 }
 
-impl Reads {
-    pub(in crate::storage) fn remember_index(&mut self, p: &Partition, base_offset: i64, files: &[Bytes]) {
-        let valid_len = on_disk_len(p, base_offset);
-        let empty = Bytes::new();
-        let (offsets, times) = (files.first().unwrap_or(&empty), files.get(1).unwrap_or(&empty));
-        let index = SegmentIndex::decode(offsets, times, valid_len);
-        if is_damaged(p, base_offset, &index) {
-            self.suspects.push((p.id, base_offset));
-        }
-        self.forget_index(p.id, base_offset);
+#[derive(Debug, Default)]
+pub(super) struct ReadCache {
+    /// Maps a partition and the next fetch offset to a segment and byte position.
+    cursors: BTreeMap<(PartitionId, i64), (i64, u64)>,
+    cursor_order: VecDeque<(PartitionId, i64)>,
+    /// Keyed by partition and segment base offset.
+    pub(super) indexes: BTreeMap<(PartitionId, i64), SegmentIndex>,
+    index_order: VecDeque<(PartitionId, i64)>,
+    pub(super) index_bytes: usize,
+    index_bytes_max: usize,
+}
+
+impl ReadCache {
+    pub(super) fn new(read_bytes: usize) -> Self {
+        Self { index_bytes_max: (read_bytes / INDEX_CACHE_SHARE).min(INDEX_CACHE_BYTES_MAX), ..Self::default() }
+    }
+
+    pub(super) fn remember_index(&mut self, id: PartitionId, base_offset: i64, index: SegmentIndex) {
+        self.forget_index(id, base_offset);
         self.index_bytes += index.memory();
-        self.indexes.insert((p.id, base_offset), index);
-        self.index_order.push_back((p.id, base_offset));
+        self.indexes.insert((id, base_offset), index);
+        self.index_order.push_back((id, base_offset));
         if self.index_order.len() > 2 * self.indexes.len() + 64 {
-            // What was forgotten is still in line.
+            // Drop queue entries of invalidated indexes.
             let mut seen = BTreeSet::new();
             self.index_order.retain(|key| self.indexes.contains_key(key) && seen.insert(*key));
         }
-        let bytes_max = (self.limit_bytes / INDEX_CACHE_SHARE).min(INDEX_CACHE_BYTES_MAX);
-        while self.index_bytes > bytes_max && self.index_order.len() > 1 {
+        while self.index_bytes > self.index_bytes_max && self.index_order.len() > 1 {
             let Some((partition, segment)) = self.index_order.pop_front() else { break };
-            // It may be in line twice; the one that is read right now needs its index.
-            if (partition, segment) != (p.id, base_offset) {
+            // The new index may also have a stale queue entry. Keep it: the current read needs it.
+            if (partition, segment) != (id, base_offset) {
                 self.forget_index(partition, segment);
             }
         }
     }
 
-    pub(in crate::storage) fn forget_index(&mut self, partition: PartitionId, segment: i64) {
+    pub(super) fn forget_index(&mut self, partition: PartitionId, segment: i64) {
         if let Some(index) = self.indexes.remove(&(partition, segment)) {
             self.index_bytes -= index.memory();
         }
     }
 
-    /// Takes the segments whose index files were found lost or damaged.
-    pub(in crate::storage) fn take_suspects(&mut self) -> Vec<(PartitionId, i64)> {
-        core::mem::take(&mut self.suspects)
-    }
-
-    /// The index files of a segment have other entries now.
-    pub(in crate::storage) fn index_written(&mut self, partition: PartitionId, segment: i64) {
-        self.forget_index(partition, segment);
-        let reading = |j: &Job| j.partition == partition && j.segment == segment && j.stage == Stage::Index;
-        self.outdated.extend(self.jobs.iter().filter(|(_, j)| reading(j)).map(|(op, _)| *op));
-    }
-
-    pub(in crate::storage) fn take_cursor(&mut self, partition: PartitionId, from: i64) -> Option<(i64, u64)> {
+    pub(super) fn take_cursor(&mut self, partition: PartitionId, from: i64) -> Option<(i64, u64)> {
         self.cursors.remove(&(partition, from))
     }
 
-    pub(in crate::storage) fn remember_cursor(&mut self, key: (PartitionId, i64), place: (i64, u64)) {
+    pub(super) fn remember_cursor(&mut self, key: (PartitionId, i64), place: (i64, u64)) {
         if self.cursors.insert(key, place).is_none() {
             self.cursor_order.push_back(key);
         }
@@ -83,20 +74,19 @@ impl Reads {
         }
     }
 
-    /// A segment is gone, or its index is not to be believed.
-    pub(in crate::storage) fn forget_segment(&mut self, partition: PartitionId, segment: i64) {
+    /// Drops the index and cursors of a segment.
+    pub(super) fn forget_segment(&mut self, partition: PartitionId, segment: i64) {
         self.forget_index(partition, segment);
         self.forget_cursors(partition, |base_offset| base_offset == segment);
     }
 
-    /// A partition is gone.
-    pub(in crate::storage) fn forget_all_of(&mut self, partition: PartitionId) {
+    /// Drops the indexes and cursors of a partition.
+    pub(super) fn forget_all_of(&mut self, partition: PartitionId) {
         self.forget_cursors(partition, |_| true);
         let indexes: Vec<i64> = self.indexes.range(of(partition)).map(|((_, segment), _)| *segment).collect();
         indexes.into_iter().for_each(|segment| self.forget_index(partition, segment));
     }
 
-    /// Forgets the places in some segments of a partition.
     fn forget_cursors(&mut self, partition: PartitionId, is_gone: impl Fn(i64) -> bool) {
         let gone = self.cursors.range(of(partition)).filter(|(_, (segment, _))| is_gone(*segment));
         let gone: Vec<_> = gone.map(|(key, _)| *key).collect();
@@ -109,24 +99,18 @@ impl Reads {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::TopicConfig;
     use crate::storage::log::index::{OffsetEntry, encode_offsets};
-    use alloc::string::String;
-    use corelog_wire::ids::TopicId;
 
     #[test]
-    fn the_index_that_is_read_stays_however_large_it_is() {
-        let topic = String::from("t");
-        let mut p = Partition::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default());
-        (p.segments[0].len, p.flushed.offset_position) = (1 << 20, 1 << 20);
-        let mut reads = Reads::new(1_000);
+    fn newest_index_is_kept_even_if_oversized() {
+        let (id, mut cache) = (PartitionId(0), ReadCache::new(1_000));
         let entries: Vec<_> = (1..500).map(|n| OffsetEntry { relative_offset: n, position: n * 100 }).collect();
-        let files = [Bytes::from(encode_offsets(&entries)), Bytes::new()];
+        let index = SegmentIndex::decode(&encode_offsets(&entries), &[], 1 << 20);
         for segment in [0, 1, 0, 0] {
-            // As after a write-back; its place in line stays.
-            reads.forget_index(p.id, segment);
-            reads.remember_index(&p, segment, &files);
-            assert_eq!(reads.indexes.keys().collect::<Vec<_>>(), [&(p.id, segment)]);
+            // Invalidate as write-back does, leaving a stale queue entry.
+            cache.forget_index(id, segment);
+            cache.remember_index(id, segment, index.clone());
+            assert_eq!(cache.indexes.keys().collect::<Vec<_>>(), [&(id, segment)]);
         }
     }
 }

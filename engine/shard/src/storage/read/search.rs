@@ -1,19 +1,19 @@
-//! Looks through what was read of a segment for what a read is after.
+//! Scans and verifies segment data for a fetch or timestamp lookup.
 //!
-//! Invariants: a batch that is served is whole, belongs to its place and has the right checksum; a search that an index led
-//! too far begins again from the beginning of the segment; what is damaged is named with its file and position.
+//! Returned batches are complete and have valid offsets, leader epoch and checksum. If an index entry proves wrong, the
+//! scan restarts at the beginning of the segment. Corruption is reported with its file and position.
 
 use crate::storage::FoundOffset;
 use crate::storage::log::partition_log::Partition;
-use crate::storage::paths;
 use crate::storage::read::timestamps::{DECOMPRESSED_BYTES_MAX, later};
 use crate::storage::read::{Job, Purpose, Stage, on_disk_len, wanted_len};
 use alloc::format;
 use alloc::string::String;
 use bytes::Bytes;
-use corelog_wire::record_batch::{self, MalformedBatch, RecordBatch};
+use corelog_wire::record_batch;
+use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 
-/// Where a search goes on, or what it found.
+/// The result of scanning one buffer. `Batches` holds the data, its end position and the next offset.
 pub(super) enum Next {
     At { position: u64, len: u64, expected: Option<i64> },
     FromTheBeginning,
@@ -23,8 +23,8 @@ pub(super) enum Next {
     Damaged(String),
 }
 
-/// Looks through what was read: `data` begins at the block of the stage's position. What a search for the latest record
-/// has found so far is kept in its job.
+/// Scans `data`, which starts at the block containing the job's position. A max-timestamp lookup accumulates its result
+/// in `job`.
 pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) -> Next {
     let Stage::Data { position, len: asked, mut trusted } = job.stage else {
         unreachable!("the caller handles the other stages")
@@ -36,7 +36,7 @@ pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) 
     let mut at = 0_usize;
     let mut expected = job.expected.or((position == 0).then_some(job.segment));
     let mut taken: Option<(usize, usize, i64)> = None;
-    // Where the last batch stands that was passed over.
+    // Buffer position of the last skipped batch.
     let mut passed: Option<usize> = None;
     loop {
         let left = &bytes[at..];
@@ -52,20 +52,20 @@ pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) 
                     break;
                 }
                 if at == 0 && left.len() >= needed {
-                    return Next::Damaged(damaged(p, job.segment, position, "its length does not fit"));
+                    return Next::Damaged(damaged(p, job.segment, position, "invalid length"));
                 }
-                // Go on where this batch begins, with room for all of it.
+                // Read again from the start of this batch, enough to hold all of it.
                 let len = (needed as u64).max(wanted_len(&job.purpose, block));
                 if at == 0 && asked >= len {
-                    // As much was asked for already: the file is shorter than what was written to it.
+                    // That much was already requested, so the file is truncated.
                     return match trusted {
-                        true => Next::Damaged(damaged(p, job.segment, position, "the file ends within it")),
+                        true => Next::Damaged(damaged(p, job.segment, position, "unexpected end of file")),
                         false => Next::FromTheBeginning,
                     };
                 }
                 return Next::At { position: position + at as u64, len, expected };
             }
-            // What is in front of the damage is served; who asks for more hears of it.
+            // Return the intact prefix. The next fetch reports the corruption.
             Err(_) if taken.is_some() => break,
             Err(_) if !trusted => return Next::FromTheBeginning,
             Err(error) => return Next::Damaged(damaged(p, job.segment, position + at as u64, &format!("{error}"))),
@@ -81,24 +81,31 @@ pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) 
         if is_misled(job, &batch, position + at as u64, expected) {
             return Next::FromTheBeginning;
         }
-        // The batch of the offset entry is there, so the index is right, and what is damaged is the segment. Of time entries this
-        // says nothing.
+        // The batch matches the offset entry, so later errors are the segment's and not the index's. This does not
+        // validate a time entry.
         trusted |= at == 0 && position > 0 && job.led_to == Some(batch.last_offset()) && job.claimed.is_none();
         if let Err(what) = check(p, job, &batch, expected, wanted) {
             return match (trusted, taken) {
                 (_, Some(_)) => break,
                 (false, None) => Next::FromTheBeginning,
-                (true, None) => Next::Damaged(damaged(p, job.segment, position + at as u64, &what)),
+                (true, None) => Next::Damaged(damaged(p, job.segment, position + at as u64, &format!("{what}"))),
             };
+        }
+        if batch.last_offset() >= job.end {
+            if !matches!(job.purpose, Purpose::Fetch { .. }) {
+                return Next::Exhausted;
+            }
+            taken = taken.or(Some((at, at, batch.base_offset())));
+            break;
         }
         expected = Some(batch.next_offset());
         match job.purpose {
             Purpose::Fetch { from, max_bytes, whole_first } if wanted => {
                 let passed = passed.filter(|_| taken.is_none() && batch.base_offset() > from);
                 if let Some(before) = passed.filter(|&before| !is_intact(&bytes[before..])) {
-                    // It may be what was asked for: nothing says any more what it held.
+                    // The corrupt batch may have contained the requested offset.
                     let position = position + before as u64;
-                    return Next::Damaged(damaged(p, job.segment, position, "its checksum does not fit its content"));
+                    return Next::Damaged(damaged(p, job.segment, position, "checksum mismatch"));
                 }
                 let start = taken.map_or(at, |(start, ..)| start);
                 let total = at + batch.size() - start;
@@ -151,8 +158,7 @@ fn is_intact(bytes: &[u8]) -> bool {
     RecordBatch::split_from(bytes).is_ok_and(|(batch, _)| batch.has_valid_crc())
 }
 
-/// Whether the index led to a place from which the search would pass over what it looks for: the batch that an offset
-/// entry leads to begins at or below what was asked for, and a time entry speaks of a batch that is there.
+/// Returns whether `batch` contradicts the index entries that positioned the scan, which could then miss its target.
 fn is_misled(job: &Job, batch: &RecordBatch<'_>, position: u64, expected: Option<i64>) -> bool {
     let (base, last) = (batch.base_offset(), batch.last_offset());
     let is_led_to = position > 0 && expected.is_none();
@@ -163,7 +169,7 @@ fn is_misled(job: &Job, batch: &RecordBatch<'_>, position: u64, expected: Option
         Purpose::Fetch { from, .. } | Purpose::Latest { from, .. } => is_led_to && base > from,
         Purpose::Time { .. } => job.claimed.is_some_and(|(offset, timestamp_ms)| {
             let is_open = expected.is_none_or(|expected| expected <= offset);
-            // What was emptied has a timestamp of records that are gone.
+            // An emptied batch retains the timestamp of its removed records.
             let largest_ms = if batch.record_count() == 0 { -1 } else { batch.max_timestamp() };
             let fits =
                 if last < offset { largest_ms <= timestamp_ms } else { last == offset && largest_ms == timestamp_ms };
@@ -172,29 +178,45 @@ fn is_misled(job: &Job, batch: &RecordBatch<'_>, position: u64, expected: Option
     }
 }
 
-fn check(p: &Partition, job: &Job, batch: &RecordBatch<'_>, expected: Option<i64>, wanted: bool) -> Result<(), String> {
+#[derive(Debug, thiserror::Error)]
+enum InvalidBatch {
+    #[error("unexpected offsets {0} to {1}")]
+    Offsets(i64, i64),
+    #[error("unexpected leader epoch {0} at offset {1}")]
+    LeaderEpoch(i32, i64),
+    #[error("checksum mismatch")]
+    Checksum,
+}
+
+fn check(
+    p: &Partition,
+    job: &Job,
+    batch: &RecordBatch<'_>,
+    expected: Option<i64>,
+    wanted: bool,
+) -> Result<(), InvalidBatch> {
     let base = batch.base_offset();
     let segment = &p.segments[p.segment_of(job.segment)];
     let inside =
         base >= segment.base_offset && batch.next_offset() <= segment.next_offset && batch.last_offset_delta() >= 0;
-    // No checksum covers the base offset: what is in front of a batch says what it is.
+    // The checksum does not cover the base offset, so compare it with the preceding batch.
     if !inside || !expected.is_none_or(|expected| segment.can_go_on(expected, base)) {
-        return Err(format!("it has offsets {base} to {}, which do not belong there", batch.last_offset()));
+        return Err(InvalidBatch::Offsets(base, batch.last_offset()));
     }
     let epoch = batch.partition_leader_epoch();
     if base >= p.log_start && p.epochs.epoch_at(base).is_some_and(|known| known != epoch) {
-        return Err(format!("it has leader epoch {epoch}, which was not in force at offset {base}"));
+        return Err(InvalidBatch::LeaderEpoch(epoch, base));
     }
-    // Batches that are only passed over are not worth a checksum, unless their timestamps are what was looked for.
+    // Skipped batches need no checksum verification unless the search relies on their timestamps.
     if (wanted || !matches!(job.purpose, Purpose::Fetch { .. })) && !batch.has_valid_crc() {
-        return Err(String::from("its checksum does not fit its content"));
+        return Err(InvalidBatch::Checksum);
     }
     Ok(())
 }
 
 fn damaged(p: &Partition, segment: i64, position: u64, what: &str) -> String {
-    let path = paths::file(&paths::folder(&p.topic, p.index), segment, "log");
-    format!("{path} is damaged: the batch at byte {position} cannot be served: {what}")
+    let path = p.segment_path(segment);
+    format!("{path} is corrupt: batch at byte {position}: {what}")
 }
 
 #[cfg(test)]
@@ -263,6 +285,7 @@ mod tests {
             id: ReadId(1),
             partition: p.id,
             purpose,
+            end: p.log_end,
             segment: 0,
             stage,
             expected: None,
@@ -297,21 +320,20 @@ mod tests {
                     job.expected = expected;
                 }
                 Next::FromTheBeginning => {
-                    assert!(!trusted, "what is trusted is not begun again");
+                    assert!(!trusted, "a trusted scan does not restart");
                     (job.expected, job.claimed) = (None, None);
                     job.stage = Stage::Data { position: 0, len: wanted_len(&purpose, BLOCK), trusted: true };
                 }
                 end => return end,
             }
         }
-        panic!("the read goes round for ever on a file of {} bytes", file.len());
+        panic!("the read does not terminate on a file of {} bytes", file.len());
     }
 
-    /// A file that is shorter than what was written to it, wherever it was cut: what is whole is served, the rest is an
-    /// error that names the file, and no read goes on for ever.
+    /// For any truncation point, complete batches are returned and the rest yields an error naming the file.
     #[test]
-    fn a_read_of_a_file_that_was_cut_off_ends() {
-        // The second batch is longer than what a read asks for at first.
+    fn truncated_file_yields_prefix_or_error() {
+        // The second batch is larger than the first read.
         let lengths = [100, 150_000, 300];
         let (p, bytes) = sealed(&lengths);
         let mut ends = vec![0];
@@ -325,7 +347,7 @@ mod tests {
             let file = &bytes[..cut];
             for (batch, from) in (0..).zip(0..lengths.len() as i64) {
                 let purpose = Purpose::Fetch { from, max_bytes: 1, whole_first: true };
-                // From the beginning, from where the batch is, and from a place that an index names wrongly.
+                // Start at the beginning, at the batch, and at a wrong index position.
                 for start in [(0, true), (ends[batch] as u64, true), (ends[batch] as u64, false), (37, false)] {
                     let whole = ends[batch + 1] <= cut;
                     match run(&p, purpose, start, file) {
@@ -348,7 +370,7 @@ mod tests {
         }
     }
 
-    /// The first batch of three, each an offset, that a search finds from the position of the batch `at`.
+    /// Searches a segment of three one-record batches, starting at batch `at`.
     fn found_from(at: usize, purpose: Purpose, claimed: Option<(i64, i64)>) -> Next {
         let (p, bytes) = sealed(&[100, 100, 100]);
         let mut job = job(&p, purpose, Stage::Index);
@@ -357,7 +379,17 @@ mod tests {
     }
 
     #[test]
-    fn an_index_that_leads_too_far_is_not_followed() {
+    fn stops_at_the_upper_bound() {
+        let (p, bytes) = sealed(&[100; 4]);
+        let below_2 = |purpose| run_job(&p, Job { end: 2, ..job(&p, purpose, Stage::Index) }, (0, true), &bytes);
+        let fetched = below_2(Purpose::Fetch { from: 0, max_bytes: 1 << 20, whole_first: true });
+        assert!(matches!(fetched, Next::Batches(found, _, 2) if found == bytes[..bytes.len() / 2]));
+        assert!(matches!(below_2(Purpose::Time { at_ms: 1_001 }), Next::Found(found) if found.offset == 1));
+        assert!(matches!(below_2(Purpose::Time { at_ms: 1_002 }), Next::Exhausted));
+    }
+
+    #[test]
+    fn ignores_overshooting_index_entry() {
         for (from, at) in (0..3).flat_map(|from| (0..3).map(move |at| (from, at))) {
             let purpose = Purpose::Fetch { from, max_bytes: 1, whole_first: true };
             match found_from(at, purpose, None) {
@@ -379,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn an_emptied_batch_speaks_against_no_time_entry() {
+    fn emptied_batch_does_not_invalidate_time_entry() {
         let (p, bytes) = sealed(&[100, 100, 100]);
         let mut newest = BatchBuilder::new();
         newest.append(&NewRecord { timestamp: 9_000, ..Default::default() });
@@ -396,9 +428,9 @@ mod tests {
         assert_eq!(found.offset, 2);
     }
 
-    /// A bit of a base offset, which no checksum covers: the batch is never served as another one.
+    /// The checksum does not cover the base offset.
     #[test]
-    fn a_batch_is_not_served_under_another_offset() {
+    fn detects_corrupt_base_offset() {
         let (p, bytes) = sealed(&[100; 40]);
         let batch = bytes.len() / 40;
         for (rotten, bit) in (0..40).flat_map(|rotten| (0..7).map(move |bit| (rotten, bit))) {
@@ -422,11 +454,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_front_of_damage_is_served_and_a_right_index_is_believed() {
+    fn returns_intact_prefix_and_keeps_valid_index() {
         let (p, bytes) = sealed(&[100; 4]);
         let batch = bytes.len() / 4;
         let purpose = |from| Purpose::Fetch { from, max_bytes: 1 << 20, whole_first: true };
-        // A header that says nothing any more, and a value that was something else.
+        // Corrupt the magic byte, then a record.
         for (place, bits) in [(2 * batch + 16, 0xff), (3 * batch - 1, 1)] {
             let mut file = bytes.clone();
             file[place] ^= bits;
@@ -442,20 +474,20 @@ mod tests {
     }
 
     #[test]
-    fn what_a_damaged_batch_may_have_held_is_not_passed_over() {
+    fn corrupt_batch_is_not_mistaken_for_gap() {
         let (mut p, mut bytes) = sealed(&[100; 4]);
         p.segments[0].cleaned = 1;
         let batch = bytes.len() / 4;
-        // Nobody has offset 2: the third batch begins with 3.
+        // Leave a gap at offset 2.
         bytes[2 * batch..2 * batch + 8].copy_from_slice(&3_i64.to_be_bytes());
         let purpose = Purpose::Fetch { from: 2, max_bytes: 1, whole_first: true };
-        let Next::Batches(found, ..) = run(&p, purpose, (0, true), &bytes) else { panic!("a gap is no damage") };
+        let Next::Batches(found, ..) = run(&p, purpose, (0, true), &bytes) else { panic!("a gap is not corruption") };
         assert_eq!(found, bytes[2 * batch..3 * batch]);
-        // Unless the batch in front of it is not what it was: it may have had it.
+        // If the preceding batch is corrupt, it may have contained that offset.
         bytes[2 * batch - 1] ^= 1;
         let Next::Damaged(message) = run(&p, purpose, (0, true), &bytes) else { panic!("it may have held offset 2") };
         assert!(message.contains(&format!("at byte {batch} ")), "{message}");
-        // Who asks for something else is served.
+        // Other offsets remain readable.
         let purpose = Purpose::Fetch { from: 3, max_bytes: 1, whole_first: true };
         assert!(matches!(run(&p, purpose, (0, true), &bytes), Next::Batches(..)));
     }

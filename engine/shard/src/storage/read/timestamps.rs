@@ -1,4 +1,4 @@
-//! Timestamp lookups that need no disk: in the tail, and of the newest record.
+//! Timestamp lookups served from the tail cache and segment metadata.
 
 use crate::storage::FoundOffset;
 use crate::storage::log::partition_log::Partition;
@@ -7,16 +7,17 @@ use crate::storage::read::SEARCHED_BYTES_PER_TURN;
 use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::{self, RecordBatch};
 
-/// How far a batch is unfolded in search of a timestamp.
-pub(crate) const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
+/// Decompression limit per batch.
+pub(super) const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
-/// The first visible record of the tail at or after a time. Counts the bytes in which it was looked for.
-pub(crate) fn find_in_tail(
+/// Finds the first cached record below `end` with a timestamp of at least `at_ms`. Adds the cost to `searched_bytes`.
+pub(super) fn find_in_tail(
     p: &Partition,
     at_ms: i64,
+    end: i64,
     searched_bytes: &mut usize,
 ) -> Result<Option<FoundOffset>, record_batch::RecordsError> {
-    let visible = |b: &&Batch| b.last_offset < p.high_watermark;
+    let visible = |b: &&Batch| b.last_offset < end;
     for batch in p.tail.batches().iter().take_while(visible) {
         if batch.max_timestamp_ms < at_ms || batch.last_offset < p.log_start {
             continue;
@@ -32,7 +33,7 @@ pub(crate) fn find_in_tail(
     Ok(None)
 }
 
-/// How many bytes a search in a batch counts for.
+/// Returns the scan budget that a batch consumes.
 fn effort(batch: &RecordBatch<'_>) -> usize {
     match batch.attributes().compression() {
         Some(Compression::None) => batch.size(),
@@ -40,22 +41,21 @@ fn effort(batch: &RecordBatch<'_>) -> usize {
     }
 }
 
-/// The first visible record with the largest timestamp (KIP-734), as far as memory says: where the record with the
-/// largest timestamp of the first segment is below the log start, [`hidden_segment`] may hold a better one. Counts the bytes in
-/// which it was looked for.
-pub(crate) fn largest_timestamp(p: &Partition, searched_bytes: &mut usize) -> Option<FoundOffset> {
+/// Finds the first record below `end` with the largest timestamp (KIP-734), using only in-memory state. See
+/// [`hidden_segment`] for the case that needs a disk read. Adds the cost to `searched_bytes`.
+pub(super) fn largest_timestamp(p: &Partition, end: i64, searched_bytes: &mut usize) -> Option<FoundOffset> {
     let from_segments = (p.segments.iter())
-        .filter(|s| s.offset_of_max_timestamp >= p.log_start && s.next_offset <= p.high_watermark)
+        .filter(|s| s.offset_of_max_timestamp >= p.log_start && s.next_offset <= end)
         .map(|s| (s.max_timestamp_ms, s.offset_of_max_timestamp));
     let from_tail = (p.tail.batches().iter())
-        .filter(|b| b.last_offset < p.high_watermark && b.offset_of_max_timestamp >= p.log_start)
+        .filter(|b| b.last_offset < end && b.offset_of_max_timestamp >= p.log_start)
         .map(|b| (b.max_timestamp_ms, b.offset_of_max_timestamp));
     let of_cut = (p.tail.batches().get(p.tail.find(p.log_start)))
         .filter(|b| b.base_offset < p.log_start && b.offset_of_max_timestamp < p.log_start)
-        .filter(|b| b.last_offset < p.high_watermark)
+        .filter(|b| b.last_offset < end)
         .and_then(|batch| largest_in(&p.tail.copy(batch), p.log_start, searched_bytes));
     let of_flushed = Some((p.flushed.max_timestamp_ms, p.flushed.offset_of_max_timestamp))
-        .filter(|(_, offset)| *offset >= p.log_start);
+        .filter(|(_, offset)| (p.log_start..end).contains(offset));
     let all = from_segments.chain(of_flushed).chain(from_tail).chain(of_cut).filter(|(timestamp, _)| *timestamp >= 0);
     let (timestamp_ms, offset) = all.max_by(|a, b| a.0.cmp(&b.0).then(b.1.cmp(&a.1)))?;
     let leader_epoch = p.epochs.epoch_at(offset).unwrap_or(p.leader_epoch);
@@ -70,9 +70,9 @@ fn largest_in(bytes: &[u8], from: i64, searched_bytes: &mut usize) -> Option<(i6
     found.map(|(offset, timestamp_ms)| (timestamp_ms, offset))
 }
 
-/// The segment with the log start, by its base offset, if what it has on disk may hold a record that is not older than
-/// what memory knows: its largest timestamp is that of a record below the log start.
-pub(crate) fn hidden_segment(p: &Partition, known: Option<FoundOffset>) -> Option<i64> {
+/// Returns the first segment's base offset if it must be scanned: its recorded maximum belongs to a deleted record, and
+/// its remaining records could match or exceed `known`.
+pub(super) fn hidden_segment(p: &Partition, known: Option<FoundOffset>) -> Option<i64> {
     let segment = &p.segments[p.segment_of(p.log_start)];
     let in_memory = p.tail.first_offset().unwrap_or(p.log_end) <= p.log_start;
     let (max_ms, offset) = match segment.base_offset == p.flushed.segment {
@@ -83,8 +83,8 @@ pub(crate) fn hidden_segment(p: &Partition, known: Option<FoundOffset>) -> Optio
     (segment.len > 0 && !in_memory && is_hidden).then_some(segment.base_offset)
 }
 
-/// The one with the larger timestamp, the first where both have the same.
-pub(crate) fn later(a: Option<FoundOffset>, b: Option<FoundOffset>) -> Option<FoundOffset> {
+/// Returns the record with the larger timestamp, or the lower offset on a tie.
+pub(super) fn later(a: Option<FoundOffset>, b: Option<FoundOffset>) -> Option<FoundOffset> {
     let key = |found: &FoundOffset| (found.timestamp_ms, core::cmp::Reverse(found.offset));
     a.into_iter().chain(b).max_by_key(key)
 }

@@ -1,52 +1,47 @@
-//! Fetches that bring no bytes: where in a sealed segment the wanted batches begin and end.
+//! Locates the byte range of a zero-copy fetch in a sealed segment.
 //!
-//! Invariants: only segments are left in place that nothing will be written to any more and that consumers may see
-//! wholly; what is named begins with the batch that was asked for and holds at least that one; whatever in the file does
-//! not look as it should is left to the verified reads, which say what is wrong with it.
-//!
-//! The beginning comes from the index and the headers of a few batches. The end comes from the index alone: where it is
-//! wrong, the last batch is cut, which consumers are used to.
+//! The start comes from the index and a few batch headers. The end comes from the index alone; a wrong entry only
+//! truncates the last batch, which the protocol allows. The range always contains the whole requested batch. Any
+//! inconsistency falls back to a verified read.
 
 use crate::storage::log::index::SegmentIndex;
 use crate::storage::log::partition_log::Partition;
 use corelog_wire::record_batch::{BatchSpan, HEADER_LEN};
 
-/// What the first look at a segment reads: an index entry stands for about 4 KiB of it.
-pub(crate) const FIRST_LOOK_BYTES: u64 = 8 << 10;
-/// What every further one does.
-pub(crate) const NEXT_LOOK_BYTES: u64 = 64 << 10;
-/// After so many looks the index is not good enough.
-pub(crate) const LOOKS_MAX: u32 = 16;
-/// A segment of this size without an index has lost it.
+/// Size of the first header read. Index entries are about 4 KiB apart.
+pub(super) const FIRST_LOOK_BYTES: u64 = 8 << 10;
+/// Size of each further header read.
+pub(super) const NEXT_LOOK_BYTES: u64 = 64 << 10;
+/// Header reads before falling back to a verified read.
+pub(super) const LOOKS_MAX: u32 = 16;
+/// Segments larger than this are expected to have index entries.
 const INDEXED_BYTES_MIN: u64 = 64 << 10;
 
-/// What a look at headers found.
+/// The result of scanning batch headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Look {
-    /// The batch that holds the wanted offset: where it begins, and its size.
+pub(super) enum Look {
+    /// The batch containing the requested offset.
     Found { position: u64, size: usize },
-    /// The header of the next batch stands here, behind what was read.
+    /// The next header is beyond the buffer; continue at `position`.
     GoOn { position: u64, expected: i64 },
-    /// Something does not fit, or the batch is not there.
+    /// The headers are inconsistent, or the batch is missing.
     Odd,
 }
 
-/// Whether the segment at `base_offset` can be left in place.
-pub(crate) fn is_possible(p: &Partition, base_offset: i64) -> bool {
-    let segment = &p.segments[p.segment_of(base_offset)];
-    let is_sealed = segment.base_offset == base_offset && base_offset < p.flushed.segment;
-    is_sealed && segment.len > 0 && segment.next_offset <= p.high_watermark
+/// Returns whether a segment is sealed, non-empty and entirely below `end`.
+pub(super) fn is_possible(p: &Partition, base_offset: i64, end: i64) -> bool {
+    p.sealed(base_offset).is_some_and(|segment| segment.len > 0 && segment.next_offset <= end)
 }
 
-/// Whether an index is missing that should be there.
-pub(crate) fn is_index_lost(p: &Partition, base_offset: i64, index: &SegmentIndex) -> bool {
+/// Returns whether a segment's index is unexpectedly empty.
+pub(super) fn is_index_lost(p: &Partition, base_offset: i64, index: &SegmentIndex) -> bool {
     index.offsets_from(0).is_empty() && p.segments[p.segment_of(base_offset)].len > INDEXED_BYTES_MIN
 }
 
-/// Looks for the batch that holds `from` in bytes that were read at `position` of the segment at `base_offset`.
-/// `expected` is the offset that the batch there begins with or lies behind, and `led_to` the one with which it ends as the
-/// index has it, where that is known.
-pub(crate) fn look(
+/// Scans `bytes`, read at `position` of a segment, for the batch containing `from`.
+///
+/// If known, `expected` is the first batch's minimum base offset and `led_to` its last offset according to the index.
+pub(super) fn look(
     p: &Partition,
     base_offset: i64,
     from: i64,
@@ -79,7 +74,7 @@ pub(crate) fn look(
             return Look::Odd;
         }
         if span.last_offset >= from {
-            // Behind a gap the first batch may lie above what was asked for; behind an index entry it may not.
+            // A batch may start above `from` after a compaction gap, but not at an indexed position.
             let is_first = position == begin && expected.is_none() && position > 0;
             return match is_first && span.base_offset > from {
                 true => Look::Odd,
@@ -92,9 +87,8 @@ pub(crate) fn look(
     }
 }
 
-/// How many bytes are sent from a batch on that begins at `position` and has `size` bytes: at most `max_bytes` where
-/// that leaves the first batch whole.
-pub(crate) fn len_to_send(
+/// Returns the length to send from `position`: at most `max_bytes`, but at least the first batch's `size`.
+pub(super) fn len_to_send(
     p: &Partition,
     base_offset: i64,
     index: Option<&SegmentIndex>,

@@ -1,11 +1,10 @@
-//! The folders of deleted partitions: which are being removed, and which still wait for it.
+//! Queue of directory removals for deleted partitions.
 //!
-//! Each gets another name first, all of them before the first is removed, so that the names are free soon: a topic can leave
-//! ten thousand. Nothing of this is synced. Whoever makes a folder syncs the names around it, and a start removes what a
-//! power cut brings back, under either name.
+//! Directories are renamed and then removed. Renames take priority, so that a recreated topic gets the names quickly.
+//! Nothing is synced: directory creation syncs the parent, and recovery removes directories that reappear.
 //!
-//! Invariants: nobody begins a folder whose name is in here; a folder goes when the jobs on it have ended. Other shards, one of
-//! which may have the next topic of that name, wait until the name is free on the disk.
+//! A directory is renamed only after its jobs have ended, and its name is not reused before that. Other shards detect
+//! the conflict through `EEXIST` and retry.
 
 use crate::io::{ENOENT, Step};
 use crate::storage::PartitionId;
@@ -15,17 +14,14 @@ use alloc::string::String;
 /// Operations in flight at once.
 const OPERATIONS_MAX: usize = 32;
 
-/// What is done to a folder next.
+/// The next operation on a directory.
 #[derive(Debug)]
 pub(crate) enum Removal {
-    /// It gets another name.
     Rename { folder: String, renamed: String },
-    /// It goes, with the files in it.
     Remove { folder: String },
 }
 
 impl Removal {
-    /// The step that does it.
     pub(crate) fn step(&self) -> Step {
         match self {
             Self::Rename { folder, renamed } => Step::Rename { from: folder.clone(), to: renamed.clone() },
@@ -34,30 +30,28 @@ impl Removal {
     }
 }
 
-/// See the module's description.
 #[derive(Debug, Default)]
 pub(crate) struct FolderRemovals {
-    /// So many jobs work in them.
+    /// Directories with running jobs, and the number of those jobs.
     busy: BTreeMap<PartitionId, (usize, Removal)>,
     to_rename: VecDeque<Removal>,
     to_remove: VecDeque<Removal>,
-    /// Of those that have theirs still.
+    /// Original names that are still occupied.
     names: BTreeSet<String>,
     in_flight: usize,
 }
 
 impl FolderRemovals {
-    /// Whether all are gone.
     pub(crate) fn is_empty(&self) -> bool {
         self.names.is_empty() && self.to_remove.is_empty() && self.in_flight == 0
     }
 
-    /// Whether a deleted partition's folder still has this name.
+    /// Returns whether a deleted partition still occupies this path.
     pub(crate) fn contains(&self, folder: &str) -> bool {
         self.names.contains(folder)
     }
 
-    /// A folder has to go, under another name; if jobs work in it, after [`Self::job_ended`] for each.
+    /// Queues a directory for removal after `jobs` calls of [`Self::job_ended`].
     pub(crate) fn add(&mut self, id: PartitionId, folder: String, renamed: String, jobs: usize) {
         self.names.insert(folder.clone());
         let removal = Removal::Rename { folder, renamed };
@@ -67,7 +61,7 @@ impl FolderRemovals {
         }
     }
 
-    /// A job on a partition has ended, which may have been deleted meanwhile.
+    /// Records the end of a job. Does nothing unless its partition was deleted.
     pub(crate) fn job_ended(&mut self, id: PartitionId) {
         let Some((jobs, _)) = self.busy.get_mut(&id) else { return };
         *jobs -= 1;
@@ -76,14 +70,14 @@ impl FolderRemovals {
         }
     }
 
-    /// The job on a partition did not get to make its folder: the one of that name is another's.
+    /// Cancels a removal because the partition never created its directory: the existing one has another owner.
     pub(crate) fn not_made(&mut self, id: PartitionId) {
         if let Some((_, Removal::Rename { folder, .. })) = self.busy.remove(&id) {
             self.names.remove(&folder);
         }
     }
 
-    /// What is to be done next, if more may begin.
+    /// Dequeues the next operation if the concurrency limit allows.
     pub(crate) fn begin(&mut self) -> Option<Removal> {
         if self.in_flight == OPERATIONS_MAX {
             return None;
@@ -93,7 +87,7 @@ impl FolderRemovals {
         Some(next)
     }
 
-    /// What was begun has ended, well or with an error.
+    /// Records the result of an operation.
     pub(crate) fn ended(&mut self, removal: Removal, errno: Option<i32>) {
         self.in_flight -= 1;
         match (removal, errno) {
@@ -101,7 +95,7 @@ impl FolderRemovals {
                 self.names.remove(&folder);
                 self.to_remove.push_back(Removal::Remove { folder: renamed });
             }
-            // Without another name it goes as it is, and its name is free later.
+            // The rename failed: remove the directory under its original name.
             (Removal::Rename { folder, .. }, Some(errno)) if errno != ENOENT => {
                 self.to_remove.push_back(Removal::Remove { folder });
             }
@@ -120,7 +114,7 @@ mod tests {
     use alloc::vec::Vec;
 
     #[test]
-    fn all_names_are_free_before_the_first_folder_goes() {
+    fn renames_precede_removals() {
         let mut removals = FolderRemovals::default();
         let folder = |n| format!("t-{n}");
         (0..100)
@@ -139,19 +133,19 @@ mod tests {
         }
         assert_eq!((done.len(), done.partition_point(|is_rename| *is_rename)), (198, 99));
         assert!((1..100).all(|n| !removals.contains(&folder(n))));
-        assert!(removals.contains("t-0") && !removals.is_empty(), "a job is at work in it");
+        assert!(removals.contains("t-0") && !removals.is_empty(), "jobs are running");
         removals.job_ended(PartitionId(0));
-        assert!(removals.begin().is_none(), "another one is");
+        assert!(removals.begin().is_none(), "one job remains");
         removals.job_ended(PartitionId(0));
         for _ in 0..2 {
-            let next = removals.begin().expect("it can go now");
+            let next = removals.begin().expect("all jobs have ended");
             removals.ended(next, None);
         }
         assert!(removals.is_empty() && removals.begin().is_none());
     }
 
     #[test]
-    fn what_cannot_be_renamed_is_removed_as_it_is() {
+    fn failed_rename_falls_back_to_removal() {
         let mut removals = FolderRemovals::default();
         let mut begin = || {
             removals.add(PartitionId(0), String::from("t-0"), String::from("t-0-delete"), 0);
@@ -161,7 +155,7 @@ mod tests {
         removals.ended(gone, Some(ENOENT));
         assert!(!removals.contains("t-0"));
         removals.ended(refused, Some(EIO));
-        let removal = removals.begin().expect("it has to go all the same");
+        let removal = removals.begin().expect("the removal is queued");
         assert!(matches!(&removal, Removal::Remove { folder } if folder == "t-0"));
         removals.ended(removal, None);
         assert!(removals.is_empty() && removals.begin().is_none());

@@ -1,7 +1,7 @@
-//! Files that partitions do not need any more: a few removals at a time, since journals and write-backs use the same disk, and
-//! retention may end a segment of ten thousand partitions at once.
+//! Queue of segment file removals.
 //!
-//! Invariant: no checkpoint is made while something is in here.
+//! Concurrency is limited because retention can expire segments of thousands of partitions at once. No checkpoint
+//! starts while a removal is pending.
 
 use crate::io::Step;
 use crate::storage::PartitionId;
@@ -11,33 +11,30 @@ use alloc::vec::Vec;
 /// Removals in flight at once.
 const IN_FLIGHT_MAX: usize = 32;
 
-/// See the module's description.
 #[derive(Debug, Default)]
 pub(crate) struct FileRemovals {
     waiting: VecDeque<(PartitionId, Vec<Step>)>,
     in_flight: usize,
-    /// How many a partition has, waiting or in flight.
+    /// Queued and running removals per partition.
     counts: BTreeMap<PartitionId, usize>,
 }
 
 impl FileRemovals {
-    /// Whether all are done.
     pub(crate) fn is_empty(&self) -> bool {
         self.counts.is_empty()
     }
 
-    /// How many are not done for a partition.
+    /// Returns the number of a partition's unfinished removals.
     pub(crate) fn of(&self, id: PartitionId) -> usize {
         self.counts.get(&id).copied().unwrap_or(0)
     }
 
-    /// These steps remove files of a partition.
     pub(crate) fn add(&mut self, id: PartitionId, steps: Vec<Step>) {
         *self.counts.entry(id).or_default() += 1;
         self.waiting.push_back((id, steps));
     }
 
-    /// What is to be done next, if more may begin.
+    /// Dequeues the next removal if the concurrency limit allows.
     pub(crate) fn begin(&mut self) -> Option<(PartitionId, Vec<Step>)> {
         if self.in_flight == IN_FLIGHT_MAX {
             return None;
@@ -47,10 +44,10 @@ impl FileRemovals {
         Some(next)
     }
 
-    /// What was begun for a partition has ended.
+    /// Records the completion of a removal.
     pub(crate) fn ended(&mut self, id: PartitionId) {
         self.in_flight -= 1;
-        let count = self.counts.get_mut(&id).expect("it was begun");
+        let count = self.counts.get_mut(&id).expect("the removal was queued");
         *count -= 1;
         if *count == 0 {
             self.counts.remove(&id);
@@ -63,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_few_are_removed_at_a_time() {
+    fn limits_concurrency() {
         let mut removals = FileRemovals::default();
         (0..100).for_each(|n| removals.add(PartitionId(n % 50), Vec::new()));
         let mut done = 0;

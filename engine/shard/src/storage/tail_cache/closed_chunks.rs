@@ -1,22 +1,21 @@
-//! Whose chunks of the tail cache take no more, oldest first: the order in which memory comes free.
+//! FIFO eviction queue of tail chunks that no longer receive appends.
 //!
-//! Invariants: every such chunk has an entry, since what has none is never evicted; entries of chunks that went with their
-//! segments are forgotten in time, so that there are never many more entries than chunks. What is not written back yet is
-//! asked about once, and again when its partition was: there can be ten thousand of them.
+//! Every closed chunk has an entry. Entries of deleted chunks are pruned lazily. Entries of dirty chunks are set aside
+//! until their partition is written back, so that eviction does not rescan them.
 
 use crate::storage::PartitionId;
 use alloc::collections::{BTreeMap, VecDeque};
 
-/// With fewer entries nobody asks whether their chunks are still there.
+/// Minimum queue length for pruning.
 const ENTRIES_MIN: usize = 1_024;
 
-/// See the module's description.
+/// One entry per closed chunk, naming its partition.
 #[derive(Debug)]
 pub(crate) struct ClosedChunks {
     entries: VecDeque<PartitionId>,
-    /// How many of each partition wait until something of it was written back.
+    /// Number of entries set aside, per partition.
     dirty: BTreeMap<PartitionId, usize>,
-    /// With so many entries it is time to look again.
+    /// Queue length that triggers the next pruning.
     many: usize,
 }
 
@@ -25,7 +24,6 @@ impl ClosedChunks {
         Self { entries: VecDeque::new(), dirty: BTreeMap::new(), many: ENTRIES_MIN }
     }
 
-    /// So many chunks of a partition take no more.
     pub(crate) fn push(&mut self, id: PartitionId, chunks: usize) {
         self.entries.extend(core::iter::repeat_n(id, chunks));
     }
@@ -34,19 +32,19 @@ impl ClosedChunks {
         self.entries.pop_front()
     }
 
-    /// The oldest chunk of a partition, which was popped, holds what is not written back.
+    /// Sets aside a popped entry whose chunk is still dirty.
     pub(crate) fn set_aside(&mut self, id: PartitionId) {
         *self.dirty.entry(id).or_default() += 1;
     }
 
-    /// Something of a partition was written back, which has so many chunks.
+    /// Requeues the entries set aside for a partition, which now has `chunks` chunks.
     pub(crate) fn written_back(&mut self, id: PartitionId, chunks: usize) {
         if let Some(aside) = self.dirty.remove(&id) {
             self.push(id, aside.min(chunks));
         }
     }
 
-    /// Forgets the entries of chunks that are gone, once there may be many. A partition has as many chunks as `chunks` says.
+    /// Prunes entries of deleted chunks if the queue has doubled. `chunks` returns a partition's chunk count.
     pub(crate) fn forget_gone(&mut self, chunks: impl Fn(PartitionId) -> usize) {
         if self.entries.len() < self.many {
             return;
@@ -69,7 +67,7 @@ mod tests {
     use alloc::vec::Vec;
 
     #[test]
-    fn what_went_with_its_segment_is_forgotten_and_nothing_else() {
+    fn prunes_only_deleted_chunks() {
         let mut closed = ClosedChunks::new();
         let chunks = |id: PartitionId| [3, 0, 2_000][id.0 as usize];
         for _ in 0..2_000 {
@@ -87,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_dirty_waits_until_its_partition_was_written_back() {
+    fn dirty_chunks_are_requeued_after_write_back() {
         let mut closed = ClosedChunks::new();
         (0..3).for_each(|id| closed.push(PartitionId(id), 2));
         while let Some(id) = closed.pop() {

@@ -1,18 +1,19 @@
-//! A folder where that of a partition is to be. Mostly it is that of an older topic, which another shard puts away in a moment;
-//! one that stays is somebody else's, and only a start would put it away.
+//! Detects a foreign directory occupying a partition's path.
+//!
+//! Such a conflict is normally brief: another shard is removing a deleted topic of the same name. A persistent one is
+//! reported to the operator.
 
 use crate::storage::PartitionId;
 
-/// What stands in the way for so long, in microseconds, stays.
+/// Time before a conflict is reported, and between reports.
 const STAYS_AFTER_US: u64 = 10_000_000;
 
-/// The first partition that has such a folder in its way, and since when in microseconds.
+/// The first blocked partition, and the time of its first conflict or last report.
 #[derive(Debug, Default)]
 pub(super) struct ForeignFolder(Option<(PartitionId, u64)>);
 
 impl ForeignFolder {
-    /// A partition has a folder in its way. Returns whether somebody has to be told, which is so every now and then.
-    /// `is_over` says of the first partition whether it needs its folder no more.
+    /// Records a conflict and returns whether to report it. `is_over` tells whether a partition's conflict is resolved.
     pub(super) fn is_met(&mut self, id: PartitionId, now_us: u64, is_over: impl Fn(PartitionId) -> bool) -> bool {
         self.0.take_if(|(first, _)| is_over(*first));
         let (first, since_us) = self.0.get_or_insert((id, now_us));
@@ -29,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stays_is_told_now_and_then() {
+    fn reports_persistent_conflict_periodically() {
         let mut folder = ForeignFolder::default();
         let (first, second) = (PartitionId(1), PartitionId(2));
         let mut told = |id, now_s: u64, is_over: bool| folder.is_met(id, now_s * 1_000_000, |_| is_over);

@@ -1,4 +1,4 @@
-//! The steps that bring a partition's bytes, indexes and small files to the disk, in the order in which they count.
+//! File operations of write-back, ordered for crash safety.
 
 use crate::ids::Ids;
 use crate::io::{Buffers, OpenMode, Step, WRITE_PIECE_BYTES};
@@ -17,25 +17,25 @@ use bytes::Bytes;
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use smallvec::smallvec;
 
-/// Segment files get their space ahead: twice what they have, and at most this at a time.
+/// Preallocation doubles a segment file, by at most this much at a time.
 const ALLOCATION_BYTES: u64 = 64 << 20;
-/// With less than this left for producers, no file gets space ahead of its need.
+/// Minimum free space for preallocation.
 const ALLOCATION_ROOM_BYTES: u64 = 16 * ALLOCATION_BYTES;
 
-/// The space that a segment file of `len` bytes gets: many small partitions must not take many times what they hold.
+/// Returns the preallocated size of a file holding `len` bytes.
 fn allocation(len: u64) -> u64 {
     if len < ALLOCATION_BYTES && len > 0 { len.next_power_of_two() } else { len.next_multiple_of(ALLOCATION_BYTES) }
 }
 
-/// The space that a segment's file gets before a write-back, when it is more than it has. `room` is what is left for producers.
+/// Returns the size to preallocate before `plan`, if the file should grow. `room` is the free disk space.
 pub(crate) fn space_ahead(p: &Partition, plan: &WriteBackPlan, room: u64, block: usize) -> Option<u64> {
     let ahead = allocation(plan.to);
     let most = p.config.segment_bytes.next_multiple_of(block as u64).max(plan.to);
     (ahead > allocation(plan.from) && room >= ALLOCATION_ROOM_BYTES).then(|| ahead.min(most))
 }
 
-/// The steps that make a plan durable. With `indexed`, so many of the segment's index entries go to its files; they are all
-/// when the segment is sealed. With `allocate` the file gets so much space.
+/// Returns the steps that write and sync `plan`. `indexed` is the number of offset and time entries to write (all of
+/// them when sealing), and `allocate` the size to preallocate.
 pub(crate) fn write_back_steps(
     p: &Partition,
     plan: &WriteBackPlan,
@@ -43,13 +43,13 @@ pub(crate) fn write_back_steps(
     allocate: Option<u64>,
     ids: &mut Ids,
 ) -> Vec<Step> {
-    let folder = paths::folder(&p.topic, p.index);
+    let folder = p.dir();
     let mut steps = Vec::with_capacity(12);
     if !p.has_folder {
         create_folder(p, &folder, ids, &mut steps);
     }
     let file = ids.file();
-    // To open what may have to be created wakes a worker of the ring.
+    // Avoid `O_CREAT` where possible: io_uring hands such opens to a worker thread.
     let mode = OpenMode { create: plan.from == 0, ..OpenMode::WRITE };
     steps.push(Step::Open { file, path: paths::file(&folder, plan.segment, "log"), mode });
     if plan.from == 0 {
@@ -57,7 +57,7 @@ pub(crate) fn write_back_steps(
     }
     steps.extend(allocate.map(|len| Step::Allocate { file, len }));
     let mut data = Buffers::new();
-    // A small write syncs by itself: a step is a worker of the ring that has to be woken.
+    // Small writes use `RWF_DSYNC`, which saves the worker wake-up of a separate sync.
     let durable = plan.seal.is_none() && plan.to > plan.from && plan.to - plan.from <= WRITE_PIECE_BYTES;
     if plan.to > plan.from {
         p.tail.slices(plan.segment, plan.from, plan.to, &mut data);
@@ -85,13 +85,13 @@ pub(crate) fn write_back_steps(
 
 /// The steps that remove the files of segments.
 pub(crate) fn removal_steps(p: &Partition, gone: &[Segment]) -> Vec<Step> {
-    let folder = paths::folder(&p.topic, p.index);
+    let folder = p.dir();
     let files = ["log", "index", "timeindex", "snapshot"];
     let remove = |s: &Segment, extension| Step::RemoveFile { path: paths::file(&folder, s.base_offset, extension) };
     gone.iter().flat_map(|s| files.map(|extension| remove(s, extension))).collect()
 }
 
-/// A plan is durable, and so many index entries are in their files.
+/// Updates the log after `plan` became durable and `indexed` entries were written.
 pub(crate) fn note_written_back(p: &mut Partition, plan: &WriteBackPlan, indexed: (usize, usize)) {
     p.has_folder = true;
     p.written_back(plan.after);
@@ -106,21 +106,19 @@ pub(crate) fn note_written_back(p: &mut Partition, plan: &WriteBackPlan, indexed
     }
 }
 
-/// The index files of a segment that is being written back were read, as far as there are any.
+/// Reconciles the flushed segment's in-memory index with the contents of its index files.
 pub(crate) fn note_index(p: &mut Partition, base_offset: i64, files: &[Bytes]) {
     let Flushed { segment, offset, offset_position, .. } = p.flushed;
-    assert!(segment == base_offset, "the segments before it are sealed, and nothing of those behind it is written");
+    assert!(segment == base_offset, "only the flushed segment is partly written");
     let at = p.segment_of(base_offset);
     let segment = &mut p.segments[at];
     let position = u32::try_from(offset_position).unwrap_or(u32::MAX);
     let end = OffsetEntry { relative_offset: segment.relative(offset), position };
-    let empty = Bytes::new();
-    let (offsets, times) = (files.first().unwrap_or(&empty), files.get(1).unwrap_or(&empty));
-    segment.index_written = segment.index.follow(&SegmentIndex::decode(offsets, times, offset_position), end);
+    segment.index_written = segment.index.follow(&SegmentIndex::from_files(files, offset_position), end);
     segment.index_loaded = true;
 }
 
-/// The steps of a clean stop: the last block of the active segment, its files cut to length, and what Kafka's tools read.
+/// Returns the shutdown steps that complete the active segment, its indexes, the epoch file and the producer snapshot.
 pub(crate) fn settle_steps(p: &Partition, folder: &str, block: usize, ids: &mut Ids) -> Vec<Step> {
     let mut steps = Vec::new();
     if !p.has_folder {
@@ -149,13 +147,13 @@ pub(crate) fn settle_steps(p: &Partition, folder: &str, block: usize, ids: &mut 
     let epochs = p.epochs.to_checkpoint_file(p.log_end);
     small_file(format!("{folder}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
     producer_file(folder, p.log_end, &producer_snapshot::producers_at_end(p), ids, &mut steps);
-    // The next start syncs a folder that it did not know, and relies on none of the files: should the power go before the system
-    // has written them, the journal has what is in them.
+    // Recovery does not rely on these files: the journal still has their contents, and new directories are synced at
+    // startup.
     leave_out_syncs(&mut steps);
     steps
 }
 
-/// Has the steps do the same, nothing of it durable.
+/// Removes all syncs from `steps`.
 pub(crate) fn leave_out_syncs(steps: &mut Vec<Step>) {
     steps.retain(|step| !matches!(step, Step::Sync { .. } | Step::SyncDir { .. }));
     for step in steps {
@@ -166,7 +164,7 @@ pub(crate) fn leave_out_syncs(steps: &mut Vec<Step>) {
 }
 
 fn create_folder(p: &Partition, folder: &str, ids: &mut Ids, steps: &mut Vec<Step>) {
-    // One of an older topic of that name may stand there, on whose files another shard still works.
+    // Fail if it exists: another shard may still be using the directory of a deleted topic with this name.
     steps.push(Step::CreateDir { path: String::from(folder), is_new: !p.has_part_of_folder });
     steps.push(Step::SyncDir { path: String::from(TOPICS) });
     let text = format!("version: 0\ntopic_id: {}\n", p.topic_id);
@@ -183,7 +181,7 @@ fn small_file(path: String, content: Vec<u8>, ids: &mut Ids, steps: &mut Vec<Ste
     steps.push(Step::Close { file });
 }
 
-/// A snapshot of the producers at an offset. Nothing for none, which is what no file means.
+/// Adds the steps that write a producer snapshot, unless there are no producers.
 fn producer_file(folder: &str, offset: i64, producers: &[ProducerEntry], ids: &mut Ids, steps: &mut Vec<Step>) {
     if !producers.is_empty() {
         small_file(paths::file(folder, offset, "snapshot"), producer_snapshot::encode(producers), ids, steps);
@@ -195,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_gets_twice_its_bytes_and_then_a_step_ahead() {
+    fn preallocation_doubles_then_grows_linearly() {
         for (len, given) in [
             (0, 0),
             (1, 1),

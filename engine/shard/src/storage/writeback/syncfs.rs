@@ -1,73 +1,65 @@
-//! Write-backs that one sync of the file system makes durable, all together.
+//! Batching of write-back syncs into one `syncfs`.
 //!
-//! With many partitions a pass of the write-back has little to write for each, and a sync for each costs more than the
-//! bytes: a flush of the device, and where there is none yet also a folder, its parent and a small file to be synced. From
-//! `corelog.syncfs.partitions.min` partitions on, a pass leaves all that out and syncs everything at once, now and then.
-//!
-//! Invariant: what is written here and not synced yet has not happened for anybody else: the partition stays busy, its
-//! flushed position and the tail's memory are as before.
+//! With many partitions, per-file syncs cost more than the writes. A pass over at least `corelog.syncfs.partitions.min`
+//! partitions omits them and periodically syncs the file system instead. Until then, a written partition stays locked
+//! and its flush point does not move.
 
-use crate::io::{Action, Step};
 use crate::storage::PartitionId;
 use crate::storage::log::partition_log::WriteBackPlan;
-use crate::storage::store::Logs;
-use crate::storage::writeback::Job;
-use alloc::vec;
 use alloc::vec::Vec;
 
-/// So many write-backs are synced while others go on.
+/// Number of unsynced write-backs that triggers a sync.
 const WRITTEN_MAX: usize = 1024;
-/// So are those of this part of the tail's memory, which comes free then.
+/// Unsynced bytes also trigger one when they reach the tail cache size divided by this.
 const SHARE_OF_TAIL: u64 = 16;
 
-/// What a write-back has done: the plan, and how many index entries went to the segment's files.
+/// A write-back's plan, and the number of offset and time index entries it writes.
 #[derive(Debug)]
-pub(crate) struct Written {
-    pub(crate) id: PartitionId,
-    pub(crate) plan: WriteBackPlan,
-    pub(crate) indexed: (usize, usize),
+pub(super) struct Written {
+    pub(super) id: PartitionId,
+    pub(super) plan: WriteBackPlan,
+    pub(super) indexed: (usize, usize),
 }
 
-/// The write-backs of a pass that are not synced one by one.
+/// The write-backs waiting for a `syncfs`.
 #[derive(Debug, Default)]
-pub(crate) struct SyncedTogether {
+pub(super) struct SyncedTogether {
     is_on: bool,
     bytes_max: u64,
-    /// How many are being written.
+    /// Number of writes in flight.
     writing: usize,
     written: Vec<Written>,
-    /// Of all these.
+    /// Total size of `written`.
     written_bytes: u64,
     is_syncing: bool,
 }
 
 impl SyncedTogether {
-    /// A pass begins, and does it or not.
-    pub(crate) fn begin_pass(&mut self, is_on: bool, tail_bytes: usize) {
+    /// Enables or disables batching for a new pass.
+    pub(super) fn begin_pass(&mut self, is_on: bool, tail_bytes: usize) {
         assert!(self.is_idle(), "a pass ends when all of it is durable");
         (self.is_on, self.bytes_max) = (is_on, tail_bytes as u64 / SHARE_OF_TAIL);
     }
 
-    /// Whether nothing is under way.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.writing == 0 && self.written.is_empty() && !self.is_syncing
     }
 
-    /// A write-back begins; returns whether it is to sync nothing itself.
-    pub(crate) fn begin(&mut self) -> bool {
+    /// Registers a write-back. Returns whether it is batched and should omit its own syncs.
+    pub(super) fn begin(&mut self) -> bool {
         self.writing += usize::from(self.is_on);
         self.is_on
     }
 
-    /// A write-back for which [`Self::begin`] was true has ended, and this is done unless it failed.
-    pub(crate) fn ended(&mut self, written: Option<Written>) {
+    /// Records the completion of a batched write-back; `None` if it failed.
+    pub(super) fn ended(&mut self, written: Option<Written>) {
         self.writing -= 1;
         self.written_bytes += written.as_ref().map_or(0, |what| what.plan.to - what.plan.from);
         self.written.extend(written);
     }
 
-    /// What has to be synced now: nobody adds to it, or it is much.
-    fn take_due(&mut self) -> Option<Vec<Written>> {
+    /// Takes the batch to sync, if no more writes are in flight or a threshold is reached.
+    pub(super) fn take_due(&mut self) -> Option<Vec<Written>> {
         let is_due = self.writing == 0 || self.written.len() >= WRITTEN_MAX || self.written_bytes >= self.bytes_max;
         if self.written.is_empty() || self.is_syncing || !is_due {
             return None;
@@ -76,19 +68,9 @@ impl SyncedTogether {
         Some(core::mem::take(&mut self.written))
     }
 
-    /// The sync has ended, well or not.
-    pub(crate) fn synced(&mut self) {
+    /// Records the completion of the sync, successful or not.
+    pub(super) fn synced(&mut self) {
         self.is_syncing = false;
-    }
-}
-
-impl Logs {
-    /// Begins the sync that is due. Comes after everything that could be begun was.
-    pub(crate) fn sync_together(&mut self, actions: &mut Vec<Action>) {
-        if let Some(written) = self.write_back.together.take_due() {
-            let job = Job::SyncTogether { written };
-            self.write_back.submit(job, vec![Step::SyncAll], &mut self.ids, actions);
-        }
     }
 }
 
@@ -103,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn it_waits_for_those_being_written_unless_there_are_many() {
+    fn syncs_when_idle_or_at_threshold() {
         let mut together = SyncedTogether::default();
         together.begin_pass(true, 1 << 30);
         assert!(together.begin() && together.begin() && together.take_due().is_none());

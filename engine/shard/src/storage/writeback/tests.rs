@@ -1,9 +1,9 @@
-//! What a write-back makes of many partitions, some of which are seldom written.
+//! Tests of write-back with many partitions and little memory.
 
 use crate::server::testing::{Host, batch};
 
 #[test]
-fn partitions_that_are_seldom_written_keep_their_segments() {
+fn low_traffic_partitions_are_not_sealed_early() {
     const SLOW: i32 = 60;
     let mut host = Host::with(|config| {
         config.set("corelog.journal.files.max", "8").unwrap();
@@ -11,7 +11,7 @@ fn partitions_that_are_seldom_written_keep_their_segments() {
     host.create_topic("slow", SLOW, &[]);
     host.create_topic("busy", 1, &[]);
     let (small, large) = (batch(&[&"s".repeat(300)]), batch(&[&"b".repeat(100_000)]));
-    // The journal goes round several times, and what the slow ones have in it is more than a quarter of a file.
+    // The journal wraps several times, and the slow partitions' tails exceed a quarter of a journal file.
     for _ in 0..400 {
         host.produce("slow", SLOW, &small);
         host.produce("busy", 1, &large);
@@ -20,14 +20,14 @@ fn partitions_that_are_seldom_written_keep_their_segments() {
     assert!(segments(&host, "slow") <= SLOW as usize, "{} segments of {SLOW} partitions", segments(&host, "slow"));
 }
 
-/// How many segments of a topic are on the disk.
+/// Counts a topic's segment files.
 fn segments(host: &Host, topic: &str) -> usize {
     let folder = alloc::format!("topics/{topic}-");
     host.paths().filter(|path| path.starts_with(&folder) && path.ends_with(".log")).count()
 }
 
 #[test]
-fn who_waits_for_room_does_not_end_segments() {
+fn back_pressure_does_not_seal_segments() {
     const PARTITIONS: i32 = 10;
     const PRODUCERS: u64 = 8;
     let mut host = Host::with(|config| {
@@ -48,7 +48,7 @@ fn who_waits_for_room_does_not_end_segments() {
 }
 
 #[test]
-fn who_wants_nearly_all_the_room_gets_it() {
+fn large_append_flushes_partial_blocks() {
     const PARTITIONS: i32 = 20;
     let mut host = Host::with(|config| {
         config.set("corelog.journal.file.bytes", "16777216").unwrap();
@@ -56,7 +56,7 @@ fn who_wants_nearly_all_the_room_gets_it() {
     host.create_topic("small", PARTITIONS, &[]);
     host.create_topic("large", 1, &[]);
     host.produce("small", PARTITIONS, &batch(&[&"s".repeat(3_000)]));
-    // What does not fill blocks has to go, too.
+    // The append fits only if partial blocks are flushed too.
     host.logs().set_room(850_000);
     host.produce("large", 1, &batch(&[&"l".repeat(880_000)]));
     assert_eq!(segments(&host, "small"), PARTITIONS as usize);

@@ -144,7 +144,7 @@ fn what_was_in_the_way_of_a_cleaning_is_given_time_to_go() {
     for _ in 0..2 {
         broker.node.messages.clear();
         let mut rounds = 0;
-        while !broker.node.messages.iter().any(|(_, text)| text.contains("given up for now")) {
+        while !broker.node.messages.iter().any(|(_, text)| text.contains("postponed")) {
             rounds += 1;
             assert!(rounds < 1_000, "{:?}", broker.node.messages);
             broker.pass_ms(100);

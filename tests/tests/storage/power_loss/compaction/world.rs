@@ -285,7 +285,7 @@ impl Broker {
     pub(super) fn read_all(&mut self, partition: usize) -> Vec<Found> {
         let logs = self.node.logs_of(TOPIC, partition as i32);
         let id = logs.find(TOPIC, partition as i32).unwrap();
-        let (mut next, end) = (logs.log_start_offset(id), logs.high_watermark(id));
+        let (mut next, end) = (logs.log_start_offset(id), logs.durable_end_offset(id));
         let mut all: Vec<Found> = vec![];
         while next < end {
             let found = self.fetch(partition, next, 30_000, &mut |_, _| {});

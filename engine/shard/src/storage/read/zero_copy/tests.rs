@@ -1,4 +1,4 @@
-//! Every offset of segments of all shapes, against the batches that were put there.
+//! Model tests of zero-copy range lookup.
 
 use alloc::string::ToString;
 use alloc::vec;
@@ -52,12 +52,12 @@ fn sealed(shapes: &[(usize, usize)]) -> Sealed {
     }
     partition.roll(0);
     partition.flushed = Flushed::begin(partition.log_end);
-    partition.high_watermark = partition.log_end;
+    partition.durable_end = partition.log_end;
     Sealed { partition, bytes, batches }
 }
 
 impl Sealed {
-    /// Looks as the reads do, with the index that the segment has.
+    /// Scans as the read path does. Also returns the number of reads.
     fn find(&self, from: i64) -> (Look, u32) {
         let index = &self.partition.segments[0].index;
         let (mut position, mut expected) =
@@ -67,7 +67,7 @@ impl Sealed {
             let end = self.bytes.len().min(position as usize + len);
             match look(&self.partition, 0, from, position, (expected, None), &self.bytes[position as usize..end]) {
                 Look::GoOn { position: next, expected: offset } => {
-                    assert!(next > position, "it gets on");
+                    assert!(next > position, "the scan advances");
                     (position, expected, len) = (next, Some(offset), NEXT_LOOK_BYTES as usize);
                 }
                 found => return (found, looks),
@@ -79,12 +79,12 @@ impl Sealed {
 
 proptest! {
     #[test]
-    fn every_offset_is_found_and_what_is_sent_ends_behind_a_batch(
+    fn finds_every_offset_and_ends_on_batch_boundary(
         shapes in prop::collection::vec((1_usize..20, prop_oneof![0_usize..50, 0_usize..3_000, 8_000_usize..30_000]), 1..40),
         max_bytes in prop_oneof![1_usize..500, 1_usize..100_000, Just(10_000_000)],
     ) {
         let sealed = sealed(&shapes);
-        prop_assert!(is_possible(&sealed.partition, 0));
+        prop_assert!(is_possible(&sealed.partition, 0, sealed.partition.durable_end));
         let index = &sealed.partition.segments[0].index;
         let ends: Vec<u64> = sealed.batches.iter().map(|(_, position, size)| position + *size as u64).collect();
         for from in 0..sealed.partition.log_end {
@@ -102,9 +102,8 @@ proptest! {
         }
     }
 
-    /// Whatever stands in the file and in the index, a search ends, and does not name more than there is.
     #[test]
-    fn rot_leads_to_the_verified_reads_or_is_the_clients_to_find(
+    fn corrupt_input_terminates_within_bounds(
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..20),
         from in 0_i64..40,
         start in any::<prop::sample::Index>(),
@@ -125,19 +124,19 @@ proptest! {
 }
 
 #[test]
-fn only_what_is_sealed_and_visible_is_left_in_place() {
+fn requires_sealed_segment_below_bound() {
     let mut sealed = sealed(&[(2, 100), (2, 100)]);
     let end = sealed.partition.log_end;
-    assert!(!is_possible(&sealed.partition, end), "the active segment");
-    sealed.partition.high_watermark = end - 1;
-    assert!(!is_possible(&sealed.partition, 0), "consumers may not see all of it");
-    sealed.partition.high_watermark = end;
+    assert!(!is_possible(&sealed.partition, end, sealed.partition.durable_end), "the active segment");
+    sealed.partition.durable_end = end - 1;
+    assert!(!is_possible(&sealed.partition, 0, sealed.partition.durable_end), "consumers may not see all of it");
+    sealed.partition.durable_end = end;
     sealed.partition.flushed = Flushed::begin(0);
-    assert!(!is_possible(&sealed.partition, 0), "it is still written to");
+    assert!(!is_possible(&sealed.partition, 0, sealed.partition.durable_end), "it is still written to");
 }
 
 #[test]
-fn what_does_not_fit_is_odd() {
+fn detects_inconsistent_headers() {
     let fine = sealed(&[(2, 100), (2, 100), (2, 100)]);
     let (_, second, size) = fine.batches[1];
     let look_at = |sealed: &Sealed, position: u64| {
@@ -164,7 +163,7 @@ fn what_does_not_fit_is_odd() {
 }
 
 #[test]
-fn a_large_segment_without_an_index_has_lost_it() {
+fn detects_missing_index() {
     let small = sealed(&[(1, 100)]);
     assert!(!is_index_lost(&small.partition, 0, &small.partition.segments[0].index));
     let large = sealed(&[(1, 30_000); 4]);

@@ -1,0 +1,44 @@
+//! The high watermark, and the consumer's view of a log below it.
+//!
+//! Storage only reports how far a log is durable. This module decides which records are committed.
+
+use crate::io::Action;
+use crate::storage::log::partition_log::Partition;
+use crate::storage::{Logs, Lookup, PartitionId, Read, ReadRequest, TimestampTarget};
+use alloc::vec::Vec;
+
+/// Returns the offset below which records are committed: the minimum durable end offset over the in-sync replicas.
+/// The local replica is currently the only one.
+pub(crate) fn high_watermark(log: &Partition) -> i64 {
+    log.durable_end
+}
+
+/// Reads batches below the high watermark. See [`ReadRequest`] for the parameters.
+pub(crate) fn read(
+    logs: &mut Logs,
+    id: PartitionId,
+    from: i64,
+    max_bytes: usize,
+    whole_first: bool,
+    in_place: bool,
+    actions: &mut Vec<Action>,
+) -> Read {
+    let end = high_watermark(logs.partition(id));
+    logs.read(id, ReadRequest { from, end, max_bytes, whole_first, in_place }, actions)
+}
+
+/// Finds a record by timestamp below the high watermark.
+pub(crate) fn lookup_timestamp(
+    logs: &mut Logs,
+    id: PartitionId,
+    target: TimestampTarget,
+    actions: &mut Vec<Action>,
+) -> Lookup {
+    logs.lookup_timestamp(id, target, high_watermark(logs.partition(id)), actions)
+}
+
+/// Estimates the bytes between offset `from` and the high watermark.
+pub(crate) fn available_bytes(logs: &Logs, id: PartitionId, from: i64) -> u64 {
+    let log = logs.partition(id);
+    log.available_bytes(from, high_watermark(log))
+}

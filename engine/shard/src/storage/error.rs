@@ -1,0 +1,42 @@
+//! Errors of the log store.
+
+use crate::io::IoError;
+use crate::storage::journal::JournalError;
+use crate::storage::log::producer_state::ProducerBatch;
+use corelog_wire::error_code::ErrorCode;
+
+/// A failure that leaves the on-disk state unknown. The process must exit.
+#[derive(Debug, thiserror::Error)]
+pub enum StorageError {
+    /// A journal operation failed.
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    /// A segment or checkpoint operation failed.
+    #[error("{0}; check the disk before restarting")]
+    Io(IoError),
+}
+
+/// The reason a batch was rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AppendError {
+    /// The batch's producer epoch is older than the given current one.
+    #[error("Epoch of producer {id} is {epoch}, which is smaller than the last seen epoch {1}", id = .0.producer_id, epoch = .0.producer_epoch)]
+    StaleEpoch(ProducerBatch, i16),
+    /// The batch does not start at the given expected sequence.
+    #[error("Out of order sequence number for producer {id}: expected {1}, got {got}", id = .0.producer_id, got = .0.base_sequence)]
+    OutOfOrderSequence(ProducerBatch, i32),
+    /// There is no space for this batch, or still none for the producer's preceding one.
+    #[error("the data directory's file system is full")]
+    DiskFull,
+}
+
+impl AppendError {
+    /// Returns the Kafka error code.
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            Self::StaleEpoch(..) => ErrorCode::INVALID_PRODUCER_EPOCH,
+            Self::OutOfOrderSequence(..) => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
+            Self::DiskFull => ErrorCode::KAFKA_STORAGE_ERROR,
+        }
+    }
+}
