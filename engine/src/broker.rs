@@ -25,8 +25,9 @@ use corelog_shard::types::{Now, SHARDS_MAX};
 use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 
+use crate::admin::{AdminError, AdminServer};
 use crate::host::{ConnectionQuota, Decide, Exit, HostConfig, HostError};
-use crate::metrics::{Metrics, MetricsError, Panel, Phase};
+use crate::metrics::{Panel, Phase};
 use crate::net::connections::ConnectionLimits;
 use crate::net::listener::{ListenError, Listener};
 use crate::node::{self, Member};
@@ -78,7 +79,7 @@ pub enum BrokerError {
     /// The port cannot be had.
     Listen(ListenError),
     /// There can be no `/metrics`.
-    Metrics(MetricsError),
+    Metrics(AdminError),
     /// The address to listen on is none.
     Address(Endpoint, io::Error),
     /// The data directory cannot be opened.
@@ -160,11 +161,11 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
 }
 
 /// Starts to answer operators, if they want to be.
-fn start_metrics(endpoint: Option<&Endpoint>, cores: u32) -> Result<Option<(Panel, Metrics)>, BrokerError> {
+fn start_metrics(endpoint: Option<&Endpoint>, cores: u32) -> Result<Option<(Panel, AdminServer)>, BrokerError> {
     let Some(endpoint) = endpoint else { return Ok(None) };
-    let out_of_descriptors = |error| BrokerError::Metrics(MetricsError::System(error));
+    let out_of_descriptors = |error| BrokerError::Metrics(AdminError::System(error));
     let panel = Panel::new(cores as usize).map_err(out_of_descriptors)?;
-    let server = Metrics::start(resolve(endpoint)?, panel.clone()).map_err(BrokerError::Metrics)?;
+    let server = AdminServer::start(resolve(endpoint)?, panel.clone()).map_err(BrokerError::Metrics)?;
     Ok(Some((panel, server)))
 }
 

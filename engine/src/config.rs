@@ -1,89 +1,59 @@
-//! Where a broker's configuration comes from: a `server.properties` file as Kafka has it, settings given one by one, and
-//! the machine.
+//! Loads the broker configuration from `server.properties`, command-line overrides and the machine's memory size.
 //!
-//! Owns the reading; what the keys mean is [`corelog_shard::config`]. A setting given on the command line wins over the
-//! file, the file over the defaults.
+//! Overrides take precedence over the file. The keys are defined in [`corelog_shard::config`].
 
 mod properties;
 
 use corelog_shard::config::{BrokerConfig, ConfigError, MEMORY_BYTES_MIN};
+use procfs::{Current, Meminfo};
+pub use properties::PropertyError;
 use properties::{Property, properties};
-use std::fmt;
 use std::path::{Path, PathBuf};
 
 /// The key that `--memory` sets.
 pub const MEMORY_KEY: &str = "corelog.memory.bytes";
 
-/// The largest share of a machine that is taken unasked, in bytes.
+/// Bounds of the default memory budget, in bytes.
 const MEMORY_UNASKED_MAX: u64 = 4 << 30;
-/// The smallest.
 const MEMORY_UNASKED_MIN: u64 = 256 << 20;
 
-/// What a broker may take beside the memory that it is given, and the system for it.
+/// Memory needed on top of the budget, for process and kernel overhead, in bytes.
 pub const MEMORY_BESIDE: u64 = 128 << 20;
 
-/// Why there is no configuration. Its text is one sentence that says where, and what to do.
-#[derive(Debug)]
+/// An error from [`load`].
+#[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// The file cannot be read.
-    Unreadable {
-        /// The file.
-        path: PathBuf,
-        /// What the system said.
-        error: std::io::Error,
-    },
-    /// A line of the file is wrong.
-    Line {
-        /// The file.
-        path: PathBuf,
-        /// The line, from 1.
-        line: usize,
-        /// What is wrong with it.
-        message: String,
-    },
-    /// A setting given on the command line is wrong.
-    Setting(ConfigError),
-    /// Settings that are right one by one do not fit together.
-    Together(ConfigError),
+    #[error("cannot read the configuration {path}: {1}", path = .0.display())]
+    Unreadable(PathBuf, #[source] std::io::Error),
+    /// The file is not in Java properties format.
+    #[error("{path}, {1}", path = .0.display())]
+    Syntax(PathBuf, #[source] PropertyError),
+    /// The property that starts on this line (1-based) is invalid.
+    #[error("{path}, line {1}: {2}", path = .0.display())]
+    Line(PathBuf, usize, #[source] ConfigError),
+    /// A command-line override is invalid.
+    #[error("--set {0}")]
+    Setting(#[source] ConfigError),
+    /// A constraint between several keys is violated.
+    #[error("invalid configuration: {0}")]
+    Together(#[source] ConfigError),
 }
 
-impl fmt::Display for LoadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreadable { path, error } => write!(f, "cannot read the configuration {}: {error}", path.display()),
-            Self::Line { path, line, message } => write!(f, "{}, line {line}: {message}", path.display()),
-            Self::Setting(error) => write!(f, "--set {error}"),
-            Self::Together(error) => write!(f, "the configuration does not fit together: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for LoadError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            Self::Unreadable { error, .. } => Some(error),
-            Self::Line { .. } => None,
-            Self::Setting(error) | Self::Together(error) => Some(error),
-        }
-    }
-}
-
-/// The configuration from a file, if there is one, and settings, each a key and a value, which win over it. What the file says of
-/// `replaced` keys is not looked at. The memory, if nobody says, is a quarter of the machine's (or of the container's limit), at
-/// most 4 GiB, and leaves the system [`MEMORY_BESIDE`].
+/// Loads `file`, skipping the keys in `replaced`, and applies `settings` on top.
+///
+/// The memory budget defaults to a quarter of [`machine_memory`], at most 4 GiB, and leaves [`MEMORY_OVERHEAD`] free.
 ///
 /// # Errors
-/// The file cannot be read, a key is unknown, a value is wrong, or values do not fit together.
+/// Fails if the file is unreadable, a key is unknown or a value is invalid.
 pub fn load(file: Option<&Path>, settings: &[(String, String)], replaced: &[&str]) -> Result<BrokerConfig, LoadError> {
     let mut config = BrokerConfig::default();
     if let Some(path) = file {
-        let unreadable = |error| LoadError::Unreadable { path: path.to_owned(), error };
-        let text = text(std::fs::read(path).map_err(unreadable)?);
-        let at = |line, message| LoadError::Line { path: path.to_owned(), line, message };
-        for property in properties(&text) {
-            let Property { line, key, value } = property.map_err(|error| at(error.line, error.message))?;
+        let bytes = std::fs::read(path).map_err(|error| LoadError::Unreadable(path.to_owned(), error))?;
+        for property in properties(&decode(bytes)) {
+            let Property { line, key, value } = property.map_err(|error| LoadError::Syntax(path.to_owned(), error))?;
             if !replaced.contains(&&*key) {
-                config.set(&key, &value).map_err(|error| at(line, error.to_string()))?;
+                config.set(&key, &value).map_err(|error| LoadError::Line(path.to_owned(), line, error))?;
             }
         }
     }
@@ -104,32 +74,25 @@ pub fn load(file: Option<&Path>, settings: &[(String, String)], replaced: &[&str
     Ok(config)
 }
 
-/// The text of a properties file: UTF-8, or else ISO-8859-1, as which Java reads all of them.
-fn text(bytes: Vec<u8>) -> String {
+/// Decodes UTF-8, falling back to ISO-8859-1, which Java uses for properties files.
+fn decode(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).unwrap_or_else(|error| error.into_bytes().into_iter().map(char::from).collect())
 }
 
-/// The memory that this process can have: the machine's, or the least limit of the control groups it is in.
+/// Returns the machine's memory in bytes, capped by the limits of this process's cgroup and its ancestors.
 pub fn machine_memory() -> Option<u64> {
-    let meminfo = std::fs::read_to_string("/proc/meminfo").ok()?;
-    let total = total_memory(&meminfo)?;
-    let group = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let group = group.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
+    let total = Meminfo::current().ok()?.mem_total;
+    let groups = procfs::process::Process::myself().and_then(|process| process.cgroups());
+    let unified = groups.iter().flatten().find(|group| group.hierarchy == 0);
+    let group = unified.map_or("", |group| group.pathname.trim_start_matches('/'));
     let limits = Path::new(group).ancestors().filter_map(|folder| {
         let limit = std::fs::read_to_string(Path::new("/sys/fs/cgroup").join(folder).join("memory.max")).ok()?;
         limit.trim().parse::<u64>().ok()
     });
-    // The first version of control groups has it elsewhere; in a container this is the container's own.
+    // cgroup v1. Inside a container, the root is the container's own group.
     let older = std::fs::read_to_string("/sys/fs/cgroup/memory/memory.limit_in_bytes").ok();
     let older = older.and_then(|limit| limit.trim().parse().ok());
     Some(limits.chain(older).fold(total, u64::min))
-}
-
-/// `MemTotal` of `/proc/meminfo`, in bytes.
-fn total_memory(meminfo: &str) -> Option<u64> {
-    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    kib.checked_mul(1024)
 }
 
 #[cfg(test)]
@@ -144,28 +107,28 @@ mod tests {
     }
 
     #[test]
-    fn the_command_line_wins_over_the_file() {
+    fn command_line_overrides_file() {
         let file = file("num.partitions=3\nnode.id=5\n");
         let config = load(Some(file.path()), &[("num.partitions".into(), "7".into())], &[]).unwrap();
         assert_eq!((config.num_partitions, config.node_id), (7, 5));
     }
 
     #[test]
-    fn a_wrong_line_is_named() {
+    fn errors_name_their_source() {
         let file = file("node.id=5\n\nnum.partition=3\n");
         let error = load(Some(file.path()), &[], &[]).unwrap_err().to_string();
-        let wanted = ", line 3: num.partition: is not a known setting; did you mean num.partitions?";
+        let wanted = ", line 3: num.partition: unknown broker config name; did you mean num.partitions?";
         assert_eq!(error, format!("{}{wanted}", file.path().display()));
         let error = load(Some(Path::new("/no/such/file")), &[], &[]).unwrap_err().to_string();
         assert!(error.starts_with("cannot read the configuration /no/such/file: No such file"), "{error}");
         let error = load(None, &[("node.id".into(), "x".into())], &[]).unwrap_err().to_string();
-        assert_eq!(error, "--set node.id: \"x\" is not a whole number");
+        assert_eq!(error, "--set node.id: not a number of type INT: \"x\"");
         let error = load(None, &[("log.segment.bytes".into(), "1".into())], &[]).unwrap_err().to_string();
-        assert!(error.starts_with("the configuration does not fit together: log.segment.bytes: 1 is below"), "{error}");
+        assert!(error.starts_with("invalid configuration: log.segment.bytes: value must be at least"), "{error}");
     }
 
     #[test]
-    fn kafkas_own_file_works() {
+    fn kafka_server_properties_load() {
         let config = load(
             Some(
                 file(
@@ -190,18 +153,19 @@ mod tests {
     }
 
     #[test]
-    fn a_file_may_be_as_old_as_java() {
+    fn latin1_and_utf8_are_accepted() {
         let mut file = file("node.id=5\n");
         file.write_all(b"# f\xfcr M\xfcnchen\nnum.partitions=3\n").unwrap();
         let config = load(Some(file.path()), &[], &[]).unwrap();
         assert_eq!((config.node_id, config.num_partitions), (5, 3));
-        assert_eq!((text(b"f\xfcr".to_vec()), text("für".into())), ("für".to_owned(), "für".to_owned()));
+        for bytes in [b"a=f\xfcr", "a=für".as_bytes()] {
+            assert_eq!(decode(bytes.to_vec()), "für");
+        }
     }
 
     #[test]
-    fn the_machine_is_asked_for_its_memory() {
-        assert_eq!(total_memory("MemTotal:       24576 kB\nMemFree: 1 kB\n"), Some(24 << 20));
-        assert_eq!(total_memory("MemFree: 1 kB\n"), None);
+    fn memory_defaults_from_machine() {
+        assert!(machine_memory().is_some_and(|bytes| bytes >= MEMORY_BYTES_MIN));
         let config = load(None, &[], &[]).unwrap();
         assert!((MEMORY_UNASKED_MIN..=MEMORY_UNASKED_MAX).contains(&config.memory.total));
         let config = load(None, &[(MEMORY_KEY.into(), "123456789".into())], &[]).unwrap();

@@ -1,4 +1,4 @@
-//! `/metrics`, `/healthz` and `/readyz` over hosts that run, stand still and stop, and clients that misbehave.
+//! Admin HTTP endpoints with running, stalled and stopped shards, and with misbehaving clients.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -9,8 +9,9 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use corelog_engine::admin::AdminServer;
 use corelog_engine::host::{Decide, Exit, HostConfig};
-use corelog_engine::metrics::{Metrics, Panel, Phase};
+use corelog_engine::metrics::{Panel, Phase};
 use corelog_engine::net::listener::Listener;
 use corelog_engine::node::{self, Member};
 use corelog_engine::runtime::disk::DirectDisk;
@@ -22,13 +23,13 @@ use corelog_shard::types::{Now, ShardTopology};
 use corelog_wire::ids::TopicId;
 
 const ANY_PORT: &str = "127.0.0.1:0";
-/// How many calls it takes to see all partitions of a shard.
+/// Calls needed to collect all partitions of a shard.
 const CALLS: usize = 5;
 
-/// A shard that stands still when it is told to, and has some partitions.
+/// Fake shard that reports fixed metrics and blocks on any request until it is released.
 struct Stand {
     shard: usize,
-    /// What it tells when it was reached, and what it waits for then.
+    /// Receives the shard id when the shard blocks.
     reached: mpsc::Sender<usize>,
     opened: mpsc::Receiver<()>,
     stopping: bool,
@@ -74,7 +75,7 @@ struct Node {
     address: SocketAddr,
     handle: StopHandle,
     thread: JoinHandle<Exit>,
-    /// Which shard stands still, and how each is let go.
+    /// Yields the id of each shard that blocks.
     reached: mpsc::Receiver<usize>,
     opens: Vec<mpsc::Sender<()>>,
     _data: tempfile::TempDir,
@@ -116,9 +117,9 @@ impl Node {
     }
 }
 
-fn server(hosts: usize) -> (Panel, Metrics) {
+fn server(hosts: usize) -> (Panel, AdminServer) {
     let panel = Panel::new(hosts).unwrap();
-    let server = Metrics::start(ANY_PORT.parse().unwrap(), panel.clone()).unwrap();
+    let server = AdminServer::start(ANY_PORT.parse().unwrap(), panel.clone()).unwrap();
     (panel, server)
 }
 
@@ -128,7 +129,7 @@ fn connect(address: SocketAddr) -> TcpStream {
     stream
 }
 
-/// Sends these bytes and reads everything that comes.
+/// Sends `request` and reads until EOF.
 fn exchange(address: SocketAddr, request: &[u8]) -> String {
     let mut stream = connect(address);
     stream.write_all(request).unwrap();
@@ -137,7 +138,7 @@ fn exchange(address: SocketAddr, request: &[u8]) -> String {
     answer
 }
 
-/// The status and the body of a page.
+/// Returns the status code and body.
 fn get(address: SocketAddr, path: &str) -> (u16, String) {
     let answer = exchange(address, format!("GET {path} HTTP/1.1\r\nHost: test\r\n\r\n").as_bytes());
     let (head, body) = answer.split_once("\r\n\r\n").unwrap();
@@ -151,7 +152,7 @@ fn has(page: &str, line: &str) -> bool {
 }
 
 #[test]
-fn every_host_answers_awake_or_asleep() {
+fn busy_and_idle_shards_respond() {
     for (shards, features) in
         [(1, Features::NEWEST), (1, Features::OLDEST), (3, Features::NEWEST), (3, Features::OLDEST)]
     {
@@ -167,9 +168,9 @@ fn every_host_answers_awake_or_asleep() {
                 assert!(has(&page, &partitions), "{page}");
             }
             assert!(has(&page, &format!("kafka_topic_partitions{{topic=\"t-{}\"}} {shards}", CALLS - 1)), "{page}");
-            let now = page.lines().find_map(|line| line.strip_prefix("corelog_shard_turns_total{shard=\"0\"} "));
+            let now = page.lines().find_map(|line| line.strip_prefix("corelog_shard_iterations_total{shard=\"0\"} "));
             let now: u64 = now.unwrap().parse().unwrap();
-            assert!(now >= turns + CALLS as u64 || turns == 0, "some partitions a turn: {turns} turns, then {now}");
+            assert!(now >= turns + CALLS as u64 || turns == 0, "expected one chunk per iteration: {turns}, then {now}");
             turns = now;
         }
         assert_eq!(get(server.address(), "/readyz"), (200, "ready\n".to_owned()));
@@ -178,7 +179,7 @@ fn every_host_answers_awake_or_asleep() {
 }
 
 #[test]
-fn a_shard_that_stands_still_is_named_and_holds_up_nothing() {
+fn stalled_shard_is_reported_without_blocking_scrapes() {
     let (panel, server) = server(2);
     let node = Node::start(2, Features::NEWEST, &panel);
     let (_, before) = get(server.address(), "/metrics");
@@ -196,8 +197,8 @@ fn a_shard_that_stands_still_is_named_and_holds_up_nothing() {
     assert!(has(&page, &format!("corelog_shard_responding{{shard=\"{silent}\"}} 0")), "{page}");
     assert!(has(&page, &format!("corelog_shard_responding{{shard=\"{other}\"}} 1")), "{page}");
     let partitions = format!("corelog_shard_partitions{{shard=\"{silent}\"}} {}", 1_000 + CALLS);
-    assert!(has(&page, &partitions), "as before: {page}");
-    assert_eq!(get(server.address(), "/readyz"), (503, format!("not ready: no answer from shard {silent}\n")));
+    assert!(has(&page, &partitions), "last snapshot is kept: {page}");
+    assert_eq!(get(server.address(), "/readyz"), (503, format!("not ready: no response from shard {silent}\n")));
     assert_eq!(get(server.address(), "/healthz"), (200, "ok\n".to_owned()));
     node.opens[silent].send(()).unwrap();
     assert_eq!(get(server.address(), "/readyz"), (200, "ready\n".to_owned()));
@@ -224,19 +225,23 @@ fn readiness_follows_the_node() {
 }
 
 #[test]
-fn requests_that_are_none_are_refused() {
+fn invalid_requests_are_rejected() {
     let (_panel, server) = server(1);
     let long = format!("GET /metrics HTTP/1.1\r\nX: {}\r\n\r\n", "x".repeat(10_000));
+    let many = format!("GET / HTTP/1.1\r\n{}\r\n", "a: b\r\n".repeat(65));
     for (request, status) in [
         ("POST /metrics HTTP/1.1\r\nContent-Length: 5\r\n\r\nhello", "405 Method Not Allowed"),
         ("GET /other HTTP/1.1\r\n\r\n", "404 Not Found"),
         ("\u{0}\u{0}\u{0}\u{15}\u{0}\u{12}\u{0}\u{3}\u{0}\u{0}\u{0}\u{1}", "400 Bad Request"),
         (&long, "431 Request Header Fields Too Large"),
-        ("GET / HTTP/1.0\r\n\r\n", "200 OK"),
+        (&many, "431 Request Header Fields Too Large"),
+        ("GET / metrics HTTP/1.1\r\n\r\n", "400 Bad Request"),
+        ("GET /metrics?name=a HTTP/1.1\r\n\r\n", "200 OK"),
     ] {
         let answer = exchange(server.address(), request.as_bytes());
         assert!(answer.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{request:.40}: {answer}");
     }
+    assert!(exchange(server.address(), b"GET / HTTP/1.0\r\n\r\n").starts_with("HTTP/1.0 200 OK\r\n"));
     let head = exchange(server.address(), b"HEAD /metrics HTTP/1.1\r\n\r\n");
     assert!(head.starts_with("HTTP/1.1 200 OK\r\n") && head.ends_with("\r\n\r\n"), "{head}");
     let accept = b"GET /metrics HTTP/1.1\r\nAccept: application/openmetrics-text;version=1.0.0\r\n\r\n";
@@ -244,14 +249,13 @@ fn requests_that_are_none_are_refused() {
 }
 
 #[test]
-fn those_who_say_nothing_or_read_nothing_keep_nobody_out() {
+fn idle_and_slow_clients_do_not_block_others() {
     let (panel, server) = server(1);
     let node = Node::start(1, Features::NEWEST, &panel);
-    // Far more than there may be, and one that sends byte after byte.
+    // Idle connections beyond the limit, and one with an incomplete request.
     let silent: Vec<_> = (0..200).map(|_| connect(server.address())).collect();
     let mut slow = connect(server.address());
     slow.write_all(b"GET /met").unwrap();
-    // Those do not read their answers.
     let deaf: Vec<_> = (0..20)
         .map(|_| {
             let mut stream = connect(server.address());
@@ -264,7 +268,7 @@ fn those_who_say_nothing_or_read_nothing_keep_nobody_out() {
     }
     let begun = Instant::now();
     for mut stream in silent {
-        // Sooner or later each is closed, without a word.
+        // Each is evicted or times out without a response.
         assert_eq!(stream.read(&mut [0; 1]).unwrap_or(0), 0);
     }
     assert!(begun.elapsed() < Duration::from_secs(20));
@@ -273,7 +277,7 @@ fn those_who_say_nothing_or_read_nothing_keep_nobody_out() {
 }
 
 #[test]
-fn all_who_ask_at_once_are_answered() {
+fn concurrent_requests_succeed() {
     let (panel, server) = server(2);
     let node = Node::start(2, Features::NEWEST, &panel);
     std::thread::scope(|scope| {
@@ -289,8 +293,8 @@ fn all_who_ask_at_once_are_answered() {
 }
 
 #[test]
-fn a_port_that_is_taken_is_refused_with_the_cure() {
+fn port_in_use_error_suggests_a_fix() {
     let taken = Listener::bind(ANY_PORT.parse().unwrap()).unwrap();
-    let error = Metrics::start(taken.address(), Panel::new(1).unwrap()).unwrap_err().to_string();
+    let error = AdminServer::start(taken.address(), Panel::new(1).unwrap()).unwrap_err().to_string();
     assert!(error.contains("is another broker running?") && error.contains("--metrics off"), "{error}");
 }

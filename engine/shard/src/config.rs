@@ -1,29 +1,30 @@
-//! What an operator can set: the keys of a broker and of a topic, their defaults, and what each one changes.
+//! Broker, topic, group and client metrics configuration.
 //!
-//! Owns the tables [`BROKER_KEYS`] and [`TOPIC_KEYS`], and that of Kafka's keys which change nothing here. A key is one row: name, type and range, default, description, and
-//! the field that it sets. Everything that speaks of configuration (start, CreateTopics, DescribeConfigs) reads
-//! these rows, and the default values of [`BrokerConfig`] and [`TopicConfig`] are made from them.
+//! Each key is one row of a table such as [`BROKER_KEYS`] or [`TOPIC_KEYS`]: name, type, range, default, documentation
+//! and setter. Parsing, defaults and DescribeConfigs all derive from these tables.
 //!
-//! Invariants: a name stands in one row of a table at most; every default passes its own row's check; the order in which
-//! keys are set makes no difference, so what depends on several keys is checked by [`BrokerConfig::validate`] at the end.
+//! Names are unique within a table, and every default is valid. Keys can be set in any order;
+//! [`BrokerConfig::validate`] checks cross-key constraints afterwards.
 
 mod broker;
 mod description;
 mod dynamic;
+mod error;
 mod groups;
-mod inert;
+mod ignored;
 mod key;
-mod known;
 mod memory;
 mod nearest;
 mod resource;
 mod topic;
+mod undocumented;
 
 pub use broker::{BROKER_KEYS, BrokerConfig, CleanerConfig, ConnectionBounds, Endpoint, JournalConfig, SegmentReads};
 pub use description::{ConfigDescription, ConfigPlace, describe_broker, describe_cluster, describe_topic};
 pub use dynamic::{broker_list_default, is_inert};
+pub use error::{ConfigError, ConfigErrorKind, Hint};
 pub use groups::GroupsConfig;
-pub use key::{ConfigError, ConfigKey, Effect, Kind, Synonym, Value};
+pub use key::{ConfigKey, Effect, Kind, Synonym, Value};
 pub use memory::{MEMORY_BYTES_MIN, MemoryBudget};
 pub use nearest::nearest;
 pub use resource::{

@@ -3,6 +3,8 @@
 use crate::io::{FileId, OpId, OpOwner, StorageTask};
 use crate::types::ShardId;
 use corelog_wire::ids::TopicId;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 /// The id allocator of one component of a shard.
 #[derive(Debug)]
@@ -54,16 +56,12 @@ impl Ids {
     }
 }
 
-/// Generates a pseudorandom topic id (SplitMix64).
+/// Generates a random id and advances `state`, the seed of the next id.
 pub(crate) fn draw_topic_id(state: &mut u64) -> TopicId {
-    let mut next = || {
-        *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut bits = *state;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        bits ^ (bits >> 31)
-    };
-    let (high, low) = (next(), next());
+    let mut rng = SplitMix64::seed_from_u64(*state);
+    let (high, low) = (rng.next_u64(), rng.next_u64());
+    // Skip the two outputs: SplitMix64 is a counter with this step, and does not expose its state.
+    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15_u64.wrapping_mul(2));
     TopicId((u128::from(high) << 64 | u128::from(low)).to_be_bytes())
 }
 

@@ -1,30 +1,22 @@
-//! What a shard counts for its operator, and how it is handed to the host.
+//! Per-shard counters, histograms and the [`MetricsSnapshot`] that carries them to other threads.
 //!
-//! Plain numbers, which only the shard's own thread touches: to count costs an addition, and nothing is allocated for it
-//! after the start. A host that wants to know takes a [`Figures`], a copy of them, and shows it to other threads.
-//!
-//! Invariants: counters only rise while the shard lives; no decision depends on any of them; what one call copies is
-//! bounded, however many partitions there are.
+//! Only the shard's thread touches the counters, so recording needs neither atomics nor allocation. Counters never
+//! decrease, and no broker decision depends on them.
 
 mod commits;
-mod figures;
 mod histogram;
 mod requests;
+mod snapshot;
 
 pub use commits::Commits;
-pub use figures::{
-    FIGURES_PARTITIONS_PER_CALL, Figures, FrontFigures, GroupFigures, LogFigures, NodeFigures, PartitionFigures,
-    TopicFigures,
-};
 pub use histogram::{BUCKETS, Histogram};
 pub(crate) use requests::Received;
 pub use requests::{ApiFigures, Requests, VERSIONS_MAX};
+pub use snapshot::{
+    CleanerStats, Figures, FrontFigures, GroupFigures, LogFigures, NodeFigures, PartitionFigures, TopicFigures,
+};
 
-use corelog_wire::error_code::ErrorCode;
-
-use crate::storage::Fetched;
-
-/// What a partition counts. Kafka counts the same by topic: `kafka.server:type=BrokerTopicMetrics`.
+/// Traffic counters of one partition. Kafka has them per topic, in `kafka.server:type=BrokerTopicMetrics`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PartitionCounts {
     /// Records appended.
@@ -33,18 +25,18 @@ pub struct PartitionCounts {
     pub bytes_in: u64,
     /// Bytes of batches read for consumers.
     pub bytes_out: u64,
-    /// Entries of produce requests that were appended or refused; what was sent twice counts once.
+    /// Produce requests, successful or failed. Duplicates are not counted.
     pub produce_requests: u64,
-    /// Those that were refused.
+    /// Failed produce requests.
     pub failed_produce_requests: u64,
-    /// Entries of fetch requests for which records were looked for.
+    /// Fetch requests that read the log.
     pub fetch_requests: u64,
-    /// Those that failed: out of range, unreadable.
+    /// Failed fetch requests.
     pub failed_fetch_requests: u64,
 }
 
 impl PartitionCounts {
-    /// Adds what another partition counted.
+    /// Adds the counters of `other`.
     pub fn add(&mut self, other: &Self) {
         self.records_in += other.records_in;
         self.bytes_in += other.bytes_in;
@@ -55,7 +47,7 @@ impl PartitionCounts {
         self.failed_fetch_requests += other.failed_fetch_requests;
     }
 
-    /// Brings what counts less up to what it counted before.
+    /// Raises each counter to at least its value in `before`.
     pub fn keep(&mut self, before: &Self) {
         self.records_in = self.records_in.max(before.records_in);
         self.bytes_in = self.bytes_in.max(before.bytes_in);
@@ -65,29 +57,25 @@ impl PartitionCounts {
         self.fetch_requests = self.fetch_requests.max(before.fetch_requests);
         self.failed_fetch_requests = self.failed_fetch_requests.max(before.failed_fetch_requests);
     }
-    /// A read from segments has ended. Returns how many bytes it brought.
-    pub(crate) fn fetched(&mut self, result: &Result<Fetched, ErrorCode>) -> u64 {
-        let bytes = match result {
-            Ok(fetched) => fetched.len() as u64,
-            Err(_) => {
-                self.failed_fetch_requests += 1;
-                0
-            }
-        };
+
+    /// Records a segment read of `len` bytes, or a failed one if `None`. Returns the bytes counted.
+    pub(crate) fn fetched(&mut self, len: Option<usize>) -> u64 {
+        self.failed_fetch_requests += u64::from(len.is_none());
+        let bytes = len.unwrap_or(0) as u64;
         self.bytes_out += bytes;
         bytes
     }
 }
 
-/// What the logs of a shard count beside their partitions.
+/// Shard-wide storage counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogCounts {
-    /// What partitions had counted that are gone.
+    /// Accumulated counters of deleted partitions.
     pub removed: PartitionCounts,
-    /// Reads that memory answered.
+    /// Reads served from the tail cache.
     pub tail_hits: u64,
-    /// Reads that went to segments.
+    /// Reads served from segment files.
     pub tail_misses: u64,
-    /// Bytes that went from segments to consumers, or are sent from their files.
+    /// Bytes fetched from segment files, including zero-copy sends.
     pub segment_bytes: u64,
 }

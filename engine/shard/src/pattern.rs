@@ -1,34 +1,43 @@
-//! Regular expressions that clients send. ASCII, as Java's are unless they say otherwise; without references back and looks
-//! around, so that matching takes time linear in the text.
+//! Client-supplied regular expressions.
+//!
+//! Character classes are ASCII, as in Java. Backreferences and lookaround are unsupported, so matching takes linear
+//! time.
 
 use alloc::format;
-use alloc::string::{String, ToString};
 use core::fmt;
 
 use regex::bytes::{Regex, RegexBuilder};
+use thiserror::Error;
 
 use crate::limits;
 
-/// A pattern that matches a text as a whole.
+/// An error from [`Pattern::new`].
+#[derive(Debug, Error)]
+pub(crate) enum PatternError {
+    #[error("pattern exceeds {} bytes", limits::PATTERN_BYTES_MAX)]
+    TooLong,
+    #[error("{0}")]
+    Invalid(regex::Error),
+}
+
+/// A regular expression anchored at both ends.
 #[derive(Clone)]
 pub(crate) struct Pattern(Regex);
 
 impl Pattern {
-    /// Reads a pattern; otherwise what is wrong with it.
-    pub(crate) fn new(pattern: &str) -> Result<Self, String> {
+    pub(crate) fn new(pattern: &str) -> Result<Self, PatternError> {
         if pattern.len() > limits::PATTERN_BYTES_MAX {
-            return Err(format!("a pattern has at most {} bytes", limits::PATTERN_BYTES_MAX));
+            return Err(PatternError::TooLong);
         }
         let build = |pattern: &str| {
             let mut builder = RegexBuilder::new(pattern);
             builder.unicode(false).size_limit(limits::PATTERN_COMPILED_BYTES_MAX).build()
         };
-        // On its own first: half of a group must not be completed by what is put around it.
-        build(pattern).map_err(|error| error.to_string())?;
-        build(&format!(r"\A(?:{pattern})\z")).map(Self).map_err(|error| error.to_string())
+        // Compile it alone first: the wrapping group could balance unmatched parentheses.
+        build(pattern).and_then(|_| build(&format!(r"\A(?:{pattern})\z"))).map(Self).map_err(PatternError::Invalid)
     }
 
-    /// Whether the whole of `text` is what the pattern says.
+    /// Returns `true` if all of `text` matches.
     pub(crate) fn matches(&self, text: &str) -> bool {
         self.0.is_match(text.as_bytes())
     }
@@ -45,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_matches_as_a_whole() {
+    fn matches_are_anchored() {
         for (pattern, text, expected) in [
             ("a.c", "abc", true),
             ("a.c", "xabc", false),
@@ -61,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pattern_is_refused() {
+    fn invalid_patterns_are_rejected() {
         for pattern in ["(", "a)|(b", "[", "*", r"(a)\1", "(?=a)", "(a{1000}){1000}"] {
             assert!(Pattern::new(pattern).is_err(), "{pattern}");
         }

@@ -1,13 +1,14 @@
-//! Client quotas (KIP-13, KIP-124, KIP-599): what clients use, and how long those who use more are held back.
+//! Client quotas (KIP-13, KIP-124, KIP-599): usage tracking and throttle times.
 //!
-//! Every shard measures what the connections of its own do. So that a limit is the node's and not the shard's, shards tell
-//! each other about every [`EXCHANGE_US`] what was used since, one message each way while there is something to tell, and
-//! count what they are told as if it had been used here. A limit can so be exceeded by what the other shards' connections
-//! do within that time and one hop; since it is counted then, the excess is made good, and the rate over the windows holds.
+//! Each shard measures its own connections. To enforce limits node-wide, shards broadcast new usage every
+//! [`EXCHANGE_US`] and count reported usage as their own. A client can overshoot for one such interval; the excess is
+//! then counted, so the average rate holds.
 //!
-//! Invariants: nothing is looked up or measured while nobody has a limit; clients that are remembered are bounded, and so
-//! are their names; those idle for [`IDLE_MS`] are forgotten, and beyond the bounds the one idle for longest is; a change of
-//! a limit acts at once; no limit is so low that a client never gets on.
+//! Invariants:
+//! - Nothing is tracked while no quota is configured.
+//! - Tracked clients and their ids are bounded in size; the least recently used client is evicted first.
+//! - Quota changes apply immediately.
+//! - A client always makes progress, however low its quota.
 
 mod rate;
 mod rules;
@@ -24,19 +25,19 @@ use rate::{Rate, TokenBucket, Windows};
 pub(crate) use rules::Kind;
 use rules::{Level, Rules};
 
-/// How long usage is kept until other shards are told, in microseconds.
+/// Delay before new usage is reported to the other shards.
 pub(crate) const EXCHANGE_US: u64 = 100_000;
 
-/// How long a client is remembered that does nothing, in milliseconds. Kafka's value.
+/// Idle time after which a client may be evicted. Same as in Kafka.
 const IDLE_MS: u64 = 3_600_000;
 
-/// How exactly it is known when a client last did something, in milliseconds.
+/// Granularity of the LRU timestamps.
 const LAST_USED_MS: u64 = 1_000;
 
-/// The kinds that are rates.
+/// Number of quota types measured as a [`Rate`]: all but mutations.
 const RATES: usize = 3;
 
-/// A client that is remembered. It stays valid until the client is forgotten, and is nobody then.
+/// Generational handle to a tracked client. After eviction it behaves like [`Self::UNTRACKED`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Client {
     place: u32,
@@ -44,41 +45,41 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Nobody, who has no limits.
+    /// A client without quotas.
     pub(crate) const NOBODY: Self = Self { place: u32::MAX, turn: 0 };
 }
 
-/// What a client has used since other shards were told; by kind.
+/// Usage since the last report, indexed by quota type.
 pub(crate) type Usage = [f64; RATES];
 
-/// What was used on a shard: by clients towards limits of their own, and together towards the user's.
-#[derive(Debug, Default)]
+/// Usage that one shard reports to the others, against per-client and per-user quotas.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Used {
     clients: Vec<(String, Usage)>,
     user: Usage,
 }
 
-/// See the module's description.
+/// Quota state of one shard.
 #[derive(Debug)]
 pub(crate) struct Quotas {
     rules: Rules,
-    /// Grows with every change of the rules.
+    /// Incremented when the rules change.
     version: u64,
     windows: Windows,
     mutation_windows: Windows,
     clients: Vec<Slot>,
     free: Vec<u32>,
     names: BTreeMap<String, u32>,
-    /// Bytes of these names.
+    /// Total length of the keys of `names`.
     names_bytes: usize,
     by_last_used: BTreeSet<(u64, u32)>,
     user: Meters,
     is_alone: bool,
-    /// When other shards are to be told; none while there is nothing to tell.
+    /// Time of the next usage report; `None` if there is no new usage.
     exchange_at_us: Option<u64>,
     untold_user: Usage,
     untold: BTreeSet<u32>,
-    /// Whose requests were taken up since time was last charged.
+    /// Clients of the requests dispatched since request time was last charged.
     taken_up: Vec<Client>,
 }
 
@@ -87,7 +88,7 @@ struct Slot {
     turn: u32,
     name: String,
     last_used_ms: u64,
-    /// The rules' version by which `limits` were found.
+    /// Version of the rules from which `limits` was resolved.
     version: u64,
     limits: [Option<(Level, f64)>; 4],
     meters: Meters,
@@ -101,7 +102,7 @@ struct Meters {
 }
 
 impl Quotas {
-    /// With the limits of the metadata.
+    /// Loads the quotas in `image`.
     pub(crate) fn new(image: &MetadataImage, config: &BrokerConfig, shards: u32) -> Self {
         let mut quotas = Self {
             rules: Rules::default(),
@@ -124,13 +125,13 @@ impl Quotas {
         quotas
     }
 
-    /// An entity has these limits from now on.
+    /// Replaces the quotas of `entity`.
     pub(crate) fn set(&mut self, entity: &QuotaEntity, limits: &BTreeMap<String, QuotaLimit>) {
         self.rules.set(entity, limits);
         self.version += 1;
     }
 
-    /// The client of this name; nobody while nobody has a limit.
+    /// Looks up or starts tracking a client id. Returns [`Client::UNTRACKED`] if no quota is configured.
     pub(crate) fn client(&mut self, name: Option<&str>, now_ms: u64) -> Client {
         if !self.rules.are_any() {
             return Client::NOBODY;
@@ -201,7 +202,7 @@ impl Quotas {
         self.names_bytes -= slot.name.len();
         slot.name = String::new();
         self.untold.remove(&place);
-        // Who still has it is nobody from now on.
+        // Invalidate outstanding handles.
         slot.turn = slot.turn.wrapping_add(1);
         slot.meters = Meters::default();
         self.free.push(place);
@@ -215,7 +216,7 @@ impl Quotas {
         self.slot(client)?.limits[kind as usize]
     }
 
-    /// A client has used so much; less than nothing where something is taken back.
+    /// Records usage. A negative `amount` is a refund.
     pub(crate) fn record(&mut self, client: Client, kind: Kind, amount: f64, now_us: u64) {
         let Some((level, _)) = self.limit(client, kind) else { return };
         let (windows, is_alone) = (self.windows, self.is_alone);
@@ -226,7 +227,7 @@ impl Quotas {
                 self.untold_user[kind as usize] += amount;
             }
             Level::Client => {
-                let slot = self.slot(client).expect("it has a limit");
+                let slot = self.slot(client).expect("client with a limit is tracked");
                 slot.meters.rates[kind as usize].record(windows, amount, now_ms);
                 slot.untold[kind as usize] += amount;
                 if !is_alone {
@@ -239,7 +240,7 @@ impl Quotas {
         }
     }
 
-    /// What counts towards a client's limit, and the limit; none if it has none.
+    /// Returns the rate and limit that apply to `client`, if any.
     fn rate(&mut self, client: Client, kind: Kind) -> Option<(&mut Rate, f64)> {
         let (level, limit) = self.limit(client, kind)?;
         let meters = match level {
@@ -249,7 +250,7 @@ impl Quotas {
         Some((&mut meters.rates[kind as usize], limit))
     }
 
-    /// How long a client has to be held back now for what it has used, in milliseconds; 0 if it does not.
+    /// Returns the client's current throttle time; 0 if it is within its quota.
     pub(crate) fn throttle_ms(&mut self, client: Client, kind: Kind, now_us: u64) -> u32 {
         let windows = self.windows;
         let Some((rate, limit)) = self.rate(client, kind) else { return 0 };
@@ -258,11 +259,11 @@ impl Quotas {
         u32::try_from(excess_ms.min(most_ms)).unwrap_or(i32::MAX as u32)
     }
 
-    /// A client fetches so many bytes.
+    /// Charges a fetch response of `bytes` and decides whether its records are sent.
     ///
-    /// What is above the limit does not count and is not to be sent, as in Kafka, but for one case: a batch that is larger
-    /// than all windows allow together would never leave. It does when nothing else counts, and the client is held back
-    /// afterwards, until its rate is right.
+    /// As in Kafka, a response over quota is refunded and sent empty. The exception is a client with no other usage: it
+    /// gets the records and is throttled afterwards, because a batch larger than the whole allowance could otherwise
+    /// never be fetched.
     pub(crate) fn take_fetch(&mut self, client: Client, bytes: usize, now_us: u64) -> Fetching {
         let request_ms = self.throttle_ms(client, Kind::Request, now_us);
         let windows = self.windows;
@@ -277,15 +278,14 @@ impl Quotas {
         Fetching { is_sent, throttle_ms }
     }
 
-    /// What a client may be sent at once: more could never leave.
+    /// Returns the largest fetch response that the client's quota permits.
     pub(crate) fn fetch_bytes_max(&mut self, client: Client) -> Option<usize> {
         let (_, limit) = self.limit(client, Kind::Fetch)?;
         let windows = Windows { count: self.windows.count.saturating_sub(1), ..self.windows };
         Some((limit * windows.span_s()) as usize)
     }
 
-    /// A client creates or deletes so many partitions. A strict limit refuses them while it is used up. Returns how long the
-    /// client has to be held back, in milliseconds.
+    /// Charges the creation or deletion of `partitions`. If `strict`, rejects it while the quota is exhausted.
     pub(crate) fn take_mutations(&mut self, client: Client, partitions: usize, strict: bool, now_us: u64) -> Mutations {
         let Some((level, limit)) = self.limit(client, Kind::Mutation) else { return Mutations::default() };
         let windows = self.mutation_windows;
@@ -298,34 +298,34 @@ impl Quotas {
         Mutations { refused: !given, throttle_ms }
     }
 
-    /// Whether the time of handling requests is to be measured.
+    /// Returns `true` if any `request_percentage` quota exists.
     pub(crate) fn measures_time(&self) -> bool {
         self.rules.has(Kind::Request)
     }
 
-    /// A request of this client was taken up.
+    /// Registers a request for the next [`Self::charge_request_time`].
     pub(crate) fn taken_up(&mut self, client: Client) {
         if client != Client::NOBODY && self.taken_up.len() < limits::REQUESTS_PER_TURN_MAX {
             self.taken_up.push(client);
         }
     }
 
-    /// So much time has passed while the requests were handled that were taken up since the last call.
+    /// Divides `took_us` evenly among the requests dispatched since the previous call.
     pub(crate) fn time_passed(&mut self, took_us: u64, now_us: u64) {
         let taken_up = core::mem::take(&mut self.taken_up);
         let share = took_us as f64 / taken_up.len().max(1) as f64;
-        // A core's time in percent: of a second.
+        // Convert microseconds to percent of a second.
         taken_up.iter().for_each(|client| self.record(*client, Kind::Request, share / 10_000.0, now_us));
         self.taken_up = taken_up;
         self.taken_up.clear();
     }
 
-    /// When other shards are to be told, on the monotonic clock.
+    /// Returns the monotonic time of the next usage report.
     pub(crate) fn next_deadline_us(&self) -> Option<u64> {
         self.exchange_at_us
     }
 
-    /// What other shards have to be told now, for each of them; none if it is not time.
+    /// Takes the usage report for the other shards, if it is due.
     pub(crate) fn take_untold(&mut self, now_us: u64) -> Option<Used> {
         self.exchange_at_us.take_if(|at_us| *at_us <= now_us)?;
         let user = core::mem::take(&mut self.untold_user);
@@ -337,7 +337,7 @@ impl Quotas {
         Some(Used { clients, user })
     }
 
-    /// Another shard's connections have used this.
+    /// Records the usage reported by another shard.
     pub(crate) fn told(&mut self, used: &Used, now_us: u64) {
         let now_ms = now_us / 1_000;
         let windows = self.windows;
@@ -355,39 +355,29 @@ impl Quotas {
         }
     }
 
-    /// How many clients are remembered, for tests of the bound.
+    /// Returns the number of tracked clients.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.names.len()
     }
 }
 
-impl Used {
-    /// The same again, for another shard.
-    pub(crate) fn copy(&self) -> Self {
-        Self { clients: self.clients.clone(), user: self.user }
-    }
-}
-
-/// What becomes of the answer to a fetch.
+/// Quota decision for a fetch response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fetching {
-    /// Its records are sent.
+    /// Whether the response includes its records.
     pub(crate) is_sent: bool,
-    /// How long the client is held back, in milliseconds.
     pub(crate) throttle_ms: u32,
 }
 
-/// What became of a change that creates or deletes partitions.
+/// Quota decision for creating or deleting partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mutations {
-    /// It is not to be made now.
     pub(crate) refused: bool,
-    /// How long the client has to be held back, in milliseconds.
     pub(crate) throttle_ms: u32,
 }
 
-/// The windows of the configuration, as many as are worth remembering.
+/// Converts and clamps the configured window count and length.
 fn windows((count, length_s): (u32, u32)) -> Windows {
     Windows { count: count.clamp(1, limits::QUOTA_WINDOWS_MAX), length_ms: u64::from(length_s.max(1)) * 1_000 }
 }

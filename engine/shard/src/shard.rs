@@ -8,6 +8,7 @@
 //! writes back, then closes the journals, and only then says so in the superblock.
 
 mod shard_sync;
+mod stats;
 
 use crate::config::{BrokerConfig, ConnectionBounds, TopicConfig, is_inert, is_inert_for_groups};
 use crate::context::Context;

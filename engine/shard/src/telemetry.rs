@@ -1,11 +1,10 @@
-//! Metrics of clients (KIP-714): who is to push what, how often, and what became of it. What is pushed goes to the log.
+//! Client telemetry (KIP-714): subscription matching and push validation. Pushed metrics are logged.
 //!
-//! Every shard knows the clients of its own connections. A client keeps its id when it connects again, wherever: an id that
-//! is not known here is taken up as it is, as Kafka's brokers do with ids of each other.
+//! Each shard tracks the client instances on its own connections. Unknown instance ids are adopted, as in Kafka, so a
+//! client keeps its id when it reconnects to another shard.
 //!
-//! Invariants: instances are bounded ([`limits::TELEMETRY_INSTANCES_MAX`]) and expire; what a push unfolds to is bounded by
-//! [`limits::TELEMETRY_UNFOLDED_MAX`] times what it may be on the wire; the log says a bounded part of it, on one line, and
-//! nothing that nobody wanted.
+//! Instances are bounded in number and expire. Decompressed pushes are bounded in size. A push produces at most one log
+//! line of bounded length, and none without a matching subscription.
 
 mod otlp;
 
@@ -23,65 +22,60 @@ use crate::config::{ClientMetricsConfig, MatchField};
 use crate::ids::draw_topic_id;
 use crate::limits;
 
-/// How often a client asks whom nobody wants metrics of, in milliseconds. Kafka's default.
+/// Push interval when no subscription matches. Same as in Kafka.
 const INTERVAL_MS: u64 = 300_000;
 
-/// How long an instance is remembered at least that does nothing, in milliseconds.
+/// Minimum idle time before an instance expires.
 const EXPIRY_MS_MIN: u64 = 60_000;
 
-/// An id that Kafka keeps for the topic of its metadata; no client has it.
+/// Reserved by Kafka for the metadata topic.
 const RESERVED: ClientInstanceId = ClientInstanceId(1_u128.to_be_bytes());
 
-/// Letters that the log says of a name that a client chose.
+/// Client-supplied names are truncated to this length in the log.
 const NAME_LETTERS_MAX: usize = 128;
 
-/// Stands for all metrics.
+/// Wildcard that subscribes to all metrics.
 const ALL: &str = "*";
 
-/// Who pushes: what subscriptions can look at.
+/// Client attributes that subscriptions can match.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Source<'a> {
-    /// What it calls itself.
     pub(crate) client_id: &'a str,
-    /// The name and version of its software, where it has told them.
+    /// Software name and version from ApiVersions.
     pub(crate) software: (&'a str, &'a str),
-    /// Where it is.
     pub(crate) peer: SocketAddr,
 }
 
-/// What a client is to push.
+/// Union of the subscriptions that match one client instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Wanted {
-    /// Its id.
     pub(crate) id: ClientInstanceId,
-    /// Names this set of subscriptions.
+    /// Hash of the other fields.
     pub(crate) subscription_id: i32,
-    /// Prefixes of names; one that is empty for all.
+    /// Metric name prefixes. An empty prefix matches all metrics.
     pub(crate) metrics: Vec<String>,
-    /// The time between two pushes, in milliseconds.
+    /// Push interval.
     pub(crate) interval_ms: u64,
 }
 
-/// A push.
+/// Fields of a PushTelemetry request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Push<'a> {
-    /// Whose it is.
     pub(crate) id: ClientInstanceId,
-    /// What it answers.
     pub(crate) subscription_id: i32,
-    /// The client goes away.
+    /// Set on a client's final push.
     pub(crate) is_terminating: bool,
-    /// The codec, by its number.
+    /// Compression type id.
     pub(crate) codec: i8,
-    /// The metrics, compressed.
+    /// Compressed OTLP `MetricsData`.
     pub(crate) metrics: &'a [u8],
 }
 
-/// See the module's description.
+/// Subscriptions and client instances of one shard.
 #[derive(Debug)]
 pub(crate) struct Telemetry {
     subscriptions: BTreeMap<String, ClientMetricsConfig>,
-    /// Grows with every change of the subscriptions.
+    /// Incremented when the subscriptions change.
     version: u64,
     instances: BTreeMap<ClientInstanceId, Instance>,
     by_expiry: BTreeSet<(u64, ClientInstanceId)>,
@@ -100,7 +94,7 @@ struct Instance {
 }
 
 impl Telemetry {
-    /// Without subscriptions.
+    /// `seed` determines the generated instance ids.
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             subscriptions: BTreeMap::new(),
@@ -111,8 +105,7 @@ impl Telemetry {
         }
     }
 
-    /// A subscription has these settings from now on; none, if there are none. One that does not fit any more, or is one too many,
-    /// is left out.
+    /// Replaces a subscription. Removes it if `configs` is empty or invalid; ignores new ones beyond the limit.
     pub(crate) fn set(&mut self, name: &str, configs: &BTreeMap<String, String>) {
         self.version += 1;
         let has_place = self.subscriptions.len() < limits::CLIENT_METRICS_MAX || self.subscriptions.contains_key(name);
@@ -122,7 +115,8 @@ impl Telemetry {
         };
     }
 
-    /// A client asks what to push. Not before its interval is over, unless something has changed.
+    /// Handles GetTelemetrySubscriptions. Allows one call per push interval, unless the subscriptions changed or the
+    /// last push failed with an error that requires a refresh.
     pub(crate) fn subscribe(
         &mut self,
         id: ClientInstanceId,
@@ -143,7 +137,7 @@ impl Telemetry {
         Ok(instance.wanted.clone())
     }
 
-    /// A client pushes. Returns what is to be logged of it.
+    /// Handles PushTelemetry. Returns the line to log, if any.
     pub(crate) fn push(
         &mut self,
         push: &Push<'_>,
@@ -158,19 +152,20 @@ impl Telemetry {
         let outcome = instance.take(push, bytes_max, now_ms);
         instance.is_terminating = push.is_terminating;
         instance.last_error = outcome.as_ref().err().copied().unwrap_or(ErrorCode::NONE);
-        let said = outcome?;
-        let [client, software, version] = [source.client_id, source.software.0, source.software.1].map(name);
-        Ok(said.map(|said| format!("metrics of client '{client}' ({software} {version}, {}): {said}", push.id)))
+        let summary = outcome?;
+        let [client, software, version] = [source.client_id, source.software.0, source.software.1].map(sanitize);
+        Ok(summary
+            .map(|summary| format!("metrics of client '{client}' ({software} {version}, {}): {summary}", push.id)))
     }
 
-    /// The connection of an instance is gone, and so is what is known of it.
+    /// Removes an instance, for example when its connection closes.
     pub(crate) fn forget(&mut self, id: ClientInstanceId) {
         if let Some(instance) = self.instances.remove(&id) {
             self.by_expiry.remove(&(instance.expires_ms, id));
         }
     }
 
-    /// The instance with this id, evaluated by the subscriptions that there are.
+    /// Returns the instance and extends its expiry. Recreates it if the subscriptions have changed.
     fn instance(&mut self, id: ClientInstanceId, source: &Source<'_>, now_ms: u64) -> &mut Instance {
         while let Some(&(expires_ms, oldest)) = self.by_expiry.first() {
             let is_full = self.instances.len() >= limits::TELEMETRY_INSTANCES_MAX;
@@ -192,7 +187,7 @@ impl Telemetry {
             };
             self.instances.insert(id, instance);
         }
-        let instance = self.instances.get_mut(&id).expect("it was just there");
+        let instance = self.instances.get_mut(&id).expect("instance was inserted above");
         self.by_expiry.remove(&(instance.expires_ms, id));
         instance.expires_ms = now_ms + (instance.wanted.interval_ms * 3).max(EXPIRY_MS_MIN);
         self.by_expiry.insert((instance.expires_ms, id));
@@ -207,7 +202,7 @@ impl Telemetry {
             interval_ms = interval_ms.min(subscription.interval_ms);
         }
         let metrics: Vec<String> = match metrics.contains(ALL) {
-            // The protocol's word for all is an empty prefix.
+            // On the wire, an empty prefix means all metrics.
             true => [String::new()].into(),
             false => metrics.into_iter().map(ToString::to_string).collect(),
         };
@@ -217,7 +212,7 @@ impl Telemetry {
     }
 }
 
-/// Whether a subscription is for this client.
+/// Returns `true` if the client matches every pattern of `subscription`.
 fn matches(subscription: &ClientMetricsConfig, id: ClientInstanceId, source: &Source<'_>) -> bool {
     subscription.matches.iter().all(|(field, pattern)| match field {
         MatchField::ClientInstanceId => pattern.matches(&id.to_string()),
@@ -230,12 +225,12 @@ fn matches(subscription: &ClientMetricsConfig, id: ClientInstanceId, source: &So
 }
 
 impl Instance {
-    /// Checks a push, in Kafka's order, and reads it.
+    /// Validates a push, in the same order as Kafka, and summarizes it.
     fn take(&mut self, push: &Push<'_>, bytes_max: usize, now_ms: u64) -> Result<Option<String>, ErrorCode> {
         if self.is_terminating {
             return Err(ErrorCode::INVALID_REQUEST);
         }
-        // Right after it was told what to push a client may do so: it picks a moment within its interval.
+        // Clients jitter their first push, so it may arrive at any time.
         let is_due = self.last_get_ms > self.last_push_ms
             || self.last_push_ms.is_none_or(|last_ms| now_ms.saturating_sub(last_ms) >= self.wanted.interval_ms);
         if is_due {
@@ -262,12 +257,11 @@ impl Instance {
     }
 }
 
-/// As much of a name as the log says.
-fn name(name: &str) -> String {
-    name.chars().filter(|letter| !letter.is_control()).take(NAME_LETTERS_MAX).collect()
+/// Truncates a client-supplied name and strips control characters, for logging.
+fn sanitize(name: &str) -> String {
+    name.chars().filter(|c| !c.is_control()).take(NAME_LETTERS_MAX).collect()
 }
 
-/// The codec with this number.
 fn codec(number: i8) -> Option<Compression> {
     Some(match number {
         0 => Compression::None,

@@ -1,25 +1,27 @@
-//! The format of a properties file, as Java reads it.
+//! Parser for Java properties files.
 //!
-//! Invariant: whatever the text is, every line is a key and a value or an error that names it.
+//! The `java-properties` crate is not used: version 2.0 interprets escapes in comments, which Java does not, and
+//! enables all features of `regex`.
 
-/// A key and a value of a properties file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Property {
-    /// Where it begins, from 1.
+    /// Line on which the property starts, 1-based.
     pub(super) line: usize,
     pub(super) key: String,
     pub(super) value: String,
 }
 
-/// What is wrong with a line of a properties file.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct PropertyError {
-    pub(super) line: usize,
-    pub(super) message: String,
+/// A malformed `\uXXXX` escape in a properties file.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: invalid Unicode escape \"\\u{digits}\"")]
+pub struct PropertyError {
+/// Line number, 1-based.
+pub line: usize,
+    digits: String,
 }
 
-/// Reads the format of Java's `Properties`: `key=value`, `key: value` or `key value`; lines that begin with `#` or `!`
-/// say nothing; a backslash at the end of a line joins the next one; `\t \n \r \f \uXXXX` stand for characters.
+/// Parses `key=value`, `key: value` and `key value` lines, with `#` and `!` comments, backslash continuations, and the
+/// escapes `\t \n \r \f \uXXXX`.
 pub(super) fn properties(text: &str) -> impl Iterator<Item = Result<Property, PropertyError>> {
     let mut lines = text.lines().enumerate();
     std::iter::from_fn(move || {
@@ -39,12 +41,12 @@ pub(super) fn properties(text: &str) -> impl Iterator<Item = Result<Property, Pr
     })
 }
 
-/// Whether the last backslash is not itself escaped.
+/// Returns `true` if `line` ends with an unescaped backslash.
 fn ends_with_escape(line: &str) -> bool {
     line.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1
 }
 
-/// Reads a line that was joined with its continuations.
+/// Parses a logical line, with continuations already joined.
 fn property(line: usize, logical: &str) -> Result<Property, PropertyError> {
     let mut escaped = false;
     let end_of_key = logical.char_indices().find(|(_, letter)| {
@@ -55,11 +57,10 @@ fn property(line: usize, logical: &str) -> Result<Property, PropertyError> {
     let (key, rest) = logical.split_at(end_of_key.map_or(logical.len(), |(at, _)| at));
     let rest = rest.trim_start();
     let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start();
-    let wrong = |message| PropertyError { line, message };
-    Ok(Property { line, key: unescape(key).map_err(wrong)?, value: unescape(value).map_err(wrong)? })
+    Ok(Property { line, key: unescape(line, key)?, value: unescape(line, value)? })
 }
 
-fn unescape(text: &str) -> Result<String, String> {
+fn unescape(line: usize, text: &str) -> Result<String, PropertyError> {
     let mut out = String::with_capacity(text.len());
     let mut letters = text.chars();
     while let Some(letter) = letters.next() {
@@ -76,7 +77,7 @@ fn unescape(text: &str) -> Result<String, String> {
                 let digits: String = letters.by_ref().take(4).collect();
                 let code = u32::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 4);
                 let character = code.and_then(char::from_u32);
-                out.push(character.ok_or_else(|| format!("\"\\u{digits}\" is not a character; write it as it is"))?);
+                out.push(character.ok_or(PropertyError { line, digits })?);
             }
             Some(other) => out.push(other),
             None => {}
@@ -98,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn properties_are_read_as_java_reads_them() {
+    fn java_properties_syntax() {
         let text =
             "# a comment\n! another\n\n  a=1\nb = 2 \nc:3\nd 4\ne\nf=x\\\n   y\\\n  z\ng\\=h=i\\\\\nj=\\u00e9\\t.\n";
         let expected = [
@@ -114,7 +115,8 @@ mod tests {
         assert_eq!(pairs(text), expected);
         assert_eq!(pairs("a=\\"), [pair(1, "a", "")]);
         assert_eq!(pairs("a==b\r\n"), [pair(1, "a", "=b")]);
+        assert_eq!(pairs("# C:\\users\na=b"), [pair(2, "a", "b")]);
         let error = properties("x=1\ny=\\u12").nth(1).unwrap().unwrap_err();
-        assert_eq!((error.line, error.message.contains("\\u12")), (2, true));
+        assert_eq!((error.line, error.to_string().contains("\\u12")), (2, true));
     }
 }

@@ -1,10 +1,7 @@
-//! The page: every family with its name, its meaning and its samples.
+//! Prometheus metric families and their text encoding, valid as both OpenMetrics 1.0 and text format 0.0.4.
 //!
-//! What Kafka has keeps the names that its brokers have under the usual rules of the JMX exporter, and what kafka_exporter
-//! has keeps that one's, since dashboards and alerts are written for these; what is ours begins with `corelog_`. The
-//! encoding is the library's. The page can be read both as OpenMetrics 1.0 and as Prometheus's text format 0.0.4.
-//!
-//! Where a shard has no place for something in Kafka's terms it stands for one of its network processors.
+//! Metrics that Kafka also has use the names of the JMX exporter or kafka_exporter, so existing dashboards work; a
+//! shard appears there as a network processor. All others start with `corelog_`.
 
 mod groups;
 mod kafka;
@@ -19,15 +16,15 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-use super::panel::Phase;
-use super::report::Page;
+use super::aggregator::Page;
+use super::collector::Phase;
 
-/// Writes the page.
+/// Encodes the body of a `/metrics` response.
 pub(super) fn encode(page: Page) -> String {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(page));
     let mut text = String::new();
-    text::encode(&mut text, &registry).expect("a string takes everything");
+    text::encode(&mut text, &registry).expect("writing to a String cannot fail");
     text
 }
 
@@ -44,20 +41,20 @@ impl Collector for Page {
 impl Page {
     fn encode_process(&self, out: &mut Families<'_>) -> Result<(), Error> {
         let phase = |phase: Phase| u64::from(self.phase == phase);
-        let mut family = out.gauge("corelog_phase", "What the broker does: 1 for the one of these that it is at.")?;
+        let mut family = out.gauge("corelog_phase", "1 for the broker's current lifecycle phase.")?;
         family.sample(&[("phase", "recovering")], phase(Phase::Recovering))?;
         family.sample(&[("phase", "serving")], phase(Phase::Serving))?;
         family.sample(&[("phase", "stopping")], phase(Phase::Stopping))?;
         let process = &self.process;
         if let Some(seconds) = process.cpu_seconds {
-            out.counter("process_cpu_seconds", "CPU time of the process, kernel workers of its rings left out.")?
+            out.counter("process_cpu_seconds", "Process CPU time, excluding io_uring kernel workers.")?
                 .real(&[], seconds)?;
         }
         for (name, help, value) in [
             ("process_resident_memory_bytes", "Resident memory.", process.resident_bytes),
-            ("process_virtual_memory_bytes", "Address space.", process.virtual_bytes),
-            ("process_open_fds", "Open descriptors.", process.open_fds),
-            ("process_max_fds", "How many descriptors may be open.", process.max_fds),
+            ("process_virtual_memory_bytes", "Virtual memory size.", process.virtual_bytes),
+            ("process_open_fds", "Open file descriptors.", process.open_fds),
+            ("process_max_fds", "Limit on open file descriptors.", process.max_fds),
         ] {
             if let Some(value) = value {
                 out.gauge(name, help)?.sample(&[], value)?;
@@ -70,29 +67,28 @@ impl Page {
 /// Label names and values of a sample.
 type Labels<'a> = &'a [(&'static str, &'a str)];
 
-/// Begins one family after the other.
+/// Encoder for a sequence of metric families.
 struct Families<'a>(DescriptorEncoder<'a>);
 
 impl Families<'_> {
-    /// What only rises; `_total` is added to its name.
+    /// Starts a counter. `_total` is appended to the name.
     fn counter<'s>(&'s mut self, name: &'s str, help: &str) -> Result<Family<'s>, Error> {
         let encoder = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
         Ok(Family { encoder, is_counter: true })
     }
 
-    /// What rises and falls.
     fn gauge<'s>(&'s mut self, name: &'s str, help: &str) -> Result<Family<'s>, Error> {
         let encoder = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
         Ok(Family { encoder, is_counter: false })
     }
 
-    /// Times, in seconds.
+    /// Starts a histogram of durations in seconds.
     fn histogram<'s>(&'s mut self, name: &'s str, help: &str) -> Result<Times<'s>, Error> {
         Ok(Times(self.0.encode_descriptor(name, help, None, MetricType::Histogram)?))
     }
 }
 
-/// A family whose samples are written one by one.
+/// Encoder for the samples of a counter or gauge.
 struct Family<'a> {
     encoder: MetricEncoder<'a>,
     is_counter: bool,
@@ -106,7 +102,7 @@ impl Family<'_> {
         })
     }
 
-    /// An offset, which may be negative where there is none.
+    /// Writes a signed gauge sample.
     fn offset(&mut self, labels: Labels<'_>, value: i64) -> Result<(), Error> {
         self.with(labels, |encoder, _| encoder.encode_gauge(&value))
     }
@@ -130,10 +126,10 @@ impl Family<'_> {
     }
 }
 
-/// A family of histograms.
+/// Encoder for the samples of a histogram.
 struct Times<'a>(MetricEncoder<'a>);
 
-/// Where the buckets that are shown end, as powers of two in microseconds: from 64 us to 67 s.
+/// Base-2 logarithms of the exported bucket bounds in microseconds: 64 µs to 67 s.
 const SHOWN_LOG2: [u32; 14] = [6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 18, 20, 23, 26];
 
 impl Times<'_> {

@@ -1,12 +1,9 @@
-//! The process as the system sees it, in the terms that every Prometheus client has for it.
-
-use std::fs;
+//! Standard Prometheus `process_*` metrics.
 
 use nix::sys::resource::{Resource, getrlimit};
 use nix::time::{ClockId, clock_gettime};
-use nix::unistd::{SysconfVar, sysconf};
 
-/// See the module's description. What the system does not tell is missing.
+/// Resource usage of this process. Unavailable values are `None`.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Process {
     /// CPU time of all threads.
@@ -15,24 +12,20 @@ pub(super) struct Process {
     pub(super) resident_bytes: Option<u64>,
     /// Address space in bytes.
     pub(super) virtual_bytes: Option<u64>,
-    /// Open descriptors, and how many there may be.
     pub(super) open_fds: Option<u64>,
-    /// See above.
     pub(super) max_fds: Option<u64>,
 }
 
 impl Process {
-    /// Looks at this process.
     pub(super) fn look() -> Self {
-        let statm = fs::read_to_string("/proc/self/statm").unwrap_or_default();
-        let page = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().and_then(|bytes| u64::try_from(bytes).ok());
-        let mut pages = statm.split_whitespace().map(|pages| Some(pages.parse::<u64>().ok()? * page?));
+        let process = procfs::process::Process::myself().ok();
+        let statm = process.as_ref().and_then(|process| process.statm().ok());
         let time = clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).ok();
         Self {
             cpu_seconds: time.map(|time| time.tv_sec() as f64 + time.tv_nsec() as f64 / 1e9),
-            virtual_bytes: pages.next().flatten(),
-            resident_bytes: pages.next().flatten(),
-            open_fds: fs::read_dir("/proc/self/fd").ok().map(|entries| entries.count() as u64),
+            virtual_bytes: statm.map(|statm| statm.size * procfs::page_size()),
+            resident_bytes: statm.map(|statm| statm.resident * procfs::page_size()),
+            open_fds: process.and_then(|process| process.fd_count().ok()).map(|count| count as u64),
             max_fds: getrlimit(Resource::RLIMIT_NOFILE).ok().map(|(soft, _)| soft),
         }
     }
@@ -43,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_tells_all_of_it() {
+    fn all_values_are_available() {
         let Process { cpu_seconds, resident_bytes, virtual_bytes, open_fds, max_fds } = Process::look();
         assert!(cpu_seconds.unwrap() > 0.0);
         assert!(resident_bytes.unwrap() > 100_000 && virtual_bytes.unwrap() > resident_bytes.unwrap());

@@ -137,7 +137,7 @@ fn a_file_made_for_kafka_starts_it_and_says_in_one_line_what_changes_nothing() {
     file.write_all(b"num.partition=3\n").expect("the file takes it");
     let refusal = options.try_start(new_folder(), ANY_PORT).err().expect("it does not start");
     assert!(
-        refusal.stderr.contains("num.partition: is not a known setting; did you mean num.partitions?"),
+        refusal.stderr.contains("num.partition: unknown broker config name; did you mean num.partitions?"),
         "{refusal:?}"
     );
 }

@@ -99,7 +99,7 @@ fn the_numbers_are_those_of_what_was_done() {
             ("kafka_controller_kafkacontroller_globaltopiccount", 1),
             ("kafka_controller_kafkacontroller_globalpartitioncount", PARTITIONS as usize),
             ("corelog_phase{phase=\"serving\"}", 1),
-            ("corelog_partitions_left_out", 0),
+            ("corelog_partitions_omitted", 0),
         ] {
             assert_eq!(shown.get(name), Some(&(expected as f64)), "{cores} cores: {name}");
         }
@@ -202,7 +202,7 @@ fn the_lag_of_a_group_is_what_it_has_not_committed() {
                 Some(5.0),
             ),
             ("corelog_group_state{consumergroup=\"watched\",state=\"Empty\"}", Some(1.0)),
-            ("corelog_groups_left_out", Some(0.0)),
+            ("corelog_groups_omitted", Some(0.0)),
         ] {
             assert_eq!(shown.get(name).copied(), expected, "{cores} cores: {name}");
         }

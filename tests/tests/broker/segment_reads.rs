@@ -255,5 +255,5 @@ fn an_unknown_way_to_read_is_refused() {
         return;
     }
     let refusal = tiny_segments("mmap").try_start(new_folder(), ANY_PORT).err().expect("it does not start");
-    assert!(refusal.stderr.contains("corelog.segment.reads: \"mmap\" is not one of direct, splice"), "{refusal:?}");
+    assert!(refusal.stderr.contains("corelog.segment.reads: string must be one of: direct, splice; got \"mmap\""), "{refusal:?}");
 }

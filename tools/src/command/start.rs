@@ -4,10 +4,10 @@ use super::check;
 use crate::exit::{DAMAGED, Failure, HELP};
 use crate::size;
 use clap::Args;
+use corelog_engine::admin::METRICS_ADDRESS;
 use corelog_engine::broker::{self, BrokerError, BrokerOptions, Ready};
 use corelog_engine::config::{self, MEMORY_KEY};
 use corelog_engine::host::{EXIT_FATAL, Exit};
-use corelog_engine::metrics::METRICS_ADDRESS;
 use corelog_engine::runtime::stop::Stop;
 use corelog_shard::config::{BrokerConfig, Endpoint};
 use corelog_shard::shard::StartErrorKind;
@@ -270,7 +270,7 @@ mod tests {
         let config = with(several, &["--listen=127.0.0.1:0", "--data-dir=data"]).unwrap();
         assert_eq!((config.data_dir.as_str(), config.advertised), ("data", None));
         let encrypted = "listeners=SASL_SSL://:9093";
-        assert!(with(encrypted, &["--listen=127.0.0.1:0"]).unwrap_err().contains("asks for SASL_SSL"));
+        assert!(with(encrypted, &["--listen=127.0.0.1:0"]).unwrap_err().contains("uses SASL_SSL"));
         assert!(with(encrypted, &["--set=listeners=PLAINTEXT://:0"]).is_ok());
     }
 
@@ -281,7 +281,7 @@ mod tests {
             (&["--cores=0"], "at least 1 core is required"),
             (&["--cores=1025"], "at most 1024 cores are supported"),
             (&["--memory=lots"], "is not a size, such as 512MiB"),
-            (&["--memory=1M"], "corelog.memory.bytes: 1048576 is not between 67108864 and"),
+            (&["--memory=1M"], "corelog.memory.bytes: value must be at least 67108864, got 1048576"),
             (&["--listen=9092"], "is not HOST:PORT, such as 127.0.0.1:9092"),
             (&["--set=num.partitions"], "expected KEY=VALUE"),
             (&["--set=num.partition=1"], "did you mean num.partitions?"),

@@ -84,8 +84,8 @@ fn a_command_line_that_makes_no_sense_ends_with_2() {
 #[test]
 fn wrong_settings_end_with_1_and_one_sentence() {
     refused(&["start", "--set", "num.partition=4"], 1, "did you mean num.partitions?");
-    refused(&["start", "--set", "num.partitions=many"], 1, "num.partitions: \"many\" is not a whole number");
-    refused(&["start", "--memory", "1M"], 1, "1048576 is not between 67108864");
+    refused(&["start", "--set", "num.partitions=many"], 1, "num.partitions: not a number of type INT: \"many\"");
+    refused(&["start", "--memory", "1M"], 1, "value must be at least 67108864, got 1048576");
     refused(&["start", "--config", "/no/such/file"], 1, "cannot read the configuration /no/such/file");
     refused(&["--log", "a=b=c", "start"], 1, "--log \"a=b=c\" is no filter");
     let output = corelog(&["start", "--set", "num.partition=4"]);
@@ -122,7 +122,7 @@ fn a_wrong_line_of_the_file_is_named() {
     let path = folder.path().join("server.properties");
     std::fs::write(&path, "# ours\nnum.partitions=3\nlog.retention.hors=1\n").unwrap();
     let wanted = format!(
-        "{}, line 3: log.retention.hors: is not a known setting; did you mean log.retention.hours?",
+        "{}, line 3: log.retention.hors: unknown broker config name; did you mean log.retention.hours?",
         path.display()
     );
     refused(&["start", "--config", path.to_str().unwrap()], 1, &wanted);

@@ -1,4 +1,4 @@
-//! A broker's configuration: what is in force, how keys are set, and what they must fulfil together.
+//! Effective broker configuration: setting keys, derived values and cross-key validation.
 
 mod keys;
 mod values;
@@ -6,12 +6,13 @@ mod values;
 pub use keys::BROKER_KEYS;
 
 use super::dynamic::{Dynamic, Values};
+use super::error::{ConfigError, ConfigErrorKind, Hint};
 use super::groups::GroupsConfig;
-use super::key::{ConfigError, ConfigKey, Effect, Value, find, set_defaults};
+use super::ignored;
+use super::key::{ConfigKey, Effect, Value, find, set_defaults};
 use super::memory::{MEMORY_BYTES_MIN, MemoryBudget};
-use super::nearest::nearest;
 use super::topic::{Ratio, TOPIC_KEYS, TopicBounds, TopicConfig};
-use super::{inert, known};
+use super::undocumented;
 use crate::limits;
 use crate::types::SHARDS_MAX;
 use alloc::borrow::ToOwned;
@@ -26,16 +27,16 @@ use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
 /// A host and a port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoint {
-    /// A name or an address, an IPv6 address without its brackets; empty for every address of the machine.
+    /// Host name or IP address, without brackets. Empty for all interfaces.
     pub host: String,
-    /// The port; 0 for one that is free.
+    /// Port; 0 selects a free one.
     pub port: u16,
 }
 
 impl Endpoint {
-    /// Reads `HOST:PORT` (`[ADDRESS]:PORT` for IPv6). The error says what would be right.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let wrong = || format!("\"{text}\" is not HOST:PORT, such as 127.0.0.1:9092 or [::1]:9092");
+    /// Parses `HOST:PORT`, or `[ADDRESS]:PORT` for IPv6.
+    pub fn parse(text: &str) -> Result<Self, ConfigErrorKind> {
+        let wrong = || ConfigErrorKind::Malformed(text.into(), "HOST:PORT, such as 127.0.0.1:9092 or [::1]:9092");
         let (host, port) = text.trim().rsplit_once(':').ok_or_else(wrong)?;
         let host = match host.strip_prefix('[') {
             Some(rest) => rest.strip_suffix(']').ok_or_else(wrong)?,
@@ -45,13 +46,13 @@ impl Endpoint {
         Ok(Self { host: host.to_owned(), port: port.parse().map_err(|_| wrong())? })
     }
 
-    /// Whether it stands for every address of the machine, which no client can connect to.
+    /// Returns `true` for a wildcard address, which cannot be advertised to clients.
     #[must_use]
     pub fn is_wildcard(&self) -> bool {
         matches!(self.host.as_str(), "" | "0.0.0.0" | "::")
     }
 
-    /// Whether only this machine can connect to it.
+    /// Returns `true` for `localhost` or a loopback address.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         self.host == "localhost" || self.host.parse().is_ok_and(|address: core::net::IpAddr| address.is_loopback())
@@ -67,44 +68,44 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// The shape of the journals. A data directory keeps the lengths of its files for life.
+/// Journal sizing. File sizes are fixed when the data directory is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalConfig {
     /// The length of a journal file in bytes.
     pub file_bytes: u64,
-    /// The most files a shard's ring has.
+    /// Maximum number of files in a shard's journal.
     pub files_max: usize,
-    /// The length of a file of the metadata log in bytes.
+    /// Size of a metadata log file.
     pub metadata_file_bytes: u64,
-    /// The most files the metadata log's ring has.
+    /// Maximum number of metadata log files.
     pub metadata_files_max: usize,
 }
 
-/// How many connections a broker takes.
+/// Connection count and rate limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConnectionBounds {
-    /// `max.connections`: the most at a time.
+    /// `max.connections`.
     pub total_max: usize,
-    /// `max.connections.per.ip`: the most at a time from one address.
+    /// `max.connections.per.ip`.
     pub per_ip_max: usize,
-    /// `max.connections.per.ip.overrides`: the same for single addresses, or hosts by name.
+    /// `max.connections.per.ip.overrides`, by address or host name.
     pub per_ip_overrides: Vec<(String, usize)>,
-    /// `max.connection.creation.rate`: the most that are taken in within a second, on average.
+    /// `max.connection.creation.rate`, per second.
     pub rate_max: usize,
-    /// The same from one address, by quota: those of single addresses, and without an address that of all others (KIP-612).
+    /// Per-IP connection rate quotas (KIP-612). `None` is the default entity.
     pub ip_rates: Vec<(Option<IpAddr>, u32)>,
 }
 
-/// How compacted topics are cleaned.
+/// Log cleaner settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CleanerConfig {
     /// `log.cleaner.enable`.
     pub is_enabled: bool,
-    /// `log.cleaner.backoff.ms`: how long the cleaner of a shard rests when there is nothing to clean.
+    /// `log.cleaner.backoff.ms`.
     pub backoff_ms: u64,
-    /// `log.cleaner.dedupe.buffer.size`: memory for the keys of one pass, as far as the shard has so much for it.
+    /// `log.cleaner.dedupe.buffer.size`: offset map size, further capped by the shard's memory budget.
     pub keys_bytes: u64,
-    /// `log.cleaner.io.buffer.load.factor`: how full that memory may become.
+    /// `log.cleaner.io.buffer.load.factor`: maximum load factor of the offset map.
     pub load: Ratio,
     /// `log.cleaner.io.buffer.size`: half of it is read at a time.
     pub buffer_bytes: u64,
@@ -112,26 +113,26 @@ pub struct CleanerConfig {
     pub bytes_per_second: u64,
 }
 
-/// How older data is read that is no longer in memory (`corelog.segment.reads`).
+/// Read path for data outside the tail cache (`corelog.segment.reads`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SegmentReads {
-    /// Past the page cache, each batch verified before it is sent.
+    /// Bypass the page cache and verify each batch before sending it.
     Direct,
-    /// Sealed segments from the page cache to the socket, unseen.
+    /// Splice sealed segments from the page cache to the socket, without verification.
     Splice,
 }
 
-/// The fewest files with which a ring can go round: one being written, one being written back, one to go on in.
+/// The journal needs one active file, one under write-back and one spare.
 const RING_FILES_MIN: u64 = 3;
 /// Journal files are named with four decimal digits.
 const RING_FILES_MAX: u64 = 9_999;
 const METADATA_FILES_MAX: usize = 4;
 const JOURNAL_FILE_BYTES_STEP: u64 = 4096;
 const MESSAGE_MAX_BYTES: &str = "message.max.bytes";
-/// Kafka wants more for each thread of its cleaner, too.
+/// Exclusive. Kafka has the same minimum per cleaner thread.
 const CLEANER_KEYS_BYTES_MIN: u64 = 1 << 20;
 
-/// What is in force for a broker.
+/// Effective configuration of a broker.
 #[derive(Clone, Debug)]
 pub struct BrokerConfig {
     /// `node.id`.
@@ -140,33 +141,33 @@ pub struct BrokerConfig {
     pub rack: Option<String>,
     /// The address to listen on (`listeners`).
     pub listen: Endpoint,
-    /// The address that clients are told to connect to (`advertised.listeners`); `None` for the one listened on.
+    /// `advertised.listeners`; `None` advertises the listen address.
     pub advertised: Option<Endpoint>,
     /// The data directory (`log.dirs`).
     pub data_dir: String,
-    /// `num.partitions`: of topics that are created without a number.
+    /// `num.partitions`.
     pub num_partitions: i32,
-    /// `default.replication.factor`: of topics that are created without one.
+    /// `default.replication.factor`.
     pub default_replication_factor: i16,
     /// `auto.create.topics.enable`.
     pub auto_create_topics: bool,
     /// `delete.topic.enable`.
     pub delete_topics: bool,
-    /// `max.request.partition.size.limit`: the most partitions in one answer of DescribeTopicPartitions.
+    /// `max.request.partition.size.limit`: page size of DescribeTopicPartitions.
     pub request_partitions_max: i32,
-    /// The longest request frame: `socket.request.max.bytes`, or half of the memory for frames where that is less.
+    /// `socket.request.max.bytes`, capped at half the frame budget.
     pub request_bytes_max: usize,
-    /// How many connections there may be.
+    /// Connection limits.
     pub connections: ConnectionBounds,
-    /// `connections.max.idle.ms`: after so long without a request a connection is closed; `None` for never.
+    /// `connections.max.idle.ms`; `None` disables the timeout.
     pub connections_idle_ms_max: Option<u64>,
-    /// `fetch.max.bytes`: the most bytes in one fetch answer, whatever the client allows.
+    /// `fetch.max.bytes`.
     pub fetch_bytes_max: usize,
-    /// How compacted topics are cleaned.
+    /// Log cleaner settings.
     pub cleaner: CleanerConfig,
-    /// `corelog.segment.reads`: how data is read that is no longer in memory.
+    /// `corelog.segment.reads`.
     pub segment_reads: SegmentReads,
-    /// `corelog.syncfs.partitions.min`: from so many partitions on a shard's write-back syncs all of them together.
+    /// `corelog.syncfs.partitions.min`: partition count at which write-back switches to `syncfs`.
     pub syncfs_partitions_min: usize,
     /// `max.incremental.fetch.session.cache.slots`.
     pub fetch_sessions_max: usize,
@@ -174,22 +175,21 @@ pub struct BrokerConfig {
     pub retention_check_interval_ms: u64,
     /// `producer.id.expiration.ms`: how long an idle producer's state is kept.
     pub producer_id_expiration_ms: u64,
-    /// `quota.window.num` and `quota.window.size.seconds`: how many windows a client's rates are taken over, and the length
-    /// of one in seconds.
+    /// `quota.window.num` and `quota.window.size.seconds`.
     pub quota_windows: (u32, u32),
-    /// The same for changes of topics: `controller.quota.window.num` and `controller.quota.window.size.seconds`.
+    /// `controller.quota.window.num` and `controller.quota.window.size.seconds`.
     pub mutation_quota_windows: (u32, u32),
-    /// `telemetry.max.bytes`: the most bytes of metrics in one push.
+    /// `telemetry.max.bytes`.
     pub telemetry_bytes_max: usize,
     /// Consumer groups and their committed offsets.
     pub groups: GroupsConfig,
-    /// What `corelog.memory.bytes` allows, divided.
+    /// `corelog.memory.bytes`, divided by purpose.
     pub memory: MemoryBudget,
-    /// `corelog.memory.touch`: take that of the tail at the start.
+    /// `corelog.memory.touch`: prefault the tail cache at startup.
     pub touch_memory: bool,
-    /// The shape of the journals.
+    /// Journal sizing.
     pub journal: JournalConfig,
-    /// What is in force for a topic without settings of its own.
+    /// Configuration of a topic without overrides.
     pub topic_defaults: TopicConfig,
     segment_bytes_min: u64,
     socket_request_bytes_max: usize,
@@ -198,9 +198,8 @@ pub struct BrokerConfig {
     advertised_listeners: Vec<Listener>,
     controller_listeners: Vec<String>,
     protocols: BTreeMap<String, String>,
-    /// What was set at the start.
+    /// Static values, set at startup.
     explicit: Values,
-    /// What was set since.
     pub(super) dynamic: Dynamic,
     unused: BTreeSet<String>,
 }
@@ -274,12 +273,14 @@ impl Default for BrokerConfig {
 }
 
 impl BrokerConfig {
-    /// Sets one key. A key of Kafka's that this version does not act on is accepted and remembered for
-    /// [`Self::unused`]; any other unknown key is an error that names the nearest known one.
+    /// Sets a static value. Kafka keys that have no effect are accepted and listed by [`Self::unused`].
+    ///
+    /// # Errors
+    /// Fails if the key is unknown or the value is invalid.
     pub fn set(&mut self, name: &str, text: &str) -> Result<(), ConfigError> {
         let name = name.trim();
         let Some(row) = row(name) else {
-            if !known::is_accepted(name) {
+            if !undocumented::is_accepted(name) {
                 return Err(unknown(name));
             }
             self.unused.insert(name.to_owned());
@@ -294,22 +295,21 @@ impl BrokerConfig {
         Ok(())
     }
 
-    /// Checks what depends on several keys. Call it once, after the last [`Self::set`].
+    /// Checks cross-key constraints. Call after the last [`Self::set`].
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.check_together()?;
-        // At the start somebody is there to hear of it; what was set since is accepted, see there.
+        // An oversized dynamic value is tolerated: see `TopicConfig::check_message_bytes`.
         if !self.dynamic.has(MESSAGE_MAX_BYTES) {
             self.check_message_bytes()?;
         }
         Ok(())
     }
 
-    /// What [`Self::validate`] checks, but for the longest message: a size that a start has accepted may be too much on more
-    /// cores.
+    /// Like [`Self::validate`], except for the message size limit, which also depends on the shard count.
     pub(super) fn check_together(&self) -> Result<(), ConfigError> {
         self.topic_defaults.check(|_| true).map_err(of_broker)?;
         if self.topic_defaults.retention_ms == 0 {
-            let message = "0 would delete everything at once; -1 keeps records for ever";
+            let message = "0 would delete all records immediately; use -1 for unlimited retention";
             return Err(ConfigError::new("log.retention.ms", message));
         }
         for (key, step) in [
@@ -321,27 +321,25 @@ impl BrokerConfig {
             }
         }
         if self.cleaner.keys_bytes <= CLEANER_KEYS_BYTES_MIN {
-            let message = "no more than 1 MiB would have the cleaner read a log again for every few keys";
+            let message = "must be greater than 1 MiB";
             return Err(ConfigError::new("log.cleaner.dedupe.buffer.size", message));
         }
         let ConnectionBounds { total_max, rate_max, .. } = self.connections;
         for (key, max) in [("max.connections", total_max), ("max.connection.creation.rate", rate_max)] {
             if max == 0 {
-                return Err(ConfigError::new(key, "0 lets nobody in"));
+                return Err(ConfigError::new(key, "0 would reject all connections"));
             }
         }
         if self.connections.per_ip_max == 0 && self.connections.per_ip_overrides.is_empty() {
-            let message = "0 lets in only addresses that max.connections.per.ip.overrides names, and there is none";
+            let message = "can be 0 only if max.connections.per.ip.overrides is set";
             return Err(ConfigError::new("max.connections.per.ip", message));
         }
         for key in ["controller.quorum.voters", "controller.quorum.bootstrap.servers"] {
             if let Some(Value::List(nodes)) = self.explicit.get(key)
                 && nodes.len() > 1
             {
-                let message = format!(
-                    "names {} nodes, and brokers do not replicate yet: each would be a cluster of its own; name this one alone",
-                    nodes.len()
-                );
+                let message =
+                    format!("names {} nodes, but replication is not supported yet; list only this node", nodes.len());
                 return Err(ConfigError::new(key, message));
             }
         }
@@ -350,20 +348,22 @@ impl BrokerConfig {
         Ok(())
     }
 
-    /// Whether the broker takes batches as long as its `message.max.bytes` says.
+    /// Checks that the journal file size and memory budget allow `message.max.bytes`.
     pub fn check_message_bytes(&self) -> Result<(), ConfigError> {
         self.topic_defaults.check_message_bytes().map_err(of_broker)
     }
 
-    /// Takes over the file lengths that a data directory was made with; it keeps them, whatever is configured later.
-    /// An error says what was configured and does not fit them, or that no data directory can have been made with them.
+    /// Adopts the journal file sizes of an existing data directory, overriding the configured ones.
+    ///
+    /// # Errors
+    /// Fails if a size is out of range or conflicts with other settings.
     pub fn adopt_journal_files(&mut self, file_bytes: u64, metadata_file_bytes: u64) -> Result<(), ConfigError> {
         let possible = JOURNAL_FILE_BYTES_MIN as u64..=JOURNAL_FILE_BYTES_MAX as u64;
         for (key, bytes) in
             [("corelog.journal.file.bytes", file_bytes), ("corelog.metadata.journal.file.bytes", metadata_file_bytes)]
         {
             if !possible.contains(&bytes) {
-                return Err(ConfigError::new(key, format!("the superblock says {bytes}, which no file can have")));
+                return Err(ConfigError::new(key, format!("invalid file size {bytes} in the superblock")));
             }
         }
         self.journal.file_bytes = file_bytes;
@@ -372,7 +372,7 @@ impl BrokerConfig {
         self.validate()
     }
 
-    /// Refuses more shards than the memory is enough for. Call it before a start.
+    /// Checks that the memory budget is sufficient for `shards` shards.
     pub fn check_shards(&self, shards: u32) -> Result<(), ConfigError> {
         let needed = u64::from(shards) * MEMORY_BYTES_MIN;
         if self.memory.total >= needed {
@@ -380,21 +380,21 @@ impl BrokerConfig {
         }
         let (there, each, needed) = (self.memory.total >> 20, MEMORY_BYTES_MIN >> 20, needed >> 20);
         let message = format!(
-            "{there} MiB are not enough for {shards} shards, which need {each} MiB each: give the broker {needed} MiB \
-             (--memory), or run it on fewer cores (--cores)"
+            "{there} MiB are not enough for {shards} shards at {each} MiB each; raise --memory to \
+             {needed} MiB or lower --cores"
         );
         Err(ConfigError::new("corelog.memory.bytes", message))
     }
 
-    /// How many shards there are where the operator names no number: one for each core, as far as the memory goes.
+    /// Returns the default shard count: one per core, limited by the memory budget.
     #[must_use]
     pub fn shards_for(&self, cores: usize) -> u32 {
         let enough_for = usize::try_from(self.memory.total / MEMORY_BYTES_MIN).unwrap_or(usize::MAX);
         cores.min(enough_for).clamp(1, SHARDS_MAX as usize) as u32
     }
 
-    /// What is in force for each of `shards` shards: the memory for appends and reads is divided among them, and so are the
-    /// files of the ring, unless their number was set. Memory for frames is not: the shards share it.
+    /// Returns the configuration of one of `shards` shards. Memory and the default journal size are divided evenly; the
+    /// frame budget stays node-wide.
     #[must_use]
     pub fn for_shard(mut self, shards: u32) -> Self {
         assert!(shards > 0, "a node has at least one shard");
@@ -406,25 +406,25 @@ impl BrokerConfig {
         self
     }
 
-    /// How many partitions all topics together may have.
+    /// Returns the node's partition limit, derived from the memory budget.
     #[must_use]
     pub fn partitions_max(&self) -> usize {
         let room = self.memory.total / limits::PARTITIONS_MEMORY_SHARE / limits::PARTITION_BYTES;
         usize::try_from(room).unwrap_or(usize::MAX).clamp(limits::PARTITIONS_ALWAYS, limits::PARTITIONS_MAX)
     }
 
-    /// Kafka's keys that were set and that this version does not act on, sorted.
+    /// Returns the keys that were set but have no effect, sorted.
     pub fn unused(&self) -> impl Iterator<Item = &str> {
         self.unused.iter().map(String::as_str)
     }
 
-    /// The value that was set for a key at the start, as text; `None` when there was none.
+    /// Returns the static value of a key, if one was set.
     #[must_use]
     pub fn explicit(&self, name: &str) -> Option<String> {
         self.explicit.get(name).map(ToString::to_string)
     }
 
-    /// The value that was set at the start. Either of `node.id` and `broker.id` gives the other.
+    /// Like [`Self::explicit`], but treats `node.id` and `broker.id` as aliases.
     pub(super) fn at_start(&self, name: &str) -> Option<String> {
         let is_id = |name: &str| matches!(name, "node.id" | "broker.id");
         match is_id(name) && self.explicit.keys().any(|set| is_id(set)) {
@@ -433,7 +433,7 @@ impl BrokerConfig {
         }
     }
 
-    /// The strongest value that was set for a key, if any was.
+    /// Returns the highest-precedence value set for a key, not counting its default.
     pub(super) fn in_force(&self, name: &str) -> Option<&Value> {
         let Dynamic { own, cluster } = &self.dynamic;
         own.get(name).or_else(|| cluster.get(name)).or_else(|| self.explicit.get(name))
@@ -443,9 +443,9 @@ impl BrokerConfig {
         self.explicit.contains_key(name)
     }
 
-    /// Acts on a key's strongest value, or on its default.
+    /// Applies a key's effective value, or its default.
     pub(super) fn put_in_force(&mut self, name: &'static str) -> Result<(), ConfigError> {
-        let row = row(name).expect("the caller has its row");
+        let row = row(name).expect("key is known");
         match &row.effect {
             Effect::Field(set) => {
                 let value = match (self.in_force(name), row.default) {
@@ -453,14 +453,14 @@ impl BrokerConfig {
                     (None, Some(default)) => row.parse(default)?,
                     (None, None) => return Ok(()),
                 };
-                set(self, &value).map_err(|message| ConfigError::new(name, message))
+                set(self, &value).map_err(|kind| ConfigError::new(name, kind))
             }
             Effect::TopicDefault => self.set_topic_default(name),
             Effect::Nothing => Ok(()),
         }
     }
 
-    /// Brings the default of the topic's keys that follow `name` up to date: the strongest synonym that is set wins.
+    /// Recomputes the topic defaults that have `name` as a synonym.
     fn set_topic_default(&mut self, name: &str) -> Result<(), ConfigError> {
         for row in TOPIC_KEYS.iter().filter(|row| row.synonyms.iter().any(|synonym| synonym.name == name)) {
             let set = |synonym: &super::Synonym| {
@@ -469,25 +469,25 @@ impl BrokerConfig {
             let Some(text) = row.synonyms.iter().find_map(set).or_else(|| row.default.map(ToString::to_string)) else {
                 continue;
             };
-            // Times of the broker may have other ranges than the topic's: read it again as the topic's.
-            let value = row.parse(&text).map_err(|error| ConfigError::new(name, error.message))?;
-            self.topic_defaults.apply(row, &value).map_err(|error| ConfigError::new(name, error.message))?;
+            // The topic key's range may differ from the broker key's.
+            let value = row.parse(&text).map_err(|error| ConfigError::new(name, error.kind))?;
+            self.topic_defaults.apply(row, &value).map_err(|error| ConfigError::new(name, error.kind))?;
         }
         Ok(())
     }
 
-    /// Recomputes what follows from several keys.
+    /// Recomputes the derived fields.
     pub(super) fn derive(&mut self) {
         let files = (self.memory.ring / self.journal.file_bytes).clamp(RING_FILES_MIN, RING_FILES_MAX);
         let files = usize::try_from(files).expect("at most four digits");
         self.journal.files_max = self.journal_files_max.unwrap_or(files);
-        // So that one largest request never takes all of the memory for requests.
+        // One request must not exhaust the frame budget.
         let half = usize::try_from(self.memory.frames / 2).unwrap_or(usize::MAX);
         self.request_bytes_max = self.socket_request_bytes_max.min(half);
         self.topic_defaults.bounds = TopicBounds {
             segment_bytes_min: self.segment_bytes_min,
             journal_message_bytes_max: self.journal.file_bytes / 4,
-            // What a shard may hold that is not written back has to have room for it, too, beside ends of logs that stay.
+            // A batch must also fit in the dirty budget, alongside log tails that stay in memory.
             frame_message_bytes_max: (self.memory.frames / 4).min(self.memory.dirty / 3 * 2),
         };
         let listen = self.for_clients(&self.listeners).next().map(|listener| listener.endpoint.clone());
@@ -496,13 +496,13 @@ impl BrokerConfig {
         self.advertised = advertised;
     }
 
-    /// The listeners that are not the controller's.
+    /// Filters out controller listeners.
     fn for_clients<'a>(&'a self, listeners: &'a [Listener]) -> impl Iterator<Item = &'a Listener> {
         listeners.iter().filter(|listener| !self.controller_listeners.contains(&listener.name))
     }
 
-    /// Refuses listeners for clients that ask for what is not built. To be called before their addresses are replaced: nobody does
-    /// without encryption by that.
+    /// Rejects client listeners with an unsupported security protocol. Call before overriding `listeners`, so that an
+    /// override cannot silently disable encryption.
     pub fn check_protocols(&self) -> Result<(), ConfigError> {
         self.for_clients(&self.listeners).try_for_each(|listener| self.check_protocol("listeners", &listener.name))
     }
@@ -513,17 +513,17 @@ impl BrokerConfig {
             _ if !self.protocols.contains_key(name) => {
                 format!("listener {name} has no protocol: add {name}:PLAINTEXT to listener.security.protocol.map")
             }
-            protocol => format!("listener {name} asks for {protocol}, only PLAINTEXT is built yet"),
+            protocol => format!("listener {name} uses {protocol}, but only PLAINTEXT is supported"),
         };
         Err(ConfigError::new(key, message))
     }
 
-    /// Refuses what would listen other than the operator thinks: several addresses, or encryption that is not there.
+    /// Requires a non-empty list to have exactly one client listener, using PLAINTEXT.
     fn only_listener(&self, key: &str, listeners: &[Listener]) -> Result<(), ConfigError> {
         for (index, listener) in self.for_clients(listeners).enumerate() {
             let name = &listener.name;
             if index > 0 {
-                let message = format!("{name} is a second listener for clients, only one is possible yet");
+                let message = format!("{name} is a second client listener, but only one is supported");
                 return Err(ConfigError::new(key, message));
             }
             self.check_protocol(key, name)?;
@@ -535,7 +535,7 @@ impl BrokerConfig {
     }
 }
 
-/// Whether nothing acts on a key, nor on those whose default it gives.
+/// Returns `true` if neither the key nor any topic key that it supplies a default for has an effect.
 fn has_no_effect(row: &ConfigKey<BrokerConfig>) -> bool {
     let gives = |of_topic: &ConfigKey<TopicConfig>| of_topic.synonyms.iter().any(|synonym| synonym.name == row.name);
     match row.effect {
@@ -547,33 +547,23 @@ fn has_no_effect(row: &ConfigKey<BrokerConfig>) -> bool {
     }
 }
 
-/// The row of that name, whether anything acts on it or not.
+/// Looks up a broker key, including ignored ones.
 pub(super) fn row(name: &str) -> Option<&'static ConfigKey<BrokerConfig>> {
-    find(BROKER_KEYS, name).or_else(|| inert::find(name))
+    find(BROKER_KEYS, name).or_else(|| ignored::find(name))
 }
 
-/// What is wrong with a topic's default, by its name for a broker.
+/// Replaces the topic key in `error` with its broker synonym.
 fn of_broker(error: ConfigError) -> ConfigError {
-    let row = find(TOPIC_KEYS, &error.key).expect("the check names a topic's key");
+    let row = find(TOPIC_KEYS, &error.key).expect("error names a topic key");
     let key = row.synonyms.first().map_or(row.name, |synonym| synonym.name);
-    ConfigError::new(key, error.message)
+    ConfigError::new(key, error.kind)
 }
 
 fn unknown(name: &str) -> ConfigError {
-    let topic = find(TOPIC_KEYS, name);
-    if let Some(synonym) = topic.and_then(|row| row.synonyms.first()) {
-        return ConfigError::new(name, format!("is a topic's setting; its default for a broker is {}", synonym.name));
+    if let Some(topic) = find(TOPIC_KEYS, name) {
+        let hint = topic.synonyms.first().map_or(Hint::TopicKey, |synonym| Hint::Synonym(synonym.name));
+        return ConfigError::new(name, ConfigErrorKind::UnknownKey("broker", hint));
     }
-    if topic.is_some() {
-        return ConfigError::new(name, "is a topic's setting, which a broker cannot have");
-    }
-    let rows = BROKER_KEYS.iter().chain(inert::keys());
-    let names = rows.map(|row| row.name).chain(known::UNUSED.iter().copied());
-    ConfigError::new(
-        name,
-        match nearest(name, names) {
-            Some(near) => format!("is not a known setting; did you mean {near}?"),
-            None => "is not a known setting of Kafka 4.4 or Corelog".to_string(),
-        },
-    )
+    let rows = BROKER_KEYS.iter().chain(ignored::keys());
+    ConfigError::unknown(name, "broker", rows.map(|row| row.name).chain(undocumented::UNUSED.iter().copied()))
 }

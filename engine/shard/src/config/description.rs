@@ -1,16 +1,13 @@
-//! What is in force, where it comes from, and what else could be: the answer to "why is this setting so?".
+//! Builds DescribeConfigs entries: effective value, source and synonyms (KIP-226).
 //!
-//! Invariants: a value that is shown is the one in force, in the form in which Kafka prints a value of its type; a secret is
-//! never shown.
-//!
-//! Like Kafka (KIP-226) a description names the places that have a value, the strongest first: the topic itself, then under
-//! each name that stands for the same thing what was set for this broker, then what was set for all brokers, then what was
-//! set at the start, then the defaults. And like Kafka it names none of the broker's places as long as the first of them has
-//! none: a broker with `log.retention.hours` alone says of `retention.ms` that it is a default.
+//! Values are formatted as in Kafka, and passwords are never returned. Synonyms are in precedence order: topic
+//! override, dynamic per-broker, dynamic cluster-wide, static, default. As in Kafka, broker synonyms are listed only
+//! from the first entry with the primary name: if only `log.retention.hours` is set, `retention.ms` is reported as a
+//! default.
 
 use super::broker::{BROKER_KEYS, BrokerConfig, row};
 use super::dynamic::{Values, is_dynamic};
-use super::inert;
+use super::ignored;
 use super::key::{ConfigKey, Effect, Kind, Value};
 use super::topic::{TOPIC_KEYS, TopicConfig};
 use alloc::borrow::Cow;
@@ -22,52 +19,52 @@ use corelog_wire::api::describe_configs::{
     DEFAULT_SOURCE, DYNAMIC_BROKER_SOURCE, DYNAMIC_DEFAULT_BROKER_SOURCE, STATIC_BROKER_SOURCE, TOPIC_SOURCE,
 };
 
-/// A setting.
+/// One entry of a DescribeConfigs response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ConfigDescription {
-    /// Its name.
+    /// Key name.
     pub name: &'static str,
-    /// The value in force; `None` where Kafka has null, and for a secret.
+    /// Effective value; `None` if null or sensitive.
     pub value: Option<String>,
-    /// Where the value comes from: one of the wire's sources.
+    /// Protocol id of the value's config source.
     pub source: i8,
-    /// Its type.
+    /// Value type.
     pub kind: Kind,
-    /// What it means.
+    /// Documentation.
     pub doc: Cow<'static, str>,
-    /// Whether it stays as it is while the broker runs.
+    /// Whether the key is reported as read-only.
     pub read_only: bool,
-    /// The places that have a value, the strongest first.
+    /// All values set for the key, highest precedence first.
     pub places: Vec<ConfigPlace>,
 }
 
 impl ConfigDescription {
-    /// Whether its value is a secret.
+    /// Returns `true` for passwords.
     #[must_use]
     pub fn is_sensitive(&self) -> bool {
         self.kind == Kind::Password
     }
 }
 
-/// A place that has a value for a setting.
+/// The value of a key at one config source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigPlace {
-    /// What the setting is called there.
+    /// Key name at that source.
     pub name: &'static str,
-    /// Its value there; `None` for a secret.
+    /// `None` if sensitive.
     pub value: Option<String>,
-    /// Which place it is: one of the wire's sources.
+    /// Protocol id of the config source.
     pub source: i8,
 }
 
-/// Keys that Kafka knows only of running brokers, and does not speak of until they are set.
+/// Dynamic-only keys, which Kafka describes only when they are set.
 const SHOWN_WHEN_SET: [&str; 3] = [
     "follower.replication.throttled.rate",
     "leader.replication.throttled.rate",
     "replica.alter.log.dirs.io.max.bytes.per.second",
 ];
 
-/// Describes the settings of a topic with these settings of its own, as far as they are `wanted`.
+/// Describes the requested keys of a topic with the given overrides.
 pub fn describe_topic(
     broker: &BrokerConfig,
     own: &BTreeMap<String, String>,
@@ -92,7 +89,7 @@ pub fn describe_topic(
             source: places.first().map_or(DEFAULT_SOURCE, |place| place.source),
             kind: row.kind,
             doc: documentation(row),
-            // MirrorMaker takes all others along to topics of clusters that may not know them.
+            // MirrorMaker copies writable keys to target clusters, which may not know Corelog's.
             read_only: row.name.starts_with("corelog."),
             places,
         }
@@ -100,8 +97,7 @@ pub fn describe_topic(
     TOPIC_KEYS.iter().filter(|row| wanted(row.name)).map(describe).collect()
 }
 
-/// Describes what a group or a subscription to metrics has of its own over the defaults of its table, as far as it is
-/// `wanted`.
+/// Describes the requested keys of a group or client metrics subscription.
 pub(super) fn describe_own<C>(
     broker: &BrokerConfig,
     table: &'static [ConfigKey<C>],
@@ -136,7 +132,7 @@ pub(super) fn describe_own<C>(
 }
 
 impl BrokerConfig {
-    /// What a place has for a key of the broker; places are the wire's sources.
+    /// Returns the value of a broker key at one config source.
     #[must_use]
     pub fn value_at(&self, source: i8, name: &str) -> Option<String> {
         let of = |values: &Values| values.get(name).map(ToString::to_string);
@@ -149,14 +145,14 @@ impl BrokerConfig {
     }
 }
 
-/// Describes the settings of this broker, as far as they are `wanted`.
+/// Describes the requested keys of this broker.
 pub fn describe_broker(broker: &BrokerConfig, wanted: impl Fn(&str) -> bool) -> Vec<ConfigDescription> {
     let describe = |row: &'static ConfigKey<BrokerConfig>| {
         let places = broker_places(broker, &names_of(row.name), row.name);
         let value = match row.name {
-            // Either may give the other.
+            // These are aliases.
             "node.id" | "broker.id" => Some(broker.node_id.to_string()),
-            // It may have been given otherwise.
+            // The directory may come from the other key or from the command line.
             "log.dir" | "log.dirs" => Some(broker.data_dir.clone()),
             name => broker.in_force(name).map(ToString::to_string).or_else(|| row.default.map(ToString::to_string)),
         };
@@ -171,14 +167,14 @@ pub fn describe_broker(broker: &BrokerConfig, wanted: impl Fn(&str) -> bool) -> 
         }
     };
     let is_shown = |name: &str| !SHOWN_WHEN_SET.contains(&name) || broker.in_force(name).is_some();
-    let rows = BROKER_KEYS.iter().chain(inert::keys());
+    let rows = BROKER_KEYS.iter().chain(ignored::keys());
     rows.filter(|row| wanted(row.name) && is_shown(row.name)).map(describe).collect()
 }
 
-/// Describes what was set for all brokers while they ran, as far as it is `wanted`.
+/// Describes the requested dynamic cluster-wide defaults.
 pub fn describe_cluster(broker: &BrokerConfig, wanted: impl Fn(&str) -> bool) -> Vec<ConfigDescription> {
     let describe = |(&name, value): (&&'static str, &Value)| {
-        let row = row(name).expect("what was set has a row");
+        let row = row(name).expect("dynamic keys are known");
         let mut places = broker_places(broker, &names_of(name), name);
         places.retain(|place| place.source == DYNAMIC_DEFAULT_BROKER_SOURCE);
         ConfigDescription {
@@ -194,7 +190,7 @@ pub fn describe_cluster(broker: &BrokerConfig, wanted: impl Fn(&str) -> bool) ->
     broker.dynamic.cluster.iter().filter(|(name, _)| wanted(name)).map(describe).collect()
 }
 
-/// What the key means, and whether it does anything.
+/// Returns the key's documentation, with a note if it is ignored.
 fn documentation<C>(row: &ConfigKey<C>) -> Cow<'static, str> {
     match row.effect {
         Effect::Nothing => Cow::Owned(format!("{} It has no effect in this version of Corelog.", row.doc)),
@@ -206,7 +202,7 @@ fn shown(kind: Kind, value: Option<String>) -> Option<String> {
     value.filter(|_| kind != Kind::Password)
 }
 
-/// All of a broker's names for what this one stands for, the strongest first.
+/// Returns all broker synonyms of `name`, highest precedence first.
 fn names_of(name: &'static str) -> Vec<&'static str> {
     let stands_here = |row: &&ConfigKey<TopicConfig>| row.synonyms.iter().any(|synonym| synonym.name == name);
     match TOPIC_KEYS.iter().find(stands_here) {
@@ -215,7 +211,7 @@ fn names_of(name: &'static str) -> Vec<&'static str> {
     }
 }
 
-/// The value of a topic's key where the topic has none.
+/// Returns the value that a topic inherits for a key.
 fn topic_default(broker: &BrokerConfig, row: &ConfigKey<TopicConfig>) -> Option<String> {
     let set = row.synonyms.iter().find_map(|synonym| {
         let value = row.kind.of_topic(&broker.in_force(synonym.name)?.times(synonym.factor));
@@ -224,7 +220,7 @@ fn topic_default(broker: &BrokerConfig, row: &ConfigKey<TopicConfig>) -> Option<
     set.or_else(|| row.default.map(ToString::to_string))
 }
 
-/// Where the broker has a value under one of these names, beginning with the first place that is called `from`.
+/// Lists the broker's values for `names` in precedence order, starting at the first one named `from`.
 fn broker_places(broker: &BrokerConfig, names: &[&'static str], from: &str) -> Vec<ConfigPlace> {
     let place = |name: &'static str, value: String, source: i8| {
         let kind = row(name).map_or(Kind::Text, |row| row.kind);
@@ -251,7 +247,7 @@ mod tests {
         config
     }
 
-    /// Value, source and places of a key.
+    /// Value, source and synonyms of a key.
     type Seen = (Option<String>, i8, Vec<(&'static str, String, i8)>);
 
     fn of_topic(broker: &BrokerConfig, own: &[(&str, &str)], key: &str) -> Seen {
@@ -276,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn the_strongest_place_comes_first() {
+    fn synonyms_are_in_precedence_order() {
         let config = broker(&[("message.max.bytes", "2000")]);
         let below = [place("message.max.bytes", "2000", 4), place("message.max.bytes", "1048588", 5)];
         assert_eq!(of_topic(&config, &[], "max.message.bytes"), (some("2000"), 4, below.to_vec()));
@@ -286,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn units_differ_and_only_the_first_name_opens_the_brokers_places() {
+    fn synonyms_start_at_primary_name() {
         assert_eq!(of_topic(&broker(&[]), &[], "retention.ms"), (some("604800000"), 5, Vec::new()));
         let hours = broker(&[("log.retention.hours", "2")]);
         assert_eq!(of_topic(&hours, &[], "retention.ms"), (some("7200000"), 5, Vec::new()));
@@ -302,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_written_as_kafka_writes_them() {
+    fn values_are_formatted_like_kafka() {
         let config = broker(&[]);
         for (key, text, shown) in [
             ("cleanup.policy", "compact, delete", "compact,delete"),
@@ -318,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_any_more_is_not_shown_as_in_force() {
+    fn invalid_override_is_not_reported() {
         let config = broker(&[]);
         let stored = [("segment.bytes", "65536")];
         assert_eq!(of_topic(&config, &stored, "segment.bytes").0, some("1073741824"));
@@ -326,21 +322,21 @@ mod tests {
     }
 
     #[test]
-    fn a_message_size_is_shown_as_it_was_set() {
+    fn message_size_is_reported_uncapped() {
         let stored = [("max.message.bytes", "2147483647")];
         let (value, source, _) = of_topic(&broker(&[]), &stored, "max.message.bytes");
         assert_eq!((value, source), (some("2147483647"), TOPIC_SOURCE));
     }
 
     #[test]
-    fn every_key_is_described_and_agrees_with_what_is_in_force() {
+    fn all_keys_are_described() {
         let config = broker(&[("broker.id", "7"), ("log.message.timestamp.type", "LogAppendTime")]);
         let all = describe_topic(&config, &BTreeMap::new(), |_| true);
         assert!(all.iter().map(|config| config.name).eq(TOPIC_KEYS.iter().map(|row| row.name)));
         assert_eq!(config.topic_defaults.timestamp_type(), TimestampType::LogAppendTime);
         assert_eq!(of_topic(&config, &[], "message.timestamp.type").0, some("LogAppendTime"));
         let all = describe_broker(&config, |_| true);
-        let rows = BROKER_KEYS.iter().chain(inert::keys()).map(|row| row.name);
+        let rows = BROKER_KEYS.iter().chain(ignored::keys()).map(|row| row.name);
         assert!(all.iter().map(|config| config.name).eq(rows.filter(|name| !SHOWN_WHEN_SET.contains(name))));
         assert_eq!(only(describe_broker(&config, |name| name == "node.id")).0, some("7"));
     }

@@ -1,25 +1,21 @@
-//! Which of a broker's keys can be changed while it runs (KIP-226), and how the values that were given to a running broker
-//! lie over those of its start.
+//! Dynamic broker configuration (KIP-226).
 //!
-//! A value that was set for this broker is stronger than one for all brokers, which is stronger than one of the start, which
-//! is stronger than the default. The values come from the metadata log, so they survive; what of them no longer fits (less
-//! memory, another version) is left out and reported, so that no stored setting keeps a broker from starting.
+//! Precedence is per-broker, cluster-wide, static, default. Dynamic values are stored in the metadata log. Any that
+//! have become invalid are skipped and reported, so that they cannot prevent startup.
 //!
-//! Kafka also lets some keys of listeners and their security change, broker by broker ([`PER_BROKER`]). Here they are read
-//! at the start alone.
+//! Unlike in Kafka, listener and security keys are static.
 
 use super::broker::{BrokerConfig, row};
-use super::key::{ConfigError, ConfigKey, Effect, Kind, Value};
-use super::nearest::nearest;
+use super::error::{ConfigError, ConfigErrorKind};
+use super::key::{ConfigKey, Effect, Kind, Value};
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-/// Values by the names of their keys.
+/// Values by key name.
 pub(super) type Values = BTreeMap<&'static str, Value>;
 
-/// What was set while brokers ran.
+/// Dynamically set values.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Dynamic {
     /// For this broker.
@@ -40,42 +36,31 @@ pub(super) fn is_dynamic(name: &str) -> bool {
     DYNAMIC.binary_search(&name).is_ok()
 }
 
-/// Reads a value for a key of a running broker. The error says why it cannot have it.
+/// Parses the value of a dynamically updatable key.
 pub(super) fn read(name: &str, text: &str) -> Result<(&'static ConfigKey<BrokerConfig>, Value), ConfigError> {
-    if PER_BROKER.contains(&name) {
-        return Err(ConfigError::new(name, "cannot be changed while the broker runs; set it at the start"));
-    }
     match row(name) {
         Some(row) if is_dynamic(name) => Ok((row, row.parse(text)?)),
-        Some(_) => {
-            Err(ConfigError::new(name, "cannot be changed while brokers run, in Kafka neither; set it at the start"))
-        }
-        None => Err(ConfigError::new(
-            name,
-            match nearest(name, DYNAMIC.iter().copied()) {
-                Some(near) => format!("is no setting of a running broker; did you mean {near}?"),
-                None => "is no setting of a running broker".to_string(),
-            },
-        )),
+        Some(_) => Err(ConfigError::new(name, ConfigErrorKind::NotDynamic)),
+        None => Err(ConfigError::unknown(name, "broker", DYNAMIC.iter().copied())),
     }
 }
 
-/// If this key of a broker is a list that can be changed while it runs: its default, whatever was set at the start.
+/// Returns the built-in default of a list-valued broker key, or `None` for other keys.
 #[must_use]
 pub fn broker_list_default(name: &str) -> Option<&'static str> {
     let row = row(name)?;
     matches!(row.kind, Kind::List(_)).then_some(row.default.unwrap_or(""))
 }
 
-/// Whether a broker's key changes nothing here.
+/// Returns `true` if the broker key is known but has no effect.
 #[must_use]
 pub fn is_inert(name: &str) -> bool {
     row(name).is_some_and(|row| matches!(row.effect, Effect::Nothing))
 }
 
 impl BrokerConfig {
-    /// Puts in force what was set for all brokers and for this one, in place of what was set so before. Returns what of it
-    /// cannot be: those keys keep the value that is next in strength.
+    /// Replaces all dynamic values. Returns an error for each invalid one; its key falls back to a lower-precedence
+    /// value.
     pub fn set_dynamic(
         &mut self,
         cluster: &BTreeMap<String, String>,
@@ -112,8 +97,7 @@ impl BrokerConfig {
         refused
     }
 
-    /// Which value that was set while brokers ran has to go for this fault: that of the key which it names or, where that
-    /// one was set at the start, the one which contradicts it.
+    /// Finds the dynamic key to drop to resolve `error`: the key that it names, or else one that conflicts with it.
     fn culprit(&self, error: &ConfigError) -> Option<&'static str> {
         if let Some(named) = row(&error.key).filter(|row| self.dynamic.has(row.name)) {
             return Some(named.name);
@@ -127,17 +111,17 @@ impl BrokerConfig {
         })
     }
 
-    /// Takes a value away that was set while brokers ran. Returns whether there was one.
+    /// Removes the dynamic values of a key. Returns `true` if there were any.
     fn forget_dynamic(&mut self, name: &'static str) -> bool {
         let there_was = self.dynamic.own.remove(name).is_some() | self.dynamic.cluster.remove(name).is_some();
         if there_was {
-            self.put_in_force(name).expect("what was in force at the start can be in force again");
+            self.put_in_force(name).expect("static value was valid at startup");
         }
         there_was
     }
 }
 
-/// Kafka's list, and ours; sorted.
+/// Dynamically updatable keys, sorted.
 const DYNAMIC: &[&str] = &[
     "background.threads",
     "compression.gzip.level",
@@ -212,52 +196,11 @@ const DYNAMIC: &[&str] = &[
     "unclean.leader.election.enable",
 ];
 
-/// Sorted.
-const PER_BROKER: &[&str] = &[
-    "cordoned.log.dirs",
-    "listener.security.protocol.map",
-    "listeners",
-    "principal.builder.class",
-    "sasl.enabled.mechanisms",
-    "sasl.jaas.config",
-    "sasl.kerberos.kinit.cmd",
-    "sasl.kerberos.min.time.before.relogin",
-    "sasl.kerberos.principal.to.local.rules",
-    "sasl.kerberos.service.name",
-    "sasl.kerberos.ticket.renew.jitter",
-    "sasl.kerberos.ticket.renew.window.factor",
-    "sasl.login.refresh.buffer.seconds",
-    "sasl.login.refresh.min.period.seconds",
-    "sasl.login.refresh.window.factor",
-    "sasl.login.refresh.window.jitter",
-    "sasl.mechanism.inter.broker.protocol",
-    "ssl.cipher.suites",
-    "ssl.client.auth",
-    "ssl.enabled.protocols",
-    "ssl.endpoint.identification.algorithm",
-    "ssl.engine.factory.class",
-    "ssl.key.password",
-    "ssl.keymanager.algorithm",
-    "ssl.keystore.certificate.chain",
-    "ssl.keystore.key",
-    "ssl.keystore.location",
-    "ssl.keystore.password",
-    "ssl.keystore.type",
-    "ssl.protocol",
-    "ssl.provider",
-    "ssl.secure.random.implementation",
-    "ssl.trustmanager.algorithm",
-    "ssl.truststore.certificates",
-    "ssl.truststore.location",
-    "ssl.truststore.password",
-    "ssl.truststore.type",
-];
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::BROKER_KEYS;
-    use crate::config::inert;
+    use crate::config::ignored;
 
     fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
         pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect()
@@ -268,16 +211,14 @@ mod tests {
     }
 
     #[test]
-    fn the_lists_are_sorted_and_name_keys_that_there_are() {
-        for list in [DYNAMIC, PER_BROKER] {
-            assert!(list.is_sorted());
-            assert!(list.iter().all(|name| row(name).is_some()));
-        }
-        assert!(BROKER_KEYS.iter().chain(inert::keys()).filter(|row| is_dynamic(row.name)).count() == DYNAMIC.len());
+    fn dynamic_keys_are_sorted_and_known() {
+        assert!(DYNAMIC.is_sorted());
+        assert!(DYNAMIC.iter().all(|name| row(name).is_some()));
+        assert!(BROKER_KEYS.iter().chain(ignored::keys()).filter(|row| is_dynamic(row.name)).count() == DYNAMIC.len());
     }
 
     #[test]
-    fn the_strongest_value_acts_and_the_next_comes_back() {
+    fn precedence_and_fallback() {
         let mut config = BrokerConfig::default();
         config.set("log.retention.hours", "1").unwrap();
         config.set("max.connections", "10").unwrap();
@@ -295,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_left_out_and_named() {
+    fn invalid_values_are_skipped_and_reported() {
         let mut config = BrokerConfig::default();
         let own = map(&[
             ("num.partitions", "3"),
@@ -312,13 +253,13 @@ mod tests {
         let expected =
             ["listeners", "log.retention.ms", "log.roll.ms", "log.segment.bytes", "no.such.key", "num.partitions"];
         assert_eq!(keys, expected);
-        assert!(config.topic_defaults.cleanup_policy.compact, "what is right acts");
+        assert!(config.topic_defaults.cleanup_policy.compact, "valid values still apply");
         assert_eq!(config.topic_defaults.segment_bytes, 1 << 30);
         assert_eq!(config.validate(), Ok(()));
     }
 
     #[test]
-    fn what_contradicts_a_setting_of_the_start_is_left_out_and_named() {
+    fn conflicts_with_static_values_are_rejected() {
         let mut config = BrokerConfig::default();
         config.set("log.cleaner.min.compaction.lag.ms", "10000").unwrap();
         config.set("max.connections.per.ip", "0").unwrap();
@@ -332,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_on_many_cores_hides_nothing_else() {
+    fn oversized_message_limit_does_not_mask_errors() {
         let mut config = BrokerConfig::default();
         config.set("corelog.memory.bytes", "536870912").unwrap();
         config.set("message.max.bytes", "14680064").unwrap();
@@ -345,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_size_that_the_broker_does_not_take_is_kept_unless_it_is_there_at_the_start() {
+    fn oversized_message_limit_is_rejected_only_if_static() {
         let mut config = BrokerConfig::default();
         let sizes = |config: &BrokerConfig| {
             (config.topic_defaults.max_message_bytes, config.topic_defaults.message_bytes_max())
@@ -366,14 +307,14 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_what_would_be_right() {
+    fn errors_suggest_a_fix() {
         let why = |name: &str| read(name, "1").err().unwrap().to_string();
-        assert!(why("num.partitions").contains("cannot be changed while brokers run"));
-        assert!(why("ssl.keystore.location").contains("set it at the start"));
+        assert!(why("num.partitions").contains("cannot be updated dynamically"));
+        assert!(why("ssl.keystore.location").contains("set it at startup"));
         assert_eq!(
             why("log.retension.ms"),
-            "log.retension.ms: is no setting of a running broker; did you mean log.retention.ms?"
+            "log.retension.ms: unknown broker config name; did you mean log.retention.ms?"
         );
-        assert_eq!(why("colour"), "colour: is no setting of a running broker");
+        assert_eq!(why("colour"), "colour: unknown broker config name");
     }
 }

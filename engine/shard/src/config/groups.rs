@@ -1,6 +1,6 @@
-//! What is in force for consumer groups and their committed offsets.
+//! Group coordinator configuration.
 
-/// The settings of the group coordinator and of the topic that it writes.
+/// Settings of the group coordinator and of `__consumer_offsets`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupsConfig {
     /// `group.min.session.timeout.ms`.
@@ -9,9 +9,9 @@ pub struct GroupsConfig {
     pub session_timeout_ms_max: i32,
     /// `group.initial.rebalance.delay.ms`.
     pub initial_rebalance_delay_ms: i32,
-    /// `group.max.size`: the most members of a group.
+    /// `group.max.size`.
     pub members_max: usize,
-    /// `offset.metadata.max.bytes`: the longest text that may be committed with an offset, in UTF-16 units as Kafka counts.
+    /// `offset.metadata.max.bytes`, counted in UTF-16 code units as in Kafka.
     pub offset_metadata_max: usize,
     /// `offsets.commit.timeout.ms`: how long a commit waits to become durable.
     pub commit_timeout_ms: i64,

@@ -1,159 +1,138 @@
-//! One configuration key: its row in a table, how its text is read, and what is wrong with it.
+//! Configuration key definitions, value types and parsing.
 
+use super::error::{ConfigError, ConfigErrorKind};
 use alloc::borrow::ToOwned;
-use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
-/// A configuration that cannot be accepted.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConfigError {
-    /// The key at fault.
-    pub key: String,
-    /// What is wrong and what would be right; a sentence without its subject and full stop.
-    pub message: String,
-}
-
-impl ConfigError {
-    pub(crate) fn new(key: &str, message: impl Into<String>) -> Self {
-        Self { key: key.to_owned(), message: message.into() }
-    }
-}
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.key, self.message)
-    }
-}
-
-impl core::error::Error for ConfigError {}
-
-/// A row of a table of keys. `C` is the configuration that the key belongs to.
+/// Definition of a key of the configuration type `C`.
 pub struct ConfigKey<C: 'static> {
-    /// Kafka's name, or one of ours, which begin with `corelog.`.
+    /// Key name. Corelog-specific names start with `corelog.`.
     pub name: &'static str,
-    /// The type, with the values that are allowed.
+    /// Type and valid values.
     pub kind: Kind,
     /// The default as text; `None` where Kafka has null.
     pub default: Option<&'static str>,
-    /// For a topic's key: the broker's keys that give its default, the strongest first.
+    /// Broker keys that supply the default, highest precedence first.
     pub synonyms: &'static [Synonym],
-    /// What it does, for people.
+    /// Documentation returned by DescribeConfigs.
     pub doc: &'static str,
-    /// What setting it changes.
+    /// Effect of setting the key.
     pub effect: Effect<C>,
 }
 
-/// What setting a key changes.
+/// Effect of setting a key.
 pub enum Effect<C: 'static> {
-    /// Fields of the configuration. The error says what is wrong with the value.
-    Field(fn(&mut C, &Value) -> Result<(), String>),
-    /// The default of the topic's key that names this one as its synonym.
+    /// Calls a setter, which may reject the value.
+    Field(fn(&mut C, &Value) -> Result<(), ConfigErrorKind>),
+    /// Updates the default of the topic key that lists this key as a synonym.
     TopicDefault,
-    /// Nothing: the value is checked, kept, and shown, but this version does not act on it.
+    /// None: the value is only validated, stored and described.
     Nothing,
 }
 
-/// A broker's key that gives the default of a topic's key.
+/// A broker key that supplies the default of a topic or group key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Synonym {
     /// The broker's key.
     pub name: &'static str,
-    /// The topic's value is the broker's times this (hours to milliseconds, say).
+    /// Unit conversion factor from the broker value, for example hours to milliseconds.
     pub factor: i64,
 }
 
-/// The type of a key's value, with what is allowed (both ends included). The names are those of Kafka's types.
+/// Value type, after Kafka's `ConfigDef.Type`. Ranges are inclusive.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Kind {
     /// `true` or `false`.
     Boolean,
-    /// A whole number of 16 bits.
+    /// 16-bit integer.
     Short(i64, i64),
-    /// A whole number of 32 bits.
+    /// 32-bit integer.
     Int(i64, i64),
-    /// A whole number of 64 bits.
+    /// 64-bit integer.
     Long(i64, i64),
-    /// A number.
+    /// Floating-point number.
     Double(f64, f64),
-    /// Any text.
+    /// Any string.
     Text,
-    /// Any text, never shown.
+    /// Sensitive string, never returned to clients.
     Password,
     /// The name of a Java class.
     Class,
-    /// One of these words.
+    /// One of the given strings.
     Choice(&'static [&'static str]),
-    /// One of these words, in capitals or not.
+    /// One of the given strings, ignoring case.
     AnyCase(&'static [&'static str]),
-    /// Words separated by commas; one or more of these, or anything when there are none here.
+    /// Comma-separated list of the given strings, or of any strings if none are given.
     List(&'static [&'static str]),
 }
 
-/// A value that has passed its key's check.
+/// A parsed and validated value. The typed accessors panic on another variant, which indicates a bug in a key table.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
-    /// Of [`Kind::Boolean`].
+    /// A boolean.
     Boolean(bool),
-    /// Of [`Kind::Short`], [`Kind::Int`] and [`Kind::Long`].
+    /// An integer of any width.
     Number(i64),
-    /// Of [`Kind::Double`].
+    /// A floating-point number.
     Double(f64),
-    /// Of every other kind.
+    /// A string, password, class name or choice.
     Text(String),
-    /// Of [`Kind::List`].
+    /// A list.
     List(Vec<String>),
 }
 
 impl<C> ConfigKey<C> {
-    /// Reads and checks a value given as text.
+    /// Parses and validates a value.
     pub fn parse(&self, text: &str) -> Result<Value, ConfigError> {
-        self.kind.parse(text).map_err(|message| ConfigError::new(self.name, message))
+        self.kind.parse(text).map_err(|kind| ConfigError::new(self.name, kind))
     }
 }
 
 impl Kind {
-    /// Reads and checks a value given as text; the error says what would be right.
-    pub(super) fn parse(&self, text: &str) -> Result<Value, String> {
+    pub(super) fn parse(&self, text: &str) -> Result<Value, ConfigErrorKind> {
         let text = text.trim();
         match *self {
             Self::Boolean if text.eq_ignore_ascii_case("true") => Ok(Value::Boolean(true)),
             Self::Boolean if text.eq_ignore_ascii_case("false") => Ok(Value::Boolean(false)),
-            Self::Boolean => Err(format!("\"{text}\" is neither true nor false")),
+            Self::Boolean => Err(ConfigErrorKind::NotBoolean(text.into())),
             Self::Short(min, max) | Self::Int(min, max) | Self::Long(min, max) => match text.parse::<i64>() {
                 Ok(number) if (min..=max).contains(&number) => Ok(Value::Number(number)),
                 Ok(number) => Err(outside(number, min, max)),
-                Err(_) => Err(format!("\"{text}\" is not a whole number")),
+                Err(_) => Err(ConfigErrorKind::NotNumber(
+                    text.into(),
+                    match self {
+                        Self::Short(..) => "SHORT",
+                        Self::Int(..) => "INT",
+                        _ => "LONG",
+                    },
+                )),
             },
             Self::Double(min, max) => match text.parse::<f64>() {
                 Ok(number) if (min..=max).contains(&number) => Ok(Value::Double(number)),
-                Ok(number) => Err(format!("{number} is not between {min} and {max}")),
-                Err(_) => Err(format!("\"{text}\" is not a number")),
+                Ok(number) if number > max => Err(ConfigErrorKind::TooLarge(number.to_string(), max.to_string())),
+                Ok(number) => Err(ConfigErrorKind::TooSmall(number.to_string(), min.to_string())),
+                Err(_) => Err(ConfigErrorKind::NotNumber(text.into(), "DOUBLE")),
             },
             Self::Text | Self::Password | Self::Class => Ok(Value::Text(text.to_owned())),
-            Self::AnyCase(words) => match words.iter().any(|word| word.eq_ignore_ascii_case(text)) {
-                true => Ok(Value::Text(text.to_owned())),
-                false => Err(format!("\"{text}\" is not one of {}", words.join(", "))),
-            },
-            Self::Choice(words) => match words.contains(&text) {
-                true => Ok(Value::Text(text.to_owned())),
-                false => Err(format!("\"{text}\" is not one of {}", words.join(", "))),
-            },
+            Self::AnyCase(words) if words.iter().any(|word| word.eq_ignore_ascii_case(text)) => {
+                Ok(Value::Text(text.to_owned()))
+            }
+            Self::Choice(words) if words.contains(&text) => Ok(Value::Text(text.to_owned())),
+            Self::AnyCase(words) | Self::Choice(words) => Err(ConfigErrorKind::NotOneOf(text.into(), words)),
             Self::List(words) => {
                 let list: Vec<String> =
                     text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(ToOwned::to_owned).collect();
                 match list.iter().find(|item| !words.is_empty() && !words.contains(&item.as_str())) {
-                    Some(item) => Err(format!("\"{item}\" is not one of {}", words.join(", "))),
+                    Some(item) => Err(ConfigErrorKind::NotOneOf(item.into(), words)),
                     None => Ok(Value::List(list)),
                 }
             }
         }
     }
-}
 
-impl Kind {
-    /// A broker's value as that of a topic's key of this kind: where -1 means "none", everything below does too.
+    /// Adapts a broker value to a topic key of this type: if -1 means unlimited, lower values become -1.
     pub(super) fn of_topic(self, value: &Value) -> Value {
         match (self, value) {
             (Self::Long(-1, _), Value::Number(..-1)) => Value::Number(-1),
@@ -162,95 +141,78 @@ impl Kind {
     }
 }
 
-/// The sentence for a number outside its range.
-pub(super) fn outside(number: i64, min: i64, max: i64) -> String {
-    match (min, max) {
-        (min, i64::MAX) => format!("{number} is below the smallest value allowed, {min}"),
-        (i64::MIN, max) => format!("{number} is above the largest value allowed, {max}"),
-        (min, max) => format!("{number} is not between {min} and {max}"),
+/// Returns the error for a number outside `min..=max`.
+pub(super) fn outside(number: i64, min: i64, max: i64) -> ConfigErrorKind {
+    match number < min {
+        true => ConfigErrorKind::TooSmall(number.to_string(), min.to_string()),
+        false => ConfigErrorKind::TooLarge(number.to_string(), max.to_string()),
     }
 }
 
 impl Value {
-    /// The flag.
-    ///
-    /// # Panics
-    /// When the key is not [`Kind::Boolean`]: a row whose effect does not fit its kind.
+    /// Returns the boolean.
     #[must_use]
     pub fn boolean(&self) -> bool {
         match self {
             Self::Boolean(flag) => *flag,
-            other => panic!("a row reads {other:?} as a boolean"),
+            other => panic!("expected a boolean, got {other:?}"),
         }
     }
 
-    /// The number.
-    ///
-    /// # Panics
-    /// When the key is not [`Kind::Double`]: a row whose effect does not fit its kind.
+    /// Returns the floating-point number.
     #[must_use]
     pub fn double(&self) -> f64 {
         match self {
             Self::Double(number) => *number,
-            other => panic!("a row reads {other:?} as a number"),
+            other => panic!("expected a double, got {other:?}"),
         }
     }
 
-    /// The whole number.
-    ///
-    /// # Panics
-    /// When the key is neither [`Kind::Int`] nor [`Kind::Long`]: a row whose effect does not fit its kind.
+    /// Returns the integer.
     #[must_use]
     pub fn number(&self) -> i64 {
         match self {
             Self::Number(number) => *number,
-            other => panic!("a row reads {other:?} as a whole number"),
+            other => panic!("expected an integer, got {other:?}"),
         }
     }
 
-    /// The whole number of a key whose range starts at 0 or above.
-    ///
-    /// # Panics
-    /// When the key's kind allows anything else: a row whose effect does not fit its kind.
+    /// Returns the integer as an `i32`. Panics if it is out of range.
+    pub(super) fn int(&self) -> i32 {
+        i32::try_from(self.number()).expect("the key's range fits 32 bits")
+    }
+
+    /// Returns the integer. Panics if it is negative.
     #[must_use]
     pub fn unsigned(&self) -> u64 {
-        u64::try_from(self.number()).expect("the row's range starts at 0 or above")
+        u64::try_from(self.number()).expect("the key's range starts at 0 or above")
     }
 
-    /// As [`Self::unsigned`], as a size in memory.
-    ///
-    /// # Panics
-    /// As [`Self::unsigned`].
+    /// Returns the integer as a `usize`. Panics if it is out of range.
     #[must_use]
     pub fn size(&self) -> usize {
-        usize::try_from(self.unsigned()).expect("the row's range fits the address space")
+        usize::try_from(self.unsigned()).expect("the key's range fits the address space")
     }
 
-    /// The text.
-    ///
-    /// # Panics
-    /// When the key is neither [`Kind::Text`] nor [`Kind::Choice`]: a row whose effect does not fit its kind.
+    /// Returns the string.
     #[must_use]
     pub fn text(&self) -> &str {
         match self {
             Self::Text(text) => text,
-            other => panic!("a row reads {other:?} as text"),
+            other => panic!("expected a string, got {other:?}"),
         }
     }
 
-    /// The words.
-    ///
-    /// # Panics
-    /// When the key is not [`Kind::List`]: a row whose effect does not fit its kind.
+    /// Returns the list elements.
     #[must_use]
     pub fn list(&self) -> &[String] {
         match self {
             Self::List(list) => list,
-            other => panic!("a row reads {other:?} as a list"),
+            other => panic!("expected a list, got {other:?}"),
         }
     }
 
-    /// The value times a [`Synonym`]'s factor. Negative numbers mean "none" and stay -1, as in Kafka.
+    /// Applies a [`Synonym`]'s unit conversion. Converted negative values become -1 (unlimited), as in Kafka.
     pub(super) fn times(&self, factor: i64) -> Self {
         match self {
             Self::Number(number) if factor != 1 => match number {
@@ -267,7 +229,7 @@ impl fmt::Display for Value {
         match self {
             Self::Boolean(flag) => write!(f, "{flag}"),
             Self::Number(number) => write!(f, "{number}"),
-            // Java writes a fraction even where there is none.
+            // Java prints `1.0`, not `1`.
             Self::Double(number) => write!(f, "{number:?}"),
             Self::Text(text) => f.write_str(text),
             Self::List(list) => f.write_str(&list.join(",")),
@@ -275,19 +237,15 @@ impl fmt::Display for Value {
     }
 }
 
-/// The row of that name.
 pub(super) fn find<C>(table: &'static [ConfigKey<C>], name: &str) -> Option<&'static ConfigKey<C>> {
     table.iter().find(|row| row.name == name)
 }
 
-/// Sets every field that the table knows to its default.
-///
-/// # Panics
-/// When a default does not pass its own row's check.
+/// Applies every default in `table`. Panics if one is invalid.
 pub(super) fn set_defaults<C>(table: &'static [ConfigKey<C>], config: &mut C) {
     for row in table {
         let (Some(default), Effect::Field(set)) = (row.default, &row.effect) else { continue };
-        let outcome = row.parse(default).map_err(|error| error.to_string()).and_then(|value| set(config, &value));
+        let outcome = row.kind.parse(default).and_then(|value| set(config, &value));
         assert!(outcome.is_ok(), "the default of {} is not valid: {outcome:?}", row.name);
     }
 }
@@ -297,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_read_as_kafka_reads_them() {
+    fn parsing_matches_kafka() {
         assert_eq!(Kind::Boolean.parse(" TRUE "), Ok(Value::Boolean(true)));
         assert_eq!(Kind::Int(0, 10).parse(" 10 "), Ok(Value::Number(10)));
         assert_eq!(Kind::Double(0.0, 1.0).parse("0.5"), Ok(Value::Double(0.5)));
@@ -308,18 +266,22 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_would_be_right() {
-        assert_eq!(Kind::Boolean.parse("yes"), Err("\"yes\" is neither true nor false".into()));
-        assert_eq!(Kind::Int(1, 9).parse("10"), Err("10 is not between 1 and 9".into()));
-        assert_eq!(Kind::Long(-1, i64::MAX).parse("-2"), Err("-2 is below the smallest value allowed, -1".into()));
-        assert_eq!(Kind::Long(-1, i64::MAX).parse("1.5"), Err("\"1.5\" is not a whole number".into()));
-        assert_eq!(Kind::Double(0.0, 1.0).parse("NaN"), Err("NaN is not between 0 and 1".into()));
-        assert_eq!(Kind::Choice(&["a", "b"]).parse("c"), Err("\"c\" is not one of a, b".into()));
-        assert_eq!(Kind::List(&["a", "b"]).parse("a,c"), Err("\"c\" is not one of a, b".into()));
+    fn errors_state_valid_values() {
+        for (kind, text, message) in [
+            (Kind::Boolean, "yes", "expected value to be either true or false, got \"yes\""),
+            (Kind::Int(1, 9), "10", "value must be no more than 9, got 10"),
+            (Kind::Long(-1, i64::MAX), "-2", "value must be at least -1, got -2"),
+            (Kind::Long(-1, i64::MAX), "1.5", "not a number of type LONG: \"1.5\""),
+            (Kind::Double(0.0, 1.0), "NaN", "value must be at least 0, got NaN"),
+            (Kind::Choice(&["a", "b"]), "c", "string must be one of: a, b; got \"c\""),
+            (Kind::List(&["a", "b"]), "a,c", "string must be one of: a, b; got \"c\""),
+        ] {
+            assert_eq!(kind.parse(text).unwrap_err().to_string(), message);
+        }
     }
 
     #[test]
-    fn a_factor_keeps_minus_one_and_does_not_overflow() {
+    fn scaling_saturates_and_keeps_unlimited() {
         assert_eq!(Value::Number(-1).times(60_000), Value::Number(-1));
         assert_eq!(Value::Number(-5).times(60_000), Value::Number(-1));
         assert_eq!(Value::Number(-2).times(1), Value::Number(-2));

@@ -1,16 +1,16 @@
-//! How the memory that a broker may use is divided.
+//! Division of the broker's memory budget.
 //!
-//! | share | for |
+//! | fraction | use |
 //! |---|---|
-//! | 1/2 | the tail: bytes not yet written back (dirty), and recent ones kept for readers until the room is needed |
-//! | 1/8 | request frames being received, and answers not yet sent |
-//! | 1/8 | reads of older data |
-//! | 1/4 | everything else: commit buffers, indexes, producer state, connections, metadata, keys of compacted topics |
+//! | 1/2 | tail cache: dirty data awaiting write-back, and recent clean data |
+//! | 1/8 | request frames and unsent responses |
+//! | 1/8 | segment reads |
+//! | 1/4 | commit buffers, indexes, producer state, connections, metadata, compaction |
 //!
-//! The journal's ring is on disk, but its size follows from the memory too: what stands in the ring and nowhere else
-//! has to fit the tail. It is a quarter of the memory, at most 1 GiB.
+//! The on-disk journal is sized to a quarter of the budget, up to 1 GiB, because data that exists only in the journal
+//! must fit in the tail cache.
 
-/// The least memory a broker works with: 64 MiB.
+/// Minimum memory budget per shard.
 pub const MEMORY_BYTES_MIN: u64 = 64 << 20;
 
 const RING_BYTES_MAX: u64 = 1 << 30;
@@ -18,19 +18,19 @@ const RING_BYTES_MAX: u64 = 1 << 30;
 /// The division of a broker's memory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryBudget {
-    /// All of it.
+    /// The node's whole budget.
     pub total: u64,
-    /// The size of the journal's ring *on disk* that fits this memory, before it is rounded to files.
+    /// On-disk journal size, before rounding to whole files.
     pub ring: u64,
-    /// What was appended recently: dirty and clean bytes together.
+    /// Tail cache, dirty and clean.
     pub tail: u64,
-    /// Of the tail: how much may be dirty before intake pauses. The rest is what clean bytes can count on.
+    /// Dirty part of the tail cache at which producers are blocked.
     pub dirty: u64,
-    /// Requests being received and answers waiting to be sent.
+    /// Request frames and unsent responses.
     pub frames: u64,
-    /// Reads of what is no longer in the tail.
+    /// Segment reads.
     pub reads: u64,
-    /// Of everything else: the keys that the cleaner of compacted topics looks at in one pass.
+    /// Compaction offset map.
     pub cleaner: u64,
 }
 
@@ -43,7 +43,7 @@ impl MemoryBudget {
         Self { total, ring, tail, dirty: tail - tail / 4, frames: total / 8, reads: total / 8, cleaner: total / 16 }
     }
 
-    /// What each of `shards` shards gets of it; the frames are everybody's.
+    /// Returns the budget of one of `shards` shards. `total` and `frames` stay node-wide.
     #[must_use]
     pub const fn of_shard(self, shards: u64) -> Self {
         let (ring, tail, reads) = (self.ring / shards, self.tail / shards, self.reads / shards);
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shares_leave_a_quarter_for_the_rest() {
+    fn a_quarter_stays_unassigned() {
         for total in [MEMORY_BYTES_MIN, 1 << 30, 3_333_333_333, 1 << 40] {
             let budget = MemoryBudget::from_total(total);
             assert!(budget.tail + budget.frames + budget.reads <= total - total / 4);

@@ -1,18 +1,18 @@
-//! Which known word an unknown one was probably meant to be.
+//! "Did you mean" suggestions by edit distance.
 
 use alloc::vec::Vec;
 
-/// Whatever is longer was meant to be no key; to compare it would take long.
+/// Longer input gets no suggestion, which bounds the cost.
 const WORD_BYTES_MAX: usize = 64;
 
-/// The candidate with the fewest single-letter changes from `word`, when it is near enough to be worth naming.
+/// Returns the candidate closest to `word`, if at most a third of the characters differ.
 pub fn nearest<'a>(word: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     if word.len() > WORD_BYTES_MAX {
         return None;
     }
     let enough = word.len().div_ceil(3);
     candidates
-        // A request may name thousands of keys that do not exist; most words are too long or too short at first sight.
+        // Cheap prefilter: one request can contain thousands of unknown keys.
         .filter(|candidate| candidate.len().abs_diff(word.len()) <= enough)
         .map(|candidate| (distance(word, candidate), candidate))
         .min()
@@ -20,7 +20,7 @@ pub fn nearest<'a>(word: &str, candidates: impl Iterator<Item = &'a str>) -> Opt
         .map(|(_, candidate)| candidate)
 }
 
-/// The number of letters to insert, remove or replace (Levenshtein's distance, in bytes: keys are ASCII).
+/// Levenshtein distance over bytes.
 fn distance(a: &str, b: &str) -> usize {
     let mut above: Vec<usize> = (0..=b.len()).collect();
     for (row, left) in a.bytes().enumerate() {
@@ -40,14 +40,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn distances_are_levenshteins() {
+    fn levenshtein_distance() {
         assert_eq!(distance("", "abc"), 3);
         assert_eq!(distance("kitten", "sitting"), 3);
         assert_eq!(distance("node.id", "node.id"), 0);
     }
 
     #[test]
-    fn only_near_words_are_named() {
+    fn only_close_matches_are_suggested() {
         let words = ["num.partitions", "node.id", "log.retention.ms"];
         assert_eq!(nearest("num.partition", words.into_iter()), Some("num.partitions"));
         assert_eq!(nearest("log.retension.ms", words.into_iter()), Some("log.retention.ms"));

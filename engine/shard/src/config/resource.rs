@@ -1,7 +1,6 @@
-//! Settings of groups and of subscriptions to metrics of clients: which there are, and how a resource's own are checked.
+//! Validation and description of GROUP and CLIENT_METRICS config resources.
 //!
-//! Invariants: what a resource has of its own was checked as a whole when it was set. A broker's bounds may have changed
-//! since; who acts on a setting looks at them then.
+//! Overrides are validated when they are set. Broker bounds can change later, so users of a value must check it again.
 
 mod client_metrics;
 mod group;
@@ -10,8 +9,8 @@ pub use client_metrics::{ClientMetricsConfig, MatchField};
 
 use super::broker::{BrokerConfig, row};
 use super::description::{ConfigDescription, describe_own};
-use super::key::{ConfigError, ConfigKey, Effect, Kind, Value, find, outside};
-use super::nearest::nearest;
+use super::error::ConfigError;
+use super::key::{ConfigKey, Effect, Kind, Value, find, outside};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -20,19 +19,16 @@ use client_metrics::CLIENT_METRICS_KEYS;
 use corelog_wire::api::describe_configs::{CLIENT_METRICS_SOURCE, GROUP_SOURCE};
 use group::{GROUP_KEYS, INTERNAL_GROUP_KEYS};
 
-/// Checks the settings that a group has of its own.
-///
-/// # Errors
-/// The first that is wrong.
+/// Validates a group's overrides. Fails on the first invalid one.
 pub fn check_group(broker: &BrokerConfig, configs: &BTreeMap<String, String>) -> Result<(), ConfigError> {
     let number = |key: &str| configs.get(key).and_then(|text| text.trim().parse::<i64>().ok());
     for (name, text) in configs {
         if INTERNAL_GROUP_KEYS.contains(&name.as_str()) {
             continue;
         }
-        let Some(key) = find(GROUP_KEYS, name) else { return Err(unknown(name, GROUP_KEYS, "a group")) };
+        let Some(key) = find(GROUP_KEYS, name) else { return Err(unknown(name, GROUP_KEYS, "group")) };
         let value = key.parse(text)?;
-        group::check(name, &value).map_err(|message| ConfigError::new(name, message))?;
+        group::check(name, &value).map_err(|kind| ConfigError::new(name, kind))?;
         if let Value::Number(value) = value {
             check_bounds(broker, name, value)?;
         }
@@ -47,13 +43,13 @@ pub fn check_group(broker: &BrokerConfig, configs: &BTreeMap<String, String>) ->
         let session_ms = number(&session).or_else(|| of_broker(&session));
         let heartbeat_ms = number(&heartbeat).or_else(|| of_broker(&heartbeat));
         if session_ms <= heartbeat_ms {
-            return Err(ConfigError::new(&session, format!("must be above {heartbeat}")));
+            return Err(ConfigError::new(&session, format!("must be greater than {heartbeat}")));
         }
     }
     Ok(())
 }
 
-/// The bounds that the broker sets for a group's setting: those of the same name behind `min` and `max`.
+/// Checks `value` against the broker's `group.PROTOCOL.min.*` and `group.PROTOCOL.max.*` keys.
 fn check_bounds(broker: &BrokerConfig, name: &str, value: i64) -> Result<(), ConfigError> {
     let Some((protocol, rest)) = name.split_once('.') else { return Ok(()) };
     let rest = if rest == "num.standby.replicas" { "standby.replicas" } else { rest };
@@ -65,7 +61,7 @@ fn check_bounds(broker: &BrokerConfig, name: &str, value: i64) -> Result<(), Con
     }
 }
 
-/// The value in force of a broker's key that is a number.
+/// Returns the effective value of an integer broker key.
 fn broker_number(broker: &BrokerConfig, name: &str) -> Option<i64> {
     match broker.in_force(name) {
         Some(Value::Number(number)) => Some(*number),
@@ -73,7 +69,7 @@ fn broker_number(broker: &BrokerConfig, name: &str) -> Option<i64> {
     }
 }
 
-/// Describes the settings of a group with these settings of its own, as far as they are `wanted`.
+/// Describes the requested keys of a group with the given overrides.
 pub fn describe_group(
     broker: &BrokerConfig,
     own: &BTreeMap<String, String>,
@@ -82,7 +78,7 @@ pub fn describe_group(
     describe_own(broker, GROUP_KEYS, own, GROUP_SOURCE, wanted)
 }
 
-/// Describes a subscription to metrics of clients with these settings of its own, as far as they are `wanted`.
+/// Describes the requested keys of a client metrics subscription.
 pub fn describe_client_metrics(
     broker: &BrokerConfig,
     own: &BTreeMap<String, String>,
@@ -91,13 +87,13 @@ pub fn describe_client_metrics(
     describe_own(broker, CLIENT_METRICS_KEYS, own, CLIENT_METRICS_SOURCE, wanted)
 }
 
-/// If this setting of a group is a list: its default.
+/// Returns the default of a list-valued group key, or `None` for other keys.
 #[must_use]
 pub fn group_list_default(name: &str) -> Option<&'static str> {
     list_default(GROUP_KEYS, name)
 }
 
-/// If this setting of a subscription is a list: its default.
+/// Returns the default of a list-valued client metrics key, or `None` for other keys.
 #[must_use]
 pub fn client_metrics_list_default(name: &str) -> Option<&'static str> {
     list_default(CLIENT_METRICS_KEYS, name)
@@ -108,21 +104,17 @@ fn list_default<C>(table: &'static [ConfigKey<C>], name: &str) -> Option<&'stati
     matches!(row.kind, Kind::List(_)).then_some(row.default.unwrap_or(""))
 }
 
-/// Which of a group's settings change nothing in this version.
+/// Returns `true` if the group key has no effect.
 #[must_use]
 pub fn is_inert_for_groups(name: &str) -> bool {
     find(GROUP_KEYS, name).is_none_or(|row| matches!(row.effect, Effect::Nothing))
 }
 
-fn unknown<C>(name: &str, table: &'static [ConfigKey<C>], of: &str) -> ConfigError {
-    let message = match nearest(name, table.iter().map(|row| row.name)) {
-        Some(near) => format!("is no setting of {of}; did you mean {near}?"),
-        None => format!("is no setting of {of}"),
-    };
-    ConfigError::new(name, message)
+fn unknown<C>(name: &str, table: &'static [ConfigKey<C>], resource: &'static str) -> ConfigError {
+    ConfigError::unknown(name, resource, table.iter().map(|row| row.name))
 }
 
-/// What is set, without the blanks around it.
+/// Splits a comma-separated list into trimmed, non-empty elements.
 fn words(text: &str) -> impl Iterator<Item = String> {
     text.split(',').map(|word| word.trim().to_string()).filter(|word| !word.is_empty())
 }
@@ -136,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_have_kafkas_bounds() {
+    fn group_bounds_match_kafka() {
         let mut broker = BrokerConfig::default();
         let check = |broker: &BrokerConfig, pairs: &[(&str, &str)]| check_group(broker, &configs(pairs)).is_ok();
         for good in [
@@ -168,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_set_is_described_before_what_is_not() {
+    fn overrides_take_precedence() {
         let broker = BrokerConfig::default();
         let own = configs(&[("consumer.session.timeout.ms", "50000")]);
         let all = describe_group(&broker, &own, |_| true);

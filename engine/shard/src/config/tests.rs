@@ -1,4 +1,4 @@
-//! The tables and the rules together.
+//! Tests of the key tables and of validation across keys.
 
 use super::*;
 use crate::types::Durability;
@@ -11,7 +11,7 @@ fn overrides(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect()
 }
 
-/// Sets everything; the first error of a key or of the whole.
+/// Applies and validates `pairs`. Returns the first error as text.
 fn configured(pairs: &[(&str, &str)]) -> Result<BrokerConfig, String> {
     let mut config = BrokerConfig::default();
     for (key, value) in pairs {
@@ -26,12 +26,12 @@ fn refusal(pairs: &[(&str, &str)]) -> String {
 }
 
 #[test]
-fn every_name_stands_once_and_every_default_passes_its_own_check() {
-    let broker: BTreeSet<&str> = BROKER_KEYS.iter().chain(inert::keys()).map(|row| row.name).collect();
-    assert_eq!(broker.len(), BROKER_KEYS.len() + inert::keys().count());
+fn names_are_unique_and_defaults_valid() {
+    let broker: BTreeSet<&str> = BROKER_KEYS.iter().chain(ignored::keys()).map(|row| row.name).collect();
+    assert_eq!(broker.len(), BROKER_KEYS.len() + ignored::keys().count());
     let topic: BTreeSet<&str> = TOPIC_KEYS.iter().map(|row| row.name).collect();
     assert_eq!(topic.len(), TOPIC_KEYS.len());
-    for row in BROKER_KEYS.iter().chain(inert::keys()) {
+    for row in BROKER_KEYS.iter().chain(ignored::keys()) {
         assert!(row.default.is_none_or(|text| row.parse(text).is_ok()), "{}", row.name);
         assert!(row.doc.ends_with('.') && row.doc.len() > 10, "{}", row.name);
     }
@@ -42,16 +42,16 @@ fn every_name_stands_once_and_every_default_passes_its_own_check() {
 }
 
 #[test]
-fn segments_are_read_directly_unless_asked_otherwise() {
+fn segment_reads_default_to_direct() {
     let reads = |value: &str| configured(&[("corelog.segment.reads", value)]).unwrap().segment_reads;
     assert_eq!(configured(&[]).unwrap().segment_reads, SegmentReads::Direct);
     assert_eq!((reads("direct"), reads(" splice ")), (SegmentReads::Direct, SegmentReads::Splice));
     let refused = refusal(&[("corelog.segment.reads", "mmap")]);
-    assert_eq!(refused, "corelog.segment.reads: \"mmap\" is not one of direct, splice");
+    assert_eq!(refused, "corelog.segment.reads: string must be one of: direct, splice; got \"mmap\"");
 }
 
 #[test]
-fn a_broker_key_that_gives_a_topics_default_has_that_very_default() {
+fn synonym_defaults_agree() {
     let mut found = BTreeSet::new();
     for topic in TOPIC_KEYS {
         for synonym in topic.synonyms {
@@ -68,12 +68,12 @@ fn a_broker_key_that_gives_a_topics_default_has_that_very_default() {
         }
     }
     for row in BROKER_KEYS.iter().filter(|row| matches!(row.effect, Effect::TopicDefault)) {
-        assert!(found.contains(row.name), "{} gives no topic key its default", row.name);
+        assert!(found.contains(row.name), "{} is not a synonym of any topic key", row.name);
     }
 }
 
 #[test]
-fn the_defaults_are_kafkas() {
+fn defaults_match_kafka() {
     let config = configured(&[]).unwrap();
     assert_eq!(config.node_id, 1);
     assert_eq!(config.listen.to_string(), "127.0.0.1:9092");
@@ -104,7 +104,7 @@ fn the_defaults_are_kafkas() {
 }
 
 #[test]
-fn no_retention_at_all_is_taken_for_a_mistake() {
+fn zero_retention_is_rejected() {
     for key in ["log.retention.ms", "log.retention.minutes", "log.retention.hours"] {
         let error = refusal(&[(key, "0")]);
         assert!(error.contains("log.retention.ms"), "{error}");
@@ -112,7 +112,7 @@ fn no_retention_at_all_is_taken_for_a_mistake() {
 }
 
 #[test]
-fn jitter_is_taken_off_the_age_at_which_segments_roll() {
+fn jitter_shortens_roll_time() {
     let mut topic = TopicConfig::default();
     assert_eq!((topic.roll_ms(5), topic.roll_ms(u64::MAX)), (topic.segment_ms, topic.segment_ms));
     (topic.segment_ms, topic.segment_jitter_ms) = (1_000, 300);
@@ -122,7 +122,7 @@ fn jitter_is_taken_off_the_age_at_which_segments_roll() {
 }
 
 #[test]
-fn the_strongest_retention_key_wins_in_any_order() {
+fn retention_precedence_is_order_independent() {
     let keys = [("log.retention.hours", "1"), ("log.retention.minutes", "2"), ("log.retention.ms", "3")];
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
         let pairs: Vec<_> = order.iter().map(|index| keys[*index]).collect();
@@ -135,7 +135,7 @@ fn the_strongest_retention_key_wins_in_any_order() {
 }
 
 #[test]
-fn topics_start_from_the_brokers_defaults() {
+fn topics_inherit_broker_defaults() {
     let broker = configured(&[("log.retention.bytes", "1000"), ("corelog.durability", "write")]).unwrap();
     let topic = broker
         .topic_defaults
@@ -148,24 +148,44 @@ fn topics_start_from_the_brokers_defaults() {
 }
 
 #[test]
-fn a_topics_faults_are_named() {
-    let defaults = configured(&[]).unwrap().topic_defaults;
-    let refused =
-        |key: &str, value: &str| defaults.with_overrides(&overrides(&[(key, value)])).unwrap_err().to_string();
-    assert_eq!(refused("retension.ms", "1"), "retension.ms: is not a topic setting; did you mean retention.ms?");
-    assert_eq!(refused("num.partitions", "1"), "num.partitions: is a broker's setting, not a topic's");
-    assert_eq!(refused("segment.bytes", "14"), "segment.bytes: 14 is below the smallest value allowed, 1048576");
-    assert_eq!(refused("retention.ms", "soon"), "retention.ms: \"soon\" is not a whole number");
-    assert_eq!(
-        refused("corelog.durability", "none"),
-        "corelog.durability: \"none\" is not one of fsync, write, memory"
+fn client_messages_use_kafka_terms() {
+    let message = |key, value| {
+        let configs = overrides(&[(key, value)]);
+        TopicConfig::default().with_overrides(&configs).unwrap_err().client_message(&configs)
+    };
+    assert_eq!(message("colour", "red"), "Unknown topic config name: colour");
+    assert!(
+        message("retention.ms", "-2")
+            .starts_with("Invalid value -2 for configuration retention.ms: Value must be at least -1")
     );
-    assert!(refused("remote.storage.enable", "true").contains("no remote storage"));
-    assert!(refused("max.message.bytes", "2147483648").contains("not between 0 and 2147483647"));
+    assert!(
+        message("retention.ms", "x")
+            .starts_with("Invalid value x for configuration retention.ms: Not a number of type LONG")
+    );
+    let configs = overrides(&[("ssl.key.password", "secret")]);
+    let errors = BrokerConfig::default().set_dynamic(&BTreeMap::new(), &configs);
+    assert_eq!(errors[0].client_message(&configs), "Cannot update these configs dynamically: [ssl.key.password]");
 }
 
 #[test]
-fn a_topic_keeps_a_message_size_that_the_broker_does_not_take() {
+fn invalid_topic_configs_are_rejected() {
+    let defaults = configured(&[]).unwrap().topic_defaults;
+    let refused =
+        |key: &str, value: &str| defaults.with_overrides(&overrides(&[(key, value)])).unwrap_err().to_string();
+    assert_eq!(refused("retension.ms", "1"), "retension.ms: unknown topic config name; did you mean retention.ms?");
+    assert_eq!(refused("num.partitions", "1"), "num.partitions: unknown topic config name; this is a broker config");
+    assert_eq!(refused("segment.bytes", "14"), "segment.bytes: value must be at least 1048576, got 14");
+    assert_eq!(refused("retention.ms", "soon"), "retention.ms: not a number of type LONG: \"soon\"");
+    assert_eq!(
+        refused("corelog.durability", "none"),
+        "corelog.durability: string must be one of: fsync, write, memory; got \"none\""
+    );
+    assert!(refused("remote.storage.enable", "true").contains("no remote storage"));
+    assert!(refused("max.message.bytes", "2147483648").contains("must be no more than 2147483647"));
+}
+
+#[test]
+fn oversized_message_limit_is_stored_but_capped() {
     let defaults = configured(&[]).unwrap().topic_defaults;
     let with = |bytes: &str| defaults.with_overrides(&overrides(&[("max.message.bytes", bytes)])).unwrap();
     let fits = with("16777216");
@@ -179,7 +199,7 @@ fn a_topic_keeps_a_message_size_that_the_broker_does_not_take() {
 }
 
 #[test]
-fn stored_settings_that_no_longer_fit_are_left_out_and_reported() {
+fn invalid_stored_overrides_are_skipped() {
     let stored = overrides(&[("segment.bytes", "65536"), ("retention.ms", "5"), ("no.such.key", "1")]);
     let large = configured(&[]).unwrap().topic_defaults;
     let (config, ignored) = large.with_stored(&stored);
@@ -192,7 +212,7 @@ fn stored_settings_that_no_longer_fit_are_left_out_and_reported() {
 }
 
 #[test]
-fn stored_settings_that_fit_together_stay_whatever_the_brokers_are() {
+fn stored_overrides_are_validated_together() {
     let broker = configured(&[("log.cleaner.min.compaction.lag.ms", "10000")]).unwrap().topic_defaults;
     let stored = overrides(&[("max.compaction.lag.ms", "5000"), ("min.compaction.lag.ms", "1000")]);
     let (config, ignored) = broker.with_stored(&stored);
@@ -200,17 +220,17 @@ fn stored_settings_that_fit_together_stay_whatever_the_brokers_are() {
 }
 
 #[test]
-fn a_topics_records_stay_safe_from_compaction_when_a_default_changes() {
+fn min_compaction_lag_survives_default_change() {
     let broker = configured(&[("log.cleaner.max.compaction.lag.ms", "3600000")]).unwrap().topic_defaults;
     let stored = overrides(&[("min.compaction.lag.ms", "86400000")]);
-    broker.with_overrides(&stored).expect_err("nobody could set it now");
+    broker.with_overrides(&stored).expect_err("conflicts with the broker default");
     let (config, ignored) = broker.with_stored(&stored);
     assert_eq!((config.max_compaction_lag_ms, config.min_compaction_lag_ms, ignored.len()), (3_600_000, 86_400_000, 0));
 }
 
 #[test]
-fn small_segments_need_the_key_for_tests_in_any_order() {
-    let why = "log.segment.bytes: 65536 is below the smallest value allowed, 1048576";
+fn small_segments_need_lowered_minimum() {
+    let why = "log.segment.bytes: value must be at least 1048576, got 65536";
     assert_eq!(refusal(&[("log.segment.bytes", "65536")]), why);
     let pairs = [("log.segment.bytes", "65536"), ("corelog.segment.bytes.min", "4096")];
     assert_eq!(configured(&pairs).unwrap().topic_defaults.segment_bytes, 65_536);
@@ -219,7 +239,7 @@ fn small_segments_need_the_key_for_tests_in_any_order() {
 }
 
 #[test]
-fn a_message_has_to_fit_the_journal_and_the_memory() {
+fn message_size_is_bounded_by_journal_and_memory() {
     let small = [("corelog.journal.file.bytes", "1048576"), ("message.max.bytes", "262145")];
     assert!(refusal(&small).starts_with("message.max.bytes: 262145 is above 262144, a quarter of a journal file"));
     assert!(configured(&[small[0], ("message.max.bytes", "262144")]).is_ok());
@@ -231,19 +251,19 @@ fn a_message_has_to_fit_the_journal_and_the_memory() {
 }
 
 #[test]
-fn the_ring_follows_the_memory_unless_it_is_set() {
+fn journal_file_count_defaults_from_memory() {
     let files = |pairs: &[(&str, &str)]| configured(pairs).unwrap().journal.files_max;
     assert_eq!(files(&[("corelog.memory.bytes", "8589934592")]), 16);
     assert_eq!(files(&[("corelog.memory.bytes", "67108864")]), 3);
     assert_eq!(files(&[("corelog.journal.file.bytes", "32768"), ("message.max.bytes", "4096")]), 8192);
     assert_eq!(files(&[("corelog.journal.files.max", "5"), ("corelog.memory.bytes", "8589934592")]), 5);
-    assert!(refusal(&[("corelog.memory.bytes", "67108863")]).contains("not between 67108864 and"));
+    assert!(refusal(&[("corelog.memory.bytes", "67108863")]).contains("must be at least 67108864"));
     let uneven = [("corelog.journal.file.bytes", "5000001")];
     assert_eq!(refusal(&uneven), "corelog.journal.file.bytes: 5000001 is not a multiple of 4096");
 }
 
 #[test]
-fn a_data_directory_keeps_its_journal_files() {
+fn data_directory_fixes_journal_file_size() {
     let mut config = configured(&[("message.max.bytes", "200000")]).unwrap();
     config.adopt_journal_files(1 << 20, 1 << 19).unwrap();
     assert_eq!((config.journal.file_bytes, config.journal.metadata_file_bytes), (1 << 20, 1 << 19));
@@ -253,12 +273,12 @@ fn a_data_directory_keeps_its_journal_files() {
     assert_eq!(error.key, "message.max.bytes");
     for (file_bytes, metadata_file_bytes) in [(0, 1 << 19), (1 << 20, 0), (1 << 20, u64::MAX - 4095)] {
         let error = config.adopt_journal_files(file_bytes, metadata_file_bytes).unwrap_err();
-        assert!(error.message.contains("which no file can have"), "{error}");
+        assert!(error.to_string().contains("invalid file size"), "{error}");
     }
 }
 
 #[test]
-fn kafkas_other_keys_are_accepted_and_listed() {
+fn ignored_keys_are_accepted_and_listed() {
     let config = configured(&[
         ("process.roles", "broker,controller"),
         ("num.network.threads", "3"),
@@ -276,7 +296,7 @@ fn kafkas_other_keys_are_accepted_and_listed() {
 }
 
 #[test]
-fn what_changes_nothing_here_is_checked_nevertheless() {
+fn gzip_level_and_throttled_replicas_are_validated() {
     let defaults = TopicConfig::default();
     let set = |key: &str, value: &str| defaults.with_overrides(&overrides(&[(key, value)])).map(|_| ());
     for level in ["-1", "1", "9"] {
@@ -294,32 +314,33 @@ fn what_changes_nothing_here_is_checked_nevertheless() {
 }
 
 #[test]
-fn unknown_keys_are_refused_with_the_nearest() {
+fn unknown_keys_get_suggestions() {
     assert_eq!(
         refusal(&[("num.partition", "1")]),
-        "num.partition: is not a known setting; did you mean num.partitions?"
+        "num.partition: unknown broker config name; did you mean num.partitions?"
     );
     assert_eq!(
         refusal(&[("num.network.thread", "1")]),
-        "num.network.thread: is not a known setting; did you mean num.network.threads?"
+        "num.network.thread: unknown broker config name; did you mean num.network.threads?"
     );
     assert_eq!(
         refusal(&[("retention.ms", "1")]),
-        "retention.ms: is a topic's setting; its default for a broker is log.retention.ms"
+        "retention.ms: unknown broker config name; the broker default for this topic config is \
+         log.retention.ms"
     );
-    assert_eq!(refusal(&[("colour", "red")]), "colour: is not a known setting of Kafka 4.4 or Corelog");
+    assert_eq!(refusal(&[("colour", "red")]), "colour: unknown broker config name");
 }
 
 #[test]
-fn the_node_id_wins_over_the_broker_id() {
+fn node_id_overrides_broker_id() {
     assert_eq!(configured(&[("broker.id", "7")]).unwrap().node_id, 7);
     assert_eq!(configured(&[("broker.id", "7"), ("node.id", "3")]).unwrap().node_id, 3);
     assert_eq!(configured(&[("node.id", "3"), ("broker.id", "7")]).unwrap().node_id, 3);
-    assert!(refusal(&[("node.id", "-1")]).contains("not between 0 and 2147483647"));
+    assert!(refusal(&[("node.id", "-1")]).contains("must be at least 0"));
 }
 
 #[test]
-fn listeners_of_a_combined_kafka_node_work_as_they_are() {
+fn combined_mode_listeners_are_accepted() {
     let config = configured(&[
         ("listeners", "PLAINTEXT://:9092,CONTROLLER://:9093"),
         ("advertised.listeners", "PLAINTEXT://broker.example:9092,CONTROLLER://broker.example:9093"),
@@ -333,14 +354,14 @@ fn listeners_of_a_combined_kafka_node_work_as_they_are() {
 }
 
 #[test]
-fn listeners_that_cannot_be_had_are_refused() {
+fn unsupported_listeners_are_rejected() {
     let two = refusal(&[("listeners", "PLAINTEXT://:9092,OTHER://:9093")]);
-    assert_eq!(two, "listeners: OTHER is a second listener for clients, only one is possible yet");
-    assert!(refusal(&[("listeners", "SSL://:9092")]).contains("asks for SSL, only PLAINTEXT is built yet"));
+    assert_eq!(two, "listeners: OTHER is a second client listener, but only one is supported");
+    assert!(refusal(&[("listeners", "SSL://:9092")]).contains("uses SSL, but only PLAINTEXT is supported"));
     let mapped = [("listeners", "SECRET://:9092"), ("listener.security.protocol.map", "SECRET:SASL_SSL")];
-    assert!(refusal(&mapped).contains("asks for SASL_SSL"));
+    assert!(refusal(&mapped).contains("uses SASL_SSL"));
     let mapped = [("listeners", "OUTSIDE://:9092"), ("listener.security.protocol.map", "OUTSIDE:TLS")];
-    assert!(refusal(&mapped).contains("asks for TLS, only PLAINTEXT is built yet"));
+    assert!(refusal(&mapped).contains("uses TLS, but only PLAINTEXT is supported"));
     assert!(
         refusal(&[("listeners", "OUTSIDE://:9092")])
             .contains("add OUTSIDE:PLAINTEXT to listener.security.protocol.map")
@@ -349,38 +370,39 @@ fn listeners_that_cannot_be_had_are_refused() {
     assert!(refusal(&controller).contains("names no listener for clients"));
     assert!(refusal(&[("listeners", "localhost:9092")]).contains("is not NAME://HOST:PORT"));
     assert!(refusal(&[("advertised.listeners", "PLAINTEXT://0.0.0.0:9092")]).contains("clients cannot connect"));
-    assert!(refusal(&[("authorizer.class.name", "org.example.Authorizer")]).contains("no authorization yet"));
+    assert!(refusal(&[("authorizer.class.name", "org.example.Authorizer")]).contains("authorization is not supported"));
     assert!(refusal(&[("log.dirs", "/a,/b")]).contains("several directories"));
 }
 
 #[test]
-fn a_node_of_several_is_refused() {
+fn multi_node_quorum_is_rejected() {
     let voters = "1@a:9093,2@b:9093,3@c:9093";
     assert!(
-        refusal(&[("controller.quorum.voters", voters)]).contains("names 3 nodes, and brokers do not replicate yet")
+        refusal(&[("controller.quorum.voters", voters)])
+            .contains("names 3 nodes, but replication is not supported yet")
     );
     assert!(refusal(&[("controller.quorum.bootstrap.servers", "a:9093,b:9093")]).contains("names 2 nodes"));
     configured(&[("controller.quorum.voters", "1@localhost:9093")]).unwrap();
 }
 
 #[test]
-fn a_cleaner_that_would_read_everything_for_every_key_is_refused() {
-    assert!(refusal(&[("log.cleaner.dedupe.buffer.size", "1048576")]).contains("no more than 1 MiB"));
+fn tiny_dedupe_buffer_is_rejected() {
+    assert!(refusal(&[("log.cleaner.dedupe.buffer.size", "1048576")]).contains("greater than 1 MiB"));
     configured(&[("log.cleaner.dedupe.buffer.size", "1048577")]).unwrap();
 }
 
 #[test]
-fn endpoints_are_read_and_shown() {
+fn endpoints_round_trip() {
     for text in ["127.0.0.1:9092", "[::1]:0", "broker.example:65535", ":9092"] {
         assert_eq!(Endpoint::parse(text).unwrap().to_string(), text);
     }
     for text in ["", "9092", "host", "host:", "host:65536", "::1:9092", "[::1:9092", "http://host:1"] {
-        assert!(Endpoint::parse(text).unwrap_err().contains("is not HOST:PORT"), "{text}");
+        assert!(Endpoint::parse(text).unwrap_err().to_string().contains("is not HOST:PORT"), "{text}");
     }
 }
 
 #[test]
-fn memory_is_divided_among_shards_but_for_frames() {
+fn memory_is_split_among_shards() {
     let whole =
         configured(&[("corelog.memory.bytes", "1073741824"), ("corelog.journal.file.bytes", "8388608")]).unwrap();
     let part = whole.clone().for_shard(4);
@@ -390,9 +412,9 @@ fn memory_is_divided_among_shards_but_for_frames() {
     assert_eq!(part.journal.files_max * 4, whole.journal.files_max);
     assert_eq!((part.memory.frames, part.request_bytes_max), (whole.memory.frames, whole.request_bytes_max));
     let few = configured(&[("corelog.journal.files.max", "7")]).unwrap().for_shard(4);
-    assert_eq!(few.journal.files_max, 7, "what was set is meant for each shard");
+    assert_eq!(few.journal.files_max, 7, "an explicit count applies per shard");
     let small = configured(&[("corelog.memory.bytes", "67108864")]).unwrap().for_shard(2);
-    assert_eq!(small.journal.files_max, 3, "a ring has to turn");
+    assert_eq!(small.journal.files_max, 3, "minimum ring size");
 }
 
 #[test]

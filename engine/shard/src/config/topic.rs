@@ -1,49 +1,48 @@
-//! A topic's configuration: what is in force, and how a topic's own settings are checked.
+//! Effective topic configuration and validation of topic overrides.
 //!
-//! A topic holds only what was set for it (its overrides, as text, in the metadata). What is in force is those over the
-//! broker's defaults: [`TopicConfig::with_overrides`].
+//! Metadata stores only a topic's overrides, as text. [`TopicConfig::with_overrides`] applies them to the broker
+//! defaults.
 
 mod keys;
 
 pub(super) use keys::DECOMPRESSED_RECORD_BYTES_MAX;
 pub use keys::TOPIC_KEYS;
 
-use super::key::{ConfigError, ConfigKey, Effect, Value, find, outside, set_defaults};
-use super::known;
-use super::nearest::nearest;
+use super::error::{ConfigError, ConfigErrorKind, Hint};
+use super::key::{ConfigKey, Effect, Value, find, outside, set_defaults};
+use super::undocumented;
 use crate::types::Durability;
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use corelog_wire::compression::Compression;
 use corelog_wire::limits::FRAME_BYTES_MAX_DEFAULT;
 use corelog_wire::record_batch::TimestampType;
 
-/// What becomes of old records. Neither: they are kept for ever.
+/// `cleanup.policy`. With neither flag set, records are kept forever.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CleanupPolicy {
-    /// Whole segments go by age and size.
+    /// Delete segments by age and size.
     pub delete: bool,
-    /// Only the newest record of each key is promised to stay; a record without a key is refused.
+    /// Retain at least the latest record of each key. Records without a key are rejected.
     pub compact: bool,
 }
 
-/// A share from 0 to 1, in parts of a billion: exact to compare.
+/// Fixed-point fraction from 0 to 1, in parts per billion.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ratio(u32);
 
-/// What a whole is in a [`Ratio`].
 const RATIO_PARTS: u32 = 1_000_000_000;
 
 impl Ratio {
-    /// The share nearest to a number from 0 to 1.
+    /// Converts a number from 0 to 1, rounding down.
     #[must_use]
     pub fn new(share: f64) -> Self {
         Self((share * f64::from(RATIO_PARTS)) as u32)
     }
 
-    /// The share that a part has of a whole; nothing has no share in nothing.
+    /// Returns `part / whole`, capped at 1, or 0 if `whole` is 0.
     #[must_use]
     pub fn of(part: u64, whole: u64) -> Self {
         match whole {
@@ -52,82 +51,80 @@ impl Ratio {
         }
     }
 
-    /// The share in parts of a thousand million.
+    /// Returns the value in parts per billion.
     #[must_use]
     pub fn parts(self) -> u64 {
         self.0.into()
     }
 
-    /// The share as a number from 0 to 1.
+    /// Returns the value as a number from 0 to 1.
     #[must_use]
     pub fn share(self) -> f64 {
         f64::from(self.0) / f64::from(RATIO_PARTS)
     }
 }
 
-/// Limits that the broker's own configuration puts on a topic's.
+/// Broker-imposed limits on topic configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TopicBounds {
     /// The smallest `segment.bytes`.
     pub segment_bytes_min: u64,
-    /// The longest record batch that a journal file carries.
+    /// Largest record batch that the journal file size allows.
     pub journal_message_bytes_max: u64,
-    /// The longest record batch that the memory for request frames carries.
+    /// Largest record batch that the memory budget allows.
     pub frame_message_bytes_max: u64,
 }
 
 impl TopicBounds {
-    /// The longest record batch that the broker takes, whatever is set.
+    /// Returns the largest record batch accepted, regardless of `max.message.bytes`.
     #[must_use]
     pub fn message_bytes_max(&self) -> u64 {
         self.journal_message_bytes_max.min(self.frame_message_bytes_max)
     }
 
-    /// What that is a part of, and how to have more.
+    /// Explains that limit and how to raise it, for error messages.
     #[must_use]
     pub fn message_bytes_reason(&self) -> &'static str {
         match self.journal_message_bytes_max <= self.frame_message_bytes_max {
             true => {
-                "a quarter of a journal file: for more, set a higher corelog.journal.file.bytes before the first start on a \
-                 data directory"
+                "a quarter of a journal file; raise corelog.journal.file.bytes before creating the data \
+                 directory"
             }
-            false => {
-                "a thirty-second of the broker's memory, or less on many cores: for more, start the broker with more memory"
-            }
+            false => "a thirty-second of the broker's memory (less with many cores); raise --memory",
         }
     }
 }
 
-/// What is in force for a topic.
+/// Effective configuration of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicConfig {
     /// `cleanup.policy`.
     pub cleanup_policy: CleanupPolicy,
-    /// `retention.ms`: the age at which a segment goes; negative for never.
+    /// `retention.ms`; negative for unlimited.
     pub retention_ms: i64,
-    /// `retention.bytes`: the size above which the oldest segment of a partition goes; negative for never.
+    /// `retention.bytes`, per partition; negative for unlimited.
     pub retention_bytes: i64,
-    /// `delete.retention.ms`: how long compaction keeps the marker of a deleted key.
+    /// `delete.retention.ms`: tombstone retention time.
     pub delete_retention_ms: i64,
-    /// `min.compaction.lag.ms`: how long a record is safe from compaction.
+    /// `min.compaction.lag.ms`.
     pub min_compaction_lag_ms: i64,
-    /// `max.compaction.lag.ms`: the longest a record may wait for compaction.
+    /// `max.compaction.lag.ms`.
     pub max_compaction_lag_ms: i64,
-    /// `min.cleanable.dirty.ratio`: the share of a log that must be uncompacted before it is compacted.
+    /// `min.cleanable.dirty.ratio`.
     pub min_cleanable_dirty_ratio: Ratio,
-    /// `segment.bytes`: a segment is rolled before it would exceed this. A batch that is longer is refused.
+    /// `segment.bytes`. Larger batches are rejected.
     pub segment_bytes: u64,
     /// `segment.ms`: a segment is rolled when its first record is this old.
     pub segment_ms: i64,
-    /// `segment.jitter.ms`: up to this much is taken off `segment_ms`, differently for every segment.
+    /// `segment.jitter.ms`: maximum random amount subtracted from `segment_ms`.
     pub segment_jitter_ms: i64,
     /// `segment.index.bytes`: the largest size of an index file; a full index rolls the segment.
     pub segment_index_bytes: u64,
     /// `index.interval.bytes`: bytes of records between two index entries.
     pub index_interval_bytes: u64,
-    /// `max.message.bytes` as it was set, which may be more than the broker takes: see [`Self::message_bytes_max`].
+    /// `max.message.bytes` as configured. [`Self::message_bytes_max`] is the enforced limit.
     pub max_message_bytes: usize,
-    /// `max.decompressed.message.bytes`: the longest record of a compressed batch, as it is when decompressed.
+    /// `max.decompressed.message.bytes`: limit on one decompressed record.
     pub max_decompressed_record_bytes: usize,
     /// `message.timestamp.type` is LogAppendTime: records carry the broker's time.
     pub log_append_time: bool,
@@ -135,26 +132,25 @@ pub struct TopicConfig {
     pub timestamp_before_max_ms: i64,
     /// `message.timestamp.after.max.ms`: how far a record's timestamp may lie in the future.
     pub timestamp_after_max_ms: i64,
-    /// `compression.type`: the codec in which records are kept; `None` for the producer's.
+    /// `compression.type`; `None` keeps the producer's codec.
     pub compression: Option<Compression>,
-    /// `compression.gzip.level`; -1 for the codec's own.
+    /// `compression.gzip.level`; -1 for the codec default.
     pub gzip_level: i32,
     /// `compression.zstd.level`.
     pub zstd_level: i32,
-    /// `flush.messages`: of so many records the last is flushed before it is acknowledged, whatever the durability level.
+    /// `flush.messages`: records between forced syncs, at any durability level.
     pub flush_messages: u64,
-    /// `flush.ms`: what was appended is flushed after so long, whatever the durability level.
+    /// `flush.ms`: maximum time until a sync, at any durability level.
     pub flush_ms: u64,
-    /// `min.insync.replicas`: with fewer, a write with `acks=all` is refused.
+    /// `min.insync.replicas`.
     pub min_insync_replicas: i32,
     /// `corelog.durability`.
     pub durability: Durability,
-    /// What the broker allows.
+    /// Broker-imposed limits.
     pub bounds: TopicBounds,
 }
 
 impl Default for TopicConfig {
-    /// What a topic has on a broker with all its defaults.
     fn default() -> Self {
         super::BrokerConfig::default().topic_defaults
     }
@@ -194,8 +190,8 @@ impl TopicConfig {
         config
     }
 
-    /// The age at which a segment is rolled: `segment.ms` less some jitter, which `draw` decides, or `max.compaction.lag.ms` where
-    /// that comes first.
+    /// Returns the age at which a segment rolls: `segment.ms` minus a jitter derived from `random`, capped by
+    /// `max.compaction.lag.ms` for compacted topics.
     #[must_use]
     pub fn roll_ms(&self, draw: u64) -> i64 {
         let jitter_ms = draw.checked_rem(self.segment_jitter_ms.min(self.segment_ms).unsigned_abs()).unwrap_or(0);
@@ -203,34 +199,36 @@ impl TopicConfig {
         if self.cleanup_policy.compact { segment_ms.min(self.max_compaction_lag_ms) } else { segment_ms }
     }
 
-    /// `message.timestamp.type` as record batches know it.
+    /// Returns `message.timestamp.type`.
     #[must_use]
     pub fn timestamp_type(&self) -> TimestampType {
         if self.log_append_time { TimestampType::LogAppendTime } else { TimestampType::CreateTime }
     }
 
-    /// The codec and its level in which a batch of this codec is to be kept, where that is another one.
+    /// Returns the codec and level to recompress a batch with, or `None` to store it as is.
     #[must_use]
     pub fn reencodes(&self, from: Compression) -> Option<(Compression, Option<i32>)> {
         let to = self.compression.filter(|to| *to != from)?;
         let level = match to {
             Compression::Gzip => Some(self.gzip_level).filter(|level| *level != -1),
             Compression::Zstd => Some(self.zstd_level),
-            // Its codec here has one level.
+            // These encoders have no levels.
             Compression::None | Compression::Snappy | Compression::Lz4 => None,
         };
         Some((to, level))
     }
 
-    /// The longest record batch that is taken, as it was sent: `max.message.bytes`, or what the broker takes if that is less.
+    /// Returns the enforced batch size limit: `max.message.bytes`, capped by [`TopicBounds`].
     #[must_use]
     pub fn message_bytes_max(&self) -> usize {
         let bound = usize::try_from(self.bounds.message_bytes_max()).unwrap_or(usize::MAX);
         self.max_message_bytes.min(bound)
     }
 
-    /// Whether the broker takes batches as long as `max.message.bytes` says. A running broker accepts any value, as Kafka
-    /// does: who copies settings from another cluster would have none of them otherwise.
+    /// Checks that `max.message.bytes` is within [`TopicBounds`].
+    ///
+    /// This is not part of override validation: rejecting the value would break tools that copy configs from another
+    /// cluster.
     pub fn check_message_bytes(&self) -> Result<(), ConfigError> {
         let (set, max) = (self.max_message_bytes, self.bounds.message_bytes_max());
         if set as u64 <= max {
@@ -240,22 +238,21 @@ impl TopicConfig {
         Err(ConfigError::new("max.message.bytes", format!("{set} is above {max}, {why}")))
     }
 
-    /// The longest record batch that there can be: one may be from when this broker had more memory. What is said to be longer
-    /// is damaged.
+    /// Returns the size above which a stored batch is considered corrupt. Allows for batches written under a larger
+    /// memory budget.
     #[must_use]
     pub fn stored_batch_bytes_max(&self) -> usize {
         let bounds = self.bounds.frame_message_bytes_max.max(self.bounds.journal_message_bytes_max);
         usize::try_from(bounds).unwrap_or(usize::MAX).max(FRAME_BYTES_MAX_DEFAULT)
     }
 
-    /// The most bytes that a batch may unfold to which is to be kept in another codec: it is unfolded in memory.
+    /// Returns the limit on the decompressed size of a batch that is recompressed in memory.
     #[must_use]
     pub fn reencoded_bytes_max(&self) -> usize {
         usize::try_from(self.bounds.frame_message_bytes_max.saturating_mul(4)).unwrap_or(usize::MAX)
     }
 
-    /// This configuration (the broker's defaults) with a topic's own settings over it, checked as CreateTopics and
-    /// AlterConfigs must: the first fault is the error.
+    /// Applies and validates a topic's overrides, as for CreateTopics and AlterConfigs. Fails on the first invalid one.
     pub fn with_overrides(&self, overrides: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
         let mut config = self.clone();
         for (name, text) in overrides {
@@ -265,12 +262,11 @@ impl TopicConfig {
         Ok(config)
     }
 
-    /// Like [`Self::with_overrides`] for settings that were accepted once and are read back: what no longer fits (a
-    /// smaller journal, less memory, another version) is left at the broker's default and reported, so that no setting
-    /// of one topic keeps a broker from starting. Lags that contradict each other since a default has changed stay as they are.
+    /// Applies overrides loaded from metadata. Those that are no longer valid are skipped and returned as errors, so
+    /// that they cannot prevent startup. Compaction lags that conflict with a changed default are kept.
     #[must_use]
     pub fn with_stored(&self, overrides: &BTreeMap<String, String>) -> (Self, Vec<ConfigError>) {
-        // One at a time they may contradict what the others would change.
+        // Try all together first: an override may be valid only in combination with another.
         if let Ok(config) = self.with_overrides(overrides) {
             return (config, Vec::new());
         }
@@ -286,22 +282,21 @@ impl TopicConfig {
         (config, ignored)
     }
 
-    /// Sets one key.
     fn set(&mut self, name: &str, text: &str) -> Result<(), ConfigError> {
         let row = find(TOPIC_KEYS, name).ok_or_else(|| unknown(name))?;
         let value = row.parse(text)?;
         self.apply(row, &value)
     }
 
-    /// Gives the row's field a value that has passed the row's check.
+    /// Applies a parsed value.
     pub(super) fn apply(&mut self, row: &ConfigKey<Self>, value: &Value) -> Result<(), ConfigError> {
         match &row.effect {
-            Effect::Field(set) => set(self, value).map_err(|message| ConfigError::new(row.name, message)),
+            Effect::Field(set) => set(self, value).map_err(|kind| ConfigError::new(row.name, kind)),
             Effect::TopicDefault | Effect::Nothing => Ok(()),
         }
     }
 
-    /// Checks what depends on the broker, for the keys that are `chosen`.
+    /// Checks broker limits and cross-key constraints for the selected keys.
     pub(super) fn check(&self, chosen: impl Fn(&str) -> bool) -> Result<(), ConfigError> {
         let bounds = &self.bounds;
         if chosen("segment.bytes") && self.segment_bytes < bounds.segment_bytes_min {
@@ -325,10 +320,8 @@ fn clamped(number: u64) -> i64 {
 
 fn unknown(name: &str) -> ConfigError {
     let names = TOPIC_KEYS.iter().map(|row| row.name);
-    let message = match (nearest(name, names), known::is_broker_key(name)) {
-        (_, true) => "is a broker's setting, not a topic's".to_string(),
-        (Some(near), _) => format!("is not a topic setting; did you mean {near}?"),
-        (None, _) => "is not a topic setting".to_string(),
-    };
-    ConfigError::new(name, message)
+    match undocumented::is_broker_key(name) {
+        true => ConfigError::new(name, ConfigErrorKind::UnknownKey("topic", Hint::BrokerKey)),
+        false => ConfigError::unknown(name, "topic", names),
+    }
 }

@@ -1,18 +1,16 @@
-//! How long journal commits take from their submission until they are durable.
+//! Journal commit count and latency, from submission until durable.
 //!
-//! Seen from outside of the journal: at the end of a turn, which commits were submitted in it; and after completions, how
-//! far the durable prefix has come. So a time is that of the turns, as it is for whoever waits for the commit.
-//!
-//! A commit that nobody waits for (level `write` or `memory`) becomes durable with a later one, and counts as long.
+//! One latency sample covers all commits of an event loop iteration. A commit at durability `write` or `memory` is
+//! timed until a later sync covers it.
 
 use alloc::collections::VecDeque;
 
 use super::Histogram;
 
-/// See the module's description.
+/// Journal commit statistics of one shard.
 #[derive(Clone, Debug, Default)]
 pub struct Commits {
-    /// The last commit of each turn that is not durable, and when it was submitted.
+    /// Last sequence and submission time of each iteration whose commits are not yet durable.
     in_flight: VecDeque<(u64, u64)>,
     submitted: u64,
     count: u64,
@@ -20,12 +18,12 @@ pub struct Commits {
 }
 
 impl Commits {
-    /// Everything up to here was submitted before anybody counted.
+    /// Starts counting after `sequence`.
     pub fn new(sequence: u64) -> Self {
         Self { submitted: sequence, ..Self::default() }
     }
 
-    /// The commits up to this sequence are submitted.
+    /// Records that commits up to `sequence` were submitted.
     pub fn submitted(&mut self, sequence: u64, now_us: u64) {
         if sequence > self.submitted {
             self.count += sequence - self.submitted;
@@ -34,19 +32,19 @@ impl Commits {
         }
     }
 
-    /// Those up to this sequence are durable.
+    /// Records that commits up to `sequence` are durable.
     pub fn durable(&mut self, sequence: u64, now_us: u64) {
         while let Some((_, at_us)) = self.in_flight.pop_front_if(|(last, _)| *last <= sequence) {
             self.latency.record(now_us.saturating_sub(at_us));
         }
     }
 
-    /// How many were submitted.
+    /// Returns the number of submitted commits.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// How long they took, in microseconds.
+    /// Returns the commit latency in microseconds.
     pub fn latency(&self) -> &Histogram {
         &self.latency
     }
@@ -57,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_turn_counts_once_all_its_commits_are_durable() {
+    fn latency_is_sampled_per_iteration() {
         let mut commits = Commits::new(7);
         commits.submitted(7, 100);
         commits.submitted(9, 100);

@@ -1,16 +1,16 @@
-//! Times, counted in buckets whose width grows with them.
+//! Fixed-size log-linear latency histogram.
 //!
-//! Invariant: a bucket is at most a quarter as wide as where it begins, so a quantile is off by at most that.
+//! A bucket's width is at most a quarter of its lower bound, which limits the quantile error to 25%.
 
-/// Parts of each doubling, as a power of two.
+/// Base-2 logarithm of the number of buckets per power of two.
 const PARTS_LOG2: u32 = 2;
 const PARTS: u64 = 1 << PARTS_LOG2;
-/// Times from two to this power of microseconds on, 134 seconds, are in the last bucket.
+/// Values of 2^27 µs (134 s) and above fall in the last bucket.
 const OCTAVE_MAX: u32 = 27;
-/// How many buckets there are.
+/// Number of buckets.
 pub const BUCKETS: usize = (((OCTAVE_MAX - PARTS_LOG2) as usize + 1) << PARTS_LOG2) + 1;
 
-/// See the module's description. Times are in microseconds.
+/// Histogram of durations in microseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Histogram {
     buckets: [u64; BUCKETS],
@@ -24,19 +24,19 @@ impl Default for Histogram {
 }
 
 impl Histogram {
-    /// Counts a time.
+    /// Records one sample.
     pub fn record(&mut self, time_us: u64) {
         self.buckets[bucket_of(time_us)] += 1;
         self.sum_us = self.sum_us.wrapping_add(time_us);
     }
 
-    /// Adds what another one counted.
+    /// Adds the samples of `other`.
     pub fn add(&mut self, other: &Self) {
         self.buckets.iter_mut().zip(&other.buckets).for_each(|(ours, theirs)| *ours += theirs);
         self.sum_us = self.sum_us.wrapping_add(other.sum_us);
     }
 
-    /// What was counted since `earlier`, an older state of the same histogram.
+    /// Returns the samples recorded since `earlier`, an older copy of this histogram.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         let mut since = self.clone();
@@ -45,29 +45,29 @@ impl Histogram {
         since
     }
 
-    /// How many times were counted.
+    /// Returns the number of samples.
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
 
-    /// All of them together, in microseconds.
+    /// Returns the sum of all samples.
     pub fn sum_us(&self) -> u64 {
         self.sum_us
     }
 
-    /// How many were shorter than `limit_us`, which is the beginning of a bucket: a power of two.
+    /// Returns the number of samples below `limit_us`, which must be a power of two.
     pub fn below(&self, limit_us: u64) -> u64 {
         assert!(limit_us.is_power_of_two(), "buckets begin at powers of two");
         self.buckets[..bucket_of(limit_us)].iter().sum()
     }
 
-    /// The time below which this part of them lies, in microseconds: the middle of its bucket. `None` if there are none.
+    /// Returns the midpoint of the bucket that contains a quantile (0 to 1), or `None` if there are no samples.
     pub fn quantile_us(&self, part: f64) -> Option<u64> {
         let count = self.count();
         if count == 0 {
             return None;
         }
-        // The smallest rank is the first; rounding up needs no floating-point function of the standard library.
+        // `f64::ceil` is not available in `core`.
         let exact = part * count as f64;
         let rank = (exact as u64 + u64::from(exact > (exact as u64) as f64)).clamp(1, count);
         let mut seen = 0;
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_time_is_in_the_bucket_that_begins_before_it() {
+    fn buckets_are_contiguous() {
         assert_eq!(begin_of(BUCKETS - 1), 1 << OCTAVE_MAX);
         for bucket in 0..BUCKETS {
             let (begin, end) = (begin_of(bucket), begin_of(bucket + 1));
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_near_and_sums_are_exact() {
+    fn quantile_error_is_bounded() {
         let mut histogram = Histogram::default();
         assert_eq!(histogram.quantile_us(0.5), None);
         (1..=10_000).for_each(|time_us| histogram.record(time_us));
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_since_is_the_difference() {
+    fn since_is_inverse_of_add() {
         let mut histogram = Histogram::default();
         histogram.record(5);
         let before = histogram.clone();

@@ -1,5 +1,4 @@
-//! Requests by API and version, and how long they took: from when a frame was taken in until its answer was handed to the
-//! host.
+//! Request counts by API and version, and latency from receipt of the frame until the response is queued for sending.
 
 use alloc::boxed::Box;
 use alloc::vec;
@@ -8,14 +7,14 @@ use corelog_wire::api_key::ApiKey;
 
 use super::Histogram;
 
-/// Versions of an API that are counted apart; no API of Kafka has so many.
+/// Upper bound (exclusive) on API versions.
 pub const VERSIONS_MAX: usize = 24;
-/// Keys below this are looked up; those of all APIs are.
+/// Upper bound (exclusive) on API keys.
 const KEYS: usize = 128;
-/// No API of ours.
+/// Index of an unsupported API.
 const NONE: u8 = u8::MAX;
 
-/// By key, the place of an API in [`ApiKey::ALL`].
+/// Maps an API key to its index in [`ApiKey::ALL`].
 const PLACES: [u8; KEYS] = {
     let mut places = [NONE; KEYS];
     let mut place = 0;
@@ -29,7 +28,7 @@ const PLACES: [u8; KEYS] = {
     places
 };
 
-/// Which API a frame is for, and when it was taken in. What a frame says of itself is not checked yet.
+/// API, version and arrival time of a request whose header is not yet validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Received {
     at_us: u64,
@@ -38,7 +37,7 @@ pub(crate) struct Received {
 }
 
 impl Received {
-    /// Looks at the first bytes of a request.
+    /// Reads the API key and version from the start of `frame`.
     pub(crate) fn new(frame: &[u8], at_us: u64) -> Self {
         let Some([key, key_low, version, version_low]) = frame.first_chunk().copied() else {
             return Self { at_us, place: NONE, version: 0 };
@@ -53,19 +52,19 @@ impl Received {
     }
 }
 
-/// What is counted of the requests to one API.
+/// Request statistics of one API.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApiFigures {
-    /// Requests answered, by version.
+    /// Completed requests, indexed by version.
     pub versions: [u64; VERSIONS_MAX],
-    /// How long they took, in microseconds.
+    /// Latency in microseconds.
     pub latency: Histogram,
 }
 
-/// See the module's description.
+/// Request statistics of all APIs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Requests {
-    /// By place in [`ApiKey::ALL`].
+    /// In the order of [`ApiKey::ALL`].
     apis: Box<[ApiFigures]>,
 }
 
@@ -76,17 +75,17 @@ impl Default for Requests {
 }
 
 impl Requests {
-    /// The answer of a request leaves.
+    /// Records a completed request.
     pub(crate) fn answered(&mut self, request: Received, now_us: u64) {
         let Some(api) = self.apis.get_mut(usize::from(request.place)) else { return };
-        // A client may ask for the versions in a version that nobody knows.
+        // ApiVersions gets a response even for an unknown version.
         if let Some(version) = api.versions.get_mut(usize::from(request.version)) {
             *version += 1;
         }
         api.latency.record(now_us.saturating_sub(request.at_us));
     }
 
-    /// Adds what another shard counted.
+    /// Adds the statistics of another shard.
     pub fn add(&mut self, other: &Self) {
         for (ours, theirs) in self.apis.iter_mut().zip(&other.apis) {
             ours.versions.iter_mut().zip(&theirs.versions).for_each(|(ours, theirs)| *ours += theirs);
@@ -94,13 +93,13 @@ impl Requests {
         }
     }
 
-    /// The APIs that were asked for anything.
+    /// Iterates over the APIs with at least one request.
     pub fn iter(&self) -> impl Iterator<Item = (ApiKey, &ApiFigures)> {
         let all = ApiKey::ALL.iter().copied().zip(&self.apis);
         all.filter(|(_, figures)| figures.latency.count() > 0)
     }
 
-    /// What is counted of one API.
+    /// Returns the statistics of `api`.
     pub fn of(&self, api: ApiKey) -> &ApiFigures {
         &self.apis[usize::from(PLACES[api.key() as usize])]
     }
@@ -116,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_count_for_their_api_and_version_and_nonsense_for_none() {
+    fn counts_by_api_and_version() {
         let mut requests = Requests::default();
         for (frame, now_us) in [
             (&frame(0, 9)[..], 1_500),

@@ -1,34 +1,32 @@
-//! How Kafka measures what clients use: a rate over sampled windows, and a bucket of tokens.
+//! Sampled rate and token bucket, with Kafka's semantics. Times are monotonic milliseconds.
 //!
-//! Times are milliseconds of the monotonic clock. Invariants: samples are in the order of their beginnings, at most one more
-//! than the windows that count; a rate is taken over at least all windows but one, however short the time since the first
-//! sample.
+//! Samples are ordered by start time, and there are at most `count + 1`. A rate is averaged over at least `count - 1`
+//! windows, however recent the first sample.
 
 use alloc::collections::VecDeque;
 
-/// How many windows count, and how long one is.
+/// Number and length of the sample windows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Windows {
-    /// How many windows count, at least one.
+    /// At least 1.
     pub(crate) count: u32,
-    /// The length of one, in milliseconds.
     pub(crate) length_ms: u64,
 }
 
 impl Windows {
-    /// The time that all of them take, in seconds.
+    /// Total length in seconds.
     pub(crate) fn span_s(self) -> f64 {
         f64::from(self.count) * self.length_ms as f64 / 1_000.0
     }
 }
 
-/// A rate, as Kafka's `Rate` over a `WindowedSum` is one.
+/// Equivalent of Kafka's `Rate` over a `WindowedSum`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rate {
     samples: VecDeque<Sample>,
 }
 
-/// What was used within one window.
+/// Usage within one window.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     begin_ms: u64,
@@ -37,7 +35,7 @@ struct Sample {
 }
 
 impl Rate {
-    /// Counts `amount`, which is negative where something is taken back.
+    /// Records usage. A negative `amount` is a refund.
     pub(crate) fn record(&mut self, windows: Windows, amount: f64, now_ms: u64) {
         match self.samples.back_mut().filter(|sample| now_ms.saturating_sub(sample.begin_ms) < windows.length_ms) {
             Some(sample) => {
@@ -53,7 +51,7 @@ impl Rate {
         }
     }
 
-    /// How long nothing must be used until the rate is no higher than `limit`, in milliseconds; 0 if it is not.
+    /// Returns the idle time needed to bring the rate down to `limit`.
     pub(crate) fn excess_ms(&mut self, windows: Windows, limit: f64, now_ms: u64) -> u64 {
         let span_ms = self.span_ms(windows, now_ms);
         let rate = self.sum() / (span_ms / 1_000.0);
@@ -61,11 +59,11 @@ impl Rate {
             return 0;
         }
         let excess = (rate - limit) / limit * span_ms;
-        // Rounded as Kafka does; no client waits longer than the cast can say.
+        // Round to nearest, like Kafka. The cast saturates.
         (excess + 0.5) as u64
     }
 
-    /// Whether anything counts.
+    /// Returns `true` if there is unexpired usage.
     pub(crate) fn is_used(&mut self, windows: Windows, now_ms: u64) -> bool {
         self.forget(windows, now_ms);
         self.sum() > 0.0
@@ -82,7 +80,7 @@ impl Rate {
         }
     }
 
-    /// The time over which the rate is taken: what has passed, and for windows that have not been all of them but one.
+    /// Returns the averaging period: the elapsed time, padded to `count - 1` full windows.
     fn span_ms(&mut self, windows: Windows, now_ms: u64) -> f64 {
         self.forget(windows, now_ms);
         let elapsed_ms = self.samples.front().map_or(0, |sample| now_ms.saturating_sub(sample.begin_ms));
@@ -92,17 +90,17 @@ impl Rate {
     }
 }
 
-/// Tokens that come back with time, as in Kafka's `TokenBucket` (KIP-599).
+/// Equivalent of Kafka's `TokenBucket` (KIP-599).
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct TokenBucket {
-    /// How many are there, and since when; a bucket that was never used is full.
+    /// Balance and time of its last update. `None` is a full bucket.
     state: Option<(f64, u64)>,
 }
 
 impl TokenBucket {
-    /// Takes `tokens`. A strict bucket gives none while it is empty, any number otherwise; a lenient one always does.
+    /// Withdraws `tokens`, which may overdraw the bucket. If `strict`, fails while the balance is negative.
     ///
-    /// Returns whether they were given, and how long it is until the bucket is not empty any more, in milliseconds.
+    /// Returns whether the tokens were granted, and the throttle time in milliseconds.
     pub(crate) fn take(&mut self, windows: Windows, limit: f64, tokens: f64, strict: bool, now_ms: u64) -> (bool, u64) {
         let most = windows.span_s() * limit;
         let there = self
@@ -125,15 +123,15 @@ mod tests {
     const WINDOWS: Windows = Windows { count: 11, length_ms: 1_000 };
 
     #[test]
-    fn a_burst_is_held_back_until_the_rate_is_right() {
+    fn burst_is_throttled() {
         let mut rate = Rate::default();
         rate.record(WINDOWS, 10_000.0, 500);
         assert_eq!(rate.excess_ms(WINDOWS, 1_000.0, 500), 0, "ten windows' worth");
         rate.record(WINDOWS, 5_000.0, 500);
-        // 15,000 in 10 s: 1,500 a second, so half of the time again.
+        // 15,000 in 10 s is 50% over the limit.
         assert_eq!(rate.excess_ms(WINDOWS, 1_000.0, 500), 5_000);
-        assert_eq!(rate.excess_ms(WINDOWS, 1_000.0, 5_500), 5_000, "the windows that are missing count as passed");
-        // From the eleventh second on time that passes counts.
+        assert_eq!(rate.excess_ms(WINDOWS, 1_000.0, 5_500), 5_000, "padded to ten windows");
+        // After ten windows, the actual elapsed time is used.
         assert_eq!(rate.excess_ms(WINDOWS, 1_400.0, 11_000), 214);
         assert_eq!(rate.excess_ms(WINDOWS, 1_000.0, 11_499), 4_001);
         assert_eq!(rate.excess_ms(WINDOWS, 1_000.0, 11_500), 0, "the sample is too old");
@@ -141,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_back_does_not_count() {
+    fn refund_cancels_usage() {
         let mut rate = Rate::default();
         rate.record(WINDOWS, 50_000.0, 0);
         rate.record(WINDOWS, -50_000.0, 10);
@@ -164,14 +162,14 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_gives_what_it_has_and_owes_the_rest() {
+    fn bucket_can_be_overdrawn() {
         let mut bucket = TokenBucket::default();
-        assert_eq!(bucket.take(WINDOWS, 5.0, 100.0, true, 0), (true, 0), "more than the 55 that there are");
+        assert_eq!(bucket.take(WINDOWS, 5.0, 100.0, true, 0), (true, 0), "exceeds the capacity of 55");
         assert_eq!(bucket.take(WINDOWS, 5.0, 1.0, true, 1_000), (false, 8_000));
         assert_eq!(bucket.take(WINDOWS, 5.0, 1.0, false, 1_000), (true, 8_200));
         assert_eq!(bucket.take(WINDOWS, 5.0, 1.0, true, 9_200), (true, 0));
         assert_eq!(bucket.take(WINDOWS, 5.0, 0.0, true, 1_000_000), (true, 0));
-        assert_eq!(bucket.take(WINDOWS, 5.0, 55.0, false, 1_000_000), (true, 0), "it is full, and no fuller");
+        assert_eq!(bucket.take(WINDOWS, 5.0, 55.0, false, 1_000_000), (true, 0), "refill stops at capacity");
         assert_eq!(bucket.take(WINDOWS, 5.0, 5.0, false, 1_000_000), (true, 1_000));
     }
 }

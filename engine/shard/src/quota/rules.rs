@@ -1,4 +1,4 @@
-//! Which limit is a client's: the order of Kafka's default callback (KIP-55), for the one user that there is.
+//! Resolves a client's quota with Kafka's precedence rules (KIP-55).
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -8,24 +8,23 @@ use corelog_replication::controller::{
 };
 use corelog_replication::metadata::{QuotaEntity, QuotaLimit, QuotaName};
 
-/// Who everybody is as long as nobody has to say.
+/// Principal of every connection, since there is no authentication.
 pub(crate) const USER: &str = "ANONYMOUS";
 
-/// What is limited.
+/// Quota type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Bytes of produce requests in a second.
+    /// Produce request bytes per second.
     Produce,
-    /// Bytes of answers to fetches in a second.
+    /// Fetch response bytes per second.
     Fetch,
-    /// Of a core's time, in percent.
+    /// Request handling time, in percent of one core.
     Request,
-    /// Partitions created and deleted in a second.
+    /// Partitions created or deleted per second.
     Mutation,
 }
 
 impl Kind {
-    /// All of them.
     pub(crate) const ALL: [Self; 4] = [Self::Produce, Self::Fetch, Self::Request, Self::Mutation];
 
     fn of_key(key: &str) -> Option<Self> {
@@ -39,35 +38,35 @@ impl Kind {
     }
 }
 
-/// Who uses up a limit together.
+/// Scope over which usage is summed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Level {
-    /// The clients that call themselves the same.
+    /// All connections with the same client id.
     Client,
     /// All clients of the user.
     User,
 }
 
-/// The limits of users and clients.
+/// Configured user and client quotas.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rules {
     limits: BTreeMap<QuotaEntity, [Option<f64>; 4]>,
-    /// How many of them there are of each kind: the host asks around every event.
+    /// Number of quotas per type, cached because the reactor checks it on every event.
     counts: [usize; 4],
 }
 
 impl Rules {
-    /// Whether anybody has a limit.
+    /// Returns `true` if any quota is configured.
     pub(crate) fn are_any(&self) -> bool {
         !self.limits.is_empty()
     }
 
-    /// Whether anybody has a limit of this kind.
+    /// Returns `true` if any quota of this type is configured.
     pub(crate) fn has(&self, kind: Kind) -> bool {
         self.counts[kind as usize] > 0
     }
 
-    /// From now on these are the limits of an entity. Addresses are not for here.
+    /// Replaces the quotas of `entity`. IP quotas are skipped; the listener enforces them.
     pub(crate) fn set(&mut self, entity: &QuotaEntity, limits: &BTreeMap<String, QuotaLimit>) {
         if entity.ip.is_some() {
             return;
@@ -88,7 +87,7 @@ impl Rules {
         }
     }
 
-    /// The limit of a client, if it has one, and who else counts towards it.
+    /// Returns the scope and limit of the most specific quota that matches `client`.
     pub(crate) fn of_client(&self, kind: Kind, client: &str) -> Option<(Level, f64)> {
         let me = || Some(QuotaName::Named(USER.to_string()));
         let default = || Some(QuotaName::Default);
@@ -97,7 +96,7 @@ impl Rules {
         };
         let of_user = |user| Some((Level::User, get(user, None)?));
         if client.is_empty() {
-            // It has no name of its own to be limited by.
+            // Only user quotas apply to an empty client id.
             return of_user(me()).or_else(|| of_user(default()));
         }
         let named = || Some(QuotaName::Named(client.to_string()));
@@ -118,11 +117,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_order_is_kafkas() {
+    fn precedence_matches_kafka() {
         let name = |name: &str| Some(QuotaName::Named(name.to_string()));
         let default = || Some(QuotaName::Default);
         let entity = |user: Option<QuotaName>, client_id: Option<QuotaName>| QuotaEntity { user, client_id, ip: None };
-        // The weakest first; each is stronger than all before it.
+        // In increasing precedence.
         let all = [
             (entity(None, default()), Level::Client),
             (entity(None, name("c")), Level::Client),
@@ -142,7 +141,7 @@ mod tests {
             assert_eq!(rules.of_client(Kind::Fetch, "c"), None);
         }
         assert_eq!(rules.of_client(Kind::Produce, "d"), Some((Level::Client, 7.0)), "the user's default for clients");
-        assert_eq!(rules.of_client(Kind::Produce, ""), Some((Level::User, 6.0)), "no client at all");
+        assert_eq!(rules.of_client(Kind::Produce, ""), Some((Level::User, 6.0)), "empty client id");
         assert!(rules.has(Kind::Produce) && !rules.has(Kind::Request));
         for (entity, _) in all.iter().rev() {
             assert!(rules.has(Kind::Produce));
@@ -152,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn other_users_and_addresses_are_nobody() {
+    fn other_users_and_ips_do_not_match() {
         let mut rules = Rules::default();
         let limits = BTreeMap::from([(PRODUCER_BYTE_RATE.to_string(), QuotaLimit::new(1.0))]);
         rules.set(&QuotaEntity { user: Some(QuotaName::Named("other".to_string())), ..Default::default() }, &limits);

@@ -1,4 +1,4 @@
-//! What shards tell each other, what is remembered, and what time costs.
+//! Tests of cross-shard usage reports, client eviction and request time accounting.
 
 use super::*;
 use alloc::format;
@@ -9,7 +9,7 @@ fn quotas(shards: u32) -> Quotas {
     Quotas::new(&MetadataImage::default(), &BrokerConfig::default(), shards)
 }
 
-/// A limit for every client of its own, or for all together.
+/// Sets the default user quota or the default client quota.
 fn limit(quotas: &mut Quotas, of_user: bool, key: &str, value: f64) {
     let entity = match of_user {
         true => QuotaEntity { user: Some(QuotaName::Default), ..Default::default() },
@@ -19,7 +19,7 @@ fn limit(quotas: &mut Quotas, of_user: bool, key: &str, value: f64) {
 }
 
 #[test]
-fn nothing_is_measured_while_nobody_has_a_limit() {
+fn nothing_is_tracked_without_quotas() {
     let mut quotas = quotas(2);
     assert_eq!(quotas.client(Some("a"), 0), Client::NOBODY);
     quotas.record(Client::NOBODY, Kind::Produce, 1e9, 0);
@@ -29,7 +29,7 @@ fn nothing_is_measured_while_nobody_has_a_limit() {
 }
 
 #[test]
-fn a_limit_is_the_nodes_and_not_the_shards() {
+fn limits_are_node_wide() {
     for of_user in [false, true] {
         let (mut here, mut there) = (quotas(2), quotas(2));
         for shard in [&mut here, &mut there] {
@@ -45,7 +45,7 @@ fn a_limit_is_the_nodes_and_not_the_shards() {
         assert!(here.take_untold(now_us).is_none(), "not yet");
         let used = here.take_untold(now_us + EXCHANGE_US).unwrap();
         assert_eq!(here.next_deadline_us(), None, "once");
-        there.told(&used.copy(), now_us + EXCHANGE_US);
+        there.told(&used, now_us + EXCHANGE_US);
         let held = there.throttle_ms(b, Kind::Produce, now_us + EXCHANGE_US);
         assert_eq!(held, 5_900, "16,000 bytes, of which 10.1 s allow 10,100");
         let back = there.take_untold(now_us + EXCHANGE_US).unwrap();
@@ -53,13 +53,13 @@ fn a_limit_is_the_nodes_and_not_the_shards() {
         assert_eq!(
             here.throttle_ms(a, Kind::Produce, now_us + EXCHANGE_US),
             5_900,
-            "each is told once, of the other alone"
+            "reported usage is not echoed back"
         );
     }
 }
 
 #[test]
-fn a_change_acts_at_once() {
+fn changes_apply_immediately() {
     let mut quotas = quotas(1);
     limit(&mut quotas, false, CONSUMER_BYTE_RATE, 1_000.0);
     let client = quotas.client(Some("a"), 0);
@@ -75,7 +75,7 @@ fn a_change_acts_at_once() {
 }
 
 #[test]
-fn clients_that_are_remembered_are_bounded() {
+fn tracked_clients_are_bounded() {
     let mut quotas = quotas(1);
     limit(&mut quotas, false, PRODUCER_BYTE_RATE, 1_000.0);
     let first = quotas.client(Some("first"), 0);
@@ -84,7 +84,7 @@ fn clients_that_are_remembered_are_bounded() {
         quotas.client(Some(&format!("c{number}")), 2_000 + number as u64);
     }
     assert_eq!(quotas.len(), limits::QUOTA_CLIENTS_MAX);
-    assert_eq!(quotas.throttle_ms(first, Kind::Produce, 2_000_000), 0, "who is forgotten is nobody");
+    assert_eq!(quotas.throttle_ms(first, Kind::Produce, 2_000_000), 0, "evicted handle has no quota");
     let again = quotas.client(Some("first"), 20_000);
     assert_ne!(again, first);
     quotas.client(Some("late"), 20_000 + IDLE_MS);
@@ -92,7 +92,7 @@ fn clients_that_are_remembered_are_bounded() {
 }
 
 #[test]
-fn long_names_do_not_fill_the_memory() {
+fn client_id_memory_is_bounded() {
     let mut quotas = quotas(1);
     limit(&mut quotas, false, PRODUCER_BYTE_RATE, 1_000.0);
     let longest = i16::MAX as usize;
@@ -108,7 +108,7 @@ fn long_names_do_not_fill_the_memory() {
 }
 
 #[test]
-fn time_is_shared_by_those_who_took_it() {
+fn request_time_is_split_among_clients() {
     let mut quotas = quotas(1);
     limit(&mut quotas, false, REQUEST_PERCENTAGE, 1.0);
     assert!(quotas.measures_time());
@@ -122,5 +122,5 @@ fn time_is_shared_by_those_who_took_it() {
     assert_eq!(quotas.throttle_ms(a, Kind::Request, 0), 1_000, "a window at most");
     assert_eq!(quotas.throttle_ms(b, Kind::Request, 0), 0);
     quotas.time_passed(1_000_000, 0);
-    assert_eq!(quotas.throttle_ms(b, Kind::Request, 0), 0, "time in which no request was handled is nobody's");
+    assert_eq!(quotas.throttle_ms(b, Kind::Request, 0), 0, "time without requests is not charged");
 }

@@ -68,7 +68,7 @@ impl Peers {
 
     /// What clients have used on the connections of this shard.
     pub(super) fn tell_used(&self, used: &Used, actions: &mut Vec<Action>) {
-        let tell = |to| Action::Send { to, message: Message(Body::Used(used.copy())) };
+        let tell = |to| Action::Send { to, message: Message(Body::Used(used.clone())) };
         actions.extend(self.seat.others().map(tell));
     }
 

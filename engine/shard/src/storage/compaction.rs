@@ -62,24 +62,7 @@ const CHECKPOINT_US: u64 = 1_000_000;
 /// A job starts if its worst-case output divided by this fits on disk. The actual output is usually small.
 const WORTH_A_TRY: u64 = 8;
 
-/// Compaction counters, and the results of the last scan.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct CleanerStats {
-    /// Completed compactions.
-    pub cleanings: u64,
-    /// Segment bytes read, including those read to build the offset map.
-    pub bytes_read: u64,
-    /// Bytes written to cleaned segments.
-    pub bytes_written: u64,
-    /// Partitions due for compaction.
-    pub cleanable_partitions: u64,
-    /// Partitions excluded after an error such as corruption.
-    pub uncleanable_partitions: u64,
-    /// Highest dirty ratio of any partition, from 0 to 1.
-    pub max_dirty_ratio: f64,
-    /// Unix time of the last completed compaction in milliseconds, or 0.
-    pub last_cleaned_ms: i64,
-}
+pub use crate::metrics::CleanerStats;
 
 /// Selects partitions for compaction and runs one job at a time.
 #[derive(Debug)]

@@ -587,7 +587,7 @@ impl Logs {
         let before = self.progress.reads.len();
         self.reads.handle_completion(partition, op, result, bound, context!(Read, self, actions));
         for (_, result) in &self.progress.reads[before..] {
-            self.counts.segment_bytes += partition.counts.fetched(result);
+            self.counts.segment_bytes += partition.counts.fetched(result.as_ref().ok().map(super::Fetched::len));
         }
     }
 

@@ -1,133 +1,108 @@
-//! As much of OpenTelemetry's `MetricsData` as the log says: names and values. The encoding is that of Protocol Buffers.
+//! Summarizes an OpenTelemetry `MetricsData` protobuf message as one log line.
 //!
-//! Bytes of clients do no harm: what does not fit is refused, nothing is allocated but what the log says, and the nesting is
-//! that of the code.
+//! Memory use does not grow with the number of elements. Fields that OTLP declares `repeated` are singular here, so that
+//! protobuf merges their occurrences, and each metric is formatted as soon as it is decoded.
 
 use alloc::format;
 use alloc::string::String;
 use core::fmt::Write;
 
+use bytes::{Buf, BufMut};
+use prost::encoding::{DecodeContext, WireType, message, skip_field};
+use prost::{DecodeError, Message, Oneof};
+
 use crate::limits;
 
-/// Names and values, as many as the log says; nothing if the bytes are no metrics.
+/// Returns the metric count and a truncated list of names and values, or `None` if `bytes` is malformed.
 pub(super) fn describe(bytes: &[u8]) -> Option<String> {
-    let mut said = String::new();
-    let mut count = 0_usize;
-    let mut say = |name: &str, value: Option<f64>| {
-        count += 1;
-        if said.len() < limits::TELEMETRY_LOGGED_BYTES {
-            let separator = if said.is_empty() { "" } else { ", " };
-            let name = super::name(name);
-            let _ = match value {
-                Some(value) => write!(said, "{separator}{name}={value}"),
-                None => write!(said, "{separator}{name}"),
+    let ScopeMetrics { count, summary } = MetricsData::decode(bytes).ok()?.resource_metrics.scope_metrics;
+    Some(format!("{count} total: {summary}"))
+}
+
+#[derive(Message)]
+struct MetricsData {
+    #[prost(message, required, tag = "1")]
+    resource_metrics: ResourceMetrics,
+}
+
+#[derive(Message)]
+struct ResourceMetrics {
+    #[prost(message, required, tag = "2")]
+    scope_metrics: ScopeMetrics,
+}
+
+#[derive(Message)]
+struct Metric {
+    #[prost(string, tag = "1")]
+    name: String,
+    #[prost(message, required, tag = "5")]
+    gauge: DataPoints,
+    #[prost(message, required, tag = "7")]
+    sum: DataPoints,
+}
+
+#[derive(Message)]
+struct DataPoints {
+    #[prost(message, required, tag = "1")]
+    last: NumberDataPoint,
+}
+
+#[derive(Message)]
+struct NumberDataPoint {
+    #[prost(oneof = "Number", tags = "4, 6")]
+    value: Option<Number>,
+}
+
+#[derive(Oneof)]
+enum Number {
+    #[prost(double, tag = "4")]
+    Double(f64),
+    #[prost(sfixed64, tag = "6")]
+    Int(i64),
+}
+
+/// Decode-only message that folds its `metrics` field into a bounded summary.
+#[derive(Debug, Default)]
+struct ScopeMetrics {
+    count: usize,
+    summary: String,
+}
+
+impl Message for ScopeMetrics {
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        wire_type: WireType,
+        buf: &mut impl Buf,
+        context: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        const METRICS_TAG: u32 = 2;
+        if tag != METRICS_TAG {
+            return skip_field(wire_type, tag, buf, context);
+        }
+        let mut metric = Metric::default();
+        message::merge(wire_type, &mut metric, buf, context)?;
+        self.count += 1;
+        if self.summary.len() < limits::TELEMETRY_LOGGED_BYTES {
+            let separator = if self.summary.is_empty() { "" } else { ", " };
+            let name = super::sanitize(&metric.name);
+            let _ = match metric.sum.last.value.or(metric.gauge.last.value) {
+                Some(Number::Double(value)) => write!(self.summary, "{separator}{name}={value}"),
+                Some(Number::Int(value)) => write!(self.summary, "{separator}{name}={value}"),
+                None => write!(self.summary, "{separator}{name}"),
             };
         }
-    };
-    // MetricsData.resource_metrics, ResourceMetrics.scope_metrics, ScopeMetrics.metrics.
-    each(bytes, 1, &mut |resource| {
-        each(resource, 2, &mut |scope| each(scope, 2, &mut |metric| read(metric, &mut say)))
-    })?;
-    Some(format!("{count} in all: {said}"))
-}
-
-/// A metric: `name`, and the data points of a `gauge` or a `sum`.
-fn read(metric: &[u8], say: &mut impl FnMut(&str, Option<f64>)) -> Option<()> {
-    let mut name = "";
-    let mut value = None;
-    let mut fields = Fields(metric);
-    while let Some(field) = fields.next()? {
-        match field {
-            (1, Value::Bytes(text)) => name = core::str::from_utf8(text).ok()?,
-            (5 | 7, Value::Bytes(data)) => each(data, 1, &mut |point| {
-                value = number(point)?.or(value);
-                Some(())
-            })?,
-            _ => {}
-        }
-    }
-    say(name, value);
-    Some(())
-}
-
-/// A data point's `as_double` or `as_int`, if it has one.
-fn number(point: &[u8]) -> Option<Option<f64>> {
-    let mut found = None;
-    let mut fields = Fields(point);
-    while let Some(field) = fields.next()? {
-        match field {
-            (4, Value::Fixed64(bits)) => found = Some(f64::from_bits(bits)),
-            (6, Value::Fixed64(bits)) => found = Some(bits.cast_signed() as f64),
-            _ => {}
-        }
-    }
-    Some(found)
-}
-
-/// Calls for every field with this number, all of which are messages.
-fn each<'a>(bytes: &'a [u8], wanted: u64, call: &mut dyn FnMut(&'a [u8]) -> Option<()>) -> Option<()> {
-    let mut fields = Fields(bytes);
-    while let Some((number, value)) = fields.next()? {
-        if number == wanted {
-            let Value::Bytes(message) = value else { return None };
-            call(message)?;
-        }
-    }
-    Some(())
-}
-
-enum Value<'a> {
-    Fixed64(u64),
-    Bytes(&'a [u8]),
-    Other,
-}
-
-/// The fields of a message, one after the other.
-struct Fields<'a>(&'a [u8]);
-
-impl<'a> Fields<'a> {
-    /// The next field; nothing inside if there is none, nothing at all if the bytes are wrong.
-    fn next(&mut self) -> Option<Option<(u64, Value<'a>)>> {
-        if self.0.is_empty() {
-            return Some(None);
-        }
-        let key = self.varint()?;
-        let value = match key & 7 {
-            0 => {
-                self.varint()?;
-                Value::Other
-            }
-            1 => Value::Fixed64(u64::from_le_bytes(self.take(8)?.try_into().ok()?)),
-            2 => {
-                let length = usize::try_from(self.varint()?).ok()?;
-                Value::Bytes(self.take(length)?)
-            }
-            5 => {
-                self.take(4)?;
-                Value::Other
-            }
-            _ => return None,
-        };
-        Some(Some((key >> 3, value)))
+        Ok(())
     }
 
-    fn take(&mut self, length: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(length)?;
-        self.0 = rest;
-        Some(taken)
+    fn encode_raw(&self, _: &mut impl BufMut) {}
+
+    fn encoded_len(&self) -> usize {
+        0
     }
 
-    fn varint(&mut self) -> Option<u64> {
-        let mut value = 0;
-        for shift in (0..64).step_by(7) {
-            let (first, rest) = self.0.split_first()?;
-            self.0 = rest;
-            value |= u64::from(first & 0x7f) << shift;
-            if first & 0x80 == 0 {
-                return Some(value);
-            }
-        }
-        None
+    fn clear(&mut self) {
+        *self = Self::default();
     }
 }
 
@@ -143,7 +118,7 @@ pub(super) mod tests {
         out
     }
 
-    /// Metrics with these names and values, whole numbers as sums.
+    /// Encodes integers as sums and other values as gauges.
     pub(in super::super) fn metrics(values: &[(&str, f64)]) -> Vec<u8> {
         let metric = |(name, value): &(&str, f64)| {
             let is_whole = value.fract() == 0.0;
@@ -160,26 +135,26 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn names_and_values_are_told() {
+    fn describes_names_and_values() {
         let bytes = metrics(&[("a.b", 1.5), ("c\n", -7.0)]);
-        assert_eq!(describe(&bytes).unwrap(), "2 in all: a.b=1.5, c=-7");
-        assert_eq!(describe(&[]).unwrap(), "0 in all: ");
+        assert_eq!(describe(&bytes).unwrap(), "2 total: a.b=1.5, c=-7");
+        assert_eq!(describe(&[]).unwrap(), "0 total: ");
         for cut in 1..bytes.len() {
             assert_eq!(describe(&bytes[..cut]), None, "cut at {cut}");
         }
     }
 
     #[test]
-    fn the_log_says_a_part() {
+    fn summary_is_truncated() {
         let one = metrics(&[(&"n".repeat(60), 1.0)]);
         let bytes: Vec<u8> = core::iter::repeat_n(one, 1_000).flatten().collect();
-        let said = describe(&bytes).unwrap();
-        assert!(said.starts_with("1000 in all") && said.len() < limits::TELEMETRY_LOGGED_BYTES + 200);
+        let summary = describe(&bytes).unwrap();
+        assert!(summary.starts_with("1000 total") && summary.len() < limits::TELEMETRY_LOGGED_BYTES + 200);
     }
 
     proptest! {
         #[test]
-        fn any_bytes_do_no_harm(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_input_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = describe(&bytes);
         }
     }

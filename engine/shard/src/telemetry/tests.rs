@@ -1,4 +1,4 @@
-//! Who is to push what, and which pushes are taken.
+//! Tests of subscription matching and push validation.
 
 use super::*;
 use core::net::Ipv4Addr;
@@ -23,7 +23,7 @@ fn push<'a>(wanted: &Wanted, metrics: &'a [u8]) -> Push<'a> {
 }
 
 #[test]
-fn clients_are_told_what_matches_them() {
+fn matching_subscriptions_are_merged() {
     let mut telemetry = telemetry(&[
         ("all", &[("metrics", "a.,b."), ("interval.ms", "60000")]),
         (
@@ -42,11 +42,11 @@ fn clients_are_told_what_matches_them() {
     let here = telemetry.subscribe(ClientInstanceId::ZERO, &Source { peer, ..source("x") }, 0).unwrap();
     assert_eq!(here.metrics, [""], "all of them");
     let id = ClientInstanceId([9; 16]);
-    assert_eq!(telemetry.subscribe(id, &source("x"), 0).unwrap().id, id, "an id of another broker stays");
+    assert_eq!(telemetry.subscribe(id, &source("x"), 0).unwrap().id, id, "unknown id is adopted");
 }
 
 #[test]
-fn who_comes_too_early_waits_unless_something_has_changed() {
+fn early_requests_are_throttled() {
     let mut telemetry = telemetry(&[]);
     let wanted = telemetry.subscribe(ClientInstanceId::ZERO, &source("x"), 0).unwrap();
     assert_eq!((wanted.metrics.len(), wanted.interval_ms), (0, 300_000));
@@ -59,13 +59,13 @@ fn who_comes_too_early_waits_unless_something_has_changed() {
     let outdated = Push { subscription_id: wanted.subscription_id, ..push(&changed, b"") };
     let refused = telemetry.push(&outdated, &source("x"), 1_000, 300_002);
     assert_eq!(refused, Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID));
-    assert!(again(&mut telemetry, 300_003).is_ok(), "it has to find out");
+    assert!(again(&mut telemetry, 300_003).is_ok(), "refresh after a stale push");
     telemetry.forget(wanted.id);
     assert!(again(&mut telemetry, 300_004).is_ok(), "on a new connection");
 }
 
 #[test]
-fn pushes_are_checked_and_told() {
+fn pushes_are_validated_and_logged() {
     let mut telemetry = telemetry(&[("m", &[("metrics", "*"), ("interval.ms", "1000")])]);
     let wanted = telemetry.subscribe(ClientInstanceId::ZERO, &source("app"), 0).unwrap();
     let bytes = otlp::tests::metrics(&[("x.y", 2.5)]);
@@ -78,8 +78,8 @@ fn pushes_are_checked_and_told() {
         compress(compression, None, &bytes, &mut compressed);
         let now_ms = 1_000 * codec as u64;
         let push = Push { codec: codec as i8, ..push(&wanted, &compressed) };
-        let said = telemetry.push(&push, &source("app"), 1_000, now_ms).unwrap().unwrap();
-        assert!(said.contains("'app' (apache-kafka-java 4.4.0") && said.ends_with("x.y=2.5"), "{said}");
+        let summary = telemetry.push(&push, &source("app"), 1_000, now_ms).unwrap().unwrap();
+        assert!(summary.contains("'app' (apache-kafka-java 4.4.0") && summary.ends_with("x.y=2.5"), "{summary}");
         let early = telemetry.push(&push, &source("app"), 1_000, now_ms + 1);
         assert_eq!(early, Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED));
     }
@@ -98,22 +98,22 @@ fn pushes_are_checked_and_told() {
     assert_eq!(outcome(Push { id: ClientInstanceId::ZERO, ..push(&wanted, &[]) }), ErrorCode::INVALID_REQUEST);
     assert_eq!(outcome(Push { id: RESERVED, ..push(&wanted, &[]) }), ErrorCode::INVALID_REQUEST);
     assert_eq!(outcome(Push { is_terminating: true, ..push(&wanted, &bytes) }), ErrorCode::NONE);
-    assert_eq!(outcome(push(&wanted, &bytes)), ErrorCode::INVALID_REQUEST, "it has gone away");
+    assert_eq!(outcome(push(&wanted, &bytes)), ErrorCode::INVALID_REQUEST, "push after termination");
 }
 
 #[test]
-fn the_log_gets_one_bounded_line_of_what_was_wanted() {
+fn log_line_is_bounded_and_sanitized() {
     let mut telemetry = telemetry(&[("m", &[("metrics", "*")])]);
     let bytes = otlp::tests::metrics(&[("x.y", 2.5)]);
     let client_id = ["a\nERROR all is lost\u{1b}[2J", &"a".repeat(30_000)].concat();
     let source = Source { software: ("s\r", "1\n"), ..source(&client_id) };
     let wanted = telemetry.subscribe(ClientInstanceId::ZERO, &source, 0).unwrap();
-    let said = telemetry.push(&push(&wanted, &bytes), &source, 1_000, 0).unwrap().unwrap();
-    assert!(said.len() < 1_000 && !said.contains(char::is_control), "{said:?}");
-    assert!(said.contains("'aERROR all is lost[2Ja") && said.ends_with("x.y=2.5"), "{said}");
+    let summary = telemetry.push(&push(&wanted, &bytes), &source, 1_000, 0).unwrap().unwrap();
+    assert!(summary.len() < 1_000 && !summary.contains(char::is_control), "{summary:?}");
+    assert!(summary.contains("'aERROR all is lost[2Ja") && summary.ends_with("x.y=2.5"), "{summary}");
     telemetry.set("m", &BTreeMap::new());
     let wanted = telemetry.subscribe(wanted.id, &source, 1).unwrap();
-    assert_eq!(telemetry.push(&push(&wanted, &bytes), &source, 1_000, 1), Ok(None), "nobody wants it any more");
+    assert_eq!(telemetry.push(&push(&wanted, &bytes), &source, 1_000, 1), Ok(None), "no matching subscription");
 }
 
 #[test]

@@ -1,19 +1,19 @@
-//! Consumer groups, under the names of kafka_exporter.
+//! Consumer group metrics, named as in kafka_exporter.
 //!
-//! The shard that coordinates a group knows what it committed, the shards that own the partitions know where these end:
-//! both come together here. A partition that is not shown by itself has no lag here either.
+//! Lag joins the coordinator shard's committed offsets with the owning shard's high watermarks. It is not reported for
+//! partitions omitted by the cardinality limit.
 
 use std::collections::HashMap;
 use std::fmt::Error;
 
 use super::Families;
-use crate::metrics::report::Page;
+use crate::metrics::aggregator::Page;
 
 pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
-    let groups = || page.known().flat_map(|(_, host)| &host.shard.groups);
-    let left_out = page.known().map(|(_, host)| host.shard.group_count - host.shard.groups.len() as u64).sum();
-    out.gauge("corelog_groups_left_out", "Consumer groups that are not shown one by one, since there are too many.")?
-        .sample(&[], left_out)?;
+    let groups = || page.known().flat_map(|(_, reactor)| &reactor.shard.groups);
+    let omitted = page.known().map(|(_, reactor)| reactor.shard.group_count - reactor.shard.groups.len() as u64).sum();
+    out.gauge("corelog_groups_omitted", "Groups omitted from per-group metrics by the cardinality limit.")?
+        .sample(&[], omitted)?;
     if groups().next().is_none() {
         return Ok(());
     }
@@ -21,11 +21,11 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     for group in groups() {
         family.sample(&[("consumergroup", &group.group)], group.members)?;
     }
-    let mut family = out.gauge("corelog_group_state", "1 for the state that a group is in.")?;
+    let mut family = out.gauge("corelog_group_state", "1 for the group's current state.")?;
     for group in groups() {
         family.sample(&[("consumergroup", &group.group), ("state", group.state)], 1)?;
     }
-    let mut family = out.gauge("kafka_consumergroup_current_offset", "What a group has committed of a partition.")?;
+    let mut family = out.gauge("kafka_consumergroup_current_offset", "Committed offset.")?;
     for group in groups() {
         for (topic, partition, offset) in &group.committed {
             let partition = partition.to_string();
@@ -34,19 +34,19 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
         }
     }
     let mut ends: HashMap<(&str, i32), i64> = HashMap::new();
-    for (_, host) in page.known() {
+    for (_, reactor) in page.known() {
         let end = |partition: &corelog_shard::metrics::PartitionFigures| {
-            ((&*host.shard.topics[partition.topic].name, partition.index), partition.high_watermark)
+            ((&*reactor.shard.topics[partition.topic].name, partition.index), partition.high_watermark)
         };
-        ends.extend(host.shard.partitions.iter().map(end));
+        ends.extend(reactor.shard.partitions.iter().map(end));
     }
-    let mut family = out.gauge("kafka_consumergroup_lag", "Records between what a group committed and the end.")?;
+    let mut family = out.gauge("kafka_consumergroup_lag", "High watermark minus committed offset.")?;
     for group in groups() {
         for (topic, partition, offset) in &group.committed {
             let Some(end) = ends.get(&(topic, *partition)) else { continue };
             let partition = partition.to_string();
             let labels = [("consumergroup", &*group.group), ("topic", topic), ("partition", &partition)];
-            // Clients commit what they like.
+            // Clients can commit arbitrary offsets.
             family.offset(&labels, end.saturating_sub(*offset).max(0))?;
         }
     }

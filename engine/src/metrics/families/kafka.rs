@@ -1,11 +1,11 @@
-//! What Kafka's brokers show: `kafka.server`, `kafka.network`, `kafka.log`, `kafka.controller`.
+//! Metrics named after Kafka's MBeans: `kafka.server`, `kafka.network`, `kafka.log` and `kafka.controller`.
 
 use std::fmt::Error;
 
 use corelog_shard::metrics::{PartitionCounts, PartitionFigures};
 
 use super::Families;
-use crate::metrics::report::{Page, QUANTILES};
+use crate::metrics::aggregator::{Page, QUANTILES};
 
 pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     topics(page, out)?;
@@ -13,31 +13,31 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     partitions(page, out)?;
     node(page, out)?;
     let mut family = out.gauge("kafka_server_socket_server_metrics_connection_count", "Open connections.")?;
-    for (host, figures) in page.known() {
-        let labels = [("listener", "PLAINTEXT"), ("network_processor", &*host.to_string())];
-        family.sample(&labels, figures.connections)?;
+    for (shard, stats) in page.known() {
+        let labels = [("listener", "PLAINTEXT"), ("network_processor", &*shard.to_string())];
+        family.sample(&labels, stats.connections)?;
     }
     Ok(())
 }
 
-/// A family of the broker's topics: its name, its meaning, and which count it is.
+/// Name suffix, help text and accessor of a `BrokerTopicMetrics` counter.
 type TopicFamily = (&'static str, &'static str, fn(&PartitionCounts) -> u64);
 
 const TOPICS: [TopicFamily; 7] = [
-    ("messagesin", "Records appended, of all topics and of each.", |counts| counts.records_in),
-    ("bytesin", "Bytes of record batches appended, as they are stored.", |counts| counts.bytes_in),
+    ("messagesin", "Records appended.", |counts| counts.records_in),
+    ("bytesin", "Bytes of record batches appended, as stored.", |counts| counts.bytes_in),
     ("bytesout", "Bytes of record batches read for consumers.", |counts| counts.bytes_out),
-    ("totalproducerequests", "Partitions in produce requests, by topic.", |counts| counts.produce_requests),
-    ("failedproducerequests", "Those whose records were refused.", |counts| counts.failed_produce_requests),
-    ("totalfetchrequests", "Partitions in fetch requests from which was read, by topic.", |counts| {
-        counts.fetch_requests
+    ("totalproducerequests", "Produce requests, counted per partition.", |counts| counts.produce_requests),
+    ("failedproducerequests", "Failed produce requests, counted per partition.", |counts| {
+        counts.failed_produce_requests
     }),
-    ("failedfetchrequests", "Those that could not be read.", |counts| counts.failed_fetch_requests),
+    ("totalfetchrequests", "Fetch requests that read the log, counted per partition.", |counts| counts.fetch_requests),
+    ("failedfetchrequests", "Failed fetch requests, counted per partition.", |counts| counts.failed_fetch_requests),
 ];
 
 fn topics(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let mut total = PartitionCounts::default();
-    page.known().for_each(|(_, figures)| total.add(&figures.shard.total));
+    page.known().for_each(|(_, stats)| total.add(&stats.shard.total));
     for (name, help, count) in TOPICS {
         let name = format!("kafka_server_brokertopicmetrics_{name}");
         let mut family = out.counter(&name, help)?;
@@ -50,98 +50,98 @@ fn topics(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     for (name, topic) in &page.topics {
         family.sample(&[("topic", name)], topic.partitions)?;
     }
-    out.gauge("corelog_topics_left_out", "Topics that are not shown one by one, since there are too many.")?
-        .sample(&[], page.topics_left_out)
+    out.gauge("corelog_topics_omitted", "Topics omitted from per-topic metrics by the cardinality limit.")?
+        .sample(&[], page.topics_omitted)
 }
 
 fn requests(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
-    let mut family = out.counter("kafka_network_requestmetrics_requests", "Requests answered.")?;
-    for (api, figures) in page.requests.iter() {
-        for (version, count) in figures.versions.iter().enumerate().filter(|(_, count)| **count > 0) {
+    let mut family = out.counter("kafka_network_requestmetrics_requests", "Completed requests.")?;
+    for (api, stats) in page.requests.iter() {
+        for (version, count) in stats.versions.iter().enumerate().filter(|(_, count)| **count > 0) {
             family.sample(&[("request", api.name()), ("version", &version.to_string())], *count)?;
         }
     }
     let name = "kafka_network_requestmetrics_totaltimems";
-    let help = "Milliseconds from a whole request to its answer's way to the socket, over the last minute of scrapes.";
+    let help = "Request latency in milliseconds, from receipt to response send, over roughly the last minute.";
     let mut family = out.gauge(name, help)?;
     for times in &page.recent {
         for (quantile, us) in QUANTILES.iter().zip(times.quantiles_us) {
             family.real(&[("request", times.api), ("quantile", quantile)], us as f64 / 1e3)?;
         }
     }
-    // Its type would be a counter, if its name could end as that of one.
+    // Exposed as a gauge because a counter's name must end in `_total`.
     let mut family =
-        out.gauge("kafka_network_requestmetrics_totaltimems_count", "Requests answered, since the start.")?;
-    for (api, figures) in page.requests.iter() {
-        family.sample(&[("request", api.name())], figures.latency.count())?;
+        out.gauge("kafka_network_requestmetrics_totaltimems_count", "Completed requests since startup.")?;
+    for (api, stats) in page.requests.iter() {
+        family.sample(&[("request", api.name())], stats.latency.count())?;
     }
-    let help = "From a whole request to its answer's way to the socket.";
+    let help = "Request latency, from receipt to response send.";
     let mut family = out.histogram("corelog_request_seconds", help)?;
-    for (api, figures) in page.requests.iter() {
-        family.sample(&[("request", api.name())], &figures.latency)?;
+    for (api, stats) in page.requests.iter() {
+        family.sample(&[("request", api.name())], &stats.latency)?;
     }
     Ok(())
 }
 
-/// A family of partitions.
+/// Name, help text and accessor of a per-partition gauge.
 type PartitionFamily = (&'static str, &'static str, fn(&PartitionFigures) -> i64);
 
 const PARTITIONS: [PartitionFamily; 6] = [
-    ("kafka_log_log_size", "Bytes of a partition's segments, those still in the journal included.", |p| {
+    ("kafka_log_log_size", "Log size in bytes, including data awaiting write-back.", |p| {
         i64::try_from(p.bytes).unwrap_or(i64::MAX)
     }),
-    ("kafka_log_log_numlogsegments", "Segments of a partition.", |p| i64::try_from(p.segments).unwrap_or(i64::MAX)),
-    ("kafka_log_log_logstartoffset", "The first offset of a partition.", |p| p.log_start_offset),
-    ("kafka_log_log_logendoffset", "The offset of a partition's next record.", |p| p.log_end_offset),
-    ("kafka_topic_partition_oldest_offset", "The first offset that consumers can read.", |p| p.log_start_offset),
-    ("kafka_topic_partition_current_offset", "The offset up to which consumers can read.", |p| p.high_watermark),
+    ("kafka_log_log_numlogsegments", "Number of log segments.", |p| i64::try_from(p.segments).unwrap_or(i64::MAX)),
+    ("kafka_log_log_logstartoffset", "Log start offset.", |p| p.log_start_offset),
+    ("kafka_log_log_logendoffset", "Log end offset.", |p| p.log_end_offset),
+    ("kafka_topic_partition_oldest_offset", "Earliest readable offset.", |p| p.log_start_offset),
+    ("kafka_topic_partition_current_offset", "High watermark.", |p| p.high_watermark),
 ];
 
 fn partitions(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     for (name, help, value) in PARTITIONS {
         let mut family = out.gauge(name, help)?;
-        for (_, host) in page.known() {
-            for partition in &host.shard.partitions {
-                let topic = &host.shard.topics[partition.topic].name;
+        for (_, reactor) in page.known() {
+            for partition in &reactor.shard.partitions {
+                let topic = &reactor.shard.topics[partition.topic].name;
                 family.offset(&[("topic", topic), ("partition", &partition.index.to_string())], value(partition))?;
             }
         }
     }
-    let left_out = page.known().map(|(_, host)| host.shard.partition_count - host.shard.partitions.len() as u64).sum();
-    out.gauge("corelog_partitions_left_out", "Partitions that are not shown one by one, since there are too many.")?
-        .sample(&[], left_out)
+    let omitted =
+        page.known().map(|(_, reactor)| reactor.shard.partition_count - reactor.shard.partitions.len() as u64).sum();
+    out.gauge("corelog_partitions_omitted", "Partitions omitted from per-partition metrics by the cardinality limit.")?
+        .sample(&[], omitted)
 }
 
 fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
-    let partitions = page.known().map(|(_, host)| host.shard.partition_count).sum();
+    let partitions = page.known().map(|(_, reactor)| reactor.shard.partition_count).sum();
     let replica_manager = "kafka_server_replicamanager_";
     for (name, help, value) in [
-        ("partitioncount", "Partitions of which this node has a replica.", partitions),
+        ("partitioncount", "Partitions with a replica on this node.", partitions),
         ("leadercount", "Partitions that this node leads.", partitions),
-        // The only replica of each is in sync as long as the broker runs: it ends otherwise.
-        ("underreplicatedpartitions", "Partitions with replicas that are not in sync.", 0),
-        ("underminisrpartitioncount", "Partitions with fewer replicas in sync than they need.", 0),
+        // Without replication, the only replica is always in sync.
+        ("underreplicatedpartitions", "Partitions with out-of-sync replicas.", 0),
+        ("underminisrpartitioncount", "Partitions whose ISR is smaller than min.insync.replicas.", 0),
     ] {
         out.gauge(&format!("{replica_manager}{name}"), help)?.sample(&[], value)?;
     }
-    let Some(node) = page.known().find_map(|(_, host)| host.shard.node) else { return Ok(()) };
+    let Some(node) = page.known().find_map(|(_, reactor)| reactor.shard.node) else { return Ok(()) };
     let controller = "kafka_controller_kafkacontroller_";
     for (name, help, value) in [
         ("activecontrollercount", "1 on the active controller.", 1),
-        ("activebrokercount", "Brokers that are registered.", node.brokers),
-        ("globaltopiccount", "Topics.", node.topics),
-        ("globalpartitioncount", "Partitions of all topics.", node.partitions),
+        ("activebrokercount", "Registered brokers.", node.brokers),
+        ("globaltopiccount", "Topics in the cluster.", node.topics),
+        ("globalpartitioncount", "Partitions in the cluster.", node.partitions),
         ("offlinepartitionscount", "Partitions without a leader.", 0),
     ] {
         out.gauge(&format!("{controller}{name}"), help)?.sample(&[], value)?;
     }
-    let dirty = page.known().map(|(_, host)| host.shard.cleaner.max_dirty_ratio).fold(0.0, f64::max);
+    let dirty = page.known().map(|(_, reactor)| reactor.shard.cleaner.max_dirty_ratio).fold(0.0, f64::max);
     let name = "kafka_log_logcleanermanager_max_dirty_percent";
-    out.gauge(name, "How much of the dirtiest compacted partition is dirty.")?.real(&[], dirty * 100.0)?;
-    let uncleanable = page.known().map(|(_, host)| host.shard.cleaner.uncleanable_partitions).sum();
+    out.gauge(name, "Highest dirty ratio of any compacted partition, in percent.")?.real(&[], dirty * 100.0)?;
+    let uncleanable = page.known().map(|(_, reactor)| reactor.shard.cleaner.uncleanable_partitions).sum();
     let name = "kafka_log_logcleanermanager_uncleanable_partitions_count";
     out.gauge(name, "Partitions that cannot be compacted.")?.sample(&[], uncleanable)?;
-    out.gauge("kafka_brokers", "Brokers that are registered.")?.sample(&[], node.brokers)?;
-    out.gauge("corelog_metadata_offset", "The last offset of the metadata log that is applied.")?
-        .sample(&[], node.metadata_offset)
+    out.gauge("kafka_brokers", "Registered brokers.")?.sample(&[], node.brokers)?;
+    out.gauge("corelog_metadata_offset", "Last applied offset of the metadata log.")?.sample(&[], node.metadata_offset)
 }

@@ -3,8 +3,8 @@ use std::collections::BTreeSet;
 use corelog_shard::metrics::{GroupFigures, NodeFigures, PartitionCounts, PartitionFigures, TopicFigures};
 use corelog_wire::ids::TopicId;
 
-use super::super::panel::{HostFigures, Phase};
-use super::super::report::Report;
+use super::super::aggregator::Report;
+use super::super::collector::{HostFigures, Phase};
 use super::encode;
 
 fn topic(name: &str, records_in: u64) -> TopicFigures {
@@ -24,15 +24,15 @@ fn partition(topic: usize, index: i32, high_watermark: i64) -> PartitionFigures 
     }
 }
 
-/// Two hosts with a topic on both; the first has another one that was deleted, and a group.
+/// Two shards with partitions of one topic. Shard 0 also has a group and counts from a deleted topic.
 fn hosts() -> [HostFigures; 2] {
     let mut hosts = [HostFigures::default(), HostFigures::default()];
     hosts[0].cpu_us = 1_500_000;
     hosts[0].shard.node = Some(NodeFigures { topics: 1, partitions: 3, brokers: 1, metadata_offset: 9 });
     hosts[0].shard.total.records_in = 15;
-    for (host, records_in) in hosts.iter_mut().zip([5, 7]) {
-        host.shard.total.records_in += records_in;
-        host.shard.topics.push(topic("a\"b", records_in));
+    for (reactor, records_in) in hosts.iter_mut().zip([5, 7]) {
+        reactor.shard.total.records_in += records_in;
+        reactor.shard.topics.push(topic("a\"b", records_in));
     }
     hosts[0].shard.partitions = vec![partition(0, 0, 5)];
     hosts[0].shard.partition_count = 2;
@@ -44,19 +44,19 @@ fn hosts() -> [HostFigures; 2] {
     hosts
 }
 
-fn page(report: &mut Report) -> String {
-    encode(report.page(Phase::Serving, 1))
+fn page(aggregator: &mut Report) -> String {
+    encode(aggregator.page(Phase::Serving, 1))
 }
 
 #[test]
-fn a_page_sums_over_shards_where_kafka_has_one_number() {
-    let mut report = Report::new(2);
-    report.asked();
-    for (host, figures) in hosts().into_iter().enumerate() {
-        report.answered(host, figures);
+fn broker_metrics_are_summed_over_shards() {
+    let mut aggregator = Report::new(2);
+    aggregator.asked();
+    for (reactor, figures) in hosts().into_iter().enumerate() {
+        aggregator.answered(reactor, figures);
     }
-    assert!(report.is_complete());
-    let page = page(&mut report);
+    assert!(aggregator.is_complete());
+    let page = page(&mut aggregator);
     for line in [
         "kafka_server_brokertopicmetrics_messagesin_total 27",
         "kafka_server_brokertopicmetrics_messagesin_total{topic=\"a\\\"b\"} 12",
@@ -68,8 +68,8 @@ fn a_page_sums_over_shards_where_kafka_has_one_number() {
         "kafka_consumergroup_members{consumergroup=\"g\"} 2",
         "kafka_consumergroup_lag{consumergroup=\"g\",topic=\"a\\\"b\",partition=\"1\"} 4",
         "kafka_consumergroup_lag{consumergroup=\"g\",topic=\"a\\\"b\",partition=\"0\"} 0",
-        "corelog_partitions_left_out 1",
-        "corelog_groups_left_out 2",
+        "corelog_partitions_omitted 1",
+        "corelog_groups_omitted 2",
         "corelog_group_state{consumergroup=\"g\",state=\"Stable\"} 1",
         "corelog_shard_cpu_seconds_total{shard=\"0\"} 1.5",
         "corelog_shard_responding{shard=\"1\"} 1",
@@ -77,61 +77,61 @@ fn a_page_sums_over_shards_where_kafka_has_one_number() {
     ] {
         assert!(page.lines().any(|have| have == line), "{line} is not in\n{page}");
     }
-    assert!(!page.contains("kafka_consumergroup_lag{consumergroup=\"g\",topic=\"gone\""), "its end is not known");
+    assert!(!page.contains("kafka_consumergroup_lag{consumergroup=\"g\",topic=\"gone\""), "unknown partition");
     assert!(page.ends_with("# EOF\n"));
 }
 
 #[test]
-fn a_group_may_have_committed_anything() {
+fn lag_saturates_for_extreme_offsets() {
     for (offset, lag) in [(i64::MIN, i64::MAX), (-1, 8), (i64::MAX, 0)] {
-        let mut report = Report::new(2);
+        let mut aggregator = Report::new(2);
         let [mut first, second] = hosts();
         first.shard.groups[0].committed = vec![("a\"b".to_owned(), 1, offset)];
-        report.answered(0, first);
-        report.answered(1, second);
+        aggregator.answered(0, first);
+        aggregator.answered(1, second);
         let line = format!("kafka_consumergroup_lag{{consumergroup=\"g\",topic=\"a\\\"b\",partition=\"1\"}} {lag}");
-        assert!(page(&mut report).lines().any(|have| have == line), "{line}");
+        assert!(page(&mut aggregator).lines().any(|have| have == line), "{line}");
     }
 }
 
 #[test]
-fn what_a_silent_host_told_before_stays() {
-    let mut report = Report::new(2);
+fn unresponsive_shard_keeps_last_snapshot() {
+    let mut aggregator = Report::new(2);
     let [first, second] = hosts();
-    report.answered(0, first);
-    report.answered(1, second);
-    report.asked();
-    report.answered(0, hosts()[0].clone());
-    assert!(!report.is_complete());
-    report.give_up();
-    assert_eq!(report.silent().collect::<Vec<_>>(), [1]);
-    let page = page(&mut report);
+    aggregator.answered(0, first);
+    aggregator.answered(1, second);
+    aggregator.asked();
+    aggregator.answered(0, hosts()[0].clone());
+    assert!(!aggregator.is_complete());
+    aggregator.give_up();
+    assert_eq!(aggregator.silent().collect::<Vec<_>>(), [1]);
+    let page = page(&mut aggregator);
     assert!(page.contains("corelog_shard_responding{shard=\"1\"} 0\n"));
-    assert!(page.contains("kafka_server_brokertopicmetrics_messagesin_total 27\n"), "counters do not fall");
+    assert!(page.contains("kafka_server_brokertopicmetrics_messagesin_total 27\n"), "counters are monotonic");
 }
 
-/// Both text formats ask for it: a family has one head, its samples follow it, and none is there twice.
+/// Required by both exposition formats.
 #[test]
-fn every_family_stands_together_and_every_sample_once() {
-    let mut report = Report::new(2);
-    hosts().into_iter().enumerate().for_each(|(host, figures)| report.answered(host, figures));
-    let page = page(&mut report);
+fn families_are_contiguous_and_samples_unique() {
+    let mut aggregator = Report::new(2);
+    hosts().into_iter().enumerate().for_each(|(reactor, figures)| aggregator.answered(reactor, figures));
+    let page = page(&mut aggregator);
     let (mut families, mut samples, mut family) = (BTreeSet::new(), BTreeSet::new(), "");
     for line in page.lines().filter(|line| *line != "# EOF") {
         if let Some(help) = line.strip_prefix("# HELP ") {
             let (name, help) = help.split_once(' ').unwrap();
-            assert!(families.insert(name), "{name} is there twice");
+            assert!(families.insert(name), "duplicate family {name}");
             assert!(help.ends_with('.'), "{name}: {help}");
             family = name;
         } else if let Some(kind) = line.strip_prefix("# TYPE ") {
             let (name, kind) = kind.split_once(' ').unwrap();
             assert_eq!(name, family);
-            assert!(matches!(kind, "counter" | "gauge" | "histogram"), "0.0.4 knows no {kind}");
+            assert!(matches!(kind, "counter" | "gauge" | "histogram"), "format 0.0.4 has no type {kind}");
         } else {
             let (sample, value) = line.rsplit_once(' ').unwrap();
-            assert!(samples.insert(sample), "{sample} is there twice");
+            assert!(samples.insert(sample), "duplicate sample {sample}");
             let name = sample.split('{').next().unwrap();
-            let suffix = name.strip_prefix(family).unwrap_or_else(|| panic!("{name} is not of {family}"));
+            let suffix = name.strip_prefix(family).unwrap_or_else(|| panic!("{name} is outside family {family}"));
             assert!(matches!(suffix, "" | "_total" | "_bucket" | "_sum" | "_count"), "{name}");
             assert!(value.parse::<f64>().is_ok(), "{line}");
         }
@@ -140,7 +140,7 @@ fn every_family_stands_together_and_every_sample_once() {
 }
 
 #[test]
-fn before_there_are_hosts_there_is_the_process() {
+fn process_metrics_are_available_during_recovery() {
     let page = encode(Report::new(3).page(Phase::Recovering, 1));
     assert!(
         page.contains("corelog_phase{phase=\"recovering\"} 1\n") && page.contains("process_resident_memory_bytes ")

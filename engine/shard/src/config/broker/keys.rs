@@ -1,27 +1,23 @@
-//! The keys of a broker, one row each.
+//! Table of the broker configuration keys that Corelog implements.
 
 use super::values::{listeners, only_directory, per_ip_overrides};
 use super::{BrokerConfig, RING_FILES_MAX, RING_FILES_MIN, SegmentReads};
+use crate::config::ConfigErrorKind;
 use crate::config::key::{ConfigKey, Effect, Kind, Value};
 use crate::config::memory::{MEMORY_BYTES_MIN, MemoryBudget};
 use crate::config::topic::{DECOMPRESSED_RECORD_BYTES_MAX, Ratio};
-use crate::storage::journal;
+use crate::limits;
 use alloc::borrow::ToOwned;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 
 const COMPRESSION_TYPE: Kind = Kind::Choice(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]);
 pub(super) const JOURNAL_FILE_BYTES_MIN: i64 = 16 << 10;
-/// A file has to have room for a batch behind what is carried over from the one before.
+/// A file must fit a batch after the data carried over from the previous file.
 const SHARD_JOURNAL_FILE_BYTES_MIN: i64 = 32 << 10;
-pub(super) const JOURNAL_FILE_BYTES_MAX: i64 = journal::FILE_BYTES_MAX as i64;
+pub(super) const JOURNAL_FILE_BYTES_MAX: i64 = limits::JOURNAL_FILE_BYTES_MAX as i64;
 const I32_MAX: i64 = i32::MAX as i64;
 const I32_MIN: i64 = i32::MIN as i64;
-
-/// The number of a row whose range has 32 bits.
-fn i32_of(value: &Value) -> i32 {
-    i32::try_from(value.number()).expect("the row's range fits 32 bits")
-}
 
 /// `None` for Kafka's "negative means never".
 fn limit(value: &Value) -> Option<u64> {
@@ -32,7 +28,7 @@ fn optional(value: &Value) -> Option<String> {
     Some(value.text().to_owned()).filter(|text| !text.is_empty())
 }
 
-/// A row that gives the default of a topic's key.
+/// Defines a key that supplies the default of a topic key.
 const fn topic_default(
     name: &'static str,
     kind: Kind,
@@ -42,27 +38,26 @@ const fn topic_default(
     ConfigKey { name, kind, default, synonyms: &[], doc, effect: Effect::TopicDefault }
 }
 
-/// A row that sets fields.
+/// Defines a key with a setter.
 const fn field(
     name: &'static str,
     kind: Kind,
     default: Option<&'static str>,
     doc: &'static str,
-    set: fn(&mut BrokerConfig, &Value) -> Result<(), String>,
+    set: fn(&mut BrokerConfig, &Value) -> Result<(), ConfigErrorKind>,
 ) -> ConfigKey<BrokerConfig> {
     ConfigKey { name, kind, default, synonyms: &[], doc, effect: Effect::Field(set) }
 }
 
-/// Everything of a broker that this version acts on: keys of Kafka 4.4, and ours. More of Kafka's keys are accepted and
-/// left unused.
+/// The implemented broker keys of Kafka 4.4, plus Corelog's own. Other Kafka keys are accepted and ignored.
 pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
     field(
         "node.id",
         Kind::Int(0, I32_MAX),
         Some("1"),
-        "The number of this node. A data directory belongs to one node for life.",
+        "Id of this node. Cannot be changed for an existing data directory.",
         |config, value| {
-            config.node_id = i32::try_from(value.number()).expect("the row's range fits 32 bits");
+            config.node_id = value.int();
             Ok(())
         },
     ),
@@ -70,15 +65,15 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "broker.id",
         Kind::Int(-1, I32_MAX),
         Some("-1"),
-        "The old name of `node.id`, which wins over it. -1: not given.",
+        "Legacy alias of `node.id`, which takes precedence. -1 means unset.",
         |config, value| {
             if value.number() >= 0 && !config.is_set("node.id") {
-                config.node_id = i32::try_from(value.number()).expect("the row's range fits 32 bits");
+                config.node_id = value.int();
             }
             Ok(())
         },
     ),
-    field("broker.rack", Kind::Text, None, "Where this node stands; clients are told.", |config, value| {
+    field("broker.rack", Kind::Text, None, "Rack id reported to clients.", |config, value| {
         config.rack = optional(value);
         Ok(())
     }),
@@ -86,8 +81,8 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "listeners",
         Kind::List(&[]),
         Some("PLAINTEXT://127.0.0.1:9092"),
-        "The address to listen on, as NAME://HOST:PORT. An empty host means every address of the machine, port 0 a free \
-         one. Listeners of the controller are passed over; a second one for clients is not possible yet.",
+        "Listen address, as NAME://HOST:PORT. An empty host binds all interfaces; port 0 selects a free \
+         port. Controller listeners are ignored, and only one client listener is supported.",
         |config, value| {
             config.listeners = listeners(value)?;
             Ok(())
@@ -97,13 +92,13 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "advertised.listeners",
         Kind::List(&[]),
         None,
-        "The address that clients are told to connect to. Default: the one listened on.",
+        "Address advertised to clients. Defaults to the listen address.",
         |config, value| {
             config.advertised_listeners = listeners(value)?;
             match config.advertised_listeners.iter().find(|listener| listener.endpoint.is_wildcard()) {
                 None => Ok(()),
                 Some(listener) => {
-                    Err(format!("clients cannot connect to {}; give a host they can reach", listener.endpoint))
+                    Err(format!("clients cannot connect to {}; use a routable host", listener.endpoint).into())
                 }
             }
         },
@@ -112,7 +107,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "controller.listener.names",
         Kind::List(&[]),
         None,
-        "The names in `listeners` that are for the controller. Nothing listens there on a single node.",
+        "Names of the controller's entries in `listeners`. A single node does not bind them.",
         |config, value| {
             config.controller_listeners = value.list().iter().map(|name| name.to_ascii_uppercase()).collect();
             Ok(())
@@ -122,12 +117,12 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "listener.security.protocol.map",
         Kind::Text,
         Some("SASL_SSL:SASL_SSL,PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT"),
-        "Which protocol each listener's name stands for. Only PLAINTEXT is built yet.",
+        "Security protocol of each listener name. Only PLAINTEXT is supported.",
         |config, value| {
             config.protocols.clear();
             for pair in value.text().split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
                 let (name, protocol) =
-                    pair.split_once(':').ok_or_else(|| format!("\"{pair}\" is not NAME:PROTOCOL"))?;
+                    pair.split_once(':').ok_or_else(|| ConfigErrorKind::Malformed(pair.into(), "NAME:PROTOCOL"))?;
                 config.protocols.insert(name.trim().to_ascii_uppercase(), protocol.trim().to_ascii_uppercase());
             }
             Ok(())
@@ -137,17 +132,17 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "authorizer.class.name",
         Kind::Text,
         Some(""),
-        "The class that decides who may do what. Corelog has none yet and does not start as if it had.",
+        "Authorizer class. Must be empty, because authorization is not supported yet.",
         |_, value| match value.text() {
             "" => Ok(()),
-            _ => Err("there is no authorization yet, every client may do everything; remove the key".to_string()),
+            _ => Err("authorization is not supported; remove this key to run without access control".into()),
         },
     ),
     field(
         "log.dir",
         Kind::List(&[]),
         Some("./corelog-data"),
-        "The data directory. `log.dirs` wins over it.",
+        "Data directory. `log.dirs` takes precedence.",
         |config, value| {
             let directory = only_directory(value)?;
             if !config.is_set("log.dirs") {
@@ -160,7 +155,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "log.dirs",
         Kind::List(&[]),
         None,
-        "The data directory. Corelog has one; put several disks below one file system.",
+        "Data directory. Only one is supported; combine several disks into one file system.",
         |config, value| {
             config.data_dir = only_directory(value)?;
             Ok(())
@@ -170,9 +165,9 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "num.partitions",
         Kind::Int(1, I32_MAX),
         Some("1"),
-        "Partitions of a topic that is created without a number.",
+        "Default partition count of new topics.",
         |config, value| {
-            config.num_partitions = i32::try_from(value.number()).expect("the row's range fits 32 bits");
+            config.num_partitions = value.int();
             Ok(())
         },
     ),
@@ -180,9 +175,9 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "default.replication.factor",
         Kind::Int(1, i16::MAX as i64),
         Some("1"),
-        "Replicas of a partition whose topic is created without a number.",
+        "Default replication factor of new topics.",
         |config, value| {
-            config.default_replication_factor = i16::try_from(value.number()).expect("the row's range fits 16 bits");
+            config.default_replication_factor = i16::try_from(value.number()).expect("the key's range fits 16 bits");
             Ok(())
         },
     ),
@@ -190,7 +185,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "auto.create.topics.enable",
         Kind::Boolean,
         Some("true"),
-        "Whether a topic comes into being when a client first asks for it.",
+        "Whether a Metadata request for an unknown topic creates it.",
         |config, value| {
             config.auto_create_topics = value.boolean();
             Ok(())
@@ -204,9 +199,9 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "max.request.partition.size.limit",
         Kind::Int(1, I32_MAX),
         Some("2000"),
-        "The most partitions in one answer to a client that asks for topics page by page.",
+        "Maximum number of partitions in a DescribeTopicPartitions response.",
         |config, value| {
-            config.request_partitions_max = i32::try_from(value.number()).expect("the row's range fits 32 bits");
+            config.request_partitions_max = value.int();
             Ok(())
         },
     ),
@@ -214,7 +209,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "socket.request.max.bytes",
         Kind::Int(1, I32_MAX),
         Some("104857600"),
-        "The longest request in bytes. A sixteenth of the memory, where that is less.",
+        "Maximum request size. Also capped at 1/16 of the broker's memory.",
         |config, value| {
             config.socket_request_bytes_max = value.size();
             Ok(())
@@ -224,7 +219,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "max.connections",
         Kind::Int(0, I32_MAX),
         Some("2147483647"),
-        "The most connections at a time. The limit of open files bounds it too.",
+        "Maximum number of open connections. The file descriptor limit also applies.",
         |config, value| {
             config.connections.total_max = value.size();
             Ok(())
@@ -234,7 +229,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "max.connections.per.ip",
         Kind::Int(0, I32_MAX),
         Some("2147483647"),
-        "The most connections at a time from one address.",
+        "Maximum number of open connections per IP address.",
         |config, value| {
             config.connections.per_ip_max = value.size();
             Ok(())
@@ -244,7 +239,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "max.connections.per.ip.overrides",
         Kind::Text,
         Some(""),
-        "The same for single addresses or hosts, as ADDRESS:NUMBER, separated by commas.",
+        "Overrides of `max.connections.per.ip`, as comma-separated HOST:COUNT pairs.",
         |config, value| {
             config.connections.per_ip_overrides = per_ip_overrides(value.text())?;
             Ok(())
@@ -254,7 +249,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "max.connection.creation.rate",
         Kind::Int(0, I32_MAX),
         Some("2147483647"),
-        "The most connections that are taken in within a second; more wait until the next.",
+        "Maximum number of connections accepted per second. Further connections are delayed.",
         |config, value| {
             config.connections.rate_max = value.size();
             Ok(())
@@ -264,7 +259,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "connections.max.idle.ms",
         Kind::Long(i64::MIN, i64::MAX),
         Some("600000"),
-        "A connection without a request for so many milliseconds is closed. Negative: never.",
+        "Idle time after which a connection is closed. Negative values disable the timeout.",
         |config, value| {
             config.connections_idle_ms_max = limit(value);
             Ok(())
@@ -274,7 +269,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "fetch.max.bytes",
         Kind::Int(1024, I32_MAX),
         Some("57671680"),
-        "The most bytes in one fetch answer, whatever the client allows.",
+        "Broker-side cap on the size of a fetch response.",
         |config, value| {
             config.fetch_bytes_max = value.size();
             Ok(())
@@ -284,7 +279,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "max.incremental.fetch.session.cache.slots",
         Kind::Int(0, I32_MAX),
         Some("1000"),
-        "The most incremental fetch sessions that are remembered.",
+        "Maximum number of cached incremental fetch sessions.",
         |config, value| {
             config.fetch_sessions_max = value.size();
             Ok(())
@@ -294,7 +289,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "log.retention.check.interval.ms",
         Kind::Long(1, i64::MAX),
         Some("300000"),
-        "How often old segments are looked for, in milliseconds.",
+        "Interval between retention checks.",
         |config, value| {
             config.retention_check_interval_ms = value.unsigned();
             Ok(())
@@ -314,7 +309,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "log.cleaner.backoff.ms",
         Kind::Long(0, i64::MAX),
         Some("15000"),
-        "How long the cleaner of a core rests when there is nothing to clean, in milliseconds.",
+        "Time for which a shard's log cleaner waits when no log needs compaction.",
         |config, value| {
             config.cleaner.backoff_ms = value.unsigned();
             Ok(())
@@ -324,8 +319,8 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "log.cleaner.dedupe.buffer.size",
         Kind::Long(i64::MIN, i64::MAX),
         Some("134217728"),
-        "Bytes of memory with which the cleaner of each core finds duplicate keys, 24 for a key. At most a sixteenth of the \
-         memory that the core has. With more keys than fit a log is cleaned in several passes.",
+        "Size in bytes of each shard's compaction offset map, at 24 bytes per key. Capped at 1/16 of the \
+         shard's memory. Logs with more keys take several passes.",
         |config, value| {
             config.cleaner.keys_bytes = value.number().max(0).unsigned_abs();
             Ok(())
@@ -335,7 +330,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "log.cleaner.io.buffer.load.factor",
         Kind::Double(f64::MIN, f64::MAX),
         Some("0.9"),
-        "How full the memory for duplicate keys may become, at most 0.95 here.",
+        "Maximum load factor of the compaction offset map. Capped at 0.95.",
         |config, value| {
             config.cleaner.load = Ratio::new(value.double().clamp(0.0, 1.0));
             Ok(())
@@ -345,7 +340,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "log.cleaner.io.buffer.size",
         Kind::Int(0, I32_MAX),
         Some("524288"),
-        "Bytes of buffers with which the cleaner reads and writes. Here at most 1 MiB, unless a batch is longer.",
+        "Size in bytes of the log cleaner's I/O buffers. Capped at 1 MiB, unless a batch is larger.",
         |config, value| {
             config.cleaner.buffer_bytes = value.unsigned();
             Ok(())
@@ -355,7 +350,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "log.cleaner.io.max.bytes.per.second",
         Kind::Double(f64::MIN, f64::MAX),
         Some("1.7976931348623157E308"),
-        "Bytes a second that the cleaner of each core may read and write.",
+        "Limit on the combined read and write rate of each shard's log cleaner.",
         |config, value| {
             config.cleaner.bytes_per_second = (value.double() as u64).max(1);
             Ok(())
@@ -389,7 +384,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "producer.id.expiration.ms",
         Kind::Int(1, I32_MAX),
         Some("86400000"),
-        "How long the state of a producer that sends nothing is kept, in milliseconds.",
+        "Idle time after which a producer's state expires.",
         |config, value| {
             config.producer_id_expiration_ms = value.unsigned();
             Ok(())
@@ -399,7 +394,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "quota.window.num",
         Kind::Int(1, I32_MAX),
         Some("11"),
-        "Windows over which the rates of client quotas are taken; more than 1000 count as 1000.",
+        "Number of sample windows for client quotas. Capped at 1000.",
         |config, value| {
             config.quota_windows.0 = value.unsigned() as u32;
             Ok(())
@@ -409,7 +404,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "quota.window.size.seconds",
         Kind::Int(1, I32_MAX),
         Some("1"),
-        "How long one of these windows is, in seconds.",
+        "Length of a sample window for client quotas.",
         |config, value| {
             config.quota_windows.1 = value.unsigned() as u32;
             Ok(())
@@ -419,7 +414,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "controller.quota.window.num",
         Kind::Int(1, I32_MAX),
         Some("11"),
-        "Windows whose changes of topics a client may make at once; more than 1000 count as 1000.",
+        "Burst size of controller mutation quotas, in windows. Capped at 1000.",
         |config, value| {
             config.mutation_quota_windows.0 = value.unsigned() as u32;
             Ok(())
@@ -429,7 +424,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "controller.quota.window.size.seconds",
         Kind::Int(1, I32_MAX),
         Some("1"),
-        "How long one of these windows is, in seconds.",
+        "Length of a window for controller mutation quotas.",
         |config, value| {
             config.mutation_quota_windows.1 = value.unsigned() as u32;
             Ok(())
@@ -439,7 +434,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "telemetry.max.bytes",
         Kind::Int(1, I32_MAX),
         Some("1048576"),
-        "The most bytes of metrics that a client may push at once.",
+        "Maximum size of a client telemetry push.",
         |config, value| {
             config.telemetry_bytes_max = value.size();
             Ok(())
@@ -503,7 +498,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "max.decompressed.message.bytes",
         Kind::Int(1, DECOMPRESSED_RECORD_BYTES_MAX),
         Some("2147483639"),
-        "Default of the topics' key of that name.",
+        "Default of the topic config of the same name.",
     ),
     topic_default(
         "log.message.timestamp.type",
@@ -539,36 +534,51 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "log.flush.scheduler.interval.ms",
         Kind::Long(i64::MIN, i64::MAX),
         Some("9223372036854775807"),
-        "How often Kafka looks whether a log is to be flushed; gives `log.flush.interval.ms` its default.",
+        "Default of `log.flush.interval.ms`.",
     ),
-    topic_default("compression.type", COMPRESSION_TYPE, Some("producer"), "Default of the topics' key of that name."),
+    topic_default(
+        "compression.type",
+        COMPRESSION_TYPE,
+        Some("producer"),
+        "Default of the topic config of the same name.",
+    ),
     topic_default(
         "compression.gzip.level",
         Kind::Int(-1, 9),
         Some("-1"),
-        "Default of the topics' key of that name. 0 is not a level.",
+        "Default of the topic config of the same name. 0 is not a level.",
     ),
-    topic_default("compression.lz4.level", Kind::Int(1, 17), Some("9"), "Default of the topics' key of that name."),
+    topic_default(
+        "compression.lz4.level",
+        Kind::Int(1, 17),
+        Some("9"),
+        "Default of the topic config of the same name.",
+    ),
     topic_default(
         "compression.zstd.level",
         Kind::Int(-131_072, 22),
         Some("3"),
-        "Default of the topics' key of that name.",
+        "Default of the topic config of the same name.",
     ),
-    topic_default("min.insync.replicas", Kind::Int(1, I32_MAX), Some("1"), "Default of the topics' key of that name."),
+    topic_default(
+        "min.insync.replicas",
+        Kind::Int(1, I32_MAX),
+        Some("1"),
+        "Default of the topic config of the same name.",
+    ),
     topic_default(
         "corelog.durability",
         Kind::Choice(&["fsync", "write", "memory"]),
         Some("fsync"),
-        "Default of the topics' key of that name.",
+        "Default of the topic config of the same name.",
     ),
     field(
         "group.min.session.timeout.ms",
         Kind::Int(I32_MIN, I32_MAX),
         Some("6000"),
-        "The shortest session timeout that a member of a classic group may ask for.",
+        "Minimum session timeout of a classic group member.",
         |config, value| {
-            config.groups.session_timeout_ms_min = i32_of(value);
+            config.groups.session_timeout_ms_min = value.int();
             Ok(())
         },
     ),
@@ -576,9 +586,9 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "group.max.session.timeout.ms",
         Kind::Int(I32_MIN, I32_MAX),
         Some("1800000"),
-        "The longest session timeout that a member of a classic group may ask for.",
+        "Maximum session timeout of a classic group member.",
         |config, value| {
-            config.groups.session_timeout_ms_max = i32_of(value);
+            config.groups.session_timeout_ms_max = value.int();
             Ok(())
         },
     ),
@@ -588,7 +598,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         Some("3000"),
         "How long the first rebalance of a new classic group waits for more members.",
         |config, value| {
-            config.groups.initial_rebalance_delay_ms = i32_of(value);
+            config.groups.initial_rebalance_delay_ms = value.int();
             Ok(())
         },
     ),
@@ -596,7 +606,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "group.max.size",
         Kind::Int(1, I32_MAX),
         Some("2147483647"),
-        "The most members of a classic group.",
+        "Maximum number of members in a classic group.",
         |config, value| {
             config.groups.members_max = value.size();
             Ok(())
@@ -606,7 +616,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "offset.metadata.max.bytes",
         Kind::Int(I32_MIN, I32_MAX),
         Some("4096"),
-        "The longest text that may be committed with an offset.",
+        "Maximum length of the metadata of a committed offset.",
         |config, value| {
             config.groups.offset_metadata_max = usize::try_from(value.number()).unwrap_or(0);
             Ok(())
@@ -616,7 +626,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "offsets.commit.timeout.ms",
         Kind::Int(1, I32_MAX),
         Some("5000"),
-        "How long a commit of offsets waits until it is durable.",
+        "Timeout for an offset commit to become durable.",
         |config, value| {
             config.groups.commit_timeout_ms = value.number();
             Ok(())
@@ -626,7 +636,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "offsets.retention.minutes",
         Kind::Int(1, I32_MAX),
         Some("10080"),
-        "How long the offsets of a group without members are kept.",
+        "Retention time of an empty group's committed offsets.",
         |config, value| {
             config.groups.offsets_retention_ms = value.number() * 60_000;
             Ok(())
@@ -636,7 +646,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "offsets.retention.check.interval.ms",
         Kind::Long(1, i64::MAX),
         Some("600000"),
-        "How often outdated offsets are looked for.",
+        "Interval between checks for expired offsets.",
         |config, value| {
             config.groups.offsets_check_interval_ms = value.unsigned();
             Ok(())
@@ -646,9 +656,9 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "offsets.topic.num.partitions",
         Kind::Int(1, I32_MAX),
         Some("50"),
-        "Partitions of the topic of committed offsets. Counts when the topic is made.",
+        "Partition count with which `__consumer_offsets` is created.",
         |config, value| {
-            config.groups.topic_partitions = i32_of(value);
+            config.groups.topic_partitions = value.int();
             Ok(())
         },
     ),
@@ -656,11 +666,10 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "offsets.topic.replication.factor",
         Kind::Short(1, i16::MAX as i64),
         Some("3"),
-        "Replicas of the topic of committed offsets; as many as there are brokers, where that is less. Counts when the \
-         topic is made.",
+        "Replication factor with which `__consumer_offsets` is created. Capped at the number of brokers.",
         |config, value| {
             config.groups.topic_replication_factor =
-                i16::try_from(value.number()).expect("the row's range fits 16 bits");
+                i16::try_from(value.number()).expect("the key's range fits 16 bits");
             Ok(())
         },
     ),
@@ -668,7 +677,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "offsets.topic.segment.bytes",
         Kind::Int(1, I32_MAX),
         Some("104857600"),
-        "The segment size of the topic of committed offsets. Counts when the topic is made.",
+        "Segment size with which `__consumer_offsets` is created.",
         |config, value| {
             config.groups.topic_segment_bytes = value.unsigned();
             Ok(())
@@ -678,7 +687,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "offsets.load.buffer.size",
         Kind::Int(1, I32_MAX),
         Some("5242880"),
-        "Bytes read at once when committed offsets are loaded. Corelog reads at most 1 MiB at once.",
+        "Read size in bytes for loading `__consumer_offsets`. Capped at 1 MiB.",
         |config, value| {
             config.groups.load_buffer_bytes = value.size();
             Ok(())
@@ -688,8 +697,8 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "corelog.memory.bytes",
         Kind::Long(MEMORY_BYTES_MIN as i64, 1 << 50),
         Some("1073741824"),
-        "The memory that the broker may use in bytes; `--memory` on the command line. The resident size stays below it \
-         plus a small fixed amount.",
+        "Memory budget of the broker (`--memory`). Resident memory stays below this plus a small fixed \
+         overhead.",
         |config, value| {
             config.memory = MemoryBudget::from_total(value.unsigned());
             Ok(())
@@ -699,8 +708,8 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "corelog.memory.touch",
         Kind::Boolean,
         Some("false"),
-        "Whether the broker takes the memory for recent records, half of all, before it serves clients and not when it is \
-         first needed, as Java does with AlwaysPreTouch. For virtual machines whose host gives memory slowly.",
+        "Whether to prefault the tail cache (half the memory budget) at startup, like Java's \
+         AlwaysPreTouch. Useful on virtual machines with slow page faults.",
         |config, value| {
             config.touch_memory = value.boolean();
             Ok(())
@@ -710,8 +719,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "corelog.journal.file.bytes",
         Kind::Long(SHARD_JOURNAL_FILE_BYTES_MIN, JOURNAL_FILE_BYTES_MAX),
         Some("67108864"),
-        "The length of a journal file, a multiple of 4096 bytes. Counts when a data directory is made; later it is what \
-         the directory says.",
+        "Size of a journal file, a multiple of 4096. Fixed when the data directory is created.",
         |config, value| {
             config.journal.file_bytes = value.unsigned();
             Ok(())
@@ -721,8 +729,8 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "corelog.journal.files.max",
         Kind::Int(RING_FILES_MIN as i64, RING_FILES_MAX as i64),
         None,
-        "The most files of each shard's journal. Default: as many as make a quarter of the memory, at most 1 GiB, divided \
-         by the number of shards; at least three files.",
+        "Maximum number of journal files per shard, at least 3. By default, all journals together are \
+         sized to a quarter of the memory budget, up to 1 GiB.",
         |config, value| {
             config.journal_files_max = Some(value.size());
             Ok(())
@@ -732,7 +740,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "corelog.metadata.journal.file.bytes",
         Kind::Long(JOURNAL_FILE_BYTES_MIN, JOURNAL_FILE_BYTES_MAX),
         Some("8388608"),
-        "The length of a file of the metadata log, a multiple of 4096 bytes. Counts when a data directory is made.",
+        "Size of a metadata log file, a multiple of 4096. Fixed when the data directory is created.",
         |config, value| {
             config.journal.metadata_file_bytes = value.unsigned();
             Ok(())
@@ -742,10 +750,9 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "corelog.segment.reads",
         Kind::Choice(&["direct", "splice"]),
         Some("direct"),
-        "How data is read that is no longer in memory. direct: past the page cache, and every batch is verified before it \
-         is sent. splice: sealed segments go from the page cache to the socket, and only the consumer verifies them; worth \
-         it where many consumers read the same older data while it is in the page cache. Where io_uring has no splice it \
-         is direct.",
+        "Read path for data outside the tail cache. `direct` bypasses the page cache and verifies every \
+         batch. `splice` sends sealed segments from the page cache without verification, which helps when \
+         many consumers read the same old data. Falls back to `direct` if splice is unavailable.",
         |config, value| {
             config.segment_reads = match value.text() {
                 "splice" => SegmentReads::Splice,
@@ -758,9 +765,8 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "corelog.syncfs.partitions.min",
         Kind::Int(1, I32_MAX),
         Some("64"),
-        "When records of so many partitions leave the journal of a shard, they are synced together with everything else on \
-         the file system (syncfs), and not one partition after the other. That also waits for what other programs have \
-         written there: where they write a lot, a larger number.",
+        "Number of partitions in a write-back at which one syncfs replaces per-file syncs. syncfs also \
+         waits for other processes' writes, so raise this on a busy shared file system.",
         |config, value| {
             config.syncfs_partitions_min = value.size();
             Ok(())
@@ -770,7 +776,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "corelog.segment.bytes.min",
         Kind::Int(1, I32_MAX),
         Some("1048576"),
-        "The smallest `segment.bytes` that is accepted. Kafka's is 1 MiB; a lower one is for tests.",
+        "Minimum accepted `segment.bytes`. Values below Kafka's 1 MiB are intended for tests.",
         |config, value| {
             config.segment_bytes_min = value.unsigned();
             Ok(())

@@ -1,7 +1,7 @@
-//! A subscription to metrics of clients (KIP-714): which metrics, how often, and of whom.
+//! Configuration of a client metrics subscription (KIP-714).
 
-use super::super::key::{ConfigError, ConfigKey, Effect, Kind};
 use super::{unknown, words};
+use crate::config::{ConfigError, ConfigErrorKind, ConfigKey, Effect, Kind};
 use crate::limits::CLIENT_METRICS_MATCHES_MAX;
 use crate::pattern::Pattern;
 use alloc::collections::BTreeMap;
@@ -9,18 +9,17 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// The shortest and the longest push interval that may be set, in milliseconds.
+/// Valid push intervals.
 const INTERVAL_MS: core::ops::RangeInclusive<u64> = 100..=3_600_000;
 
-/// The rows.
 pub(super) const CLIENT_METRICS_KEYS: &[ConfigKey<ClientMetricsConfig>] = &[
     ConfigKey {
         name: "interval.ms",
-        // The bounds are checked apart: they are refused with another code.
+        // The range is checked by `has_valid_interval`.
         kind: Kind::Int(i32::MIN as i64, i32::MAX as i64),
         default: Some("300000"),
         synonyms: &[],
-        doc: "How often clients push, in milliseconds.",
+        doc: "Interval between telemetry pushes.",
         effect: Effect::Field(|config, value| {
             config.interval_ms = u64::try_from(value.number()).unwrap_or(0);
             Ok(())
@@ -31,10 +30,11 @@ pub(super) const CLIENT_METRICS_KEYS: &[ConfigKey<ClientMetricsConfig>] = &[
         kind: Kind::List(&[]),
         default: Some(""),
         synonyms: &[],
-        doc: "Which clients push: patterns like client_id=app.*, all of which have to match. Every client, if it is empty.",
+        doc: "Client selectors such as client_id=app.*, all of which must match. An empty list matches every \
+         client.",
         effect: Effect::Field(|config, value| {
             if value.list().len() > CLIENT_METRICS_MATCHES_MAX {
-                return Err(format!("more than {CLIENT_METRICS_MATCHES_MAX} patterns"));
+                return Err(format!("more than {CLIENT_METRICS_MATCHES_MAX} patterns").into());
             }
             config.matches = value.list().iter().map(|text| read_match(text)).collect::<Result<_, _>>()?;
             Ok(())
@@ -45,7 +45,7 @@ pub(super) const CLIENT_METRICS_KEYS: &[ConfigKey<ClientMetricsConfig>] = &[
         kind: Kind::List(&[]),
         default: Some(""),
         synonyms: &[],
-        doc: "Prefixes of the names of the metrics that are wanted; * for all of them.",
+        doc: "Name prefixes of the metrics to collect, or * for all.",
         effect: Effect::Field(|config, value| {
             config.metrics = value.list().iter().flat_map(|text| words(text)).collect();
             Ok(())
@@ -53,31 +53,31 @@ pub(super) const CLIENT_METRICS_KEYS: &[ConfigKey<ClientMetricsConfig>] = &[
     },
 ];
 
-/// What a subscription says.
+/// A parsed client metrics subscription.
 #[derive(Clone, Debug)]
 pub struct ClientMetricsConfig {
     /// Prefixes of names of metrics; `*` for all.
     pub metrics: Vec<String>,
     /// The time between two pushes, in milliseconds.
     pub interval_ms: u64,
-    /// What has to match.
+    /// Client selectors, all of which must match.
     pub(crate) matches: Vec<(MatchField, Pattern)>,
 }
 
-/// What a subscription can look at of a client.
+/// Client attribute that a selector matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MatchField {
-    /// The id that the broker has given the client for its metrics.
+    /// Broker-assigned instance id.
     ClientInstanceId,
-    /// What it calls itself.
+    /// Client id from the request header.
     ClientId,
-    /// The name of its software.
+    /// Software name from ApiVersions.
     ClientSoftwareName,
-    /// The version of its software.
+    /// Software version from ApiVersions.
     ClientSoftwareVersion,
-    /// Its address.
+    /// Remote IP address.
     ClientSourceAddress,
-    /// Its port.
+    /// Remote port.
     ClientSourcePort,
 }
 
@@ -95,22 +95,19 @@ impl MatchField {
     }
 }
 
-fn read_match(text: &str) -> Result<(MatchField, Pattern), String> {
+fn read_match(text: &str) -> Result<(MatchField, Pattern), ConfigErrorKind> {
     let mut parts = text.split('=');
     let (Some(name), Some(pattern), None) = (parts.next(), parts.next(), parts.next()) else {
-        return Err(format!("\"{text}\" is no name and pattern with = between them"));
+        return Err(ConfigErrorKind::Malformed(text.into(), "SELECTOR=PATTERN"));
     };
     let field = MatchField::read(name.trim())
-        .ok_or_else(|| format!("\"{}\" is nothing that clients can be told apart by", name.trim()))?;
+        .ok_or_else(|| format!("illegal client matching pattern: unknown selector \"{}\"", name.trim()))?;
     let pattern = Pattern::new(pattern.trim()).map_err(|error| format!("\"{}\": {error}", pattern.trim()))?;
     Ok((field, pattern))
 }
 
 impl ClientMetricsConfig {
-    /// Reads a subscription.
-    ///
-    /// # Errors
-    /// The first setting that is wrong.
+    /// Parses a subscription. Fails on the first invalid key.
     pub fn read(configs: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
         let mut config = Self { metrics: Vec::new(), interval_ms: 0, matches: Vec::new() };
         super::super::key::set_defaults(CLIENT_METRICS_KEYS, &mut config);
@@ -118,17 +115,17 @@ impl ClientMetricsConfig {
             let row = CLIENT_METRICS_KEYS
                 .iter()
                 .find(|row| row.name == name)
-                .ok_or_else(|| unknown(name, CLIENT_METRICS_KEYS, "a subscription to metrics"))?;
+                .ok_or_else(|| unknown(name, CLIENT_METRICS_KEYS, "client metrics"))?;
             let value = row.parse(text)?;
             if let Effect::Field(set) = &row.effect {
-                set(&mut config, &value).map_err(|message| ConfigError::new(name, message))?;
+                set(&mut config, &value).map_err(|kind| ConfigError::new(name, kind))?;
             }
         }
         Ok(config)
     }
 
-    /// Whether its push interval is one that may be set. Apart from [`Self::read`], since Kafka refuses it with another
-    /// code than everything else.
+    /// Returns `true` if the push interval is in range. Separate from [`Self::parse`] because Kafka uses a different
+    /// error code for it.
     #[must_use]
     pub fn has_sound_interval(&self) -> bool {
         INTERVAL_MS.contains(&self.interval_ms)
@@ -146,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn subscriptions_are_kafkas() {
+    fn parsing_matches_kafka() {
         let config = read(&[
             ("metrics", "org.apache.kafka.producer., *"),
             ("interval.ms", "100"),

@@ -1,9 +1,10 @@
-//! The keys of a topic, one row each.
+//! Table of topic configuration keys.
 
 use super::{CleanupPolicy, Durability, Ratio, TopicConfig};
+use crate::config::ConfigErrorKind;
 use crate::config::key::{ConfigKey, Effect, Kind, Synonym};
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use corelog_wire::compression::Compression;
 
 const fn same(name: &'static str) -> Synonym {
@@ -14,14 +15,14 @@ const fn times(name: &'static str, factor: i64) -> Synonym {
     Synonym { name, factor }
 }
 
-/// Throttled replicas are pairs of a partition and a broker, or all of them.
-fn check_throttled_replicas(replicas: &[String]) -> Result<(), String> {
+/// Accepts `*` or a list of `PARTITION:BROKER` pairs.
+fn check_throttled_replicas(replicas: &[String]) -> Result<(), ConfigErrorKind> {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let is_pair = |text: &String| text.split_once(':').is_some_and(|(a, b)| is_number(a) && is_number(b));
     match replicas {
         [first, ..] if first == "*" => Ok(()),
         replicas => match replicas.iter().find(|replica| !is_pair(replica)) {
-            Some(other) => Err(format!("\"{other}\" is neither PARTITION:BROKER nor *")),
+            Some(other) => Err(format!("\"{other}\" is neither PARTITION:BROKER nor *").into()),
             None => Ok(()),
         },
     }
@@ -30,18 +31,18 @@ fn check_throttled_replicas(replicas: &[String]) -> Result<(), String> {
 const MINUTE_MS: i64 = 60_000;
 const HOUR_MS: i64 = 60 * MINUTE_MS;
 const I32_MAX: i64 = i32::MAX as i64;
-/// The largest buffer that Kafka could have.
+/// Kafka's limit: the maximum size of a Java array.
 pub(in crate::config) const DECOMPRESSED_RECORD_BYTES_MAX: i64 = I32_MAX - 8;
 
-/// Everything that can be set for a topic: Kafka 4.4's keys, and ours.
+/// All topic keys of Kafka 4.4, plus Corelog's own.
 pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
     ConfigKey {
         name: "cleanup.policy",
         kind: Kind::List(&["delete", "compact"]),
         default: Some("delete"),
         synonyms: &[same("log.cleanup.policy")],
-        doc: "What becomes of old records: `delete` drops whole segments by age and size, `compact` promises to keep \
-              the newest record of each key. An empty list keeps everything.",
+        doc: "Log cleanup policy: `delete` removes segments by age and size, `compact` retains the latest \
+         record of each key. An empty list retains everything.",
         effect: Effect::Field(|config, value| {
             let has = |word: &str| value.list().iter().any(|item| item == word);
             config.cleanup_policy = CleanupPolicy { delete: has("delete"), compact: has("compact") };
@@ -53,11 +54,11 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Int(-1, 9),
         default: Some("-1"),
         synonyms: &[same("compression.gzip.level")],
-        doc: "The level at which the broker compresses with gzip, where `compression.type` asks for it. -1: the codec's own.",
+        doc: "Level used when the broker recompresses with gzip; -1 for the codec default.",
         effect: Effect::Field(|config, value| match value.number() {
-            0 => Err("0 is not a level: -1 is the codec's own, 1 the fastest, 9 the best".to_string()),
+            0 => Err("0 is not a level; use 1 (fastest) to 9 (smallest), or -1 for the default".into()),
             level => {
-                config.gzip_level = i32::try_from(level).expect("the row's range fits 32 bits");
+                config.gzip_level = i32::try_from(level).expect("the key's range fits 32 bits");
                 Ok(())
             }
         }),
@@ -67,7 +68,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Int(1, 17),
         default: Some("9"),
         synonyms: &[same("compression.lz4.level")],
-        doc: "The level at which the broker compresses with lz4. The codec here has one level.",
+        doc: "Level used when the broker recompresses with lz4.",
         effect: Effect::Nothing,
     },
     ConfigKey {
@@ -75,8 +76,8 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Choice(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]),
         default: Some("producer"),
         synonyms: &[same("compression.type")],
-        doc: "The codec in which records are kept: that of the producer, or one that the broker changes them to when they arrive. \
-              A batch unfolds in memory for this, to an eighth of the broker's memory at most.",
+        doc: "Codec for stored batches. `producer` stores them as sent; other values recompress on append, \
+         with the decompressed batch limited to an eighth of the broker's memory.",
         effect: Effect::Field(|config, value| {
             config.compression = Compression::from_name(value.text());
             Ok(())
@@ -87,9 +88,9 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Int(-131_072, 22),
         default: Some("3"),
         synonyms: &[same("compression.zstd.level")],
-        doc: "The level at which the broker compresses with zstd, where `compression.type` asks for it.",
+        doc: "Level used when the broker recompresses with zstd.",
         effect: Effect::Field(|config, value| {
-            config.zstd_level = i32::try_from(value.number()).expect("the row's range fits 32 bits");
+            config.zstd_level = value.int();
             Ok(())
         }),
     },
@@ -98,7 +99,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Long(0, i64::MAX),
         default: Some("86400000"),
         synonyms: &[same("log.cleaner.delete.retention.ms")],
-        doc: "How long compaction keeps the marker of a deleted key, in milliseconds, from the first pass on that finds it.",
+        doc: "Tombstone retention time, counted from the first compaction that sees the tombstone.",
         effect: Effect::Field(|config, value| {
             config.delete_retention_ms = value.number();
             Ok(())
@@ -109,7 +110,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Boolean,
         default: Some("false"),
         synonyms: &[],
-        doc: "Whether share groups may write what they cannot deliver to this topic. There are no share groups yet.",
+        doc: "Whether share groups may use this topic as a dead-letter queue.",
         effect: Effect::Nothing,
     },
     ConfigKey {
@@ -117,7 +118,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Long(0, i64::MAX),
         default: Some("60000"),
         synonyms: &[same("log.segment.delete.delay.ms")],
-        doc: "How long Kafka keeps the files of a removed segment, in milliseconds. Here they go at once.",
+        doc: "Delay before the files of a deleted segment are removed.",
         effect: Effect::Nothing,
     },
     ConfigKey {
@@ -125,8 +126,8 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Long(1, i64::MAX),
         default: Some("9223372036854775807"),
         synonyms: &[same("log.flush.interval.messages")],
-        doc: "Of so many records the last one is flushed to stable storage before it is acknowledged, and all before it with it, \
-              where `corelog.durability` asks for less. 1: every batch.",
+        doc: "Number of records after which a sync is forced before acknowledging, if `corelog.durability` is \
+         weaker than `fsync`. 1 syncs every batch.",
         effect: Effect::Field(|config, value| {
             config.flush_messages = value.unsigned();
             Ok(())
@@ -137,8 +138,8 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Long(0, i64::MAX),
         default: Some("9223372036854775807"),
         synonyms: &[same("log.flush.interval.ms"), same("log.flush.scheduler.interval.ms")],
-        doc: "What was appended is flushed to stable storage after so many milliseconds at the latest, where \
-              `corelog.durability` asks for less. 0: before it is acknowledged.",
+        doc: "Maximum time until appended records are synced, if `corelog.durability` is weaker than `fsync`. \
+         0 syncs before acknowledging.",
         effect: Effect::Field(|config, value| {
             config.flush_ms = value.unsigned();
             Ok(())
@@ -149,7 +150,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::List(&[]),
         default: Some(""),
         synonyms: &[],
-        doc: "The replicas whose fetching from leaders is throttled. There is no replication yet.",
+        doc: "Replicas subject to follower-side throttling. Replication is not implemented yet.",
         effect: Effect::Field(|_, value| check_throttled_replicas(value.list())),
     },
     ConfigKey {
@@ -168,7 +169,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::List(&[]),
         default: Some(""),
         synonyms: &[],
-        doc: "The replicas whose serving of followers is throttled. There is no replication yet.",
+        doc: "Replicas subject to leader-side throttling. Replication is not implemented yet.",
         effect: Effect::Field(|_, value| check_throttled_replicas(value.list())),
     },
     ConfigKey {
@@ -176,7 +177,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Long(-2, i64::MAX),
         default: Some("-2"),
         synonyms: &[same("log.local.retention.bytes")],
-        doc: "Bytes kept locally of a topic with remote storage, which Corelog does not have.",
+        doc: "Local retention size with tiered storage.",
         effect: Effect::Nothing,
     },
     ConfigKey {
@@ -184,7 +185,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Long(-2, i64::MAX),
         default: Some("-2"),
         synonyms: &[same("log.local.retention.ms")],
-        doc: "Time kept locally of a topic with remote storage, which Corelog does not have.",
+        doc: "Local retention time with tiered storage.",
         effect: Effect::Nothing,
     },
     ConfigKey {
@@ -192,8 +193,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Long(1, i64::MAX),
         default: Some("9223372036854775807"),
         synonyms: &[same("log.cleaner.max.compaction.lag.ms")],
-        doc: "The longest a record may wait for compaction, in milliseconds: a segment is rolled when its first record is \
-              this old, and cleaned then.",
+        doc: "Maximum time until a record becomes eligible for compaction. The active segment rolls at this age.",
         effect: Effect::Field(|config, value| {
             config.max_compaction_lag_ms = value.number();
             Ok(())
@@ -204,7 +204,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Int(1, DECOMPRESSED_RECORD_BYTES_MAX),
         default: Some("2147483639"),
         synonyms: &[same("max.decompressed.message.bytes")],
-        doc: "The longest single record of a compressed batch, as it is when decompressed.",
+        doc: "Maximum decompressed size of one record in a compressed batch.",
         effect: Effect::Field(|config, value| {
             config.max_decompressed_record_bytes = value.size();
             Ok(())
@@ -215,8 +215,8 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Int(0, I32_MAX),
         default: Some("1048588"),
         synonyms: &[same("message.max.bytes")],
-        doc: "The longest record batch that is accepted, compressed as it was sent. Whatever is set here, a batch is at most \
-              a quarter of a journal file (`corelog.journal.file.bytes`) and a thirty-second of the broker's memory long.",
+        doc: "Maximum size of a record batch as sent. Also capped at a quarter of `corelog.journal.file.bytes` \
+         and 1/32 of the broker's memory.",
         effect: Effect::Field(|config, value| {
             config.max_message_bytes = value.size();
             Ok(())
@@ -227,8 +227,8 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Long(0, i64::MAX),
         default: Some("3600000"),
         synonyms: &[same("log.message.timestamp.after.max.ms")],
-        doc: "How far ahead of the broker's clock a record's timestamp may be, in milliseconds. Means nothing with \
-              LogAppendTime.",
+        doc: "Maximum amount by which a record timestamp may be ahead of the broker's clock. Ignored with \
+         LogAppendTime.",
         effect: Effect::Field(|config, value| {
             config.timestamp_after_max_ms = value.number();
             Ok(())
@@ -239,8 +239,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Long(0, i64::MAX),
         default: Some("9223372036854775807"),
         synonyms: &[same("log.message.timestamp.before.max.ms")],
-        doc: "How far behind the broker's clock a record's timestamp may be, in milliseconds. Means nothing with \
-              LogAppendTime.",
+        doc: "Maximum amount by which a record timestamp may lag the broker's clock. Ignored with LogAppendTime.",
         effect: Effect::Field(|config, value| {
             config.timestamp_before_max_ms = value.number();
             Ok(())
@@ -262,7 +261,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Double(0.0, 1.0),
         default: Some("0.5"),
         synonyms: &[same("log.cleaner.min.cleanable.ratio")],
-        doc: "The share of a log that must be uncompacted before it is compacted.",
+        doc: "Uncompacted fraction of a log at which it becomes eligible for compaction.",
         effect: Effect::Field(|config, value| {
             config.min_cleanable_dirty_ratio = Ratio::new(value.double());
             Ok(())
@@ -273,7 +272,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Long(0, i64::MAX),
         default: Some("0"),
         synonyms: &[same("log.cleaner.min.compaction.lag.ms")],
-        doc: "How long a record is safe from compaction, in milliseconds.",
+        doc: "Minimum age of a record before it can be compacted.",
         effect: Effect::Field(|config, value| {
             config.min_compaction_lag_ms = value.number();
             Ok(())
@@ -284,10 +283,9 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Int(1, I32_MAX),
         default: Some("1"),
         synonyms: &[same("min.insync.replicas")],
-        doc: "With fewer replicas in sync, a write with acks=all is refused. Counts up to the number of replicas that the \
-              partition has: a single one is enough for itself, as in Kafka.",
+        doc: "Minimum ISR size for produce requests with acks=all. Capped at the replication factor.",
         effect: Effect::Field(|config, value| {
-            config.min_insync_replicas = i32::try_from(value.number()).expect("the row's range fits 32 bits");
+            config.min_insync_replicas = value.int();
             Ok(())
         }),
     },
@@ -296,8 +294,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Boolean,
         default: Some("false"),
         synonyms: &[same("log.preallocate")],
-        doc: "In Kafka, reserve a segment's space when it is created. Corelog's journal is always preallocated, its \
-              segments grow in large steps.",
+        doc: "Whether segment files are preallocated.",
         effect: Effect::Nothing,
     },
     ConfigKey {
@@ -305,7 +302,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Long(-1, i64::MAX),
         default: Some("-1"),
         synonyms: &[same("log.remote.copy.lag.bytes")],
-        doc: "Of topics with remote storage, which Corelog does not have.",
+        doc: "Size threshold that delays uploads to tiered storage.",
         effect: Effect::Nothing,
     },
     ConfigKey {
@@ -313,7 +310,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Long(-1, i64::MAX),
         default: Some("0"),
         synonyms: &[same("log.remote.copy.lag.ms")],
-        doc: "Of topics with remote storage, which Corelog does not have.",
+        doc: "Time threshold that delays uploads to tiered storage.",
         effect: Effect::Nothing,
     },
     ConfigKey {
@@ -321,7 +318,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Boolean,
         default: Some("false"),
         synonyms: &[],
-        doc: "Of topics with remote storage, which Corelog does not have.",
+        doc: "Whether uploads to tiered storage are suspended.",
         effect: Effect::Nothing,
     },
     ConfigKey {
@@ -329,7 +326,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Boolean,
         default: Some("false"),
         synonyms: &[],
-        doc: "Of topics with remote storage, which Corelog does not have.",
+        doc: "Whether remote segments are deleted when tiered storage is disabled.",
         effect: Effect::Nothing,
     },
     ConfigKey {
@@ -337,10 +334,10 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Boolean,
         default: Some("false"),
         synonyms: &[],
-        doc: "Whether old segments move to remote storage, which Corelog does not have.",
+        doc: "Whether tiered storage is enabled. Only false is supported.",
         effect: Effect::Field(|_, value| match value.boolean() {
             false => Ok(()),
-            true => Err("this broker has no remote storage; leave it at false".to_string()),
+            true => Err("this broker has no remote storage; leave it at false".into()),
         }),
     },
     ConfigKey {
@@ -374,7 +371,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Int(1, I32_MAX),
         default: Some("1073741824"),
         synonyms: &[same("log.segment.bytes")],
-        doc: "The largest size of a segment in bytes. At least 1 MiB (see `corelog.segment.bytes.min`).",
+        doc: "Maximum segment size. At least 1 MiB (see `corelog.segment.bytes.min`).",
         effect: Effect::Field(|config, value| {
             config.segment_bytes = value.unsigned();
             Ok(())
@@ -385,7 +382,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Int(4, I32_MAX),
         default: Some("10485760"),
         synonyms: &[same("log.index.size.max.bytes")],
-        doc: "The largest size of an index file in bytes; a full one rolls the segment.",
+        doc: "Maximum index file size. A full index rolls the segment.",
         effect: Effect::Field(|config, value| {
             config.segment_index_bytes = value.unsigned();
             Ok(())
@@ -396,7 +393,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Long(0, i64::MAX),
         default: Some("0"),
         synonyms: &[same("log.roll.jitter.ms"), times("log.roll.jitter.hours", HOUR_MS)],
-        doc: "Up to this many milliseconds are taken off `segment.ms`, so that segments do not all roll at once.",
+        doc: "Maximum random reduction of `segment.ms`, so that segments do not all roll at once.",
         effect: Effect::Field(|config, value| {
             config.segment_jitter_ms = value.number();
             Ok(())
@@ -418,7 +415,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         kind: Kind::Boolean,
         default: Some("false"),
         synonyms: &[same("unclean.leader.election.enable")],
-        doc: "Whether a replica that is not in sync may become leader. There is no replication yet.",
+        doc: "Whether an out-of-sync replica may become leader.",
         effect: Effect::Nothing,
     },
     ConfigKey {

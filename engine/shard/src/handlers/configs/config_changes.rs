@@ -200,7 +200,7 @@ fn alter_other(
     if is_subscription(&resource)
         && !ClientMetricsConfig::read(&altered.configs).is_ok_and(|config| config.has_sound_interval())
     {
-        return Err(invalid_request("interval.ms: is not between 100 and 3600000".to_string()));
+        return Err(invalid_request("Invalid value for configuration interval.ms: must be between 100 and 3600000".to_string()));
     }
     propose(cx, &altered.records, validate_only)
 }
@@ -236,7 +236,7 @@ impl ConfigRules for ResourceRules<'_> {
             ConfigResource::Group(_) => check_group(self.config, configs),
             ConfigResource::ClientMetrics(_) => ClientMetricsConfig::read(configs).map(|_| ()),
         };
-        checked.map_err(|error| error.to_string())
+        checked.map_err(|error| error.client_message(configs))
     }
 }
 
@@ -250,7 +250,7 @@ impl ConfigRules for TopicRules<'_> {
     }
 
     fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), String> {
-        self.0.topic_defaults.with_overrides(configs).map(|_| ()).map_err(|error| error.to_string())
+        self.0.topic_defaults.with_overrides(configs).map(|_| ()).map_err(|error| error.client_message(configs))
     }
 }
 
@@ -271,7 +271,7 @@ impl ConfigRules for BrokerRules<'_> {
         let (cluster, own) = if self.is_own { (&self.other, configs) } else { (configs, &self.other) };
         let refused = changed.set_dynamic(cluster, own);
         match refused.into_iter().find(|error| configs.contains_key(&error.key)) {
-            Some(error) => Err(error.to_string()),
+            Some(error) => Err(error.client_message(configs)),
             None => Ok(()),
         }
     }

@@ -143,7 +143,7 @@ fn set_configs(topic: &NewTopic<'_>) -> BTreeMap<String, String> {
 /// Whether a topic may have these settings, together.
 pub(super) fn check_configs(config: &BrokerConfig, configs: &BTreeMap<&str, &str>) -> Result<(), String> {
     let overrides = configs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-    config.topic_defaults.with_overrides(&overrides).map(|_| ()).map_err(|error| error.to_string())
+    config.topic_defaults.with_overrides(&overrides).map(|_| ()).map_err(|error| error.client_message(&overrides))
 }
 
 impl Pending {

@@ -48,7 +48,7 @@ pub const CLOSE_AFTER_US: u64 = 100_000;
 /// Maximum number of files in a ring. File names have four digits.
 pub const SLOTS_MAX: u32 = 10_000;
 /// Maximum file size in bytes. Preparing a file takes one I/O step per MiB.
-pub const FILE_BYTES_MAX: u64 = 4 << 30;
+pub const FILE_BYTES_MAX: u64 = crate::limits::JOURNAL_FILE_BYTES_MAX;
 /// Default number of commits in flight.
 pub const DEPTH: usize = 4;
 /// Number of written but unsynced commits that forces a sync.

@@ -1,20 +1,19 @@
-//! Broker keys that are accepted and neither acted on nor described, so that a file made for Kafka works as it is: those that
-//! Kafka 4.4 calls internal, and a few that older files still carry. The others have a row, here ([`super::inert`]) or there
-//! ([`super::broker`]).
+//! Internal and obsolete Kafka broker keys. They are accepted so that existing files load, but are not validated or
+//! described.
 
 use super::broker;
 
-/// Whether a broker accepts the key without acting on it.
+/// Returns `true` for an internal or obsolete key.
 pub(super) fn is_accepted(name: &str) -> bool {
     UNUSED.binary_search(&name).is_ok() || UNUSED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Whether it is a broker's key of any kind.
+/// Returns `true` for any recognized broker key.
 pub(super) fn is_broker_key(name: &str) -> bool {
     is_accepted(name) || broker::row(name).is_some()
 }
 
-/// Families of keys that plugins, listeners and ZooKeeper brought along.
+/// Prefixes of per-listener, plugin and ZooKeeper keys.
 const UNUSED_PREFIXES: &[&str] = &["listener.name.", "rlmm.config.", "rsm.config.", "zookeeper."];
 
 /// Single keys, sorted.
@@ -69,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_is_sorted_and_holds_nothing_that_has_a_row() {
+    fn keys_are_sorted_and_not_in_tables() {
         assert!(UNUSED.is_sorted());
         assert!(UNUSED.iter().all(|name| broker::row(name).is_none()));
     }

@@ -1,89 +1,88 @@
-//! Keys of controllers, replication, threads, metrics and quotas.
-//! See [`super`].
+//! Ignored keys for controllers, replication, threads, metrics and quotas.
 
 use super::*;
 
-pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = inert! {
+pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
     "alter.config.policy.class.name", Class => None,
-        "The class that says which settings may be changed.";
+        "Policy class that validates config changes.";
     "alter.log.dirs.replication.quota.window.num", Int(1, I32_MAX) => Some("11"),
-        "Samples kept for the quota on moves between directories.";
+        "Number of sample windows for the log directory move quota.";
     "alter.log.dirs.replication.quota.window.size.seconds", Int(1, I32_MAX) => Some("1"),
-        "The length of such a sample.";
+        "Sample window length for the log directory move quota.";
     "auto.leader.rebalance.enable", Kind::Boolean => Some("true"),
-        "Whether leadership goes back to the preferred replicas by itself.";
+        "Whether leadership returns to preferred replicas automatically.";
     "background.threads", Int(1, I32_MAX) => Some("10"),
-        "Threads for background work.";
+        "Number of threads for background work.";
     "broker.heartbeat.interval.ms", Int(I32_MIN, I32_MAX) => Some("2000"),
         "How often a broker sends a heartbeat to the controller.";
     "broker.session.timeout.ms", Int(I32_MIN, I32_MAX) => Some("9000"),
-        "After so long without a heartbeat a broker is fenced.";
+        "Time without a heartbeat after which a broker is fenced.";
     "client.quota.callback.class", Class => None,
-        "The class that decides about quotas.";
+        "Callback class that resolves client quotas.";
     "config.providers", List(&[]) => Some(""),
         "Names of providers of values for other settings.";
     "controlled.shutdown.enable", Kind::Boolean => Some("true"),
-        "Whether a broker hands its leaderships over before it stops.";
+        "Whether a broker transfers leadership before shutting down.";
     "controller.quorum.append.linger.ms", Int(0, I32_MAX) => Some("25"),
-        "How long the leader of the quorum collects records before it writes them.";
+        "Write batching delay of the leader of the quorum.";
     "controller.quorum.auto.join.enable", Kind::Boolean => Some("false"),
-        "Whether a controller joins the quorum by itself.";
+        "Whether a controller joins the quorum automatically.";
     "controller.quorum.bootstrap.servers", List(&[]) => Some(""),
-        "Where the quorum is found.";
+        "Endpoints used to discover the controller quorum.";
     "controller.quorum.election.backoff.max.ms", Int(0, I32_MAX) => Some("1000"),
-        "The longest pause before another election.";
+        "Maximum backoff between elections.";
     "controller.quorum.election.timeout.ms", Int(0, I32_MAX) => Some("1000"),
         "How long a candidate waits for votes.";
     "controller.quorum.fetch.max.bytes", Int(1, I32_MAX) => Some("1048576"),
-        "The most bytes of a fetch of the metadata log.";
+        "Maximum size of a metadata log fetch.";
     "controller.quorum.fetch.snapshot.max.bytes", Int(1, I32_MAX) => Some("1048576"),
-        "The most bytes of a fetch of a metadata snapshot.";
+        "Maximum size of a metadata snapshot fetch.";
     "controller.quorum.fetch.timeout.ms", Int(0, I32_MAX) => Some("2000"),
-        "How long a voter goes without the leader before it stands for election.";
+        "Time without leader contact after which a voter starts an election.";
     "controller.quorum.request.timeout.ms", Int(0, I32_MAX) => Some("2000"),
-        "How long a request within the quorum may take.";
+        "Timeout for a request within the quorum.";
     "controller.quorum.retry.backoff.ms", Int(0, I32_MAX) => Some("20"),
-        "The pause before such a request is sent again.";
+        "Retry backoff for quorum requests.";
     "controller.quorum.voters", List(&[]) => Some(""),
-        "The voters of the quorum, as ID@HOST:PORT. A single node votes alone.";
+        "Quorum voters, as ID@HOST:PORT. At most one is supported.";
     "controller.socket.timeout.ms", Int(I32_MIN, I32_MAX) => Some("30000"),
-        "How long a request to the controller may take.";
+        "Timeout for a request to the controller.";
     "cordoned.log.dirs", List(&[]) => Some(""),
         "Directories that get no new partitions.";
     "create.topic.policy.class.name", Class => None,
-        "The class that says which topics may be created.";
+        "Policy class that validates topic creation.";
     "delete.records.purgatory.purge.interval.requests", Int(I32_MIN, I32_MAX) => Some("1"),
-        "After how many requests waiting deletions of records are swept.";
+        "Requests between purges of the DeleteRecords purgatory.";
     "fetch.purgatory.purge.interval.requests", Int(I32_MIN, I32_MAX) => Some("1000"),
-        "After how many requests waiting fetches are swept.";
+        "Requests between purges of the Fetch purgatory.";
     "follower.fetch.last.tiered.offset.enable", Kind::Boolean => Some("false"),
-        "Whether a new follower begins behind what is in remote storage.";
+        "Whether a new follower starts after the last tiered offset.";
     "follower.replication.throttled.rate", Long(0, i64::MAX) => None,
-        "Bytes a second that throttled replicas may fetch.";
+        "Bytes per second that throttled replicas may fetch.";
     "initial.broker.registration.timeout.ms", Int(I32_MIN, I32_MAX) => Some("60000"),
         "How long a broker tries to register before it gives up.";
     "inter.broker.listener.name", Text => None,
-        "The listener between brokers. There is one broker.";
+        "Listener for inter-broker traffic.";
     "kafka.metrics.polling.interval.secs", Int(1, I32_MAX) => Some("10"),
-        "How often metrics reporters of the old kind ask.";
+        "Polling interval of legacy metrics reporters.";
     "kafka.metrics.reporters", List(&[]) => Some(""),
-        "Classes of metrics reporters of the old kind.";
+        "Legacy metrics reporter classes.";
     "leader.imbalance.check.interval.seconds", Long(1, i64::MAX) => Some("300"),
-        "How often leaderships off their preferred replicas are looked for.";
+        "Interval between leader imbalance checks.";
     "leader.replication.throttled.rate", Long(0, i64::MAX) => None,
-        "Bytes a second that leaders of throttled replicas may serve.";
+        "Bytes per second that leaders of throttled replicas may serve.";
     "metadata.log.dir", Text => None,
         "The directory of the metadata log. It is inside the data directory.";
     "metadata.log.max.record.bytes.between.snapshots", Long(1, i64::MAX) => Some("20971520"),
         "Bytes of metadata records after which a snapshot is made.";
     "metadata.log.max.snapshot.interval.ms", Long(0, i64::MAX) => Some("3600000"),
-        "The longest time between two metadata snapshots.";
+        "Maximum time between metadata snapshots.";
     "metadata.log.segment.bytes", Int(8_388_608, I32_MAX) => Some("1073741824"),
-        "The largest segment of the metadata log.";
+        "Maximum segment of the metadata log.";
     "metadata.log.segment.ms", Long(i64::MIN, i64::MAX) => Some("604800000"),
         "The age at which a segment of the metadata log is rolled.";
     "metadata.max.idle.interval.ms", Int(0, I32_MAX) => Some("500"),
-        "How often an idle metadata log gets a record.";
+        "Interval between no-op records in an idle metadata log.";
     "metadata.max.retention.bytes", Long(i64::MIN, i64::MAX) => Some("104857600"),
         "Bytes of metadata log and snapshots that are kept.";
     "metadata.max.retention.ms", Long(i64::MIN, i64::MAX) => Some("604800000"),
@@ -91,67 +90,67 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = inert! {
     "metric.reporters", List(&[]) => Some("org.apache.kafka.common.metrics.JmxReporter"),
         "Classes of metrics reporters.";
     "metrics.num.samples", Int(1, I32_MAX) => Some("2"),
-        "Samples kept for a metric.";
+        "Number of samples for a metric.";
     "metrics.recording.level", Text => Some("INFO"),
-        "Which metrics are recorded.";
+        "Metrics verbosity level.";
     "metrics.sample.window.ms", Long(1, i64::MAX) => Some("30000"),
-        "The length of such a sample.";
+        "Length of a metrics sample window.";
     "num.io.threads", Int(1, I32_MAX) => Some("8"),
-        "In Kafka, threads that work on requests. Corelog has one thread for each core.";
+        "Number of request handler threads. Corelog uses one thread per core.";
     "num.network.threads", Int(1, I32_MAX) => Some("3"),
-        "In Kafka, threads that talk to clients. Corelog has one thread for each core.";
+        "Number of network threads. Corelog uses one thread per core.";
     "num.recovery.threads.per.data.dir", Int(1, I32_MAX) => Some("2"),
-        "In Kafka, threads that recover logs. Corelog reads its journal alone.";
+        "Number of log recovery threads per directory.";
     "num.replica.alter.log.dirs.threads", Int(I32_MIN, I32_MAX) => None,
-        "Threads that move replicas between directories.";
+        "Number of threads that move replicas between directories.";
     "num.replica.fetchers", Int(1, I32_MAX) => Some("1"),
-        "Threads that fetch from each leader.";
+        "Number of threads that fetch from each leader.";
     "process.roles", List(&["broker", "controller"]) => None,
-        "What this process is: a broker, a controller or both. A single node is both.";
+        "Roles of this process: broker, controller or both.";
     "producer.purgatory.purge.interval.requests", Int(I32_MIN, I32_MAX) => Some("1000"),
-        "After how many requests waiting produce requests are swept.";
+        "Requests between purges of the Produce purgatory.";
     "queued.max.request.bytes", Long(i64::MIN, i64::MAX) => Some("-1"),
-        "Bytes of requests that may wait. Corelog bounds them by its memory.";
+        "Maximum total size of queued requests.";
     "queued.max.requests", Int(1, I32_MAX) => Some("500"),
-        "Requests that may wait. Corelog bounds them by its memory.";
+        "Maximum number of queued requests.";
     "replica.alter.log.dirs.io.max.bytes.per.second", Long(0, i64::MAX) => None,
-        "Bytes a second at which replicas move between directories.";
+        "Bytes per second at which replicas move between directories.";
     "replica.fetch.backoff.ms", Int(0, I32_MAX) => Some("1000"),
-        "The pause after a failed fetch of a replica.";
+        "Backoff after a failed follower fetch.";
     "replica.fetch.max.bytes", Int(0, I32_MAX) => Some("1048576"),
-        "Bytes that a replica fetches of a partition at a time.";
+        "Per-partition size limit of a follower fetch.";
     "replica.fetch.min.bytes", Int(I32_MIN, I32_MAX) => Some("1"),
-        "Bytes that a replica's fetch waits for.";
+        "Minimum size of a follower fetch response.";
     "replica.fetch.response.max.bytes", Int(0, I32_MAX) => Some("10485760"),
-        "Bytes that a replica fetches at a time.";
+        "Maximum size of a follower fetch response.";
     "replica.fetch.wait.max.ms", Int(I32_MIN, I32_MAX) => Some("500"),
-        "How long a replica's fetch waits.";
+        "Maximum wait time of a follower fetch.";
     "replica.high.watermark.checkpoint.interval.ms", Long(i64::MIN, i64::MAX) => Some("5000"),
-        "How often high watermarks are written down.";
+        "Interval between high watermark checkpoints.";
     "replica.lag.time.max.ms", Long(i64::MIN, i64::MAX) => Some("30000"),
-        "A replica that lags for so long is not in sync any more.";
+        "Lag time after which a follower is removed from the ISR.";
     "replica.selector.class", Text => None,
-        "The class that picks the replica a consumer reads from.";
+        "Class that picks the replica a consumer reads from.";
     "replica.socket.receive.buffer.bytes", Int(I32_MIN, I32_MAX) => Some("65536"),
         "The receive buffer of connections between brokers.";
     "replica.socket.timeout.ms", Int(I32_MIN, I32_MAX) => Some("30000"),
-        "How long a request between brokers may take.";
+        "Timeout for a request between brokers.";
     "replication.quota.window.num", Int(1, I32_MAX) => Some("11"),
-        "Samples kept for the quota on replication.";
+        "Number of samples for the quota on replication.";
     "replication.quota.window.size.seconds", Int(1, I32_MAX) => Some("1"),
-        "The length of such a sample.";
+        "Sample window length for replication quotas.";
     "request.timeout.ms", Int(I32_MIN, I32_MAX) => Some("30000"),
-        "How long a request of the broker itself may take.";
+        "Timeout for requests sent by the broker.";
     "socket.connection.setup.timeout.max.ms", Long(i64::MIN, i64::MAX) => Some("30000"),
-        "The longest time that a connection of the broker itself may take.";
+        "Maximum timeout for outbound connection setup.";
     "socket.connection.setup.timeout.ms", Long(i64::MIN, i64::MAX) => Some("10000"),
-        "The time that its first try may take.";
+        "Initial timeout for outbound connection setup.";
     "socket.listen.backlog.size", Int(1, I32_MAX) => Some("50"),
-        "Connections that the kernel keeps waiting to be accepted. Here it keeps as many as it can.";
+        "Listen backlog. Corelog uses the kernel's maximum.";
     "socket.receive.buffer.bytes", Int(I32_MIN, I32_MAX) => Some("102400"),
-        "The receive buffer of sockets. The kernel decides.";
+        "Socket receive buffer size. Corelog relies on kernel autotuning.";
     "socket.send.buffer.bytes", Int(I32_MIN, I32_MAX) => Some("102400"),
-        "The send buffer of sockets. The kernel decides.";
+        "Socket send buffer size. Corelog relies on kernel autotuning.";
     "unclean.leader.election.enable", Kind::Boolean => Some("false"),
-        "Default of the topics' key of that name.";
+        "Default of the topic config of the same name.";
 };

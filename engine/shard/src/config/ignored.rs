@@ -1,15 +1,14 @@
-//! Kafka 4.4's broker keys that nothing here acts on yet, one row each.
+//! Kafka 4.4 broker keys that have no effect in Corelog.
 //!
-//! They are read, checked, kept, shown and, where Kafka allows it, changed like any other key, so that files and tools made
-//! for Kafka work as they are. Types, ranges and defaults are Kafka's. Keys that Kafka itself calls internal are not here;
-//! they are accepted (see [`super::known`]) and not described, as in Kafka.
+//! They are validated, stored, described and altered like other keys, so that existing files and tools work. Types,
+//! ranges and defaults are Kafka's. Internal keys are in [`super::undocumented`].
 
 use super::broker::BrokerConfig;
 use super::key::{ConfigKey, Effect, Kind};
 use Kind::{AnyCase, Choice, Class, Double, Int, List, Long, Password, Short, Text};
 
-/// Rows of two lines each: name, type and default, then what the key means.
-macro_rules! inert {
+/// Builds a table from `name, type => default, documentation;` entries.
+macro_rules! ignored {
     ($($name:literal, $kind:expr => $default:expr, $doc:literal;)*) => {
         &[$(ConfigKey {
             name: $name,
@@ -30,15 +29,13 @@ mod groups;
 mod security;
 mod storage;
 
-/// All of them, in families.
 const FAMILIES: [&[ConfigKey<BrokerConfig>]; 4] = [cluster::KEYS, groups::KEYS, security::KEYS, storage::KEYS];
 
-/// Every such key.
+/// Iterates over all ignored keys.
 pub(super) fn keys() -> impl Iterator<Item = &'static ConfigKey<BrokerConfig>> {
     FAMILIES.into_iter().flatten()
 }
 
-/// The row of that name.
 pub(super) fn find(name: &str) -> Option<&'static ConfigKey<BrokerConfig>> {
     keys().find(|row| row.name == name)
 }

@@ -1,8 +1,7 @@
-//! Between the hosts and whoever looks at them: a window for each host, and what the node does at the moment.
+//! Lock-free collection of metrics snapshots from the reactor threads.
 //!
-//! A window has two sides. The looker writes its eventfd, which the host's ring watches; the host takes the copy of its
-//! numbers and leaves it in the mailbox. One copy is on its way at a time: a host that is asked again meanwhile answers
-//! once.
+//! The scraper signals an eventfd that each reactor polls. The reactor copies its counters and publishes the snapshot
+//! in a mailbox. Requests that arrive while a snapshot is being built are coalesced.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -17,47 +16,47 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 use crate::host::Counts;
 use crate::runtime::mesh::Mailbox;
 
-/// Partitions that are shown one by one, of all shards together; the others count for their topics only.
+/// Node-wide limit on partitions with their own time series. The rest only contribute to topic totals.
 pub(super) const PARTITIONS_MAX: usize = 10_000;
 
-/// What a host and its shard have counted.
+/// Snapshot of the metrics of one reactor and its shard.
 #[derive(Clone, Debug, Default)]
 pub struct HostFigures {
-    /// The host's own counts.
+    /// Event loop counters.
     pub counts: Counts,
-    /// CPU time of its thread, in microseconds.
+    /// Thread CPU time in microseconds.
     pub cpu_us: u64,
     /// Calls of `io_uring_enter`.
     pub ring_enters: u64,
-    /// Operations in flight on its ring, and entries that found no place in the queue.
+    /// I/O operations in flight.
     pub ring_in_flight: u64,
-    /// See above.
+    /// Operations waiting for submission queue space.
     pub ring_backlog: u64,
     /// Open connections.
     pub connections: u64,
-    /// Requests above 16 KiB that wait for memory.
+    /// Requests over 16 KiB waiting for memory.
     pub frames_waiting: u64,
-    /// Bytes of unfinished small requests.
+    /// Bytes of partially received small requests.
     pub unfinished_bytes: u64,
-    /// Bytes lent for requests above 16 KiB, of the whole node.
+    /// Bytes held by requests over 16 KiB, node-wide.
     pub frame_bytes: u64,
-    /// The shard's.
+    /// Metrics of the shard.
     pub shard: Figures,
 }
 
-/// What the node does, as far as clients are concerned.
+/// Lifecycle phase of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Phase {
-    /// The data directory is opened and recovered.
+    /// Opening and recovering the data directory.
     Recovering,
-    /// Clients are served.
+    /// Serving clients.
     Serving,
-    /// It was asked to stop, or cannot go on.
+    /// Shutting down, on request or after a fatal error.
     Stopping,
 }
 
-/// How one host is asked and answers.
+/// Request signal and response mailbox of one reactor.
 struct Window {
     wanted: EventFd,
     answer: Mailbox<HostFigures>,
@@ -66,29 +65,29 @@ struct Window {
 struct Shared {
     windows: Box<[Window]>,
     phase: AtomicU8,
-    /// Readable when there is an answer or another phase.
+    /// Signalled when a snapshot is published.
     rung: EventFd,
-    /// How many partitions a host shows one by one.
+    /// Each shard's portion of [`PARTITIONS_MAX`].
     partitions_max: usize,
 }
 
-/// See the module's description. Cloned for all who take part.
+/// Cloneable handle that connects the reactors to the scraper and holds the node's [`Phase`].
 #[derive(Clone)]
 pub struct Panel(Arc<Shared>);
 
 impl fmt::Debug for Panel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Panel").field("hosts", &self.hosts()).field("phase", &self.phase()).finish()
+        f.debug_struct("MetricsCollector").field("shards", &self.hosts()).field("phase", &self.phase()).finish()
     }
 }
 
 impl Panel {
-    /// A panel for so many hosts, which are not there yet.
+    /// Creates a collector with one channel per shard.
     ///
     /// # Errors
-    /// The process is out of descriptors.
+    /// Fails if an eventfd cannot be created.
     pub fn new(hosts: usize) -> io::Result<Self> {
-        assert!(hosts > 0, "a node has hosts");
+        assert!(hosts > 0, "a node has at least one shard");
         let event = || EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
         let window = || -> io::Result<Window> { Ok(Window { wanted: event()?, answer: Mailbox::new() }) };
         Ok(Self(Arc::new(Shared {
@@ -99,12 +98,12 @@ impl Panel {
         })))
     }
 
-    /// How many hosts there are.
+    /// Returns the number of shards.
     pub fn hosts(&self) -> usize {
         self.0.windows.len()
     }
 
-    /// Where the node is.
+    /// Returns the current lifecycle phase.
     pub fn phase(&self) -> Phase {
         match self.0.phase.load(Ordering::Acquire) {
             phase if phase == Phase::Recovering as u8 => Phase::Recovering,
@@ -113,21 +112,20 @@ impl Panel {
         }
     }
 
-    /// The node has come so far. It never goes back.
+    /// Advances to `phase`. Earlier phases are ignored.
     pub fn enter(&self, phase: Phase) {
         self.0.phase.fetch_max(phase as u8, Ordering::AcqRel);
-        self.ring();
     }
 
-    /// Asks every host for its numbers.
+    /// Requests a snapshot from every reactor.
     pub(super) fn ask(&self) {
         for window in &self.0.windows {
-            // It fails only after 2^64 questions.
+            // Fails only if the 64-bit counter overflows.
             let _ = window.wanted.write(1);
         }
     }
 
-    /// The newest answer of a host since the last call.
+    /// Takes the latest snapshot that a shard published since the previous call.
     pub(super) fn take(&self, host: usize) -> Option<HostFigures> {
         let answer = &self.0.windows[host].answer;
         let mut batch = answer.take()?;
@@ -137,47 +135,38 @@ impl Panel {
         newest
     }
 
-    /// What the looker waits for.
+    /// Returns the descriptor that becomes readable when a snapshot is published.
     pub(super) fn bell(&self) -> BorrowedFd<'_> {
         self.0.rung.as_fd()
     }
 
-    /// The looker has seen that it was rung for.
-    pub(super) fn heard(&self) {
-        let _ = self.0.rung.read();
-    }
-
-    /// Wakes the looker.
-    pub(super) fn ring(&self) {
-        let _ = self.0.rung.write(1);
-    }
-
-    /// What a host watches to know that it is asked.
+    /// Returns the descriptor that a reactor polls for scrape requests.
     pub(crate) fn wanted(&self, host: usize) -> RawFd {
         self.0.windows[host].wanted.as_raw_fd()
     }
 
-    fn answer(&self, host: usize, figures: HostFigures) {
+    fn publish(&self, host: usize, figures: HostFigures) {
         self.0.windows[host].answer.put(&mut VecDeque::from([figures]));
-        self.ring();
+        let _ = self.0.rung.write(1);
     }
 }
 
-/// A host's answer, as far as it has come.
+/// A snapshot being built over several event loop iterations.
 pub(crate) struct Scrape {
     figures: HostFigures,
-    /// The next place among the shard's partitions.
+    /// Cursor into the shard's partitions.
     next: usize,
 }
 
 impl Scrape {
-    /// Begins with what does not depend on how many partitions there are.
+    /// Starts from a snapshot that lacks only topic and partition metrics.
     pub(crate) fn new(figures: HostFigures) -> Self {
         Self { figures, next: 0 }
     }
 
-    /// One turn's part of it; `some` adds partitions from a place on, with the most to be shown one by one, and says where to
-    /// go on. Leaves the answer for the looker when that was all, and returns what is left to do otherwise.
+    /// Adds one chunk of partitions. Publishes the snapshot and returns `None` after the last chunk.
+    ///
+    /// `collect_chunk` takes the cursor and the partition limit, and returns the next cursor.
     pub(crate) fn go_on(
         mut self,
         panel: &Panel,
@@ -186,12 +175,12 @@ impl Scrape {
     ) -> Option<Self> {
         match some(self.next, panel.0.partitions_max, &mut self.figures.shard) {
             Some(next) => {
-                assert!(next > self.next, "a scrape comes to an end");
+                assert!(next > self.next, "scrape cursor must advance");
                 self.next = next;
                 Some(self)
             }
             None => {
-                panel.answer(host, self.figures);
+                panel.publish(host, self.figures);
                 None
             }
         }
@@ -203,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_phase_is_never_left_for_an_earlier_one() {
+    fn phase_only_advances() {
         let panel = Panel::new(1).unwrap();
         assert_eq!(panel.phase(), Phase::Recovering);
         for (entered, phase) in [
@@ -218,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scrape_takes_as_many_turns_as_the_shard_wants_and_the_newest_answer_counts() {
+    fn scrape_is_incremental_and_latest_snapshot_wins() {
         let panel = Panel::new(2).unwrap();
         assert!(panel.take(1).is_none());
         for answer in 1..=2 {

@@ -1,0 +1,172 @@
+//! Point-in-time copies of a shard's metrics.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use corelog_wire::ids::TopicId;
+
+use super::{Commits, LogCounts, PartitionCounts, Requests};
+
+/// The counters and gauges of one shard.
+#[derive(Clone, Debug, Default)]
+pub struct Figures {
+    /// Requests completed on this shard's connections.
+    pub requests: Requests,
+    /// Connections and requests.
+    pub front: FrontFigures,
+    /// Logs and journal.
+    pub logs: LogFigures,
+    /// Commits of the journal.
+    pub commits: Commits,
+    /// Node-wide values, reported only by the metadata shard.
+    pub node: Option<NodeFigures>,
+    /// Sum over all partitions, including deleted ones.
+    pub total: PartitionCounts,
+    /// Partitions that this shard leads.
+    pub partition_count: u64,
+    /// Topics with partitions here, in the order of their creation.
+    pub topics: Vec<TopicFigures>,
+    /// Per-partition values, up to the cardinality limit.
+    pub partitions: Vec<PartitionFigures>,
+    /// Number of groups that this shard coordinates.
+    pub group_count: u64,
+    /// Per-group values, up to the cardinality limit.
+    pub groups: Vec<GroupFigures>,
+    /// Log compaction.
+    pub cleaner: CleanerStats,
+}
+
+/// Connection and request gauges.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FrontFigures {
+    /// Open connections.
+    pub connections: u64,
+    /// Delayed operations in the purgatory.
+    pub requests_waiting: u64,
+    /// Produce requests blocked by log back-pressure.
+    pub produce_waiting_for_room: u64,
+    /// Fetches that wait for memory.
+    pub fetches_waiting_for_memory: u64,
+    /// Connections blocked until the client reads pending responses.
+    pub connections_waiting_to_be_sent: u64,
+    /// Bytes held by fetch reads and by unsent large responses.
+    pub read_bytes: u64,
+    /// Bytes of requests forwarded to other shards.
+    pub lent_bytes: u64,
+    /// Connections with a zero-copy send in progress.
+    pub lending_connections: u64,
+}
+
+/// Storage gauges.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogFigures {
+    /// Counters.
+    pub counts: LogCounts,
+    /// Size of the tail cache, clean and dirty.
+    pub tail_bytes: u64,
+    /// Memory limit of the tail cache.
+    pub tail_bytes_max: u64,
+    /// Bytes awaiting write-back to segments.
+    pub dirty_bytes: u64,
+    /// Write-back, checkpoint and deletion jobs in flight.
+    pub write_back_jobs: u64,
+    /// Memory held by segment reads in flight.
+    pub read_bytes: u64,
+    /// Memory held by indexes of sealed segments.
+    pub index_bytes: u64,
+    /// Journal files in use.
+    pub journal_files_used: u64,
+    /// Maximum number of journal files.
+    pub journal_files_max: u64,
+    /// Journal space in use.
+    pub journal_used_bytes: u64,
+    /// Size of one journal file.
+    pub journal_file_bytes: u64,
+    /// Bytes submitted to disk by journal commits.
+    pub journal_written_bytes: u64,
+    /// Journal bytes buffered or being written.
+    pub journal_unwritten_bytes: u64,
+    /// Whether produce requests are rejected for lack of disk space.
+    pub is_disk_full: bool,
+    /// Free space of the file system; 0 until first measured.
+    pub volume_free_bytes: u64,
+    /// Size of the file system; 0 until first measured.
+    pub volume_bytes: u64,
+}
+
+/// Cluster metadata gauges.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NodeFigures {
+    /// Topics.
+    pub topics: u64,
+    /// Partitions of all topics.
+    pub partitions: u64,
+    /// Brokers that are registered.
+    pub brokers: u64,
+    /// The last applied offset of the metadata log.
+    pub metadata_offset: u64,
+}
+
+/// Totals over consecutively stored partitions of one topic. A topic may have several entries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicFigures {
+    /// Topic id.
+    pub id: TopicId,
+    /// Topic name.
+    pub name: String,
+    /// Number of partitions summed.
+    pub partitions: u64,
+    /// Sum of their counters.
+    pub counts: PartitionCounts,
+}
+
+/// Size and offsets of one partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PartitionFigures {
+    /// Index into [`MetricsSnapshot::topics`].
+    pub topic: usize,
+    /// Partition index.
+    pub index: i32,
+    /// Log size, including data awaiting write-back.
+    pub bytes: u64,
+    /// Number of segments.
+    pub segments: u64,
+    /// First offset of the log.
+    pub log_start_offset: i64,
+    /// Offset of the next record.
+    pub log_end_offset: i64,
+    /// Offsets below it are visible.
+    pub high_watermark: i64,
+}
+
+/// State and committed offsets of one consumer group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GroupFigures {
+    /// Group id.
+    pub group: String,
+    /// State name, as in DescribeGroups.
+    pub state: &'static str,
+    /// Number of members.
+    pub members: u64,
+    /// Committed offsets as (topic, partition, offset).
+    pub committed: Vec<(String, i32, i64)>,
+}
+
+/// Log compaction counters, and gauges as of the last check.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct CleanerStats {
+    /// Completed compactions.
+    pub cleanings: u64,
+    /// Bytes read from segments, including reads to build the offset map.
+    pub bytes_read: u64,
+    /// Bytes written to cleaned segments.
+    pub bytes_written: u64,
+    /// Partitions eligible for compaction.
+    pub cleanable_partitions: u64,
+    /// Partitions that cannot be compacted, for example due to corruption.
+    pub uncleanable_partitions: u64,
+    /// Highest dirty ratio of any partition, from 0 to 1.
+    pub max_dirty_ratio: f64,
+    /// Unix time of the last completed compaction; 0 if none.
+    pub last_cleaned_ms: i64,
+}

@@ -1,0 +1,81 @@
+//! Runs scrapes on the admin thread: requests snapshots, waits for them and encodes the result.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use tokio::io::AsyncReadExt;
+use tokio::net::unix::pipe;
+
+use super::aggregator::Report;
+use super::{Panel, Phase, families};
+use crate::runtime::clock;
+
+/// A shard that takes longer than this to publish a snapshot is reported as unresponsive.
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Runs one scrape at a time. Requests that arrive during a scrape reuse its result.
+pub(crate) struct Scraper {
+    collector: Panel,
+    /// The collector's non-blocking eventfd, which reads like a pipe of 8-byte counters.
+    published: pipe::Receiver,
+    aggregator: Report,
+    finished_at: Option<Instant>,
+    /// The last scrape, once encoded.
+    encoded: Option<Bytes>,
+}
+
+impl Scraper {
+    /// Must be called within a Tokio runtime.
+    pub(crate) fn new(collector: Panel) -> io::Result<Self> {
+        let published = pipe::Receiver::from_owned_fd_unchecked(collector.bell().try_clone_to_owned()?)?;
+        Ok(Self { aggregator: Report::new(collector.hosts()), collector, published, finished_at: None, encoded: None })
+    }
+
+    /// Scrapes all shards, unless a scrape has finished since `requested_at`.
+    pub(crate) async fn refresh(&mut self, requested_at: Instant) {
+        if self.finished_at > Some(requested_at) {
+            return;
+        }
+        // No reactor runs during recovery.
+        if self.phase() != Phase::Recovering {
+            // Late responses to an earlier scrape must not count for this one.
+            self.take_snapshots();
+            self.aggregator.asked();
+            self.collector.ask();
+            let deadline = tokio::time::Instant::now() + SCRAPE_TIMEOUT;
+            while !self.aggregator.is_complete() {
+                let Ok(Ok(_)) = tokio::time::timeout_at(deadline, self.published.read_u64()).await else {
+                    break;
+                };
+                self.take_snapshots();
+            }
+            self.aggregator.give_up();
+        }
+        self.finished_at = Some(Instant::now());
+        self.encoded = None;
+    }
+
+    fn take_snapshots(&mut self) {
+        for shard in 0..self.collector.hosts() {
+            if let Some(snapshot) = self.collector.take(shard) {
+                self.aggregator.answered(shard, snapshot);
+            }
+        }
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        self.collector.phase()
+    }
+
+    /// Returns the shards that missed the last scrape.
+    pub(crate) fn unresponsive_shards(&self) -> impl Iterator<Item = usize> {
+        self.aggregator.silent()
+    }
+
+    /// Returns the last scrape in Prometheus text format.
+    pub(crate) fn encode(&mut self) -> Bytes {
+        let encode = || families::encode(self.aggregator.page(self.collector.phase(), clock::monotonic_us())).into();
+        self.encoded.get_or_insert_with(encode).clone()
+    }
+}
