@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::Duration;
 
+use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::plan::Plan;
 use corelog_tests::sim::world::World;
 
@@ -20,13 +21,23 @@ fn simulate(arguments: &[&str]) -> String {
 }
 
 #[test]
-fn no_promise_is_broken_and_runs_are_the_same_with_any_number_of_processes() {
-    let seeds = std::env::var("CORELOG_SEEDS").unwrap_or_else(|_| "12".to_owned());
-    let two = simulate(&["--seeds", &seeds, "--jobs", "2"]);
-    assert!(two.starts_with(&format!("{seeds} seeds, 0 violations, state ")), "{two}");
-    let few = simulate(&["--seeds", "3", "--jobs", "1"]);
-    assert_eq!(few, simulate(&["--seeds", "3", "--jobs", "3"]));
-    assert_ne!(few, simulate(&["--seeds", "3", "--from", "4"]), "the state is over what happened");
+fn invariants_hold() {
+    let seeds = env_number("CORELOG_SEEDS").unwrap_or(by_tier(3, 8, 200)).to_string();
+    let summary = simulate(&["--seeds", &seeds, "--jobs", "2"]);
+    assert!(summary.starts_with(&format!("{seeds} seeds, 0 violations, state ")), "{summary}");
+}
+
+#[test]
+fn result_is_independent_of_worker_count() {
+    let run = |arguments: &[&str]| simulate(&[&["--seeds", "3"], arguments, length()].concat());
+    let summary = run(&["--jobs", "1"]);
+    assert_eq!(summary, run(&["--jobs", "3"]));
+    assert_ne!(summary, run(&["--from", "4"]), "the state hash must depend on the seeds");
+}
+
+/// Arguments that shorten the runs of the determinism tests outside the long tier.
+fn length() -> &'static [&'static str] {
+    by_tier(&["--length", "3"][..], &["--length", "10"], &[])
 }
 
 #[test]
@@ -39,7 +50,8 @@ fn speed_is_stated_for_200_requests_a_second_or_a_few_more() {
 
 #[test]
 fn a_run_can_be_had_again_with_less_in_it() {
-    let whole = simulate(&["--seed", "2"]);
-    assert_eq!(whole, simulate(&["--seed", "2"]));
+    let arguments = [&["--seed", "2"], length()].concat();
+    let whole = simulate(&arguments);
+    assert_eq!(whole, simulate(&arguments));
     assert_ne!(whole, simulate(&["--seed", "2", "--without", "0,1", "--length", "5"]));
 }

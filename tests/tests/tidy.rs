@@ -1,563 +1,329 @@
-//! The floors of the house: which crate may import which, where `std`, `unsafe` and the runtime may be named, what files
-//! may be called, what may stand at the top level, and that every dependency has a written reason.
+//! Static checks of the repository: layering of crates and shard modules, use of `std`, `unsafe` and the I/O runtime,
+//! file names, and the dependency policy in `deny.toml`.
 //!
-//! Invariants: each rule is a pure function from text to a list of complaints, so that a test can show on sample text that
-//! it fires; `the_house_keeps_its_floors` applies all of them to the repository. A complaint says where, what and why.
+//! Each rule is a pure function that returns its violations, so that a self-test can show that it fires.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
+
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::process::Command;
 
-/// Our crates from the bottom up: name, folder, and the other crates of ours that it may import.
-const FLOORS: &[(&str, &str, &[&str])] = &[
-    ("corelog-wire-derive", "wire/derive", &[]),
-    ("corelog-wire", "wire", &["corelog-wire-derive"]),
-    ("corelog-replication", "replication", &["corelog-wire"]),
-    ("corelog-client", "tools/client", &["corelog-wire"]),
-    ("corelog-shard", "engine/shard", &["corelog-wire", "corelog-replication"]),
-    ("corelog-engine", "engine", &["corelog-wire", "corelog-replication", "corelog-shard"]),
-    ("corelog-perf", "perf", &["corelog-client", "corelog-engine"]),
-    ("corelog-regression", "perf/regression", &["corelog-wire", "corelog-replication", "corelog-shard"]),
-    ("corelog-peers", "perf/peers", &["corelog-client", "corelog-engine", "corelog-perf"]),
-    (
-        "corelog",
-        "tools",
-        &["corelog-wire", "corelog-replication", "corelog-client", "corelog-shard", "corelog-engine", "corelog-perf"],
-    ),
-    (
-        "corelog-tests",
-        "tests",
-        &[
-            "corelog-wire",
-            "corelog-replication",
-            "corelog-client",
-            "corelog-shard",
-            "corelog-engine",
-            "corelog-perf",
-            "corelog",
-        ],
-    ),
+use proc_macro2::{Delimiter, TokenStream, TokenTree};
+use serde_json::Value;
+
+/// The directory of each crate, and those of the crates it may depend on.
+const CRATES: &[(&str, &[&str])] = &[
+    ("wire", &["wire/testing"]),
+    ("wire/testing", &["wire"]),
+    ("tests/harness", &[]),
+    ("replication", &["wire"]),
+    ("tools/client", &["wire"]),
+    ("engine/shard", &["wire", "replication"]),
+    ("engine", &["wire", "replication", "engine/shard", "tests/harness"]),
+    ("perf", &["tools/client", "engine"]),
+    ("perf/regression", &["wire", "replication", "engine/shard"]),
+    ("tools", &["wire", "replication", "tools/client", "engine/shard", "engine", "perf", "tests/harness"]),
+    ("tests", &["wire", "wire/testing", "replication", "tools/client", "engine/shard", "engine", "tests/harness"]),
+    ("tests/compat", &["wire", "wire/testing", "tools/client", "tests"]),
+    ("tests/fuzz", &["wire", "wire/testing", "replication", "tools/client", "engine/shard", "engine", "tests"]),
 ];
 
-/// Crates that decide and do nothing: no clock, thread, file, socket or random source may come in through a dependency.
-const PURE: &[&str] = &["corelog-wire", "corelog-replication", "corelog-shard"];
+/// The top-level modules of the shard, lowest first. Each may import only those before it.
+const SHARD_LAYERS: &str = "types limits pattern config io ids metrics storage metadata partition quota telemetry \
+                            context coordinator handlers mesh server shard recovery";
 
-/// Dependencies by which effects would come into a pure crate.
-const EFFECTS: &[&str] =
-    &["clap", "core_affinity", "glommio", "io-uring", "libc", "mimalloc", "nix", "rand", "tokio", "tracing"];
+/// Sans-I/O crates, and the dependencies that would give them I/O, clocks, threads or entropy.
+const SANS_IO: &[&str] = &["wire", "replication", "engine/shard"];
+const IO_CRATES: &[&str] = &["axum", "clap", "core_affinity", "libc", "mimalloc", "nix", "rand", "tokio", "tracing"];
 
-/// Folders of the pure crates' sources.
-const PURE_SOURCES: &[&str] = &["wire/src/", "replication/src/", "engine/shard/src/"];
+/// Identifiers that may appear only under the given path prefixes. Tokio stays off the data path.
+const CONFINED: &[(&[&str], &[&str])] =
+    &[(&["glommio", "io_uring"], &["engine/src/runtime"]), (&["tokio", "axum"], &["engine/src/admin"])];
+const UNSAFE_ALLOWED: &[&str] = &["wire/src/buffer", "engine/src/runtime/"];
 
-/// Places that may name `std` in a pure crate.
-const STD_ALLOWED: &[&str] = &["wire/src/compression/", "wire/src/compression.rs"];
+const VAGUE_NAMES: &[&str] = &["util", "utils", "common", "helper", "helpers", "manager", "impl"];
+const TOP_LEVEL: &str = "docs engine findings perf replication tests tools wire Cargo.lock Cargo.toml CHANGELOG.md \
+                         LICENSE Linux-only.md README.md clippy.toml deny.toml rust-toolchain.toml rustfmt.toml";
 
-/// Places that may say `unsafe`: the two rooms of the broker, and a test whose counting allocator cannot do without.
-const UNSAFE_ALLOWED: &[&str] =
-    &["wire/src/buffer.rs", "wire/src/buffer/", "engine/src/runtime/", "wire/tests/allocations.rs"];
-
-/// The only place that may know the runtime.
-const RUNTIME: &[&str] = &["engine/src/runtime/", "engine/src/runtime.rs"];
-
-/// Names that say nothing about what is inside.
-const EMPTY_NAMES: &[&str] = &["util", "utils", "common", "helper", "helpers", "manager", "impl"];
-
-/// The top level, beside dot-files and what git ignores.
-const TOP_LEVEL: &[&str] = &[
-    "engine",
-    "wire",
-    "replication",
-    "tools",
-    "perf",
-    "tests",
-    "Cargo.toml",
-    "Cargo.lock",
-    "README.md",
-    "Linux-only.md",
-    "CHANGELOG.md",
-    "LICENSE",
-    "rust-toolchain.toml",
-    "rustfmt.toml",
-    "clippy.toml",
-    "deny.toml",
-];
-
-/// What builds and runs leave at the top level; git ignores them.
-const LEFT_BY_RUNS: &[&str] = &["target", "corelog-data"];
-
-/// A crate of the workspace, as `cargo metadata` tells it.
-struct Crate {
-    name: String,
-    folder: String,
-    imports: Vec<String>,
+/// Checks a dependency of the crate in `dir`. A workspace crate is named by its directory.
+fn check_dependency(dir: &str, dependency: &str) -> Option<String> {
+    let allowed_for = |dir| CRATES.iter().find(|(known, _)| *known == dir).map(|(_, allowed)| *allowed);
+    let Some(allowed) = allowed_for(dir) else { return Some(format!("{dir}: add this crate to CRATES")) };
+    let forbidden = (allowed_for(dependency).is_some() && dependency != dir && !allowed.contains(&dependency))
+        || (SANS_IO.contains(&dir) && IO_CRATES.contains(&dependency))
+        || (matches!(dependency, "glommio" | "io-uring") && dir != "engine");
+    forbidden.then(|| format!("{dir}: must not depend on {dependency}"))
 }
 
-fn import_complaints(crates: &[Crate]) -> Vec<String> {
-    let mut complaints = Vec::new();
-    let ours: BTreeSet<&str> = FLOORS.iter().map(|(name, ..)| *name).collect();
-    for krate in crates {
-        let Some((name, folder, may_import)) = FLOORS.iter().find(|(name, ..)| *name == krate.name) else {
-            complaints.push(format!("{}: crate `{}` has no floor; give it one in floors.rs", krate.folder, krate.name));
-            continue;
-        };
-        if krate.folder != *folder {
-            complaints.push(format!("{}: crate `{name}` belongs in `{folder}`", krate.folder));
-        }
-        for import in &krate.imports {
-            let import = import.as_str();
-            if ours.contains(import) && import != *name && !may_import.contains(&import) {
-                let allowed = if may_import.is_empty() { "none of ours".to_owned() } else { may_import.join(", ") };
-                complaints.push(format!(
-                    "{folder}/Cargo.toml: `{name}` imports `{import}`; imports only go down, it may import {allowed}"
-                ));
-            }
-            if PURE.contains(name) && EFFECTS.contains(&import) {
-                complaints
-                    .push(format!("{folder}/Cargo.toml: `{name}` decides, it must not import `{import}`, which acts"));
-            }
-            if matches!(import, "glommio" | "io-uring") && *name != "corelog-engine" {
-                complaints
-                    .push(format!("{folder}/Cargo.toml: only corelog-engine may import `{import}`, not `{name}`"));
-            }
-        }
-    }
-    complaints
+/// Requires a `# NAME: reason` line for exactly the direct dependencies.
+fn check_reasons(used: &BTreeSet<&str>, deny_toml: &str) -> Vec<String> {
+    let names = deny_toml.lines().filter_map(|line| Some(line.strip_prefix("# ")?.split_once(": ")?.0));
+    let listed = names.filter(|name| !name.contains(|c: char| c == ' ' || c.is_uppercase())).collect();
+    let missing = used.difference(&listed).map(|name| format!("deny.toml: add `# {name}: reason`"));
+    missing.chain(listed.difference(used).map(|name| format!("deny.toml: {name} is not a dependency"))).collect()
 }
 
-fn reason_complaints(crates: &[Crate], deny_toml: &str) -> Vec<String> {
-    let reasons: BTreeMap<&str, &str> = deny_toml
-        .lines()
-        .filter_map(|line| line.strip_prefix("# ")?.split_once(": "))
-        .filter(|(name, _)| !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(&b)))
-        .collect();
-    let ours: BTreeSet<&str> = FLOORS.iter().map(|(name, ..)| *name).collect();
-    let mut used = BTreeSet::new();
-    let mut complaints = Vec::new();
-    for krate in crates {
-        for import in krate.imports.iter().map(String::as_str).filter(|import| !ours.contains(import)) {
-            if used.insert(import) && !reasons.contains_key(import) {
-                complaints.push(format!(
-                    "{}/Cargo.toml: dependency `{import}` has no reason; write `# {import}: why` into deny.toml",
-                    krate.folder
-                ));
-            }
-        }
+/// Applies the bans, licenses and sources of `deny.toml` to a third-party package. cargo-deny takes minutes to build, so
+/// it runs only in the long tier.
+fn check_package(name: &str, license: &str, source: &str, deny_toml: &str) -> Option<String> {
+    let array = |key: &str| deny_toml.split_once(&format!("\n{key} = [")).unwrap().1.split("\n]").next().unwrap();
+    let entry = |key| array(key).lines().find(|line| line.contains(&format!("crate = \"{name}\"")));
+    let allowed = [array("allow"), entry("exceptions").unwrap_or_default()].concat();
+    let is_allowed = |id: &str| allowed.contains(&format!("\"{}\"", id.trim_matches(['(', ')', ' '])));
+    if entry("deny").is_some_and(|ban| !ban.contains("wrappers")) {
+        Some(format!("{name}: banned"))
+    } else if !license.replace('/', " OR ").split(" AND ").all(|choice| choice.split(" OR ").any(is_allowed)) {
+        Some(format!("{name}: license {license:?} is not allowed"))
+    } else {
+        (source != "registry+https://github.com/rust-lang/crates.io-index").then(|| format!("{name}: from {source}"))
     }
-    for name in reasons.keys().filter(|name| !used.contains(**name)) {
-        complaints.push(format!("deny.toml: gives a reason for `{name}`, which no manifest names"));
-    }
-    complaints
 }
 
-/// `path` is relative to the repository, with `/`.
-fn source_complaints(path: &str, text: &str) -> Vec<String> {
-    let code = without_comments_and_literals(text);
-    let mut complaints = Vec::new();
-    if is_in(path, PURE_SOURCES) && !is_in(path, STD_ALLOWED) && !is_test_file(path) {
-        for line in lines_where(&without_tests(&code), |tokens, i| {
-            tokens[i] == "std"
-                && (tokens.get(i + 1) == Some(&"::")
-                    || tokens[..i].ends_with(&["crate"])
-                    || tokens[..i].ends_with(&["use"]))
-        }) {
-            complaints.push(format!(
-                "{path}:{line}: names `std`; this crate is no_std, only wire/src/compression may (use core and alloc)"
-            ));
-        }
+fn check_path(path: &str) -> Option<String> {
+    if !TOP_LEVEL.split(' ').any(|name| path.split('/').next() == Some(name)) {
+        return Some(format!("{path}: unexpected top-level entry"));
     }
-    if !is_in(path, RUNTIME) {
-        for line in lines_where(&code, |tokens, i| {
-            matches!(tokens[i], "glommio" | "io_uring")
-                && (tokens.get(i + 1) == Some(&"::")
-                    || tokens[..i].ends_with(&["use"])
-                    || tokens[..i].ends_with(&["crate"]))
-        }) {
-            complaints.push(format!("{path}:{line}: names glommio or io_uring outside engine/src/runtime"));
-        }
-    }
-    if !is_in(path, UNSAFE_ALLOWED) {
-        for line in lines_where(&code, |tokens, i| tokens[i] == "unsafe") {
-            complaints.push(format!("{path}:{line}: `unsafe` outside wire/src/buffer.rs and engine/src/runtime"));
-        }
-        for line in lines_where(&code, |tokens, i| tokens[i] == "unsafe_code" && tokens[..i].ends_with(&["allow", "("]))
+    path.split(['/', '.']).find(|part| VAGUE_NAMES.contains(part)).map(|part| format!("{path}: `{part}` is too vague"))
+}
+
+fn check_source(path: &str, text: &str) -> Vec<String> {
+    let (dir, file) = path.split_once("/src/").unwrap_or(("", path));
+    let mut scan = Scan { path, dir, violations: Vec::new() };
+    if SANS_IO.contains(&dir) && file == "lib.rs" {
+        for attribute in ["#![no_std]", if dir == "wire" { "#![deny(unsafe_code)]" } else { "#![forbid(unsafe_code)]" }]
         {
-            let declares_buffer = code.lines().nth(line).is_some_and(|next| next.contains("mod buffer"));
-            if !(path == "wire/src/lib.rs" && declares_buffer) {
-                complaints.push(format!("{path}:{line}: allows unsafe code; in wire only `buffer` may"));
+            if !text.lines().any(|line| line == attribute) {
+                scan.violations.push(format!("{path}: missing {attribute}"));
             }
         }
     }
-    let squeezed: String = code.split_whitespace().collect();
-    for (lib, attribute) in [
-        ("wire/src/lib.rs", "#![no_std]"),
-        ("replication/src/lib.rs", "#![no_std]"),
-        ("engine/shard/src/lib.rs", "#![no_std]"),
-        ("wire/src/lib.rs", "#![deny(unsafe_code)]"),
-        ("replication/src/lib.rs", "#![forbid(unsafe_code)]"),
-        ("engine/shard/src/lib.rs", "#![forbid(unsafe_code)]"),
-    ] {
-        if path == lib && !squeezed.contains(attribute) {
-            complaints.push(format!("{path}: lacks `{attribute}`"));
-        }
+    let module: Vec<_> =
+        file.trim_end_matches(".rs").split('/').filter(|part| !["mod", "lib"].contains(part)).collect();
+    if dir == "engine/shard" && module.first().is_some_and(|top| layer(top).is_none() && *top != "testing") {
+        scan.violations.push(format!("{path}: add this module to SHARD_LAYERS"));
     }
-    complaints
+    let in_test = module.iter().any(|part| matches!(*part, "tests" | "testing") || part.ends_with("_tests"));
+    scan.visit(text.parse().unwrap_or_else(|error| panic!("{path}: {error}")), &module, in_test);
+    scan.violations
 }
 
-fn name_complaints(path: &str) -> Vec<String> {
-    path.split('/')
-        .filter(|part| EMPTY_NAMES.contains(&part.split('.').next().unwrap_or(part)))
-        .map(|part| format!("{path}: `{part}` says nothing; name the file after what it owns"))
-        .collect()
+fn layer(module: &str) -> Option<usize> {
+    SHARD_LAYERS.split(' ').position(|name| name == module)
 }
 
-fn top_level_complaints(entries: &[String]) -> Vec<String> {
-    entries
-        .iter()
-        .filter(|e| !e.starts_with('.') && !TOP_LEVEL.contains(&e.as_str()) && !LEFT_BY_RUNS.contains(&e.as_str()))
-        .map(|e| format!("{e}: does not belong at the top level; put it into one of the folders"))
-        .collect()
+/// A walk over the tokens of one file.
+struct Scan<'a> {
+    path: &'a str,
+    dir: &'a str,
+    violations: Vec<String>,
 }
 
-/// Whether `path` is one of `places`, where a place that ends with `/` is a folder.
-fn is_in(path: &str, places: &[&str]) -> bool {
-    places.iter().any(|place| if place.ends_with('/') { path.starts_with(place) } else { path == *place })
-}
-
-/// Whether the whole file is compiled for tests only, by our convention for names.
-fn is_test_file(path: &str) -> bool {
-    path.split('/').any(|part| part == "tests" || part == "tests.rs" || part.ends_with("_tests.rs"))
-}
-
-/// The numbers, from 1, of the lines that hold a token for which `found` holds. Lines are kept by
-/// [`without_comments_and_literals`] and [`without_tests`], so the numbers are those of the file.
-fn lines_where(code: &str, found: impl Fn(&[&str], usize) -> bool) -> Vec<usize> {
-    let mut tokens = Vec::new();
-    let mut lines = Vec::new();
-    for (number, mut rest) in code.lines().enumerate() {
-        while let Some(first) = rest.chars().next() {
-            let is_word = |c: char| c.is_alphanumeric() || c == '_';
-            let length = if is_word(first) {
-                rest.find(|c| !is_word(c)).unwrap_or(rest.len())
-            } else if rest.starts_with("::") {
-                2
-            } else {
-                first.len_utf8()
-            };
-            let (token, after) = rest.split_at(length);
-            if !first.is_whitespace() {
-                tokens.push(token);
-                lines.push(number + 1);
-            }
-            rest = after;
-        }
-    }
-    let mut hits: Vec<usize> = (0..tokens.len()).filter(|&i| found(&tokens, i)).map(|i| lines[i]).collect();
-    hits.dedup();
-    hits
-}
-
-/// `text` with every comment, string and character blanked out; line breaks stay.
-fn without_comments_and_literals(text: &str) -> String {
-    let source: Vec<char> = text.chars().collect();
-    let mut code = String::with_capacity(text.len());
-    let mut i = 0;
-    let starts = |i: usize, what: &str| what.chars().enumerate().all(|(k, c)| source.get(i + k) == Some(&c));
-    while i < source.len() {
-        let after_word = i > 0 && (source[i - 1].is_alphanumeric() || source[i - 1] == '_');
-        let end = if starts(i, "//") {
-            (i..source.len()).find(|&k| source[k] == '\n').unwrap_or(source.len())
-        } else if starts(i, "/*") {
-            let mut depth = 1;
-            let mut k = i + 2;
-            while k < source.len() && depth > 0 {
-                if starts(k, "/*") {
-                    depth += 1;
-                    k += 2;
-                } else if starts(k, "*/") {
-                    depth -= 1;
-                    k += 2;
-                } else {
-                    k += 1;
+impl Scan<'_> {
+    fn visit(&mut self, stream: TokenStream, module: &[&str], in_test: bool) {
+        let tokens: Vec<_> = stream.into_iter().collect();
+        let words: Vec<_> = tokens.iter().map(word).collect();
+        let words: Vec<_> = words.iter().map(String::as_str).collect();
+        // Index of the `#[cfg(test)]` that applies to the current item, field or statement.
+        let mut test_from = None;
+        for (i, token) in tokens.iter().enumerate() {
+            let in_test = in_test || test_from.is_some();
+            match (token, &words[..i]) {
+                (TokenTree::Group(group), [.., "mod", name]) => {
+                    self.visit(group.stream(), &[module, &[*name]].concat(), in_test)
                 }
+                (TokenTree::Group(group), _) => self.visit(group.stream(), module, in_test),
+                (TokenTree::Ident(_), before) => {
+                    let is_path = matches!(before, [.., "use" | "crate"]) || words[i + 1..].starts_with(&[":", ":"]);
+                    self.check_identifier(token, words[i], is_path, in_test);
+                    if self.dir == "engine/shard" && !in_test {
+                        self.check_import(&tokens[i..], &words[i..], module);
+                    }
+                }
+                _ => {}
             }
-            k
-        } else if let Some(end) = (!after_word).then(|| raw_string_end(&source, i)).flatten() {
-            end
-        } else if source[i] == '"' {
-            quoted_end(&source, i, '"')
-        } else if source[i] == '\'' && (starts(i + 1, "\\") || source.get(i + 2) == Some(&'\'')) {
-            quoted_end(&source, i, '\'')
-        } else {
-            code.push(source[i]);
-            i += 1;
-            continue;
+            let is_item =
+                |from: usize| words[from..i].iter().any(|word| ["fn", "impl", "struct", "type"].contains(word));
+            match words[i] {
+                "[cfg(test)]" => test_from = Some(i),
+                ";" | "{}" => test_from = None,
+                "," if !test_from.is_some_and(is_item) => test_from = None,
+                _ => {}
+            }
+        }
+    }
+
+    fn check_identifier(&mut self, token: &TokenTree, name: &str, is_path: bool, in_test: bool) {
+        let outside = |prefixes: &[&str]| !prefixes.iter().any(|prefix| self.path.starts_with(prefix));
+        let forbidden = match name {
+            "unsafe" => outside(UNSAFE_ALLOWED),
+            "std" => is_path && !in_test && SANS_IO.contains(&self.dir) && outside(&["wire/src/compression"]),
+            _ => is_path && CONFINED.iter().any(|(names, prefixes)| names.contains(&name) && outside(prefixes)),
         };
-        // A literal leaves a mark, so that the tokens around it do not become neighbours.
-        code.push(' ');
-        code.extend(source[i..end].iter().filter(|c| **c == '\n'));
-        i = end;
+        if forbidden {
+            self.report(token, &format!("`{name}` is not allowed here"));
+        }
     }
-    code
-}
 
-/// The end of the raw string that starts at `start`, if one does.
-fn raw_string_end(source: &[char], start: usize) -> Option<usize> {
-    let mut i = start;
-    while matches!(source.get(i), Some('b' | 'c')) {
-        i += 1;
-    }
-    if source.get(i) != Some(&'r') {
-        return None;
-    }
-    i += 1;
-    let hashes = source[i..].iter().take_while(|c| **c == '#').count();
-    i += hashes;
-    if source.get(i) != Some(&'"') {
-        return None;
-    }
-    let closes =
-        |k: usize| source[k] == '"' && source[k + 1..].iter().take(hashes).filter(|c| **c == '#').count() == hashes;
-    Some((i + 1..source.len()).find(|&k| closes(k)).map_or(source.len(), |k| k + 1 + hashes))
-}
-
-/// The end of the literal in `quote`s that starts at `start`.
-fn quoted_end(source: &[char], start: usize, quote: char) -> usize {
-    let mut i = start + 1;
-    while i < source.len() && source[i] != quote {
-        i += if source[i] == '\\' { 2 } else { 1 };
-    }
-    (i + 1).min(source.len())
-}
-
-/// `code` with every item, field and statement under `#[cfg(test)]` blanked out; line breaks stay. Comments and literals must
-/// be gone.
-fn without_tests(code: &str) -> String {
-    const MARK: &str = "#[cfg(test)]";
-    let mut kept = String::with_capacity(code.len());
-    let mut rest = code;
-    while let Some(at) = rest.find(MARK) {
-        kept.push_str(&rest[..at]);
-        let item = &rest[at + MARK.len()..];
-        let end = end_of_item(item);
-        kept.extend(item[..end].chars().filter(|c| *c == '\n'));
-        rest = &item[end..];
-    }
-    kept.push_str(rest);
-    kept
-}
-
-/// Where the first item, field or statement of some code ends.
-fn end_of_item(code: &str) -> usize {
-    const ITEMS: [&str; 12] =
-        ["const", "enum", "extern", "fn", "impl", "macro_rules", "mod", "static", "struct", "trait", "unsafe", "use"];
-    let is_visibility = |word: &&str| word.is_empty() || ["pub", "crate", "super", "in"].contains(word);
-    let mut words = code.split(|c: char| !c.is_alphanumeric() && c != '_').skip_while(is_visibility);
-    let is_item = words.next().is_some_and(|word| ITEMS.contains(&word));
-    let mut depth = 0_usize;
-    for (at, c) in code.char_indices() {
-        match c {
-            '{' | '[' | '(' => depth += 1,
-            // The end of what a field or the last expression stands in.
-            '}' | ']' | ')' if depth == 0 => return at,
-            '}' | ']' | ')' => {
-                depth -= 1;
-                if c == '}' && depth == 0 {
-                    return at + 1;
-                }
+    /// Checks the path that starts at `tokens[0]`, if it leads through the crate root.
+    fn check_import(&mut self, tokens: &[TokenTree], words: &[&str], module: &[&str]) {
+        let Some(own) = module.first() else { return };
+        let supers = words.chunks(3).take_while(|segment| *segment == ["super", ":", ":"]).count();
+        let target = match words {
+            ["crate", ":", ":", _, ..] => &tokens[3],
+            _ if supers == module.len() => &tokens[3 * supers],
+            _ => return,
+        };
+        let list = match target {
+            TokenTree::Group(group) => group.stream().into_iter().collect(),
+            single => vec![single.clone()],
+        };
+        for first in list.split(|token| word(token) == ",").filter_map(<[_]>::first) {
+            if word(first) == "*" || layer(&word(first)) > layer(own) {
+                self.report(first, &format!("upward import: {own} -> {first}"));
             }
-            ';' if depth == 0 => return at + 1,
-            ',' if depth == 0 && !is_item => return at + 1,
-            _ => {}
         }
     }
-    code.len()
-}
 
-fn repository() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the tests crate lies in the repository").to_path_buf()
-}
-
-fn workspace_crates(root: &Path) -> Vec<Crate> {
-    let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
-    let output = Command::new(cargo)
-        .args(["metadata", "--no-deps", "--offline", "--format-version", "1"])
-        .current_dir(root)
-        .output()
-        .expect("cargo can be started");
-    assert!(output.status.success(), "cargo metadata failed: {}", String::from_utf8_lossy(&output.stderr));
-    let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).expect("cargo metadata prints JSON");
-    let text = |value: &serde_json::Value| value.as_str().expect("a string").to_owned();
-    metadata["packages"]
-        .as_array()
-        .expect("a list of packages")
-        .iter()
-        .map(|package| {
-            let manifest = PathBuf::from(text(&package["manifest_path"]));
-            let folder = manifest.parent().and_then(|f| f.strip_prefix(root).ok()).expect("a folder of the repository");
-            let imports = package["dependencies"].as_array().expect("a list of dependencies");
-            Crate {
-                name: text(&package["name"]),
-                folder: folder.to_str().expect("ASCII paths").to_owned(),
-                imports: imports.iter().map(|dependency| text(&dependency["name"])).collect(),
-            }
-        })
-        .collect()
-}
-
-/// All files below `folder`, relative to `root`, without what builds leave.
-fn files_below(root: &Path, folder: &Path, files: &mut Vec<String>) {
-    for entry in std::fs::read_dir(folder).expect("a folder that can be read") {
-        let entry = entry.expect("an entry that can be read");
-        let name = entry.file_name().into_string().expect("ASCII names");
-        if name.starts_with('.') || LEFT_BY_RUNS.contains(&name.as_str()) {
-            continue;
-        }
-        if entry.file_type().expect("a file type").is_dir() {
-            files_below(root, &entry.path(), files);
-        } else {
-            let path = entry.path();
-            let relative = path.strip_prefix(root).expect("below the root");
-            files.push(relative.to_str().expect("ASCII paths").to_owned());
-        }
+    fn report(&mut self, token: &TokenTree, message: &str) {
+        self.violations.push(format!("{}:{}: {message}", self.path, token.span().start().line));
     }
 }
 
-#[test]
-fn the_house_keeps_its_floors() {
-    let root = repository();
-    let crates = workspace_crates(&root);
-    let mut files = Vec::new();
-    files_below(&root, &root, &mut files);
-    let entries: Vec<String> = std::fs::read_dir(&root)
-        .expect("the repository can be read")
-        .map(|entry| entry.expect("an entry").file_name().into_string().expect("ASCII names"))
-        .collect();
-    let deny_toml = std::fs::read_to_string(root.join("deny.toml")).expect("deny.toml is there");
-
-    let mut complaints = import_complaints(&crates);
-    complaints.extend(reason_complaints(&crates, &deny_toml));
-    complaints.extend(top_level_complaints(&entries));
-    let mut sources = 0;
-    for file in &files {
-        complaints.extend(name_complaints(file));
-        if file.ends_with(".rs") {
-            sources += 1;
-            let text = std::fs::read_to_string(root.join(file)).expect("sources are UTF-8");
-            complaints.extend(source_complaints(file, &text));
-        }
+/// The text of a token. Of groups, only those in square brackets keep their contents.
+fn word(token: &TokenTree) -> String {
+    match token {
+        TokenTree::Group(group) if group.delimiter() == Delimiter::Brace => "{}".into(),
+        TokenTree::Group(group) if group.delimiter() == Delimiter::Parenthesis => "()".into(),
+        TokenTree::Group(group) => group.to_string().replace(' ', ""),
+        _ => token.to_string(),
     }
-    assert!(sources >= 7, "only {sources} source files seen: the scan looks in the wrong place");
-    assert!(complaints.is_empty(), "{} broken rules:\n  {}", complaints.len(), complaints.join("\n  "));
 }
 
-fn krate(name: &str, folder: &str, imports: &[&str]) -> Crate {
-    Crate { name: name.into(), folder: folder.into(), imports: imports.iter().map(|i| (*i).to_owned()).collect() }
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
+}
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(root().join(path)).unwrap()
+}
+
+/// Lists the files under `prefix`, except hidden files and the output of builds and brokers.
+fn files(prefix: &str) -> Vec<String> {
+    let mut paths = Vec::new();
+    for entry in root().join(prefix).read_dir().unwrap().map(Result::unwrap) {
+        match entry.file_name().to_str().unwrap() {
+            "target" | "corelog-data" => {}
+            name if name.starts_with('.') => {}
+            name if entry.path().is_dir() => paths.extend(files(&format!("{prefix}{name}/"))),
+            name => paths.push(format!("{prefix}{name}")),
+        }
+    }
+    paths
+}
+
+/// Returns the packages that `cargo metadata` lists.
+fn packages(arguments: &[&str]) -> Vec<Value> {
+    let mut cargo = Command::new(env!("CARGO"));
+    let output = cargo.args(["metadata", "--locked", "--format-version=1"]).args(arguments).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    serde_json::from_slice::<Value>(&output.stdout).unwrap()["packages"].as_array().unwrap().clone()
 }
 
 #[track_caller]
-fn assert_one(complaints: &[String], says: &str) {
-    assert_eq!(complaints.len(), 1, "{complaints:?}");
-    assert!(complaints[0].contains(says), "{:?} does not say {says:?}", complaints[0]);
+fn assert_clean(violations: impl IntoIterator<Item = String>) {
+    let violations = Vec::from_iter(violations);
+    assert!(violations.is_empty(), "{} violations:\n{}", violations.len(), violations.join("\n"));
 }
 
 #[test]
-fn an_import_that_goes_up_is_found() {
-    let up = krate("corelog-wire", "wire", &["bytes", "corelog-shard"]);
-    assert_one(&import_complaints(&[up]), "wire/Cargo.toml: `corelog-wire` imports `corelog-shard`");
-    let sideways = krate("corelog-client", "tools/client", &["corelog-replication"]);
-    assert_one(&import_complaints(&[sideways]), "it may import corelog-wire");
-    let fine = krate("corelog-shard", "engine/shard", &["corelog-wire", "corelog-replication", "hashbrown"]);
-    assert_eq!(import_complaints(&[fine]), Vec::<String>::new());
+fn sources() {
+    let files = files("");
+    assert!(files.contains(&"engine/shard/src/lib.rs".to_owned()));
+    let violations = files.iter().filter(|path| path.ends_with(".rs")).flat_map(|path| check_source(path, &read(path)));
+    assert_clean(violations.chain(files.iter().filter_map(|path| check_path(path))));
 }
 
 #[test]
-fn effects_in_a_pure_crate_are_found() {
-    assert_one(&import_complaints(&[krate("corelog-shard", "engine/shard", &["nix"])]), "must not import `nix`");
-    assert_one(&import_complaints(&[krate("corelog-perf", "perf", &["io-uring"])]), "only corelog-engine");
+fn manifests() {
+    fn dir(path: &Value) -> Option<&str> {
+        Some(Path::new(path.as_str()?).strip_prefix(root()).unwrap().to_str()?.trim_end_matches("/Cargo.toml"))
+    }
+    let packages = packages(&["--no-deps", "--offline"]);
+    let (mut violations, mut third_party) = (Vec::new(), BTreeSet::new());
+    for package in &packages {
+        for dependency in package["dependencies"].as_array().unwrap() {
+            let (name, local) = (dependency["name"].as_str().unwrap(), dir(&dependency["path"]));
+            violations.extend(check_dependency(dir(&package["manifest_path"]).unwrap(), local.unwrap_or(name)));
+            if local.is_none() {
+                assert_ne!(dependency["req"], "*", "{name} needs a version");
+                third_party.insert(name);
+            }
+        }
+    }
+    assert_clean([violations, check_reasons(&third_party, &read("deny.toml"))].concat());
+}
+
+/// Not in the default tier, because Cargo has to download the optional dependencies.
+#[test]
+#[ignore = "full tier"]
+fn third_party_packages() {
+    let platform = format!("--filter-platform={}-unknown-linux-gnu", std::env::consts::ARCH);
+    let deny_toml = read("deny.toml");
+    assert_clean(packages(&["--all-features", &platform]).iter().filter_map(|package| {
+        let field = |name| package[name].as_str();
+        check_package(field("name")?, field("license").unwrap_or("unknown"), field("source")?, &deny_toml)
+    }));
 }
 
 #[test]
-fn a_crate_without_a_floor_or_off_its_floor_is_found() {
-    assert_one(&import_complaints(&[krate("corelog-extras", "extras", &[])]), "has no floor");
-    assert_one(&import_complaints(&[krate("corelog-perf", "tools/perf", &[])]), "belongs in `perf`");
-}
-
-#[test]
-fn a_dependency_without_a_reason_and_a_reason_without_a_dependency_are_found() {
-    let crates = [krate("corelog-wire", "wire", &["bytes", "corelog-replication"])];
-    assert_one(&reason_complaints(&crates, "# A sentence: not a reason.\n"), "`bytes` has no reason");
-    assert_one(&reason_complaints(&crates, "# bytes: shared\n# snap: snappy\n"), "`snap`, which no manifest names");
-    assert_eq!(reason_complaints(&crates, "# bytes: shared\n"), Vec::<String>::new());
-}
-
-#[test]
-fn std_in_a_pure_crate_is_found() {
-    let path = "engine/shard/src/storage/journal.rs";
-    assert_one(&source_complaints(path, "//! Owns.\nuse std::time::Instant;\n"), "journal.rs:2: names `std`");
-    assert_one(&source_complaints(path, "extern crate std;\n"), "names `std`");
-    assert_one(&source_complaints(path, "fn f() -> ::std::io::Result<()> { Ok(()) }"), "names `std`");
-    for harmless in [
-        "// std::io is not here\n/* nor std::fs /* nested */ std:: */\nconst S: &str = \"std::net\";",
-        "const R: &str = r#\"a \" std::io\"#; const C: char = '\"'; fn f<'a>(x: &'a u8) -> &'a u8 { x }",
-        "#[cfg(test)]\nmod tests {\n    use std::vec::Vec;\n    fn f() { if true {} }\n}\n",
-        "#[cfg(test)]\nextern crate std;\n",
-        "use my_std::thing; use core::fmt;",
+fn detects_upward_imports() {
+    for (source, count) in [
+        ("use crate::server::KafkaServer;", 1),
+        ("use crate::{io::{Action, shard}, handlers::Table, shard};", 2),
+        ("fn f() { assert!(crate::partition::g()); }", 1),
+        ("use super::super::server;", 1),
+        ("mod inner { use super::super::super::server; }", 1),
+        ("use crate::*;", 1),
+        ("#[cfg(test)] mod tests {} use crate::server;", 1),
+        ("struct S { #[cfg(test)] a: crate::server::A, b: crate::server::B }", 1),
+        ("use crate::{io, storage}; use super::recovery; // crate::server", 0),
+        ("mod inner { use super::super::recovery; }", 0),
+        ("#[cfg(test)] mod tests { use crate::server; }", 0),
     ] {
-        assert_eq!(source_complaints(path, harmless), Vec::<String>::new(), "{harmless}");
+        assert_eq!(check_source("engine/shard/src/storage/log.rs", source).len(), count, "{source}");
     }
-    let after_tests = "#[cfg(test)]\nmod tests { fn f() {} }\nuse std::fs;\n";
-    assert_one(&source_complaints(path, after_tests), "journal.rs:3");
-    assert_eq!(source_complaints("wire/src/compression/gzip.rs", "use std::io::Read;"), Vec::<String>::new());
-    assert_eq!(source_complaints("engine/src/config.rs", "use std::io::Read;"), Vec::<String>::new());
+    let path = "engine/shard/src/storage/mod.rs";
+    assert_eq!(check_source(path, "\nuse super::server;"), [format!("{path}:2: upward import: storage -> server")]);
 }
 
 #[test]
-fn the_runtime_outside_its_room_is_found() {
-    let path = "engine/src/host.rs";
-    assert_one(&source_complaints(path, "use glommio::LocalExecutor;"), "outside engine/src/runtime");
-    assert_one(&source_complaints(path, "fn f(ring: &mut io_uring::IoUring) {}"), "outside engine/src/runtime");
-    assert_one(&source_complaints("tests/src/lib.rs", "use {io_uring::opcode};"), "outside engine/src/runtime");
-    assert_eq!(source_complaints(path, "fn f() { log(\"io_uring::x\"); io_uring_missing(); }"), Vec::<String>::new());
-    assert_eq!(source_complaints("engine/src/runtime/ring.rs", "use io_uring::IoUring;"), Vec::<String>::new());
-}
-
-#[test]
-fn unsafe_outside_its_two_rooms_is_found() {
-    let text = "fn f(p: *const u8) -> u8 {\n    unsafe { *p }\n}\n";
-    assert_one(&source_complaints("engine/src/net/peer.rs", text), "peer.rs:2: `unsafe` outside");
-    assert_one(&source_complaints("perf/src/load.rs", "unsafe impl Send for X {}"), "`unsafe` outside");
-    assert_one(&source_complaints("tests/tests/x.rs", text), "`unsafe` outside");
-    assert_eq!(source_complaints("wire/src/buffer.rs", text), Vec::<String>::new());
-    assert_eq!(source_complaints("engine/src/runtime/ring.rs", text), Vec::<String>::new());
-    assert_one(&source_complaints("wire/src/frame.rs", "#![allow(unsafe_code)]\n"), "only `buffer` may");
-}
-
-#[test]
-fn missing_attributes_of_the_pure_crates_are_found() {
-    let wire = "#![no_std]\n#![deny(unsafe_code)]\nextern crate alloc;\n#[allow(unsafe_code)]\npub mod buffer;\n";
-    assert_eq!(source_complaints("wire/src/lib.rs", wire), Vec::<String>::new());
-    assert_one(&source_complaints("wire/src/lib.rs", "#![no_std]\n"), "lacks `#![deny(unsafe_code)]`");
-    assert_one(&source_complaints("wire/src/lib.rs", &wire.replace("buffer", "frame")), "only `buffer` may");
-    for lib in ["replication/src/lib.rs", "engine/shard/src/lib.rs"] {
-        assert_eq!(source_complaints(lib, "#![no_std]\n#![forbid(unsafe_code)]\n"), Vec::<String>::new());
-        assert_one(&source_complaints(lib, "#![forbid(unsafe_code)]\n"), "lacks `#![no_std]`");
-        assert_one(
-            &source_complaints(lib, "#![no_std]\n// #![forbid(unsafe_code)]\n"),
-            "lacks `#![forbid(unsafe_code)]`",
-        );
+fn detects_source_violations() {
+    for (path, source, count) in [
+        ("replication/src/a.rs", "extern crate std; fn f() -> ::std::io::Error {}", 2),
+        ("replication/src/a.rs", "const S: &str = \"std::io\"; /* std::fs */ #[cfg(test)] extern crate std;", 0),
+        ("wire/src/compression/gzip.rs", "use std::io::Read;", 0),
+        ("engine/src/net.rs", "use glommio::Task; use {io_uring::opcode}; use tokio; unsafe fn f() {}", 4),
+        ("engine/src/runtime/ring.rs", "use io_uring::IoUring; unsafe fn f() {}", 0),
+        ("engine/shard/src/lib.rs", "// #![no_std]", 2),
+        ("engine/shard/src/unlisted.rs", "", 1),
+    ] {
+        assert_eq!(check_source(path, source).len(), count, "{path}: {source}");
+    }
+    for path in ["engine/src/utils.rs", "tests/common/mod.rs", "notes.txt"] {
+        assert!(check_path(path).is_some(), "{path}");
     }
 }
 
 #[test]
-fn empty_names_are_found() {
-    assert_one(&name_complaints("engine/src/utils.rs"), "`utils.rs` says nothing");
-    assert_one(&name_complaints("tests/tests/common/mod.rs"), "`common` says nothing");
-    assert_one(&name_complaints("engine/shard/src/group/manager.rs"), "`manager.rs`");
-    assert_eq!(name_complaints("engine/src/net/listener.rs"), Vec::<String>::new());
-}
-
-#[test]
-fn strangers_at_the_top_level_are_found() {
-    let entries = ["engine", "docs", ".ci", "target", "README.md"].map(str::to_owned);
-    assert_one(&top_level_complaints(&entries), "docs: does not belong at the top level");
+fn detects_dependency_violations() {
+    for (dir, dependency) in [("wire", "engine"), ("engine/shard", "nix"), ("perf", "io-uring"), ("new", "bytes")] {
+        assert!(check_dependency(dir, dependency).is_some(), "{dir} -> {dependency}");
+    }
+    assert_eq!(check_reasons(&["bytes", "nix"].into(), "# A sentence: x\n# nix: x\n# snap: x\n").len(), 2);
+    for (name, license, expected) in
+        [("openssl-sys", "MIT", "banned"), ("a", "MIT AND MPL-2.0", "license"), ("a", "MIT OR MPL-2.0", "from git")]
+    {
+        assert!(check_package(name, license, "git", &read("deny.toml")).unwrap().contains(expected));
+    }
 }

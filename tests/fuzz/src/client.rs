@@ -1,6 +1,6 @@
-//! A client whose cluster answers whatever the input says: the truth, well-formed nonsense, or any bytes.
+//! Fuzz target for the client: the input scripts a broker that sends correct, random or malformed responses.
 //!
-//! The input is a script. Invariants: answers cost a connection at worst, never a panic; the client comes to rest.
+//! The client may close a connection, but must neither panic nor spin.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
@@ -31,10 +31,10 @@ use corelog_wire_testing::{Entry, entries, generate};
 const TOPIC: &str = "t";
 const TOPIC_ID: TopicId = TopicId([7; 16]);
 
-/// Scripts are played so far.
+/// Maximum number of script steps.
 const SCENES_MAX: usize = 200;
 
-/// How often the client may want to act before it waits.
+/// Maximum number of polls before the client must be idle.
 const POLLS_MAX: usize = 1_000;
 
 struct Sent {
@@ -47,18 +47,18 @@ struct Sent {
 struct World {
     client: Client,
     now: Duration,
-    /// Requests that are not answered, oldest first.
+    /// Requests without a response, oldest first.
     sent: VecDeque<Sent>,
     responses: BTreeMap<ApiKey, Entry>,
 }
 
-/// Plays a script.
+/// Runs a script.
 pub fn play(mut script: &[u8]) {
     let Some((how, rest)) = script.split_first() else { return };
     script = rest;
     let mut world = World::new(*how);
     for _ in 0..SCENES_MAX {
-        world.rest();
+        world.run_until_idle();
         let Some((what, rest)) = script.split_first() else { return };
         script = rest;
         if what % 8 == 7 {
@@ -93,7 +93,7 @@ pub fn play(mut script: &[u8]) {
 }
 
 impl World {
-    /// A client that writes and reads, or is a member of a group, or asks.
+    /// Creates a producing client. `mode` selects manual assignment, group membership or admin calls.
     fn new(how: u8) -> Self {
         let mut config = ClientConfig::new(vec![Address::new("b", 9001)]);
         config.producer.linger = Duration::ZERO;
@@ -117,8 +117,8 @@ impl World {
         Self { client, now, sent: VecDeque::new(), responses }
     }
 
-    /// Runs until the client waits, and takes all that it has.
-    fn rest(&mut self) {
+    /// Polls the client until it is idle, draining its events.
+    fn run_until_idle(&mut self) {
         for _ in 0..POLLS_MAX {
             let record = NewRecord { timestamp: 1, value: Some(b"v"), ..Default::default() };
             if self.client.buffered_bytes() < 1_000 {
@@ -138,7 +138,7 @@ impl World {
                 }
             }
         }
-        panic!("the client does not come to rest");
+        panic!("the client never becomes idle");
     }
 
     fn take_news(&mut self) {
@@ -159,10 +159,10 @@ impl World {
             let (frame, rest) = rest.split_at(i32::from_be_bytes(*prefix) as usize);
             bytes = rest;
             let header = RequestHeader::decode(&mut corelog_wire::decoder::Decoder::new(frame));
-            let header = header.expect("the client sends requests");
+            let header = header.expect("valid request header");
             self.sent.push_back(Sent {
                 connection,
-                api: header.api().expect("the client knows its APIs"),
+                api: header.api().expect("known API key"),
                 version: header.request_api_version,
                 correlation_id: header.correlation_id,
             });
@@ -173,7 +173,7 @@ impl World {
         self.now += Duration::from_millis(100 * tenths);
     }
 
-    /// An answer with a right header.
+    /// Delivers `body` with a valid response header.
     fn answer(&mut self, sent: &Sent, body: &[u8]) {
         let is_flexible = sent.api != ApiKey::ApiVersions && sent.version >= sent.api.flexible_from();
         let tags: &[u8] = if is_flexible { &[0] } else { &[] };
@@ -191,7 +191,7 @@ impl World {
         }
     }
 
-    /// Answers as a cluster of one broker does; without an error where that is all there is to say.
+    /// Responds like a healthy single-broker cluster.
     fn tell_the_truth(&mut self, sent: &Sent) {
         match sent.api {
             ApiKey::ApiVersions => {
@@ -242,7 +242,7 @@ impl World {
     }
 
     fn tell<'a>(&mut self, sent: &Sent, response: &impl Message<'a>) {
-        // Not every version can say all of it.
+        // Some versions cannot represent the response.
         if let Ok(frame) = encode_response(sent.correlation_id, sent.api, sent.version, response) {
             self.receive(sent.connection, &frame.concat());
         }

@@ -1,6 +1,6 @@
-//! The corpus that is kept: one file per target, each input with its length in front (two bytes, little-endian).
+//! Corpus file format: a sequence of inputs, each prefixed with its length as a little-endian `u16`.
 
-/// One file of many inputs; those that are too long are left out.
+/// Packs inputs into one file, omitting those that are too long.
 pub fn pack(inputs: &[Vec<u8>]) -> Vec<u8> {
     let mut file = Vec::new();
     for input in inputs {
@@ -12,7 +12,7 @@ pub fn pack(inputs: &[Vec<u8>]) -> Vec<u8> {
     file
 }
 
-/// The inputs in a file.
+/// Iterates over the inputs in a file.
 pub fn unpack(mut file: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (len, rest) = file.split_first_chunk()?;

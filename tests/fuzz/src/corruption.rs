@@ -1,7 +1,7 @@
-//! Files of a data directory, what an input does to them, and checksums that are right nevertheless.
+//! Structure-aware corruption of a data directory.
 //!
-//! An input is a list of edits of eight bytes each: what, how, where, and a number. Places are counted over what is not
-//! blank, so that an edit hits something. Without [`seal`] nothing behind a checksum would ever be reached.
+//! The input is a list of 8-byte edits: opcode, parameter, position and operand. Positions count only non-zero regions,
+//! so that edits hit data. [`seal`] then recomputes the checksums, so that the code after validation is reached.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -10,16 +10,14 @@ use corelog_shard::storage::journal::format::{COMMIT_HEADER_LEN, ENTRY_HEADER_LE
 
 use crate::disk::BLOCK;
 
-/// Bytes of one edit.
 const EDIT_BYTES: usize = 8;
 
-/// Edits that are made of one input.
 const EDITS_MAX: usize = 64;
 
-/// An edit concerns a word at a multiple of this.
+/// Alignment of edit positions, in bytes.
 const WORD: usize = 4;
 
-/// Numbers at which arithmetic ends.
+/// Boundary values of integer arithmetic.
 const EDGES: [u64; 12] = [
     0,
     1,
@@ -35,21 +33,19 @@ const EDGES: [u64; 12] = [
     BLOCK as u64,
 ];
 
-/// Files by their paths, and where there is something in them.
+/// The files of a data directory and their editable positions.
 #[derive(Clone)]
-pub struct Files {
+pub(crate) struct Files {
     /// Paths and contents.
-    pub files: Vec<(String, Vec<u8>)>,
-    /// Our own files, then those of Kafka's formats: file and offset.
+    pub(crate) files: Vec<(String, Vec<u8>)>,
+    /// File index and byte offset of each position: first in Corelog's own formats, then in Kafka's.
     places: [Vec<(usize, usize)>; 2],
 }
 
 impl Files {
-    /// The files of a data directory in `tests/formats`.
-    pub fn of_format(name: &str) -> Self {
-        // This is compiled into a test of the folder above, too.
-        let above = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|folder| folder.join("formats"));
-        let formats = above.into_iter().find(|folder| folder.is_dir()).expect("the formats lie in the repository");
+    /// Loads a fixture from `tests/formats`.
+    pub(crate) fn of_format(name: &str) -> Self {
+        let formats = Path::new(env!("CARGO_MANIFEST_DIR")).join("../formats");
         let mut files = Vec::new();
         read_below(&formats.join(name), "", &mut files);
         files.sort();
@@ -70,8 +66,8 @@ impl Files {
         Self { files, places }
     }
 
-    /// Does what an input says.
-    pub fn edit(&mut self, input: &[u8]) {
+    /// Applies the edits encoded in `input`.
+    pub(crate) fn edit(&mut self, input: &[u8]) {
         for edit in input.chunks_exact(EDIT_BYTES).take(EDITS_MAX) {
             let [what, how, where_0, where_1, number @ ..] = edit else { unreachable!("an edit has its size") };
             let number = i32::from_le_bytes(number.try_into().expect("four bytes are left"));
@@ -141,20 +137,19 @@ impl Files {
 }
 
 fn read_below(folder: &Path, path: &str, files: &mut Vec<(String, Vec<u8>)>) {
-    for entry in std::fs::read_dir(folder).expect("the folder is there").map(|entry| entry.expect("it can be listed")) {
-        let name = entry.file_name().into_string().expect("our names are text");
+    for entry in std::fs::read_dir(folder).expect("list the fixture").map(|entry| entry.expect("directory entry")) {
+        let name = entry.file_name().into_string().expect("UTF-8 file name");
         let path = if path.is_empty() { name } else { format!("{path}/{name}") };
         match entry.path() {
             folder if folder.is_dir() => read_below(&folder, &path, files),
-            file => files.push((path, std::fs::read(file).expect("it can be read"))),
+            file => files.push((path, std::fs::read(file).expect("read the fixture"))),
         }
     }
 }
 
-/// Makes every checksum right, and what hangs on it: lengths of commits, the chain of commits, what batches and entries say
-/// of each other.
-pub fn seal(files: &mut [(String, Vec<u8>)]) {
-    // Where commits are, in their order.
+/// Recomputes all checksums and dependent fields: commit lengths, the commit chain and batch headers.
+pub(crate) fn seal(files: &mut [(String, Vec<u8>)]) {
+    // Find the commits and sort them by sequence number.
     let mut commits = Vec::new();
     for (index, (_, content)) in files.iter().enumerate() {
         for at in (0..content.len()).step_by(512) {
@@ -184,7 +179,7 @@ pub fn seal(files: &mut [(String, Vec<u8>)]) {
     }
 }
 
-/// A commit at the beginning of `commit`. `renamed` says which checksum another one has become.
+/// Seals the commit at the start of `commit`. `new_crcs` maps old checksums to their replacements.
 fn seal_commit(commit: &mut [u8], renamed: &mut HashMap<[u8; 4], [u8; 4]>) {
     let count = u32::from_le_bytes(take(commit, 12)).min(1 << 10);
     let (mut at, mut end, mut headers_crc) = (COMMIT_HEADER_LEN, COMMIT_HEADER_LEN, 0);
@@ -209,7 +204,7 @@ fn seal_commit(commit: &mut [u8], renamed: &mut HashMap<[u8; 4], [u8; 4]>) {
     renamed.insert(before, take(commit, 4));
 }
 
-/// An entry with its payload. Of a record batch, what its own checksum does not cover is made to fit the header.
+/// Seals an entry. Batch fields outside the batch CRC are set to match the entry header.
 fn seal_entry(entry: &mut [u8]) {
     let (header, payload) = entry.split_at_mut(ENTRY_HEADER_LEN);
     let is_records = matches!(header[4], 1 | 2);
@@ -228,7 +223,7 @@ fn seal_entry(entry: &mut [u8]) {
     header[..4].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// What named a commit by its checksum names it by the new one.
+/// Updates a reference to a commit whose checksum has changed.
 fn follow(bytes: &mut [u8], at: usize, renamed: &HashMap<[u8; 4], [u8; 4]>) {
     if let Some(new) = renamed.get(&take::<4>(bytes, at)) {
         bytes[at..at + 4].copy_from_slice(new);

@@ -1,34 +1,38 @@
-//! A disk in memory that does at once what it is told, and is small.
+//! Small synchronous in-memory disk for fuzzing.
 //!
-//! Invariants: nobody leaves the data directory, whatever a file says; what does not fit is refused as a full disk refuses
-//! it; who asks for more steps than any start takes goes round for ever, and that is a panic.
+//! Panics if a path escapes the data directory, or if the number of operations indicates an endless loop. Returns
+//! `ENOSPC` when full.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use bytes::Bytes;
-use corelog_shard::io::{DirEntry, Disk, EEXIST, ENOENT, ENOSPC, FileId, IoError, Step};
+use corelog_shard::io::{DirEntry, Disk, EEXIST, ENOENT, ENOSPC, FileId, FileRange, IoError, OpId, Step};
+use corelog_shard::recovery::run_chain;
+use corelog_tests::sim::disk::Advance;
+use corelog_tests::sim::node::NodeDisk;
 
 /// The unit of direct I/O.
-pub const BLOCK: usize = 4096;
+pub(crate) const BLOCK: usize = 4096;
 
-/// What all files have together at most.
+/// Total capacity.
 const DISK_BYTES_MAX: usize = 4 << 20;
 
 const STEPS_MAX: u32 = 100_000;
 
-/// See the module's description.
-#[derive(Clone, Default)]
-pub struct MemoryDisk {
-    /// Files by their places in `files`, and directories.
+/// An in-memory file system without faults.
+#[derive(Default)]
+pub(crate) struct MemoryDisk {
+    /// Maps a path to its index in `files`, or to `None` for a directory.
     names: BTreeMap<String, Option<usize>>,
     files: Vec<Vec<u8>>,
     open: HashMap<FileId, usize>,
     steps: u32,
+    completed: VecDeque<Advance>,
 }
 
 impl MemoryDisk {
-    /// A disk with these files.
-    pub fn holding<'a>(files: impl Iterator<Item = (&'a str, Vec<u8>)>) -> Self {
+    /// Creates a disk with the given paths and contents.
+    pub(crate) fn holding<'a>(files: impl Iterator<Item = (&'a str, Vec<u8>)>) -> Self {
         let mut disk = Self::default();
         for (path, content) in files {
             let mut folder = path;
@@ -132,7 +136,7 @@ impl MemoryDisk {
         let moves = |name: &String| name == from || parent(name) == from;
         let moved: Vec<String> = self.names.keys().filter(|name| moves(name)).cloned().collect();
         for name in moved {
-            let node = self.names.remove(&name).expect("it was just there");
+            let node = self.names.remove(&name).expect("the name was just listed");
             self.names.insert(format!("{to}{}", &name[from.len()..]), node);
         }
         Ok(())
@@ -142,7 +146,7 @@ impl MemoryDisk {
 impl Disk for MemoryDisk {
     fn run(&mut self, step: Step) -> Result<Bytes, IoError> {
         self.steps += 1;
-        assert!(self.steps < STEPS_MAX, "this goes on for ever: {step:?}");
+        assert!(self.steps < STEPS_MAX, "too many disk operations: {step:?}");
         self.perform(step).map_err(|errno| IoError { step: 0, errno, what: String::from("a step") })
     }
 
@@ -161,11 +165,31 @@ impl Disk for MemoryDisk {
     }
 }
 
+impl NodeDisk for MemoryDisk {
+    fn submit(&mut self, op: OpId, steps: impl IntoIterator<Item = Step>) {
+        let result = run_chain(self, steps);
+        self.completed.push_back(Advance::Done(op, result));
+    }
+    fn advance(&mut self) -> Advance {
+        self.completed.pop_front().unwrap_or(Advance::Idle)
+    }
+    fn in_flight(&self) -> usize {
+        self.completed.len()
+    }
+    fn is_off(&self) -> bool {
+        false
+    }
+    fn send(&mut self, range: FileRange) -> Option<Vec<u8>> {
+        // The targets never look at responses.
+        self.open.remove(&range.file).map(|_| vec![0; range.len])
+    }
+}
+
 fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
 fn check_path(path: &str) {
     let is_inside = path.split('/').all(|name| !name.is_empty() && name != "." && name != "..");
-    assert!(is_inside && !path.contains('\0'), "{path:?} is no place in a data directory");
+    assert!(is_inside && !path.contains('\0'), "{path:?} is outside the data directory");
 }

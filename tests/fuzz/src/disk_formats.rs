@@ -1,4 +1,4 @@
-//! What this broker reads back of what it wrote: single files and records, whole journals, whole data directories.
+//! Fuzz targets for on-disk formats: single files, journals and whole data directories.
 
 use std::sync::LazyLock;
 
@@ -21,13 +21,13 @@ use corelog_shard::storage::superblock::Superblock;
 
 use crate::corruption::{Files, seal};
 use crate::disk::{BLOCK, MemoryDisk};
-use crate::node::{Node, config};
+use crate::node;
 
 fn on_disk(files: &Files) -> MemoryDisk {
     MemoryDisk::holding(files.files.iter().map(|(path, content)| (path.as_str(), content.clone())))
 }
 
-/// The input is one byte that says which directory and how to start, and edits of its files.
+/// Recovers from a corrupted data directory. The first byte selects the fixture and options; the rest are edits.
 pub fn data_directory(input: &[u8]) {
     static FOLDERS: LazyLock<Vec<Files>> = LazyLock::new(|| ["v2-killed", "v2-stopped"].map(Files::of_format).into());
     let Some((how, edits)) = input.split_first() else { return };
@@ -35,16 +35,16 @@ pub fn data_directory(input: &[u8]) {
     files.edit(edits);
     seal(&mut files.files);
     let shards = if how & 4 == 0 { 1 } else { 2 };
-    let Some(mut node) = Node::start(on_disk(&files), config(), shards, how & 8 != 0) else { return };
+    let Some(mut node) = node::start(on_disk(&files), shards, how & 8 != 0) else { return };
     if how & 16 != 0 {
-        node.read_all();
+        node::read_all(&mut node);
     }
     if how & 32 != 0 {
-        node.stop();
+        node::stop(&mut node);
     }
 }
 
-/// The input is one byte that says which journal, and edits of its files. What the scan delivers is intact.
+/// Scans a corrupted journal, which must yield only intact entries. The first byte selects the fixture.
 pub fn journal(input: &[u8]) {
     static FOLDERS: LazyLock<Vec<Files>> = LazyLock::new(|| ["v1", "v1-counts"].map(Files::of_format).into());
     let Some((how, edits)) = input.split_first() else { return };
@@ -69,8 +69,8 @@ pub fn journal(input: &[u8]) {
     open.expect(superblock.contents().journal_files);
     let first_needed = u64::from(how / 2 % 8) + 1;
     let recovered = open.scan(&mut disk, first_needed, &mut |found| {
-        assert!(found.header.fits(&found.payload), "what is not intact was delivered");
-        assert!(found.ordinal >= first_needed, "what is not needed was delivered");
+        assert!(found.header.fits(&found.payload), "the scan yielded a corrupt entry");
+        assert!(found.ordinal >= first_needed, "the scan yielded an obsolete entry");
     });
     let Ok(recovered) = recovered else { return };
     if superblock.begin_incarnation(&mut disk, &mut ids).is_ok() {
@@ -78,7 +78,7 @@ pub fn journal(input: &[u8]) {
     }
 }
 
-/// The input is a journal file, looked at as people do.
+/// Inspects the input as a journal file, as `corelog dump` does.
 pub fn journal_file(input: &[u8]) {
     let mut files = [(String::new(), input.to_vec())];
     inspect(input, 512).iter().for_each(|part| drop(part.to_string()));
@@ -107,27 +107,27 @@ pub fn checkpoint(input: &[u8]) {
     assert_eq!(Checkpoint::from_copy(&copy), Ok(checkpoint));
 }
 
-/// The input is a snapshot of the metadata.
+/// Round-trips a metadata snapshot.
 pub fn metadata_snapshot(input: &[u8]) {
     if let Ok(image) = snapshot::from_bytes(input) {
         assert_eq!(snapshot::from_bytes(&snapshot::to_bytes(&image)), Ok(image));
     }
 }
 
-/// The input is the records of a metadata entry, which are applied to an image with a topic and a broker.
+/// Decodes metadata records and applies them to a small image.
 pub fn metadata_records(input: &[u8]) {
     static IMAGE: LazyLock<MetadataImage> = LazyLock::new(image);
     let Ok(records) = encoding::decode(input) else { return };
-    assert_eq!(encoding::encode(&records).as_deref(), Ok(input), "there is one way to write records");
+    assert_eq!(encoding::encode(&records).as_deref(), Ok(input), "the encoding is canonical");
     let mut image = IMAGE.clone();
     let before = snapshot::to_bytes(&image);
     let applied = image.apply(image.offset().next(), image.term(), &records);
     let after = snapshot::to_bytes(&image);
-    assert_eq!(snapshot::from_bytes(&after).as_ref(), Ok(&image), "an image can be written down");
+    assert_eq!(snapshot::from_bytes(&after).as_ref(), Ok(&image), "the image round-trips");
     if applied.is_err() {
-        let mut moved = snapshot::from_bytes(&before).expect("it was just written");
-        moved.apply(image.offset(), image.term(), &[]).expect("nothing can be applied");
-        assert_eq!(moved, image, "who is refused changes nothing");
+        let mut moved = snapshot::from_bytes(&before).expect("valid snapshot");
+        moved.apply(image.offset(), image.term(), &[]).expect("an empty entry applies");
+        assert_eq!(moved, image, "rejected records must not change the image");
     }
 }
 
@@ -158,8 +158,7 @@ fn image() -> MetadataImage {
     image
 }
 
-/// The input is what the metadata journal held: a hard state, and entries of a length each. A quorum goes on from it or says
-/// why not.
+/// Recovers a quorum from a sequence of length-prefixed hard states and log entries.
 pub fn metadata_log(input: &[u8]) {
     let mut recovered = Recovered::default();
     let mut rest = input;
@@ -181,7 +180,7 @@ pub fn metadata_log(input: &[u8]) {
     }
 }
 
-/// The input is a producer snapshot behind its checksum, and then one as it is.
+/// Decodes a producer snapshot, both as given and with a valid header.
 pub fn producers(input: &[u8]) {
     let _ = producer_snapshot::decode(input);
     let whole = [&1_i16.to_be_bytes()[..], &crc32c::crc32c(input).to_be_bytes(), input].concat();
@@ -190,7 +189,7 @@ pub fn producers(input: &[u8]) {
     }
 }
 
-/// The input is the offset index and the time index of a segment, of which one byte says the share.
+/// Decodes an offset index and a time index. The first byte says where to split the input.
 pub fn segment_index(input: &[u8]) {
     let Some((share, files)) = input.split_first() else { return };
     let (offsets, times) = files.split_at(files.len() * usize::from(*share) / 256);
@@ -211,13 +210,13 @@ pub fn segment_index(input: &[u8]) {
     assert!(index.largest_gap(len) <= len);
 }
 
-/// Seeds for the functions above: their targets, names and bytes, taken from the directories that are kept of every format.
+/// Extracts seeds from the format fixtures, as (target, name, input).
 pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut seeds = Vec::new();
     for folder in ["v1", "v1-counts", "v2-killed", "v2-stopped"] {
         for (path, content) in Files::of_format(folder).files {
             let name = format!("{folder}-{}", path.replace('/', "-"));
-            // Behind the header of a file that is kept in two copies, as long as it says.
+            // The payload of an A/B file.
             let body = || {
                 content[48..48 + u64::from_le_bytes(content[24..32].try_into().expect("eight bytes")) as usize].to_vec()
             };
@@ -230,7 +229,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
                 "index" | "timeindex" => seeds.push(("segment_index", name, [&[255], &content[..]].concat())),
                 file if file.starts_with("journal-") => {
                     seeds.extend(metadata_seeds(&name, &content));
-                    // Two commits are enough to see how they hang together.
+                    // Two commits are enough to exercise chaining.
                     seeds.push(("journal_file", name, content[..12_288].to_vec()));
                 }
                 _ => {}
@@ -245,7 +244,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     seeds
 }
 
-/// What the metadata journal holds: entry by entry as records, and all of it as a log.
+/// Extracts seeds from a metadata journal file: one per entry and one for the whole log.
 fn metadata_seeds(name: &str, content: &[u8]) -> Vec<(&'static str, String, Vec<u8>)> {
     let (mut seeds, mut log) = (Vec::new(), Vec::new());
     for part in inspect(content, BLOCK) {

@@ -1,6 +1,6 @@
-//! The protocol: messages, frames, record batches, codecs.
+//! Fuzz targets for the wire protocol: messages, frames, record batches and codecs.
 //!
-//! Whatever was read can be written, and then reads as the same.
+//! Anything that decodes must round-trip.
 
 use std::collections::BTreeSet;
 
@@ -19,17 +19,17 @@ use corelog_wire::record_batch::{
 
 use corelog_wire_testing::{Convert, Entry, entries};
 
-/// How many bytes a batch or a compressed block may unfold to here.
+/// Decompression limit for these targets.
 const UNFOLDED_BYTES_MAX: usize = 256 * 1024;
 
 thread_local! {
     static ENTRIES: Vec<Entry> = entries();
 }
 
-/// What reading and writing a message takes at most, in bytes: so much, and so many times the length of the message.
+/// Memory bound of a round trip: a fixed number of bytes, and a multiple of the input length.
 const MEMORY_MAX: (usize, usize) = (64 * 1024, 512);
 
-/// The input is a version and the bytes of a message in it.
+/// Round-trips a message within the memory bound. The first byte is the version.
 pub fn message(input: &[u8], convert: Convert) {
     let Some((version, bytes)) = input.split_first() else { return };
     let used = allocation_counter::measure(|| read_and_write(convert, i16::from(*version), bytes));
@@ -37,15 +37,14 @@ pub fn message(input: &[u8], convert: Convert) {
     assert!(used.bytes_max <= allowed as u64, "{} bytes took {} of memory", bytes.len(), used.bytes_max);
 }
 
-/// Whatever the bytes are read as can be written, and then reads as the same.
 fn read_and_write(convert: Convert, version: i16, bytes: &[u8]) {
     if let Ok((_, written)) = convert(bytes, version, version) {
-        let written = written.expect("what was read can be written in its version");
+        let written = written.expect("a decoded value can be encoded");
         assert_eq!(convert(&written, version, version), Ok((0, Ok(written))));
     }
 }
 
-/// The input is a frame with its length.
+/// Round-trips a length-prefixed request frame.
 pub fn request_frame(input: &[u8]) {
     let Some((prefix, rest)) = input.split_first_chunk() else { return };
     let Ok(length) = frame_length(*prefix, 1 << 20) else { return };
@@ -60,40 +59,40 @@ pub fn request_frame(input: &[u8]) {
     });
 }
 
-/// The input is a message with its version, or a record's key with its type.
-pub fn with_version_in_front(input: &[u8]) {
+/// Round-trips `__consumer_offsets` records and consumer protocol messages, which start with a version or type.
+pub fn version_prefixed(input: &[u8]) {
     let written = match Key::from_bytes(input) {
         Ok(Key::OffsetCommit(key)) => Some((Key::OffsetCommit(key), key.to_bytes())),
         Ok(Key::GroupMetadata(key)) => Some((Key::GroupMetadata(key), key.to_bytes())),
         Ok(Key::Other(_)) | Err(_) => None,
     };
     if let Some((key, written)) = written {
-        let written = written.expect("what was read can be written");
+        let written = written.expect("a decoded value can be encoded");
         assert_eq!(Key::from_bytes(&written), Ok(key));
     }
     let Some(version) = input.first_chunk().map(|version| i16::from_be_bytes(*version)) else { return };
     if let Ok(value) = OffsetCommitValue::from_bytes(input) {
-        let written = value.to_bytes(version).expect("what was read can be written in its version");
+        let written = value.to_bytes(version).expect("a decoded value can be encoded");
         assert_eq!(OffsetCommitValue::from_bytes(&written), Ok(value));
     }
     if let Ok(value) = GroupMetadataValue::from_bytes(input) {
-        let written = value.to_bytes(version).expect("what was read can be written in its version");
+        let written = value.to_bytes(version).expect("a decoded value can be encoded");
         assert_eq!(GroupMetadataValue::from_bytes(&written), Ok(value));
     }
-    // Of later versions than the newest known, the known part is read.
+    // Unknown newer versions are decoded as the newest known one.
     let newest = version.min(3);
     if let Ok(subscription) = ConsumerProtocolSubscription::from_bytes(input) {
-        let written = subscription.to_bytes(newest).expect("what was read can be written in its version");
+        let written = subscription.to_bytes(newest).expect("a decoded value can be encoded");
         assert_eq!(written[2..], input[2..written.len()]);
         assert_eq!(subscribed_topics(input), Ok(subscription.topics));
     }
     if let Ok(assignment) = ConsumerProtocolAssignment::from_bytes(input) {
-        let written = assignment.to_bytes(newest).expect("what was read can be written in its version");
+        let written = assignment.to_bytes(newest).expect("a decoded value can be encoded");
         assert_eq!(written[2..], input[2..written.len()]);
     }
 }
 
-/// The input is what one member of a group says and another one reads: a subscription, or an assignment.
+/// Compares the client's subscription and assignment decoders with those of the wire crate.
 pub fn group_member(input: &[u8]) {
     let read = Subscription::decode(input);
     if let Ok(said) = ConsumerProtocolSubscription::from_bytes(input) {
@@ -110,14 +109,14 @@ pub fn group_member(input: &[u8]) {
     }
 }
 
-/// Whether the client has read just these partitions, each once, and nothing that can be none.
+/// Returns true if `read` holds exactly the distinct, non-negative partitions of `expected`.
 fn is_same<'a>(read: &Partitions, said: impl Iterator<Item = (&'a str, Array<'a, i32>)>) -> bool {
     let said = said.flat_map(|(topic, partitions)| partitions.into_iter().map(move |partition| (topic, partition)));
     let said: BTreeSet<_> = said.filter(|(_, partition)| *partition >= 0).collect();
     read.iter().map(|(topic, partition)| (&**topic, *partition)).eq(said)
 }
 
-/// The input is record batches. Each is read as it is, and once more with its checksum put right.
+/// Validates and iterates over record batches, both as given and with corrected CRCs.
 pub fn record_batches(input: &[u8]) {
     let mut size = 0;
     for batch in batches(input) {
@@ -167,7 +166,7 @@ fn record_batch(batch: &RecordBatch<'_>) {
     }
 }
 
-/// The input is compressed bytes; then it is bytes to compress.
+/// Decompresses the input, then round-trips it as uncompressed data.
 pub fn codec(compression: Compression, input: &[u8]) {
     match decompress(compression, input, UNFOLDED_BYTES_MAX) {
         Ok(bytes) => assert!(bytes.len() <= UNFOLDED_BYTES_MAX),

@@ -1,21 +1,19 @@
-//! Clients that ask a running node for anything.
-//!
-//! The input is a script: requests of any API and version, most of them well-formed, over two connections, and time that
-//! passes. The node goes on whatever it is asked.
+//! Fuzz target for request handling: the input scripts requests of any API and version on two connections, and the
+//! passage of time.
 
 use std::sync::LazyLock;
 
-use bytes::Bytes;
+use corelog_shard::io::Event;
 
 use crate::corruption::Files;
 use crate::disk::MemoryDisk;
-use crate::node::{Node, config};
+use crate::node;
 use corelog_wire_testing::{Entry, entries, generate};
 
-/// Requests are taken from the script so far.
+/// Maximum number of requests per script.
 const REQUESTS_MAX: usize = 100;
 
-/// Plays a script.
+/// Runs a script.
 pub fn play(script: &[u8]) {
     static FILES: LazyLock<Files> = LazyLock::new(|| Files::of_format("v2-stopped"));
     thread_local! {
@@ -25,7 +23,7 @@ pub fn play(script: &[u8]) {
     let Some((how, mut script)) = script.split_first() else { return };
     let disk = MemoryDisk::holding(FILES.files.iter().map(|(path, content)| (path.as_str(), content.clone())));
     let shards = if how & 1 == 0 { 1 } else { 2 };
-    let mut node = Node::start(disk, config(), shards, false).expect("the directory is sound");
+    let mut node = node::start(disk, shards, false).expect("the fixture is valid");
     let connections = [node.connect(), node.connect()];
     for number in 0..REQUESTS_MAX {
         let Some((&[api, version, how, len], rest)) = script.split_first_chunk::<4>() else { break };
@@ -40,10 +38,11 @@ pub fn play(script: &[u8]) {
             let tags: &[u8] = if entry.api.is_flexible(version) { &[0] } else { &[] };
             [&header[..], &(number as u32).to_be_bytes(), &[0, 1, b'c'], tags, &body].concat()
         });
-        node.frame(connections[usize::from(how / 4 % 2)], Bytes::from(frame));
+        node.event(Event::Frame { connection: connections[usize::from(how / 4 % 2)], frame: frame.into() });
+        node::run_until_idle(&mut node);
         if how & 0x80 != 0 {
-            node.pass_us(u64::from(how & 0x70) * 100_000);
+            node::advance_time(&mut node, u64::from(how & 0x70) * 100_000);
         }
     }
-    node.stop();
+    node::stop(&mut node);
 }

@@ -1,5 +1,4 @@
-//! Every fuzz target by its name, for whoever runs single inputs without a fuzzer; and what the targets begin with that read
-//! no messages.
+//! Table of fuzz targets and their seeds.
 
 use corelog_wire::compression::Compression;
 
@@ -31,7 +30,7 @@ const TARGETS: [(&str, TargetFn); 20] = [
     ("requests", requests::play),
     ("segment_index", disk_formats::segment_index),
     ("server_properties", config::server_properties),
-    ("with_version_in_front", messages::with_version_in_front),
+    ("version_prefixed", messages::version_prefixed),
 ];
 
 /// Looks up a target by name. Panics if it does not exist.
@@ -50,7 +49,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     TARGETS.iter().map(|(name, _)| *name)
 }
 
-/// Target, name and bytes of the seeds for our own files, scripts and text.
+/// Returns the seeds that are not generated from message schemas, as (target, name, input).
 pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut seeds = disk_formats::seeds();
     for how in 0..6_u8 {

@@ -1,13 +1,11 @@
-//! What the fuzzer has found out, run once more without it: its seeds, the inputs that are kept because they reach far, and
-//! those that once found something.
-//!
-//! The targets' own code is compiled into this test; `fuzz/run` has the fuzzer.
+//! Replays the seeds, the stored corpus and the regression inputs through the fuzz targets, without libFuzzer.
 
 #![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::path::{Path, PathBuf};
 
 use corelog_fuzz::{corpus, targets};
+use corelog_tests::harness::{by_tier, env_number};
 
 fn files(folder: &Path) -> Vec<PathBuf> {
     std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect()
@@ -17,21 +15,21 @@ fn name(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap()
 }
 
-/// Runs an input; the test's output ends with the one that failed.
+/// Runs one input, printing it first so that a failure identifies it.
 fn run(target: &str, of: &str, input: &[u8]) {
     println!("{target}, {of}: {input:02x?}");
     targets::find(target)(input);
 }
 
 #[test]
-fn seeds_find_nothing() {
+fn seeds() {
     for (target, name, seed) in targets::seeds() {
         run(target, &name, &seed);
     }
 }
 
 #[test]
-fn what_reached_far_finds_nothing() {
+fn stored_corpus() {
     let fuzz = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut inputs = 0;
     for file in files(&fuzz.join("corpus")) {
@@ -43,11 +41,10 @@ fn what_reached_far_finds_nothing() {
     assert!(inputs > 0, "there is no corpus");
 }
 
-/// Inputs drawn at random, `CORELOG_SEEDS` times as many if that is set: no search, but it needs no fuzzer.
+/// Runs random inputs. `CORELOG_SEEDS` multiplies their number.
 #[test]
-fn edits_and_scripts_at_random_find_nothing() {
-    let seeds = std::env::var("CORELOG_SEEDS").map_or(1, |seeds| seeds.parse::<u64>().unwrap());
-    for seed in 0..100 * seeds {
+fn random_inputs() {
+    for seed in 0..by_tier(20, 100, 1000) * env_number("CORELOG_SEEDS").unwrap_or(1) {
         let mut random = fastrand::Rng::with_seed(seed);
         for target in ["data_directory", "journal", "client", "requests"] {
             let len = 1 + 8 * random.usize(..12);
@@ -58,7 +55,7 @@ fn edits_and_scripts_at_random_find_nothing() {
 }
 
 #[test]
-fn what_was_found_once_is_not_found_again() {
+fn regressions() {
     let fuzz = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut inputs = 0;
     for folder in files(&fuzz.join("regressions")) {

@@ -134,7 +134,7 @@ impl Fault {
             }
             Self::Point => {
                 assert!(points::are_built_in(), "{HOW_TO_BUILD}");
-                let mut tour = Tour::new().map_err(because)?;
+                let mut tour = Tour::new(extent.cycles).map_err(because)?;
                 let mut world = World::new(tour.options(world::tiny()).start(), seed);
                 let tally = repeat(self, extent, &mut world, |world| tour.visit(world));
                 tour.finish();

@@ -138,13 +138,15 @@ pub struct Tour {
 }
 
 impl Tour {
-    /// One that has not begun.
+    /// Plans a tour. With fewer `cycles` than points, it visits an evenly spaced sample.
     ///
     /// # Errors
     /// There can be no file for it.
-    pub fn new() -> std::io::Result<Self> {
+    pub fn new(cycles: usize) -> std::io::Result<Self> {
         let passed = tempfile::Builder::new().prefix("corelog-points-").tempfile()?;
-        Ok(Self { left: points().map(|point| (point, 0)).collect(), passed })
+        // An odd step alternates between the points before and after an operation.
+        let step = (Self::len() / cycles.max(1)) | 1;
+        Ok(Self { left: points().step_by(step).map(|point| (point, 0)).collect(), passed })
     }
 
     /// Lets these options have the broker say which points it passes.

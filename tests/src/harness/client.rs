@@ -1,11 +1,11 @@
-//! A raw client: frames written and read over a plain socket, so that a test decides what is sent, when, and how badly.
+//! Raw Kafka client on a blocking socket. The test controls every byte and its timing.
 //!
-//! Invariants: every wait has a deadline, [`WAIT_MAX`], over the whole answer; nothing is retried; an error of the
-//! connection is a value, for brokers that are killed or that close what they do not like.
+//! Reads and writes time out after [`WAIT_MAX`] and are never retried. Connection failures, timeouts and undecodable
+//! responses are returned as I/O errors, because tests kill brokers and provoke disconnects.
 
 use std::io::{Error, ErrorKind, Read, Result, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use corelog_wire::api::create_topics::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use corelog_wire::api::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
@@ -20,9 +20,9 @@ use corelog_wire::frame::encode_request;
 use corelog_wire::header::{RequestHeader, ResponseHeader};
 use corelog_wire::message::{Message, Request};
 
-/// The bound of every wait. One synced write can take long on a disk that others use, too.
-pub const WAIT_MAX: Duration = Duration::from_secs(120);
-/// How long the broker may take, as requests say it, in milliseconds.
+pub use super::WAIT_MAX;
+
+/// The timeout sent in requests.
 const TIMEOUT_MS: i32 = WAIT_MAX.as_millis() as i32;
 
 const PRODUCE_VERSION: i16 = 9;
@@ -37,33 +37,30 @@ pub struct Client {
     next_id: i32,
 }
 
-/// What became of a batch.
+/// The result of a Produce request for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Produced {
-    /// The request that is answered.
+    /// Correlation ID of the request.
     pub correlation_id: i32,
-    /// Why nothing was appended, or none.
+    /// The partition's error code.
     pub error: ErrorCode,
     /// The offset of the first record.
     pub base_offset: i64,
 }
 
-/// What was read.
+/// The result of a Fetch request for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetched {
-    /// Why nothing was read, or none.
+    /// The top-level error code, or else the partition's.
     pub error: ErrorCode,
-    /// The end of what can be read.
+    /// The partition's high watermark.
     pub high_watermark: i64,
-    /// Batches.
+    /// Encoded record batches.
     pub records: Vec<u8>,
 }
 
 impl Client {
-    /// Connects.
-    ///
-    /// # Errors
-    /// Nobody listens, or nobody answers in time.
+    /// Connects to a broker.
     pub fn connect(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect_timeout(&address, WAIT_MAX)?;
         stream.set_nodelay(true)?;
@@ -71,27 +68,18 @@ impl Client {
         Ok(Self { stream, next_id: 1 })
     }
 
-    /// The socket itself.
+    /// Returns the underlying socket.
     #[must_use]
     pub fn stream(&self) -> &TcpStream {
         &self.stream
     }
 
-    /// Sends bytes that need not be a request.
-    ///
-    /// # Errors
-    /// The connection is gone, or takes nothing in time.
+    /// Sends arbitrary bytes.
     pub fn send_bytes(&mut self, bytes: &[u8]) -> Result<()> {
         self.stream.write_all(bytes)
     }
 
-    /// Sends a request and returns its correlation id.
-    ///
-    /// # Errors
-    /// As [`Self::send_bytes`].
-    ///
-    /// # Panics
-    /// If the request cannot be written in that version.
+    /// Sends a request and returns its correlation ID. Panics if it cannot be encoded in `version`.
     pub fn send<'a, R: Request<'a>>(&mut self, version: i16, request: &R) -> Result<i32> {
         let id = self.next_id;
         self.next_id += 1;
@@ -99,10 +87,7 @@ impl Client {
         Ok(id)
     }
 
-    /// Reads an answer: its frame without the length.
-    ///
-    /// # Errors
-    /// The connection is gone, or nothing came in time.
+    /// Reads a response frame, without the length prefix.
     pub fn receive(&mut self) -> Result<Vec<u8>> {
         let deadline = Instant::now() + WAIT_MAX;
         let mut length = [0; 4];
@@ -113,7 +98,7 @@ impl Client {
         Ok(frame)
     }
 
-    /// Whether the broker has closed the connection, within the bound of every wait; answers before that are dropped.
+    /// Discards responses until the broker closes the connection. Returns false on timeout.
     #[must_use]
     pub fn is_closed_by_broker(&mut self) -> bool {
         loop {
@@ -141,18 +126,12 @@ impl Client {
         Ok(())
     }
 
-    /// Creates a topic with the defaults.
-    ///
-    /// # Errors
-    /// As [`Self::receive`].
+    /// Creates a topic with the default configuration.
     pub fn create_topic(&mut self, name: &str, partitions: i32) -> Result<ErrorCode> {
         self.create_topic_with(name, partitions, &[])
     }
 
-    /// Creates a topic with settings of its own.
-    ///
-    /// # Errors
-    /// As [`Self::receive`].
+    /// Creates a topic with configuration overrides.
     pub fn create_topic_with(&mut self, name: &str, partitions: i32, settings: &[(&str, &str)]) -> Result<ErrorCode> {
         let configs: Vec<_> =
             settings.iter().map(|&(name, value)| CreatableTopicConfig { name, value: Some(value) }).collect();
@@ -170,11 +149,7 @@ impl Client {
         Ok(answer.topics.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |topic| topic.error_code))
     }
 
-    /// Deletes the records of a partition below an offset, or all with
-    /// [`corelog_wire::api::delete_records::HIGH_WATERMARK`], and returns the log start.
-    ///
-    /// # Errors
-    /// As [`Self::receive`]; or the broker refused.
+    /// Deletes the records before `offset` and returns the new log start offset.
     pub fn delete_records(&mut self, topic: &str, partition: i32, offset: i64) -> Result<i64> {
         let partitions = [DeleteRecordsPartition { partition_index: partition, offset }];
         let topics = [DeleteRecordsTopic { name: topic, partitions: (&partitions).into() }];
@@ -183,45 +158,36 @@ impl Client {
         let frame = self.receive()?;
         let (_, answer) = decode::<DeleteRecordsRequest<'_>>(&frame, DELETE_RECORDS_VERSION)?;
         let result = answer.topics.first().and_then(|topic| topic.partitions.first());
-        let result = result.ok_or_else(|| Error::other("an answer about no partition"))?;
+        let result = result.ok_or_else(|| Error::other("response contains no partition"))?;
         match result.error_code {
             ErrorCode::NONE => Ok(result.low_watermark),
-            error => Err(Error::other(format!("nothing deleted: {error}"))),
+            error => Err(Error::other(format!("DeleteRecords failed: {error}"))),
         }
     }
 
-    /// The free space on the volume of the data directory, as the broker last measured it.
-    ///
-    /// # Errors
-    /// As [`Self::receive`]; or the broker does not know.
+    /// Returns the usable bytes of the data volume, as last measured by the broker.
     pub fn free_bytes(&mut self) -> Result<i64> {
         self.send(DESCRIBE_LOG_DIRS_VERSION, &DescribeLogDirsRequest { topics: Some(Array::default()) })?;
         let frame = self.receive()?;
         let (_, answer) = decode::<DescribeLogDirsRequest<'_>>(&frame, DESCRIBE_LOG_DIRS_VERSION)?;
         match answer.results.first() {
             Some(directory) if directory.usable_bytes != VOLUME_BYTES_UNKNOWN => Ok(directory.usable_bytes),
-            _ => Err(Error::other("the broker does not know its free space")),
+            _ => Err(Error::other("the broker reported no usable bytes")),
         }
     }
 
-    /// Asks for a producer id; with it comes epoch 0.
-    ///
-    /// # Errors
-    /// As [`Self::receive`]; or the broker refused.
+    /// Allocates a producer ID. Its epoch is 0.
     pub fn producer_id(&mut self) -> Result<i64> {
         self.send(1, &InitProducerIdRequest { transaction_timeout_ms: 60_000, ..Default::default() })?;
         let frame = self.receive()?;
         let (_, answer) = decode::<InitProducerIdRequest<'_>>(&frame, 1)?;
         match answer.error_code {
             ErrorCode::NONE => Ok(answer.producer_id),
-            error => Err(Error::other(format!("no producer id: {error}"))),
+            error => Err(Error::other(format!("InitProducerId failed: {error}"))),
         }
     }
 
-    /// Sends a batch for a partition, acks=all, and returns the correlation id.
-    ///
-    /// # Errors
-    /// As [`Self::send_bytes`].
+    /// Sends a Produce request with acks=all and returns its correlation ID.
     pub fn send_produce(&mut self, topic: &str, partition: i32, records: Option<&[u8]>) -> Result<i32> {
         let data = [PartitionProduceData { index: partition, records }];
         let topics = [TopicProduceData { name: topic, partition_data: (&data).into(), ..Default::default() }];
@@ -230,31 +196,22 @@ impl Client {
         self.send(PRODUCE_VERSION, &request)
     }
 
-    /// Reads the answer to [`Self::send_produce`].
-    ///
-    /// # Errors
-    /// As [`Self::receive`].
+    /// Reads the response to [`Self::send_produce`].
     pub fn receive_produced(&mut self) -> Result<Produced> {
         let frame = self.receive()?;
         let (correlation_id, answer) = decode::<ProduceRequest<'_>>(&frame, PRODUCE_VERSION)?;
         let partition = answer.responses.first().and_then(|topic| topic.partition_responses.first());
-        let partition = partition.ok_or_else(|| Error::other("an answer about no partition"))?;
+        let partition = partition.ok_or_else(|| Error::other("response contains no partition"))?;
         Ok(Produced { correlation_id, error: partition.error_code, base_offset: partition.base_offset })
     }
 
-    /// Sends a batch and waits for what becomes of it.
-    ///
-    /// # Errors
-    /// As [`Self::receive`].
+    /// Produces a batch and waits for the response.
     pub fn produce(&mut self, topic: &str, partition: i32, records: Option<&[u8]>) -> Result<Produced> {
         self.send_produce(topic, partition, records)?;
         self.receive_produced()
     }
 
-    /// Sends a fetch of one partition and returns the correlation id.
-    ///
-    /// # Errors
-    /// As [`Self::send_bytes`].
+    /// Sends a Fetch request for one partition and returns its correlation ID.
     pub fn send_fetch(
         &mut self,
         topic: &str,
@@ -278,10 +235,7 @@ impl Client {
         self.send(FETCH_VERSION, &request)
     }
 
-    /// Reads the answer to [`Self::send_fetch`].
-    ///
-    /// # Errors
-    /// As [`Self::receive`].
+    /// Reads the response to [`Self::send_fetch`].
     pub fn receive_fetched(&mut self) -> Result<Fetched> {
         let frame = self.receive()?;
         let (_, answer) = decode::<FetchRequest<'_>>(&frame, FETCH_VERSION)?;
@@ -289,7 +243,7 @@ impl Client {
             return Ok(Fetched { error: answer.error_code, high_watermark: -1, records: Vec::new() });
         }
         let partition = answer.responses.first().and_then(|topic| topic.partitions.first());
-        let partition = partition.ok_or_else(|| Error::other("an answer about no partition"))?;
+        let partition = partition.ok_or_else(|| Error::other("response contains no partition"))?;
         let mut records = Vec::new();
         if let Some(read) = partition.records {
             read.pieces().for_each(|piece| records.extend_from_slice(piece));
@@ -297,20 +251,14 @@ impl Client {
         Ok(Fetched { error: partition.error_code, high_watermark: partition.high_watermark, records })
     }
 
-    /// Fetches from one partition, without waiting for records.
-    ///
-    /// # Errors
-    /// As [`Self::receive`].
+    /// Fetches from one partition without waiting for new records.
     pub fn fetch(&mut self, topic: &str, partition: i32, offset: i64, bytes_max: i32) -> Result<Fetched> {
         self.send_fetch(topic, partition, offset, bytes_max, 0)?;
         self.receive_fetched()
     }
 }
 
-/// The bytes of a request, length included.
-///
-/// # Panics
-/// If the request cannot be written in that version.
+/// Encodes a request with its length prefix. Panics if it cannot be encoded in `version`.
 pub fn request_bytes<'a, R: Request<'a>>(id: i32, version: i16, request: &R) -> Vec<u8> {
     let header = RequestHeader {
         request_api_key: R::KEY.key(),
@@ -318,16 +266,13 @@ pub fn request_bytes<'a, R: Request<'a>>(id: i32, version: i16, request: &R) -> 
         correlation_id: id,
         client_id: Some("test"),
     };
-    encode_request(&header, request).expect("the request fits its version").concat()
+    encode_request(&header, request).expect("encode the request").concat()
 }
 
-/// Reads an answer's frame: its correlation id and the answer.
-///
-/// # Errors
-/// It is not an answer to such a request.
+/// Decodes a response frame into its correlation ID and body.
 pub fn decode<'r, R: Request<'r>>(frame: &'r [u8], version: i16) -> Result<(i32, R::Response<'r>)> {
     let mut decoder = Decoder::new(frame);
-    let wrong = |error| Error::new(ErrorKind::InvalidData, format!("{} answer: {error}", R::KEY));
+    let wrong = |error| Error::new(ErrorKind::InvalidData, format!("{} response: {error}", R::KEY));
     let header = ResponseHeader::decode(&mut decoder, R::KEY, version).map_err(wrong)?;
     let answer = R::Response::decode(&mut decoder, version).map_err(wrong)?;
     decoder.finish().map_err(wrong)?;

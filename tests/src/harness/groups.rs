@@ -1,7 +1,6 @@
-//! What tests ask a broker about groups, over a raw connection.
+//! Consumer group requests of the raw client.
 //!
-//! Invariants: as [`crate::harness::client`]'s; a broker that cannot say yet (it loads, it has just started) is no error of the
-//! connection, but `None`.
+//! Queries return `None` if the response has an error code, for example while the coordinator is loading.
 
 use std::io::{Error, Result};
 use std::time::Instant;
@@ -22,20 +21,17 @@ const LEAVE_GROUP_VERSION: i16 = 5;
 const OFFSET_COMMIT_VERSION: i16 = 8;
 const OFFSET_FETCH_VERSION: i16 = 7;
 
-/// A group as it is described.
+/// A summary of a DescribeGroups response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    /// Its state in Kafka's words.
+    /// The group state, such as `Stable`.
     pub state: String,
     /// The client ids of its members, sorted.
     pub clients: Vec<String>,
 }
 
 impl Client {
-    /// Asks for the group's coordinator until there is one; the first to ask for any has the topic of offsets created.
-    ///
-    /// # Errors
-    /// As [`Client::receive`]; or there is none in time.
+    /// Retries FindCoordinator until it succeeds. The first such request creates `__consumer_offsets`.
     pub fn await_coordinator(&mut self, group: &str) -> Result<()> {
         let deadline = Instant::now() + WAIT_MAX;
         loop {
@@ -48,7 +44,7 @@ impl Client {
                 error if is_late || !error.is_retriable() => {
                     return Err(Error::other(format!("no coordinator: {error}")));
                 }
-                _ => {}
+                _ => std::thread::sleep(std::time::Duration::from_millis(5)),
             }
         }
     }
@@ -70,9 +66,6 @@ impl Client {
     }
 
     /// Describes a group.
-    ///
-    /// # Errors
-    /// As [`Client::receive`].
     pub fn describe_group(&mut self, group: &str) -> Result<Option<Group>> {
         let groups = [group];
         self.send(DESCRIBE_GROUPS_VERSION, &DescribeGroupsRequest { groups: (&groups).into(), ..Default::default() })?;
@@ -86,10 +79,7 @@ impl Client {
         }))
     }
 
-    /// The offsets that a group has committed in the first partitions of a topic; -1 where it has none.
-    ///
-    /// # Errors
-    /// As [`Client::receive`].
+    /// Returns the committed offsets of partitions `0..partitions`, with -1 for no offset.
     pub fn committed_offsets(&mut self, group: &str, topic: &str, partitions: i32) -> Result<Option<Vec<i64>>> {
         let indexes: Vec<i32> = (0..partitions).collect();
         let topics = [OffsetFetchRequestTopic { name: topic, partition_indexes: (&indexes).into() }];
@@ -106,16 +96,13 @@ impl Client {
                 return Ok(None);
             }
             let index = usize::try_from(partition.partition_index).map_err(Error::other)?;
-            *offsets.get_mut(index).ok_or_else(|| Error::other("a partition not asked for"))? =
+            *offsets.get_mut(index).ok_or_else(|| Error::other("unexpected partition in response"))? =
                 partition.committed_offset;
         }
         Ok(Some(offsets))
     }
 
-    /// Has members leave a group, and gives the code of the first that could not.
-    ///
-    /// # Errors
-    /// As [`Client::receive`].
+    /// Removes members from a group and returns the first error code.
     pub fn leave_group(&mut self, group: &str, members: &[&str]) -> Result<ErrorCode> {
         let members: Vec<_> =
             members.iter().map(|member_id| MemberIdentity { member_id, ..Default::default() }).collect();

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use corelog_replication::metadata::MetadataRecord;
 use corelog_replication::quorum::ProposeError;
 use corelog_shard::config::BrokerConfig;
-use corelog_shard::io::{Action, Event, LogLevel, Piece};
+use corelog_shard::io::{Action, Disk, Event, FileRange, LogLevel, OpId, Piece, Step};
 use corelog_shard::mesh;
 use corelog_shard::recovery::{StartOptions, StartReport, start};
 use corelog_shard::shard::{Shard, StartError};
@@ -32,15 +32,47 @@ use super::random::Random;
 /// How many turns in a row may ask for the next one at once and do nothing.
 const EMPTY_TURNS_MAX: usize = 20;
 
-/// See the module's description.
-pub struct Node {
+/// The asynchronous disk operations that a [`Node`] needs.
+pub trait NodeDisk: Disk {
+    /// Starts a chain of steps.
+    fn submit(&mut self, op: OpId, steps: impl IntoIterator<Item = Step>);
+    /// Makes progress on one chain.
+    fn advance(&mut self) -> Advance;
+    /// Returns the number of incomplete chains.
+    fn in_flight(&self) -> usize;
+    /// Returns true after a power loss.
+    fn is_off(&self) -> bool;
+    /// Reads a range for a zero-copy response and closes its file. Returns `None` if the file is too short.
+    fn send(&mut self, range: FileRange) -> Option<Vec<u8>>;
+}
+
+impl NodeDisk for FaultDisk {
+    fn submit(&mut self, op: OpId, steps: impl IntoIterator<Item = Step>) {
+        self.submit(op, steps);
+    }
+    fn advance(&mut self) -> Advance {
+        self.advance()
+    }
+    fn in_flight(&self) -> usize {
+        self.in_flight()
+    }
+    fn is_off(&self) -> bool {
+        self.is_off()
+    }
+    fn send(&mut self, range: FileRange) -> Option<Vec<u8>> {
+        self.send(range)
+    }
+}
+
+/// The shards of one broker, driven step by step by a test.
+pub struct Node<D = FaultDisk> {
     shards: Vec<Shard>,
     /// What was sent and has not arrived, by sender and receiver.
     mail: BTreeMap<(ShardId, ShardId), VecDeque<mesh::Message>>,
     /// Draws what happens next when there is mail.
     random: Random,
     /// What it runs on.
-    pub disk: FaultDisk,
+    pub disk: D,
     /// The time that the next event gets.
     pub now: Now,
     /// What was logged.
@@ -60,27 +92,25 @@ pub struct Node {
     deepest: usize,
 }
 
-impl Node {
+impl<D: NodeDisk> Node<D> {
     /// Starts with one shard on what the disk holds. An error gives the disk back.
-    #[expect(clippy::result_large_err, reason = "the disk is wanted back, and nobody counts copies here")]
     pub fn start(
-        disk: FaultDisk,
+        disk: D,
         config: &BrokerConfig,
         now: Now,
         accept_loss: bool,
-    ) -> Result<(Self, StartReport), (FaultDisk, StartError)> {
+    ) -> Result<(Self, StartReport), (D, StartError)> {
         Self::start_with(disk, config, now, accept_loss, 1)
     }
 
     /// Starts with so many shards.
-    #[expect(clippy::result_large_err, reason = "the disk is wanted back, and nobody counts copies here")]
     pub fn start_with(
-        mut disk: FaultDisk,
+        mut disk: D,
         config: &BrokerConfig,
         now: Now,
         accept_loss: bool,
         shards: u32,
-    ) -> Result<(Self, StartReport), (FaultDisk, StartError)> {
+    ) -> Result<(Self, StartReport), (D, StartError)> {
         let options = StartOptions {
             now,
             seed: 7,

@@ -27,17 +27,10 @@ enum Outcome {
     Closed,
 }
 
-/// Bytes of a generator (SplitMix64).
+/// Random input for the message generator.
 fn choices(seed: u64) -> Vec<u8> {
-    let mut state = seed;
-    let mut next = || {
-        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut bits = state;
-        bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        bits ^ (bits >> 31)
-    };
-    (0..256).flat_map(|_| next().to_le_bytes()).collect()
+    let mut random = corelog_tests::sim::random::Random::new(seed);
+    (0..256).flat_map(|_| random.next_u64().to_le_bytes()).collect()
 }
 
 fn frame(api: ApiKey, version: i16, id: i32, body: &[u8]) -> Vec<u8> {
@@ -105,9 +98,6 @@ fn shorten_wait(api: ApiKey, version: i16, body: &mut [u8]) {
 #[test]
 fn every_api_and_version_answers_or_closes() {
     let mut broker = Options::new().start();
-    if !broker.is_ours() {
-        return;
-    }
     let all = entries();
     let message = |api: ApiKey, is_request| {
         let mut found = all.iter().filter(|entry| entry.api.served == Some(api) && entry.is_request == is_request);

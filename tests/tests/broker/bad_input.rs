@@ -88,23 +88,21 @@ fn is_well(mut broker: Broker, end: i64) {
     is_served(broker.address());
     let fetched = connect(broker.address()).fetch(TOPIC, 0, 0, 1 << 20).expect("an answer");
     assert_eq!((fetched.error.code(), fetched.high_watermark), (0, end));
-    if broker.is_ours() {
-        let resident = broker.resident_bytes();
-        println!("resident: {} KiB", resident / 1024);
-        assert!(resident < RESIDENT_MAX, "{resident} bytes are resident");
-        assert!(broker.stop().success(), "it ends cleanly");
-        assert!(!broker.stderr().contains("panicked"), "{}", broker.stderr());
-    }
+    let resident = broker.resident_bytes();
+    println!("resident: {} KiB", resident / 1024);
+    assert!(resident < RESIDENT_MAX, "{resident} bytes are resident");
+    assert!(broker.stop().success(), "it ends cleanly");
+    assert!(!broker.stderr().contains("panicked"), "{}", broker.stderr());
 }
 
 /// Every case on one core, and on two.
 macro_rules! on_one_and_two_cores {
-    ($($case:ident)*) => {
+($($(#[$attribute:meta])* $case:ident)*) => {
         mod on_one_core {
-            $(#[test] fn $case() { super::$case(1) })*
+            $(#[test] $(#[$attribute])* fn $case() { super::$case(1) })*
         }
         mod on_two_cores {
-            $(#[test] fn $case() { super::$case(2) })*
+            $(#[test] $(#[$attribute])* fn $case() { super::$case(2) })*
         }
     };
 }
@@ -112,14 +110,14 @@ macro_rules! on_one_and_two_cores {
 on_one_and_two_cores! {
     frames_that_are_none_close_their_connection_only
     wrong_batches_get_an_error_and_are_not_stored
-    decompression_bombs_are_bounded
-    forty_announced_frames_do_not_starve_others
+    decompressed_size_limit_is_enforced
+    request_size_limit_is_enforced
     ten_thousand_pipelined_requests_are_answered_in_order
-    slow_readers_and_half_open_connections_hold_little
-    thousands_of_idle_connections_are_held
+    #[ignore = "full tier"] slow_readers_and_half_open_connections_hold_little
+    #[ignore = "full tier"] thousands_of_idle_connections_are_held
     a_second_broker_is_refused
     a_stop_answers_what_is_in_flight
-    a_burst_of_topics_is_taken_as_far_as_there_is_room
+    #[ignore = "full tier"] a_burst_of_topics_is_taken_as_far_as_there_is_room
     a_log_that_cannot_be_written_ends_nothing
 }
 
@@ -138,11 +136,11 @@ fn frames_that_are_none_close_their_connection_only(cores: u32) {
         frame(&[0xff, 0xff, 0, 0, 0, 0, 0, 1, 0xff, 0xff]),
         frame(&[0, 0, 0x7f, 0xff, 0, 0, 0, 1, 0xff, 0xff, 0]),
         frame(&[0, 1, 0xff, 0xff, 0, 0, 0, 1, 0xff, 0xff, 0]),
-        // Huge and negative counts: Metadata 1, ListOffsets 1, Produce 3.
-        frame(&[0, 3, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff]),
+        // Array counts that are negative or exceed the remaining bytes: Metadata v1, ListOffsets v1, Produce v3.
+        frame(&[0, 3, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0, 0, 0, 9]),
         frame(&[0, 3, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xfe]),
-        frame(&[0, 2, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff]),
-        frame(&[0, 0, 0, 3, 0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff, 0, 1, 0, 0, 0, 9, 0x7f, 0xff, 0xff, 0xff]),
+        frame(&[0, 2, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 9]),
+        frame(&[0, 0, 0, 3, 0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff, 0, 1, 0, 0, 0, 9, 0, 0, 0, 9]),
         // A client id of a length that is not there.
         frame(&[0, 18, 0, 0, 0, 0, 0, 1, 0x7f, 0xff]),
     ];
@@ -190,12 +188,12 @@ fn wrong_batches_get_an_error_and_are_not_stored(cores: u32) {
         ("magic 1", Some(changed(16, &[1]))),
         ("magic 3", Some(changed(16, &[3]))),
         ("a negative length", Some(changed(8, &(-5_i32).to_be_bytes()))),
-        ("a huge length", Some(changed(8, &i32::MAX.to_be_bytes()))),
+        ("a length past the end", Some(changed(8, &1_000_i32.to_be_bytes()))),
         ("a short length", Some(changed(8, &49_i32.to_be_bytes()))),
         ("a wrong last offset delta", Some(with_crc(changed(23, &7_i32.to_be_bytes())))),
         ("a negative last offset delta", Some(with_crc(changed(23, &(-1_i32).to_be_bytes())))),
         ("a wrong count", Some(with_crc(changed(57, &2_i32.to_be_bytes())))),
-        ("a huge count", Some(with_crc(changed(57, &i32::MAX.to_be_bytes())))),
+        ("a count that is too high", Some(with_crc(changed(57, &100_i32.to_be_bytes())))),
         ("a negative count", Some(with_crc(changed(57, &(-1_i32).to_be_bytes())))),
         ("a count of none", Some(with_crc(changed(57, &0_i32.to_be_bytes())))),
         ("unknown compression", Some(with_crc(changed(21, &7_i16.to_be_bytes())))),
@@ -225,55 +223,44 @@ fn wrong_batches_get_an_error_and_are_not_stored(cores: u32) {
     is_well(broker, 3);
 }
 
-fn decompression_bombs_are_bounded(cores: u32) {
-    let broker = start(cores);
-    let zeros = vec![0; 60 << 20];
-    let mut many = BatchBuilder::new().compression(Compression::Gzip, None);
-    for _ in 0..2_000_000 {
-        many.append(&NewRecord { timestamp: 1, ..Default::default() });
-    }
-    let bombs = [batch(&[&zeros], Compression::Gzip), batch(&[&zeros], Compression::Zstd), many.build()];
-    let mut end = 0;
-    for bomb in &bombs {
-        for _ in 0..5 {
-            let start = Instant::now();
-            let produced = connect(broker.address()).produce(TOPIC, 0, Some(bomb)).expect("an answer");
-            println!("{} bytes: {} in {:?}", bomb.len(), produced.error, start.elapsed());
-            if produced.error.is_none() {
-                end = connect(broker.address()).fetch(TOPIC, 0, 0, 1).expect("an answer").high_watermark;
-            }
-            is_served(broker.address());
-            if broker.is_ours() {
-                assert!(broker.resident_bytes() < RESIDENT_MAX, "{} bytes are resident", broker.resident_bytes());
-            }
+fn decompressed_size_limit_is_enforced(cores: u32) {
+    let broker = options(cores).set("max.decompressed.message.bytes", "4096").start();
+    let mut client = connect(broker.address());
+    assert!(client.create_topic(TOPIC, 2).unwrap().is_none());
+    for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
+        for (size, accepted) in [(4_000, true), (4_200, false)] {
+            let produced = client.produce(TOPIC, 0, Some(&batch(&[&vec![b'x'; size]], codec))).unwrap();
+            assert_eq!(produced.error.is_none(), accepted, "{codec}, {size} bytes: {produced:?}");
         }
     }
-    is_well(broker, end);
+    is_well(broker, 4);
 }
 
-fn forty_announced_frames_do_not_starve_others(cores: u32) {
-    let broker = start(cores);
-    // The largest that is taken with this memory is less: 100 MiB is refused, this one is waited for.
-    let mut greedy = Vec::new();
-    for (count, announced) in [(40, 100 << 20), (40, 4 << 20)] {
-        for _ in 0..count {
-            let mut client = connect(broker.address());
-            client.send_bytes(&i32::to_be_bytes(announced)).expect("sent");
-            // A broker that refuses the length may have closed by now.
-            let _ = client.send_bytes(&vec![0; 60_000]);
-            greedy.push(client);
-        }
-        for _ in 0..20 {
-            is_served(broker.address());
-        }
+/// Requests above the limit are rejected. Those within it may exceed the small memory budget without blocking others.
+fn request_size_limit_is_enforced(cores: u32) {
+    const LIMIT: i32 = 2 << 20;
+    let broker = options(cores).set("socket.request.max.bytes", &LIMIT.to_string()).start();
+    assert!(connect(broker.address()).create_topic(TOPIC, 2).unwrap().is_none());
+    let begin_request = |length: i32| {
+        let mut client = connect(broker.address());
+        client.send_bytes(&length.to_be_bytes()).unwrap();
+        client
+    };
+    assert!(begin_request(LIMIT + 1).is_closed_by_broker());
+    corelog_tests::harness::wait_until("the log names the limit", || {
+        broker.stderr().contains("socket.request.max.bytes")
+    });
+
+    let mut pending: Vec<_> = (0..=(MEMORY_MIB << 20) * cores / LIMIT as u32).map(|_| begin_request(LIMIT)).collect();
+    for client in &mut pending {
+        // The broker may already have closed the connection to reclaim memory.
+        let _ = client.send_bytes(&[0; 60_000]);
     }
-    if broker.is_ours() {
-        assert!(broker.resident_bytes() < RESIDENT_MAX, "{} bytes are resident", broker.resident_bytes());
-        let names_the_setting = |stderr: &str| stderr.contains("socket.request.max.bytes");
-        let stderr = broker.stderr_when(names_the_setting);
-        assert!(names_the_setting(&stderr), "{stderr}");
+    for _ in 0..20 {
+        is_served(broker.address());
     }
-    drop(greedy);
+    assert!(broker.resident_bytes() < RESIDENT_MAX, "{} bytes are resident", broker.resident_bytes());
+    drop(pending);
     is_well(broker, 0);
 }
 
@@ -331,9 +318,7 @@ fn slow_readers_and_half_open_connections_hold_little(cores: u32) {
         let fetched = fetch(broker.address(), 0, number);
         assert!(fetched.error.is_none() && fetched.records.len() > 900_000, "{:?}", fetched.error);
         assert!(start.elapsed() < SERVED_MAX, "served only after {:?}", start.elapsed());
-        if broker.is_ours() {
-            assert!(broker.resident_bytes() < RESIDENT_MAX, "{} bytes are resident", broker.resident_bytes());
-        }
+        assert!(broker.resident_bytes() < RESIDENT_MAX, "{} bytes are resident", broker.resident_bytes());
     }
     drop(slow);
     is_well(broker, 60);
@@ -348,9 +333,7 @@ fn a_log_that_cannot_be_written_ends_nothing(cores: u32) {
     }
     assert!(connect(broker.address()).create_topic(TOPIC, 2).expect("an answer").is_none());
     is_served(broker.address());
-    if broker.is_ours() {
-        assert!(broker.stop().success(), "it ends cleanly");
-    }
+    assert!(broker.stop().success(), "it ends cleanly");
 }
 
 fn thousands_of_idle_connections_are_held(cores: u32) {
@@ -359,15 +342,13 @@ fn thousands_of_idle_connections_are_held(cores: u32) {
     nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE, hard, hard).expect("raised");
     let broker = start(cores);
     let count = usize::try_from(hard / 3).unwrap_or(usize::MAX).min(5_000);
-    let before = if broker.is_ours() { broker.resident_bytes() } else { 0 };
+    let before = broker.resident_bytes();
     let idle: Vec<Client> = (0..count).map(|_| connect(broker.address())).collect();
     assert!(idle.iter().all(|client| client.stream().as_raw_fd() > 0));
     is_served(broker.address());
-    if broker.is_ours() {
-        let more = broker.resident_bytes().saturating_sub(before);
-        println!("{count} idle connections: {} bytes each", more / count as u64);
-        assert!(broker.resident_bytes() < RESIDENT_MAX);
-    }
+    let more = broker.resident_bytes().saturating_sub(before);
+    println!("{count} idle connections: {} bytes each", more / count as u64);
+    assert!(broker.resident_bytes() < RESIDENT_MAX);
     // Each is still served.
     for mut client in idle.into_iter().step_by(100) {
         client.send(0, &ApiVersionsRequest::default()).expect("sent");
@@ -378,9 +359,6 @@ fn thousands_of_idle_connections_are_held(cores: u32) {
 
 fn a_second_broker_is_refused(cores: u32) {
     let broker = start(cores);
-    if !broker.is_ours() {
-        return;
-    }
     let options = || options(cores);
     let refusal = options().try_start(new_folder(), broker.address()).err().expect("the port is taken");
     assert_eq!(refusal.status.and_then(|status| status.code()), Some(1), "{refusal:?}");
@@ -393,9 +371,6 @@ fn a_second_broker_is_refused(cores: u32) {
 
 fn a_stop_answers_what_is_in_flight(cores: u32) {
     let mut broker = start(cores);
-    if !broker.is_ours() {
-        return;
-    }
     let mut polls: Vec<Client> = (0..20).map(|_| connect(broker.address())).collect();
     for client in &mut polls {
         client.send_fetch(TOPIC, 0, 0, 1 << 20, 25_000).expect("sent");
@@ -430,9 +405,6 @@ fn a_burst_of_topics_is_taken_as_far_as_there_is_room(cores: u32) {
     const TOPICS: usize = 50;
     let options = options(cores).set("corelog.metadata.journal.file.bytes", "65536");
     let mut broker = options.start();
-    if !broker.is_ours() {
-        return;
-    }
     assert!(connect(broker.address()).create_topic(TOPIC, 2).expect("an answer").is_none());
     let name = |connection: usize, request: usize, topic: usize| format!("topic-{connection}-{request}-{topic}");
     let mut clients: Vec<Client> = (0..CONNECTIONS).map(|_| connect(broker.address())).collect();

@@ -42,9 +42,6 @@ fn set(client: &mut Client, name: &str, value: &str) -> ErrorCode {
 #[test]
 fn connections_are_bounded_also_by_what_is_set_while_it_runs() {
     let mut broker = Options::new().set("max.connections.per.ip", "3").start();
-    if !broker.is_ours() {
-        return;
-    }
     let mut clients: Vec<Client> = (0..3).map(|_| served(&broker)).collect();
     assert!(is_refused(&broker));
     assert_eq!(set(&mut clients[0], "max.connections.per.ip.overrides", "127.0.0.1:4"), ErrorCode::NONE);
@@ -91,9 +88,6 @@ fn records_are_kept_in_the_codec_that_is_set() {
 /// The keys of the file that Kafka 4 brings along for a node that is broker and controller.
 #[test]
 fn a_file_made_for_kafka_starts_it_and_says_in_one_line_what_changes_nothing() {
-    if std::env::var("CORELOG_BOOTSTRAP").is_ok() {
-        return;
-    }
     let mut file = tempfile::NamedTempFile::new().expect("a file");
     let mut text = String::new();
     for (key, value) in [

@@ -2,10 +2,11 @@
 //! and a new topic of the same name begins at nothing.
 
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use corelog_tests::harness::broker::{Broker, Options};
 use corelog_tests::harness::client::{Client, decode};
+use corelog_tests::harness::poll;
 use corelog_wire::api::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use corelog_wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use corelog_wire::error_code::ErrorCode;
@@ -92,18 +93,14 @@ fn read(client: &mut Client, topic: &str) -> Vec<Result<Vec<i64>, ErrorCode>> {
 
 /// The folders of partitions whose names begin so, once those of deleted topics are gone.
 fn folders(broker: &Broker, prefix: &str) -> Vec<String> {
-    let begun = Instant::now();
-    loop {
+    poll(REMOVAL_MAX, || {
         let entries = Path::read_dir(&broker.data_dir().join("topics")).expect("a folder for topics");
         let names = entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned());
         let mut names: Vec<String> = names.filter(|name| name.starts_with(prefix)).collect();
         names.sort();
-        if !names.iter().any(|name| name.ends_with("-delete")) {
-            return names;
-        }
-        assert!(begun.elapsed() < REMOVAL_MAX, "{names:?}");
-        std::thread::yield_now();
-    }
+        names.iter().all(|name| !name.ends_with("-delete")).then_some(names)
+    })
+    .expect("deleted directories are removed")
 }
 
 #[test]
@@ -116,9 +113,6 @@ fn a_deleted_topic_is_gone_and_its_name_free() {
         .argument("--memory")
         .argument("64M");
     let mut broker = options.start();
-    if !broker.is_ours() {
-        return;
-    }
     let large = vec![7; 200_000];
     let mut client = connect(&broker);
     for (name, value) in [("t", &large[..]), ("kept", b"kept")] {

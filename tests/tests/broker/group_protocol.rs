@@ -1,5 +1,5 @@
 //! What the members of a group are answered, step by step, beside what Kafka answers: the expected lines are Apache
-//! Kafka's. With `CORELOG_BOOTSTRAP` against Kafka itself, which shows whether they are right.
+//! Kafka's. With `CORELOG_TEST_BOOTSTRAP` against Kafka itself, which shows whether they are right.
 //!
 //! Members' ids are written as letters, in the order in which they are told.
 
@@ -64,7 +64,7 @@ impl Lab {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_micros();
         let group = format!("answers-{now}-{}", NEXT.fetch_add(1, Ordering::Relaxed));
-        let broker = Options::new().cores(1).set("group.initial.rebalance.delay.ms", "5000").start();
+        let broker = Options::new().cores(1).set("group.initial.rebalance.delay.ms", "5000").start_or_external();
         let mut client = Client::connect(broker.address()).expect("a connection");
         client.await_coordinator(&group).expect("a coordinator");
         let mut lab = Self { broker, group, letters: BTreeMap::new(), lines: Vec::new(), client };

@@ -101,9 +101,6 @@ fn lost_index_files_are_there_again_after_they_were_missed() {
         .argument("--memory")
         .argument("64M");
     let mut broker = options.start();
-    if !broker.is_ours() {
-        return;
-    }
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
     // Neither retention nor the expiration of producers has anything to do.
     let begin_ms = i64::try_from(now.as_millis()).expect("before the year 292 million") - 1_000 * BATCHES as i64;

@@ -132,6 +132,7 @@ fn heartbeats(members: &mut [Member]) -> Vec<ErrorCode> {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_thousand_members_settle_in_one_generation() {
     let broker = Options::new().cores(2).set("group.initial.rebalance.delay.ms", "3000").start();
     let mut members: Vec<_> = (0..MEMBERS).map(|_| member(&broker)).collect();

@@ -42,9 +42,6 @@ fn end_of_epoch(client: &mut Client, believed: i32, leader_epoch: i32) -> (Error
 #[test]
 fn a_kill_begins_a_leader_epoch_and_the_old_one_keeps_its_end() {
     let mut broker = Options::new().start();
-    if !broker.is_ours() {
-        return;
-    }
     let mut client = Client::connect(broker.address()).expect("a connection");
     assert_eq!(client.create_topic(TOPIC, 1).expect("an answer"), ErrorCode::NONE);
     produce(&mut client, 0, 3);
@@ -91,9 +88,6 @@ fn deleted_records_stay_deleted_however_often_the_broker_is_killed() {
         .set("message.max.bytes", "16384")
         .set("log.segment.bytes", "16384");
     let mut broker = options.start();
-    if !broker.is_ours() {
-        return;
-    }
     let mut client = Client::connect(broker.address()).expect("a connection");
     assert_eq!(client.create_topic(TOPIC, 2).expect("an answer"), ErrorCode::NONE);
     let (mut log_start, mut end) = (0, 0);

@@ -51,9 +51,6 @@ fn batch(records: usize) -> Vec<u8> {
 fn the_numbers_are_those_of_what_was_done() {
     for cores in [1, 2] {
         let mut broker = Options::new().cores(cores).argument("--memory").argument("128M").metrics().start();
-        if !broker.is_ours() {
-            return;
-        }
         let mut client = Client::connect(broker.address()).expect("a connection");
         assert!(client.create_topic(TOPIC, PARTITIONS).expect("an answer").is_none());
         let (mut records, mut bytes) = ([0; PARTITIONS as usize], [0; PARTITIONS as usize]);
@@ -148,9 +145,6 @@ fn the_numbers_are_those_of_what_was_done() {
 #[test]
 fn what_is_no_longer_in_memory_is_a_miss() {
     let mut broker = Options::new().cores(1).argument("--memory").argument("64M").metrics().start();
-    if !broker.is_ours() {
-        return;
-    }
     let mut client = Client::connect(broker.address()).expect("a connection");
     assert!(client.create_topic(TOPIC, 1).expect("an answer").is_none());
     let batch = batch(900);
@@ -177,9 +171,6 @@ fn what_is_no_longer_in_memory_is_a_miss() {
 fn the_lag_of_a_group_is_what_it_has_not_committed() {
     for cores in [1, 2] {
         let mut broker = Options::new().cores(cores).argument("--memory").argument("128M").metrics().start();
-        if !broker.is_ours() {
-            return;
-        }
         let mut client = Client::connect(broker.address()).expect("a connection");
         assert!(client.create_topic(TOPIC, PARTITIONS).expect("an answer").is_none());
         for partition in 0..PARTITIONS {

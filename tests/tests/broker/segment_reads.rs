@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Result};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, new_folder};
 use corelog_tests::harness::client::{Client, WAIT_MAX};
+use corelog_tests::harness::wait_until;
 use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::{self, BatchBuilder, NewRecord};
@@ -20,14 +21,11 @@ const PARTITIONS: i32 = 3;
 const CODECS: [Compression; 5] =
     [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
 
-/// Bytes that do not compress, always the same for the same seed.
+/// Deterministic incompressible bytes.
 fn noise(seed: u64, length: usize) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(2) | 1;
-    let mut next = || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 56) as u8
-    };
-    (0..length).map(|_| next()).collect()
+    let mut bytes = vec![0; length];
+    fastrand::Rng::with_seed(seed).fill(&mut bytes);
+    bytes
 }
 
 fn batch(codec: Compression, values: &[Vec<u8>]) -> Vec<u8> {
@@ -91,9 +89,6 @@ fn fetch_all(client: &mut Client, partition: i32, end: i64, bytes_max: i32) -> R
 #[test]
 fn direct_and_spliced_reads_give_the_same_bytes() -> Result<()> {
     let (mut broker, written) = filled()?;
-    if !broker.is_ours() {
-        return Ok(());
-    }
     // What is complete is in sealed segments then, and not in memory.
     broker.stop();
     let copy = broker.copy_data();
@@ -138,14 +133,6 @@ fn open_files(broker: &Broker) -> Vec<PathBuf> {
     entries.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok()).collect()
 }
 
-fn await_that(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !is_so() {
-        assert!(begin.elapsed() < WAIT_MAX, "waited for this: {what}");
-        std::thread::yield_now();
-    }
-}
-
 #[test]
 fn retention_does_not_take_a_segment_from_under_a_slow_reader() -> Result<()> {
     const VALUE: usize = 1_000_000;
@@ -159,9 +146,6 @@ fn retention_does_not_take_a_segment_from_under_a_slow_reader() -> Result<()> {
         .set("log.retention.bytes", "3000000")
         .set("log.retention.check.interval.ms", "50");
     let mut broker = options.start();
-    if !broker.is_ours() {
-        return Ok(());
-    }
     let mut writer = Client::connect(broker.address())?;
     assert_eq!(writer.create_topic(TOPIC, 1)?, ErrorCode::NONE);
     for seed in 0..=SEALED {
@@ -187,7 +171,7 @@ fn retention_does_not_take_a_segment_from_under_a_slow_reader() -> Result<()> {
         let produced = writer.produce(TOPIC, 0, Some(&batch(Compression::None, &[noise(100 + seed, VALUE)])))?;
         assert_eq!(produced.error, ErrorCode::NONE);
     }
-    await_that("the segment is removed", || !segment.exists());
+    wait_until("the segment is removed", || !segment.exists());
     assert!(is_open(&broker), "its bytes are still being sent");
     assert_eq!(writer.fetch(TOPIC, 0, 0, 1000)?.error, ErrorCode::OFFSET_OUT_OF_RANGE);
 
@@ -202,7 +186,7 @@ fn retention_does_not_take_a_segment_from_under_a_slow_reader() -> Result<()> {
         assert!(sent.has_valid_crc() && sent.base_offset() == seed as i64);
         assert!(sent.payload() == &batch(Compression::None, &[noise(seed, VALUE)])[record_batch::HEADER_LEN..]);
     }
-    await_that("the segment is closed", || !is_open(&broker));
+    wait_until("the segment is closed", || !is_open(&broker));
     assert_eq!(reader.fetch(TOPIC, 0, SEALED as i64, 2_000_000)?.error, ErrorCode::NONE, "the connection goes on");
     Ok(())
 }
@@ -215,9 +199,6 @@ fn leads_to(link: &Path, file: &Path) -> bool {
 #[test]
 fn a_segment_that_was_cut_short_ends_the_connection_and_is_named() -> Result<()> {
     let (mut broker, _) = filled()?;
-    if !broker.is_ours() {
-        return Ok(());
-    }
     broker.stop();
     let copy = broker.copy_data();
     let name = "topics/t-0/00000000000000000000.log";
@@ -228,7 +209,7 @@ fn a_segment_that_was_cut_short_ends_the_connection_and_is_named() -> Result<()>
     let mut client = Client::connect(spliced.address())?;
     client.send_fetch(TOPIC, 0, 0, 10_000_000, 0)?;
     assert!(client.is_closed_by_broker(), "the rest of the frame cannot come");
-    await_that("the file is named", || spliced.stderr().contains(&format!("{name} ends at byte")));
+    wait_until("the file is named", || spliced.stderr().contains(&format!("{name} ends at byte")));
     let mut client = Client::connect(spliced.address())?;
     let last = {
         // Up to the batch that is damaged, all is well; from then on it is said to the client.
@@ -245,15 +226,12 @@ fn a_segment_that_was_cut_short_ends_the_connection_and_is_named() -> Result<()>
         }
     };
     assert_eq!(last, ErrorCode::KAFKA_STORAGE_ERROR);
-    await_that("the damage is named", || spliced.stderr().contains(&format!("{name} is corrupt")));
+    wait_until("the damage is named", || spliced.stderr().contains(&format!("{name} is corrupt")));
     Ok(())
 }
 
 #[test]
 fn an_unknown_way_to_read_is_refused() {
-    if std::env::var_os("CORELOG_BOOTSTRAP").is_some() {
-        return;
-    }
     let refusal = tiny_segments("mmap").try_start(new_folder(), ANY_PORT).err().expect("it does not start");
     assert!(refusal.stderr.contains("corelog.segment.reads: string must be one of: direct, splice; got \"mmap\""), "{refusal:?}");
 }

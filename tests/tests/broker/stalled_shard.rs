@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::time::Instant;
 
 use corelog_shard::types::{ShardId, ShardTopology};
 use corelog_tests::harness::broker::{Broker, Options};
 use corelog_tests::harness::client::{Client, WAIT_MAX, decode};
+use corelog_tests::harness::poll;
 use corelog_wire::api::api_versions::ApiVersionsRequest;
 use corelog_wire::api::metadata::{MetadataRequest, MetadataRequestTopic};
 use corelog_wire::error_code::ErrorCode;
@@ -96,14 +96,7 @@ fn connect_to_each(broker: &Broker) -> [Client; 2] {
         for client in &mut clients {
             client.send(0, &ApiVersionsRequest::default()).expect("sent");
         }
-        let begun = Instant::now();
-        let found = loop {
-            assert!(begun.elapsed() < WAIT_MAX, "some connection is served by shard {shard}");
-            match clients.iter().position(has_answer) {
-                Some(found) => break found,
-                None => std::thread::yield_now(),
-            }
-        };
+        let found = poll(WAIT_MAX, || clients.iter().position(has_answer)).expect("the running shard responds");
         drop(stalled);
         for client in &mut clients {
             client.receive().expect("an answer");
@@ -119,9 +112,6 @@ fn connect(address: SocketAddr) -> Client {
 #[test]
 fn the_partitions_and_connections_of_other_cores_go_on() {
     let mut broker = Options::new().cores(2).argument("--memory").argument("128M").metrics().start();
-    if !broker.is_ours() {
-        return;
-    }
     let mut client = connect(broker.address());
     assert!(client.create_topic(TOPIC, PARTITIONS).expect("an answer").is_none());
     let topic = topic_id(&mut client);
@@ -164,9 +154,6 @@ fn the_partitions_and_connections_of_other_cores_go_on() {
 #[test]
 fn a_core_enters_no_ring_but_its_own() {
     let broker = Options::new().cores(2).argument("--memory").argument("128M").start();
-    if !broker.is_ours() {
-        return;
-    }
     let thread = Stalled::shard(&broker, 0);
     let address = broker.address();
     let requests = std::thread::spawn(move || {

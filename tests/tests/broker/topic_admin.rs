@@ -1,6 +1,6 @@
 //! Creating topics and partitions over the wire, one request per case: the same codes as Apache Kafka 4.4, for every entry.
 //!
-//! `CORELOG_BOOTSTRAP` runs the cases against Kafka itself, one node with id 1 (`tests/clients/kafka.sh`), and with
+//! `CORELOG_TEST_BOOTSTRAP` runs the cases against Kafka itself, one node with id 1 (`tests/clients/kafka.sh`), and with
 //! `CORELOG_PRINT` every answer is printed as a whole.
 
 use std::process;
@@ -100,7 +100,7 @@ fn create(client: &mut Client, version: i16, wanted: &[Wanted<'_>], validate_onl
 
 #[test]
 fn topics_are_created_as_kafka_does() {
-    let broker = Options::new().start();
+    let broker = Options::new().start_or_external();
     let mut client = Client::connect(broker.address()).expect("a connection");
     let (old, new) = (name("old"), name("new"));
     let refused = |error| (error, -1, -1);
@@ -169,7 +169,7 @@ fn topics_are_created_as_kafka_does() {
 
 #[test]
 fn entries_of_one_request_fail_or_succeed_alone() {
-    let broker = Options::new().start();
+    let broker = Options::new().start_or_external();
     let mut client = Client::connect(broker.address()).expect("a connection");
     let [good, twice, bad, placed] = ["good", "twice", "bad", "placed"].map(name);
     assert_eq!(create(&mut client, 7, &[(&twice, 1, 1, &[], &[])], false), [(ErrorCode::NONE, 1, 1)]);
@@ -237,7 +237,7 @@ fn add(client: &mut Client, version: i16, wanted: &[More<'_>], validate_only: bo
 
 #[test]
 fn partitions_are_added_as_kafka_does() {
-    let broker = Options::new().start();
+    let broker = Options::new().start_or_external();
     let mut client = Client::connect(broker.address()).expect("a connection");
     let (topic, unknown) = (name("parts"), name("unknown"));
     assert_eq!(create(&mut client, 7, &[(&topic, 2, 1, &[], &[])], false), [(ErrorCode::NONE, 2, 1)]);
@@ -280,9 +280,6 @@ fn partitions_are_added_as_kafka_does() {
 #[test]
 fn added_partitions_outlive_a_kill() {
     let mut broker = Options::new().start();
-    if !broker.is_ours() {
-        return;
-    }
     let mut client = Client::connect(broker.address()).expect("a connection");
     assert_eq!(client.create_topic("t", 1).expect("an answer"), ErrorCode::NONE);
     let mut written = vec![0];
@@ -324,9 +321,6 @@ fn batch() -> Vec<u8> {
 #[test]
 fn topics_stay_where_their_deletion_is_disabled() {
     let broker = Options::new().set("delete.topic.enable", "false").start();
-    if !broker.is_ours() {
-        return;
-    }
     let mut client = Client::connect(broker.address()).expect("a connection");
     assert_eq!(client.create_topic("t", 1).expect("an answer"), ErrorCode::NONE);
     for version in 1..=6 {
@@ -370,7 +364,7 @@ fn log_dirs(client: &mut Client, version: i16, topic: &str, partitions: &[i32]) 
 
 #[test]
 fn the_log_directory_is_described_as_kafka_does() {
-    let broker = Options::new().start();
+    let broker = Options::new().start_or_external();
     let mut client = Client::connect(broker.address()).expect("a connection");
     let topic = name("sized");
     assert_eq!(create(&mut client, 7, &[(&topic, 2, 1, &[], &[])], false), [(ErrorCode::NONE, 2, 1)]);

@@ -10,11 +10,11 @@ const NOBODY: u32 = 65534;
 
 #[test]
 fn an_unprivileged_user_with_small_limits_is_served() {
-    let limits = "ulimit -S -l 8192 && ulimit -S -n 1024";
+    // Setting a soft limit fails only if the hard limit is even lower.
+    let limits = "ulimit -S -l 8192; ulimit -S -n 1024; true";
     let options = match nix::unistd::geteuid().is_root() {
         true => Options::new().unprivileged(NOBODY, limits),
-        // Whoever runs this is unprivileged already.
-        false => Options::new(),
+        false => Options::new().after(limits),
     };
     let mut broker = options.argument("--memory").argument("64M").start();
     let status = std::fs::read_to_string(format!("/proc/{}/status", broker.process_id())).expect("it runs");

@@ -19,6 +19,7 @@ use corelog_shard::storage::journal::EntryKind;
 use corelog_shard::storage::journal::format::FLAG_CLOSING;
 use corelog_shard::storage::journal::inspect::{Part, inspect};
 use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, Refusal, binary, copy_folder, new_folder};
+use corelog_tests::harness::by_tier;
 use corelog_tests::harness::client::{Client, Fetched, WAIT_MAX};
 use corelog_tests::sim::random::Random;
 use corelog_wire::compression::Compression;
@@ -395,6 +396,8 @@ impl Prepared {
     /// Does all cases, several at a time: they mostly wait for the disk.
     fn check_all(&self, state: &str, cases: &[Case]) {
         let start = Instant::now();
+        let step = by_tier(13, 3, 1).min(cases.len().div_ceil(4));
+        let cases: Vec<_> = cases.iter().step_by(step).collect();
         let left = Mutex::new(cases.iter());
         let outcomes: Mutex<BTreeMap<String, usize>> = Mutex::default();
         let complaints = Mutex::new(Vec::new());
@@ -534,9 +537,6 @@ fn all_cases(prepared: &Prepared) -> Vec<Case> {
 
 #[test]
 fn damage_after_a_clean_stop() {
-    if std::env::var_os("CORELOG_BOOTSTRAP").is_some() {
-        return;
-    }
     let mut prepared = Prepared::new(1);
     let mut broker = prepared.live();
     assert!(broker.stop().success());
@@ -545,9 +545,6 @@ fn damage_after_a_clean_stop() {
 
 #[test]
 fn damage_after_a_kill() {
-    if std::env::var_os("CORELOG_BOOTSTRAP").is_some() {
-        return;
-    }
     let mut prepared = Prepared::new(2);
     let mut broker = prepared.live();
     broker.kill();
@@ -557,9 +554,6 @@ fn damage_after_a_kill() {
 /// One life only: no file of the journals is the second of its kind, so no other tells of it.
 #[test]
 fn damage_in_the_first_life() {
-    if std::env::var_os("CORELOG_BOOTSTRAP").is_some() {
-        return;
-    }
     for is_clean in [true, false] {
         let mut prepared = Prepared::new(3);
         let (mut broker, mut client) = prepared.start();
@@ -635,9 +629,6 @@ fn new_commits(prepared: &Prepared, first: i64) -> (Vec<NewCommit>, i64, u64) {
 /// segments, and nothing else is.
 #[test]
 fn the_end_of_a_journal() {
-    if std::env::var_os("CORELOG_BOOTSTRAP").is_some() {
-        return;
-    }
     let mut prepared = Prepared::new(4);
     let mut broker = prepared.live();
     let mut tries = 0;
@@ -707,9 +698,6 @@ fn the_end_of_a_journal() {
 /// A loss that was accepted is accepted once: the next start goes on from there.
 #[test]
 fn an_accepted_loss_is_named_and_behind() {
-    if std::env::var_os("CORELOG_BOOTSTRAP").is_some() {
-        return;
-    }
     let mut prepared = Prepared::new(5);
     let mut broker = prepared.live();
     broker.kill();

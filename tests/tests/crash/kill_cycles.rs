@@ -9,24 +9,18 @@ use std::time::{Duration, Instant};
 
 use corelog_tests::crash::world::{self, World};
 use corelog_tests::harness::broker::Options;
+use corelog_tests::harness::{by_tier, env_number};
 
 /// A run that takes longer has hung.
 const RUN_MAX: Duration = Duration::from_secs(600);
 
-fn environment(name: &str, default: usize) -> usize {
-    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
-}
-
-fn run(options: Options, seed: usize) {
-    let seed = environment("CORELOG_CRASH_SEED", seed);
-    let cycles = environment("CORELOG_CRASH_CYCLES", 100);
+fn run(options: Options, seed: u64) {
+    let seed = env_number("CORELOG_CRASH_SEED").unwrap_or(seed);
+    let cycles = env_number("CORELOG_CRASH_CYCLES").unwrap_or(by_tier(4, 15, 100));
     println!("seed {seed}");
     let start = Instant::now();
     let broker = options.start();
-    if !broker.is_ours() {
-        return;
-    }
-    let mut world = World::new(broker, seed as u64);
+    let mut world = World::new(broker, seed);
     for number in 1..=cycles {
         world.kill_and_check();
         assert!(start.elapsed() < RUN_MAX, "only {number} cycles in {RUN_MAX:?}");

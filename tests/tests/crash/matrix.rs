@@ -1,76 +1,64 @@
-//! The bounded part of the crash matrix: every fault strikes a few times, every crash point once. The whole of it, and how to
-//! run it, is in the README under "Real processes".
-//!
-//! Some faults need root, and a kernel that lets it mount. Where one cannot be had, its test says so and passes, unless
-//! `CORELOG_CRASH_ALL` is set.
+//! A sample of the crash matrix, sized by tier. The `crash` binary runs any number of cycles.
 
-use std::fmt::Display;
 use std::process::Command;
 use std::time::Duration;
 
 use corelog_tests::crash::matrix::{Extent, Fault};
 use corelog_tests::crash::points::Tour;
 use corelog_tests::crash::power::Machine;
+use corelog_tests::harness::by_tier;
 
 #[track_caller]
 fn strikes(fault: Fault, cycles: usize) {
-    if std::env::var_os("CORELOG_BOOTSTRAP").is_some() {
-        return;
-    }
-    match fault.run(Extent { cycles, seed: 1, pause: Duration::from_secs(2), told_every: 0 }) {
-        Ok(tally) => println!("{}: {} cycles, {} records", fault.name(), tally.cycles, tally.acknowledged),
-        Err(why) => not_run(fault.name(), &why),
-    }
-}
-
-#[track_caller]
-fn not_run(fault: &str, why: &dyn Display) {
-    println!("NOT RUN: {fault}: {why}");
-    assert!(std::env::var_os("CORELOG_CRASH_ALL").is_none(), "CORELOG_CRASH_ALL wants all faults: {fault}: {why}");
+    let extent = Extent { cycles, seed: 1, pause: Duration::from_secs(2), told_every: 0 };
+    let tally = fault.run(extent).unwrap_or_else(|error| panic!("cannot inject fault {}: {error}", fault.name()));
+    println!("{}: {} cycles, {} records", fault.name(), tally.cycles, tally.acknowledged);
 }
 
 #[test]
-fn the_process_dies_at_every_crash_point() {
-    strikes(Fault::Point, Tour::len());
+fn crash_points() {
+    strikes(Fault::Point, by_tier(2, 16, Tour::len()));
 }
 
 #[test]
-fn the_power_is_cut() {
-    strikes(Fault::PowerCut, 20);
+#[ignore = "needs root"]
+fn power_loss() {
+    strikes(Fault::PowerCut, by_tier(5, 5, 20));
 }
 
-/// So the disk does lose what was not flushed, and it is the flush that saves it.
+/// Shows that the test disk really loses unflushed writes.
 #[test]
-fn a_power_cut_takes_what_was_acknowledged_from_memory_and_nothing_else() {
-    match Machine::losses(["memory", "fsync"]) {
-        Ok([from_memory, synced]) => assert!(from_memory > 0 && synced == 0, "lost: {from_memory}, {synced}"),
-        Err(why) => not_run("power", &why),
-    }
-}
-
-#[test]
-fn the_disk_is_full() {
-    strikes(Fault::FullDisk, 3);
+#[ignore = "needs root"]
+fn power_loss_drops_only_unsynced_records() {
+    let [memory, fsync] = Machine::losses(["memory", "fsync"]).expect("mount the volatile disk");
+    assert!(memory > 0 && fsync == 0, "lost: {memory}, {fsync}");
 }
 
 #[test]
-fn there_are_no_more_descriptors() {
-    strikes(Fault::Descriptors, 3);
+#[ignore = "needs root"]
+fn disk_full() {
+    strikes(Fault::FullDisk, by_tier(1, 1, 3));
 }
 
 #[test]
-fn there_is_no_more_memory() {
-    strikes(Fault::Memory, 3);
+fn out_of_file_descriptors() {
+    strikes(Fault::Descriptors, by_tier(1, 1, 3));
 }
 
 #[test]
-fn the_process_stands_still() {
-    strikes(Fault::Pause, 2);
+#[ignore = "needs root"]
+fn out_of_memory() {
+    strikes(Fault::Memory, by_tier(1, 1, 3));
 }
 
 #[test]
-fn the_clock_jumps() {
-    strikes(Fault::Clock, 5);
+fn process_pause() {
+    strikes(Fault::Pause, by_tier(1, 1, 2));
+}
+
+#[test]
+fn clock_jump() {
+    strikes(Fault::Clock, by_tier(1, 2, 5));
 }
 
 /// The line of corelog-engine, with its features, in what cargo would build.

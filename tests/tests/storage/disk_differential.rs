@@ -14,6 +14,7 @@ use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
 use corelog_shard::io::{Action, DirEntry, Disk, Event, FileId, IoError, OpId, OpenMode, Step};
 use corelog_shard::types::Now;
+use corelog_tests::harness::env_number;
 use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;
 use corelog_wire::buffer::AlignedBuf;
@@ -318,7 +319,7 @@ fn the_simulated_disk_does_what_real_files_do() {
     // Beside the test's program: on a real file system, unlike perhaps the system's own.
     let program = std::env::current_exe().unwrap();
     let mut errors = BTreeMap::<i32, usize>::new();
-    let times = std::env::var("CORELOG_SEEDS").ok().and_then(|times| times.parse::<u64>().ok());
+    let times = env_number("CORELOG_SEEDS");
     for seed in 0..SCRIPTS * times.unwrap_or(1) {
         let folder = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
         let (called, ringed) = (folder.path().join("called"), folder.path().join("ringed"));

@@ -20,6 +20,7 @@ use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, sync_channel};
 
 use corelog_shard::types::Durability;
+use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{FaultDisk, StepKind};
 use corelog_tests::sim::random::Random;
 
@@ -36,10 +37,6 @@ struct Job {
 
 /// After so many failures the rest is not looked at.
 const FAILURES_MAX: usize = 8;
-
-fn from_env(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|number| number.parse().ok())
-}
 
 /// Starts on the disk and holds it against the ledger; every so often goes on from there in one way or another.
 fn check(job: Job) {
@@ -106,7 +103,7 @@ fn cut_shards_everywhere(
     let receive = Mutex::new(receive);
     let failures = Mutex::new(Vec::new());
     let mut report = Report::default();
-    let only = from_env("CORELOG_CUT");
+    let only = env_number("CORELOG_CUT");
     let world = std::thread::scope(|scope| {
         for _ in 0..2 {
             scope.spawn(|| check_all(&receive, &failures));
@@ -115,7 +112,7 @@ fn cut_shards_everywhere(
             report.boundaries += 1;
             let number = report.boundaries;
             let kinds = disk.kinds_in_flight();
-            let rare = kinds.iter().any(|kind| report.kinds.get(kind).is_none_or(|times| *times < 12));
+            let rare = kinds.iter().any(|kind| report.kinds.get(kind).is_none_or(|times| *times < by_tier(3, 6, 12)));
             let chosen = only.map_or(rare || number % stride == seed % stride, |only| only == number);
             if !chosen {
                 return;
@@ -177,9 +174,9 @@ fn script(world: &mut World, turns: usize, probe: &mut world::Probe<'_>) {
 
 #[test]
 fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
-    let scripts = from_env("CORELOG_SEEDS");
-    let stride = if scripts.is_some() { 1 } else { 17 };
-    let seeds = from_env("CORELOG_SEED").map_or(0..scripts.unwrap_or(1), |seed| seed..seed + 1);
+    let scripts = env_number("CORELOG_SEEDS");
+    let stride = if scripts.is_some() { 1 } else { by_tier(211, 53, 17) };
+    let seeds = env_number("CORELOG_SEED").map_or(0..scripts.unwrap_or(1), |seed| seed..seed + 1);
     for seed in seeds {
         let (world, report) = cut_everywhere(seed, stride, 64 << 10, 80, 14_000);
         let seen = &world.seen;
@@ -211,16 +208,16 @@ fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
             StepKind::Rename,
             StepKind::Remove,
         ] {
-            assert!(from_env("CORELOG_CUT").is_some() || interrupted(kind), "no {kind:?} was interrupted");
+            assert!(env_number("CORELOG_CUT").is_some() || interrupted(kind), "no {kind:?} was interrupted");
         }
     }
 }
 
 #[test]
 fn nothing_acknowledged_is_lost_on_two_shards() {
-    let scripts = from_env("CORELOG_SEEDS");
-    let stride = if scripts.is_some() { 1 } else { 41 };
-    let seeds = from_env("CORELOG_SEED").map_or(0..scripts.unwrap_or(1), |seed| seed..seed + 1);
+    let scripts = env_number("CORELOG_SEEDS");
+    let stride = if scripts.is_some() { 1 } else { by_tier(401, 127, 41) };
+    let seeds = env_number("CORELOG_SEED").map_or(0..scripts.unwrap_or(1), |seed| seed..seed + 1);
     for seed in seeds {
         let (world, report) = cut_shards_everywhere(2, seed, stride, 64 << 10, 80, 14_000);
         println!("script {seed}: {report:?}\n{:?}", world.seen);
@@ -234,11 +231,12 @@ fn nothing_acknowledged_is_lost_on_two_shards() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn nothing_is_lost_of_what_goes_to_segments_in_large_pieces() {
-    let stride = if from_env("CORELOG_SEEDS").is_some() { 3 } else { 41 };
-    let seed = from_env("CORELOG_SEED").unwrap_or(7);
+    let stride = if env_number("CORELOG_SEEDS").is_some() { 3 } else { by_tier(127, 127, 41) };
+    let seed = env_number("CORELOG_SEED").unwrap_or(7);
     let (world, report) = cut_everywhere(seed, stride, 1 << 20, 25, 250_000);
     println!("script {seed}: {report:?}\n{:?}", world.seen);
     assert!(world.seen.journal_ordinal > 8 && world.seen.checkpoints > 3, "files were recycled");
-    assert!(report.cuts > 30, "only {} cuts", report.cuts);
+    assert!(report.cuts > by_tier(10, 20, 30), "only {} cuts", report.cuts);
 }

@@ -155,9 +155,9 @@ fn the_load_measures_itself_without_a_broker() {
 
 #[test]
 fn what_a_run_cost_and_its_result_are_kept() {
-    let cluster = in_memory();
-    let Some((broker, folder)) = &cluster.broker else { return };
-    let (pid, file) = (broker.child.id().to_string(), folder.path().join("results"));
+    let cluster = Cluster::spawn(&["--set", "corelog.durability=memory"]);
+    let (broker, folder) = cluster.broker.as_ref().unwrap();
+    let (pid, file) = (broker.process.process_id().to_string(), folder.path().join("results"));
     let file = file.to_str().unwrap();
     let log = folder.path().join("latencies.hlog");
     let kept = ["--output", file, "--name", "mine", "--hlog", log.to_str().unwrap()];
@@ -220,8 +220,8 @@ impl Drop for Restarted {
 
 #[test]
 fn a_restart_is_timed_from_acknowledgement_to_acknowledgement() {
-    let cluster = Cluster::start();
-    let Some((broker, folder)) = &cluster.broker else { return };
+    let cluster = Cluster::spawn(&[]);
+    let (broker, folder) = cluster.broker.as_ref().unwrap();
     let restarted = Restarted(folder.path().join("group"));
     let start = format!(
         "{} start --listen {} --cores 2 --memory 128MiB --metrics off --set message.max.bytes=65536 --data-dir {}",
@@ -231,7 +231,7 @@ fn a_restart_is_timed_from_acknowledgement_to_acknowledgement() {
     );
     // A process that was killed may hold its files a little longer.
     let again = format!("setsid sh -c 'until {start}; do sleep 0.1; done' >/dev/null 2>&1 &");
-    let restart = format!("kill -9 {}; {again} echo $! >{}", broker.child.id(), restarted.0.display());
+    let restart = format!("kill -9 {}; {again} echo $! >{}", broker.process.process_id(), restarted.0.display());
     let fill = ["--fill", "1000", "--batch-bytes", "8000", "--verify"];
     let outcome = cluster.bench(&[&["recovery", "--times", "1", "--restart", &restart], &fill[..]].concat());
     assert_eq!((latencies(&outcome), &outcome["interrupted"]), (vec!["recovery"], &Value::Null));
@@ -240,8 +240,8 @@ fn a_restart_is_timed_from_acknowledgement_to_acknowledgement() {
 
 #[test]
 fn a_broker_that_dies_leaves_half_a_result() {
-    let mut cluster = Cluster::start();
-    let Some((broker, folder)) = cluster.broker.take() else { return };
+    let mut cluster = Cluster::spawn(&[]);
+    let (broker, folder) = cluster.broker.take().unwrap();
     let file = folder.path().join("results");
     let mut command = cluster.command(&["bench", "produce", "--rate", "1000", "--warm-up", "0", "--json"]);
     // It says how it goes on to a file, which has the first interval after a second.

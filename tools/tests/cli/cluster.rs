@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The bound of every wait.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -30,9 +30,14 @@ impl Cluster {
     }
 
     pub(crate) fn start_with(more: &[&str]) -> Self {
-        if let Ok(bootstrap) = std::env::var("CORELOG_BOOTSTRAP") {
-            return Self { bootstrap, broker: None };
+        match std::env::var("CORELOG_TEST_BOOTSTRAP") {
+            Ok(bootstrap) => Self { bootstrap, broker: None },
+            Err(_) => Self::spawn(more),
         }
+    }
+
+    /// Always starts a child process, for tests that control the broker.
+    pub(crate) fn spawn(more: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let broker = Broker::start_on(2, &folder.path().join("data"), more);
         Self { bootstrap: broker.address().to_owned(), broker: Some((broker, folder)) }
@@ -111,14 +116,7 @@ pub(crate) fn name(what: &str) -> String {
 
 /// Waits for the end of a process that was told to end.
 pub(crate) fn end_of(child: &mut Child) -> std::process::ExitStatus {
-    let deadline = Instant::now() + WAIT_MAX;
-    loop {
-        if let Some(status) = child.try_wait().unwrap() {
-            return status;
-        }
-        assert!(Instant::now() < deadline, "the command does not end");
-        std::thread::yield_now();
-    }
+    corelog_harness::poll(WAIT_MAX, || child.try_wait().unwrap()).expect("the command did not exit")
 }
 
 /// Writes so many numbered lines to each partition.

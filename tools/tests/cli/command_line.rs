@@ -97,7 +97,7 @@ fn a_broker_on_several_cores_stops_with_all_of_them() {
     let folder = tempfile::tempdir().unwrap();
     let broker = Broker::start_on(2, &folder.path().join("data"), &[]);
     assert!(broker.ready.contains("128 MiB of memory on 2 cores; new"), "{}", broker.ready);
-    let threads = std::fs::read_dir(format!("/proc/{}/task", broker.child.id())).unwrap();
+    let threads = std::fs::read_dir(format!("/proc/{}/task", broker.process.process_id())).unwrap();
     let names = threads.map(|thread| std::fs::read_to_string(thread.unwrap().path().join("comm")).unwrap());
     let mut shards: Vec<_> = names.filter(|name| name.starts_with("shard-")).collect();
     shards.sort();

@@ -1,6 +1,6 @@
 //! The commands that talk to a broker, as the built program: what they print, how they end, and what they leave behind.
 //!
-//! With `CORELOG_BOOTSTRAP=HOST:PORT` they talk to a broker that is already there, Apache Kafka for example, which shows
+//! With `CORELOG_TEST_BOOTSTRAP=HOST:PORT` they talk to a broker that is already there, Apache Kafka for example, which shows
 //! whether they do what they should with any broker; tests that need a broker of their own then do nothing.
 #![allow(clippy::unwrap_used, reason = "in a test a panic is a failure with a place")]
 
@@ -497,10 +497,7 @@ fn what_listens_but_is_no_broker_is_named() {
 
 #[test]
 fn a_broker_that_goes_away_fails_the_lines_it_did_not_take() {
-    let mut cluster = Cluster::start();
-    if !cluster.is_ours() {
-        return;
-    }
+    let mut cluster = Cluster::spawn(&[]);
     cluster.done(&["topic", "create", "gone"]);
     let mut child = cluster
         .command(&["produce", "gone", "--timeout", "10"])

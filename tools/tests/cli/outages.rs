@@ -9,10 +9,7 @@ fn errors_of(child: &mut std::process::Child) -> impl Iterator<Item = String> + 
 
 #[test]
 fn reading_says_that_the_broker_is_gone_and_goes_on_with_all_partitions_when_it_is_back() {
-    let mut cluster = Cluster::start();
-    if !cluster.is_ours() {
-        return;
-    }
+    let mut cluster = Cluster::spawn(&[]);
     let topic = name("outage");
     cluster.done(&["topic", "create", &topic]);
     cluster.done_with(&["produce", &topic], b"one\n");
@@ -34,10 +31,7 @@ fn reading_says_that_the_broker_is_gone_and_goes_on_with_all_partitions_when_it_
 
 #[test]
 fn what_a_broker_has_lost_does_not_show_the_rest_again() {
-    let mut cluster = Cluster::start();
-    if !cluster.is_ours() {
-        return;
-    }
+    let mut cluster = Cluster::spawn(&[]);
     let topic = name("lost");
     cluster.done(&["topic", "create", &topic]);
     cluster.done_with(&["produce", &topic], b"one\n");
@@ -64,10 +58,7 @@ fn what_a_broker_has_lost_does_not_show_the_rest_again() {
 
 #[test]
 fn an_address_that_leads_nowhere_is_named() {
-    let mut cluster = Cluster::start();
-    if !cluster.is_ours() {
-        return;
-    }
+    let mut cluster = Cluster::spawn(&[]);
     let topic = name("nowhere");
     cluster.done(&["topic", "create", &topic]);
     let folder = cluster.kill();
@@ -138,11 +129,11 @@ fn a_member_whose_reader_is_slow_is_alive() {
 
 #[test]
 fn a_second_interruption_ends_writing_though_the_broker_hangs() {
-    let cluster = Cluster::start();
-    let Some((broker, _)) = &cluster.broker else { return };
+    let cluster = Cluster::spawn(&[]);
+    let (broker, _) = cluster.broker.as_ref().unwrap();
     let topic = name("hung");
     cluster.done(&["topic", "create", &topic]);
-    let broker = Pid::from_raw(broker.child.id() as i32);
+    let broker = Pid::from_raw(broker.process.process_id() as i32);
     let mut command = cluster.command(&["produce", &topic]);
     let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
@@ -156,12 +147,10 @@ fn a_second_interruption_ends_writing_though_the_broker_hangs() {
     });
     // Until nobody reads any more: the client is full, and so is what stands in front of it.
     while writing.recv_timeout(Duration::from_secs(1)).is_ok() {}
-    let deadline = Instant::now() + WAIT_MAX;
-    while child.try_wait().unwrap().is_none() {
-        assert!(Instant::now() < deadline, "the command does not end");
+    corelog_harness::wait_until("the command exits", || {
         kill(Pid::from_raw(child.id() as i32), Signal::SIGINT).unwrap();
-        std::thread::yield_now();
-    }
+        child.try_wait().unwrap().is_some()
+    });
     assert_eq!(child.wait().unwrap().code(), Some(130));
     kill(broker, Signal::SIGCONT).unwrap();
 }

@@ -91,20 +91,21 @@ fn levels_are_brought_into_range() {
 
 #[test]
 fn output_is_bounded() {
-    let bomb = vec![0; 16 * MIB];
-    let mut snappy_raw = vec![0; snap::raw::max_compress_len(bomb.len())];
-    let len = snap::raw::Encoder::new().compress(&bomb, &mut snappy_raw).unwrap();
+    const LIMIT: usize = 256 << 10;
+    let input = sample(LIMIT + 10_000);
+    let mut snappy_raw = vec![0; snap::raw::max_compress_len(input.len())];
+    let len = snap::raw::Encoder::new().compress(&input, &mut snappy_raw).unwrap();
     snappy_raw.truncate(len);
-    let mut bombs = vec![(Compression::Snappy, snappy_raw)];
-    bombs.extend(CODECS.map(|compression| (compression, compressed(compression, &bomb))));
-    for (compression, bytes) in bombs {
+    let mut cases = vec![(Compression::Snappy, snappy_raw)];
+    cases.extend(CODECS.map(|compression| (compression, compressed(compression, &input))));
+    for (compression, bytes) in cases {
         let too_large = |bytes_max| Err(CompressionError::TooLarge { bytes_max });
-        assert_eq!(decompress(compression, &bytes, MIB), too_large(MIB), "{compression}");
-        assert_eq!(decompress(compression, &bytes, bomb.len() - 1), too_large(bomb.len() - 1), "{compression}");
+        assert_eq!(decompress(compression, &bytes, LIMIT), too_large(LIMIT), "{compression}");
+        assert_eq!(decompress(compression, &bytes, input.len() - 1), too_large(input.len() - 1), "{compression}");
         assert_eq!(decompress(compression, &bytes, 0), too_large(0), "{compression}");
-        assert_eq!(decompress(compression, &bytes, bomb.len()).map(|output| output.len()), Ok(bomb.len()));
+        assert_eq!(decompress(compression, &bytes, input.len()).map(|output| output.len()), Ok(input.len()));
 
-        let mut reader = Reader::new(compression, &bytes, MIB);
+        let mut reader = Reader::new(compression, &bytes, LIMIT);
         let mut window = [1; 4096];
         let mut produced = 0;
         let error = loop {
@@ -113,8 +114,8 @@ fn output_is_bounded() {
                 Err(error) => break error,
             }
         };
-        assert!(produced <= MIB, "{compression}");
-        assert_eq!(error, CompressionError::TooLarge { bytes_max: MIB }, "{compression}");
+        assert!(produced <= LIMIT, "{compression}");
+        assert_eq!(error, CompressionError::TooLarge { bytes_max: LIMIT }, "{compression}");
         assert!(reader.read(&mut window).is_err(), "{compression}");
     }
 }

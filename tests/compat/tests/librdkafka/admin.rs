@@ -1,11 +1,7 @@
 //! Topics, partitions and records through librdkafka's admin client, against the real broker; what it is told must be what
-//! it then finds. With `CORELOG_BOOTSTRAP` against Kafka itself.
+//! it then finds. With `CORELOG_TEST_BOOTSTRAP` against Kafka itself.
 
-use std::pin::pin;
 use std::process;
-use std::sync::Arc;
-use std::task::{Context, Poll, Wake};
-use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
 use corelog_tests::harness::broker::{Broker, Options};
@@ -59,7 +55,7 @@ fn partitions(broker: &Broker, topic: &str, expected: usize) -> usize {
 
 #[test]
 fn topics_and_partitions_come_and_go() {
-    let broker = Options::new().start();
+    let broker = Options::new().start_or_external();
     let admin: Admin = config(&broker).create().expect("a good config");
     let [one, placed, bad] = ["rd-one", "rd-placed", "rd-bad"].map(name);
     let assignment: [&[i32]; 2] = [&[1], &[1]];
@@ -100,7 +96,7 @@ fn topics_and_partitions_come_and_go() {
 
 #[test]
 fn records_are_deleted_up_to_an_offset() {
-    let broker = Options::new().start();
+    let broker = Options::new().start_or_external();
     let admin: Admin = config(&broker).create().expect("a good config");
     let topic = name("rd-records");
     let wanted = [NewTopic::new(&topic, 2, TopicReplication::Fixed(1))];

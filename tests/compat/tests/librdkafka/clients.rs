@@ -73,15 +73,11 @@ fn varied_records(count: usize) -> Vec<Record> {
         .collect()
 }
 
-/// Bytes that do not compress, always the same for the same seed.
+/// Deterministic incompressible bytes.
 fn noise(seed: u64, length: usize) -> Vec<u8> {
-    let mut state = seed.wrapping_mul(2) | 1;
-    (0..length)
-        .map(|_| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (state >> 56) as u8
-        })
-        .collect()
+    let mut bytes = vec![0; length];
+    fastrand::Rng::with_seed(seed).fill(&mut bytes);
+    bytes
 }
 
 fn now_ms() -> i64 {
@@ -249,7 +245,7 @@ fn create_topic(broker: &Broker, topic: &str, partitions: i32) -> Result<String,
 
 #[test]
 fn every_codec_brings_back_what_was_written() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let records = varied_records(1000);
     for codec in CODECS {
         let topic = new_topic_name(codec);
@@ -261,7 +257,7 @@ fn every_codec_brings_back_what_was_written() {
 
 #[test]
 fn codecs_mix_in_one_partition() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let topic = new_topic_name("mixed");
     let mut written = Vec::new();
     for codec in CODECS {
@@ -275,7 +271,7 @@ fn codecs_mix_in_one_partition() {
 
 #[test]
 fn every_kind_of_acknowledgement() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let records = varied_records(200);
     for acks in ["0", "1", "all"] {
         let topic = new_topic_name(&format!("acks-{acks}"));
@@ -298,7 +294,7 @@ fn every_kind_of_acknowledgement() {
 
 #[test]
 fn idempotent_producers() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let topic = new_topic_name("idempotent");
     let mut written = Vec::new();
     // Each run is a producer id of its own and starts again at sequence 0.
@@ -316,7 +312,7 @@ fn idempotent_producers() {
 
 #[test]
 fn null_is_not_empty() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let topic = new_topic_name("null");
     let cases: [Option<&[u8]>; 3] = [None, Some(b""), Some(b"x")];
     let records: Vec<Record> =
@@ -327,7 +323,7 @@ fn null_is_not_empty() {
 
 #[test]
 fn headers_come_back_in_order_with_their_duplicates() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let topic = new_topic_name("headers");
     let mut record = Record::new(Some(b"k"), Some(b"v"));
     record.headers = vec![
@@ -344,7 +340,7 @@ fn headers_come_back_in_order_with_their_duplicates() {
 
 #[test]
 fn timestamps_come_back_to_the_millisecond() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let topic = new_topic_name("timestamps");
     let now = now_ms();
     // Not in order, from the first millisecond of 1970 to almost an hour ahead, which is as far as Kafka lets them go.
@@ -358,7 +354,7 @@ fn timestamps_come_back_to_the_millisecond() {
 
 #[test]
 fn timestamps_too_far_ahead_are_refused() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let topic = new_topic_name("future");
     let record = Record { timestamp_ms: now_ms() + 2 * 3_600_000, ..Record::new(None, Some(b"v")) };
     let results = try_produce(&client_config(&broker), &topic, &[record]);
@@ -368,7 +364,7 @@ fn timestamps_too_far_ahead_are_refused() {
 
 #[test]
 fn records_up_to_the_largest_batch() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let topic = new_topic_name("big");
     let records: Vec<Record> = [LARGEST_VALUE, 1_000_000, 1, LARGEST_VALUE]
         .into_iter()
@@ -387,7 +383,7 @@ fn records_up_to_the_largest_batch() {
 
 #[test]
 fn a_batch_above_the_limit_is_refused_and_the_next_is_taken() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let topic = new_topic_name("too-big");
     let mut config = client_config(&broker);
     config.set("message.max.bytes", "2000000");
@@ -403,7 +399,7 @@ fn a_batch_above_the_limit_is_refused_and_the_next_is_taken() {
 
 #[test]
 fn every_kind_of_offset() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let topic = new_topic_name("offsets");
     let records = varied_records(300);
     // Many batches, so that most offsets lie inside one.
@@ -438,7 +434,7 @@ fn every_kind_of_offset() {
 
 #[test]
 fn an_offset_out_of_range_is_reset_as_the_consumer_wishes() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let topic = new_topic_name("out-of-range");
     let records = varied_records(10);
     produce(&client_config(&broker), &topic, &records);
@@ -458,7 +454,7 @@ fn an_offset_out_of_range_is_reset_as_the_consumer_wishes() {
 
 #[test]
 fn a_consumer_at_the_end_sees_what_comes() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let topic = new_topic_name("tail");
     let config = client_config(&broker);
     produce(&config, &topic, &varied_records(5));
@@ -482,7 +478,7 @@ fn a_consumer_at_the_end_sees_what_comes() {
 
 #[test]
 fn topics_are_created_once_with_their_partitions() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let topic = new_topic_name("created");
     assert_eq!(create_topic(&broker, &topic, 4), Ok(topic.clone()));
     assert_eq!(create_topic(&broker, &topic, 4), Err((topic.clone(), RDKafkaErrorCode::TopicAlreadyExists)));
@@ -512,9 +508,6 @@ fn topics_are_created_once_with_their_partitions() {
 #[test]
 fn topics_are_created_on_first_use_with_num_partitions() {
     let broker = Options::new().set("num.partitions", "3").start();
-    if !broker.is_ours() {
-        return;
-    }
     let topic = new_topic_name("first-use");
     let writer = Writer::new(&client_config(&broker));
     for i in 0..100 {
@@ -534,9 +527,6 @@ fn topics_are_created_on_first_use_with_num_partitions() {
 #[test]
 fn records_survive_a_stop_and_a_kill() {
     let mut broker = Broker::start();
-    if !broker.is_ours() {
-        return;
-    }
     let topic = new_topic_name("survive");
     let mut written = Vec::new();
     for round in 0..6 {
@@ -560,9 +550,6 @@ fn records_survive_a_stop_and_a_kill() {
 #[test]
 fn an_idempotent_producer_outlives_a_kill_of_the_broker() {
     let mut broker = Broker::start();
-    if !broker.is_ours() {
-        return;
-    }
     let topic = new_topic_name("outlives");
     // The same address after the restart, so that the same client finds it.
     let address = broker.address();

@@ -89,7 +89,7 @@ fn committed(member: &BaseConsumer, topic: &str) -> Vec<Offset> {
 
 #[test]
 fn a_group_reads_on_where_it_was_after_a_kill() {
-    let mut broker = Options::new().cores(2).set("group.initial.rebalance.delay.ms", "100").start();
+    let mut broker = Options::new().cores(2).set("group.initial.rebalance.delay.ms", "100").start_or_external();
     create_topic(&broker, "t");
     produce(&broker, "t", 0..400);
     let mut seen = BTreeSet::new();

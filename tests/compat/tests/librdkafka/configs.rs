@@ -77,9 +77,6 @@ fn setting(broker: &Broker, name: &str) -> (Option<String>, ConfigSource) {
 #[test]
 fn settings_are_described_changed_and_kept() {
     let mut broker = Broker::start();
-    if !broker.is_ours() {
-        return;
-    }
     let new = NewTopic::new(TOPIC, 1, TopicReplication::Fixed(1)).set("retention.ms", "1000000");
     let created = block_on(admin(&broker).create_topics([&new], &AdminOptions::new())).expect("an answer");
     assert_eq!(created, [Ok(TOPIC.to_string())]);
@@ -108,9 +105,6 @@ fn settings_are_described_changed_and_kept() {
 #[test]
 fn settings_of_the_broker_change_while_it_runs_and_survive() {
     let mut broker = Broker::start();
-    if !broker.is_ours() {
-        return;
-    }
     let new = NewTopic::new(TOPIC, 1, TopicReplication::Fixed(1));
     let created = block_on(admin(&broker).create_topics([&new], &AdminOptions::new())).expect("an answer");
     assert_eq!(created, [Ok(TOPIC.to_string())]);

@@ -53,7 +53,7 @@ impl Fire {
             .cores(cores)
             .set("group.min.session.timeout.ms", "1000")
             .set("group.initial.rebalance.delay.ms", "100")
-            .start();
+            .start_or_external();
         let mut client = Client::connect(broker.address()).expect("a connection");
         let partitions = i32::try_from(PARTITIONS).expect("few");
         assert_eq!(client.create_topic(TOPIC, partitions).expect("an answer"), ErrorCode::NONE);

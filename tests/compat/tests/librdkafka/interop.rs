@@ -19,7 +19,7 @@ use corelog_client::group_member::assignor::Assignor;
 use corelog_client::group_member::{GroupConfig, GroupEvent};
 use corelog_client::offsets::offsets;
 use corelog_client::producer::{Acks, Refusal};
-use corelog_tests::harness::broker::{Broker, binary};
+use corelog_tests::harness::broker::{Broker, Options, binary};
 use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::NewRecord;
 use rdkafka::config::ClientConfig;
@@ -175,7 +175,7 @@ fn read(driver: &mut Driver, topic: &str, partitions: i32) -> BTreeMap<i32, Vec<
 
 #[test]
 fn librdkafka_reads_what_the_command_line_wrote() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let lines: String = (0..2000).map(|number| format!("key-{}:value {number}\n", number % 37)).collect();
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         let topic = new_topic_name(codec);
@@ -196,7 +196,7 @@ fn librdkafka_reads_what_the_command_line_wrote() {
 
 #[test]
 fn keys_go_where_other_clients_send_them() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let keys: Vec<String> = (0..500).map(|number| format!("{}{number}", "k".repeat(number % 9))).collect();
     let (ours, theirs) = (new_topic_name("keys"), new_topic_name("keys"));
     for topic in [&ours, &theirs] {
@@ -221,7 +221,7 @@ fn keys_go_where_other_clients_send_them() {
 
 #[test]
 fn the_command_line_reads_what_librdkafka_wrote() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         let topic = new_topic_name(codec);
         corelog(&broker, &["topic", "create", &topic], b"");
@@ -241,7 +241,7 @@ fn the_command_line_reads_what_librdkafka_wrote() {
 
 #[test]
 fn every_kind_of_acknowledgement_and_codec() {
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     for (acks, idempotent) in [(Acks::All, true), (Acks::All, false), (Acks::Leader, false), (Acks::None, false)] {
         for compression in Compression::ALL {
             let mut driver = driver(&broker, |config| {
@@ -324,9 +324,6 @@ fn write(
 fn a_killed_broker_costs_an_idempotent_producer_nothing_and_doubles_nothing() {
     const NUMBERS: i32 = 20_000;
     let mut broker = Broker::start();
-    if !broker.is_ours() {
-        return;
-    }
     let address = broker.address();
     let mut driver = driver(&broker, |config| {
         config.producer.linger = Duration::ZERO;
@@ -353,9 +350,6 @@ fn a_killed_broker_costs_an_idempotent_producer_nothing_and_doubles_nothing() {
 #[test]
 fn a_reader_finds_a_broker_again_that_was_restarted() {
     let mut broker = Broker::start();
-    if !broker.is_ours() {
-        return;
-    }
     let address = broker.address();
     let mut writer = driver(&broker, |_| {});
     let topic = new_topic_name("restarted");
@@ -500,7 +494,7 @@ fn has_all(seen: &[&[i32]], numbers: i32) -> bool {
 #[test]
 fn a_group_of_ours_and_librdkafka_shares_its_partitions() {
     const SHARED: i32 = 6;
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     for assignor in Assignor::ALL {
         let (topic, group) = (new_topic_name("mixed"), new_topic_name("mixed"));
         let mut writer = driver(&broker, |_| {});
@@ -556,7 +550,7 @@ fn a_group_of_ours_and_librdkafka_shares_its_partitions() {
 #[test]
 fn members_that_come_and_go_in_good_order_read_everything_once() {
     const SHARED: i32 = 5;
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     for assignors in [&[Assignor::Range][..], &[Assignor::RoundRobin], &[Assignor::CooperativeSticky], &Assignor::ALL] {
         let (topic, group) = (new_topic_name("ours"), new_topic_name("ours"));
         let mut writer = driver(&broker, |_| {});
@@ -595,7 +589,7 @@ fn members_that_come_and_go_in_good_order_read_everything_once() {
 #[test]
 fn a_member_that_dies_is_replaced_and_nothing_is_lost() {
     const SHARED: i32 = 4;
-    let broker = Broker::start();
+    let broker = Options::new().start_or_external();
     let (topic, group) = (new_topic_name("dies"), new_topic_name("dies"));
     let mut writer = driver(&broker, |_| {});
     create_topic(&mut writer, &topic, SHARED);
@@ -621,9 +615,6 @@ fn a_member_that_dies_is_replaced_and_nothing_is_lost() {
 fn a_member_outlives_a_kill_of_the_broker() {
     const SHARED: i32 = 4;
     let mut broker = Broker::start();
-    if !broker.is_ours() {
-        return;
-    }
     let address = broker.address();
     let (topic, group) = (new_topic_name("outlives"), new_topic_name("outlives"));
     let mut writer = driver(&broker, |_| {});

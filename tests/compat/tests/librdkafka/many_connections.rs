@@ -115,9 +115,6 @@ fn librdkafka(bootstrap: &str, partition: i32) {
 fn two_thousand_connections_produce_and_consume_at_once() {
     raise_open_files();
     let mut broker = Options::new().cores(2).argument("--memory").argument("256M").start();
-    if !broker.is_ours() {
-        return;
-    }
     let mut first = connect(&broker);
     assert!(first.create_topic(TOPIC, PARTITIONS as i32).expect("an answer").is_none());
     assert!(first.create_topic("librdkafka", LIBRDKAFKA).expect("an answer").is_none());

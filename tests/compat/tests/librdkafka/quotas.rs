@@ -62,10 +62,8 @@ fn config(broker: &Broker, client_id: &str) -> ClientConfig {
     config
 }
 
-fn start() -> Option<Broker> {
-    let broker = Options::new().cores(2).set("quota.window.num", &WINDOWS.to_string()).start();
-    // Another one has other windows.
-    broker.is_ours().then_some(broker)
+fn start() -> Broker {
+    Options::new().cores(2).set("quota.window.num", &WINDOWS.to_string()).start()
 }
 
 /// Gives the clients of this name a limit.
@@ -100,7 +98,7 @@ fn read(broker: &Broker, client_id: &str) -> (Duration, Duration) {
 
 #[test]
 fn a_consumer_is_held_to_its_rate_and_told_so() {
-    let Some(mut broker) = start() else { return };
+    let mut broker = start();
     let mut client = Client::connect(broker.address()).expect("a connection");
     assert!(client.create_topic(TOPIC, 1).expect("an answer").is_none());
     let value = vec![7; RECORD_BYTES];
@@ -123,7 +121,7 @@ fn a_consumer_is_held_to_its_rate_and_told_so() {
 
 #[test]
 fn whoever_takes_too_much_of_the_brokers_time_is_held_back_and_told_so() {
-    let Some(mut broker) = start() else { return };
+    let mut broker = start();
     let mut client = Client::connect(broker.address()).expect("a connection");
     assert!(client.create_topic(TOPIC, 1).expect("an answer").is_none());
     // A hundredth of a millisecond in a second: less than any request takes.

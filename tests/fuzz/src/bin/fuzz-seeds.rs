@@ -1,8 +1,7 @@
-//! Writes the seeds of every target into a folder each, below the folder given: random messages of every version, frames
-//! around them, record batches of every codec, compressed bytes, our own files; and the inputs of the corpus that is kept.
+//! Writes the seed inputs of every fuzz target into one subdirectory per target.
 //!
-//! They are made from the schemas at every run, so that a new version has seeds without anybody thinking of it. With
-//! `--pack FOLDER FILE` it makes one file of the corpus out of a folder of inputs.
+//! Message seeds are generated from the schemas, so new versions are covered automatically. `--pack DIR FILE` packs a
+//! directory of inputs into a corpus file instead.
 
 use std::path::Path;
 
@@ -33,11 +32,11 @@ fn main() -> std::io::Result<()> {
             inputs.sort_by_key(|input| (input.len(), input.clone()));
             std::fs::write(file, pack(&inputs))
         }
-        _ => Err(std::io::Error::other("usage: seeds FOLDER, or seeds --pack FOLDER FILE")),
+        _ => Err(std::io::Error::other("usage: fuzz-seeds DIR, or fuzz-seeds --pack DIR FILE")),
     }
 }
 
-/// The inputs that are kept in the repository.
+/// Unpacks the stored corpus.
 fn write_corpus(folder: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus"))? {
         let entry = entry?;
@@ -49,7 +48,7 @@ fn write_corpus(folder: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Messages of every version, alone and in frames.
+/// Writes messages of every version, bare and framed.
 fn write_messages(folder: &Path) -> std::io::Result<()> {
     for (entry, version) in every_version() {
         for number in 0..SEEDS_PER_VERSION {
@@ -59,10 +58,10 @@ fn write_messages(folder: &Path) -> std::io::Result<()> {
             let target = snake_case(&entry.name());
             write(folder, &target, &format!("v{version}-{number}"), &[&[version as u8], &bytes[..]].concat())?;
             if !entry.is_of_api() {
-                // In front of a key stands what it is of, in front of anything else its version.
+                // Keys are prefixed with their record type, everything else with its version.
                 let front = if target.ends_with("_key") { entry.api.key } else { version };
                 let bytes = [&front.to_be_bytes()[..], &bytes].concat();
-                write(folder, "with_version_in_front", &format!("{target}-v{version}-{number}"), &bytes)?;
+                write(folder, "version_prefixed", &format!("{target}-v{version}-{number}"), &bytes)?;
                 if target.starts_with("consumer_protocol_") {
                     write(folder, "group_member", &format!("{target}-v{version}-{number}"), &bytes)?;
                 }
@@ -79,7 +78,7 @@ fn write_messages(folder: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Record batches of every codec, and compressed bytes.
+/// Writes a record batch and a compressed block for every codec.
 fn write_batches(folder: &Path) -> std::io::Result<()> {
     let text = b"what is compressed should repeat, repeat, repeat itself".repeat(4);
     for compression in Compression::ALL {

@@ -51,7 +51,7 @@ struct Options {
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',', requires = "seed")]
     without: Vec<usize>,
     /// End the faults after so many simulated seconds.
-    #[arg(long, value_name = "SECONDS", requires = "seed", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     length: Option<Duration>,
     /// Run the plan by which speed is stated: always the same mixed workload of some 200 requests a second, and no faults.
     #[arg(long)]
@@ -76,8 +76,10 @@ impl Options {
     }
 }
 
-fn seconds(text: &str) -> Result<Duration, &'static str> {
-    text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()).ok_or("give seconds, such as 2.5")
+/// Parses a duration such as `2m`. A bare number means seconds.
+fn seconds(text: &str) -> Result<Duration, humantime::DurationError> {
+    let seconds = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    seconds.map_or_else(|| humantime::parse_duration(text), Ok)
 }
 
 fn main() -> ExitCode {

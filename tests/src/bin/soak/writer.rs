@@ -58,11 +58,8 @@ fn offer(driver: &mut Driver, topic: &Topic, number: u64) -> Result<bool, String
     // Half of it repeats itself, half of it does not.
     let mut value = number.to_be_bytes().to_vec();
     value.extend([7; VALUE_BYTES_MIN / 2]);
-    let mut state = number | 1;
-    value.extend((0..number as usize % (2 * VALUE_BYTES_MIN) + VALUE_BYTES_MIN / 2).map(|_| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 56) as u8
-    }));
+    let mut random = fastrand::Rng::with_seed(number);
+    value.extend((0..number as usize % (2 * VALUE_BYTES_MIN) + VALUE_BYTES_MIN / 2).map(|_| random.u8(..)));
     let key = (topic.keys > 0).then(|| (number % topic.keys).to_be_bytes());
     let key = key.as_ref().map(|key| &key[..]);
     let record = NewRecord { timestamp: now_ms(), key, value: Some(&value), ..Default::default() };

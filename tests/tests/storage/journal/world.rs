@@ -7,6 +7,7 @@ use corelog_shard::io::Action;
 use corelog_shard::storage::journal::{
     Damage, Durability, EntryKind, Files, Geometry, Journal, JournalKind, NewEntry, OpenError, Placed,
 };
+use corelog_tests::harness::env_number;
 use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;
 use corelog_wire::buffer::AppendBuf;
@@ -16,7 +17,7 @@ pub(crate) const FILE_LEN: u64 = 32 << 10;
 
 /// How many seeds to try: `few` of them, or `CORELOG_SEEDS` times as many.
 pub(crate) fn seeds(few: u64) -> u64 {
-    let times = std::env::var("CORELOG_SEEDS").ok().and_then(|times| times.parse::<u64>().ok());
+    let times = env_number("CORELOG_SEEDS");
     few * times.unwrap_or(1)
 }
 

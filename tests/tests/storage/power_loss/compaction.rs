@@ -18,6 +18,7 @@ use corelog_shard::config::BrokerConfig;
 use corelog_shard::io::{EIO, ENOSPC, LogLevel};
 use corelog_shard::types::{ConnectionId, Now};
 use corelog_tests::harness::broker::binary;
+use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_tests::sim::node::{Node, decode};
 use corelog_tests::sim::random::Random;
@@ -29,7 +30,6 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch, batches};
 
-use crate::power_loss::from_env;
 use crate::power_loss::model::{BLOCK, Ledger};
 use crate::power_loss::world::cuts_of_start;
 
@@ -40,7 +40,7 @@ use world::*;
 
 #[test]
 fn a_compacted_log_agrees_with_a_map() {
-    for seed in 0..from_env("CORELOG_SEEDS").unwrap_or(2) {
+    for seed in 0..env_number("CORELOG_SEEDS").unwrap_or(by_tier(1, 1, 2)) {
         let mut seen = Seen::default();
         let mut broker = history(seed, 150, &mut seen, &mut |_, _| {});
         broker.check();
@@ -81,10 +81,10 @@ struct Cut {
 
 #[test]
 fn nothing_is_lost_wherever_the_power_is_cut_while_segments_are_replaced() {
-    let scripts = from_env("CORELOG_SEEDS");
-    let stride = if scripts.is_some() { 1 } else { 41 };
-    let only = from_env("CORELOG_CUT");
-    let seeds = from_env("CORELOG_SEED").map_or(0..scripts.unwrap_or(1), |seed| seed..seed + 1);
+    let scripts = env_number("CORELOG_SEEDS");
+    let stride = if scripts.is_some() { 1 } else { by_tier(401, 127, 41) };
+    let only = env_number("CORELOG_CUT");
+    let seeds = env_number("CORELOG_SEED").map_or(0..scripts.unwrap_or(1), |seed| seed..seed + 1);
     for seed in seeds {
         let (send, receive) = sync_channel::<Cut>(4);
         let receive = Mutex::new(receive);
@@ -104,7 +104,7 @@ fn nothing_is_lost_wherever_the_power_is_cut_while_segments_are_replaced() {
                     let is_name = matches!(kind, StepKind::Rename | StepKind::Remove);
                     let times = report.while_cleaned.entry(*kind).or_default();
                     *times += u64::from(cleaned || is_name);
-                    cleaned && *times < 12 || is_name && *times < 60
+                    cleaned && *times < by_tier(3, 6, 12) || is_name && *times < by_tier(8, 24, 60)
                 });
                 if only.map_or(rare || number % stride == seed % stride, |only| only == number) {
                     report.cuts += 1;
@@ -356,7 +356,7 @@ fn a_name_that_cannot_be_given_ends_the_process_and_the_next_one_gives_it() {
 
 #[test]
 fn a_dump_finds_nothing_wrong_wherever_the_power_is_cut() {
-    for seed in (22..).take(from_env("CORELOG_SEEDS").unwrap_or(1) as usize) {
+    for seed in (22..).take(env_number("CORELOG_SEEDS").unwrap_or(1) as usize) {
         let mut broker = dirty(seed, COMPACT, |_| ());
         until_cleaned_file(&mut broker);
         let (mut unfinished, mut cleaned) = (0, 0);

@@ -4,12 +4,12 @@ use corelog_replication::metadata::MetadataRecord;
 use corelog_shard::io::{EIO, ENOSPC, Event, LogLevel};
 use corelog_shard::shard::StartErrorKind;
 use corelog_shard::types::{Durability, Now};
+use corelog_tests::harness::env_number;
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_tests::sim::node::Node;
 use corelog_tests::sim::random::Random;
 use corelog_wire::error_code::ErrorCode;
 
-use crate::power_loss::from_env;
 use crate::power_loss::model::{BLOCK, End, Ledger, config, produce_error};
 use crate::power_loss::world::World;
 
@@ -51,7 +51,7 @@ pub(crate) fn quiet(seed: u64, (shards, then): (u32, u32)) -> (FaultDisk, Ledger
 
 /// How many times as much as by default is to be tried.
 fn scale() -> u64 {
-    from_env("CORELOG_SEEDS").unwrap_or(1)
+    env_number("CORELOG_SEEDS").unwrap_or(1)
 }
 
 fn run_until_fatal(world: &mut World) -> String {

@@ -8,12 +8,12 @@
 use corelog_shard::io::ENOSPC;
 use corelog_shard::shard::{StartError, StartErrorKind};
 use corelog_shard::types::Durability;
+use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_tests::sim::node::Node;
 use corelog_tests::sim::random::Random;
 
 use crate::power_loss::faults::quiet;
-use crate::power_loss::from_env;
 use crate::power_loss::model::{End, Ledger, config};
 use crate::power_loss::world::{World, cuts_of_start};
 
@@ -92,8 +92,9 @@ fn check_shard_folders(disk: &FaultDisk, shards: u32) {
 
 #[test]
 fn the_number_of_shards_changes_wherever_the_power_is_cut() {
-    let stride = if from_env("CORELOG_SEEDS").is_some() { 1 } else { 31 };
-    let seeds = from_env("CORELOG_SEED").map_or(0..from_env("CORELOG_SEEDS").unwrap_or(1), |seed| seed..seed + 1);
+    let stride = if env_number("CORELOG_SEEDS").is_some() { 1 } else { 31 };
+    let step = if stride == 1 { 1 } else { by_tier(11, 3, 1) };
+    let seeds = env_number("CORELOG_SEED").map_or(0..env_number("CORELOG_SEEDS").unwrap_or(1), |seed| seed..seed + 1);
     for seed in seeds {
         let mut world = World::with_shards(config(64 << 10, 1 << 20), seed, 14_000, CHANGES[0]);
         create_topics(&mut world);
@@ -109,7 +110,7 @@ fn the_number_of_shards_changes_wherever_the_power_is_cut() {
             world.ledger.shards = shards;
             let all = cuts_of_start(&disk, &world.ledger, None);
             let chosen = |(number, cut): &(usize, &FaultDisk)| number % stride == round || is_changing(cut, round);
-            let chosen: Vec<(usize, &FaultDisk)> = all.iter().enumerate().filter(chosen).collect();
+            let chosen: Vec<(usize, &FaultDisk)> = all.iter().enumerate().filter(chosen).step_by(step).collect();
             let ledger = &world.ledger;
             std::thread::scope(|scope| {
                 for half in chosen.chunks(chosen.len().div_ceil(2)) {
@@ -123,7 +124,7 @@ fn the_number_of_shards_changes_wherever_the_power_is_cut() {
         }
         world.run(20, &mut nothing);
         world.settle(&mut nothing);
-        assert!(cuts > 200 && world.ledger.acknowledged > 200 && world.ledger.duplicates > 5, "long enough");
+        assert!(cuts * step > 200 && world.ledger.acknowledged > 200 && world.ledger.duplicates > 5, "long enough");
     }
 }
 

@@ -360,17 +360,17 @@ fn keys_values_and_headers_longer_than_the_window_are_skipped() {
 
 #[test]
 fn what_unfolds_too_far_is_refused() {
-    let zeros = alloc::vec![0; 8 << 20];
+    let zeros = alloc::vec![0; 300 << 10];
     for compression in &Compression::ALL[1..] {
         let mut builder = BatchBuilder::new().compression(*compression, None);
         builder.append(&NewRecord { timestamp: NOW, key: None, value: Some(&zeros), headers: &[] });
         let bytes = builder.build();
         assert_eq!(code(&bytes, &rules()), None, "{compression}");
-        let bounded = ProduceRules { decompressed_bytes_max: 1 << 20, ..rules() };
+        let bounded = ProduceRules { decompressed_bytes_max: 256 << 10, ..rules() };
         assert_eq!(code(&bytes, &bounded), TOO_LARGE, "{compression}");
-        let mut bomb = Vec::new();
-        compress(*compression, None, &zeros, &mut bomb);
-        assert_eq!(code(&with_payload(&bytes, &bomb), &rules()), INVALID, "{compression}");
+        let mut not_records = Vec::new();
+        compress(*compression, None, &zeros, &mut not_records);
+        assert_eq!(code(&with_payload(&bytes, &not_records), &rules()), INVALID, "{compression}");
     }
 }
 

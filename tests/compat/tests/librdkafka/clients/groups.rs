@@ -138,7 +138,7 @@ fn distinct(members: &[&mut Member]) -> usize {
 
 /// Waits for the least that an empty group waits before its first generation.
 fn quick_broker() -> Broker {
-    Options::new().set("group.initial.rebalance.delay.ms", "100").start()
+    Options::new().set("group.initial.rebalance.delay.ms", "100").start_or_external()
 }
 
 fn members_come_and_go(strategy: &str) {
@@ -286,10 +286,7 @@ fn offsets_are_kept_for_a_consumer_that_is_no_member() {
 
 #[test]
 fn a_group_goes_on_when_the_broker_was_killed() {
-    let mut broker = quick_broker();
-    if !broker.is_ours() {
-        return;
-    }
+    let mut broker = Options::new().set("group.initial.rebalance.delay.ms", "100").start();
     let topic = new_topic(&broker, "killed");
     write(&broker, &topic, 10);
     let mut first = Member::join(&broker, &topic, &[]);

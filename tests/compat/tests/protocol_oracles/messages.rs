@@ -1,8 +1,6 @@
 //! The wire format against two other implementations, generated from Kafka 4.1's definitions, in the versions that they
 //! have: what they read from our bytes is field by field what we read, and what they write we read as the same.
 
-#![allow(clippy::unwrap_used, elided_lifetimes_in_paths)]
-
 use bytes::{Bytes, BytesMut};
 use corelog_wire::array::Array;
 use corelog_wire::decoder::Decoder;

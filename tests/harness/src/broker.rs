@@ -1,0 +1,518 @@
+//! Runs the broker as a child process.
+//!
+//! The broker listens on a free loopback port and keeps its data in a temporary directory. Dropping a [`Broker`] kills
+//! the process and removes the directory; if the test is failing, it first prints the broker's state and stderr.
+//! Methods panic on timeouts, and on attempts to control an external broker.
+
+use std::fs::File;
+use std::io::{Read, Write};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
+use std::os::unix::fs::chown;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::thread;
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tempfile::TempDir;
+
+use crate::{WAIT_MAX, poll};
+
+/// Loopback with a port chosen by the kernel.
+pub const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
+/// A running broker.
+pub struct Broker {
+    address: SocketAddr,
+    metrics: Option<SocketAddr>,
+    /// `None` for an external broker.
+    process: Option<Process>,
+}
+
+struct Process {
+    child: Child,
+    options: Options,
+    folder: TempDir,
+}
+
+/// Builder for a broker process.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    arguments: Vec<String>,
+    cores: Option<u32>,
+    environment: Vec<(String, String)>,
+    user: Option<u32>,
+    shell_setup: Option<String>,
+    data_dir: Option<PathBuf>,
+    has_metrics: bool,
+}
+
+/// A broker that exited or timed out before it became ready.
+#[derive(Clone, Debug)]
+pub struct Refusal {
+    /// The exit status, or `None` if the broker had to be killed.
+    pub status: Option<ExitStatus>,
+    /// The broker's stderr.
+    pub stderr: String,
+}
+
+impl Options {
+    /// Uses the defaults of `corelog start`.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds `--set key=value`.
+    pub fn set(self, key: &str, value: &str) -> Self {
+        self.argument("--set").argument(&format!("{key}={value}"))
+    }
+
+    /// Sets the number of shards.
+    pub fn cores(mut self, cores: u32) -> Self {
+        self.cores = Some(cores);
+        self
+    }
+
+    /// Adds an argument to `corelog start`.
+    pub fn argument(mut self, argument: &str) -> Self {
+        self.arguments.push(argument.to_owned());
+        self
+    }
+
+    /// Enables the metrics endpoint on a free port.
+    pub fn metrics(mut self) -> Self {
+        self.has_metrics = true;
+        self
+    }
+
+    /// Sets an environment variable.
+    pub fn environment(mut self, name: &str, value: &str) -> Self {
+        self.environment.push((name.to_owned(), value.to_owned()));
+        self
+    }
+
+    /// Removes a variable set by [`Self::environment`].
+    pub fn without_environment(mut self, name: &str) -> Self {
+        self.environment.retain(|(known, _)| known != name);
+        self
+    }
+
+    /// Like [`Self::start`], but uses the broker at `CORELOG_TEST_BOOTSTRAP` if that is set, ignoring the options.
+    ///
+    /// For tests whose expectations also hold for Apache Kafka.
+    pub fn start_or_external(self) -> Broker {
+        let Ok(bootstrap) = std::env::var("CORELOG_TEST_BOOTSTRAP") else { return self.start() };
+        let address = bootstrap.parse().expect("CORELOG_TEST_BOOTSTRAP must be IP:PORT");
+        Broker { address, metrics: None, process: None }
+    }
+
+    /// Starts a broker and waits until it is ready.
+    pub fn start(self) -> Broker {
+        self.try_start(new_folder(), ANY_PORT)
+            .unwrap_or_else(|refusal| panic!("the broker failed to start: {refusal:?}"))
+    }
+
+    /// Runs the broker as `user` after the shell commands in `limits`. Requires root.
+    pub fn unprivileged(mut self, user: u32, limits: &str) -> Self {
+        self.user = Some(user);
+        self.after(limits)
+    }
+
+    /// Runs shell commands, such as `ulimit -n 100`, in the process before it executes the broker.
+    pub fn after(mut self, script: &str) -> Self {
+        self.shell_setup = Some(script.to_owned());
+        self
+    }
+
+    /// Uses a data directory that outlives the broker.
+    pub fn data_dir(mut self, folder: &Path) -> Self {
+        self.data_dir = Some(folder.to_owned());
+        self
+    }
+
+    /// Starts a broker in a working directory, which is empty or comes from [`Broker::copy_data`].
+    pub fn try_start(self, folder: TempDir, listen: SocketAddr) -> Result<Broker, Refusal> {
+        let (child, Ready { address, metrics }) = launch(&self, folder.path(), listen)?;
+        Ok(Broker { address, metrics, process: Some(Process { child, options: self, folder }) })
+    }
+
+    /// Starts a second broker on the data directory of `other`, and kills it if it becomes ready.
+    pub fn try_start_beside(self, other: &Broker) -> Result<(), Refusal> {
+        let (mut child, _) =
+            launch(&Options { data_dir: Some(other.data_dir()), ..self }, new_folder().path(), ANY_PORT)?;
+        let _ = child.kill();
+        let _ = child.wait();
+        Ok(())
+    }
+}
+
+/// Creates a working directory for a broker. The data directory is its `data` subdirectory.
+pub fn new_folder() -> TempDir {
+    tempfile::Builder::new().prefix("corelog-test-").tempdir().expect("create a temporary directory")
+}
+
+/// Copies a directory recursively. `to` must not exist.
+pub fn copy_folder(from: &Path, to: &Path) -> std::io::Result<()> {
+    std::fs::create_dir(to)?;
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
+        let to = to.join(entry.file_name());
+        match entry.file_type()?.is_dir() {
+            true => copy_folder(&entry.path(), &to)?,
+            false => drop(std::fs::copy(entry.path(), to)?),
+        }
+    }
+    Ok(())
+}
+
+impl Broker {
+    /// Starts a broker with the default options and waits until it is ready.
+    pub fn start() -> Self {
+        Options::new().start()
+    }
+
+    /// Returns the value for `bootstrap.servers`.
+    pub fn bootstrap(&self) -> String {
+        self.address.to_string()
+    }
+
+    /// Returns the listener's address.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns the address of the metrics endpoint. Requires [`Options::metrics`].
+    pub fn metrics(&self) -> SocketAddr {
+        self.metrics.expect("metrics must be enabled")
+    }
+
+    /// Returns true for a child process, false for an external broker.
+    pub fn is_ours(&self) -> bool {
+        self.process.is_some()
+    }
+
+    /// Returns the data directory.
+    pub fn data_dir(&self) -> PathBuf {
+        let process = self.process();
+        process.options.data_dir.clone().unwrap_or_else(|| data_dir(process.folder.path()))
+    }
+
+    /// Copies the data of a stopped broker into a new working directory for [`Options::try_start`].
+    pub fn copy_data(&self) -> TempDir {
+        let folder = new_folder();
+        copy_folder(&self.data_dir(), &data_dir(folder.path())).expect("copy the data directory");
+        folder
+    }
+
+    /// Returns the resident set size.
+    pub fn resident_bytes(&self) -> u64 {
+        let path = format!("/proc/{}/status", self.process_id());
+        let status = std::fs::read_to_string(path).expect("the broker must be running");
+        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("VmRSS is present");
+        let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("a number");
+        kib * 1024
+    }
+
+    /// Returns the user and system CPU time, with a resolution of 10 ms.
+    pub fn cpu_time(&self) -> Duration {
+        let path = format!("/proc/{}/stat", self.process_id());
+        let stat = std::fs::read_to_string(path).expect("the broker must be running");
+        // utime and stime are the 12th and 13th fields after the parenthesized name, which may contain spaces.
+        let fields = stat.rsplit(')').next().expect("rsplit yields an item").split_whitespace().skip(11).take(2);
+        let ticks: u64 = fields.map(|field| field.parse::<u64>().expect("a number")).sum();
+        Duration::from_millis(ticks * 10)
+    }
+
+    /// Returns the process ID.
+    pub fn process_id(&self) -> u32 {
+        self.process().child.id()
+    }
+
+    /// Returns the stdout of the latest start, beginning with the ready line.
+    pub fn stdout(&self) -> String {
+        output(self.process().folder.path(), "stdout")
+    }
+
+    /// Returns the stderr of all starts.
+    pub fn stderr(&self) -> String {
+        output(self.process().folder.path(), "stderr")
+    }
+
+    /// Returns stderr once it satisfies `condition`, or on timeout. The broker logs asynchronously.
+    pub fn stderr_when(&self, condition: impl Fn(&str) -> bool) -> String {
+        poll(WAIT_MAX, || Some(self.stderr()).filter(|stderr| condition(stderr))).unwrap_or_else(|| self.stderr())
+    }
+
+    /// Sends SIGKILL and waits for the exit.
+    pub fn kill(&mut self) {
+        let child = &mut self.process_mut().child;
+        child.kill().expect("kill the broker");
+        child.wait().expect("wait for the broker");
+    }
+
+    /// Sends SIGTERM and waits for the exit.
+    pub fn stop(&mut self) -> ExitStatus {
+        let process = self.process_mut();
+        signal(&process.child, Signal::SIGTERM);
+        wait_or_kill(&mut process.child, WAIT_MAX).unwrap_or_else(|| panic!("still running {WAIT_MAX:?} after SIGTERM"))
+    }
+
+    /// Restarts a stopped broker on the same data and a new port.
+    pub fn start_again(&mut self) {
+        self.start_again_at(ANY_PORT);
+    }
+
+    /// Restarts a stopped broker with a different number of shards.
+    pub fn start_again_on(&mut self, cores: u32) {
+        self.process_mut().options.cores = Some(cores);
+        self.start_again();
+    }
+
+    /// Restarts a stopped broker and kills it after a delay, ready or not.
+    pub fn start_and_kill(&mut self, cores: u32, after: Duration) {
+        let process = self.process_mut();
+        process.options.cores = Some(cores);
+        let mut child = spawn(&process.options, process.folder.path(), ANY_PORT);
+        if let Some(status) = wait_or_kill(&mut child, after) {
+            panic!("the broker exited during startup with {status}: {}", self.stderr());
+        }
+    }
+
+    /// Restarts a stopped broker on `address`, so that clients can reconnect.
+    pub fn start_again_at(&mut self, address: SocketAddr) {
+        self.try_start_again_at(address).unwrap_or_else(|refusal| panic!("the broker failed to restart: {refusal:?}"));
+    }
+
+    /// Restarts a stopped broker, returning startup failures.
+    pub fn try_start_again(&mut self) -> Result<(), Refusal> {
+        self.try_start_again_at(ANY_PORT)
+    }
+
+    fn try_start_again_at(&mut self, address: SocketAddr) -> Result<(), Refusal> {
+        let process = self.process_mut();
+        let ended = process.child.try_wait().expect("poll the child");
+        assert!(ended.is_some(), "the broker is still running");
+        let (child, ready) = launch(&process.options, process.folder.path(), address)?;
+        process.child = child;
+        self.address = ready.address;
+        self.metrics = ready.metrics;
+        Ok(())
+    }
+
+    /// Changes the options for subsequent starts.
+    pub fn change_options(&mut self, change: impl FnOnce(Options) -> Options) {
+        let options = &mut self.process_mut().options;
+        *options = change(std::mem::take(options));
+    }
+
+    /// Waits for the exit. On timeout, kills the broker and returns `None`.
+    pub fn await_end(&mut self, timeout: Duration) -> Option<ExitStatus> {
+        wait_or_kill(&mut self.process_mut().child, timeout)
+    }
+
+    /// Sends a signal.
+    pub fn signal(&self, which: Signal) {
+        signal(&self.process().child, which);
+    }
+
+    fn process(&self) -> &Process {
+        self.process.as_ref().expect("an external broker cannot be controlled")
+    }
+
+    fn process_mut(&mut self) -> &mut Process {
+        self.process.as_mut().expect("an external broker cannot be controlled")
+    }
+}
+
+impl Drop for Broker {
+    fn drop(&mut self) {
+        if thread::panicking()
+            && let Some(process) = &self.process
+        {
+            let threads = threads_of(process.child.id());
+            let disk = std::fs::read_to_string("/proc/pressure/io").unwrap_or_default();
+            let figures = self.metrics.map_or_else(String::new, |metrics| figures(metrics).unwrap_or_default());
+            println!("the broker's threads:\n{threads}\nI/O pressure:\n{disk}\nmetrics:\n{figures}");
+        }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        if thread::panicking() {
+            println!("the broker's stderr:\n{}", output(self.folder.path(), "stderr"));
+        }
+    }
+}
+
+/// Returns the binary under test: `CORELOG_BIN`, or the `corelog` that Cargo built with the test.
+pub fn binary() -> PathBuf {
+    let path = std::env::var_os("CORELOG_BIN")
+        .or_else(|| std::env::var_os("CARGO_BIN_EXE_corelog"))
+        .map(PathBuf::from)
+        .unwrap_or_else(|| {
+            let own = std::env::current_exe().expect("path of the current executable");
+            let folder = own.parent().expect("parent directory");
+            // Test executables are in target/<profile>/deps, other binaries next to the broker.
+            let profile = if folder.ends_with("deps") { folder.parent().expect("parent directory") } else { folder };
+            profile.join("corelog")
+        });
+    assert!(path.is_file(), "{} not found: run `cargo build --workspace` or set CORELOG_BIN", path.display());
+    path
+}
+
+/// Lists the name, state and current system call of each thread.
+fn threads_of(process: u32) -> String {
+    let Ok(tasks) = std::fs::read_dir(format!("/proc/{process}/task")) else { return "none".to_owned() };
+    let threads = tasks.flatten().map(|task| {
+        let read = |name| std::fs::read_to_string(task.path().join(name)).unwrap_or_default();
+        let status = read("status");
+        let state = status.lines().find(|line| line.starts_with("State:")).unwrap_or_default();
+        format!("{} {state} {}", read("comm").trim_end(), read("syscall").trim_end())
+    });
+    threads.collect::<Vec<_>>().join("\n")
+}
+
+/// Scrapes the per-shard metrics, without histogram buckets, for failure reports.
+pub fn figures(metrics: SocketAddr) -> std::io::Result<String> {
+    let page = page(metrics, "/metrics")?;
+    let of_shards = page.lines().filter(|line| line.starts_with("corelog_shard_") && !line.contains("_bucket"));
+    Ok(of_shards.collect::<Vec<_>>().join("\n"))
+}
+
+/// Sends an HTTP GET and returns the response, headers included.
+pub fn page(address: SocketAddr, path: &str) -> std::io::Result<String> {
+    let mut stream = TcpStream::connect_timeout(&address, WAIT_MAX)?;
+    stream.set_read_timeout(Some(WAIT_MAX))?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    Ok(answer)
+}
+
+fn data_dir(folder: &Path) -> PathBuf {
+    folder.join("data")
+}
+
+fn output(folder: &Path, name: &str) -> String {
+    std::fs::read(folder.join(name)).map_or_else(|e| e.to_string(), |b| String::from_utf8_lossy(&b).into_owned())
+}
+
+/// Builds the command, wrapped in a shell if the options have setup commands.
+fn command(options: &Options, folder: &Path) -> Command {
+    let Some(shell_setup) = &options.shell_setup else { return Command::new(binary()) };
+    let mut command = Command::new("sh");
+    command.args(["-c", &format!("{shell_setup} && exec \"$0\" \"$@\"")]);
+    let Some(user) = options.user else {
+        command.arg(binary());
+        return command;
+    };
+    let copy = folder.join("corelog");
+    // Copy the binary to where the user can read it. Doing so in this process could leak a writable descriptor into a
+    // concurrent fork, and exec would fail with ETXTBSY.
+    assert!(Command::new("cp").arg(binary()).arg(&copy).status().expect("run cp").success());
+    chown(folder, Some(user), Some(user)).expect("chown requires root");
+    command.arg(copy).uid(user).gid(user);
+    command
+}
+
+fn spawn(options: &Options, folder: &Path, listen: SocketAddr) -> Child {
+    let stderr = File::options().create(true).append(true).open(folder.join("stderr")).expect("open the stderr file");
+    let unless_given = |flag: &str, value: &str| {
+        options.arguments.iter().all(|given| given != flag).then(|| format!("{flag}={value}"))
+    };
+    let cores = options.cores.map(|cores| format!("--cores={cores}"));
+    command(options, folder)
+        .args(["start", "--data-dir"])
+        .arg(options.data_dir.as_deref().unwrap_or(&data_dir(folder)))
+        .args(cores)
+        .args(unless_given("--listen", &listen.to_string()))
+        .args(unless_given("--metrics", if options.has_metrics { "127.0.0.1:0" } else { "off" }))
+        .args(&options.arguments)
+        .env_remove("CORELOG_BOOTSTRAP")
+        .env_remove("RUST_LOG")
+        .envs(options.environment.iter().map(|(name, value)| (name, value)))
+        .current_dir(folder)
+        .stdin(Stdio::null())
+        .stdout(File::create(folder.join("stdout")).expect("create the stdout file"))
+        .stderr(stderr)
+        .spawn()
+        .expect("spawn the broker")
+}
+
+fn launch(options: &Options, folder: &Path, listen: SocketAddr) -> Result<(Child, Ready), Refusal> {
+    let mut child = spawn(options, folder, listen);
+    let stdout = poll(WAIT_MAX, || {
+        let exited = child.try_wait().expect("poll the child").is_some();
+        Some(output(folder, "stdout")).filter(|stdout| exited || stdout.contains('\n'))
+    });
+    if let Some(ready) = stdout.as_deref().and_then(Ready::parse) {
+        return Ok((child, ready));
+    }
+    let status = wait_or_kill(&mut child, Duration::from_secs(5));
+    Err(Refusal { status, stderr: output(folder, "stderr") })
+}
+
+/// The addresses in the broker's `ready HOST:PORT` line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Ready {
+    address: SocketAddr,
+    metrics: Option<SocketAddr>,
+}
+
+impl Ready {
+    fn parse(line: &str) -> Option<Self> {
+        let address = line.strip_prefix("ready ")?.split_whitespace().next()?.trim_end_matches([',', ';']);
+        let metrics =
+            line.split_once("; metrics at http://").and_then(|(_, rest)| rest.split('/').next()?.parse().ok());
+        Some(Self { address: address.parse().ok()?, metrics })
+    }
+}
+
+fn signal(child: &Child, signal: Signal) {
+    let id = i32::try_from(child.id()).expect("the pid fits in i32");
+    kill(Pid::from_raw(id), signal).expect("signal the broker");
+}
+
+fn wait_or_kill(child: &mut Child, timeout: Duration) -> Option<ExitStatus> {
+    let status = poll(timeout, || child.try_wait().expect("poll the child"));
+    let _ = child.kill();
+    let _ = child.wait();
+    status
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader};
+
+    use super::*;
+
+    #[test]
+    fn parses_ready_line() {
+        let address = "127.0.0.1:9092".parse().unwrap();
+        let ready = |metrics| Some(Ready { address, metrics });
+        let metrics = Some("127.0.0.1:9644".parse().unwrap());
+        assert_eq!(Ready::parse("ready 127.0.0.1:9092"), ready(None));
+        assert_eq!(Ready::parse("ready 127.0.0.1:9092, data in ./corelog-data"), ready(None));
+        assert_eq!(Ready::parse("ready 127.0.0.1:9092 x; metrics at http://127.0.0.1:9644/metrics; y"), ready(metrics));
+        assert_eq!(Ready::parse("already 127.0.0.1:9092"), None);
+        assert_eq!(Ready::parse("ready soon"), None);
+    }
+
+    #[test]
+    fn kills_process_after_timeout() {
+        let mut child = Command::new("sh")
+            .args(["-c", "trap '' TERM; echo; exec sleep 60"])
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let mut line = String::new();
+        BufReader::new(child.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        signal(&child, Signal::SIGTERM);
+        assert_eq!(wait_or_kill(&mut child, Duration::from_millis(50)), None);
+    }
+}
