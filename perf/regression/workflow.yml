@@ -1,10 +1,7 @@
-# Has this change made the broker slower? Copy this file to .github/workflows/performance.yml.
+# Performance regression checks for pull requests. Copy this file to .github/workflows/performance.yml.
 #
-# `counts` fails when a pure path executes more instructions, or allocates more, than its baseline says; it is the same on
-# every machine. `compare` runs the brokers of both commits in turn on one machine and fails when the new one is worse.
-#
-# To measure any broker of Kafka's protocol, give `corelog bench compare` the command lines that start the old and the new one:
-# see perf/regression/README.md.
+# `counts` checks instruction and allocation counts against the baseline. `compare` benchmarks the change against its
+# base commit. See perf/regression/README.md.
 name: performance
 on: pull_request
 permissions:
@@ -23,7 +20,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the base commit is built, too
-      - run: perf/regression/run compare HEAD^1 # what is checked out is merged into the newest of the base branch
+      - run: perf/regression/run compare HEAD^1 # HEAD is a merge commit whose first parent is the base branch
       - uses: actions/upload-artifact@v4
         if: always()
         with:

@@ -1,12 +1,12 @@
-//! Programs that are started.
+//! Child process spawning.
 
 use std::io;
 use std::process::{Child, Command};
 
 use nix::sys::signal::SigSet;
 
-/// Starts a program that can be told to end: the signals that a thread of this process waits for are blocked in all others, and a
-/// child would have them blocked, too.
+/// Spawns `command` with an empty signal mask. It would otherwise inherit the termination signals that this process
+/// blocks for its signal-handling thread.
 pub(crate) fn spawn(command: &mut Command) -> io::Result<Child> {
     let blocked = SigSet::thread_get_mask()?;
     SigSet::empty().thread_set_mask()?;
@@ -21,7 +21,7 @@ mod tests {
     use nix::sys::signal::Signal;
 
     #[test]
-    fn a_child_hears_what_this_thread_does_not() {
+    fn child_does_not_inherit_blocked_signals() {
         SigSet::from(Signal::SIGTERM).thread_block().unwrap();
         let mut child = spawn(Command::new("sh").args(["-c", "kill -TERM $$; exit 3"])).unwrap();
         let status = child.wait().unwrap();

@@ -1,13 +1,12 @@
-//! Two brokers against each other on one machine: started in turn, loaded in the same way, in pairs.
+//! Paired A/B benchmark of two brokers on one machine.
 //!
-//! Invariants: only ratios within a pair count, since machines are not the same from minute to minute; who begins changes
-//! from pair to pair. A difference counts when it is larger than [`verdict::RATIO_MIN`] and pairs of the same broker would
-//! hardly ever show it ([`chance`]). What was started has ended when [`Compare::run`] returns. Pairs that were measured
-//! count, also where those behind them could not be.
+//! Machine performance drifts, so only ratios within a pair are used, and the order alternates between pairs. A change
+//! is reported if it exceeds [`verdict::RATIO_MIN`] and passes the [`significance`] test. Completed pairs are kept if a
+//! later one fails. No broker outlives [`Compare::run`].
 
-pub mod chance;
 pub mod round;
 pub mod side;
+pub mod significance;
 pub mod verdict;
 
 use std::path::PathBuf;
@@ -16,67 +15,65 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use clap::Args;
 use hdrhistogram::Histogram;
 
-use crate::file::expect_writable;
+use crate::file::check_writable;
 use crate::histogram;
 use crate::outcome::{Latency, Outcome};
 use crate::report;
 use crate::run::Run;
 use crate::workload::Bench;
-use chance::PAIRS_MAX;
+use crate::{Error, Result};
 use round::{Load, Round};
-use side::{Place, Side};
+use side::{Placement, Side};
+use significance::PAIRS_MAX;
 use verdict::Comparison;
 
-/// The command line of `corelog bench compare`.
+/// Options of `corelog bench compare`.
 #[derive(Clone, Debug, Args)]
 pub struct Compare {
-    /// What it was: a corelog binary, or a command line with {port} and {data} that becomes any broker of Kafka's protocol
+    /// Baseline broker: a corelog binary, or a command with {port} and {data} that execs any Kafka-compatible broker
     #[arg(long, value_name = "BROKER")]
     base: String,
-    /// What it is now, in the same form
+    /// Candidate broker, in the same form as --base
     #[arg(long, value_name = "BROKER")]
     new: String,
-    /// How often both are run; fewer than 6 find nothing
+    /// Number of paired runs; at least 6 are needed to detect a change
     #[arg(long, value_name = "N", default_value = "8", value_parser = clap::value_parser!(u64).range(1..=PAIRS_MAX as u64))]
     pairs: u64,
-    /// Seconds of each part of a run: records in, out, and at a fixed rate
+    /// Duration of each phase (produce, consume, fixed rate)
     #[arg(long, value_name = "SECONDS", default_value = "3")]
     seconds: f64,
-    /// Records a second when acknowledgements are timed
+    /// Records per second in the fixed-rate phase
     #[arg(long, value_name = "RECORDS", default_value = "20000", value_parser = clap::value_parser!(u64).range(1..))]
     rate: u64,
-    /// Where the data of the brokers go while they run
-    #[arg(long, value_name = "FOLDER", default_value = ".")]
-    folder: PathBuf,
+    /// Directory for temporary broker data
+    #[arg(long, alias = "folder", value_name = "DIR", default_value = ".")]
+    dir: PathBuf,
     /// Write a report with histograms to this file
     #[arg(long, value_name = "FILE.html")]
     report: Option<PathBuf>,
 }
 
-/// What came of all pairs.
+/// Result of all paired runs.
 #[derive(Clone, Debug)]
 pub struct Pairs {
-    /// Figure by figure.
+    /// Per-metric comparison.
     pub comparison: Comparison,
-    /// All runs of each side at the fixed rate as one: base, then new.
+    /// Merged fixed-rate runs: base, then new.
     pub sides: [Run; 2],
-    /// Why there are fewer pairs than were asked for.
+    /// Reason for ending early, if any.
     pub interrupted: Option<String>,
 }
 
 impl Compare {
-    /// Runs all pairs; `tell` hears which run begins.
-    ///
-    /// # Errors
-    /// There is no whole pair, and why.
-    pub fn run(&self, stop: &AtomicBool, tell: &mut dyn FnMut(&str)) -> Result<Pairs, String> {
-        self.report.as_deref().map_or(Ok(()), expect_writable)?;
+    /// Runs all pairs, calling `on_start` before each run. Fails only if no pair completed.
+    pub fn run(&self, stop: &AtomicBool, on_start: &mut dyn FnMut(&str)) -> Result<Pairs> {
+        self.report.as_deref().map_or(Ok(()), check_writable)?;
         let mut rounds: [Vec<Round>; 2] = [Vec::new(), Vec::new()];
-        let result = self.measure(stop, tell, &mut rounds);
+        let result = self.measure(stop, on_start, &mut rounds);
         let pairs = rounds[0].len().min(rounds[1].len());
         let interrupted = match result {
             Err(error) if pairs == 0 => return Err(error),
-            result => result.err(),
+            result => result.err().map(|error| error.to_string()),
         };
         rounds.iter_mut().for_each(|of_side| of_side.truncate(pairs));
         let comparison = Comparison::of(&rounds.each_ref().map(|of_side| of_side.iter().map(|it| it.values).collect()));
@@ -84,39 +81,31 @@ impl Compare {
         Ok(Pairs { sides: [base?, new?], comparison, interrupted })
     }
 
-    /// Writes the report, if there is to be one.
-    ///
-    /// # Errors
-    /// It cannot be written.
-    pub fn report(&self, pairs: &Pairs) -> Result<(), String> {
+    /// Writes the HTML report, if one was requested.
+    pub fn report(&self, pairs: &Pairs) -> Result<()> {
         let Some(file) = &self.report else { return Ok(()) };
         let written = std::fs::write(file, report::html(&pairs.sides));
-        written.map_err(|error| format!("cannot write to {}: {error}", file.display()))
+        written.map_err(|error| Error::context(format!("cannot write to {}", file.display()), error))
     }
 
-    fn measure(
-        &self,
-        stop: &AtomicBool,
-        tell: &mut dyn FnMut(&str),
-        rounds: &mut [Vec<Round>; 2],
-    ) -> Result<(), String> {
+    fn measure(&self, stop: &AtomicBool, on_start: &mut dyn FnMut(&str), rounds: &mut [Vec<Round>; 2]) -> Result<()> {
         let sides =
             [Side { name: "base", command: self.base.clone() }, Side { name: "new", command: self.new.clone() }];
         let cores = crate::limits::cores();
-        // Who shares a core with the load is measured with it.
+        // Separate cores keep the load generator from competing with the broker.
         let (broker_core, load_core) = if cores.len() > 1 { (Some(cores[0]), Some(cores[1])) } else { (None, None) };
-        let folder = std::path::absolute(&self.folder).map_err(|error| error.to_string())?;
-        let place = Place { folder, core: broker_core };
+        let dir = std::path::absolute(&self.dir).map_err(Error::other)?;
+        let placement = Placement { dir, core: broker_core };
         let load = Load { seconds: self.seconds, rate: self.rate, core: load_core };
         for pair in 0..self.pairs as usize {
             for side in [pair % 2, 1 - pair % 2] {
-                tell(&format!("pair {} of {}: {}", pair + 1, self.pairs, sides[side].name));
-                let (broker, driver) = sides[side].start(&place)?;
+                on_start(&format!("pair {} of {}: {}", pair + 1, self.pairs, sides[side].name));
+                let (broker, driver) = sides[side].start(&placement)?;
                 let bootstrap = vec![broker.address.clone()];
                 let mut bench = Bench { driver, bootstrap, stop, progress: &mut |_| {} };
                 rounds[side].push(load.run(&broker, &mut bench)?);
                 if stop.load(Ordering::Relaxed) {
-                    return Err("it was told to stop".to_owned());
+                    return Err(Error::Interrupted);
                 }
             }
         }
@@ -124,8 +113,8 @@ impl Compare {
     }
 }
 
-/// All runs of a side at the fixed rate as one, with the medians of what was compared.
-fn merged(name: &str, rounds: &[Round], comparison: &Comparison, side: usize) -> Result<Run, String> {
+/// Merges one side's fixed-rate runs and attaches the medians of the compared metrics.
+fn merged(name: &str, rounds: &[Round], comparison: &Comparison, side: usize) -> Result<Run> {
     let mut merged: Outcome = rounds[0].at_rate.clone();
     name.clone_into(&mut merged.name);
     merged.workload = "compare".to_owned();
@@ -134,7 +123,7 @@ fn merged(name: &str, rounds: &[Round], comparison: &Comparison, side: usize) ->
         let run = Run::new(round.at_rate.clone())?;
         for (name, all) in &mut times {
             if let Some(more) = run.latency(name) {
-                all.add(more).map_err(|error| error.to_string())?;
+                all.add(more).map_err(Error::other)?;
             }
         }
         let began = merged.seconds;
@@ -156,6 +145,6 @@ fn merged(name: &str, rounds: &[Round], comparison: &Comparison, side: usize) ->
     let latencies = times.iter();
     merged.latencies =
         latencies.map(|(name, times)| Latency { name: name.clone(), histogram: histogram::encode(times) }).collect();
-    merged.figures = comparison.figures.iter().map(|it| (format!("median {}", it.name), it.medians[side])).collect();
+    merged.metrics = comparison.metrics.iter().map(|it| (format!("median {}", it.name), it.medians[side])).collect();
     Run::new(merged)
 }

@@ -1,22 +1,21 @@
-//! Files that results go to.
+//! Output file checks.
 
 use std::fs::{self, OpenOptions};
 use std::path::Path;
 
-/// Finds out whether a file can be written to, before a run takes long to fill it. The file stays as it is, or as missing.
-///
-/// # Errors
-/// Why it cannot.
-pub fn expect_writable(path: &Path) -> Result<(), String> {
+use crate::{Error, Result};
+
+/// Checks before a long run that `path` is writable, without modifying it or leaving a new file.
+pub fn check_writable(path: &Path) -> Result<()> {
     let found = fs::metadata(path);
-    // To open a pipe and close it again would end whoever reads it.
+    // Opening and closing a FIFO would send EOF to its reader.
     if found.as_ref().is_ok_and(|found| !found.is_file() && !found.is_dir()) {
         return Ok(());
     }
     let opened = OpenOptions::new().create(true).append(true).open(path);
-    opened.map_err(|error| format!("cannot write to {}: {error}", path.display()))?;
+    opened.map_err(|error| Error::context(format!("cannot write to {}", path.display()), error))?;
     if found.is_err() {
-        // If it stays, it is empty, and is what the run would have made first.
+        // A leftover empty file is harmless.
         let _ = fs::remove_file(path);
     }
     Ok(())
@@ -27,16 +26,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn looking_changes_nothing() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("runs.json");
-        expect_writable(&file).unwrap();
+    fn check_has_no_side_effects() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("runs.json");
+        check_writable(&file).unwrap();
         assert!(!file.exists());
         fs::write(&file, "kept").unwrap();
-        expect_writable(&file).unwrap();
+        check_writable(&file).unwrap();
         assert_eq!(fs::read(&file).unwrap(), b"kept");
-        expect_writable(Path::new("/dev/null")).unwrap();
-        assert!(expect_writable(folder.path()).unwrap_err().starts_with("cannot write to "));
-        assert!(expect_writable(&folder.path().join("none/runs.json")).unwrap_err().contains("none/runs.json: "));
+        check_writable(Path::new("/dev/null")).unwrap();
+        assert!(check_writable(dir.path()).unwrap_err().to_string().starts_with("cannot write to "));
+        assert!(
+            check_writable(&dir.path().join("none/runs.json")).unwrap_err().to_string().contains("none/runs.json: ")
+        );
     }
 }

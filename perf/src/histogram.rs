@@ -1,8 +1,6 @@
-//! Latency histograms as the public HdrHistogram tools read them: the text in which an outcome keeps one, percentile
-//! distributions (`.hgrm`) and logs of intervals (`.hlog`).
+//! HdrHistogram formats: base64 encoding, percentile distributions (`.hgrm`) and interval logs (`.hlog`).
 //!
-//! Invariants: histograms count nanoseconds and stay whole; what people read in the files is in milliseconds. A histogram
-//! that was read is as it was written, in bounds, precision and every count.
+//! Histograms record nanoseconds and are encoded losslessly. Human-readable columns are in milliseconds.
 
 use std::fmt::Write as _;
 use std::io::{self, Write};
@@ -13,28 +11,29 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use hdrhistogram::Histogram;
 use hdrhistogram::serialization::{Deserializer, Serializer, V2DeflateSerializer};
 
-/// Nanoseconds in a millisecond.
+use crate::{Error, Result};
+
 const NANOSECONDS_PER_MS: f64 = 1e6;
 
-/// Lines of a distribution between two halvings of the distance to 100%: the public tools' default.
+/// Output lines per halving of the distance to 100% (HdrHistogram's default).
 const LINES_PER_HALVING: u32 = 5;
 
 /// Writes a histogram as text: HdrHistogram's compressed V2 encoding in base64.
 pub fn encode(histogram: &Histogram<u64>) -> String {
     let mut bytes = Vec::new();
     let written = V2DeflateSerializer::new().serialize(histogram, &mut bytes);
-    written.expect("a histogram in memory has a size that the encoding can say, and memory takes every write");
+    written.expect("serializing to a Vec cannot fail");
     BASE64.encode(bytes)
 }
 
-/// Reads what [`encode`], or another HdrHistogram tool, wrote.
-pub fn decode(text: &str) -> Result<Histogram<u64>, String> {
-    let bytes = BASE64.decode(text.trim()).map_err(|error| format!("a histogram is not base64: {error}"))?;
+/// Decodes the output of [`encode`] or of another HdrHistogram tool.
+pub fn decode(text: &str) -> Result<Histogram<u64>> {
+    let bytes = BASE64.decode(text.trim()).map_err(|error| Error::context("histogram is not base64", error))?;
     let read = Deserializer::new().deserialize(&mut bytes.as_slice());
-    read.map_err(|error| format!("a histogram cannot be read: {error}"))
+    read.map_err(|error| Error::context("invalid histogram", error))
 }
 
-/// The percentile distribution as text, in milliseconds: an `.hgrm` file, which the public plotter draws.
+/// Formats the percentile distribution as an `.hgrm` file, in milliseconds.
 pub fn distribution(histogram: &Histogram<u64>) -> String {
     let ms = |nanoseconds: f64| nanoseconds / NANOSECONDS_PER_MS;
     let digits = usize::from(histogram.sigfig());
@@ -44,7 +43,7 @@ pub fn distribution(histogram: &Histogram<u64>) -> String {
         total += step.count_since_last_iteration();
         let (value, quantile) = (ms(step.value_iterated_to() as f64), step.quantile_iterated_to());
         let _ = write!(text, "{value:>12.digits$} {quantile:.12} {total:>10}");
-        // The last line stands for 100%, which has no place on the axis.
+        // 1/(1-p) is undefined on the last line.
         if quantile < 1.0 {
             let _ = write!(text, " {:>14.2}", 1.0 / (1.0 - quantile));
         }
@@ -59,13 +58,13 @@ pub fn distribution(histogram: &Histogram<u64>) -> String {
     text
 }
 
-/// A log of histograms, one for each interval and latency: an `.hlog` file.
+/// Writer of `.hlog` files: one histogram per interval and latency.
 pub struct IntervalLog<W> {
     out: W,
 }
 
 impl<W: Write> IntervalLog<W> {
-    /// Begins a log whose intervals are told from `started` on.
+    /// Writes the header. Interval timestamps are relative to `started`.
     pub fn begin(mut out: W, started: SystemTime) -> io::Result<Self> {
         let started = started.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
         writeln!(out, "#[Histogram log format version 1.3]")?;
@@ -75,8 +74,7 @@ impl<W: Write> IntervalLog<W> {
         Ok(Self { out })
     }
 
-    /// Adds how long `name` took in the interval that began `from` after the start. The name becomes the line's tag, with
-    /// a hyphen for what a tag cannot hold.
+    /// Appends an interval's histogram, tagged with `name`. Characters that are invalid in a tag become hyphens.
     pub fn interval(
         &mut self,
         name: &str,
@@ -84,13 +82,13 @@ impl<W: Write> IntervalLog<W> {
         length: Duration,
         histogram: &Histogram<u64>,
     ) -> io::Result<()> {
-        let tag = name.replace(|letter: char| letter == ',' || letter.is_whitespace() || letter.is_control(), "-");
+        let tag = name.replace(|ch: char| ch == ',' || ch.is_whitespace() || ch.is_control(), "-");
         let (from, length) = (from.as_secs_f64(), length.as_secs_f64());
         let longest = histogram.max() as f64 / NANOSECONDS_PER_MS;
         writeln!(self.out, "Tag={tag},{from:.3},{length:.3},{longest:.3},{}", encode(histogram))
     }
 
-    /// Gives back where it wrote, for the end of a run.
+    /// Returns the underlying writer.
     pub fn into_inner(self) -> W {
         self.out
     }
@@ -110,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_histogram_comes_back_whole() {
+    fn encoding_round_trips() {
         let values = (0..10_000_u64).map(|i| 1 + i * i * 997);
         for written in [histogram(values), histogram([]), histogram([3_600_000_000_000])] {
             let read = decode(&encode(&written)).unwrap();
@@ -120,16 +118,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_histogram_is_refused() {
+    fn rejects_invalid_encoding() {
         let whole = encode(&histogram([1_000_000, 2_000_000]));
-        assert!(decode("?").unwrap_err().contains("not base64"));
+        assert!(decode("?").unwrap_err().to_string().contains("not base64"));
         for text in ["", "AAAA", &whole[..whole.len() / 8 * 4]] {
-            assert!(decode(text).unwrap_err().contains("cannot be read"), "{text}");
+            assert!(decode(text).unwrap_err().to_string().contains("invalid histogram"), "{text}");
         }
     }
 
     #[test]
-    fn a_distribution_is_in_milliseconds_and_ends_at_the_longest() {
+    fn distribution_is_in_milliseconds_and_ends_at_max() {
         let text = distribution(&histogram((1..=1000).map(|ms| ms * 1_000_000)));
         let mut lines = text.lines().skip(2);
         let first: Vec<_> = lines.next().unwrap().split_whitespace().collect();
@@ -140,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_has_a_tagged_line_for_each_interval() {
+    fn log_has_one_tagged_line_per_interval() {
         let mut log = IntervalLog::begin(Vec::new(), UNIX_EPOCH + Duration::from_millis(1_700_000_000_250)).unwrap();
         let (second, written) = (Duration::from_secs(1), histogram([5_000_000]));
         log.interval("end to end", second, second, &written).unwrap();

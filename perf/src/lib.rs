@@ -1,21 +1,22 @@
-//! Measuring a broker: loads, latencies, costs, and reports on them.
-//!
-//! The broker is any that speaks Kafka's protocol. `corelog bench` is this crate with a command line.
+//! Load generator, measurements and reports for Kafka-compatible brokers; the library behind `corelog bench`.
 
 mod child;
 pub mod compare;
 pub mod cost;
-pub mod figures;
+mod error;
 pub mod file;
 pub mod histogram;
 pub mod limits;
 pub mod load;
 mod machine;
+pub mod metrics;
 pub mod number;
 pub mod outcome;
 pub mod report;
 pub mod run;
-#[cfg(test)]
-mod sample;
 pub mod terminal;
+#[cfg(test)]
+mod test_data;
 pub mod workload;
+
+pub use error::{Error, Result};

@@ -1,29 +1,28 @@
-//! The load generator: clients of Kafka's protocol that cost so little that the broker is what is measured.
+//! Load generator: minimal Kafka clients, cheap enough that the broker is the bottleneck.
 //!
-//! Invariants: see `README.md`. What decides (schedule, matching, checks, the walk through answers) is plain code that is given
-//! the time; sockets are in [`socket`], the clock in [`context`], the loop in [`worker`].
+//! Scheduling, latency matching, verification and parsing do no I/O and take the time as an argument. The event loop is
+//! in [`worker`]. `README.md` describes the method.
 
+pub mod batch_pool;
+pub mod batch_template;
+pub mod client_set;
+pub mod connect_latency;
 pub mod consumer;
 pub mod context;
-pub mod crew;
-pub mod ending;
-pub mod fleet;
-pub mod greeting;
-pub mod numbered;
-pub mod pool;
+pub mod distribution;
+pub mod drain;
+pub mod e2e_latency;
+pub mod fetch_parser;
+pub mod interval_stats;
+pub mod pipeline;
 pub mod producer;
-pub mod random;
 pub mod schedule;
-pub mod section;
-pub mod shape;
 pub mod sink;
+pub mod size_estimate;
 pub mod socket;
-pub mod tally;
-pub mod volume;
-pub mod walk;
-pub mod ways;
-pub mod window;
+pub mod verify;
 pub mod worker;
+pub mod worker_pool;
 
-/// What clients of the load call themselves.
+/// Client id sent in every request.
 pub const CLIENT_ID: &str = "corelog-bench";

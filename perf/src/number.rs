@@ -1,33 +1,30 @@
-//! Numbers and dates as people read them in tables and pictures.
-//!
-//! Invariant: three digits that count, more only where the number is whole: `1,234,567`, `12.3`, `0.0456`.
+//! Number, size and date formatting for tables and charts.
 
-/// Days of 400 years of the calendar, after which it repeats.
-const DAYS_PER_ERA: i64 = 146_097;
+use std::time::{Duration, UNIX_EPOCH};
 
-/// A number with thousands apart.
+/// Formats with thousands separators and at least three significant digits: `1,234,567`, `12.3`, `0.0456`.
 pub fn show(number: f64) -> String {
     if number == 0.0 || !number.is_finite() {
         return if number == 0.0 { "0".to_owned() } else { "-".to_owned() };
     }
-    // The power of ten of the first digit, after rounding to three of them.
+    // Decimal exponent after rounding to three digits.
     let scientific = format!("{number:.2e}");
     let power: i32 = scientific.rsplit('e').next().and_then(|text| text.parse().ok()).unwrap_or(0);
     let digits = usize::try_from(2 - power).unwrap_or(0).min(6);
     let text = format!("{number:.digits$}");
     let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
     let (sign, whole) = whole.strip_prefix('-').map_or(("", whole), |rest| ("-", rest));
-    let mut apart = String::from(sign);
+    let mut grouped = String::from(sign);
     for (i, digit) in whole.chars().enumerate() {
         if i > 0 && (whole.len() - i).is_multiple_of(3) {
-            apart.push(',');
+            grouped.push(',');
         }
-        apart.push(digit);
+        grouped.push(digit);
     }
-    if fraction.is_empty() { apart } else { format!("{apart}.{fraction}") }
+    if fraction.is_empty() { grouped } else { format!("{grouped}.{fraction}") }
 }
 
-/// A number at an axis: as short as can be, `1.2M`, `600k`, `0.05`.
+/// Formats a compact axis label: `1.2M`, `600k`, `0.05`.
 pub fn short(number: f64) -> String {
     let units = [(1e9, "G"), (1e6, "M"), (1e4, "k")];
     let (number, unit) = match units.into_iter().find(|(size, _)| number.abs() >= *size) {
@@ -40,29 +37,15 @@ pub fn short(number: f64) -> String {
     format!("{text}{unit}")
 }
 
-/// Bytes in the decimal units that throughput has, too.
+/// Formats a size in SI units.
 pub fn bytes(bytes: u64) -> String {
-    let units = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "KB")];
-    match units.into_iter().find(|(size, _)| bytes as f64 >= *size) {
-        Some((size, unit)) => format!("{} {unit}", show(bytes as f64 / size)),
-        None => format!("{bytes} bytes"),
-    }
+    bytesize::ByteSize(bytes).display().si().to_string()
 }
 
-/// A moment in milliseconds since 1970, to the minute.
+/// Formats Unix milliseconds as RFC 3339, clamped to the years 1970 to 9999.
 pub fn date(milliseconds: i64) -> String {
-    let minutes = milliseconds.div_euclid(60_000);
-    let (day, minute) = (minutes.div_euclid(1440), minutes.rem_euclid(1440));
-    // Years that begin in March have their leap day last, so that months lie at fixed places.
-    let since_march_0000 = day + 719_468;
-    let (era, in_era) = (since_march_0000.div_euclid(DAYS_PER_ERA), since_march_0000.rem_euclid(DAYS_PER_ERA));
-    let year_of_era = (in_era - in_era / 1460 + in_era / 36_524 - in_era / 146_096) / 365;
-    let in_year = in_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let from_march = (5 * in_year + 2) / 153;
-    let day = in_year - (153 * from_march + 2) / 5 + 1;
-    let month = if from_march < 10 { from_march + 3 } else { from_march - 9 };
-    let year = era * 400 + year_of_era + i64::from(month <= 2);
-    format!("{year:04}-{month:02}-{day:02} {:02}:{:02} UTC", minute / 60, minute % 60)
+    let since_epoch = Duration::from_millis(milliseconds.clamp(0, 253_402_300_799_000) as u64);
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + since_epoch).to_string()
 }
 
 #[cfg(test)]
@@ -70,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn three_digits_count() {
+    fn formats_three_significant_digits() {
         for (number, text) in [
             (0.0, "0"),
             (1_234_567.8, "1,234,568"),
@@ -88,20 +71,19 @@ mod tests {
     }
 
     #[test]
-    fn axes_have_short_numbers() {
+    fn formats_axis_labels_and_sizes() {
         for (number, text) in
             [(1_200_000.0, "1.2M"), (50_000.0, "50k"), (2_000.0, "2,000"), (0.05, "0.05"), (10.0, "10"), (3e9, "3G")]
         {
             assert_eq!(short(number), text, "{number}");
         }
-        assert_eq!((bytes(8_250_000_000), bytes(999)), ("8.25 GB".to_owned(), "999 bytes".to_owned()));
+        assert_eq!([bytes(8_300_000_000), bytes(999)], ["8.3 GB", "999 B"]);
     }
 
     #[test]
-    fn dates_are_those_of_the_calendar() {
-        assert_eq!(date(0), "1970-01-01 00:00 UTC");
-        assert_eq!(date(951_827_640_000), "2000-02-29 12:34 UTC");
-        assert_eq!(date(1_798_761_599_999), "2026-12-31 23:59 UTC");
-        assert_eq!(date(-1), "1969-12-31 23:59 UTC");
+    fn formats_and_clamps_dates() {
+        assert_eq!(date(951_827_640_000), "2000-02-29T12:34:00Z");
+        assert_eq!(date(-1), "1970-01-01T00:00:00Z");
+        assert_eq!(date(i64::MAX), "9999-12-31T23:59:59Z");
     }
 }

@@ -1,61 +1,59 @@
-//! What a run found, in the form in which it is kept: one JSON document a run, from which every table and picture is made,
-//! also later and elsewhere.
+//! Benchmark result format: one JSON document per run, the input of all tables and charts.
 //!
-//! Invariants: latencies are kept whole (HdrHistogram's V2 encoding), so that runs can be laid over each other and any
-//! percentile read afterwards; a run that ended early says so in [`Outcome::interrupted`], and its figures count up to there.
-//! A gigabyte is 10^9 bytes of record values. A new field has a default, so that older files are read for ever.
+//! Histograms are stored in full, so any percentile can be computed later. A gigabyte is 10^9 bytes of keys and values.
+//! New fields need a default so that older files stay readable.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// What [`Outcome::durability`] says where nothing is acknowledged: [`Outcome::input`] is what was sent then.
+/// [`Outcome::durability`] of a run without acknowledgements; [`Outcome::input`] then counts sent records.
 pub const NEVER: &str = "never";
 
-/// One run of one load against one broker.
+/// Result of one workload run against one broker.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Outcome {
-    /// What the run is called in tables and pictures; unique among runs that are shown together.
+    /// Display name, unique within a report.
     pub name: String,
     /// The workload: `produce`, `consume`, ...
     pub workload: String,
-    /// What was measured, with its version where it says one.
+    /// Broker name and, if known, version.
     pub broker: String,
-    /// What an acknowledgement meant: `on stable storage`, `written`, `in memory`; [`NEVER`] if there was none, empty if not
-    /// known.
+    /// Guarantee of an acknowledgement: `on stable storage`, `written`, `in memory`, [`NEVER`], or empty if unknown.
     pub durability: String,
-    /// When it began, milliseconds since 1970.
+    /// Start time in Unix milliseconds.
     pub started_ms: i64,
-    /// Where it ran.
+    /// Machine that ran the load generator.
     pub machine: Machine,
-    /// The options that made the load, as on the command line.
+    /// Workload options by flag name.
     pub options: BTreeMap<String, String>,
-    /// Why it ended early; `None` if it did not.
+    /// Reason for ending early, if any. The results are then partial.
     pub interrupted: Option<String>,
-    /// Seconds that were measured, without the warm-up.
+    /// Measured duration, excluding warm-up.
     pub seconds: f64,
-    /// What producers were acknowledged.
-    pub input: Flow,
-    /// What consumers received.
-    pub output: Flow,
-    /// Response times by what was timed: `ack`, `end to end`, `join`, ...
+    /// Acknowledged records.
+    pub input: Traffic,
+    /// Consumed records.
+    pub output: Traffic,
+    /// Latency histograms: `ack`, `end to end`, ...
     pub latencies: Vec<Latency>,
-    /// The run, interval by interval.
+    /// Per-interval statistics.
     pub timeline: Vec<Interval>,
-    /// What it cost the broker; `None` where its process is not known.
+    /// Broker resource usage, if its pid was given.
     pub cost: Option<Cost>,
-    /// Single figures of a workload, by name with its unit: `restart s`, `KB per idle connection`, ...
-    pub figures: BTreeMap<String, f64>,
+    /// Workload-specific metrics by name and unit, e.g. `KB per idle connection`.
+    #[serde(rename = "figures")]
+    pub metrics: BTreeMap<String, f64>,
 }
 
-/// The machine under a run.
+/// Hardware and kernel description.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Machine {
-    /// The processor's name.
+    /// CPU model.
     pub processor: String,
-    /// Cores that the system has.
+    /// Number of logical CPUs.
     pub cores: u32,
     /// Bytes of memory.
     pub memory: u64,
@@ -63,61 +61,61 @@ pub struct Machine {
     pub kernel: String,
 }
 
-/// Records one way.
+/// Traffic in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Flow {
-    /// How many.
+pub struct Traffic {
+    /// Number of records.
     pub records: u64,
     /// Bytes of their keys and values.
     pub bytes: u64,
 }
 
-/// How long something took, many times.
+/// Named latency histogram.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Latency {
-    /// What was timed.
+    /// Measured operation.
     pub name: String,
     /// Nanoseconds, as HdrHistogram's compressed V2 encoding in base64.
     pub histogram: String,
 }
 
-/// A stretch of a run.
+/// Statistics of one reporting interval.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Interval {
-    /// Its end, seconds since the measuring began.
+    /// End time, in seconds since the measurement started.
     pub until: f64,
-    /// Records acknowledged in it.
+    /// Records acknowledged.
     pub records_in: u64,
-    /// Records received in it.
+    /// Records consumed.
     pub records_out: u64,
-    /// By the name of the latency: p50, p99, p99.9 and the longest, in nanoseconds.
+    /// p50, p99, p99.9 and maximum by latency name, in nanoseconds.
     pub latencies: BTreeMap<String, [u64; 4]>,
 }
 
-/// What the broker spent while it was measured.
+/// Broker resource usage during the measurement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Cost {
-    /// CPU seconds of its process.
+    /// CPU seconds of the broker process.
     pub cpu_process: f64,
-    /// CPU seconds of the whole machine less the load's own: with the kernel's workers, which are in no process's figure.
+    /// CPU seconds of the machine minus the load generator; includes kernel workers.
     pub cpu_machine: f64,
-    /// Largest resident memory of its process so far, in bytes.
+    /// Peak resident memory since the process started, in bytes.
     pub resident_peak: u64,
     /// Resident memory at the end, in bytes.
     pub resident: u64,
-    /// How often its threads gave their core up, and how often it was taken from them.
+    /// Voluntary and involuntary context switches.
     pub context_switches: u64,
-    /// System calls that read or wrote; `None` where the system does not count them for us.
+    /// Read and write system calls, if available.
     pub io_calls: Option<u64>,
 }
 
 impl Outcome {
-    /// The records and bytes that costs are counted over: what went in, or where nothing did, what came out.
-    pub fn flow(&self) -> Flow {
+    /// Traffic used to normalize costs: the input, or the output if nothing was produced.
+    pub fn traffic(&self) -> Traffic {
         if self.input.records > 0 { self.input } else { self.output }
     }
 }

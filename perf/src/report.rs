@@ -1,10 +1,10 @@
-//! One HTML file that shows runs laid over each other: bars, latency curves, the course of each run, all figures.
+//! HTML report with bar charts, latency curves, timelines and a metrics table.
 //!
-//! Invariants: the file is whole in itself and needs no script; it is well-formed XML, too. A run has one colour (and dash,
-//! if there are many) in every picture. All text that comes from a run goes through [`Escaped`].
+//! The page is self-contained, well-formed XML, and works without JavaScript. A run has the same line style in every
+//! chart. All text from results must go through `Escaped`.
 //!
-//! The charts are drawn here and not by a plotting crate: those fix colours and guess the widths of letters when they draw,
-//! while the charts of a page have to follow its light or dark style, its fonts, and the printer.
+//! The SVG is generated directly because plotting crates fix colours and font metrics, whereas these charts follow the
+//! page's CSS.
 
 mod axis;
 mod bars;
@@ -18,17 +18,17 @@ use std::fmt::{self, Display, Write as _};
 
 use crate::run::Run;
 
-/// Colours that differ, also for people who see some of them alike; `style.css` says which.
+/// Size of the colour-blind-safe palette in `style.css`.
 const COLOURS: usize = 6;
-/// Dashes of lines, for runs beyond the colours.
+/// Dash patterns, used once the colours run out.
 const DASHES: [&str; 4] = ["", "7 4", "2 3", "12 3 2 3"];
 
-/// The report on some runs, as an HTML document.
+/// Renders the report.
 ///
 /// # Panics
-/// When there is none.
+/// If `runs` is empty.
 pub fn html(runs: &[Run]) -> String {
-    assert!(!runs.is_empty(), "a report is on something");
+    assert!(!runs.is_empty(), "no runs to report");
     let title = match runs {
         [run] => run.outcome.name.clone(),
         _ => format!("{} runs compared", runs.len()),
@@ -43,10 +43,10 @@ pub fn html(runs: &[Run]) -> String {
     page(&title, &(body + &table::html(runs)))
 }
 
-/// What a record costs by the size of batches and the numbers of clients and partitions, as an HTML document. `None` unless
-/// some runs whose cost is known differ in one of these alone.
+/// Renders CPU cost per record against batch size, client count and partition count. Returns `None` unless two runs
+/// with cost data differ in exactly one of these.
 pub fn curves_html(runs: &[Run]) -> Option<String> {
-    let title = "What a record costs";
+    let title = "CPU cost per record";
     curves::html(title, runs).map(|body| page(title, &body))
 }
 
@@ -61,57 +61,57 @@ fn page(title: &str, body: &str) -> String {
     )
 }
 
-/// Text that stands for itself in HTML, also within an attribute.
+/// Escapes text for HTML content and double-quoted attributes.
 struct Escaped<'a>(&'a str);
 
 impl Display for Escaped<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for letter in self.0.chars() {
-            match letter {
+        for ch in self.0.chars() {
+            match ch {
                 '&' => f.write_str("&amp;")?,
                 '<' => f.write_str("&lt;")?,
                 '>' => f.write_str("&gt;")?,
                 '"' => f.write_str("&quot;")?,
-                letter if letter.is_control() => f.write_char(' ')?,
-                letter => f.write_char(letter)?,
+                ch if ch.is_control() => f.write_char(' ')?,
+                ch => f.write_char(ch)?,
             }
         }
         Ok(())
     }
 }
 
-/// How a run's line looks, by its place among the runs.
-fn line_style(place: usize) -> String {
-    let dash = DASHES[place / COLOURS % DASHES.len()];
+/// SVG line attributes for the run at `index`.
+fn line_style(index: usize) -> String {
+    let dash = DASHES[index / COLOURS % DASHES.len()];
     let dash = if dash.is_empty() { String::new() } else { format!(" stroke-dasharray=\"{dash}\"") };
-    format!("class=\"line run{}\"{dash}", place % COLOURS)
+    format!("class=\"line run{}\"{dash}", index % COLOURS)
 }
 
-/// The short piece of a run's line that stands before its name.
-fn swatch(place: usize) -> String {
-    format!("<svg class=\"swatch\" viewBox=\"0 0 26 10\"><path {} d=\"M1 5H25\"/></svg>", line_style(place))
+/// Legend swatch for the run at `index`.
+fn swatch(index: usize) -> String {
+    format!("<svg class=\"swatch\" viewBox=\"0 0 26 10\"><path {} d=\"M1 5H25\"/></svg>", line_style(index))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::outcome;
+    use crate::test_data::outcome;
 
     fn runs(names: &[&str]) -> Vec<Run> {
         let outcomes = names.iter().enumerate().map(|(i, name)| outcome(name, 1.0 + i as f64));
         outcomes.map(|outcome| Run::new(outcome).unwrap()).collect()
     }
 
-    /// Checks that elements close in order and that attributes and text hold no loose signs; returns the names of all.
+    /// Asserts that the document is well-formed and returns its element names.
     fn elements(document: &str) -> Vec<String> {
         let mut rest = document.strip_prefix("<!DOCTYPE html>").expect("a document type");
         let (mut open, mut seen) = (Vec::new(), Vec::new());
-        while let Some((text, behind)) = rest.split_once('<') {
+        while let Some((text, after)) = rest.split_once('<') {
             assert!(!text.contains('>') || open.last() == Some(&"style") || open.last() == Some(&"script"), "{text}");
             for entity in text.split('&').skip(1) {
                 assert!(["amp;", "lt;", "gt;", "quot;"].iter().any(|known| entity.starts_with(known)), "&{entity}");
             }
-            let (tag, behind) = behind.split_once('>').expect("a tag ends");
+            let (tag, after) = after.split_once('>').expect("a tag ends");
             assert_eq!(tag.matches('"').count() % 2, 0, "quotes of <{tag}>");
             let name = tag.trim_matches('/').split_whitespace().next().expect("a tag has a name");
             if tag.starts_with('/') {
@@ -122,14 +122,14 @@ mod tests {
                     open.push(name);
                 }
             }
-            rest = behind;
+            rest = after;
         }
         assert!(open.is_empty(), "never closed: {open:?}");
         seen
     }
 
     #[test]
-    fn a_report_is_well_formed_and_has_every_run() {
+    fn report_is_well_formed_and_lists_all_runs() {
         for names in [&["one"][..], &["first", "second", "third", "4", "5", "6", "7", "8"]] {
             let page = html(&runs(names));
             assert!(elements(&page).iter().filter(|name| *name == "figure").count() >= 4);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn names_cannot_become_markup() {
+    fn escapes_names() {
         let mut runs = runs(&["<script>alert(1)</script>", "\"&quot' onload='x"]);
         runs[0].outcome.interrupted = Some("<b>power</b>".to_owned());
         runs[1].outcome.options.insert("<i>".to_owned(), "</td>".to_owned());
@@ -150,20 +150,20 @@ mod tests {
     }
 
     #[test]
-    fn a_run_keeps_its_colour_and_an_interrupted_one_is_marked() {
+    fn colours_are_stable_and_interruptions_marked() {
         let mut runs = runs(&["a", "b"]);
-        // Only the second has this latency, and it is still drawn as the second.
+        // Only the second run has this latency; it must keep the second colour.
         runs[1].latencies[0].0 = "join".to_owned();
         runs[1].outcome.interrupted = Some("the broker went away".to_owned());
         let page = html(&runs);
-        let join = page.split("<figure").find(|figure| figure.contains("Latency of join")).unwrap();
+        let join = page.split("<figure").find(|metric| metric.contains("Latency of join")).unwrap();
         assert!(join.contains("run1") && !join.contains("run0"));
         assert!(join.contains("interrupted"));
         assert!(page.contains("the broker went away"));
     }
 
     #[test]
-    fn a_curve_joins_runs_that_differ_in_one_option_alone() {
+    fn curve_joins_runs_differing_in_one_option() {
         let run = |name: &str, broker: &str, clients: u32, acks: &str, cpu_process: f64| {
             let mut outcome = outcome(name, 1.0);
             outcome.broker = broker.to_owned();
@@ -185,11 +185,11 @@ mod tests {
         assert_eq!(elements(&page).iter().filter(|name| *name == "polyline").count(), 2);
         assert!(page.contains("<td>2.75</td><td>-</td><td>1.25</td>"), "{page}");
         assert!(page.contains("<td>8.25</td><td>7.75</td><td>-</td>"), "{page}");
-        assert!(page.contains("On no curve: other acks."), "{page}");
+        assert!(page.contains("Not plotted: other acks."), "{page}");
     }
 
     #[test]
-    fn nothing_is_fetched() {
+    fn report_has_no_external_resources() {
         let page = html(&runs(&["a"]));
         for word in ["http:", "https:", "src=", "@import", "url("] {
             assert!(!page.contains(word), "{word}");
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_without_measurements_is_shown_as_it_is() {
+    fn renders_run_without_measurements() {
         let bare = crate::outcome::Outcome { name: "bare".to_owned(), ..Default::default() };
         elements(&html(&[Run::new(bare.clone()).unwrap()]));
         let mut with_another = runs(&["whole"]);

@@ -1,23 +1,23 @@
-//! What a run says on a terminal: a line while it goes, a table at its end.
+//! Terminal output: progress line and results table.
 
-use crate::figures::{PERCENTILES, figures};
-use crate::load::crew::Progress;
+use crate::load::worker_pool::Progress;
+use crate::metrics::{PERCENTILES, metrics};
 use crate::number;
 use crate::run::Run;
 
 /// The headings of [`rows`].
-pub const HEADINGS: &[&str] = &["RUN", "WHAT", "FIGURE", "VALUE"];
+pub const HEADINGS: &[&str] = &["RUN", "GROUP", "METRIC", "VALUE"];
 
-/// How things stand, in one line whose parts stay in their places.
+/// Formats a progress line with fixed-width fields.
 pub fn progress(progress: &Progress) -> String {
     let interval = &progress.interval;
     let mut line = match progress.is_measured {
         true => format!("{:>8.0} s", interval.until),
         false => "warming up".to_owned(),
     };
-    for (records, way) in [(interval.records_in, "in"), (interval.records_out, "out")] {
+    for (records, direction) in [(interval.records_in, "in"), (interval.records_out, "out")] {
         if records > 0 && progress.seconds > 0.0 {
-            line += &format!("  {way} {:>9}/s", number::show((records as f64 / progress.seconds).round()));
+            line += &format!("  {direction} {:>9}/s", number::show((records as f64 / progress.seconds).round()));
         }
     }
     for (name, nanoseconds) in &interval.latencies {
@@ -30,19 +30,18 @@ pub fn progress(progress: &Progress) -> String {
     line
 }
 
-/// All figures of some runs under [`HEADINGS`]. People get short numbers, and the words of a row only where they differ from
-/// the row above; programs get everything in each row.
-pub fn rows(runs: &[Run], for_people: bool) -> Vec<[String; 4]> {
+/// Returns one row per metric. With `human_readable`, numbers are rounded and repeated labels left blank.
+pub fn rows(runs: &[Run], human_readable: bool) -> Vec<[String; 4]> {
     let mut rows = Vec::new();
     for run in runs {
         let (mut name, mut group) = (run.outcome.name.clone(), String::new());
-        for figure in figures(run) {
-            if for_people {
-                let words = if figure.group == group { String::new() } else { figure.group.clone() };
-                rows.push([std::mem::take(&mut name), words, figure.name, number::show(figure.value)]);
-                group = figure.group;
+        for metric in metrics(run) {
+            if human_readable {
+                let label = if metric.group == group { String::new() } else { metric.group.clone() };
+                rows.push([std::mem::take(&mut name), label, metric.name, number::show(metric.value)]);
+                group = metric.group;
             } else {
-                rows.push([name.clone(), figure.group, figure.name, figure.value.to_string()]);
+                rows.push([name.clone(), metric.group, metric.name, metric.value.to_string()]);
             }
         }
     }
@@ -53,7 +52,7 @@ pub fn rows(runs: &[Run], for_people: bool) -> Vec<[String; 4]> {
 mod tests {
     use super::*;
     use crate::outcome::Interval;
-    use crate::sample::outcome;
+    use crate::test_data::outcome;
 
     #[test]
     fn progress_is_one_line() {
@@ -67,10 +66,10 @@ mod tests {
     }
 
     #[test]
-    fn people_get_each_word_once_and_programs_always() {
+    fn only_human_output_omits_repeated_labels() {
         let runs = ["a", "b"].map(|name| Run::new(outcome(name, 1.0)).unwrap());
         let (people, programs) = (rows(&runs, true), rows(&runs, false));
-        assert_eq!((people.len(), programs.len()), (2 * figures(&runs[0]).len(), people.len()));
+        assert_eq!((people.len(), programs.len()), (2 * metrics(&runs[0]).len(), people.len()));
         assert_eq!(people.iter().filter(|row| row[0] == "b").count(), 1);
         assert_eq!(people.iter().filter(|row| row[1] == "Latency of ack, ms").count(), 2);
         assert!(programs.iter().all(|row| row.iter().all(|cell| !cell.is_empty())));

@@ -1,18 +1,18 @@
-//! The workloads of `corelog bench`: each prepares a topic, puts clients together, has them run, and says what came of it.
+//! Workloads of `corelog bench`.
 //!
-//! Invariants: what a workload made it takes away again, however it ends. A run that ended early is an outcome that says so,
-//! as long as anything was measured; otherwise it is an error.
+//! A workload deletes the topics it created, even on failure. If it fails after measurement has started, it returns a
+//! partial [`Outcome`] marked as interrupted instead of an error.
 
 pub mod clients;
 pub mod commits;
 pub mod connections;
 pub mod consume;
 pub mod fill;
-pub mod flow;
 pub mod generator;
 pub mod groups;
 pub mod options;
 pub mod partitions;
+pub mod produce;
 pub mod recovery;
 pub mod topic;
 
@@ -23,64 +23,61 @@ use corelog_client::address::Address;
 use corelog_client::driver::Driver;
 
 use crate::histogram;
-use crate::load::crew::{self, Measured, Progress, Team, Timing};
 use crate::load::worker::OVERDUE;
+use crate::load::worker_pool::{self, Measurement, Progress, RunConfig, WorkerSpec};
 use crate::outcome::{Latency, Machine, NEVER, Outcome};
-use options::{RunOptions, Shown, TopicOptions};
+use crate::{Error, Result};
+use options::{RecordedOptions, RunOptions, TopicOptions};
 use topic::Topic;
 
-/// The figure that says how busy the load itself was; near 100 it is the load that was measured.
-pub const OWN_SHARE: &str = "load's own CPU %";
+/// Metric name for the load generator's CPU utilization. Near 100, the generator is the bottleneck.
+pub const GENERATOR_CPU_PERCENT: &str = "load generator CPU %";
 
-/// The figure that says what part of all cores' time the host of a virtual machine has taken: nothing runs in it then, so what is
-/// slow at such moments is not the broker.
-const TAKEN_SHARE: &str = "cores taken by the host %";
+/// Metric name for CPU steal time, which causes stalls unrelated to the broker.
+const STEAL_PERCENT: &str = "CPU steal %";
 
-/// What a workload runs with.
+/// Execution context of a workload.
 pub struct Bench<'a> {
-    /// A client that has reached the cluster.
+    /// Client for admin requests.
     pub driver: Driver,
-    /// The addresses that it began with.
+    /// Bootstrap servers.
     pub bootstrap: Vec<Address>,
-    /// Set by who wants it to end early.
+    /// Set to interrupt the run.
     pub stop: &'a AtomicBool,
-    /// Is told how things stand.
+    /// Progress callback.
     pub progress: &'a mut dyn FnMut(&Progress),
 }
 
 impl Bench<'_> {
-    /// Has the teams do their work.
-    ///
-    /// # Errors
-    /// Nothing was measured, and why.
-    pub fn measure(&mut self, teams: Vec<Team>, timing: &Timing) -> Result<Measured, String> {
-        crew::run(teams, timing, self.stop, self.progress)
+    /// Runs the workers; see [`worker_pool::run`].
+    pub fn measure(&mut self, workers: Vec<WorkerSpec>, timing: &RunConfig) -> Result<Measurement> {
+        worker_pool::run(workers, timing, self.stop, self.progress)
     }
 }
 
-/// Does something with a topic, which is there for as long as that takes.
+/// Prepares the topic, runs `work` and cleans up.
 fn with_topic(
     bench: &mut Bench<'_>,
     options: &TopicOptions,
-    work: impl FnOnce(&mut Bench<'_>, &Topic) -> Result<Outcome, String>,
-) -> Result<Outcome, String> {
+    work: impl FnOnce(&mut Bench<'_>, &Topic) -> Result<Outcome>,
+) -> Result<Outcome> {
     let topic = Topic::prepare(&mut bench.driver, options)?;
     let result = topic.durability(&mut bench.driver).and_then(|durability| {
         let mut outcome = work(bench, &topic)?;
         if let Some(durability) = durability {
-            let says_it_itself = [(&mut outcome.broker, "Corelog"), (&mut outcome.durability, durability)];
-            for (field, text) in says_it_itself.into_iter().filter(|(field, _)| field.is_empty()) {
+            let detected = [(&mut outcome.broker, "Corelog"), (&mut outcome.durability, durability)];
+            for (field, text) in detected.into_iter().filter(|(field, _)| field.is_empty()) {
                 text.clone_into(field);
             }
         }
         Ok(outcome)
     });
     let cleaned = topic.clean_up(&mut bench.driver, options);
-    let left = |reason: &str| format!("topic {} is still there ({reason})", topic.name);
+    let left = |reason: &Error| format!("topic {} was not deleted ({reason})", topic.name);
     match (result, cleaned) {
         (result, Ok(())) => result,
-        // Where the run failed, the reason of that is what matters.
-        (Err(error), Err(reason)) => Err(format!("{error}; {}", left(&reason))),
+        // Report the run's error first.
+        (Err(error), Err(reason)) => Err(Error::Aborted(format!("{error}; {}", left(&reason)))),
         (Ok(mut outcome), Err(reason)) => {
             let interrupted = outcome.interrupted.take().map(|error| format!("{error}; "));
             outcome.interrupted = Some(interrupted.unwrap_or_default() + &left(&reason));
@@ -89,19 +86,19 @@ fn with_topic(
     }
 }
 
-/// An outcome with all that workloads have in common.
-pub fn outcome(workload: &str, run: &RunOptions, options: Shown, measured: Measured) -> Outcome {
+/// Builds the result fields common to all workloads.
+pub fn outcome(workload: &str, run: &RunOptions, options: RecordedOptions, measured: Measurement) -> Outcome {
     let is_acknowledged = options.0.get("acks").is_none_or(|acks| acks != "0");
     let mut outcome = Outcome {
         name: run.name.clone().unwrap_or_else(|| workload.to_owned()),
         workload: workload.to_owned(),
         broker: run.broker.clone().unwrap_or_default(),
         durability: if is_acknowledged { run.durability.clone().unwrap_or_default() } else { NEVER.to_owned() },
-        machine: Machine::here(),
+        machine: Machine::detect(),
         options: options.0,
         seconds: measured.seconds,
-        input: measured.tally.input,
-        output: measured.tally.output,
+        input: measured.stats.input,
+        output: measured.stats.output,
         timeline: measured.timeline.clone(),
         cost: measured.cost,
         interrupted: measured.interrupted.clone(),
@@ -109,18 +106,18 @@ pub fn outcome(workload: &str, run: &RunOptions, options: Shown, measured: Measu
     };
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     outcome.started_ms = since.as_millis() as i64 - (measured.seconds * 1000.0) as i64;
-    let latencies = measured.tally.times.iter();
+    let latencies = measured.stats.times.iter();
     outcome.latencies = latencies
         .map(|(name, times)| Latency { name: (*name).to_owned(), histogram: histogram::encode(times) })
         .collect();
-    outcome.figures.insert(OWN_SHARE.to_owned(), measured.own_share() * 100.0);
-    if measured.taken > 0.0 {
+    outcome.metrics.insert(GENERATOR_CPU_PERCENT.to_owned(), measured.generator_utilization() * 100.0);
+    if measured.steal > 0.0 {
         let available = measured.seconds * f64::from(outcome.machine.cores.max(1));
-        outcome.figures.insert(TAKEN_SHARE.to_owned(), measured.taken / available * 100.0);
+        outcome.metrics.insert(STEAL_PERCENT.to_owned(), measured.steal / available * 100.0);
     }
-    let overdue = measured.tally.counts.get(OVERDUE).copied().unwrap_or(0);
+    let overdue = measured.stats.counts.get(OVERDUE).copied().unwrap_or(0);
     if overdue > 0 {
-        outcome.figures.insert("records overdue at the end".to_owned(), overdue as f64);
+        outcome.metrics.insert("records overdue at the end".to_owned(), overdue as f64);
     }
     outcome
 }

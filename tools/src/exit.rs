@@ -39,8 +39,8 @@ pub(crate) struct Failure {
 
 impl Failure {
     /// With status [`FAILED`].
-    pub(crate) fn new(message: impl Into<String>) -> Self {
-        Self { status: FAILED, message: message.into() }
+    pub(crate) fn new(message: impl ToString) -> Self {
+        Self { status: FAILED, message: message.to_string() }
     }
 
     /// With a status of its own.

@@ -1,6 +1,6 @@
 import org.apache.activemq.broker.BrokerService;
 
-/** Apache ActiveMQ as it comes, but for its folder and port: `java -cp 'jars/*' Broker.java PORT FOLDER`. */
+/** Runs Apache ActiveMQ with default settings. Arguments: port, data directory. */
 public class Broker {
     public static void main(String[] arguments) throws Exception {
         BrokerService broker = new BrokerService();

@@ -15,13 +15,13 @@
       <artifactId>activemq-broker</artifactId>
       <version>${activemq.version}</version>
     </dependency>
-    <!-- What keeps messages. -->
+    <!-- Message store. -->
     <dependency>
       <groupId>org.apache.activemq</groupId>
       <artifactId>activemq-kahadb-store</artifactId>
       <version>${activemq.version}</version>
     </dependency>
-    <!-- What the load speaks. -->
+    <!-- Protocol used by the load generator. -->
     <dependency>
       <groupId>org.apache.activemq</groupId>
       <artifactId>activemq-amqp</artifactId>

@@ -1,103 +1,88 @@
-//! Fetches peers through the package registries, with the registries' own tools.
+//! Downloads brokers with apt, Maven and other package managers.
 //!
-//! Invariants: nothing changes outside of the folder that it is told, so no rights are needed and no service starts by itself;
-//! what is there already is not fetched again. Whoever fails says which tool, and its last words.
+//! Packages are unpacked into a private directory, so no privileges are needed and no service is started.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::place::at;
+use corelog_perf::{Error, Result};
 
-/// Lines of a failed tool that are shown.
+/// Trailing output lines included in an error.
 const LINES_MAX: usize = 3;
 
-/// What copies jars.
+/// Maven goal that copies dependency jars.
 const MAVEN_COPY: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies";
 
-/// A file that is in a folder once everything else is.
+/// Marker file of a completed installation.
 const COMPLETE: &str = "complete";
 
-/// Fills a folder, unless it was filled before.
-///
-/// # Errors
-/// What `fill` says.
-pub fn once(folder: &Path, fill: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
-    let mark = folder.join(COMPLETE);
+/// Runs `fill` unless it has already succeeded for this directory.
+pub fn once(dir: &Path, fill: impl FnOnce() -> Result<()>) -> Result<()> {
+    let mark = dir.join(COMPLETE);
     if mark.exists() {
         return Ok(());
     }
     fill()?;
-    fs::write(&mark, "").map_err(at(&mark))
+    fs::write(&mark, "").map_err(Error::at_path(&mark))
 }
 
-/// Runs a tool to its end, and returns what it printed.
-///
-/// # Errors
-/// It is not here, or it failed.
-pub fn run(command: &mut Command) -> Result<String, String> {
+/// Runs a command and returns its standard output. An error includes its last output lines.
+pub fn run(command: &mut Command) -> Result<String> {
     let tool = command.get_program().to_string_lossy().into_owned();
-    let output = command.stdin(Stdio::null()).output().map_err(|error| format!("cannot run {tool}: {error}"))?;
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let output =
+        command.stdin(Stdio::null()).output().map_err(|error| Error::context(format!("cannot run {tool}"), error))?;
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {
-        return Ok(said);
+        return Ok(stdout);
     }
-    let complained = String::from_utf8_lossy(&output.stderr);
-    let all = if complained.trim().is_empty() { &said } else { complained.as_ref() };
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let all = if stderr.trim().is_empty() { &stdout } else { stderr.as_ref() };
     let lines: Vec<&str> = all.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    Err(format!("{tool} failed: {}", lines[lines.len().saturating_sub(LINES_MAX)..].join("; ")))
+    Err(Error::Process(format!("{tool} failed: {}", lines[lines.len().saturating_sub(LINES_MAX)..].join("; "))))
 }
 
-/// Unpacks a Debian package, with all that it needs and this system has not, below `folder`.
-///
-/// # Errors
-/// This is no Debian, or the package cannot be had.
-pub fn debian(package: &str, folder: &Path) -> Result<(), String> {
-    once(folder, || {
+/// Unpacks a Debian package and its missing dependencies into `dir`.
+pub fn debian(package: &str, dir: &Path) -> Result<()> {
+    once(dir, || {
         let wanted = run(Command::new("apt-get").args(["-s", "install", "--no-install-recommends", package]))?;
         let missing = wanted.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next());
         let mut packages: Vec<&str> = missing.collect();
         if !packages.contains(&package) {
             packages.push(package);
         }
-        run(Command::new("apt-get").arg("download").args(&packages).current_dir(folder))?;
-        for entry in fs::read_dir(folder).map_err(at(folder))?.flatten() {
+        run(Command::new("apt-get").arg("download").args(&packages).current_dir(dir))?;
+        for entry in fs::read_dir(dir).map_err(Error::at_path(dir))?.flatten() {
             let path = entry.path();
             if path.extension().is_some_and(|extension| extension == "deb") {
-                run(Command::new("dpkg-deb").arg("-x").arg(&path).arg(folder))?;
-                fs::remove_file(&path).map_err(at(&path))?;
+                run(Command::new("dpkg-deb").arg("-x").arg(&path).arg(dir))?;
+                fs::remove_file(&path).map_err(Error::at_path(&path))?;
             }
         }
         Ok(())
     })
 }
 
-/// Copies the jars that a `pom.xml` names, with all that they need, into `folder`.
-///
-/// # Errors
-/// Maven is not here, or they cannot be had.
-pub fn maven(pom: &Path, folder: &Path) -> Result<(), String> {
-    once(folder, || {
+/// Copies the runtime dependencies of a `pom.xml` into `dir`.
+pub fn maven(pom: &Path, dir: &Path) -> Result<()> {
+    once(dir, || {
         let mut command = Command::new("mvn");
         command.args(["-B", "-q", "-ntp", "-f"]).arg(pom).arg(MAVEN_COPY).arg("-DincludeScope=runtime");
-        run(command.arg(format!("-DoutputDirectory={}", folder.display()))).map(|_| ())
+        run(command.arg(format!("-DoutputDirectory={}", dir.display()))).map(|_| ())
     })
 }
 
-/// The version in the name of a jar that begins with `prefix`.
-///
-/// # Errors
-/// There is none.
-pub fn version_of_jar(folder: &Path, prefix: &str) -> Result<String, String> {
-    let files = fs::read_dir(folder).map_err(at(folder))?.flatten();
+/// Extracts the version from the name of the jar that starts with `prefix`.
+pub fn version_of_jar(dir: &Path, prefix: &str) -> Result<String> {
+    let files = fs::read_dir(dir).map_err(Error::at_path(dir))?.flatten();
     let names = files.map(|file| file.file_name().to_string_lossy().into_owned());
     let mut versions = names.filter_map(|name| Some(name.strip_prefix(prefix)?.strip_suffix(".jar")?.to_owned()));
-    versions.next().ok_or_else(|| format!("there is no {prefix}*.jar in {}", folder.display()))
+    versions.next().ok_or_else(|| Error::Process(format!("no {prefix}*.jar in {}", dir.display())))
 }
 
-/// Where programs below `folder` find the libraries that were unpacked with them.
-pub fn libraries(folder: &Path) -> PathBuf {
-    folder.join(format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH))
+/// Library path of the packages unpacked in `dir`.
+pub fn libraries(dir: &Path) -> PathBuf {
+    dir.join(format!("usr/lib/{}-linux-gnu", std::env::consts::ARCH))
 }
 
 #[cfg(test)]
@@ -105,19 +90,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tool_that_fails_or_is_missing_says_so() {
-        let failed =
-            run(Command::new("sh").args(["-c", "echo first; echo 'no such package' >&2; exit 1"])).unwrap_err();
+    fn reports_failed_and_missing_tools() {
+        let failed = run(Command::new("sh").args(["-c", "echo first; echo 'no such package' >&2; exit 1"]))
+            .unwrap_err()
+            .to_string();
         assert_eq!(failed, "sh failed: no such package");
-        assert!(run(&mut Command::new("no-such-tool")).unwrap_err().starts_with("cannot run no-such-tool"));
+        assert!(run(&mut Command::new("no-such-tool")).unwrap_err().to_string().starts_with("cannot run no-such-tool"));
         assert_eq!(run(Command::new("echo").arg("1.2")).unwrap(), "1.2\n");
     }
 
     #[test]
-    fn what_is_there_is_not_fetched_again() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(once(folder.path(), || Err("offline".to_owned())).is_err());
-        once(folder.path(), || Ok(())).unwrap();
-        once(folder.path(), || Err("offline".to_owned())).unwrap();
+    fn installs_only_once() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(once(dir.path(), || Err(Error::Interrupted)).is_err());
+        once(dir.path(), || Ok(())).unwrap();
+        once(dir.path(), || Err(Error::Interrupted)).unwrap();
     }
 }

@@ -1,16 +1,14 @@
-//! Corelog beside other brokers, in one run on one machine: each is installed, started, loaded, stopped and cleaned up.
-//!
-//! See `README.md`.
+//! Benchmarks Corelog against other message brokers on one machine; see `README.md`.
 
+mod environment;
 mod install;
-mod lanes;
 mod load;
+mod native;
 mod peer;
-mod place;
+mod progress;
 mod rounds;
 mod run;
 mod server;
-mod show;
 mod table;
 
 use std::collections::BTreeSet;
@@ -25,41 +23,42 @@ use clap::Parser;
 use corelog_perf::outcome::Outcome;
 use corelog_perf::report;
 use corelog_perf::run::Run;
+use corelog_perf::{Error, Result};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use load::{Plan, Work};
-use place::{Place, at};
-use run::Found;
+use environment::Environment;
+use load::{Phase, Plan};
+use run::Results;
 
-/// Measures Corelog and other brokers side by side; writes a table and reports.
+/// Benchmark Corelog against other brokers and write a table and HTML reports
 #[derive(Debug, Parser)]
 #[command(name = "perf/peers/run")]
 struct Options {
-    /// Only these brokers: corelog, kafka, ... [default: all]
+    /// Brokers to run: corelog, kafka, ... [default: all]
     #[arg(long, value_name = "BROKERS", value_delimiter = ',')]
     only: Vec<String>,
-    /// Seconds that each work of each broker is measured in a round
+    /// Measured seconds per phase and round
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// Seconds before that, in which brokers and their compilers get warm
+    /// Warm-up seconds before each phase
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(0..=3600))]
     warm_up: u64,
-    /// How often it is each broker's turn
+    /// Number of runs per broker
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Records a second while latencies are measured
+    /// Records per second in the latency phase
     #[arg(long, value_name = "RECORDS", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     rate: u64,
-    /// Where brokers have their data meanwhile [default: below the folder of installed peers]
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory for temporary broker data [default: data/ under --installed]
+    #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Where the table and the reports go
-    #[arg(long, short = 'o', value_name = "FOLDER", default_value = "target/peers/report")]
+    /// Directory for the table and reports
+    #[arg(long, short = 'o', value_name = "DIR", default_value = "target/peers/report")]
     output: PathBuf,
-    /// Where peers are installed
-    #[arg(long, value_name = "FOLDER", default_value = "target/peers")]
+    /// Directory to install the other brokers in
+    #[arg(long, value_name = "DIR", default_value = "target/peers")]
     installed: PathBuf,
-    /// The broker under test
+    /// Path of the corelog binary
     #[arg(long, value_name = "FILE", default_value = "target/release/corelog")]
     corelog: PathBuf,
 }
@@ -69,41 +68,44 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            show::step(&format!("error: {error}"));
+            progress::step(&format!("error: {error}"));
             ExitCode::FAILURE
         }
     }
 }
 
 impl Options {
-    /// Whether everything was measured that was wanted.
-    fn run(&self) -> Result<bool, String> {
+    /// Returns whether all requested measurements completed.
+    fn run(&self) -> Result<bool> {
         let stop = Arc::new(AtomicBool::new(false));
         for signal in [SIGINT, SIGTERM] {
-            // The second time it ends at once; brokers then end with this process.
+            // A second signal exits immediately; the kernel then kills the brokers.
             let at_once = signal_hook::flag::register_conditional_shutdown(signal, 1, stop.clone());
             let taken = at_once.and_then(|_| signal_hook::flag::register(signal, stop.clone()));
-            taken.map_err(|error| format!("cannot take signals: {error}"))?;
+            taken.map_err(|error| Error::context("cannot install signal handlers", error))?;
         }
         let mut peers = peer::all();
         let known: BTreeSet<_> = peers.iter().map(|peer| peer.broker()).collect();
-        if let Some(strange) = self.only.iter().find(|name| !known.contains(name.as_str())) {
-            return Err(format!("--only {strange}: brokers are {}", known.into_iter().collect::<Vec<_>>().join(", ")));
+        if let Some(unknown) = self.only.iter().find(|name| !known.contains(name.as_str())) {
+            return Err(Error::Options(format!(
+                "--only {unknown}: expected one of {}",
+                known.into_iter().collect::<Vec<_>>().join(", ")
+            )));
         }
         peers.retain(|peer| self.only.is_empty() || self.only.iter().any(|name| name == peer.broker()));
-        fs::create_dir_all(&self.installed).map_err(at(&self.installed))?;
-        let installed = self.installed.canonicalize().map_err(at(&self.installed))?;
+        fs::create_dir_all(&self.installed).map_err(Error::at_path(&self.installed))?;
+        let installed = self.installed.canonicalize().map_err(Error::at_path(&self.installed))?;
         let data = self.data.clone().unwrap_or_else(|| installed.join("data"));
-        fs::create_dir_all(&data).map_err(at(&data))?;
-        let place = Place {
+        fs::create_dir_all(&data).map_err(Error::at_path(&data))?;
+        let environment = Environment {
             repository: Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."),
-            data: data.canonicalize().map_err(at(&data))?,
-            corelog: self.corelog.canonicalize().map_err(at(&self.corelog))?,
+            data: data.canonicalize().map_err(Error::at_path(&data))?,
+            corelog: self.corelog.canonicalize().map_err(Error::at_path(&self.corelog))?,
             installed,
         };
         let cores = corelog_perf::limits::cores();
         if cores.len() < 2 {
-            show::step("there is one core, which brokers have to share with the load: trust CPU seconds, not rates");
+            progress::step("only one core for both broker and load generator: compare CPU time, not throughput");
         }
         let plan = Plan {
             warm_up: Duration::from_secs(self.warm_up),
@@ -113,32 +115,32 @@ impl Options {
             load_core: *cores.get(1).or(cores.first()).unwrap_or(&0),
         };
         let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as i64;
-        let found = run::run(&place, &plan, self.rounds, &peers, self.only.is_empty(), &stop)?;
-        let text = table::markdown(&found, &plan, self.rounds, started)?;
-        self.write(&found, &text)?;
+        let results = run::run(&environment, &plan, self.rounds, &peers, self.only.is_empty(), &stop)?;
+        let text = table::markdown(&results, &plan, self.rounds, started)?;
+        self.write(&results, &text)?;
         print!("{text}");
-        Ok(!found.is_partial && found.rows.iter().all(|row| row.trouble.is_none()))
+        Ok(!results.is_partial && results.rows.iter().all(|row| row.failure.is_none()))
     }
 
-    fn write(&self, found: &Found, table: &str) -> Result<(), String> {
-        fs::create_dir_all(&self.output).map_err(at(&self.output))?;
+    fn write(&self, results: &Results, table: &str) -> Result<()> {
+        fs::create_dir_all(&self.output).map_err(Error::at_path(&self.output))?;
         let write = |name: String, text: &str| {
             let file = self.output.join(name);
-            fs::write(&file, text).map_err(at(&file))
+            fs::write(&file, text).map_err(Error::at_path(&file))
         };
         write("table.md".to_owned(), table)?;
-        for work in Work::ALL {
-            let rows = found.rows.iter().flat_map(|row| &row.outcomes).filter(|(of, _)| *of == work);
-            let outcomes: Vec<&Outcome> = rows.map(|(_, outcome)| outcome).chain(&found.machine).collect();
+        for phase in Phase::ALL {
+            let rows = results.rows.iter().flat_map(|row| &row.outcomes).filter(|(of, _)| *of == phase);
+            let outcomes: Vec<&Outcome> = rows.map(|(_, outcome)| outcome).chain(&results.machine).collect();
             let lines: Result<Vec<_>, _> = outcomes.iter().map(serde_json::to_string).collect();
-            let lines = lines.map_err(|error| format!("a result cannot be written: {error}"))?;
-            write(format!("{}.json", work.name()), &(lines.join("\n") + "\n"))?;
+            let lines = lines.map_err(|error| Error::context("cannot serialize a result", error))?;
+            write(format!("{}.json", phase.name()), &(lines.join("\n") + "\n"))?;
             let runs = outcomes.into_iter().cloned().map(Run::new).collect::<Result<Vec<_>, _>>()?;
             if !runs.is_empty() {
-                write(format!("{}.html", work.name()), &report::html(&runs))?;
+                write(format!("{}.html", phase.name()), &report::html(&runs))?;
             }
         }
-        show::step(&format!("table and reports are in {}", self.output.display()));
+        progress::step(&format!("table and reports are in {}", self.output.display()));
         Ok(())
     }
 }

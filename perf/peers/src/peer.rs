@@ -1,4 +1,4 @@
-//! The brokers of the table, a file each: how it is installed and started, what its acknowledgement means, and who loads it.
+//! Registry of the compared brokers, with one adapter module each.
 
 mod activemq;
 mod corelog;
@@ -8,54 +8,46 @@ mod rabbitmq;
 mod redis;
 mod zeromq;
 
+use corelog_perf::Result;
 use corelog_perf::outcome::Outcome;
 
-use crate::load::{Load, Work};
-use crate::place::{Place, Turn};
+use crate::environment::{Environment, Instance};
+use crate::load::{Load, Phase};
 use crate::server::Server;
 
-/// A broker with its settings: a row of the table.
+/// A broker in one configuration; one row of the results table.
 pub trait Peer {
-    /// The broker as `--only` names it.
+    /// Identifier for `--only`.
     fn broker(&self) -> &'static str;
 
-    /// The row's name, unique.
+    /// Unique row name.
     fn name(&self) -> String;
 
-    /// What an acknowledgement means: `on stable storage`, `written`, `in memory`.
+    /// Guarantee of an acknowledgement: `on stable storage`, `written` or `in memory`.
     fn durability(&self) -> &'static str;
 
-    /// Installs it, if it is not there; its version.
-    ///
-    /// # Errors
-    /// It cannot be had here, and why.
-    fn install(&self, place: &Place) -> Result<String, String>;
+    /// Installs the broker if necessary and returns its version.
+    fn install(&self, environment: &Environment) -> Result<String>;
 
-    /// Starts it.
-    ///
-    /// # Errors
-    /// It does not start.
-    fn start(&self, place: &Place, turn: &Turn) -> Result<Server, String>;
+    /// Starts the broker process.
+    fn start(&self, environment: &Environment, instance: &Instance) -> Result<Server>;
 
-    /// What can be measured.
-    fn works(&self) -> &'static [Work] {
-        &Work::ALL
+    /// Supported phases.
+    fn phases(&self) -> &'static [Phase] {
+        &Phase::ALL
     }
 
-    /// Whether what was read can be read again: a log, not a queue.
-    fn keeps(&self) -> bool {
+    /// Whether consumed records can be read again.
+    fn supports_replay(&self) -> bool {
         true
     }
 
-    /// Loads it.
-    ///
-    /// # Errors
-    /// Nothing was measured, and why.
-    fn load(&self, load: &Load<'_>) -> Result<Outcome, String>;
+    /// Runs one phase. Fails if nothing could be measured.
+    fn load(&self, load: &Load<'_>) -> Result<Outcome>;
 }
 
-/// Brokers that no package registry has, and why.
-pub const ABSENT: [(&str, &str); 1] =
+/// Brokers that cannot be installed from a package registry, with the reason.
+pub const UNAVAILABLE: [(&str, &str); 1] =
     [("Apache Iggy", "its server is published as source and as container images; crates.io has its clients only")];
 
 /// All rows, in the table's order.

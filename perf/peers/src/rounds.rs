@@ -1,14 +1,11 @@
-//! The rounds of one row, put together: what flowed and what it cost are added, and so are the histograms, so that each
-//! percentile is that of all records.
+//! Merges a broker's rounds. Histograms are added, so percentiles cover all records.
 
 use corelog_perf::histogram;
 use corelog_perf::outcome::{Cost, Outcome};
+use corelog_perf::{Error, Result};
 
-/// One outcome for all rounds of a row; `None` if there was none.
-///
-/// # Errors
-/// A histogram cannot be read.
-pub fn together(rounds: Vec<Outcome>) -> Result<Option<Outcome>, String> {
+/// Merges `rounds` into one result, or `None` if empty. Fails on an invalid histogram.
+pub fn merge(rounds: Vec<Outcome>) -> Result<Option<Outcome>> {
     let mut rounds = rounds.into_iter();
     let Some(mut all) = rounds.next() else { return Ok(None) };
     for round in rounds {
@@ -17,7 +14,7 @@ pub fn together(rounds: Vec<Outcome>) -> Result<Option<Outcome>, String> {
                 Some(known) => {
                     let mut sum = histogram::decode(&known.histogram)?;
                     let other = histogram::decode(&latency.histogram)?;
-                    sum.add(&other).map_err(|error| format!("histograms of {}: {error}", known.name))?;
+                    sum.add(&other).map_err(|error| Error::context(format!("histograms of {}", known.name), error))?;
                     known.histogram = histogram::encode(&sum);
                 }
                 None => all.latencies.push(latency),
@@ -28,13 +25,13 @@ pub fn together(rounds: Vec<Outcome>) -> Result<Option<Outcome>, String> {
             interval
         }));
         all.seconds += round.seconds;
-        for (sum, flow) in [(&mut all.input, round.input), (&mut all.output, round.output)] {
-            sum.records += flow.records;
-            sum.bytes += flow.bytes;
+        for (sum, traffic) in [(&mut all.input, round.input), (&mut all.output, round.output)] {
+            sum.records += traffic.records;
+            sum.bytes += traffic.bytes;
         }
         all.cost = all.cost.zip(round.cost).map(|(sum, cost)| add(sum, cost));
-        for (name, value) in round.figures {
-            let worst = all.figures.entry(name).or_insert(value);
+        for (name, value) in round.metrics {
+            let worst = all.metrics.entry(name).or_insert(value);
             *worst = worst.max(value);
         }
         all.interrupted = all.interrupted.or(round.interrupted);
@@ -56,15 +53,15 @@ fn add(one: Cost, other: Cost) -> Cost {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use corelog_perf::load::tally;
-    use corelog_perf::outcome::{Flow, Interval, Latency};
+    use corelog_perf::load::interval_stats;
+    use corelog_perf::outcome::{Interval, Latency, Traffic};
 
     fn round(ack: u64, records: u64) -> Outcome {
-        let mut times = tally::histogram();
+        let mut times = interval_stats::histogram();
         times.record(ack).unwrap();
         Outcome {
             seconds: 2.0,
-            input: Flow { records, bytes: records * 200 },
+            input: Traffic { records, bytes: records * 200 },
             latencies: vec![Latency { name: "ack".to_owned(), histogram: histogram::encode(&times) }],
             timeline: vec![Interval { until: 2.0, ..Interval::default() }],
             cost: Some(Cost { cpu_process: 1.0, resident_peak: records, ..Cost::default() }),
@@ -73,19 +70,19 @@ mod tests {
     }
 
     #[test]
-    fn rounds_add_up_and_keep_every_record() {
-        let all = together(vec![round(1000, 10), round(9000, 30)]).unwrap().unwrap();
+    fn sums_counters_and_histograms() {
+        let all = merge(vec![round(1000, 10), round(9000, 30)]).unwrap().unwrap();
         assert_eq!((all.seconds, all.input.records, all.timeline[1].until), (4.0, 40, 4.0));
         let times = histogram::decode(&all.latencies[0].histogram).unwrap();
         assert_eq!((times.len(), times.min() < 1001, times.max() >= 9000), (2, true, true));
         let cost = all.cost.unwrap();
         assert_eq!((cost.cpu_process, cost.resident_peak), (2.0, 30));
-        assert!(together(Vec::new()).unwrap().is_none());
+        assert!(merge(Vec::new()).unwrap().is_none());
     }
 
     #[test]
-    fn a_round_that_ended_early_marks_the_sum() {
+    fn propagates_interruption() {
         let broken = Outcome { interrupted: Some("the broker died".to_owned()), ..round(1, 1) };
-        assert!(together(vec![round(1, 1), broken]).unwrap().unwrap().interrupted.is_some());
+        assert!(merge(vec![round(1, 1), broken]).unwrap().unwrap().interrupted.is_some());
     }
 }

@@ -1,155 +1,160 @@
-//! The whole run: peers are installed, then take turns, round after round.
+//! Installs the brokers and runs them one at a time in interleaved rounds.
 //!
-//! Invariants: one broker runs at a time, and its data is gone when its turn ends. A peer that fails costs its row, and the row
-//! says why; what was measured stays.
+//! A broker's data is deleted after each run. A failure is reported in that broker's row and does not affect the
+//! others.
 
 use std::cell::RefCell;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use corelog_perf::limits::Limits;
+use corelog_perf::limits::MachineLimits;
 use corelog_perf::outcome::Outcome;
+use corelog_perf::{Error, Result};
 
-use crate::load::{Load, Plan, Work};
-use crate::peer::{ABSENT, Peer};
-use crate::place::{Place, Turn, remove};
-use crate::rounds::together;
-use crate::show;
+use crate::environment::{Environment, Instance, remove};
+use crate::load::{Load, Phase, Plan};
+use crate::peer::{Peer, UNAVAILABLE};
+use crate::progress;
+use crate::rounds::merge;
 
-/// Bytes that a second of load may write at most, for the check of the disk.
+/// Assumed maximum write rate, for the disk space check.
 const BYTES_PER_SECOND_MAX: u64 = 1_000_000_000;
-/// Bytes that brokers write ahead, whatever comes.
+/// Allowance for preallocated files.
 const BYTES_AHEAD: u64 = 2_000_000_000;
 
 /// A row of the table.
 #[derive(Debug)]
 pub struct Row {
-    /// Its name, with the version.
+    /// Broker name, version and configuration.
     pub name: String,
-    /// What an acknowledgement means.
+    /// Guarantee of an acknowledgement.
     pub durability: &'static str,
-    /// By work: what all rounds came to.
-    pub outcomes: Vec<(Work, Outcome)>,
-    /// Why it is empty, or less than was wanted.
-    pub trouble: Option<String>,
+    /// Merged results of each phase.
+    pub outcomes: Vec<(Phase, Outcome)>,
+    /// Reason the row is empty or incomplete.
+    pub failure: Option<String>,
 }
 
-/// Everything that was found.
+/// Results of the whole benchmark.
 #[derive(Debug, Default)]
-pub struct Found {
-    /// What the machine itself gives.
+pub struct Results {
+    /// Machine limits.
     pub machine: Vec<Outcome>,
-    /// The peers.
+    /// One row per broker configuration.
     pub rows: Vec<Row>,
-    /// Whether somebody stopped it.
+    /// Whether the benchmark was interrupted.
     pub is_partial: bool,
 }
 
-/// Runs everything.
-///
-/// # Errors
-/// Nothing can be measured here at all.
+/// Runs all rounds, then measures the machine limits. Broker failures are recorded in their rows, not returned.
 pub fn run(
-    place: &Place,
+    environment: &Environment,
     plan: &Plan,
     rounds: u32,
     peers: &[Box<dyn Peer>],
     wants_all: bool,
     stop: &AtomicBool,
-) -> Result<Found, String> {
+) -> Result<Results> {
     let seconds = (plan.warm_up + plan.duration).as_secs() + 1;
-    place.check_room(BYTES_AHEAD + BYTES_PER_SECOND_MAX * seconds)?;
-    let mut found = Found::default();
+    environment.check_disk_space(BYTES_AHEAD + BYTES_PER_SECOND_MAX * seconds)?;
+    let mut results = Results::default();
     for peer in peers {
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        show::step(&format!("install  {}", peer.name()));
-        let (version, trouble) = match peer.install(place) {
+        progress::step(&format!("install  {}", peer.name()));
+        let (version, failure) = match peer.install(environment) {
             Ok(version) => (format!(" {version}"), None),
-            Err(error) => (String::new(), Some(format!("cannot be had here: {error}"))),
+            Err(reason) => (String::new(), Some(format!("unavailable: {reason}"))),
         };
-        if let Some(trouble) = &trouble {
-            show::step(&format!("         {trouble}"));
+        if let Some(failure) = &failure {
+            progress::step(&format!("         {failure}"));
         }
-        // The version stands behind the broker's name, before the settings.
+        // Insert the version between the broker name and its configuration.
         let name = peer.name();
         let (broker, settings) = name
             .split_once(',')
             .map_or((name.as_str(), String::new()), |(broker, settings)| (broker, format!(",{settings}")));
         let name = format!("{broker}{version}{settings}");
-        found.rows.push(Row { name, durability: peer.durability(), outcomes: Vec::new(), trouble });
+        results.rows.push(Row { name, durability: peer.durability(), outcomes: Vec::new(), failure });
     }
-    let mut measured: Vec<Vec<(Work, Outcome)>> = found.rows.iter().map(|_| Vec::new()).collect();
+    let mut measured: Vec<Vec<(Phase, Outcome)>> = results.rows.iter().map(|_| Vec::new()).collect();
     for round in 1..=rounds {
-        for ((peer, row), measured) in peers.iter().zip(&mut found.rows).zip(&mut measured) {
-            if row.trouble.is_some() || stop.load(Ordering::Relaxed) {
+        for ((peer, row), measured) in peers.iter().zip(&mut results.rows).zip(&mut measured) {
+            if row.failure.is_some() || stop.load(Ordering::Relaxed) {
                 continue;
             }
-            let mut say = |work: &str| show::step(&format!("{round}/{rounds}      {}, {work}", row.name));
-            let turn = take_turn(place, plan, peer.as_ref(), stop, &mut say, measured);
-            row.trouble = turn.err().filter(|_| !stop.load(Ordering::Relaxed));
-            if let Some(trouble) = &row.trouble {
-                show::step(&format!("         {trouble}"));
+            let mut announce = |phase: &str| progress::step(&format!("{round}/{rounds}      {}, {phase}", row.name));
+            let result = run_instance(environment, plan, peer.as_ref(), stop, &mut announce, measured);
+            row.failure = result.err().filter(|_| !stop.load(Ordering::Relaxed)).map(|error| error.to_string());
+            if let Some(failure) = &row.failure {
+                progress::step(&format!("         {failure}"));
             }
         }
     }
-    for (row, measured) in found.rows.iter_mut().zip(measured) {
-        for work in Work::ALL {
-            let rounds = measured.iter().filter(|(of, _)| *of == work).map(|(_, outcome)| outcome.clone()).collect();
-            if let Some(mut outcome) = together(rounds)? {
+    for (row, measured) in results.rows.iter_mut().zip(measured) {
+        for phase in Phase::ALL {
+            let rounds = measured.iter().filter(|(of, _)| *of == phase).map(|(_, outcome)| outcome.clone()).collect();
+            if let Some(mut outcome) = merge(rounds)? {
                 outcome.name.clone_from(&row.name);
                 outcome.broker.clone_from(&row.name);
                 row.durability.clone_into(&mut outcome.durability);
-                row.trouble = row.trouble.take().or_else(|| outcome.interrupted.clone());
-                row.outcomes.push((work, outcome));
+                row.failure = row.failure.take().or_else(|| outcome.interrupted.clone());
+                row.outcomes.push((phase, outcome));
             }
         }
     }
     if wants_all {
-        found.rows.extend(ABSENT.map(|(name, why)| Row {
+        results.rows.extend(UNAVAILABLE.map(|(name, why)| Row {
             name: name.to_owned(),
             durability: "-",
             outcomes: Vec::new(),
-            trouble: Some(format!("cannot be had here: {why}")),
+            failure: Some(format!("unavailable: {why}")),
         }));
     }
     if !stop.load(Ordering::Relaxed) {
-        let limits = Limits { folder: place.data.clone(), duration: plan.duration, pin: 0 };
-        limits.run(stop, |name| show::step(&format!("machine  {name}")), &mut found.machine)?;
+        let limits = MachineLimits { dir: environment.data.clone(), duration: plan.duration, pin: 0 };
+        limits.run(stop, |name| progress::step(&format!("machine  {name}")), &mut results.machine)?;
     }
-    found.is_partial = stop.load(Ordering::Relaxed);
-    Ok(found)
+    results.is_partial = stop.load(Ordering::Relaxed);
+    Ok(results)
 }
 
-/// A broker, from its start until nothing of it is left.
-fn take_turn(
-    place: &Place,
+/// Starts a broker, runs its phases and cleans up.
+fn run_instance(
+    environment: &Environment,
     plan: &Plan,
     peer: &dyn Peer,
     stop: &AtomicBool,
-    say: &mut dyn FnMut(&str),
-    measured: &mut Vec<(Work, Outcome)>,
-) -> Result<(), String> {
-    let turn = Turn::begin(place, peer.broker(), &plan.broker_cores)?;
+    announce: &mut dyn FnMut(&str),
+    measured: &mut Vec<(Phase, Outcome)>,
+) -> Result<()> {
+    let instance = Instance::begin(environment, peer.broker(), &plan.broker_cores)?;
     let result = (|| {
-        say("start");
-        let mut server = peer.start(place, &turn)?;
-        server.wait_for(turn.ports[0], stop)?;
+        announce("start");
+        let mut server = peer.start(environment, &instance)?;
+        server.wait_for(instance.ports[0], stop)?;
         let (server, filled) = (RefCell::new(server), Mutex::default());
-        for &work in peer.works() {
-            say(work.name());
-            let load =
-                Load { work, server: &server, ports: &turn.ports, filled: &filled, keeps: peer.keeps(), plan, stop };
-            let outcome = peer.load(&load).map_err(|error| format!("{}: {error}", work.name()))?;
+        for &phase in peer.phases() {
+            announce(phase.name());
+            let load = Load {
+                phase,
+                server: &server,
+                ports: &instance.ports,
+                filled: &filled,
+                supports_replay: peer.supports_replay(),
+                plan,
+                stop,
+            };
+            let outcome = peer.load(&load).map_err(|error| Error::context(phase.name(), error))?;
             let interrupted = outcome.interrupted.clone();
-            measured.push((work, outcome));
+            measured.push((phase, outcome));
             if let Some(reason) = interrupted {
-                return Err(format!("{}: {reason}", work.name()));
+                return Err(Error::Aborted(format!("{}: {reason}", phase.name())));
             }
         }
         Ok(())
     })();
-    let removed = remove(&turn.folder);
+    let removed = remove(&instance.dir);
     result.and(removed)
 }

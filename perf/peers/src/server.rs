@@ -1,7 +1,4 @@
-//! A broker's process, from its start to its end.
-//!
-//! Invariants: whatever was started is stopped, by its process group, when the [`Server`] goes; should this process be killed
-//! first, the system kills the broker. A broker that dies is noticed, and its last words are told.
+//! Broker process supervision.
 
 use std::fs::{self, File};
 use std::net::TcpStream;
@@ -15,87 +12,80 @@ use std::time::{Duration, Instant};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
-use crate::place::at;
+use corelog_perf::{Error, Result};
 
-/// How long a broker may take until it listens.
-const START_MAX: Duration = Duration::from_secs(120);
-/// How long it may take to stop before it is killed.
-const STOP_MAX: Duration = Duration::from_secs(60);
-/// How often it is looked after.
-const PAUSE: Duration = Duration::from_millis(50);
-/// Lines of its log that are told when it dies.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// Time between SIGTERM and SIGKILL.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Trailing log lines included in an error.
 const LINES_MAX: usize = 3;
 
-/// See the module's description.
+/// A running broker. Dropping it stops its whole process group.
 #[derive(Debug)]
 pub struct Server {
     child: Child,
     log: PathBuf,
-    /// What it cannot do without, stopped after it.
-    beside: Option<Box<Self>>,
+    /// Helper process, stopped after the broker.
+    helper: Option<Box<Self>>,
 }
 
 impl Server {
-    /// Starts a broker; what it prints goes to `log`.
-    ///
-    /// # Errors
-    /// It cannot be started.
-    pub fn start(command: &mut Command, log: &Path) -> Result<Self, String> {
+    /// Starts a broker with its output redirected to `log`.
+    pub fn start(command: &mut Command, log: &Path) -> Result<Self> {
         let output = File::create(log).and_then(|file| Ok((file.try_clone()?, file)));
-        let (stdout, stderr) = output.map_err(at(log))?;
+        let (stdout, stderr) = output.map_err(Error::at_path(log))?;
         let child = command.stdout(stdout).stderr(stderr).process_group(0).spawn();
-        let child = child.map_err(|error| format!("cannot start {command:?}: {error}"))?;
-        Ok(Self { child, log: log.to_owned(), beside: None })
+        let child = child.map_err(|error| Error::context(format!("cannot start {command:?}"), error))?;
+        Ok(Self { child, log: log.to_owned(), helper: None })
     }
 
-    /// Keeps another process for as long as this one.
-    pub fn beside(mut self, other: Self) -> Self {
-        self.beside = Some(Box::new(other));
+    /// Ties a helper process to this broker's lifetime.
+    pub fn with_helper(mut self, other: Self) -> Self {
+        self.helper = Some(Box::new(other));
         self
     }
 
-    /// Waits until it listens.
-    ///
-    /// # Errors
-    /// It died, takes too long, or somebody said `stop`.
-    pub fn wait_for(&mut self, port: u16, stop: &AtomicBool) -> Result<(), String> {
-        let begun = Instant::now();
+    /// Waits until `port` accepts connections. Fails on exit, timeout or interrupt.
+    pub fn wait_for(&mut self, port: u16, stop: &AtomicBool) -> Result<()> {
+        let start_time = Instant::now();
         while TcpStream::connect(("127.0.0.1", port)).is_err() {
             self.check()?;
             if stop.load(Ordering::Relaxed) {
-                return Err("it was told to stop".to_owned());
+                return Err(Error::Interrupted);
             }
-            if begun.elapsed() > START_MAX {
-                return Err(format!("does not listen after {} s: {}", START_MAX.as_secs(), self.last_words()));
+            if start_time.elapsed() > START_TIMEOUT {
+                return Err(Error::Timeout(format!(
+                    "not listening after {} s: {}",
+                    START_TIMEOUT.as_secs(),
+                    self.log_tail()
+                )));
             }
-            sleep(PAUSE);
+            sleep(POLL_INTERVAL);
         }
         Ok(())
     }
 
-    /// Fails if it is dead.
-    ///
-    /// # Errors
-    /// How it ended, and its last words.
-    pub fn check(&mut self) -> Result<(), String> {
+    /// Fails with the exit status and log tail if the broker has exited.
+    pub fn check(&mut self) -> Result<()> {
         match self.child.try_wait() {
             Ok(None) => Ok(()),
-            Ok(Some(status)) => Err(format!("the broker died ({status}): {}", self.last_words())),
-            Err(error) => Err(format!("the broker is lost: {error}")),
+            Ok(Some(status)) => Err(Error::Process(format!("broker exited ({status}): {}", self.log_tail()))),
+            Err(error) => Err(Error::context("cannot query the broker process", error)),
         }
     }
 
-    /// Its process.
+    /// Returns the process id.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    fn last_words(&self) -> String {
+    fn log_tail(&self) -> String {
         let log = fs::read(&self.log).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let lines: Vec<&str> = log.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
         match &lines[lines.len().saturating_sub(LINES_MAX)..] {
-            [] => "it said nothing".to_owned(),
+            [] => "no output".to_owned(),
             last => last.join("; "),
         }
     }
@@ -109,11 +99,11 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.signal(Signal::SIGTERM);
-        let begun = Instant::now();
-        while matches!(self.child.try_wait(), Ok(None)) && begun.elapsed() < STOP_MAX {
-            sleep(PAUSE);
+        let start_time = Instant::now();
+        while matches!(self.child.try_wait(), Ok(None)) && start_time.elapsed() < STOP_TIMEOUT {
+            sleep(POLL_INTERVAL);
         }
-        // Also what it has started and left behind.
+        // Also kills any remaining children.
         self.signal(Signal::SIGKILL);
         let _ = self.child.wait();
     }
@@ -124,37 +114,37 @@ mod tests {
     use super::*;
 
     fn shell(script: &str) -> (Server, tempfile::TempDir) {
-        let folder = tempfile::tempdir().unwrap();
-        let server = Server::start(Command::new("sh").args(["-c", script]), &folder.path().join("log")).unwrap();
-        (server, folder)
+        let dir = tempfile::tempdir().unwrap();
+        let server = Server::start(Command::new("sh").args(["-c", script]), &dir.path().join("log")).unwrap();
+        (server, dir)
     }
 
     #[test]
-    fn a_broker_that_dies_is_told_with_its_last_words() {
-        let (mut server, _folder) = shell("echo 'no such port' >&2; exit 3");
-        let error = server.wait_for(1, &AtomicBool::new(false)).unwrap_err();
+    fn exit_is_reported_with_log_tail() {
+        let (mut server, _dir) = shell("echo 'no such port' >&2; exit 3");
+        let error = server.wait_for(1, &AtomicBool::new(false)).unwrap_err().to_string();
         assert!(error.contains("exit status: 3") && error.contains("no such port"), "{error}");
     }
 
     #[test]
-    fn whatever_a_broker_started_ends_with_it() {
-        let (server, folder) = shell("sleep 3600 & echo $!; wait");
-        let log = folder.path().join("log");
+    fn drop_kills_process_group() {
+        let (server, dir) = shell("sleep 3600 & echo $!; wait");
+        let log = dir.path().join("log");
         let child = loop {
             if let Ok(pid) = fs::read_to_string(&log).unwrap().trim().parse::<u32>() {
                 break pid;
             }
-            sleep(PAUSE);
+            sleep(POLL_INTERVAL);
         };
         drop(server);
-        // Nobody may have waited for it yet.
+        // The child may still be a zombie.
         let state = fs::read_to_string(format!("/proc/{child}/stat")).unwrap_or_else(|_| "gone Z".to_owned());
         assert!(state.contains(" Z"), "{state}");
     }
 
     #[test]
-    fn nobody_waits_for_a_broker_when_all_is_to_end() {
-        let (mut server, _folder) = shell("sleep 3600");
+    fn interrupt_cancels_startup_wait() {
+        let (mut server, _dir) = shell("sleep 3600");
         assert!(server.wait_for(1, &AtomicBool::new(true)).is_err());
     }
 }

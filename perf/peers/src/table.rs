@@ -1,24 +1,23 @@
-//! The table for people, in Markdown, as it goes into `perf/README.md`.
-//!
-//! Invariants: a figure that was not measured is a hyphen; a row that is empty or cut short says why below the table.
+//! Markdown results table. Unmeasured values are hyphens, and failures are listed below the table.
 
 use std::fmt::Write as _;
 
-use corelog_perf::figures::{cpu_per_gigabyte, percentiles_ms, rates, shares};
 use corelog_perf::load::context::{ACK, END_TO_END};
+use corelog_perf::metrics::{cpu_per_gigabyte, percentiles_ms, rates, utilization};
 use corelog_perf::number::{date, show};
 use corelog_perf::outcome::{Machine, Outcome};
 use corelog_perf::run::Run;
-use corelog_perf::workload::OWN_SHARE;
+use corelog_perf::workload::GENERATOR_CPU_PERCENT;
+use corelog_perf::{Error, Result};
 
-use crate::load::{Plan, RECORD_BYTES, Work};
-use crate::run::{Found, Row};
+use crate::load::{Phase, Plan, RECORD_BYTES};
+use crate::run::{Results, Row};
 
-/// From this share of its core on, in percent, it is the load that limits a rate.
-const FULL: f64 = 90.0;
+/// Load generator CPU percentage above which throughput is only a lower bound.
+const SATURATED_PERCENT: f64 = 90.0;
 
-/// Below this part of the wanted rate the table says which one was reached.
-const REACHED: f64 = 0.95;
+/// Below this fraction of the target rate, the achieved rate is shown.
+const RATE_REACHED_FRACTION: f64 = 0.95;
 
 const HEADINGS: [&str; 10] = [
     "",
@@ -30,20 +29,18 @@ const HEADINGS: [&str; 10] = [
     "ack p50 / p99 / p99.9, ms",
     "end to end p50 / p99 / p99.9, ms",
     "memory, MB",
-    "of the bare loops in / synced / out, %",
+    "% of raw receive / write / send",
 ];
 
-/// All rows, with when, where and how they were measured.
-///
-/// # Errors
-/// A histogram cannot be read.
-pub fn markdown(found: &Found, plan: &Plan, rounds: u32, started_ms: i64) -> Result<String, String> {
-    let machine = found.machine.iter().cloned().map(Run::new).collect::<Result<Vec<_>, _>>()?;
-    let here = Machine::here();
+/// Renders the table and a description of the setup. Fails on an invalid histogram.
+pub fn markdown(results: &Results, plan: &Plan, rounds: u32, started_ms: i64) -> Result<String> {
+    let machine = results.machine.iter().cloned().map(Run::new).collect::<Result<Vec<_>, _>>()?;
+    let here = Machine::detect();
     let mut text = format!(
-        "{}, {} ({} cores, {} GB, Linux {}): broker on core {}, load on core {}, {rounds} round{} of {} s each after {} s, records of \
-         {RECORD_BYTES} bytes; latencies at {} records/s. CPU seconds are the process's / the machine's less the load; ≥ says that \
-         the load's core was full, and the broker could do more.\n\n",
+        "{}, {} ({} cores, {} GB, Linux {}): broker on core {}, load generator on core {}, {rounds} \
+         round{} of {} s after {} s of warm-up, {RECORD_BYTES}-byte records; latencies at {} records/s. \
+         CPU is broker process / machine minus load generator. ≥ marks rates limited by the load \
+         generator.\n\n",
         date(started_ms),
         here.processor,
         here.cores,
@@ -56,31 +53,33 @@ pub fn markdown(found: &Found, plan: &Plan, rounds: u32, started_ms: i64) -> Res
         plan.warm_up.as_secs_f64(),
         show(plan.rate as f64),
     );
-    if found.is_partial {
-        text += "**This run was stopped before its end.**\n\n";
+    if results.is_partial {
+        text += "**This run was interrupted.**\n\n";
     }
     let _ = writeln!(text, "| {} |\n|{}", HEADINGS.join(" | "), "---|".repeat(HEADINGS.len()));
-    for row in &found.rows {
+    for row in &results.rows {
         let _ = writeln!(text, "| {} |", cells(row, &machine, plan.rate)?.join(" | "));
     }
     text.push('\n');
     for run in &machine {
-        let rate = rates(run.outcome.flow(), run.outcome.seconds).map_or(0.0, |(_, bytes)| bytes / 1e6);
+        let rate = rates(run.outcome.traffic(), run.outcome.seconds).map_or(0.0, |(_, bytes)| bytes / 1e6);
         let _ = writeln!(text, "- {}: {} MB/s", run.outcome.name, show(rate));
     }
-    let troubled = found.rows.iter().filter_map(|row| Some((row, row.trouble.as_ref()?)));
-    for (row, trouble) in troubled {
-        let _ = writeln!(text, "- {}: {trouble}", row.name);
+    let failed = results.rows.iter().filter_map(|row| Some((row, row.failure.as_ref()?)));
+    for (row, failure) in failed {
+        let _ = writeln!(text, "- {}: {failure}", row.name);
     }
     Ok(text)
 }
 
-fn cells(row: &Row, machine: &[Run], rate_wanted: u64) -> Result<[String; 10], String> {
-    let of = |work: Work| row.outcomes.iter().find(|(of, _)| *of == work).map(|(_, outcome)| outcome);
-    let (bulk, out, through) = (of(Work::In), of(Work::Out), of(Work::Through));
+fn cells(row: &Row, machine: &[Run], rate_wanted: u64) -> Result<[String; 10]> {
+    let of = |phase: Phase| row.outcomes.iter().find(|(of, _)| *of == phase).map(|(_, outcome)| outcome);
+    let (bulk, out, end_to_end) = (of(Phase::Produce), of(Phase::Consume), of(Phase::EndToEnd));
     let rate = |outcome: Option<&Outcome>| {
-        let rate = outcome.and_then(|outcome| Some((outcome, rates(outcome.flow(), outcome.seconds)?)));
-        let is_load_full = |outcome: &Outcome| outcome.figures.get(OWN_SHARE).is_some_and(|share| *share > FULL);
+        let rate = outcome.and_then(|outcome| Some((outcome, rates(outcome.traffic(), outcome.seconds)?)));
+        let is_load_full = |outcome: &Outcome| {
+            outcome.metrics.get(GENERATOR_CPU_PERCENT).is_some_and(|percent| *percent > SATURATED_PERCENT)
+        };
         rate.map_or_else(missing, |(outcome, (records, _))| {
             format!("{}{}", if is_load_full(outcome) { "≥ " } else { "" }, show(records))
         })
@@ -89,24 +88,28 @@ fn cells(row: &Row, machine: &[Run], rate_wanted: u64) -> Result<[String; 10], S
         let cpu = outcome.and_then(cpu_per_gigabyte);
         cpu.map_or_else(missing, |(process, machine)| format!("{} / {}", show(process), show(machine)))
     };
-    let reached = through.and_then(|outcome| rates(outcome.flow(), outcome.seconds)).map(|(records, _)| records);
+    let reached = end_to_end.and_then(|outcome| rates(outcome.traffic(), outcome.seconds)).map(|(records, _)| records);
     let note = match reached {
-        Some(records) if records < rate_wanted as f64 * REACHED => format!(" (at {}/s)", show(records.round())),
+        Some(records) if records < rate_wanted as f64 * RATE_REACHED_FRACTION => {
+            format!(" (at {}/s)", show(records.round()))
+        }
         _ => String::new(),
     };
-    let through = through.cloned().map(Run::new).transpose()?;
+    let end_to_end = end_to_end.cloned().map(Run::new).transpose()?;
     let times = |name: &str| {
-        let times = through.as_ref().and_then(|run| run.latency(name)).map(percentiles_ms);
+        let times = end_to_end.as_ref().and_then(|run| run.latency(name)).map(percentiles_ms);
         times.map_or_else(missing, |[p50, p99, p999, _]| [p50, p99, p999].map(show).join(" / ") + &note)
     };
     let peaks = row.outcomes.iter().filter_map(|(_, outcome)| outcome.cost).map(|cost| cost.resident_peak);
     let peak = peaks.max().filter(|peak| *peak > 0);
-    let share = |outcome: Option<&Outcome>, way: &str| {
+    let percent = |outcome: Option<&Outcome>, prefix: &str| {
         let Some(outcome) = outcome else { return Ok(Vec::new()) };
-        let shares = shares(&Run::new(outcome.clone())?, machine).into_iter();
-        Ok::<_, String>(shares.filter(|share| share.name.starts_with(way)).map(|share| show(share.value)).collect())
+        let utilization = utilization(&Run::new(outcome.clone())?, machine).into_iter();
+        Ok::<_, Error>(
+            utilization.filter(|percent| percent.name.starts_with(prefix)).map(|percent| show(percent.value)).collect(),
+        )
     };
-    let parts = [share(bulk, "acknowledged")?, share(out, "received")?].concat();
+    let parts = [percent(bulk, "acknowledged")?, percent(out, "received")?].concat();
     Ok([
         row.name.clone(),
         row.durability.to_owned(),

@@ -1,13 +1,12 @@
-//! The pure paths of the broker, one function each: `perf/regression/run` counts what is done in them, and nothing that was
-//! done before.
+//! Instruction and allocation benchmarks of the broker's hot paths; run by `perf/regression/run counts`.
 //!
-//! A function's name is the path's name in the baseline. What it has worked on is given back, so that freeing it does not
-//! count.
+//! Function names are the keys of the baseline. Setup is not counted, and each function returns its inputs so that
+//! dropping them is not counted either.
 
-#![expect(missing_docs, reason = "the macros make modules and constants that nobody sees")]
+#![expect(missing_docs, reason = "the gungraun macros generate public items")]
 
 use bytes::Bytes;
-use corelog_regression::broker::{Broker, START, arrives, frame, logs};
+use corelog_regression::broker::{Broker, START, frame, logs, request_event};
 use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::TopicConfig;
@@ -42,15 +41,15 @@ const FETCH_VERSION: i16 = 17;
 const OFFSET_COMMIT_VERSION: i16 = 9;
 const JOIN_GROUP_VERSION: i16 = 9;
 
-/// Keeps the C library from deciding by what was freed before, or by the CPU's caches, whether a large piece of memory is
-/// zeroed by hand, and whether bytes are moved by an instruction that counts once for each.
+/// Fixes glibc's adaptive thresholds, so that the instruction counts of `calloc`, `memcpy` and `memset` do not depend
+/// on allocation history or CPU cache sizes.
 const TUNABLES: &str = "glibc.malloc.mmap_threshold=131072:glibc.cpu.x86_rep_movsb_threshold=1073741824:\
                         glibc.cpu.x86_rep_stosb_threshold=1073741824";
 
-/// How long a new group waits for more members, as Kafka's default has it.
+/// Default of `group.initial.rebalance.delay.ms`.
 const REBALANCE_DELAY_MS: u64 = 3_000;
 
-/// Some records of 200 bytes.
+/// Builds a batch of 200-byte records.
 fn batch(records: usize) -> Vec<u8> {
     let mut builder = BatchBuilder::new();
     for _ in 0..records {
@@ -96,14 +95,14 @@ fn broker() -> Broker {
     broker
 }
 
-/// The body of an answer.
+/// Decodes a response frame.
 fn decode<'a, M: Message<'a>>(api: ApiKey, version: i16, reply: &'a [u8]) -> M {
     let mut decoder = Decoder::new(&reply[4..]);
-    ResponseHeader::decode(&mut decoder, api, version).expect("an answer has a header");
-    M::decode(&mut decoder, version).expect("an answer can be decoded")
+    ResponseHeader::decode(&mut decoder, api, version).expect("valid header");
+    M::decode(&mut decoder, version).expect("valid response")
 }
 
-/// The answers to every request, of which none may say that something is wrong.
+/// Asserts the number of responses, and that none has an error code.
 fn check(broker: &mut Broker, answers: usize, errors: impl Fn(&[u8]) -> Vec<ErrorCode>) {
     let replies = broker.take_replies();
     assert_eq!(replies.len(), answers);
@@ -117,8 +116,8 @@ fn check(broker: &mut Broker, answers: usize, errors: impl Fn(&[u8]) -> Vec<Erro
 #[bench::of_100_partitions(args = (0..PARTITIONS, 1), setup = produce_frame)]
 fn decode_produce(frame: Bytes) -> (Bytes, usize) {
     let mut decoder = Decoder::new(&frame);
-    let header = RequestHeader::decode(&mut decoder).expect("it has a header");
-    let request = ProduceRequest::decode(&mut decoder, header.request_api_version).expect("it is well-formed");
+    let header = RequestHeader::decode(&mut decoder).expect("valid header");
+    let request = ProduceRequest::decode(&mut decoder, header.request_api_version).expect("valid request");
     let partitions = request.topic_data.iter().flat_map(|topic| topic.partition_data);
     let bytes = partitions.map(|partition| partition.records.map_or(0, <[u8]>::len)).sum();
     (frame, bytes)
@@ -128,8 +127,8 @@ fn decode_produce(frame: Bytes) -> (Bytes, usize) {
 #[bench::of_100_partitions(args = (PARTITIONS, 1 << 20), setup = fetch_frame)]
 fn decode_fetch(frame: Bytes) -> (Bytes, i64) {
     let mut decoder = Decoder::new(&frame);
-    let header = RequestHeader::decode(&mut decoder).expect("it has a header");
-    let request = FetchRequest::decode(&mut decoder, header.request_api_version).expect("it is well-formed");
+    let header = RequestHeader::decode(&mut decoder).expect("valid header");
+    let request = FetchRequest::decode(&mut decoder, header.request_api_version).expect("valid request");
     let partitions = request.topics.iter().flat_map(|topic| topic.partitions);
     let offsets = partitions.map(|partition| partition.fetch_offset).sum();
     (frame, offsets)
@@ -147,7 +146,7 @@ fn encode(records: Vec<Bytes>) -> Segments {
     let partitions: Vec<_> = (0..PARTITIONS).map(partition).collect();
     let topics = [FetchableTopicResponse { topic_id: TOPIC, partitions: (&partitions).into(), ..Default::default() }];
     let response = FetchResponse { responses: (&topics).into(), ..Default::default() };
-    encode_response(1, ApiKey::Fetch, FETCH_VERSION, &response).expect("the answer fits its version")
+    encode_response(1, ApiKey::Fetch, FETCH_VERSION, &response).expect("valid response")
 }
 
 fn segment(bytes: usize) -> Vec<Bytes> {
@@ -157,32 +156,32 @@ fn segment(bytes: usize) -> Vec<Bytes> {
 #[library_benchmark]
 #[bench::of_300_records(args = (300), setup = batch)]
 fn validate_batch(records: Vec<u8>) -> (Vec<u8>, Validated) {
-    let (_, validated) = validate(&records, &rules()).expect("it is a good batch");
+    let (_, validated) = validate(&records, &rules()).expect("valid batch");
     (records, validated)
 }
 
 #[library_benchmark]
 #[bench::of_100_batches(args = (100), setup = validated)]
 fn append((mut logs, id, records, validated, batches): Appending) -> Appending {
-    let (batch, _) = RecordBatch::split_from(&records).expect("it was validated");
+    let (batch, _) = RecordBatch::split_from(&records).expect("valid batch");
     for _ in 0..batches {
-        logs.append(START, id, &batch, &validated).expect("there is room");
+        logs.append(START, id, &batch, &validated).expect("append succeeds");
     }
     (logs, id, records, validated, batches)
 }
 
-/// Logs, a partition of them, a batch, what is known of it, and how often it is appended.
+/// Log store, partition, batch, validation result and number of appends.
 type Appending = (Logs, PartitionId, Vec<u8>, Validated, usize);
 
 fn validated(batches: usize) -> Appending {
     let mut logs = logs();
     let id = logs.create(TOPIC, "hot", 0, 0, TopicConfig::default());
     let records = batch(10);
-    let (_, validated) = validate(&records, &rules()).expect("it is a good batch");
+    let (_, validated) = validate(&records, &rules()).expect("valid batch");
     (logs, id, records, validated, batches)
 }
 
-// From the end of the turn in which the requests came to their answers.
+// Measures from the end of the iteration that received the requests until their responses.
 #[library_benchmark]
 #[bench::of_100_requests(args = (100), setup = produced, teardown = all_are_acknowledged)]
 fn group_commit(mut broker: Broker) -> Broker {
@@ -197,7 +196,7 @@ fn produced(requests: i32) -> Broker {
         Event::Frame { connection: broker.connect(), frame }
     };
     let requests = (0..requests).map(request).collect();
-    broker.take_in(requests);
+    broker.handle_events(requests);
     broker
 }
 
@@ -228,8 +227,8 @@ fn written(batches: usize) -> (Broker, Vec<Event>) {
 fn everything_is_read(mut broker: Broker) {
     check(&mut broker, 1, |reply| {
         let answer: FetchResponse<'_> = decode(ApiKey::Fetch, FETCH_VERSION, reply);
-        let topic = answer.responses.first().expect("the topic that was asked for");
-        let partition = topic.partitions.first().expect("the partition that was asked for");
+        let topic = answer.responses.first().expect("requested topic");
+        let partition = topic.partitions.first().expect("requested partition");
         assert_eq!(partition.records.map_or(0, |records| records.len()), 10 * batch(300).len());
         vec![partition.error_code]
     });
@@ -258,7 +257,7 @@ fn before_commit() -> (Broker, Vec<Event>) {
         topics: (&topics).into(),
         ..Default::default()
     };
-    (broker, vec![arrives(connection, OFFSET_COMMIT_VERSION, &request)])
+    (broker, vec![request_event(connection, OFFSET_COMMIT_VERSION, &request)])
 }
 
 fn all_are_committed(mut broker: Broker) {
@@ -268,14 +267,14 @@ fn all_are_committed(mut broker: Broker) {
     });
 }
 
-// A hundred members join a group that nobody was in, up to the answers that tell them of each other.
+// 100 members join an empty group, up to their JoinGroup responses.
 #[library_benchmark]
 #[bench::of_100_members(args = (100), setup = before_join, teardown = all_have_joined)]
 fn join((mut broker, requests): (Broker, Vec<Event>)) -> Broker {
     broker.serve(requests);
-    // Those who came in the first wait are reason for a second.
+    // Joins during the initial delay extend it once.
     for _ in 0..2 {
-        broker.pass_ms(REBALANCE_DELAY_MS);
+        broker.advance_ms(REBALANCE_DELAY_MS);
         broker.finish();
     }
     broker
@@ -305,7 +304,7 @@ fn join_request(connection: ConnectionId, member_id: &str) -> Event {
         protocols: (&protocols).into(),
         ..Default::default()
     };
-    arrives(connection, JOIN_GROUP_VERSION, &request)
+    request_event(connection, JOIN_GROUP_VERSION, &request)
 }
 
 fn all_have_joined(mut broker: Broker) {
@@ -314,11 +313,11 @@ fn all_have_joined(mut broker: Broker) {
     });
 }
 
-/// A broker that coordinates groups.
+/// A broker whose group coordinator is loaded.
 fn coordinator() -> Broker {
     let mut broker = broker();
     let connection = broker.connect();
-    broker.serve(vec![arrives(connection, 3, &FindCoordinatorRequest { key: "billing", ..Default::default() })]);
+    broker.serve(vec![request_event(connection, 3, &FindCoordinatorRequest { key: "billing", ..Default::default() })]);
     check(&mut broker, 1, |reply| {
         vec![decode::<FindCoordinatorResponse<'_>>(ApiKey::FindCoordinator, 3, reply).error_code]
     });

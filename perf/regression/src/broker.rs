@@ -1,7 +1,7 @@
-//! One shard with nobody around it: what is counted in a call of it is the shard's own work.
+//! Deterministic in-memory shard driver, minimal so that benchmarks count only the shard's work.
 //!
-//! Invariants: every disk step succeeds at once and keeps nothing, so nothing may be read that is not in the shard's
-//! memory; the clock stands still unless it is moved; the same calls always do the same.
+//! Disk operations succeed immediately and store nothing, so all reads must be served from memory. Time advances only
+//! on request.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -17,53 +17,55 @@ use corelog_wire::frame::encode_request;
 use corelog_wire::header::RequestHeader;
 use corelog_wire::message::Request;
 
-/// Memory of the shard: small, so that a start is short.
+use crate::Result;
+
+/// Kept small for fast startup.
 const MEMORY_BYTES: u64 = 64 << 20;
 const BLOCK_BYTES: usize = 4096;
 const DISK_BYTES: u64 = 1 << 40;
 
-/// When everything begins.
+/// Initial clock value.
 pub const START: Now = Now { monotonic_us: 1_000_000, wall_ms: 1_700_000_000_000 };
 
-/// See the module's description.
+/// A single shard without real I/O.
 pub struct Broker {
     shard: Shard,
     now: Now,
     actions: Vec<Action>,
-    ended: Vec<OpId>,
+    completed: Vec<OpId>,
     replies: Vec<(ConnectionId, Pieces)>,
     connections: u64,
 }
 
 impl Broker {
-    /// A shard in an empty data directory. The settings are Kafka's, by name.
+    /// Starts an empty shard with the given broker configs.
     ///
     /// # Panics
-    /// It does not start, or knows a setting not.
+    /// If a config is invalid or startup fails.
     #[must_use]
     pub fn start(settings: &[(&str, &str)]) -> Self {
         let mut config = config();
         for (key, value) in settings {
-            config.set(key, value).expect("the setting exists and takes the value");
+            config.set(key, value).expect("valid config");
         }
-        let (mut shards, _) = start(&mut NoDisk, config, &options()).expect("an empty directory can be started from");
+        let (mut shards, _) = start(&mut NullDisk, config, &options()).expect("an empty directory can be started from");
         let shard = shards.pop().expect("one shard was asked for");
         let mut broker =
-            Self { shard, now: START, actions: Vec::new(), ended: Vec::new(), replies: Vec::new(), connections: 0 };
+            Self { shard, now: START, actions: Vec::new(), completed: Vec::new(), replies: Vec::new(), connections: 0 };
         broker.serve(vec![Event::FreeSpace { bytes: DISK_BYTES, total_bytes: DISK_BYTES }]);
         broker
     }
 
-    /// Changes the metadata.
+    /// Commits metadata records.
     ///
     /// # Panics
-    /// There is more of it than the metadata log takes at once.
+    /// If the metadata log rejects them.
     pub fn propose(&mut self, records: &[MetadataRecord]) {
         self.shard.propose(records).expect("the metadata log has room");
         self.serve(vec![Event::Tick]);
     }
 
-    /// A client connects.
+    /// Opens a client connection.
     pub fn connect(&mut self) -> ConnectionId {
         self.connections += 1;
         let connection = ConnectionId(self.connections);
@@ -71,33 +73,33 @@ impl Broker {
         connection
     }
 
-    /// Time passes; what is due then is done with the next events.
-    pub fn pass_ms(&mut self, ms: u64) {
+    /// Advances the clock. Expired timers fire in the next iteration.
+    pub fn advance_ms(&mut self, ms: u64) {
         self.now.monotonic_us += ms * 1_000;
         self.now.wall_ms += ms as i64;
     }
 
-    /// [`Self::take_in`] and [`Self::finish`].
+    /// Calls [`Self::handle_events`], then [`Self::finish`].
     pub fn serve(&mut self, events: Vec<Event>) {
-        self.take_in(events);
+        self.handle_events(events);
         self.finish();
     }
 
-    /// Hands over events; what they bring together is for the end of the turn.
-    pub fn take_in(&mut self, events: Vec<Event>) {
+    /// Delivers events without ending the iteration.
+    pub fn handle_events(&mut self, events: Vec<Event>) {
         for event in events {
             self.shard.handle(self.now, event, &mut self.actions);
         }
     }
 
-    /// Ends the turn and does everything that follows from it: commits are written, answers sent.
+    /// Runs the shard until it is idle, completing writes and collecting responses.
     ///
     /// # Panics
-    /// The shard gives up, or reads from its disk.
+    /// On a fatal shard error or a disk read.
     pub fn finish(&mut self) {
         loop {
             self.shard.end_of_turn(self.now, &mut self.actions);
-            let answered = self.replies.len();
+            let responded = self.replies.len();
             for action in self.actions.drain(..) {
                 match action {
                     Action::Io { op, steps } => {
@@ -105,7 +107,7 @@ impl Broker {
                             !steps.iter().any(|step| matches!(step, Step::Read { .. })),
                             "there is no disk to read"
                         );
-                        self.ended.push(op);
+                        self.completed.push(op);
                     }
                     Action::Reply { connection, pieces } => self.replies.push((connection, pieces)),
                     Action::Fatal { message } => panic!("{message}"),
@@ -113,19 +115,19 @@ impl Broker {
                 }
             }
             let is_due = self.shard.next_deadline_us().is_some_and(|at_us| at_us <= self.now.monotonic_us);
-            if self.ended.is_empty() && self.replies.len() == answered && !is_due {
+            if self.completed.is_empty() && self.replies.len() == responded && !is_due {
                 return;
             }
-            for op in self.ended.drain(..) {
+            for op in self.completed.drain(..) {
                 self.shard.handle(self.now, Event::Completed { op, result: Ok(Vec::new()) }, &mut self.actions);
             }
-            for (connection, _) in &self.replies[answered..] {
+            for (connection, _) in &self.replies[responded..] {
                 self.shard.handle(self.now, Event::Drained { connection: *connection }, &mut self.actions);
             }
         }
     }
 
-    /// The answers so far, with their lengths in front.
+    /// Takes the collected response frames, including their length prefixes.
     pub fn take_replies(&mut self) -> Vec<(ConnectionId, Vec<u8>)> {
         let bytes = |piece: Piece| match piece {
             Piece::Memory(bytes) => bytes,
@@ -136,13 +138,10 @@ impl Broker {
     }
 }
 
-/// The logs of a shard alone, without a partition yet.
-///
-/// # Panics
-/// They cannot be made in an empty data directory.
+/// Creates an empty standalone log store.
 #[must_use]
 pub fn logs() -> Logs {
-    let (mut parts, _) = recover(&mut NoDisk, config(), &options()).expect("an empty directory can be started from");
+    let (mut parts, _) = recover(&mut NullDisk, config(), &options()).expect("an empty directory can be started from");
     let (_, mut logs) = parts.logs.pop().expect("one shard was asked for");
     logs.set_free_bytes(Volume { total_bytes: DISK_BYTES, free_bytes: DISK_BYTES }, DISK_BYTES, &mut Vec::new());
     logs
@@ -166,19 +165,16 @@ fn options() -> StartOptions {
     }
 }
 
-/// A request as it arrives.
-///
-/// # Panics
-/// The request has something that its version has not.
+/// Encodes a request as a frame event; see [`frame`].
 #[must_use]
-pub fn arrives<'a, R: Request<'a>>(connection: ConnectionId, version: i16, request: &R) -> Event {
+pub fn request_event<'a, R: Request<'a>>(connection: ConnectionId, version: i16, request: &R) -> Event {
     Event::Frame { connection, frame: frame(version, request) }
 }
 
-/// A request's frame without its length.
+/// Encodes a request without its length prefix.
 ///
 /// # Panics
-/// As [`arrives`].
+/// If `version` cannot represent the request.
 #[must_use]
 pub fn frame<'a, R: Request<'a>>(version: i16, request: &R) -> Bytes {
     let header = RequestHeader {
@@ -191,10 +187,10 @@ pub fn frame<'a, R: Request<'a>>(version: i16, request: &R) -> Bytes {
     Bytes::copy_from_slice(&frame[4..])
 }
 
-/// Takes everything, keeps nothing, has no file that was not just created.
-struct NoDisk;
+/// Empty disk that discards all writes.
+struct NullDisk;
 
-impl Disk for NoDisk {
+impl Disk for NullDisk {
     fn run(&mut self, step: Step) -> Result<Bytes, IoError> {
         match step {
             Step::Open { path, mode, .. } if !mode.create => Err(IoError { step: 0, errno: ENOENT, what: path }),
@@ -218,11 +214,11 @@ mod tests {
     use corelog_wire::api::find_coordinator::FindCoordinatorRequest;
 
     #[test]
-    fn a_request_is_answered_when_its_commit_is_written() {
+    fn responds_after_commit() {
         let mut broker = Broker::start(&[]);
         let connection = broker.connect();
         let request = FindCoordinatorRequest { key: "g", ..Default::default() };
-        broker.serve(vec![arrives(connection, 3, &request)]);
+        broker.serve(vec![request_event(connection, 3, &request)]);
         assert_eq!(broker.take_replies().len(), 1);
     }
 }

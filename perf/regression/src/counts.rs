@@ -1,33 +1,32 @@
-//! What gungraun counted, read from its JSON: one line for each path.
+//! Parser for gungraun's JSON output, which has one line per benchmark.
 
 use serde_json::Value;
 
-/// What a path costs.
+use crate::{Error, Result};
+
+/// Cost of one hot path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Instructions that were executed.
+    /// Instructions executed.
     pub instructions: u64,
-    /// Pieces of memory that were asked for.
+    /// Number of heap allocations.
     pub allocations: u64,
-    /// Their bytes together.
+    /// Total bytes allocated.
     pub allocated_bytes: u64,
 }
 
-/// Reads the counts of all paths, by name.
-///
-/// # Errors
-/// Something of them is missing, and where.
-pub fn read(output: &str) -> Result<Vec<(String, Counts)>, String> {
+/// Returns the counts by benchmark name. Fails if a line is malformed or lacks a metric.
+pub fn read(output: &str) -> Result<Vec<(String, Counts)>> {
     output.lines().filter(|line| line.starts_with('{')).map(path).collect()
 }
 
-fn path(line: &str) -> Result<(String, Counts), String> {
-    let summary: Value = serde_json::from_str(line).map_err(|error| format!("a line is not whole: {error}"))?;
-    let name = summary["function_name"].as_str().ok_or("a line names no function")?;
-    let profiles = summary["profiles"].as_array().ok_or_else(|| format!("{name}: nothing was counted"))?;
+fn path(line: &str) -> Result<(String, Counts)> {
+    let summary: Value = serde_json::from_str(line)?;
+    let name = summary["function_name"].as_str().ok_or_else(|| Error::Missing("function_name".to_owned()))?;
+    let profiles = summary["profiles"].as_array().ok_or_else(|| Error::Missing(format!("profiles for {name}")))?;
     let count = |tool: &str, metric: &str| {
         let total = |profile: &Value| new_value(&profile["summaries"]["total"]["summary"][tool][metric]["metrics"]);
-        profiles.iter().find_map(total).ok_or_else(|| format!("{name}: {tool} has not counted {metric}"))
+        profiles.iter().find_map(total).ok_or_else(|| Error::Missing(format!("{tool} {metric} for {name}")))
     };
     let counts = Counts {
         instructions: count("Callgrind", "Ir")?,
@@ -37,7 +36,7 @@ fn path(line: &str) -> Result<(String, Counts), String> {
     Ok((name.to_owned(), counts))
 }
 
-/// The count of this run; where there was an earlier one, that stands behind it.
+/// Returns this run's value. `Both` also holds the previous run's, in second place.
 fn new_value(metrics: &Value) -> Option<u64> {
     let new = metrics.get("Left").or_else(|| metrics.get("Both")?.get(0))?;
     new["Int"].as_u64()
@@ -55,15 +54,15 @@ mod tests {
     }
 
     #[test]
-    fn the_counts_of_this_run_are_read() {
+    fn reads_current_counts() {
         let output = format!("a word before\n{}\n", line(r#","TotalBlocks":{"metrics":{"Left":{"Int":2}}}"#));
         let counts = Counts { instructions: 900, allocations: 2, allocated_bytes: 64 };
-        assert_eq!(read(&output), Ok(vec![("append".to_owned(), counts)]));
+        assert_eq!(read(&output).unwrap(), [("append".to_owned(), counts)]);
     }
 
     #[test]
-    fn a_count_that_is_missing_is_no_zero() {
-        assert_eq!(read(&line("")).unwrap_err(), "append: Dhat has not counted TotalBlocks");
+    fn missing_count_is_an_error() {
+        assert_eq!(read(&line("")).unwrap_err().to_string(), "gungraun output has no Dhat TotalBlocks for append");
         assert!(read("{\"function_name\":").is_err());
     }
 }

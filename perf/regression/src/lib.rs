@@ -1,5 +1,28 @@
-//! What the pure paths of the broker cost in instructions and allocations, and whether that is more than it was.
+//! Regression checks for the instruction and allocation counts of the broker's hot paths.
 
 pub mod baseline;
 pub mod broker;
 pub mod counts;
+
+/// Result of reading or writing counts.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// Failure to read or write counts.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// I/O on the named file failed.
+    #[error("{0}: {1}")]
+    Io(String, std::io::Error),
+    /// gungraun's output is not valid JSON.
+    #[error("invalid gungraun output: {0}")]
+    Json(#[from] serde_json::Error),
+    /// gungraun's output lacks the named value.
+    #[error("gungraun output has no {0}")]
+    Missing(String),
+    /// The baseline file is malformed.
+    #[error("line {line} of the baseline: expected a path and three counts")]
+    InvalidBaseline {
+        /// One-based line number.
+        line: usize,
+    },
+}

@@ -1,49 +1,45 @@
-//! Holds what gungraun counted, on standard input, against the baseline in the file that is named; `--accept` writes it.
+//! Checks gungraun's output on standard input against a baseline file, or updates the file with `--accept`.
 //!
-//! Called by `perf/regression/run`. The exit status is 1 if a path does not cost what it did.
+//! Called by `perf/regression/run`. Exits with status 1 if any count is outside its tolerance.
 
 use std::process::ExitCode;
 
 use corelog_regression::baseline::Baseline;
 use corelog_regression::counts;
+use corelog_regression::{Error, Result};
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let result = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [file] => compare(file, false),
         [file, "--accept"] => compare(file, true),
-        _ => Err("usage: corelog-regression BASELINE [--accept] <COUNTS".to_owned()),
-    };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("{error}");
-            ExitCode::FAILURE
+        _ => {
+            eprintln!("usage: corelog-regression BASELINE [--accept] <COUNTS");
+            return ExitCode::FAILURE;
         }
-    }
+    };
+    result.inspect_err(|error| eprintln!("{error}")).unwrap_or(ExitCode::FAILURE)
 }
 
-fn compare(file: &str, accept: bool) -> Result<(), String> {
-    let output = std::io::read_to_string(std::io::stdin()).map_err(|error| error.to_string())?;
+fn compare(file: &str, accept: bool) -> Result<ExitCode> {
+    let output = std::io::read_to_string(std::io::stdin()).map_err(|error| Error::Io("stdin".to_owned(), error))?;
     let now = Baseline(counts::read(&output)?.into_iter().collect());
     if now.0.is_empty() {
-        return Err("nothing was counted".to_owned());
+        return Err(Error::Missing("benchmarks".to_owned()));
     }
+    let io_error = |error| Error::Io(file.to_owned(), error);
     if accept {
-        std::fs::write(file, now.to_string()).map_err(|error| format!("{file}: {error}"))?;
-        println!("{file} has these counts now:\n{now}");
-        return Ok(());
+        std::fs::write(file, now.to_string()).map_err(io_error)?;
+        println!("updated {file}:\n{now}");
+        return Ok(ExitCode::SUCCESS);
     }
-    let text = std::fs::read_to_string(file).map_err(|error| format!("{file}: {error}"))?;
-    let changes = Baseline::parse(&text).map_err(|error| format!("{file}: {error}"))?.changes(&now);
+    let changes = Baseline::parse(&std::fs::read_to_string(file).map_err(io_error)?)?.changes(&now);
     print!("{now}");
     if changes.is_empty() {
-        return Ok(());
+        return Ok(ExitCode::SUCCESS);
     }
-    let changes: Vec<String> = changes.iter().map(|change| format!("  {change}")).collect();
-    Err(format!(
-        "\nThese paths do not cost what {file} says:\n{}\nIf that is on purpose, accept it with\n    \
-         perf/regression/run counts --accept\nand commit the file.",
-        changes.join("\n")
-    ))
+    eprintln!("\nCounts differ from {file}:");
+    changes.iter().for_each(|change| eprintln!("  {change}"));
+    eprintln!("If this is intended, run `perf/regression/run counts --accept` and commit the file.");
+    Ok(ExitCode::FAILURE)
 }

@@ -1,7 +1,7 @@
-//! A client that consumes: one connection to the broker that leads its partitions, one fetch after the other.
+//! Load-generating consumer.
 //!
-//! Invariants: positions move over whole batches, in order. Records are not looked at, and not even received, unless they are
-//! checked; of every so many batches one is read, for what frames its keys and values.
+//! Positions advance by whole batches. Unless verification is on, record bodies are skipped, and only a sample of
+//! batches is decoded to estimate payload sizes.
 
 use std::sync::Arc;
 
@@ -14,179 +14,182 @@ use corelog_client::wire::record_batch::{BatchSpan, RecordBatch};
 
 use super::CLIENT_ID;
 use super::context::Context;
-use super::numbered::Check;
-use super::socket::{Socket, Taken};
-use super::volume::Volume;
-use super::walk::{FETCH_VERSION, Met, Step, Walk};
+use super::fetch_parser::{FETCH_VERSION, FetchParser, Parsed, Step};
+use super::size_estimate::SizeEstimator;
+use super::socket::{ReadProgress, Socket};
+use super::verify::Verifier;
+use crate::{Error, Result};
 
-/// What somebody read beside the load proper.
-pub const ASIDE_RECORDS: &str = "catch-up records";
-/// The bytes of that.
-pub const ASIDE_BYTES: &str = "catch-up bytes";
+/// Counter of records read by background catch-up consumers.
+pub const CATCH_UP_RECORDS: &str = "catch-up records";
+/// Counter of bytes read by background catch-up consumers.
+pub const CATCH_UP_BYTES: &str = "catch-up bytes";
 
-/// So many batches are measured to begin with, and then one of so many.
-const MEASURED_FIRST: u64 = 64;
-const MEASURED_EVERY: u64 = 256;
+/// Sampling: decode the first `SAMPLE_FIRST` batches, then one in `SAMPLE_EVERY`.
+const SAMPLE_FIRST: u64 = 64;
+const SAMPLE_EVERY: u64 = 256;
 
-/// What a batch may unfold to.
+/// Maximum decompressed batch size.
 const BATCH_BYTES_MAX: usize = 1 << 30;
 
-/// What all consumers of a load have in common.
+/// Settings common to all consumers.
 #[derive(Clone, Debug)]
-pub struct Consuming {
-    /// The topic.
+pub struct ConsumerConfig {
+    /// Topic name.
     pub topic: Arc<str>,
-    /// The most bytes that an answer should have.
+    /// `fetch.max.bytes`.
     pub bytes_max: i32,
-    /// The most that a partition should have of them.
+    /// `max.partition.fetch.bytes`.
     pub partition_bytes_max: i32,
-    /// How long the broker may wait for something to send, in milliseconds.
+    /// `fetch.max.wait.ms`.
     pub wait_ms: i32,
 }
 
-/// What a consumer reads for.
+/// Read pattern of a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
-    /// What is written while it runs: its records are timed and checked.
+pub enum ReadMode {
+    /// Follow the log end, measuring end-to-end latency.
     Tail,
-    /// What was written before, again and again.
-    Again,
-    /// What was written before, once.
+    /// Read a fixed offset range repeatedly.
+    Repeat,
+    /// Read a fixed offset range once.
     Once,
 }
 
-/// What is read of a partition.
+/// Fetch position and offset range of a partition.
 #[derive(Clone, Copy, Debug)]
-pub struct Reading {
-    /// The partition.
+pub struct FetchCursor {
+    /// Partition index.
     pub partition: i32,
     /// The offset of the next record.
     pub next: i64,
-    /// Where it begins again.
+    /// Start of the range.
     pub from: i64,
-    /// Where it ends; not looked at in the tail.
+    /// Exclusive end of the range; ignored by [`ReadMode::Tail`].
     pub end: i64,
 }
 
-/// See the module's description.
+/// Consumer with one connection and at most one Fetch in flight.
 #[derive(Debug)]
 pub struct Consumer {
     socket: Socket,
-    consuming: Arc<Consuming>,
-    role: Role,
-    /// By partition.
-    readings: Vec<Reading>,
-    /// The partition that is first in the next request.
-    turn: usize,
-    walk: Walk,
+    consumer_config: Arc<ConsumerConfig>,
+    mode: ReadMode,
+    /// Sorted by partition.
+    cursors: Vec<FetchCursor>,
+    /// Index of the cursor listed first; rotates for fairness.
+    first_cursor: usize,
+    parser: FetchParser,
     request: Vec<u8>,
     written: usize,
-    asked_at: Option<u64>,
+    sent_at: Option<u64>,
     batches: u64,
-    volume: Volume,
-    /// Which of the readings the answer is about that is walked through.
-    reading: usize,
-    is_checked: bool,
-    is_aside: bool,
+    estimator: SizeEstimator,
+    /// Index of the cursor whose response data is being parsed.
+    cursor: usize,
+    is_verified: bool,
+    is_catch_up: bool,
     served: u64,
 }
 
 impl Consumer {
-    /// A consumer over a connection to the broker that leads all that it reads.
-    pub fn new(socket: Socket, consuming: Arc<Consuming>, role: Role, mut readings: Vec<Reading>) -> Self {
-        assert!(!readings.is_empty(), "a consumer has something to read");
-        readings.sort_by_key(|reading| reading.partition);
+    /// Creates a consumer. `socket` must be connected to the leader of all its partitions.
+    pub fn new(
+        socket: Socket,
+        consumer_config: Arc<ConsumerConfig>,
+        mode: ReadMode,
+        mut cursors: Vec<FetchCursor>,
+    ) -> Self {
+        assert!(!cursors.is_empty(), "consumer has no partitions");
+        cursors.sort_by_key(|cursor| cursor.partition);
         Self {
             socket,
-            consuming,
-            role,
-            readings,
-            turn: 0,
-            walk: Walk::default(),
+            consumer_config,
+            mode,
+            cursors,
+            first_cursor: 0,
+            parser: FetchParser::default(),
             request: Vec::new(),
             written: 0,
-            asked_at: None,
+            sent_at: None,
             batches: 0,
-            volume: Volume::default(),
-            reading: 0,
-            is_checked: false,
-            is_aside: false,
+            estimator: SizeEstimator::default(),
+            cursor: 0,
+            is_verified: false,
+            is_catch_up: false,
             served: 0,
         }
     }
 
-    /// Makes it check every record; the context has a check for each of its partitions.
+    /// Enables verification. The context must hold a verifier for each partition.
     #[must_use]
-    pub fn checked(mut self) -> Self {
-        self.is_checked = true;
+    pub fn with_verification(mut self) -> Self {
+        self.is_verified = true;
         self
     }
 
-    /// Makes its records count as [`ASIDE_RECORDS`] and [`ASIDE_BYTES`], not as the output of the load.
+    /// Counts records under [`CATCH_UP_RECORDS`] and [`CATCH_UP_BYTES`] instead of the run's output.
     #[must_use]
-    pub fn aside(mut self) -> Self {
-        self.is_aside = true;
+    pub fn catch_up(mut self) -> Self {
+        self.is_catch_up = true;
         self
     }
 
-    /// Its connection.
+    /// Returns the connection.
     pub fn socket(&self) -> &Socket {
         &self.socket
     }
 
-    /// Whether it waits for room in the socket.
+    /// Whether a request is waiting for the socket to become writable.
     pub fn is_blocked(&self) -> bool {
         self.written < self.request.len()
     }
 
-    /// Whether there will never be anything to do again.
+    /// Whether a [`ReadMode::Once`] consumer has read its whole range.
     pub fn is_done(&self) -> bool {
-        self.role == Role::Once && self.readings.iter().all(|reading| reading.next >= reading.end)
+        self.mode == ReadMode::Once && self.cursors.iter().all(|cursor| cursor.next >= cursor.end)
     }
 
-    /// Records that were received.
+    /// Number of records received.
     pub fn served(&self) -> u64 {
         self.served
     }
 
-    /// When the request was sent that is not answered yet.
-    pub fn waits_since(&self) -> Option<u64> {
-        self.asked_at
+    /// Send time of the in-flight request.
+    pub fn oldest_request_at(&self) -> Option<u64> {
+        self.sent_at
     }
 
-    /// Sends the next request, if there is none.
-    ///
-    /// # Errors
-    /// The connection broke.
-    pub fn ask(&mut self, context: &mut Context) -> Result<(), String> {
-        if self.asked_at.is_none() {
-            let is_tail = self.role == Role::Tail;
-            if self.role == Role::Again && self.readings.iter().all(|reading| reading.next >= reading.end) {
-                for reading in &mut self.readings {
-                    reading.next = reading.from;
-                    if let Some(check) = context.checks.get_mut(&reading.partition).filter(|_| self.is_checked) {
-                        check.begin_again();
+    /// Starts a Fetch if none is in flight, and writes any unsent request bytes.
+    pub fn fetch(&mut self, context: &mut Context) -> Result<()> {
+        if self.sent_at.is_none() {
+            let is_tail = self.mode == ReadMode::Tail;
+            if self.mode == ReadMode::Repeat && self.cursors.iter().all(|cursor| cursor.next >= cursor.end) {
+                for cursor in &mut self.cursors {
+                    cursor.next = cursor.from;
+                    if let Some(verifier) = context.verifiers.get_mut(&cursor.partition).filter(|_| self.is_verified) {
+                        verifier.reset();
                     }
                 }
             }
-            let count = self.readings.len();
-            self.turn = (self.turn + 1) % count;
-            let in_turn = self.readings.iter().cycle().skip(self.turn).take(count);
-            let wanted = in_turn.filter(|reading| is_tail || reading.next < reading.end);
+            let count = self.cursors.len();
+            self.first_cursor = (self.first_cursor + 1) % count;
+            let in_turn = self.cursors.iter().cycle().skip(self.first_cursor).take(count);
+            let wanted = in_turn.filter(|cursor| is_tail || cursor.next < cursor.end);
             let partitions: Vec<_> = wanted
-                .map(|reading| FetchPartition {
-                    partition: reading.partition,
-                    fetch_offset: reading.next,
-                    partition_max_bytes: self.consuming.partition_bytes_max,
+                .map(|cursor| FetchPartition {
+                    partition: cursor.partition,
+                    fetch_offset: cursor.next,
+                    partition_max_bytes: self.consumer_config.partition_bytes_max,
                     ..Default::default()
                 })
                 .collect();
             if partitions.is_empty() {
                 return Ok(());
             }
-            self.request = request(&self.consuming, &partitions);
+            self.request = request(&self.consumer_config, &partitions);
             self.written = 0;
-            self.asked_at = Some(context.clock.now());
+            self.sent_at = Some(context.clock.now());
         }
         while self.written < self.request.len() {
             match self.socket.write(&[std::io::IoSlice::new(&self.request[self.written..])])? {
@@ -197,78 +200,79 @@ impl Consumer {
         Ok(())
     }
 
-    /// Takes what has come, and asks for more when an answer is complete.
+    /// Parses available response bytes, and fetches again once the response is complete.
     ///
     /// # Errors
-    /// The connection broke, the broker refused something, or a record is not as it should be.
-    pub fn receive(&mut self, context: &mut Context) -> Result<(), String> {
+    /// On connection failure, an error response or failed verification.
+    pub fn receive(&mut self, context: &mut Context) -> Result<()> {
         let mut scratch = std::mem::take(&mut context.scratch);
         let result = self.socket.read(&mut scratch, |bytes| {
             let mut at = 0;
             loop {
-                let is_measured = self.batches < MEASURED_FIRST || self.batches.is_multiple_of(MEASURED_EVERY);
-                let is_whole = self.is_checked || is_measured;
-                let (met, consumed, unwanted) = match self.walk.step(&bytes[at..], is_whole)? {
-                    Step::Needs(needed) => return Ok(Taken { consumed: at, unwanted: 0, needed }),
-                    Step::Met(met, consumed, unwanted) => (met, consumed, unwanted),
+                let is_sampled = self.batches < SAMPLE_FIRST || self.batches.is_multiple_of(SAMPLE_EVERY);
+                let is_whole = self.is_verified || is_sampled;
+                let (item, consumed, skip) = match self.parser.step(&bytes[at..], is_whole)? {
+                    Step::Needs(needed) => return Ok(ReadProgress { consumed: at, skip: 0, needed }),
+                    Step::Parsed(item, consumed, skip) => (item, consumed, skip),
                 };
-                match met {
-                    Some(Met::Partition(partition, error)) => {
-                        let found = self.readings.binary_search_by_key(&partition, |reading| reading.partition);
-                        self.reading = found.map_err(|_| "the broker sends a partition that nobody asked for")?;
-                        accept(&self.readings[self.reading], error)?;
+                match item {
+                    Some(Parsed::Partition(partition, error)) => {
+                        let found = self.cursors.binary_search_by_key(&partition, |cursor| cursor.partition);
+                        self.cursor =
+                            found.map_err(|_| Error::Protocol("unrequested partition in Fetch response".to_owned()))?;
+                        check_error(&self.cursors[self.cursor], error)?;
                     }
-                    Some(Met::Batch(span, batch)) => {
+                    Some(Parsed::Batch(span, batch)) => {
                         self.batches += 1;
-                        let reading = &mut self.readings[self.reading];
+                        let cursor = &mut self.cursors[self.cursor];
                         let bytes = if is_whole {
-                            let check = context.checks.get_mut(&reading.partition).filter(|_| self.is_checked);
-                            let end = if self.role == Role::Tail { i64::MAX } else { reading.end };
-                            let bytes = read(reading, end, check, batch)?;
-                            self.volume.learn(batch, &span, bytes);
+                            let verifier = context.verifiers.get_mut(&cursor.partition).filter(|_| self.is_verified);
+                            let end = if self.mode == ReadMode::Tail { i64::MAX } else { cursor.end };
+                            let bytes = read(cursor, end, verifier, batch)?;
+                            self.estimator.add_sample(batch, &span, bytes);
                             bytes
                         } else {
-                            self.volume.guess(batch, &span)
+                            self.estimator.estimate(batch, &span)
                         };
-                        let records = advance(reading, &span);
+                        let records = advance(cursor, &span);
                         self.served += records;
-                        // Some of them may have been there before.
+                        // Exclude records before the fetch offset.
                         let bytes = bytes * records / u64::try_from(span.record_count).unwrap_or(0).max(1);
-                        if self.is_aside {
-                            context.tally.count(ASIDE_RECORDS, records);
-                            context.tally.count(ASIDE_BYTES, bytes);
+                        if self.is_catch_up {
+                            context.stats.count(CATCH_UP_RECORDS, records);
+                            context.stats.count(CATCH_UP_BYTES, bytes);
                         } else {
-                            context.tally.output.records += records;
-                            context.tally.output.bytes += bytes;
+                            context.stats.output.records += records;
+                            context.stats.output.bytes += bytes;
                         }
-                        if self.role == Role::Tail {
-                            context.seen(reading.partition, span.base_offset);
+                        if self.mode == ReadMode::Tail {
+                            context.arrived(cursor.partition, span.base_offset);
                         }
                     }
                     None => {}
                 }
-                if self.walk.is_at_start() {
-                    self.asked_at = None;
+                if self.parser.is_at_start() {
+                    self.sent_at = None;
                 }
                 at += consumed;
-                if unwanted > bytes.len() - at {
-                    return Ok(Taken { consumed: at, unwanted, needed: 1 });
+                if skip > bytes.len() - at {
+                    return Ok(ReadProgress { consumed: at, skip, needed: 1 });
                 }
-                at += unwanted;
+                at += skip;
             }
         });
         context.scratch = scratch;
         result?;
-        self.ask(context)
+        self.fetch(context)
     }
 }
 
-fn request(consuming: &Consuming, partitions: &[FetchPartition]) -> Vec<u8> {
-    let topics = [FetchTopic { topic: &consuming.topic, partitions: partitions.into(), ..Default::default() }];
+fn request(consumer_config: &ConsumerConfig, partitions: &[FetchPartition]) -> Vec<u8> {
+    let topics = [FetchTopic { topic: &consumer_config.topic, partitions: partitions.into(), ..Default::default() }];
     let request = FetchRequest {
-        max_wait_ms: consuming.wait_ms,
+        max_wait_ms: consumer_config.wait_ms,
         min_bytes: 1,
-        max_bytes: consuming.bytes_max,
+        max_bytes: consumer_config.bytes_max,
         topics: (&topics).into(),
         ..Default::default()
     };
@@ -278,50 +282,52 @@ fn request(consuming: &Consuming, partitions: &[FetchPartition]) -> Vec<u8> {
         correlation_id: 0,
         client_id: Some(CLIENT_ID),
     };
-    encode_request(&header, &request).expect("version 11 can say all of it").concat()
+    encode_request(&header, &request).expect("request is valid for FETCH_VERSION").concat()
 }
 
-fn accept(reading: &Reading, error: ErrorCode) -> Result<(), String> {
+fn check_error(cursor: &FetchCursor, error: ErrorCode) -> Result<()> {
     match error {
         ErrorCode::NONE => Ok(()),
-        ErrorCode::OFFSET_OUT_OF_RANGE => Err(format!(
-            "offset {} of partition {} is gone: retention removes records before they are read; give the topic more \
-             (retention.bytes, retention.ms)",
-            reading.next, reading.partition
-        )),
-        error => Err(format!("the broker refuses to be read in partition {}: {error}", reading.partition)),
+        ErrorCode::OFFSET_OUT_OF_RANGE => Err(Error::Broker(format!(
+            "offset {} of partition {} is out of range: retention deleted unread records; \
+             increase retention.bytes or retention.ms",
+            cursor.next, cursor.partition
+        ))),
+        error => Err(Error::Rejected { request: format!("Fetch from partition {}", cursor.partition), code: error }),
     }
 }
 
-/// Moves a position behind a batch; how many of its records are new.
-fn advance(reading: &mut Reading, span: &BatchSpan) -> u64 {
+/// Advances the cursor past a batch and returns the number of new records.
+fn advance(cursor: &mut FetchCursor, span: &BatchSpan) -> u64 {
     let next = span.last_offset + 1;
-    // The first batch of an answer may begin before the offset that was asked for.
-    let records = match span.base_offset >= reading.next {
+    // The first batch may start before the fetch offset.
+    let records = match span.base_offset >= cursor.next {
         true => i64::from(span.record_count),
-        false => next - reading.next,
+        false => next - cursor.next,
     };
-    reading.next = next.max(reading.next);
+    cursor.next = next.max(cursor.next);
     records.max(0) as u64
 }
 
-/// Reads a batch's records, and checks those that are wanted, up to `end`. The bytes of all keys and values.
-fn read(reading: &Reading, end: i64, mut check: Option<&mut Check>, batch: &[u8]) -> Result<u64, String> {
-    let strange = |reason: String| format!("partition {}, offset {}: {reason}", reading.partition, reading.next);
-    let (batch, _) = RecordBatch::split_from(batch).map_err(|error| strange(error.to_string()))?;
-    if check.is_some() && !batch.has_valid_crc() {
-        return Err(strange("the batch is damaged: its CRC does not fit".to_owned()));
+/// Decodes a batch, verifies its records from the cursor to `end`, and returns the size of all keys and values.
+fn read(cursor: &FetchCursor, end: i64, mut verifier: Option<&mut Verifier>, batch: &[u8]) -> Result<u64> {
+    let invalid = |reason: String| {
+        Error::Verification(format!("partition {}, offset {}: {reason}", cursor.partition, cursor.next))
+    };
+    let (batch, _) = RecordBatch::split_from(batch).map_err(|error| invalid(error.to_string()))?;
+    if verifier.is_some() && !batch.has_valid_crc() {
+        return Err(invalid("corrupt batch: CRC mismatch".to_owned()));
     }
-    let payload = batch.decompressed_payload(BATCH_BYTES_MAX).map_err(|error| strange(error.to_string()))?;
+    let payload = batch.decompressed_payload(BATCH_BYTES_MAX).map_err(|error| invalid(error.to_string()))?;
     let mut bytes = 0;
     for record in batch.records(&payload) {
-        let record = record.map_err(|error| strange(error.to_string()))?;
+        let record = record.map_err(|error| invalid(error.to_string()))?;
         let value = record.value.unwrap_or_default();
         bytes += (record.key.map_or(0, <[u8]>::len) + value.len()) as u64;
-        if let Some(check) = check.as_mut().filter(|_| (reading.next..end).contains(&record.offset)) {
-            check
-                .look(value)
-                .map_err(|fault| format!("partition {}, offset {}: {fault}", reading.partition, record.offset))?;
+        if let Some(verifier) = verifier.as_mut().filter(|_| (cursor.next..end).contains(&record.offset)) {
+            verifier.verify(value).map_err(|fault| {
+                Error::Verification(format!("partition {}, offset {}: {fault}", cursor.partition, record.offset))
+            })?;
         }
     }
     Ok(bytes)

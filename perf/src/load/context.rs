@@ -1,23 +1,23 @@
-//! What all clients of a thread share: the clock, the counts, the buffer they read through, and what is known of partitions
-//! whose producers and consumers are both here.
+//! Per-thread load generator state: clock, statistics, read buffer and per-partition tracking.
 
 use std::collections::BTreeMap;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use super::numbered::Check;
+use super::e2e_latency::LatencyTracker;
+use super::interval_stats::{IntervalStats, Window};
 use super::schedule::Due;
 use super::socket::SCRATCH_BYTES;
-use super::tally::{Tally, Window};
-use super::ways::Ways;
+use super::verify::Verifier;
+use crate::{Error, Result};
 
-/// From a producer's call to its acknowledgement.
+/// Latency from a record's scheduled send time to its acknowledgement.
 pub const ACK: &str = "ack";
-/// From when a record was due until the system took it, where nothing is acknowledged.
+/// Latency from the scheduled send time to the socket write, used with `acks=0`.
 pub const SEND: &str = "send";
-/// From when a record was due to its arrival at a consumer.
+/// Latency from the scheduled send time to arrival at a consumer.
 pub const END_TO_END: &str = "end to end";
 
-/// One clock for all threads of a load.
+/// Monotonic clock common to all workers.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     started: Instant,
@@ -25,137 +25,139 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// A clock that begins now.
+    /// Starts a clock at zero.
     pub fn start() -> Self {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         Self { started: Instant::now(), started_ms: since.as_millis() as i64 }
     }
 
-    /// Nanoseconds since it began.
+    /// Nanoseconds since the start.
     pub fn now(&self) -> u64 {
         self.started.elapsed().as_nanos() as u64
     }
 
-    /// Such a moment in milliseconds since 1970.
+    /// Converts a clock reading to Unix milliseconds.
     pub fn wall_ms(&self, now: u64) -> i64 {
         self.started_ms + (now / 1_000_000) as i64
     }
 }
 
-/// See the module's description.
+/// State used by all clients of one worker.
 #[derive(Debug)]
 pub struct Context {
-    /// The clock.
+    /// Time source.
     pub clock: Clock,
-    /// When it is measured.
+    /// Measurement window.
     pub window: Window,
-    /// Counts of the interval that runs.
-    pub tally: Tally,
-    /// By partition: records that are timed on their whole way.
-    pub ways: BTreeMap<i32, Ways>,
-    /// By partition: records that are checked when they arrive.
-    pub checks: BTreeMap<i32, Check>,
-    /// When something was acknowledged or arrived last.
-    pub moved_at: u64,
-    /// What is read through.
+    /// Statistics of the current interval.
+    pub stats: IntervalStats,
+    /// End-to-end latency trackers by partition.
+    pub trackers: BTreeMap<i32, LatencyTracker>,
+    /// Record verifiers by partition.
+    pub verifiers: BTreeMap<i32, Verifier>,
+    /// Time of the last acknowledgement or arrival.
+    pub last_progress_at: u64,
+    /// Socket read buffer.
     pub scratch: Vec<u8>,
 }
 
-/// A batch that was acknowledged.
+/// Metadata of a produced batch.
 #[derive(Clone, Copy, Debug)]
-pub struct Acknowledged {
-    /// Its partition.
+pub struct ProducedBatch {
+    /// Partition index.
     pub partition: i32,
-    /// The offset of its first record; -1 if the broker was not to say.
+    /// Offset of the first record; -1 until acknowledged.
     pub base_offset: i64,
-    /// When its records were due.
+    /// Scheduled send times.
     pub due: Due,
     /// Bytes of keys and values.
     pub bytes: u64,
-    /// Whose it is.
+    /// Producer tag used for verification.
     pub producer: u32,
-    /// The number behind its last record, among those of this producer in this partition.
+    /// Sequence number after the last record, per producer and partition.
     pub end: u64,
 }
 
 impl Context {
-    /// One that has counted nothing.
+    /// Creates a context with empty statistics.
     pub fn new(clock: Clock, window: Window) -> Self {
         Self {
             clock,
             window,
-            tally: Tally::default(),
-            ways: BTreeMap::new(),
-            checks: BTreeMap::new(),
-            moved_at: 0,
+            stats: IntervalStats::default(),
+            trackers: BTreeMap::new(),
+            verifiers: BTreeMap::new(),
+            last_progress_at: 0,
             scratch: vec![0; SCRATCH_BYTES],
         }
     }
 
-    /// Takes the acknowledgement of a batch.
-    pub fn acknowledged(&mut self, batch: Acknowledged) {
+    /// Records the acknowledgement of a batch.
+    pub fn acknowledged(&mut self, batch: ProducedBatch) {
         let now = self.clock.now();
-        self.moved_at = now;
+        self.last_progress_at = now;
         self.input(ACK, &batch, now);
-        if let Some(ways) = self.ways.get_mut(&batch.partition) {
-            for at in ways.acknowledged(batch.base_offset, batch.due) {
-                self.tally.time(&self.window, END_TO_END, batch.due, at);
+        if let Some(trackers) = self.trackers.get_mut(&batch.partition) {
+            for at in trackers.acknowledged(batch.base_offset, batch.due) {
+                self.stats.time(&self.window, END_TO_END, batch.due, at);
             }
         }
-        if let Some(check) = self.checks.get_mut(&batch.partition) {
-            check.acknowledged(batch.producer, batch.end);
+        if let Some(verifier) = self.verifiers.get_mut(&batch.partition) {
+            verifier.acknowledged(batch.producer, batch.end);
         }
     }
 
-    /// Takes a batch that is on its way and will not be acknowledged.
-    pub fn sent(&mut self, batch: &Acknowledged) {
+    /// Records a batch sent with `acks=0`.
+    pub fn sent(&mut self, batch: &ProducedBatch) {
         self.input(SEND, batch, self.clock.now());
     }
 
-    fn input(&mut self, name: &'static str, batch: &Acknowledged, now: u64) {
-        self.tally.input.records += batch.due.count;
-        self.tally.input.bytes += batch.bytes;
-        self.tally.time(&self.window, name, batch.due, now);
+    fn input(&mut self, name: &'static str, batch: &ProducedBatch, now: u64) {
+        self.stats.input.records += batch.due.count;
+        self.stats.input.bytes += batch.bytes;
+        self.stats.time(&self.window, name, batch.due, now);
     }
 
-    /// Takes the arrival of a batch.
-    pub fn seen(&mut self, partition: i32, base_offset: i64) {
+    /// Records the arrival of a batch at a consumer.
+    pub fn arrived(&mut self, partition: i32, base_offset: i64) {
         let now = self.clock.now();
-        self.moved_at = now;
-        if let Some(due) = self.ways.get_mut(&partition).and_then(|ways| ways.seen(base_offset, now)) {
-            self.tally.time(&self.window, END_TO_END, due, now);
+        self.last_progress_at = now;
+        if let Some(due) = self.trackers.get_mut(&partition).and_then(|trackers| trackers.arrived(base_offset, now)) {
+            self.stats.time(&self.window, END_TO_END, due, now);
         }
     }
 
-    /// Charges records that were not answered with the time until now, at their readers, too: nobody saw them before.
-    pub fn given_up(&mut self, name: &'static str, partition: i32, due: Due, now: u64) {
-        self.tally.time(&self.window, name, due, now);
-        for _ in 0..self.ways.get(&partition).map_or(0, Ways::readers) {
-            self.tally.time(&self.window, END_TO_END, due, now);
+    /// Records the time waited so far as the latency of unacknowledged records, both under `name` and end to end.
+    pub fn record_abandoned(&mut self, name: &'static str, partition: i32, due: Due, now: u64) {
+        self.stats.time(&self.window, name, due, now);
+        for _ in 0..self.trackers.get(&partition).map_or(0, LatencyTracker::readers) {
+            self.stats.time(&self.window, END_TO_END, due, now);
         }
     }
 
-    /// Charges what was acknowledged and never arrived with the time until now. What is missing, if anything is checked.
+    /// Records the time waited so far as the latency of acknowledged but undelivered records.
     ///
     /// # Errors
-    /// A record that was acknowledged is lost.
-    pub fn give_up(&mut self) -> Result<(), String> {
+    /// If verification finds that acknowledged records are missing.
+    pub fn abandon(&mut self) -> Result<()> {
         let now = self.clock.now();
-        for ways in self.ways.values_mut() {
-            ways.give_up().for_each(|due| self.tally.time(&self.window, END_TO_END, due, now));
+        for trackers in self.trackers.values_mut() {
+            trackers.abandon().for_each(|due| self.stats.time(&self.window, END_TO_END, due, now));
         }
-        self.checks.iter().try_for_each(|(partition, check)| {
-            check.finish().map_err(|fault| format!("partition {partition}: {fault}, though they were acknowledged"))
+        self.verifiers.iter().try_for_each(|(partition, verifier)| {
+            verifier.finish().map_err(|fault| {
+                Error::Verification(format!("acknowledged records lost in partition {partition}: {fault}"))
+            })
         })
     }
 
-    /// Whether everything that was acknowledged has arrived at those who time it.
+    /// Whether all acknowledged records have reached the tail consumers.
     pub fn has_arrived(&self) -> bool {
-        self.ways.values().all(Ways::have_arrived)
+        self.trackers.values().all(LatencyTracker::have_arrived)
     }
 
-    /// Whether everything that was acknowledged has been checked.
-    pub fn is_checked(&self) -> bool {
-        self.checks.values().all(|check| check.finish().is_ok())
+    /// Whether all acknowledged records have been verified.
+    pub fn is_verified(&self) -> bool {
+        self.verifiers.values().all(|verifier| verifier.finish().is_ok())
     }
 }

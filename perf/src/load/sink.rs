@@ -1,6 +1,6 @@
-//! A broker that takes every record, keeps none and acknowledges at once: against it, the load measures itself.
+//! Null broker for measuring the load generator itself.
 //!
-//! It speaks Produce and nothing else, and does not look at records; the kernel drops them without a copy.
+//! It acknowledges every Produce request immediately and discards the records.
 
 use std::io::IoSlice;
 use std::net::{SocketAddr, TcpListener};
@@ -14,101 +14,100 @@ use corelog_client::wire::frame::encode_response;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 
 use super::producer::PRODUCE_VERSION;
-use super::socket::{SCRATCH_BYTES, Socket, Taken};
+use super::socket::{ReadProgress, SCRATCH_BYTES, Socket};
+use crate::{Error, Result};
 
 /// Length, API, version, correlation id.
 const REQUEST_START: usize = 12;
 
-/// Whoever ends it is heard within this, in milliseconds.
+/// Poll interval of the stop flag.
 const WAIT_MS: u8 = 100;
 
-/// A sink that runs until its value goes.
+/// A running null broker; stops on drop.
 #[derive(Debug)]
 pub struct Sink {
-    /// Where it listens.
+    /// Listener address.
     pub address: SocketAddr,
-    ends: Arc<AtomicBool>,
-    thread: Option<JoinHandle<Result<(), String>>>,
+    stop: Arc<AtomicBool>,
+    thread: Option<JoinHandle<Result<()>>>,
 }
 
 impl Sink {
-    /// Begins to listen on this machine.
-    ///
-    /// # Errors
-    /// The system refuses.
-    pub fn start() -> Result<Self, String> {
-        let failed = |error: std::io::Error| format!("cannot listen: {error}");
+    /// Starts listening on a free loopback port.
+    pub fn start() -> Result<Self> {
+        let failed = |error: std::io::Error| Error::context("cannot listen", error);
         let listener = TcpListener::bind("127.0.0.1:0").map_err(failed)?;
         listener.set_nonblocking(true).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        let ends = Arc::new(AtomicBool::new(false));
-        let until = ends.clone();
-        let thread = std::thread::spawn(move || serve(&listener, &until));
-        Ok(Self { address, ends, thread: Some(thread) })
+        let stop = Arc::new(AtomicBool::new(false));
+        let thread_stop = stop.clone();
+        let thread = std::thread::spawn(move || serve(&listener, &thread_stop));
+        Ok(Self { address, stop, thread: Some(thread) })
     }
 }
 
 impl Drop for Sink {
     fn drop(&mut self) {
-        self.ends.store(true, Ordering::Relaxed);
+        self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // What went wrong there, its clients noticed as a connection that broke.
+            // Clients have already seen any failure as a closed connection.
             let _ = thread.join();
         }
     }
 }
 
-fn serve(listener: &TcpListener, ends: &AtomicBool) -> Result<(), String> {
-    let system = |error: nix::errno::Errno| error.to_string();
-    let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).map_err(system)?;
-    epoll.add(listener, EpollEvent::new(EpollFlags::EPOLLIN, u64::MAX)).map_err(system)?;
+fn serve(listener: &TcpListener, stop: &AtomicBool) -> Result<()> {
+    let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
+    epoll.add(listener, EpollEvent::new(EpollFlags::EPOLLIN, u64::MAX))?;
     let mut sockets: Vec<Option<Socket>> = Vec::new();
     let mut scratch = vec![0; SCRATCH_BYTES];
     let mut events = [EpollEvent::empty(); 64];
     let mut answer = answer()?;
-    while !ends.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         let count = match epoll.wait(&mut events, EpollTimeout::from(WAIT_MS)) {
             Ok(count) => count,
             Err(nix::errno::Errno::EINTR) => 0,
-            Err(error) => return Err(system(error)),
+            Err(error) => return Err(error.into()),
         };
         for event in &events[..count] {
             if event.data() == u64::MAX {
-                while let Ok((stream, peer)) = listener.accept() {
-                    let socket = Socket::new(stream, peer)?;
-                    epoll.add(&socket, EpollEvent::new(EpollFlags::EPOLLIN, sockets.len() as u64)).map_err(system)?;
+                while let Ok((stream, address)) = listener.accept() {
+                    let socket = Socket::new(stream, address)?;
+                    epoll.add(&socket, EpollEvent::new(EpollFlags::EPOLLIN, sockets.len() as u64))?;
                     sockets.push(Some(socket));
                 }
                 continue;
             }
-            let place = &mut sockets[event.data() as usize];
-            if let Some(socket) = place
+            let slot = &mut sockets[event.data() as usize];
+            if let Some(socket) = slot
                 && acknowledge(socket, &mut scratch, &mut answer).is_err()
             {
-                *place = None;
+                *slot = None;
             }
         }
     }
     Ok(())
 }
 
-/// Answers the requests that have come; what is in them is not looked at.
-fn acknowledge(socket: &mut Socket, scratch: &mut Vec<u8>, answer: &mut [u8]) -> Result<(), String> {
+/// Acknowledges the available requests without parsing their bodies.
+fn acknowledge(socket: &mut Socket, scratch: &mut Vec<u8>, answer: &mut [u8]) -> Result<()> {
     let mut answers = Vec::new();
     socket.read(scratch, |bytes| {
         let mut at = 0;
         while let Some(start) = bytes[at..].first_chunk::<REQUEST_START>() {
             let length = u32::from_be_bytes([start[0], start[1], start[2], start[3]]) as usize;
-            let rest = (4 + length).checked_sub(REQUEST_START).ok_or("a request is shorter than its header")?;
+            let rest = (4 + length)
+                .checked_sub(REQUEST_START)
+                .ok_or_else(|| Error::Protocol("truncated request header".to_owned()))?;
             answer[4..8].copy_from_slice(&start[8..12]);
             answers.extend_from_slice(answer);
             at += REQUEST_START;
             if rest > bytes.len() - at {
-                return Ok(Taken { consumed: at, unwanted: rest, needed: REQUEST_START });
+                return Ok(ReadProgress { consumed: at, skip: rest, needed: REQUEST_START });
             }
             at += rest;
         }
-        Ok(Taken { consumed: at, unwanted: 0, needed: REQUEST_START })
+        Ok(ReadProgress { consumed: at, skip: 0, needed: REQUEST_START })
     })?;
     let mut written = 0;
     while written < answers.len() {
@@ -117,11 +116,11 @@ fn acknowledge(socket: &mut Socket, scratch: &mut Vec<u8>, answer: &mut [u8]) ->
     Ok(())
 }
 
-/// What every request is answered with.
-fn answer() -> Result<Vec<u8>, String> {
+/// Encodes the canned Produce response.
+fn answer() -> Result<Vec<u8>> {
     let partitions = [PartitionProduceResponse::default()];
     let topics = [TopicProduceResponse { partition_responses: (&partitions).into(), ..Default::default() }];
     let response = ProduceResponse { responses: (&topics).into(), ..Default::default() };
-    let frame = encode_response(0, ApiKey::Produce, PRODUCE_VERSION, &response).map_err(|error| error.to_string())?;
+    let frame = encode_response(0, ApiKey::Produce, PRODUCE_VERSION, &response).map_err(Error::other)?;
     Ok(frame.concat())
 }

@@ -1,8 +1,7 @@
-//! A connection that never blocks: bytes go out of buffers that others share, and come in through one buffer for a whole
-//! thread, so that thousands of connections cost little.
+//! Non-blocking TCP connection that reads through a per-thread buffer, keeping idle connections small.
 //!
-//! Invariants: what was not understood yet is kept, and is in front of what comes next. Bytes that nobody wants to see are
-//! dropped in the kernel without a copy (`MSG_TRUNC`, tcp(7)).
+//! Unparsed bytes are carried over to the next read. Skipped bytes are discarded in the kernel without a copy
+//! (`MSG_TRUNC`, see tcp(7)).
 
 use std::io::{ErrorKind, IoSlice, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -12,23 +11,24 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv};
 
-/// How long a connection may take to open.
-const CONNECT_MAX: Duration = Duration::from_secs(10);
+use crate::{Error, Result};
 
-/// The size of the buffer that the connections of a thread read through, to begin with.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Initial size of the per-thread read buffer.
 pub const SCRATCH_BYTES: usize = 256 << 10;
 
-/// Reads in a row of one connection, before others have their turn.
+/// Reads before yielding to other connections.
 const READS_MAX: usize = 32;
 
-/// What to do with bytes that came.
+/// Result of a read callback.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Taken {
-    /// So many were understood.
+pub struct ReadProgress {
+    /// Bytes parsed.
     pub consumed: usize,
-    /// So many behind them are not wanted, whether they are there yet or not.
-    pub unwanted: usize,
-    /// With fewer than so many from there on there is no use in asking again.
+    /// Bytes to discard after those; they need not have arrived yet.
+    pub skip: usize,
+    /// Bytes required after that before the callback can make progress.
     pub needed: usize,
 }
 
@@ -36,82 +36,58 @@ pub struct Taken {
 #[derive(Debug)]
 pub struct Socket {
     stream: TcpStream,
-    /// The other end, to say where something went wrong.
+    /// Remote address.
     address: SocketAddr,
-    /// Bytes that were not understood yet.
+    /// Unparsed bytes from the previous read.
     rest: Vec<u8>,
-    unwanted: usize,
+    skip: usize,
     needed: usize,
 }
 
-/// Why a connection ended, for people.
-fn broken(error: &std::io::Error) -> String {
-    match error.kind() {
-        ErrorKind::ConnectionRefused => "nobody listens there".to_owned(),
-        ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => "the broker broke the connection".to_owned(),
-        ErrorKind::AddrNotAvailable => {
-            "this machine has no port left for another connection (see net.ipv4.ip_local_port_range)".to_owned()
-        }
-        ErrorKind::TimedOut => "there was no answer in time".to_owned(),
-        _ => error.to_string(),
-    }
-}
-
 impl Socket {
-    /// Connects, which may block.
-    ///
-    /// # Errors
-    /// Why it could not be opened, for people.
-    pub fn connect(address: SocketAddr) -> Result<Self, String> {
-        let stream = TcpStream::connect_timeout(&address, CONNECT_MAX);
-        let stream = stream.map_err(|error| format!("no connection to {address}: {}", broken(&error)))?;
+    /// Opens a connection, blocking until it is established.
+    pub fn connect(address: SocketAddr) -> Result<Self> {
+        let stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);
+        let stream = stream.map_err(|error| {
+            let is_out_of_ports = error.kind() == ErrorKind::AddrNotAvailable;
+            let hint = if is_out_of_ports { " (check net.ipv4.ip_local_port_range)" } else { "" };
+            Error::context(format!("cannot connect to {address}{hint}"), error)
+        })?;
         Self::new(stream, address)
     }
 
-    /// Takes a connection that is open already, to or from `address`.
-    ///
-    /// # Errors
-    /// It is gone.
-    pub fn new(stream: TcpStream, address: SocketAddr) -> Result<Self, String> {
+    /// Wraps an established connection whose remote end is `address`.
+    pub fn new(stream: TcpStream, address: SocketAddr) -> Result<Self> {
         let ready = stream.set_nodelay(true).and_then(|()| stream.set_nonblocking(true));
-        ready.map_err(|error| format!("{address}: {}", broken(&error)))?;
-        Ok(Self { stream, address, rest: Vec::new(), unwanted: 0, needed: 1 })
+        ready.map_err(|source| Error::Connection { address, source })?;
+        Ok(Self { stream, address, rest: Vec::new(), skip: 0, needed: 1 })
     }
 
-    /// The other end.
+    /// Returns the remote address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Writes as much as there is room for; how much that was. 0 if there is none.
-    ///
-    /// # Errors
-    /// The connection is gone, and why.
-    pub fn write(&mut self, pieces: &[IoSlice<'_>]) -> Result<usize, String> {
+    /// Returns the number of bytes written, or 0 if the write would block.
+    pub fn write(&mut self, pieces: &[IoSlice<'_>]) -> Result<usize> {
         loop {
             match self.stream.write_vectored(pieces) {
                 Ok(count) => return Ok(count),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(0),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(format!("{}: {}", self.address, broken(&error))),
+                Err(source) => return Err(Error::Connection { address: self.address, source }),
             }
         }
     }
 
-    /// Reads what has come, for a while. `take` sees it, behind what it left before, and says what it did with it.
-    ///
-    /// # Errors
-    /// The connection is gone, or `take` refused what came.
-    pub fn read(
-        &mut self,
-        scratch: &mut Vec<u8>,
-        mut take: impl FnMut(&[u8]) -> Result<Taken, String>,
-    ) -> Result<(), String> {
+    /// Reads available bytes and passes them to `take`, preceded by those it left unparsed. Fails if the connection
+    /// closes or `take` fails.
+    pub fn read(&mut self, scratch: &mut Vec<u8>, mut take: impl FnMut(&[u8]) -> Result<ReadProgress>) -> Result<()> {
         for _ in 0..READS_MAX {
-            if self.unwanted > 0 {
-                let most = self.unwanted.min(scratch.len());
+            if self.skip > 0 {
+                let most = self.skip.min(scratch.len());
                 let dropped = self.receive(&mut scratch[..most], MsgFlags::MSG_TRUNC)?;
-                self.unwanted -= dropped;
+                self.skip -= dropped;
                 if dropped < most {
                     return Ok(());
                 }
@@ -122,7 +98,7 @@ impl Socket {
                 scratch.resize(self.needed.max(kept) + SCRATCH_BYTES, 0);
             }
             scratch[..kept].copy_from_slice(&self.rest);
-            let room = scratch.len() - kept;
+            let capacity = scratch.len() - kept;
             let count = self.receive(&mut scratch[kept..], MsgFlags::empty())?;
             if count == 0 {
                 return Ok(());
@@ -131,29 +107,29 @@ impl Socket {
             if bytes.len() < self.needed {
                 self.rest.extend_from_slice(&bytes[kept..]);
             } else {
-                let taken = take(bytes)?;
-                let behind = (bytes.len() - taken.consumed).min(taken.unwanted);
+                let progress = take(bytes)?;
+                let skipped = (bytes.len() - progress.consumed).min(progress.skip);
                 self.rest.clear();
-                self.rest.extend_from_slice(&bytes[taken.consumed + behind..]);
-                self.unwanted = taken.unwanted - behind;
-                self.needed = taken.needed;
+                self.rest.extend_from_slice(&bytes[progress.consumed + skipped..]);
+                self.skip = progress.skip - skipped;
+                self.needed = progress.needed;
             }
-            if count < room && self.unwanted == 0 {
+            if count < capacity && self.skip == 0 {
                 return Ok(());
             }
         }
         Ok(())
     }
 
-    /// 0 if nothing is there.
-    fn receive(&self, buffer: &mut [u8], flags: MsgFlags) -> Result<usize, String> {
+    /// Returns 0 if the read would block.
+    fn receive(&self, buffer: &mut [u8], flags: MsgFlags) -> Result<usize> {
         loop {
             match recv(self.stream.as_raw_fd(), buffer, flags) {
-                Ok(0) => return Err(format!("{}: the broker closed the connection", self.address)),
+                Ok(0) => return Err(Error::Closed(self.address)),
                 Ok(count) => return Ok(count),
                 Err(Errno::EAGAIN) => return Ok(0),
                 Err(Errno::EINTR) => {}
-                Err(error) => return Err(format!("{}: {}", self.address, broken(&error.into()))),
+                Err(error) => return Err(Error::Connection { address: self.address, source: error.into() }),
             }
         }
     }
@@ -172,17 +148,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_wanted_is_dropped_and_what_is_not_understood_is_kept() {
+    fn discards_skipped_bytes_and_keeps_unparsed_ones() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let mut socket = Socket::connect(listener.local_addr().unwrap()).unwrap();
-        let (mut peer, _) = listener.accept().unwrap();
+        let (mut server, _) = listener.accept().unwrap();
         let writing = std::thread::spawn(move || {
-            // Ten times: a length, then so many bytes.
+            // Ten length-prefixed frames.
             for length in (0..10_u32).map(|i| i * 50_000 + 1) {
                 let mut frame = length.to_be_bytes().to_vec();
                 frame.resize(4 + length as usize, 9);
                 for part in frame.chunks(7001) {
-                    peer.write_all(part).unwrap();
+                    server.write_all(part).unwrap();
                 }
             }
         });
@@ -191,12 +167,14 @@ mod tests {
         let mut last = String::new();
         while last.is_empty() {
             let read = socket.read(&mut scratch, |bytes| {
-                let Some(length) = bytes.first_chunk() else { return Ok(Taken { needed: 4, ..Taken::default() }) };
+                let Some(length) = bytes.first_chunk() else {
+                    return Ok(ReadProgress { needed: 4, ..ReadProgress::default() });
+                };
                 let length = u32::from_be_bytes(*length);
                 lengths.push(length);
-                Ok(Taken { consumed: 4, unwanted: length as usize, needed: 4 })
+                Ok(ReadProgress { consumed: 4, skip: length as usize, needed: 4 })
             });
-            last = read.err().unwrap_or_default();
+            last = read.err().map(|error| error.to_string()).unwrap_or_default();
             std::thread::yield_now();
         }
         writing.join().unwrap();

@@ -1,8 +1,7 @@
-//! A thread of the load: its clients behind one epoll, and the clock that tells when which of them has something to do.
+//! Event loop of one load generator thread.
 //!
-//! Invariants: the thread waits in one place only. Nothing is shared with other threads but the clock; counts are handed over
-//! once an interval. When the measuring has ended, only what was due before is still sent; [`super::ending`] says what is
-//! waited for.
+//! Workers have no mutable state in common and report statistics once per interval. After the measurement window, only
+//! the backlog is sent; see [`super::drain`].
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -17,29 +16,29 @@ use nix::time::ClockId;
 
 use super::consumer::Consumer;
 use super::context::Context;
-use super::ending::{Left, expect_answer};
+use super::drain::{Outstanding, check_timeout};
+use super::interval_stats::IntervalStats;
 use super::producer::Producer;
 use super::schedule::SECOND;
 use super::socket::Socket;
-use super::tally::Tally;
+use crate::Result;
 
-/// Whoever tells the thread to stop is heard within this.
+/// Poll interval of the stop flag.
 const WAIT_MAX: u64 = SECOND / 10;
 
-/// Events that are taken at once.
 const EVENTS_MAX: usize = 256;
 
-/// Records that were due and not acknowledged when it was over.
+/// Counter of scheduled records still unacknowledged at the end of the run.
 pub const OVERDUE: &str = "overdue records";
-/// CPU time of the load itself, in nanoseconds.
-pub const OWN_CPU: &str = "own CPU ns";
+/// Counter of load generator CPU time, in nanoseconds.
+pub const GENERATOR_CPU: &str = "own CPU ns";
 
-/// One client of a load.
+/// A client driven by a worker.
 #[derive(Debug)]
 pub enum Client {
-    /// It produces.
+    /// Sends Produce requests.
     Producer(Producer),
-    /// It consumes.
+    /// Sends Fetch requests.
     Consumer(Consumer),
 }
 
@@ -65,108 +64,98 @@ impl Client {
         }
     }
 
-    /// Sends what there is to send; when to come again.
-    fn send(&mut self, context: &mut Context) -> Result<Option<u64>, String> {
+    /// Sends pending requests and returns the next wake-up time.
+    fn send(&mut self, context: &mut Context) -> Result<Option<u64>> {
         match self {
             Self::Producer(producer) => producer.send(context),
-            Self::Consumer(consumer) => consumer.ask(context).map(|()| None),
+            Self::Consumer(consumer) => consumer.fetch(context).map(|()| None),
         }
     }
 
-    fn receive(&mut self, context: &mut Context) -> Result<(), String> {
+    fn receive(&mut self, context: &mut Context) -> Result<()> {
         match self {
             Self::Producer(producer) => producer.receive(context),
             Self::Consumer(consumer) => consumer.receive(context),
         }
     }
 
-    fn waits_since(&self) -> Option<u64> {
+    fn oldest_request_at(&self) -> Option<u64> {
         match self {
-            Self::Producer(producer) => producer.waits_since(),
-            Self::Consumer(consumer) => consumer.waits_since(),
+            Self::Producer(producer) => producer.oldest_request_at(),
+            Self::Consumer(consumer) => consumer.oldest_request_at(),
         }
     }
 }
 
-/// What a thread counted in an interval.
+/// One worker's statistics for one interval.
 #[derive(Debug)]
-pub struct Slice {
-    /// The interval, see [`super::tally::Window::interval_of`].
+pub struct IntervalReport {
+    /// Index from [`super::interval_stats::Window::interval_of`].
     pub interval: i64,
-    /// What was counted.
-    pub tally: Tally,
-    /// What each client got, from the beginning on; only with the last slice.
-    pub served: Vec<Served>,
+    /// Statistics of the interval.
+    pub stats: IntervalStats,
+    /// Per-client totals; empty except in the final report.
+    pub served: Vec<ClientTotal>,
 }
 
-/// What a client got in all.
+/// Total traffic of one client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Served {
-    /// Whether it produces.
+pub struct ClientTotal {
+    /// False for a consumer.
     pub is_producer: bool,
-    /// Records that it was acknowledged, or received.
+    /// Records acknowledged or received.
     pub records: u64,
 }
 
-/// What is known of a client beside itself.
+/// Timer and epoll state of a client.
 #[derive(Clone, Copy, Debug, Default)]
-struct Place {
-    /// When it wants to be looked after; 0 if it does not.
+struct ClientState {
+    /// Next wake-up time, or 0 for none.
     wakes_at: u64,
-    is_armed: bool,
+    wants_writable: bool,
 }
 
-/// See the module's description.
+/// Drives a set of clients with one epoll instance and a timer heap.
 #[derive(Debug)]
 pub struct Worker {
     context: Context,
     clients: Vec<Client>,
-    places: Vec<Place>,
+    states: Vec<ClientState>,
     epoll: Epoll,
     wakes: BinaryHeap<Reverse<(u64, usize)>>,
-    slices: Sender<Slice>,
+    reports: Sender<IntervalReport>,
     interval: i64,
     cpu: u64,
 }
 
-fn system(error: nix::errno::Errno) -> String {
-    format!("the system refuses: {error}")
-}
-
 impl Worker {
-    /// A worker for these clients, whose counts go to `slices`.
-    ///
-    /// # Errors
-    /// The system has no room for it.
-    pub fn new(context: Context, clients: Vec<Client>, slices: Sender<Slice>) -> Result<Self, String> {
-        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).map_err(system)?;
+    /// Creates a worker that sends its statistics to `reports`.
+    pub fn new(context: Context, clients: Vec<Client>, reports: Sender<IntervalReport>) -> Result<Self> {
+        let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         for (number, client) in clients.iter().enumerate() {
-            epoll.add(client.socket(), EpollEvent::new(EpollFlags::EPOLLIN, number as u64)).map_err(system)?;
+            epoll.add(client.socket(), EpollEvent::new(EpollFlags::EPOLLIN, number as u64))?;
         }
         let interval = context.window.interval_of(0);
-        let places = vec![Place::default(); clients.len()];
-        Ok(Self { context, clients, places, epoll, wakes: BinaryHeap::new(), slices, interval, cpu: 0 })
+        let states = vec![ClientState::default(); clients.len()];
+        Ok(Self { context, clients, states, epoll, wakes: BinaryHeap::new(), reports, interval, cpu: 0 })
     }
 
-    /// Works until everything is done, the time is over, or somebody says `stop`.
-    ///
-    /// # Errors
-    /// A client cannot go on; what was counted until then has been handed over.
-    pub fn work(mut self, stop: &AtomicBool) -> Result<(), String> {
+    /// Runs until the clients finish, time runs out or `stop` is set. Statistics are reported even if a client fails.
+    pub fn work(mut self, stop: &AtomicBool) -> Result<()> {
         self.cpu = cpu_time();
-        let result = self.turn_until_done(stop);
+        let result = self.run_loop(stop);
         let missing = self.finish();
-        // Where something broke, or somebody said stop, it is no wonder that not everything arrived.
+        // Missing records are expected after a failure or an interrupt.
         if stop.load(Ordering::Relaxed) { result } else { result.and(missing) }
     }
 
-    fn turn_until_done(&mut self, stop: &AtomicBool) -> Result<(), String> {
+    fn run_loop(&mut self, stop: &AtomicBool) -> Result<()> {
         (0..self.clients.len()).try_for_each(|number| self.send(number))?;
         let mut events = [EpollEvent::empty(); EVENTS_MAX];
         while !stop.load(Ordering::Relaxed) {
             let now = self.context.clock.now();
             if now >= self.context.window.end_of(self.interval) || now >= self.context.window.ends {
-                self.hand_over(now)?;
+                self.report_interval(now)?;
             }
             if self.is_over(now)? {
                 break;
@@ -175,8 +164,8 @@ impl Worker {
                 && at <= now
             {
                 self.wakes.pop();
-                if self.places[number].wakes_at == at {
-                    self.places[number].wakes_at = 0;
+                if self.states[number].wakes_at == at {
+                    self.states[number].wakes_at = 0;
                     self.send(number)?;
                 }
             }
@@ -192,55 +181,55 @@ impl Worker {
         Ok(())
     }
 
-    /// Whether nothing is left to be waited for.
-    fn is_over(&self, now: u64) -> Result<bool, String> {
+    /// Whether the clients have finished or draining is complete.
+    fn is_over(&self, now: u64) -> Result<bool> {
         let ends = self.context.window.ends;
         if now < ends {
             return Ok(self.clients.iter().all(Client::is_done));
         }
-        let waits_since = self.waits_since();
-        expect_answer(waits_since, now)?;
+        let oldest_request_at = self.oldest_request_at();
+        check_timeout(oldest_request_at, now)?;
         let producers = || {
             self.clients.iter().filter_map(|client| match client {
                 Client::Producer(producer) => Some(producer),
                 Client::Consumer(_) => None,
             })
         };
-        let left = Left {
+        let outstanding = Outstanding {
             is_unsent: producers().any(|producer| producer.waiting(ends) > 0),
-            is_unanswered: producers().any(|producer| !producer.is_answered()),
-            is_under_way: !self.context.has_arrived(),
-            is_unchecked: !self.context.is_checked(),
-            waits_since,
-            moved_at: self.context.moved_at,
+            is_in_flight: producers().any(|producer| !producer.is_idle()),
+            is_undelivered: !self.context.has_arrived(),
+            is_unverified: !self.context.is_verified(),
+            oldest_request_at,
+            last_progress_at: self.context.last_progress_at,
         };
-        Ok(left.is_over(ends, now))
+        Ok(outstanding.is_over(ends, now))
     }
 
-    /// When the request was sent that waits longest for its answer.
-    fn waits_since(&self) -> Option<u64> {
-        self.clients.iter().filter_map(Client::waits_since).min()
+    /// Send time of the oldest in-flight request.
+    fn oldest_request_at(&self) -> Option<u64> {
+        self.clients.iter().filter_map(Client::oldest_request_at).min()
     }
 
-    fn send(&mut self, number: usize) -> Result<(), String> {
-        let (client, place) = (&mut self.clients[number], &mut self.places[number]);
+    fn send(&mut self, number: usize) -> Result<()> {
+        let (client, state) = (&mut self.clients[number], &mut self.states[number]);
         if let Some(at) = client.send(&mut self.context)?
-            && (place.wakes_at == 0 || at < place.wakes_at)
+            && (state.wakes_at == 0 || at < state.wakes_at)
         {
-            place.wakes_at = at.max(1);
-            self.wakes.push(Reverse((place.wakes_at, number)));
+            state.wakes_at = at.max(1);
+            self.wakes.push(Reverse((state.wakes_at, number)));
         }
-        if client.is_blocked() != place.is_armed {
-            place.is_armed = !place.is_armed;
+        if client.is_blocked() != state.wants_writable {
+            state.wants_writable = !state.wants_writable;
             let mut flags = EpollFlags::EPOLLIN;
-            flags.set(EpollFlags::EPOLLOUT, place.is_armed);
-            self.epoll.modify(client.socket(), &mut EpollEvent::new(flags, number as u64)).map_err(system)?;
+            flags.set(EpollFlags::EPOLLOUT, state.wants_writable);
+            self.epoll.modify(client.socket(), &mut EpollEvent::new(flags, number as u64))?;
         }
         Ok(())
     }
 
-    /// Waits for events, until somebody has something to do; epoll's own timeout counts in milliseconds, which is too coarse.
-    fn wait(&self, events: &mut [EpollEvent]) -> Result<usize, String> {
+    /// Waits for events or the next timer. Uses ppoll because epoll's millisecond timeout is too coarse.
+    fn wait(&self, events: &mut [EpollEvent]) -> Result<usize> {
         let now = self.context.clock.now();
         let next = self.wakes.peek().map_or(u64::MAX, |Reverse((at, _))| *at);
         let next = next.min(self.context.window.end_of(self.interval)).saturating_sub(now).min(WAIT_MAX);
@@ -249,56 +238,56 @@ impl Worker {
             match ppoll(&mut fds, Some(TimeSpec::new(0, next as i64)), None) {
                 Ok(0) | Err(nix::errno::Errno::EINTR) => return Ok(0),
                 Ok(_) => {}
-                Err(error) => return Err(system(error)),
+                Err(error) => return Err(error.into()),
             }
         }
         match self.epoll.wait(events, EpollTimeout::ZERO) {
             Ok(count) => Ok(count),
             Err(nix::errno::Errno::EINTR) => Ok(0),
-            Err(error) => Err(system(error)),
+            Err(error) => Err(error.into()),
         }
     }
 
-    /// Gives what was counted away, and begins the interval that runs now.
-    fn hand_over(&mut self, now: u64) -> Result<(), String> {
+    /// Reports the statistics if a new interval has started.
+    fn report_interval(&mut self, now: u64) -> Result<()> {
         let interval = self.context.window.interval_of(now);
         if interval == self.interval {
             return Ok(());
         }
         let cpu = cpu_time();
-        self.context.tally.count(OWN_CPU, cpu - std::mem::replace(&mut self.cpu, cpu));
-        let tally = std::mem::take(&mut self.context.tally);
-        // Nobody listens any more where the load was given up.
-        let _ = self.slices.send(Slice {
+        self.context.stats.count(GENERATOR_CPU, cpu - std::mem::replace(&mut self.cpu, cpu));
+        let stats = std::mem::take(&mut self.context.stats);
+        // The receiver is gone if the run was aborted.
+        let _ = self.reports.send(IntervalReport {
             interval: std::mem::replace(&mut self.interval, interval),
-            tally,
+            stats,
             served: Vec::new(),
         });
-        expect_answer(self.waits_since(), now)
+        check_timeout(self.oldest_request_at(), now)
     }
 
-    /// Charges what is still under way, and gives the last counts away.
-    fn finish(&mut self) -> Result<(), String> {
+    /// Abandons outstanding records and sends the final report.
+    fn finish(&mut self) -> Result<()> {
         for client in &mut self.clients {
             if let Client::Producer(producer) = client {
-                let overdue = producer.give_up(&mut self.context);
-                self.context.tally.count(OVERDUE, overdue);
+                let overdue = producer.abandon(&mut self.context);
+                self.context.stats.count(OVERDUE, overdue);
             }
         }
-        let missing = self.context.give_up();
-        self.context.tally.count(OWN_CPU, cpu_time() - self.cpu);
-        let tally = std::mem::take(&mut self.context.tally);
+        let missing = self.context.abandon();
+        self.context.stats.count(GENERATOR_CPU, cpu_time() - self.cpu);
+        let stats = std::mem::take(&mut self.context.stats);
         let served = self.clients.iter().map(|client| match client {
-            Client::Producer(producer) => Served { is_producer: true, records: producer.served() },
-            Client::Consumer(consumer) => Served { is_producer: false, records: consumer.served() },
+            Client::Producer(producer) => ClientTotal { is_producer: true, records: producer.served() },
+            Client::Consumer(consumer) => ClientTotal { is_producer: false, records: consumer.served() },
         });
-        let _ = self.slices.send(Slice { interval: self.interval, tally, served: served.collect() });
+        let _ = self.reports.send(IntervalReport { interval: self.interval, stats, served: served.collect() });
         missing
     }
 }
 
 /// CPU time of this thread, in nanoseconds.
 pub fn cpu_time() -> u64 {
-    let time = ClockId::CLOCK_THREAD_CPUTIME_ID.now().expect("every thread has such a clock");
+    let time = ClockId::CLOCK_THREAD_CPUTIME_ID.now().expect("thread CPU clock is available");
     time.tv_sec() as u64 * SECOND + time.tv_nsec() as u64
 }

@@ -1,37 +1,37 @@
-//! A chart of lines, as SVG that follows the page's style.
+//! SVG line chart, styled by the page's CSS.
 
 use std::fmt::Write as _;
 
 use super::axis::Axis;
 use super::{COLOURS, Escaped, line_style};
 
-/// Size of the drawing; the page scales it.
+/// Size of the view box.
 const WIDTH: f64 = 960.0;
 const HEIGHT: f64 = 380.0;
-/// Height of a drawing over time, where the course counts more than the values.
+/// Height of timelines and cost curves.
 const HEIGHT_OVER_TIME: f64 = 300.0;
-/// Where the lines lie in it.
+/// Bounds of the plot area.
 const LEFT: f64 = 62.0;
 const RIGHT: f64 = 940.0;
 const TOP: f64 = 30.0;
-/// Room below them.
+/// Bottom margin.
 const BELOW: f64 = 50.0;
 
-/// A line of a chart.
+/// One data series.
 pub(super) struct Line {
     pub(super) name: String,
-    /// The place of its run among all.
+    /// Run index, which selects the colour.
     pub(super) run: usize,
-    /// 0 for a run's own line; the higher, the fainter, where a run has several.
+    /// Distinguishes several lines of one run; 0 is opaque.
     pub(super) faintness: usize,
     pub(super) interrupted: bool,
     pub(super) points: Vec<(f64, f64)>,
 }
 
-/// What x is.
+/// Meaning of the x axis.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Over {
-    /// A power of ten of 1 / (1 - percentile).
+pub(super) enum XAxisKind {
+    /// log10(1 / (1 - percentile)).
     Percentile,
     /// Seconds.
     Time,
@@ -45,7 +45,7 @@ pub(super) struct Chart {
     pub(super) explanation: &'static str,
     pub(super) x: Axis,
     pub(super) y: Axis,
-    pub(super) over: Over,
+    pub(super) x_kind: XAxisKind,
     pub(super) lines: Vec<Line>,
 }
 
@@ -79,11 +79,11 @@ impl Chart {
             x.high,
             y.low,
             y.high,
-            match self.over {
-                Over::Percentile => "percentile",
-                Over::Time => "time",
-                Over::Setting if x.logarithmic => "logarithmic",
-                Over::Setting => "linear",
+            match self.x_kind {
+                XAxisKind::Percentile => "percentile",
+                XAxisKind::Time => "time",
+                XAxisKind::Setting if x.logarithmic => "logarithmic",
+                XAxisKind::Setting => "linear",
             },
             if y.logarithmic { "logarithmic" } else { "linear" },
         );
@@ -95,7 +95,7 @@ impl Chart {
     }
 
     fn height(&self) -> f64 {
-        if self.over == Over::Percentile { HEIGHT } else { HEIGHT_OVER_TIME }
+        if self.x_kind == XAxisKind::Percentile { HEIGHT } else { HEIGHT_OVER_TIME }
     }
 
     fn bottom(&self) -> f64 {
@@ -104,15 +104,15 @@ impl Chart {
 
     fn axes(&self, svg: &mut String) {
         let bottom = self.bottom();
-        for (place, words) in &self.y.marks {
-            let y = bottom - place * (bottom - TOP);
+        for (position, label) in &self.y.ticks {
+            let y = bottom - position * (bottom - TOP);
             let _ = write!(svg, "<path class=\"grid\" d=\"M{LEFT} {y:.1}H{RIGHT}\"/>");
-            let _ = writeln!(svg, "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{words}</text>", LEFT - 8.0, y + 4.5);
+            let _ = writeln!(svg, "<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{label}</text>", LEFT - 8.0, y + 4.5);
         }
-        for (place, words) in &self.x.marks {
-            let x = LEFT + place * (RIGHT - LEFT);
+        for (position, label) in &self.x.ticks {
+            let x = LEFT + position * (RIGHT - LEFT);
             let _ = write!(svg, "<path class=\"grid\" d=\"M{x:.1} {TOP}V{}\"/>", bottom + 5.0);
-            let _ = writeln!(svg, "<text x=\"{x:.1}\" y=\"{}\" text-anchor=\"middle\">{words}</text>", bottom + 21.0);
+            let _ = writeln!(svg, "<text x=\"{x:.1}\" y=\"{}\" text-anchor=\"middle\">{label}</text>", bottom + 21.0);
         }
         let _ = writeln!(
             svg,
@@ -126,22 +126,24 @@ impl Chart {
 
     fn line(&self, svg: &mut String, line: &Line) {
         let bottom = self.bottom();
-        let place =
-            |&(x, y): &(f64, f64)| (LEFT + self.x.place(x) * (RIGHT - LEFT), bottom - self.y.place(y) * (bottom - TOP));
-        let points = line.points.iter().map(place).map(|(x, y)| format!("{x:.1},{y:.1}")).collect::<Vec<_>>().join(" ");
+        let position = |&(x, y): &(f64, f64)| {
+            (LEFT + self.x.position(x) * (RIGHT - LEFT), bottom - self.y.position(y) * (bottom - TOP))
+        };
+        let points =
+            line.points.iter().map(position).map(|(x, y)| format!("{x:.1},{y:.1}")).collect::<Vec<_>>().join(" ");
         let name = Escaped(&line.name);
         let _ = write!(svg, "<polyline {} data-name=\"{name}\" points=\"{points}\">", line.style());
         let _ = writeln!(svg, "<title>{name}</title></polyline>");
-        let dots = match self.over {
-            Over::Percentile => usize::from(!line.interrupted),
-            Over::Time => 0,
-            Over::Setting => line.points.len(),
+        let dots = match self.x_kind {
+            XAxisKind::Percentile => usize::from(!line.interrupted),
+            XAxisKind::Time => 0,
+            XAxisKind::Setting => line.points.len(),
         };
         let colour = line.run % COLOURS;
-        for (x, y) in line.points.iter().rev().take(dots).map(place) {
+        for (x, y) in line.points.iter().rev().take(dots).map(position) {
             let _ = writeln!(svg, "<circle class=\"end run{colour}\" cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"4\"/>");
         }
-        if let Some((x, y)) = line.points.last().filter(|_| line.interrupted).map(place) {
+        if let Some((x, y)) = line.points.last().filter(|_| line.interrupted).map(position) {
             let _ = writeln!(svg, "<path {} d=\"M{:.1} {:.1}l10 10m0 -10l-10 10\"/>", line.style(), x - 5.0, y - 5.0);
         }
     }

@@ -1,16 +1,16 @@
-//! Which charts a report has: latencies by percentile, latencies and throughput over time.
+//! Builds the latency percentile, latency timeline and throughput charts.
 
 use hdrhistogram::Histogram;
 
 use super::axis::Axis;
-use super::chart::{Chart, Line, Over};
-use crate::figures::PERCENTILES;
+use super::chart::{Chart, Line, XAxisKind};
+use crate::metrics::PERCENTILES;
 use crate::outcome::{Interval, NEVER};
 use crate::run::Run;
 
-/// Points of a curve between two halvings of the distance to 100%.
+/// Points per halving of the distance to 100%.
 const POINTS_PER_HALVING: u32 = 8;
-/// Points of a line over time, at most: more than that cannot be told apart.
+/// Maximum points per timeline.
 const POINTS_MAX: usize = 450;
 
 /// All charts for which there are measurements.
@@ -41,19 +41,19 @@ fn values(lines: &[Line], which: fn(&(f64, f64)) -> f64) -> impl Iterator<Item =
 }
 
 fn by_percentile(runs: &[Run], name: &str) -> Chart {
-    let of_run = |(place, run): (usize, &Run)| Some(line(runs, place, curve(run.latency(name)?)));
+    let of_run = |(index, run): (usize, &Run)| Some(line(runs, index, curve(run.latency(name)?)));
     let lines: Vec<_> = runs.iter().enumerate().filter_map(of_run).collect();
     Chart {
         title: format!("Latency of {name} by percentile"),
-        explanation: "How long the slowest took; lower is better. The dot at the end is the longest of all.",
+        explanation: "Lower is better. The dot marks the maximum.",
         x: Axis::percentiles(values(&lines, |point| point.0)),
         y: Axis::fitting("ms", values(&lines, |point| point.1)),
-        over: Over::Percentile,
+        x_kind: XAxisKind::Percentile,
         lines,
     }
 }
 
-/// Milliseconds over the power of ten of 1 / (1 - percentile); the longest stands where the last of all records has its place.
+/// Returns `(log10(1 / (1 - percentile)), milliseconds)` points. The maximum is at log10 of the sample count.
 fn curve(histogram: &Histogram<u64>) -> Vec<(f64, f64)> {
     let end = (histogram.len() as f64).log10();
     let steps = histogram.iter_quantiles(POINTS_PER_HALVING);
@@ -68,19 +68,19 @@ fn curve(histogram: &Histogram<u64>) -> Vec<(f64, f64)> {
     points
 }
 
-/// One run: all percentiles. Several: the 99th of each.
+/// Latency timeline: all percentiles for a single run, otherwise each run's p99.
 fn over_time(runs: &[Run], name: &str) -> Option<Chart> {
-    let of_run = |place: usize, percentile: usize| {
-        let intervals = runs[place].outcome.timeline.iter();
+    let of_run = |index: usize, percentile: usize| {
+        let intervals = runs[index].outcome.timeline.iter();
         let points = intervals.filter_map(|interval| {
             let nanoseconds = interval.latencies.get(name)?[percentile];
             Some((interval.until, nanoseconds as f64 / 1e6))
         });
-        line(runs, place, thinned(points.collect(), f64::max))
+        line(runs, index, downsample(points.collect(), f64::max))
     };
     let mut lines: Vec<_> = match runs {
         [_] => (0..PERCENTILES.len()).map(|percentile| of_run(0, percentile)).collect(),
-        _ => (0..runs.len()).map(|place| of_run(place, 1)).collect(),
+        _ => (0..runs.len()).map(|index| of_run(index, 1)).collect(),
     };
     if let [_] = runs {
         for (faintness, line) in lines.iter_mut().enumerate() {
@@ -94,24 +94,24 @@ fn over_time(runs: &[Run], name: &str) -> Option<Chart> {
     Some(Chart {
         title: format!("Latency of {name} over time"),
         explanation: match runs {
-            [_] => "Of each interval; lower is better.",
+            [_] => "Per interval; lower is better.",
             _ => "The 99th percentile of each interval; lower is better.",
         },
         x: Axis::time("seconds", values(&lines, |point| point.0)),
         y: Axis::fitting("ms", values(&lines, |point| point.1)),
-        over: Over::Time,
+        x_kind: XAxisKind::Time,
         lines,
     })
 }
 
 fn throughput(runs: &[Run], title: &str, records: fn(&Interval) -> u64) -> Option<Chart> {
-    let of_run = |(place, run): (usize, &Run)| {
+    let of_run = |(index, run): (usize, &Run)| {
         let timeline = &run.outcome.timeline;
         let begins = std::iter::once(0.0).chain(timeline.iter().map(|interval| interval.until));
         let lasting = timeline.iter().zip(begins).filter(|(interval, begin)| interval.until > *begin);
         let points =
             lasting.map(|(interval, begin)| (interval.until, records(interval) as f64 / (interval.until - begin)));
-        line(runs, place, thinned(points.collect(), f64::min))
+        line(runs, index, downsample(points.collect(), f64::min))
     };
     let mut lines: Vec<_> = runs.iter().enumerate().map(of_run).collect();
     lines.retain(|line| line.points.iter().any(|(_, rate)| *rate > 0.0));
@@ -120,13 +120,13 @@ fn throughput(runs: &[Run], title: &str, records: fn(&Interval) -> u64) -> Optio
         explanation: "Higher is better.",
         x: Axis::time("seconds", values(&lines, |point| point.0)),
         y: Axis::linear("records/s", values(&lines, |point| point.1)),
-        over: Over::Time,
+        x_kind: XAxisKind::Time,
         lines,
     })
 }
 
-/// Keeps the worst point of every few, so that long runs stay readable and hide nothing bad.
-fn thinned(points: Vec<(f64, f64)>, worse: fn(f64, f64) -> f64) -> Vec<(f64, f64)> {
+/// Downsamples to the worst point of each chunk, which preserves spikes.
+fn downsample(points: Vec<(f64, f64)>, worse: fn(f64, f64) -> f64) -> Vec<(f64, f64)> {
     let each = points.len().div_ceil(POINTS_MAX).max(1);
     let worst = |some: &[(f64, f64)]| {
         let end = some.last().expect("a chunk is never empty").0;
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_curve_ends_at_the_longest() {
+    fn curve_ends_at_max() {
         let mut histogram = Histogram::new_with_bounds(1, 1_000_000_000, 3).unwrap();
         histogram.record_n(1_000_000, 999).unwrap();
         histogram.record(7_000_000).unwrap();
@@ -151,10 +151,10 @@ mod tests {
     }
 
     #[test]
-    fn long_runs_keep_their_worst_moments() {
+    fn downsampling_preserves_spikes() {
         let mut points: Vec<_> = (0..4_500).map(|second| (f64::from(second), 1.0)).collect();
         points[1234].1 = 9.0;
-        let thin = thinned(points, f64::max);
+        let thin = downsample(points, f64::max);
         assert_eq!(thin.len(), POINTS_MAX);
         assert_eq!(thin.iter().filter(|(_, ms)| *ms == 9.0).count(), 1);
         assert_eq!(thin.last().unwrap().0, 4_499.0);

@@ -1,49 +1,49 @@
-//! What a record costs as batches shrink, and as clients and partitions grow: a line for each broker.
+//! Charts of CPU cost per record against batch size, client count and partition count.
 //!
-//! Invariants: the runs of a line differ in one option and in nothing else. A run that is on no line is named.
+//! A line joins runs that differ in exactly one option. Runs on no line are listed in a warning.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use super::axis::Axis;
-use super::chart::{Chart, Line, Over};
+use super::chart::{Chart, Line, XAxisKind};
 use super::{Escaped, head};
 use crate::number;
 use crate::outcome::Outcome;
 use crate::run::Run;
 
-/// The options that curves go over, and what each counts.
+/// Swept options and their axis labels.
 const OPTIONS: [(&str, &str); 3] =
-    [("batch-bytes", "bytes of a batch"), ("clients", "connections"), ("partitions", "partitions")];
+    [("batch-bytes", "batch size in bytes"), ("clients", "connections"), ("partitions", "partitions")];
 
-/// Runs that differ in one option alone, by its value.
+/// Runs that differ in one option, keyed by its value.
 struct Series<'a> {
     first: &'a Outcome,
     runs: BTreeMap<u64, &'a Outcome>,
 }
 
-/// The body of the page; `None` if there is no line.
+/// Renders the page body, or returns `None` if there is no series.
 pub(super) fn html(title: &str, runs: &[Run]) -> Option<String> {
-    let mut left_out: Vec<&str> = runs.iter().map(|run| &*run.outcome.name).collect();
+    let mut unplotted: Vec<&str> = runs.iter().map(|run| &*run.outcome.name).collect();
     let (mut charts, mut names) = (String::new(), Vec::new());
-    for (option, counted) in OPTIONS {
+    for (option, axis_label) in OPTIONS {
         let series = series(runs, option);
-        left_out.retain(|name| !series.iter().flat_map(|one| one.runs.values()).any(|run| run.name == *name));
+        unplotted.retain(|name| !series.iter().flat_map(|one| one.runs.values()).any(|run| run.name == *name));
         if !series.is_empty() {
-            let chart = chart(counted, series.iter().map(|one| line(one, &series, option, &mut names)).collect());
-            charts += &(chart.html() + &table(counted, &chart.lines));
+            let chart = chart(axis_label, series.iter().map(|one| line(one, &series, option, &mut names)).collect());
+            charts += &(chart.html() + &table(axis_label, &chart.lines));
         }
     }
     let mut html = format!("<header>\n<h1>{}</h1>\n{}", Escaped(title), head::interruptions(runs));
-    if !left_out.is_empty() {
-        let _ = writeln!(html, "<p class=\"interrupted\">On no curve: {}.</p>", Escaped(&left_out.join("; ")));
+    if !unplotted.is_empty() {
+        let _ = writeln!(html, "<p class=\"interrupted\">Not plotted: {}.</p>", Escaped(&unplotted.join("; ")));
     }
-    (!charts.is_empty()).then(|| html + &head::place(runs) + "</header>\n" + &charts)
+    (!charts.is_empty()).then(|| html + &head::environment(runs) + "</header>\n" + &charts)
 }
 
-/// Microseconds of the broker's process for each record.
+/// Broker CPU microseconds per record.
 fn cost_us(outcome: &Outcome) -> Option<f64> {
-    let records = outcome.flow().records;
+    let records = outcome.traffic().records;
     outcome.cost.filter(|_| records > 0).map(|cost| cost.cpu_process * 1e6 / records as f64)
 }
 
@@ -68,12 +68,12 @@ fn series<'a>(runs: &'a [Run], option: &str) -> Vec<Series<'a>> {
     all
 }
 
-/// A line is called by its broker and by what tells it from the others; a name has one colour on the page.
+/// Builds a line labelled with its broker and distinguishing options. Equal labels get the same colour.
 fn line(series: &Series<'_>, all: &[Series<'_>], option: &str, names: &mut Vec<String>) -> Line {
     let first = series.first;
     let has_own_workload = all.iter().any(|other| other.first.workload != first.workload);
     let workload = if has_own_workload { first.workload.clone() } else { String::new() };
-    let mut name = head::listed([first.broker.clone(), first.durability.clone(), workload]);
+    let mut name = head::join_non_empty([first.broker.clone(), first.durability.clone(), workload]);
     for (option, value) in other_options(first, option) {
         if all.iter().any(|other| other.first.options.get(option) != Some(value)) {
             let _ = write!(name, ", {option} {value}");
@@ -88,23 +88,23 @@ fn line(series: &Series<'_>, all: &[Series<'_>], option: &str, names: &mut Vec<S
     Line { name, run: colour, faintness: 0, interrupted, points }
 }
 
-fn chart(counted: &str, lines: Vec<Line>) -> Chart {
+fn chart(axis_label: &str, lines: Vec<Line>) -> Chart {
     let points = || lines.iter().flat_map(|line| &line.points);
     Chart {
-        title: format!("By {counted}"),
-        explanation: "CPU time of the broker's process for each record; lower is better.",
-        x: Axis::fitting(counted, points().map(|point| point.0)),
+        title: format!("By {axis_label}"),
+        explanation: "Broker CPU time per record; lower is better.",
+        x: Axis::fitting(axis_label, points().map(|point| point.0)),
         y: Axis::fitting("µs", points().map(|point| point.1)),
-        over: Over::Setting,
+        x_kind: XAxisKind::Setting,
         lines,
     }
 }
 
-fn table(counted: &str, lines: &[Line]) -> String {
+fn table(axis_label: &str, lines: &[Line]) -> String {
     let mut values: Vec<f64> = lines.iter().flat_map(|line| &line.points).map(|point| point.0).collect();
     values.sort_by(f64::total_cmp);
     values.dedup();
-    let mut html = format!("<table>\n<thead><tr><th>{counted}</th>");
+    let mut html = format!("<table>\n<thead><tr><th>{axis_label}</th>");
     html.extend(values.iter().map(|value| format!("<th>{value}</th>")));
     html += "</tr></thead>\n<tbody>\n";
     for line in lines {

@@ -1,9 +1,9 @@
-//! The top of a report: what ran where, and the few figures by which a single run is known.
+//! Report header: run list, machine and headline metrics.
 
 use std::fmt::Write as _;
 
 use super::{Escaped, swatch};
-use crate::figures::{cpu_per_gigabyte, percentiles_ms, rates};
+use crate::metrics::{cpu_per_gigabyte, percentiles_ms, rates};
 use crate::number;
 use crate::outcome::{Machine, NEVER};
 use crate::run::Run;
@@ -12,14 +12,14 @@ pub(super) fn html(title: &str, runs: &[Run]) -> String {
     let mut html = format!("<header>\n<h1>{}</h1>\n", Escaped(title));
     html += &interruptions(runs);
     html += "<ul class=\"runs\">\n";
-    for (place, run) in runs.iter().enumerate() {
+    for (entry, run) in runs.iter().enumerate() {
         let outcome = &run.outcome;
         let facts = [outcome.workload.clone(), outcome.broker.clone(), acknowledged(&outcome.durability)];
-        let mark = if runs.len() > 1 { swatch(place) } else { String::new() };
+        let mark = if runs.len() > 1 { swatch(entry) } else { String::new() };
         let name = if runs.len() > 1 { format!("<strong>{}</strong> ", Escaped(&outcome.name)) } else { String::new() };
-        let _ = writeln!(html, "<li>{mark}<span>{name}{}</span></li>", Escaped(&listed(facts)));
+        let _ = writeln!(html, "<li>{mark}<span>{name}{}</span></li>", Escaped(&join_non_empty(facts)));
     }
-    let _ = write!(html, "</ul>\n{}", place(runs));
+    let _ = write!(html, "</ul>\n{}", environment(runs));
     if let [run] = runs {
         html += &tiles(run);
     }
@@ -33,7 +33,8 @@ pub(super) fn interruptions(runs: &[Run]) -> String {
         if let Some(reason) = &run.outcome.interrupted {
             let _ = writeln!(
                 html,
-                "<p class=\"interrupted\"><strong>Interrupted after {} s:</strong> {}{}. Its figures count up to there.</p>",
+                "<p class=\"interrupted\"><strong>Interrupted after {} s:</strong> {}{}. Results are \
+                 partial.</p>",
                 number::short(run.outcome.seconds),
                 if runs.len() > 1 { format!("{}: ", Escaped(&run.outcome.name)) } else { String::new() },
                 Escaped(reason.trim_end_matches('.'))
@@ -43,22 +44,25 @@ pub(super) fn interruptions(runs: &[Run]) -> String {
     html
 }
 
-/// Where and when they ran.
-pub(super) fn place(runs: &[Run]) -> String {
+/// Renders the machine and start time.
+pub(super) fn environment(runs: &[Run]) -> String {
     let (first, machine) = (&runs[0].outcome, machine(&runs[0].outcome.machine));
     let same = runs.iter().all(|run| run.outcome.machine == first.machine);
-    let place = if same { machine } else { "different machines, see below".to_owned() };
+    let entry = if same { machine } else { "different machines, see below".to_owned() };
     let date = if first.started_ms > 0 { number::date(first.started_ms) } else { String::new() };
-    format!("<p class=\"where\">{}</p>\n", Escaped(&listed([place, date])))
+    format!("<p class=\"where\">{}</p>\n", Escaped(&join_non_empty([entry, date])))
 }
 
-/// The machine in a few words.
+/// One-line machine description.
 pub(super) fn machine(machine: &Machine) -> String {
-    let counted = |count: u64, words: String| if count > 0 { words } else { String::new() };
-    listed([
+    let if_nonzero = |count: u64, label: String| if count > 0 { label } else { String::new() };
+    join_non_empty([
         machine.processor.clone(),
-        counted(machine.cores.into(), format!("{} core{}", machine.cores, if machine.cores == 1 { "" } else { "s" })),
-        counted(machine.memory, format!("{} of memory", number::bytes(machine.memory))),
+        if_nonzero(
+            machine.cores.into(),
+            format!("{} core{}", machine.cores, if machine.cores == 1 { "" } else { "s" }),
+        ),
+        if_nonzero(machine.memory, format!("{} of memory", number::bytes(machine.memory))),
         if machine.kernel.is_empty() { String::new() } else { format!("Linux {}", machine.kernel) },
     ])
 }
@@ -71,14 +75,14 @@ fn acknowledged(durability: &str) -> String {
     }
 }
 
-/// What is known of it, with commas.
-pub(super) fn listed<const N: usize>(parts: [String; N]) -> String {
+/// Joins the non-empty parts with commas.
+pub(super) fn join_non_empty<const N: usize>(parts: [String; N]) -> String {
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(", ")
 }
 
 fn tiles(run: &Run) -> String {
     let mut tiles = Vec::new();
-    if let Some((records, bytes)) = rates(run.outcome.flow(), run.outcome.seconds) {
+    if let Some((records, bytes)) = rates(run.outcome.traffic(), run.outcome.seconds) {
         tiles.push((number::show(records), "records/s".to_owned()));
         tiles.push((number::show(bytes / 1e6), "MB/s".to_owned()));
     }
@@ -90,7 +94,7 @@ fn tiles(run: &Run) -> String {
     if let Some((process, _)) = cpu_per_gigabyte(&run.outcome) {
         tiles.push((number::show(process), "CPU seconds per GB".to_owned()));
     }
-    let tile = |(value, words): (String, String)| format!("<li><strong>{value}</strong> {}</li>", Escaped(&words));
+    let tile = |(value, label): (String, String)| format!("<li><strong>{value}</strong> {}</li>", Escaped(&label));
     if tiles.is_empty() {
         return String::new();
     }

@@ -1,4 +1,4 @@
-// What the lines say under the pointer; the page is whole without it.
+// Optional hover tooltips for the line charts.
 const number = value => value.toLocaleString("en", { maximumSignificantDigits: 3 });
 const xWords = {
   percentile: at => `${(100 - 100 / 10 ** at).toFixed(Math.max(1, Math.ceil(at) - 1))}%`,

@@ -1,37 +1,40 @@
-//! The table of all figures, a column for each run, and of how each was made.
+//! Table of metrics and settings, with one column per run.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use super::{Escaped, head, swatch};
-use crate::figures::{Figure, figures, shares};
+use crate::metrics::{Metric, metrics, utilization};
 use crate::number;
 use crate::run::Run;
 
 pub(super) fn html(runs: &[Run]) -> String {
-    let mut html = String::from("<section class=\"figures\">\n<h2>Figures</h2>\n<div><table>\n<thead><tr><th></th>");
-    for (place, run) in runs.iter().enumerate() {
+    let mut html = String::from("<section class=\"figures\">\n<h2>Metrics</h2>\n<div><table>\n<thead><tr><th></th>");
+    for (index, run) in runs.iter().enumerate() {
         let mark = if run.outcome.interrupted.is_some() { " <em>interrupted</em>" } else { "" };
-        let _ = write!(html, "<th>{}<span>{}</span>{mark}</th>", swatch(place), Escaped(&run.outcome.name));
+        let _ = write!(html, "<th>{}<span>{}</span>{mark}</th>", swatch(index), Escaped(&run.outcome.name));
     }
     html += "</tr></thead>\n<tbody>\n";
-    let figures = runs.iter().map(|run| [figures(run), shares(run, runs)].concat()).collect::<Vec<_>>();
-    for (group, names) in groups(&figures) {
+    let metrics = runs.iter().map(|run| [metrics(run), utilization(run, runs)].concat()).collect::<Vec<_>>();
+    for (group, names) in groups(&metrics) {
         heading(&mut html, &group, runs.len());
         for name in names {
-            let same = |figure: &&Figure| figure.group == group && figure.name == name;
-            let cells = figures.iter().map(|figures| figures.iter().find(same));
-            let cells = cells.map(|figure| figure.map_or(String::new(), |figure| number::show(figure.value)));
+            let same = |metric: &&Metric| metric.group == group && metric.name == name;
+            let cells = metrics.iter().map(|metrics| metrics.iter().find(same));
+            let cells = cells.map(|metric| metric.map_or(String::new(), |metric| number::show(metric.value)));
             row(&mut html, &name, "number", &cells.collect::<Vec<_>>());
         }
     }
-    heading(&mut html, "How it was measured", runs.len());
+    heading(&mut html, "Setup", runs.len());
     for (name, text) in [
         ("workload", (|run| run.outcome.workload.clone()) as fn(&Run) -> String),
         ("broker", |run| run.outcome.broker.clone()),
         ("acknowledged when", |run| run.outcome.durability.clone()),
         ("machine", |run| head::machine(&run.outcome.machine)),
-        ("began", |run| if run.outcome.started_ms > 0 { number::date(run.outcome.started_ms) } else { String::new() }),
+        (
+            "started",
+            |run| if run.outcome.started_ms > 0 { number::date(run.outcome.started_ms) } else { String::new() },
+        ),
         ("seconds", |run| number::short(run.outcome.seconds)),
     ] {
         row(&mut html, name, "text", &runs.iter().map(text).collect::<Vec<_>>());
@@ -44,27 +47,27 @@ pub(super) fn html(runs: &[Run]) -> String {
     html + "</tbody>\n</table></div>\n</section>\n"
 }
 
-/// Groups with the names of their figures, in the order in which runs have them.
-fn groups(figures: &[Vec<Figure>]) -> Vec<(String, Vec<String>)> {
+/// Returns the metric names by group, in order of first appearance.
+fn groups(metrics: &[Vec<Metric>]) -> Vec<(String, Vec<String>)> {
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
-    for figure in figures.iter().flatten() {
-        let place = groups.iter().position(|(group, _)| *group == figure.group).unwrap_or_else(|| {
-            groups.push((figure.group.clone(), Vec::new()));
+    for metric in metrics.iter().flatten() {
+        let index = groups.iter().position(|(group, _)| *group == metric.group).unwrap_or_else(|| {
+            groups.push((metric.group.clone(), Vec::new()));
             groups.len() - 1
         });
-        let names = &mut groups[place].1;
-        if !names.contains(&figure.name) {
-            names.push(figure.name.clone());
+        let names = &mut groups[index].1;
+        if !names.contains(&metric.name) {
+            names.push(metric.name.clone());
         }
     }
     groups
 }
 
-fn heading(html: &mut String, words: &str, runs: usize) {
-    let _ = writeln!(html, "<tr class=\"group\"><th colspan=\"{}\">{}</th></tr>", runs + 1, Escaped(words));
+fn heading(html: &mut String, label: &str, runs: usize) {
+    let _ = writeln!(html, "<tr class=\"group\"><th colspan=\"{}\">{}</th></tr>", runs + 1, Escaped(label));
 }
 
-/// A row; left out where nothing is known. Words that are the same for all runs stand there once.
+/// Appends a row unless it is empty. Identical text cells are merged.
 fn row(html: &mut String, name: &str, kind: &str, cells: &[String]) {
     if cells.iter().all(String::is_empty) {
         return;

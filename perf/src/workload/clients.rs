@@ -1,8 +1,7 @@
-//! Who produces and consumes what, on which thread.
+//! Assigns partitions to clients and clients to workers.
 //!
-//! Invariants: a partition belongs to one thread, with all its producers and consumers, so that threads share nothing. A client
-//! has one connection, to the broker that leads its partitions. Clients share the partitions out among them; where there are
-//! more producers than partitions, several write to the same one.
+//! All clients of a partition run on the same worker. Each client has one connection, to the leader of its partitions.
+//! A partition has several producers or consumers only if they outnumber the partitions.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,93 +17,96 @@ use corelog_client::wire::header::RequestHeader;
 use corelog_client::wire::record_batch::{NO_PRODUCER_EPOCH, NO_PRODUCER_ID};
 
 use super::options::SendOptions;
-use super::topic::{Topic, call, strange, wait_until};
-use crate::load::consumer::{Consumer, Consuming, Reading, Role};
-use crate::load::crew::Team;
-use crate::load::greeting::Sockets;
-use crate::load::numbered::Check;
-use crate::load::producer::{Producer, Producing};
+use super::topic::{Topic, call, wait_until};
+use crate::load::connect_latency::SocketPool;
+use crate::load::consumer::{Consumer, ConsumerConfig, FetchCursor, ReadMode};
+use crate::load::producer::{Producer, ProducerConfig};
 use crate::load::schedule::Schedule;
+use crate::load::verify::Verifier;
 use crate::load::worker::Client;
+use crate::load::worker_pool::WorkerSpec;
+use crate::{Error, Result};
 
-/// The part of one client.
+/// Worker, broker and partitions of one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Share {
+struct Assignment {
     thread: usize,
     leader: SocketAddr,
     partitions: Vec<i32>,
 }
 
-/// Deals partitions out to clients: each thread has at least one for each broker where it has partitions, and whoever comes
-/// then goes where each has most of them.
-fn shares(leaders: &[SocketAddr], threads: usize, clients: usize) -> Vec<Share> {
-    let mut places: BTreeMap<(usize, SocketAddr), Vec<i32>> = BTreeMap::new();
+/// Gives each (worker, leader) pair one client, then adds the remaining clients where the partitions per client are
+/// highest.
+fn assign(leaders: &[SocketAddr], threads: usize, clients: usize) -> Vec<Assignment> {
+    let mut groups: BTreeMap<(usize, SocketAddr), Vec<i32>> = BTreeMap::new();
     for (partition, leader) in leaders.iter().enumerate() {
-        places.entry((partition % threads, *leader)).or_default().push(partition as i32);
+        groups.entry((partition % threads, *leader)).or_default().push(partition as i32);
     }
-    let count = places.len();
+    let count = groups.len();
     let clients = clients.max(count);
-    let mut shares = Vec::with_capacity(clients);
+    let mut assignments = Vec::with_capacity(clients);
     let mut clients_of = vec![1; count];
-    let sizes: Vec<usize> = places.values().map(Vec::len).collect();
+    let sizes: Vec<usize> = groups.values().map(Vec::len).collect();
     for _ in count..clients {
         let most =
             |one: &usize, other: &usize| (sizes[*one] * clients_of[*other]).cmp(&(sizes[*other] * clients_of[*one]));
-        let place = (0..count).rev().max_by(most).expect("a topic has partitions");
-        clients_of[place] += 1;
+        let group = (0..count).rev().max_by(most).expect("a topic has partitions");
+        clients_of[group] += 1;
     }
-    for (((thread, leader), partitions), here) in places.into_iter().zip(clients_of) {
-        for client in 0..here {
-            let share: Vec<i32> = match partitions.len() >= here {
-                true => partitions.iter().copied().skip(client).step_by(here).collect(),
+    for (((thread, leader), partitions), group_clients) in groups.into_iter().zip(clients_of) {
+        for client in 0..group_clients {
+            let assigned: Vec<i32> = match partitions.len() >= group_clients {
+                true => partitions.iter().copied().skip(client).step_by(group_clients).collect(),
                 false => vec![partitions[client % partitions.len()]],
             };
-            shares.push(Share { thread, leader, partitions: share });
+            assignments.push(Assignment { thread, leader, partitions: assigned });
         }
     }
-    shares
+    assignments
 }
 
-/// Teams without clients: as many as there are threads, but none that would have no partition.
-pub fn teams(topic: &Topic, threads: usize) -> Vec<Team> {
-    (0..threads.min(topic.leaders.len())).map(|_| Team::default()).collect()
+/// Creates an empty spec per worker, with at most one worker per partition.
+pub fn worker_specs(topic: &Topic, threads: usize) -> Vec<WorkerSpec> {
+    (0..threads.min(topic.leaders.len())).map(|_| WorkerSpec::default()).collect()
 }
 
-/// Adds producers. With `records`, they end when they have sent so many together.
-///
-/// # Errors
-/// Somebody could not connect.
+/// Connects producers and adds them to the workers. `records` limits the total they send.
 pub fn add_producers(
-    teams: &mut [Team],
+    workers: &mut [WorkerSpec],
     driver: &mut Driver,
     topic: &Topic,
-    sockets: &mut Sockets,
+    sockets: &mut SocketPool,
     options: &SendOptions,
-    producing: &Arc<Producing>,
+    producer_config: &Arc<ProducerConfig>,
     records: Option<u64>,
-) -> Result<(), String> {
-    let shares = shares(&topic.leaders, teams.len(), options.clients as usize);
-    let clients = shares.len() as u64;
-    for (client, share) in (0..).zip(shares) {
+) -> Result<()> {
+    let assignments = assign(&topic.leaders, workers.len(), options.clients as usize);
+    let clients = assignments.len() as u64;
+    for (client, assignment) in (0..).zip(assignments) {
         let schedule =
             options.rate.map(|rate| Schedule { rate, clients, client, begins: 0, linger: options.linger(), taken: 0 });
-        let socket = sockets.take(share.leader)?;
-        let mut producer =
-            Producer::new(socket, (client as u32, clients as u32), producing.clone(), &share.partitions, schedule);
+        let socket = sockets.take(assignment.leader)?;
+        let mut producer = Producer::new(
+            socket,
+            (client as u32, clients as u32),
+            producer_config.clone(),
+            &assignment.partitions,
+            schedule,
+        );
         if options.idempotent {
             let (id, epoch) = identity(driver)?;
-            producer = producer.identified(id, epoch);
+            producer = producer.with_producer_id(id, epoch);
         }
         if let Some(records) = records {
-            producer = producer.limited(records / clients + u64::from(client < records % clients));
+            producer = producer.with_record_limit(records / clients + u64::from(client < records % clients));
         }
-        teams[share.thread].clients.push(Client::Producer(producer));
+        workers[assignment.thread].clients.push(Client::Producer(producer));
     }
     Ok(())
 }
 
-/// An id for an idempotent producer.
-fn identity(driver: &mut Driver) -> Result<(i64, i16), String> {
+/// Obtains a producer id and epoch with InitProducerId.
+fn identity(driver: &mut Driver) -> Result<(i64, i16)> {
     let request = |header: &RequestHeader<'_>| {
         let request = InitProducerIdRequest {
             transactional_id: None,
@@ -116,72 +118,69 @@ fn identity(driver: &mut Driver) -> Result<(i64, i16), String> {
     };
     let found = wait_until(driver, |driver| {
         let answer = call(driver, Call::new(ApiKey::InitProducerId, request))?;
-        let response: InitProducerIdResponse = answer.decode().map_err(strange)?;
+        let response: InitProducerIdResponse = answer.decode().map_err(Error::protocol)?;
         match response.error_code {
             error if error.is_none() => Ok(Some((response.producer_id, response.producer_epoch))),
-            // A broker that has just started.
+            // The broker may still be starting.
             error if error.is_retriable() => Ok(None),
-            error => Err(format!("the broker gives out no producer id: {error}")),
+            error => Err(Error::Rejected { request: "InitProducerId".to_owned(), code: error }),
         }
     })?;
-    found.ok_or_else(|| "the broker is not ready to give out producer ids".to_owned())
+    found.ok_or_else(|| Error::Timeout("timed out waiting for a producer id".to_owned()))
 }
 
-/// What consumers read, and for what.
+/// Parameters of a set of consumers.
 #[derive(Clone, Copy, Debug)]
-pub struct Reader<'a> {
-    /// How many there are.
+pub struct ConsumerSpec<'a> {
+    /// Number of consumers.
     pub clients: usize,
-    /// What they read for.
-    pub role: Role,
-    /// Where they begin.
+    /// Read pattern.
+    pub mode: ReadMode,
+    /// Start offsets.
     pub from: &'a Offsets,
-    /// Where they end, unless they read the tail.
+    /// End offsets; ignored by [`ReadMode::Tail`].
     pub end: &'a Offsets,
-    /// Whether records are checked.
-    pub is_checked: bool,
-    /// Whether they count aside, see [`Consumer::aside`].
-    pub is_aside: bool,
+    /// Whether records are verified.
+    pub is_verified: bool,
+    /// See [`Consumer::catch_up`].
+    pub is_catch_up: bool,
 }
 
-/// Adds consumers; where they are checked, no more than there are partitions.
-///
-/// # Errors
-/// Somebody could not connect.
+/// Connects consumers and adds them to the workers; at most one per partition when verifying.
 pub fn add_consumers(
-    teams: &mut [Team],
+    workers: &mut [WorkerSpec],
     topic: &Topic,
-    sockets: &mut Sockets,
-    consuming: &Arc<Consuming>,
-    reader: &Reader<'_>,
-) -> Result<(), String> {
-    let clients = if reader.is_checked { reader.clients.min(topic.leaders.len()) } else { reader.clients };
-    for share in shares(&topic.leaders, teams.len(), clients) {
-        let team = &mut teams[share.thread];
+    sockets: &mut SocketPool,
+    consumer_config: &Arc<ConsumerConfig>,
+    reader: &ConsumerSpec<'_>,
+) -> Result<()> {
+    let clients = if reader.is_verified { reader.clients.min(topic.leaders.len()) } else { reader.clients };
+    for assignment in assign(&topic.leaders, workers.len(), clients) {
+        let spec = &mut workers[assignment.thread];
         let offset = |offsets: &Offsets, partition| offsets.get(partition).copied().unwrap_or(0);
-        let readings = share.partitions.iter().map(|partition| {
+        let cursors = assignment.partitions.iter().map(|partition| {
             let from = offset(reader.from, partition);
-            Reading { partition: *partition, next: from, from, end: offset(reader.end, partition) }
+            FetchCursor { partition: *partition, next: from, from, end: offset(reader.end, partition) }
         });
-        let readings: Vec<_> = readings.collect();
-        let is_tail = reader.role == Role::Tail;
-        for partition in share.partitions {
+        let cursors: Vec<_> = cursors.collect();
+        let is_tail = reader.mode == ReadMode::Tail;
+        for partition in assignment.partitions {
             if is_tail {
-                team.ways.entry(partition).or_default().add_reader();
+                spec.trackers.entry(partition).or_default().add_reader();
             }
-            if reader.is_checked {
-                team.checks.insert(partition, if is_tail { Check::default() } else { Check::from_anywhere() });
+            if reader.is_verified {
+                spec.verifiers.insert(partition, if is_tail { Verifier::default() } else { Verifier::from_anywhere() });
             }
         }
-        let socket = sockets.take(share.leader)?;
-        let mut consumer = Consumer::new(socket, consuming.clone(), reader.role, readings);
-        if reader.is_checked {
-            consumer = consumer.checked();
+        let socket = sockets.take(assignment.leader)?;
+        let mut consumer = Consumer::new(socket, consumer_config.clone(), reader.mode, cursors);
+        if reader.is_verified {
+            consumer = consumer.with_verification();
         }
-        if reader.is_aside {
-            consumer = consumer.aside();
+        if reader.is_catch_up {
+            consumer = consumer.catch_up();
         }
-        team.clients.push(Client::Consumer(consumer));
+        spec.clients.push(Client::Consumer(consumer));
     }
     Ok(())
 }
@@ -195,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_are_shared_out_and_stay_on_their_thread() {
+    fn assigns_every_partition_to_one_worker() {
         for (leaders, threads, clients) in [
             (&[1; 4][..], 1, 1),
             (&[1; 4], 1, 4),
@@ -207,20 +206,20 @@ mod tests {
             (&[1; 3], 1, 1000),
         ] {
             let leaders = brokers(leaders);
-            let shares = shares(&leaders, threads, clients);
-            assert!(shares.len() >= clients);
+            let assignments = assign(&leaders, threads, clients);
+            assert!(assignments.len() >= clients);
             let mut seen = vec![0; leaders.len()];
-            for share in &shares {
-                assert!(!share.partitions.is_empty());
-                for partition in &share.partitions {
+            for assignment in &assignments {
+                assert!(!assignment.partitions.is_empty());
+                for partition in &assignment.partitions {
                     let partition = *partition as usize;
                     seen[partition] += 1;
-                    assert_eq!((partition % threads, leaders[partition]), (share.thread, share.leader));
+                    assert_eq!((partition % threads, leaders[partition]), (assignment.thread, assignment.leader));
                 }
             }
             assert!(seen.iter().all(|count| *count > 0), "{seen:?}");
             if clients <= leaders.len() {
-                assert_eq!(seen, vec![1; leaders.len()], "each is one client's");
+                assert_eq!(seen, vec![1; leaders.len()], "one client per partition");
             }
         }
     }

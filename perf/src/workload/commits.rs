@@ -1,4 +1,4 @@
-//! Offsets that groups commit, one in each request.
+//! OffsetCommit workload, with one offset per request.
 
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
@@ -12,34 +12,34 @@ use corelog_client::wire::api::offset_commit::{
 use corelog_client::wire::api_key::ApiKey;
 use corelog_client::wire::error_code::ErrorCode;
 
-use super::options::{RunOptions, Shown, TopicOptions};
+use super::options::{RecordedOptions, RunOptions, TopicOptions};
 use super::topic::{Topic, resolve};
 use super::{Bench, outcome, with_topic};
 use crate::cost::Sample;
-use crate::load::crew::Measured;
-use crate::load::tally::histogram;
-use crate::load::window::{Window, frame, read};
+use crate::load::interval_stats::histogram;
+use crate::load::pipeline::{Pipeline, frame, read};
+use crate::load::worker_pool::Measurement;
 use crate::outcome::Outcome;
+use crate::{Error, Result};
 
 const COMMIT_VERSION: i16 = 8;
 const FIND_VERSION: i16 = 4;
 
-/// An answer takes no longer.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The wait before a coordinator that is not ready yet is asked for again.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// Backoff while the coordinator is unavailable.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The command line of `corelog bench commits`.
+/// Options of `corelog bench commits`.
 #[derive(Clone, Debug, Args)]
 pub struct Commits {
-    /// How many groups commit; each has an offset for every partition in the end
+    /// Number of groups; each commits offsets for all partitions
     #[arg(long, value_name = "N", default_value = "100", value_parser = clap::value_parser!(u32).range(1..))]
     groups: u32,
-    /// How many commits in all; --duration and --warm-up count for nothing here
+    /// Total number of commits; --duration and --warm-up are ignored
     #[arg(long, value_name = "N", default_value = "500000", value_parser = clap::value_parser!(u64).range(1..))]
     commits: u64,
-    /// Requests under way
+    /// Maximum in-flight requests
     #[arg(long, value_name = "N", default_value = "64", value_parser = clap::value_parser!(u16).range(1..))]
     in_flight: u16,
     #[command(flatten)]
@@ -49,70 +49,68 @@ pub struct Commits {
 }
 
 impl Commits {
-    /// Runs it.
-    ///
-    /// # Errors
-    /// Nothing was measured, and why.
-    pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome, String> {
+    /// Runs the workload. Fails if nothing could be measured.
+    pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
         let pid = self.run.process()?;
-        self.run.stay()?;
+        self.run.pin_thread()?;
         with_topic(bench, &self.topic, |bench, topic| {
             let (coordinator, groups) = self.groups(topic.leaders[0], bench.stop)?;
             let partitions = 0..topic.leaders.len() as i32;
             let pairs = partitions.flat_map(|partition| groups.iter().map(move |group| (group, partition)));
             let frames = pairs.map(|(group, partition)| commit(topic, group, partition));
             let frames = frames.collect::<Result<Vec<_>, _>>()?;
-            let mut window = Window::open(coordinator, ANSWER_MAX, bench.stop)?;
+            let mut pipeline = Pipeline::open(coordinator, REQUEST_TIMEOUT, bench.stop)?;
             let mut times = histogram();
             let before = pid.map(Sample::take).transpose()?;
-            let begun = Instant::now();
+            let start_time = Instant::now();
             let in_flight = usize::from(self.in_flight);
-            let result = window.ask_many(&frames, self.commits, in_flight, &mut times, is_committed);
-            let seconds = begun.elapsed().as_secs_f64();
-            if let (Err(error), true) = (&result, times.is_empty()) {
-                return Err(error.clone());
-            }
+            let result = pipeline.call_pipelined(&frames, self.commits, in_flight, &mut times, is_committed);
+            let seconds = start_time.elapsed().as_secs_f64();
+            let interrupted = match result {
+                Err(error) if times.is_empty() => return Err(error),
+                result => result.err().map(|error| error.to_string()),
+            };
             let after = pid.and_then(|pid| Sample::take(pid).ok());
             let commits = times.len() as f64;
-            let mut measured = Measured { seconds, interrupted: result.err(), ..Measured::default() };
+            let mut measured = Measurement { seconds, interrupted, ..Measurement::default() };
             measured.cost = before.zip(after).map(|(before, after)| before.until(&after));
-            measured.tally.times.insert("commit", times);
+            measured.stats.times.insert("commit", times);
             let cost = measured.cost;
-            let shown = Shown::default()
+            let recorded = RecordedOptions::default()
                 .with("groups", self.groups)
                 .with("commits", self.commits)
                 .with("in-flight", self.in_flight)
                 .with("partitions", topic.leaders.len());
-            let mut outcome = outcome("commits", &self.run, shown, measured);
-            outcome.figures.clear();
-            outcome.figures.insert("commits/s".to_owned(), commits / seconds);
+            let mut outcome = outcome("commits", &self.run, recorded, measured);
+            outcome.metrics.clear();
+            outcome.metrics.insert("commits/s".to_owned(), commits / seconds);
             if let Some(cost) = cost {
-                outcome.figures.insert("CPU us per commit, process".to_owned(), cost.cpu_process * 1e6 / commits);
-                outcome.figures.insert("CPU us per commit, machine".to_owned(), cost.cpu_machine * 1e6 / commits);
+                outcome.metrics.insert("CPU us per commit, process".to_owned(), cost.cpu_process * 1e6 / commits);
+                outcome.metrics.insert("CPU us per commit, machine".to_owned(), cost.cpu_machine * 1e6 / commits);
             }
             Ok(outcome)
         })
     }
 
-    /// Names of groups that all have the same coordinator, and where that is.
-    fn groups(&self, broker: SocketAddr, stop: &AtomicBool) -> Result<(SocketAddr, Vec<String>), String> {
-        let mut window = Window::open(broker, ANSWER_MAX, stop)?;
-        let deadline = Instant::now() + ANSWER_MAX;
+    /// Finds group ids that map to the same coordinator, and that coordinator's address.
+    fn groups(&self, broker: SocketAddr, stop: &AtomicBool) -> Result<(SocketAddr, Vec<String>)> {
+        let mut pipeline = Pipeline::open(broker, REQUEST_TIMEOUT, stop)?;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         let (mut found, mut groups): (Option<(i32, SocketAddr)>, Vec<String>) = (None, Vec::new());
         let mut number = 0_u64;
         while groups.len() < self.groups as usize {
             let names: Vec<String> = (number..number + 100).map(|number| format!("commits-{number}")).collect();
             let keys: Vec<&str> = names.iter().map(String::as_str).collect();
             let request = FindCoordinatorRequest { coordinator_keys: (&keys).into(), ..Default::default() };
-            let answer = window.ask(&frame(FIND_VERSION, &request)?)?;
-            let response: FindCoordinatorResponse<'_> = read(answer, ApiKey::FindCoordinator, FIND_VERSION)?;
+            let response_bytes = pipeline.call(&frame(FIND_VERSION, &request)?)?;
+            let response: FindCoordinatorResponse<'_> = read(response_bytes, ApiKey::FindCoordinator, FIND_VERSION)?;
             match response.coordinators.iter().map(|one| one.error_code).find(|error| !error.is_none()) {
-                // Where there were no groups yet, the topic that they are kept in is made now.
+                // The first request triggers creation of the offsets topic.
                 Some(error) if error.is_retriable() && Instant::now() < deadline => {
-                    std::thread::sleep(LOOK_AGAIN);
+                    std::thread::sleep(POLL_INTERVAL);
                     continue;
                 }
-                Some(error) => return Err(format!("groups have no coordinator: {error}")),
+                Some(error) => return Err(Error::Rejected { request: "FindCoordinator".to_owned(), code: error }),
                 None => number += 100,
             }
             for coordinator in response.coordinators.iter() {
@@ -129,12 +127,12 @@ impl Commits {
             }
         }
         groups.truncate(self.groups as usize);
-        let (_, address) = found.expect("there is a group, so there is a coordinator");
+        let (_, address) = found.expect("at least one group was found");
         Ok((address, groups))
     }
 }
 
-fn commit(topic: &Topic, group_id: &str, partition_index: i32) -> Result<Vec<u8>, String> {
+fn commit(topic: &Topic, group_id: &str, partition_index: i32) -> Result<Vec<u8>> {
     let partitions = [OffsetCommitRequestPartition { partition_index, committed_offset: 7, ..Default::default() }];
     let topics =
         [OffsetCommitRequestTopic { name: &topic.name, partitions: (&partitions).into(), ..Default::default() }];
@@ -147,11 +145,11 @@ fn commit(topic: &Topic, group_id: &str, partition_index: i32) -> Result<Vec<u8>
     frame(COMMIT_VERSION, &request)
 }
 
-fn is_committed(answer: &[u8]) -> Result<(), String> {
-    let response: OffsetCommitResponse<'_> = read(answer, ApiKey::OffsetCommit, COMMIT_VERSION)?;
+fn is_committed(response_bytes: &[u8]) -> Result<()> {
+    let response: OffsetCommitResponse<'_> = read(response_bytes, ApiKey::OffsetCommit, COMMIT_VERSION)?;
     let mut errors = response.topics.iter().flat_map(|topic| topic.partitions.iter().map(|one| one.error_code));
     match errors.find(|error: &ErrorCode| !error.is_none()) {
-        Some(error) => Err(format!("the broker refuses a commit: {error}")),
+        Some(error) => Err(Error::Rejected { request: "OffsetCommit".to_owned(), code: error }),
         None => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! The options that workloads share, as they stand on the command line.
+//! Command-line options common to the workloads.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,45 +9,46 @@ use clap::Args;
 use corelog_client::wire::compression::Compression;
 
 use crate::cost::Sample;
-use crate::file::expect_writable;
-use crate::load::consumer::Consuming;
-use crate::load::crew::{Timing, pin};
-use crate::load::numbered::{NUMBERED_BYTES_MIN, first_producer};
-use crate::load::pool::Pool;
-use crate::load::producer::{Producing, Source};
-use crate::load::section::Shape;
-use crate::load::shape::{Keys, Sizes};
+use crate::file::check_writable;
+use crate::load::batch_pool::BatchPool;
+use crate::load::batch_template::BatchSpec;
+use crate::load::consumer::ConsumerConfig;
+use crate::load::distribution::{Keys, Sizes};
+use crate::load::producer::{ProducerConfig, Source};
+use crate::load::verify::{VERIFIABLE_BYTES_MIN, first_producer};
+use crate::load::worker_pool::{RunConfig, pin};
+use crate::{Error, Result};
 
-/// How long the intervals of timelines are.
+/// Reporting interval.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Which topic, and what becomes of it.
+/// Topic selection and lifecycle options.
 #[derive(Clone, Debug, Args)]
 pub struct TopicOptions {
-    /// The topic; if it is not there, it is made, and deleted in the end
+    /// Topic name; if missing, it is created and deleted afterwards
     #[arg(long, value_name = "NAME", default_value = "corelog-bench")]
     pub topic: String,
-    /// Its partitions [default: those that it has, or 4]
+    /// Number of partitions [default: the existing count, or 4]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     pub partitions: Option<i32>,
-    /// How many replicas each has if it is made [default: the broker's]
+    /// Replication factor of a new topic [default: the broker's]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
     pub replication_factor: Option<i16>,
-    /// A setting of the topic if it is made; may be repeated
+    /// Config of a new topic; may be repeated
     #[arg(long = "topic-config", value_name = "KEY=VALUE", value_parser = setting)]
     pub configs: Vec<(String, String)>,
-    /// Delete the topic first if it is there, with all that is in it
+    /// Delete and recreate the topic if it exists, discarding its records
     #[arg(long, conflicts_with = "existing")]
     pub replace: bool,
-    /// Fail if the topic is not there, instead of making it
+    /// Fail if the topic does not exist
     #[arg(long)]
     pub existing: bool,
-    /// Leave the topic there, also if it was made for this run
+    /// Do not delete a topic created by this run
     #[arg(long)]
     pub keep: bool,
 }
 
-/// As on an empty command line.
+/// Matches the command-line defaults.
 impl Default for TopicOptions {
     fn default() -> Self {
         Self {
@@ -62,49 +63,46 @@ impl Default for TopicOptions {
     }
 }
 
-fn setting(text: &str) -> Result<(String, String), String> {
+fn setting(text: &str) -> Result<(String, String)> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("not KEY=VALUE, such as retention.ms=60000".to_owned()),
+        _ => Err(Error::Options("expected KEY=VALUE, such as retention.ms=60000".to_owned())),
     }
 }
 
-/// What records are like.
+/// Record generation options.
 #[derive(Clone, Debug, Args)]
 pub struct RecordOptions {
-    /// Bytes of each value: 200, 100-1000, or 100:90,10000:10 for sizes with how often each comes
+    /// Value size: fixed (200), a range (100-1000) or size:weight pairs (100:90,10000:10)
     #[arg(long, value_name = "BYTES", default_value = "200")]
     pub record_size: Sizes,
-    /// Keys: none, uniform or zipf, with :N for so many; they do not choose the partition
+    /// Key distribution: none, uniform[:N] or zipf[:N], for N distinct keys; keys do not affect partitioning
     #[arg(long, value_name = "KEYS", default_value = "none")]
     pub keys: Keys,
-    /// Bytes of a full batch, before compression
+    /// Maximum batch size before compression
     #[arg(long, value_name = "BYTES", default_value = "65536",
         value_parser = clap::value_parser!(u32).range(100..=67_108_864))]
     pub batch_bytes: u32,
-    /// How batches are compressed: none, gzip, snappy, lz4 or zstd
+    /// Compression codec: none, gzip, snappy, lz4 or zstd
     #[arg(long, value_name = "CODEC", default_value = "none", value_parser = compression)]
     pub compression: Compression,
-    /// Read everything and check it: every record, once, in order, unchanged. Batches are then built as they are sent, which
-    /// costs the load several times as much
+    /// Consume all records and check for loss, duplication, reordering and corruption; uses several times more client
+    /// CPU
     #[arg(long)]
     pub verify: bool,
 }
 
-fn compression(text: &str) -> Result<Compression, String> {
-    Compression::from_name(text).ok_or_else(|| "codecs are none, gzip, snappy, lz4 and zstd".to_owned())
+fn compression(text: &str) -> Result<Compression> {
+    Compression::from_name(text).ok_or_else(|| Error::Options("expected none, gzip, snappy, lz4 or zstd".to_owned()))
 }
 
 impl RecordOptions {
-    /// The same, as the load has it.
-    ///
-    /// # Errors
-    /// The options do not go together.
-    pub fn shape(&self) -> Result<Shape, String> {
-        if self.verify && self.record_size.least() < NUMBERED_BYTES_MIN {
-            return Err(format!("--verify needs records of {NUMBERED_BYTES_MIN} bytes at least, for their numbers"));
+    /// Validates the options and converts them for the load generator.
+    pub fn spec(&self) -> Result<BatchSpec> {
+        if self.verify && self.record_size.least() < VERIFIABLE_BYTES_MIN {
+            return Err(Error::Options(format!("--verify needs records of at least {VERIFIABLE_BYTES_MIN} bytes")));
         }
-        Ok(Shape {
+        Ok(BatchSpec {
             sizes: self.record_size.clone(),
             keys: self.keys,
             compression: self.compression,
@@ -112,56 +110,52 @@ impl RecordOptions {
         })
     }
 
-    /// What producers send; `is_whole` says that batches will be full, but for each producer's last one.
-    ///
-    /// # Errors
-    /// The options do not go together.
-    pub fn source(&self, is_whole: bool) -> Result<Source, String> {
-        let shape = self.shape()?;
+    /// Builds the record source. See [`BatchPool::new`] for `is_whole`.
+    pub fn source(&self, is_whole: bool) -> Result<Source> {
+        let spec = self.spec()?;
         Ok(match self.verify {
-            true => Source::Numbered { shape: Arc::new(shape), first: first_producer() },
-            false => Source::Pool(Pool::new(&shape, is_whole)),
+            true => Source::Verifiable { spec: Arc::new(spec), first: first_producer() },
+            false => Source::BatchPool(BatchPool::new(&spec, is_whole)),
         })
     }
 }
 
-/// How records are sent.
+/// Producer options.
 #[derive(Clone, Debug, Args)]
 pub struct SendOptions {
-    /// Producers, each with a connection of its own
+    /// Number of producers, each with its own connection
     #[arg(long, value_name = "N", default_value = "4", value_parser = clap::value_parser!(u32).range(1..))]
     pub clients: u32,
-    /// Records a second of all producers together, on a fixed schedule: a record counts from when it was due, whether or not
-    /// the broker could take it
+    /// Total records per second (open loop); latency is measured from each record's scheduled send time
     #[arg(long, value_name = "RECORDS", conflicts_with = "max", value_parser = clap::value_parser!(u64).range(1..))]
     pub rate: Option<u64>,
-    /// As many records as the broker takes: each producer keeps --in-flight full batches under way. This is the default
+    /// Send at maximum throughput (closed loop) with --in-flight full batches per producer; this is the default
     #[arg(long)]
     pub max: bool,
-    /// How many milliseconds a record may wait for others to go with it, at a --rate
+    /// Maximum batching delay with --rate
     #[arg(long, value_name = "MS", default_value = "0")]
     pub linger: f64,
-    /// Requests that a producer may have under way
+    /// Maximum in-flight requests per producer
     #[arg(long, value_name = "N", default_value = "5", value_parser = clap::value_parser!(u16).range(1..))]
     pub in_flight: u16,
-    /// Who must have a record before it is acknowledged: 0 nobody, 1 the leader, all every replica in sync
+    /// Required acknowledgements: 0 (none), 1 (leader) or all (in-sync replicas)
     #[arg(long, value_name = "ACKS", default_value = "all", value_parser = acks)]
     pub acks: i16,
-    /// Number batches, so that the broker keeps each producer's in order and once
+    /// Use idempotent producers
     #[arg(long)]
     pub idempotent: bool,
 }
 
-fn acks(text: &str) -> Result<i16, String> {
+fn acks(text: &str) -> Result<i16> {
     match text {
         "0" => Ok(0),
         "1" => Ok(1),
         "all" | "-1" => Ok(-1),
-        _ => Err("acknowledgements are 0, 1 or all".to_owned()),
+        _ => Err(Error::Options("expected 0, 1 or all".to_owned())),
     }
 }
 
-/// As on an empty command line.
+/// Matches the command-line defaults.
 impl Default for SendOptions {
     fn default() -> Self {
         Self { clients: 4, rate: None, max: true, linger: 0.0, in_flight: 5, acks: -1, idempotent: false }
@@ -169,37 +163,34 @@ impl Default for SendOptions {
 }
 
 impl SendOptions {
-    /// What all producers have in common.
-    ///
-    /// # Errors
-    /// The options do not go together.
-    pub fn producing(&self, topic: &Arc<str>, records: &RecordOptions) -> Result<Arc<Producing>, String> {
+    /// Validates the options and builds the producer settings.
+    pub fn producer_config(&self, topic: &Arc<str>, records: &RecordOptions) -> Result<Arc<ProducerConfig>> {
         if self.idempotent && (self.acks != -1 || self.in_flight > 5) {
-            return Err("--idempotent needs --acks all and at most 5 requests in flight".to_owned());
+            return Err(Error::Options("--idempotent needs --acks all and at most 5 requests in flight".to_owned()));
         }
         let source = records.source(self.rate.is_none())?;
         let in_flight_max = usize::from(self.in_flight);
-        Ok(Arc::new(Producing { topic: topic.clone(), acks: self.acks, in_flight_max, source }))
+        Ok(Arc::new(ProducerConfig { topic: topic.clone(), acks: self.acks, in_flight_max, source }))
     }
 
-    /// Nanoseconds that a record may wait.
+    /// Linger time in nanoseconds.
     pub fn linger(&self) -> u64 {
         (self.linger.max(0.0) * 1e6) as u64
     }
 }
 
-/// How consumers ask.
+/// Consumer options.
 #[derive(Clone, Debug, Args)]
 pub struct FetchOptions {
-    /// The most bytes that an answer should have
+    /// Maximum size of a Fetch response
     #[arg(long, value_name = "BYTES", default_value = "52428800", value_parser = clap::value_parser!(i32).range(1..))]
     pub fetch_bytes: i32,
-    /// The most bytes that a partition should have in it
+    /// Maximum bytes per partition in a Fetch response
     #[arg(long, value_name = "BYTES", default_value = "1048576", value_parser = clap::value_parser!(i32).range(1..))]
     pub partition_bytes: i32,
 }
 
-/// As Kafka's own consumers have it.
+/// Matches the Java consumer's defaults.
 impl Default for FetchOptions {
     fn default() -> Self {
         Self { fetch_bytes: 50 << 20, partition_bytes: 1 << 20 }
@@ -207,12 +198,12 @@ impl Default for FetchOptions {
 }
 
 impl FetchOptions {
-    /// How long a broker may wait for records, in milliseconds.
+    /// `fetch.max.wait.ms`.
     const WAIT_MS: i32 = 500;
 
-    /// What all consumers have in common.
-    pub fn consuming(&self, topic: &Arc<str>) -> Consuming {
-        Consuming {
+    /// Builds the consumer settings.
+    pub fn consumer_config(&self, topic: &Arc<str>) -> ConsumerConfig {
+        ConsumerConfig {
             topic: topic.clone(),
             bytes_max: self.fetch_bytes,
             partition_bytes_max: self.partition_bytes,
@@ -221,55 +212,59 @@ impl FetchOptions {
     }
 }
 
-/// When and where it is measured.
+/// Measurement and reporting options.
 #[derive(Clone, Debug, Args)]
 pub struct RunOptions {
-    /// Seconds before it counts: connections, caches and the broker's own compiler get warm
+    /// Unmeasured warm-up time for connections, caches and JIT compilers
     #[arg(long, value_name = "SECONDS", default_value = "5")]
     pub warm_up: f64,
-    /// Seconds that are measured
+    /// Measurement duration
     #[arg(long, value_name = "SECONDS", default_value = "30")]
     pub duration: f64,
-    /// The cores that the load stays on, a thread on each: 1, or 1,3 [default: one thread, anywhere]
+    /// Cores to pin the load generator to, one thread each, e.g. 1,3 [default: one unpinned thread]
     #[arg(long, value_name = "CORES", value_delimiter = ',')]
     pub pin: Vec<usize>,
-    /// The broker's process, if it runs on this machine: then it is said what the load cost it
+    /// Process id of a local broker, to report its CPU and memory usage
     #[arg(long, value_name = "PID")]
     pub broker_pid: Option<u32>,
-    /// Write the latencies of each second to this file, for the public HdrHistogram tools
+    /// Write per-second latency histograms to this HdrHistogram log file
     #[arg(long, value_name = "FILE")]
     pub hlog: Option<PathBuf>,
-    /// What the run is called in reports [default: the workload]
+    /// Run name in reports [default: the workload]
     #[arg(long, value_name = "NAME", value_parser = name)]
     pub name: Option<String>,
-    /// What is measured, for reports: "Apache Kafka 4.3" [default: Corelog, where it says so itself]
+    /// Broker name in reports, e.g. "Apache Kafka 4.3" [default: Corelog, if detected]
     #[arg(long, value_name = "NAME")]
     pub broker: Option<String>,
-    /// What an acknowledgement means here, for reports: "on stable storage", "written", "in memory" [default: as the topic
-    /// says, if it does]
+    /// Durability label in reports: "on stable storage", "written" or "in memory" [default: from the topic config]
     #[arg(long, value_name = "TEXT")]
     pub durability: Option<String>,
 }
 
-fn name(text: &str) -> Result<String, String> {
-    // A report could not tell it from the others, and refuses the whole file.
-    if text.trim().is_empty() { Err("a run needs a name".to_owned()) } else { Ok(text.to_owned()) }
+fn name(text: &str) -> Result<String> {
+    // Reports reject result files with a blank name.
+    if text.trim().is_empty() {
+        Err(Error::Options("run name must not be blank".to_owned()))
+    } else {
+        Ok(text.to_owned())
+    }
 }
 
 impl RunOptions {
-    /// The same, as the load has it.
+    /// Builds the run settings.
     ///
     /// # Errors
-    /// There is no such process, a time is none, or the log cannot be written.
-    pub fn timing(&self) -> Result<Timing, String> {
+    /// If the broker process does not exist, a duration is invalid or the log is not writable.
+    pub fn timing(&self) -> Result<RunConfig> {
         let seconds = |name: &str, seconds: f64| {
-            Duration::try_from_secs_f64(seconds).map_err(|_| format!("--{name} {seconds} is no time"))
+            Duration::try_from_secs_f64(seconds)
+                .map_err(|_| Error::Options(format!("--{name}: invalid duration {seconds}")))
         };
         if let Some(pid) = self.broker_pid.filter(|pid| !Path::new(&format!("/proc/{pid}")).exists()) {
-            return Err(format!("--broker-pid: there is no process {pid}"));
+            return Err(Error::Options(format!("--broker-pid: no process {pid}")));
         }
-        self.hlog.as_deref().map_or(Ok(()), expect_writable)?;
-        Ok(Timing {
+        self.hlog.as_deref().map_or(Ok(()), check_writable)?;
+        Ok(RunConfig {
             warm_up: seconds("warm-up", self.warm_up)?,
             duration: seconds("duration", self.duration)?.max(Duration::from_millis(1)),
             interval: INTERVAL,
@@ -279,55 +274,46 @@ impl RunOptions {
         })
     }
 
-    /// The broker's process, for a workload that goes by rounds and not by the clock.
-    ///
-    /// # Errors
-    /// There is no such process, or an option needs the clock.
-    pub fn process(&self) -> Result<Option<u32>, String> {
+    /// Validates the options for a workload without timed intervals, and returns the broker's pid.
+    pub fn process(&self) -> Result<Option<u32>> {
         if self.hlog.is_some() {
-            return Err("--hlog has the latencies of each second, and this workload does not go by seconds; --output \
-                        keeps them all"
-                .to_owned());
+            return Err(Error::Options(
+                "--hlog is not supported by this workload; use --output to save its latencies".to_owned(),
+            ));
         }
         Ok(self.timing()?.broker_pid)
     }
 
-    /// Keeps this thread on the first core named, where it is all of the load. What it starts then stays there, too.
-    ///
-    /// # Errors
-    /// It cannot be there.
-    pub fn stay(&self) -> Result<(), String> {
+    /// Pins the calling thread to the first `--pin` core. Child processes inherit the affinity.
+    pub fn pin_thread(&self) -> Result<()> {
         pin(self.pin.first().copied())
     }
 
-    /// How many threads there are at most.
+    /// Maximum number of workers.
     pub fn threads(&self) -> usize {
         self.pin.len().max(1)
     }
 
-    /// Bytes that the broker has in memory now; `None` if its process was not named.
-    ///
-    /// # Errors
-    /// There is no such process.
-    pub fn resident(&self) -> Result<Option<f64>, String> {
+    /// Returns the broker's resident memory in bytes, or `None` without `--broker-pid`.
+    pub fn resident(&self) -> Result<Option<f64>> {
         let now = self.broker_pid.map(Sample::take).transpose()?;
         Ok(now.map(|now| now.until(&now).resident as f64))
     }
 }
 
-/// Options as reports show them.
+/// Options recorded in a result, by flag name.
 #[derive(Clone, Debug, Default)]
-pub struct Shown(pub BTreeMap<String, String>);
+pub struct RecordedOptions(pub BTreeMap<String, String>);
 
-impl Shown {
-    /// Adds one.
+impl RecordedOptions {
+    /// Adds an option.
     #[must_use]
     pub fn with(mut self, name: &str, value: impl ToString) -> Self {
         self.0.insert(name.to_owned(), value.to_string());
         self
     }
 
-    /// Adds those of records.
+    /// Adds the record options.
     #[must_use]
     pub fn records(self, records: &RecordOptions) -> Self {
         self.with("record-size", &records.record_size)
@@ -337,7 +323,7 @@ impl Shown {
             .with("verify", records.verify)
     }
 
-    /// Adds those of producers.
+    /// Adds the producer options.
     #[must_use]
     pub fn sending(self, sending: &SendOptions) -> Self {
         let rate = sending.rate.map_or("max".to_owned(), |rate| rate.to_string());

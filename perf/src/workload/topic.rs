@@ -1,4 +1,4 @@
-//! The topic of a run: found or made, with the addresses of its leaders, and taken away again if it was made.
+//! Benchmark topic setup, leader lookup and cleanup.
 
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -15,67 +15,55 @@ use corelog_client::wire::api::describe_configs::TOPIC_RESOURCE;
 use corelog_client::wire::error_code::ErrorCode;
 
 use super::options::TopicOptions;
+use crate::{Error, Result};
 
-/// Partitions of a topic that is made, if nobody says how many.
+/// Default partition count.
 const PARTITIONS: i32 = 4;
 
-/// Partitions that one request makes, at most: Kafka refuses one that takes more than 10,000 records of its metadata log.
-const PARTITIONS_AT_ONCE: i32 = 5_000;
+/// Kafka rejects requests that generate more than 10,000 metadata records.
+const PARTITIONS_PER_REQUEST: i32 = 5_000;
 
-/// How long a topic may take to have leaders, or to be gone.
-const SETTLED_MAX: Duration = Duration::from_secs(60);
+/// Time limit for metadata changes to become visible.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A broker that does not answer within this in the end is gone.
-const CLEAN_UP_MAX: Duration = Duration::from_secs(5);
+/// Time limit for reaching the broker during cleanup.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Nobody listens on an address where this does not bring a connection.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The wait before it is looked again.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A topic that can be written to and read.
+/// A topic whose partitions all have leaders.
 #[derive(Clone, Debug)]
 pub struct Topic {
-    /// Its name.
+    /// Topic name.
     pub name: Arc<str>,
-    /// The leader of each partition, by partition.
+    /// Leader addresses, indexed by partition.
     pub leaders: Vec<SocketAddr>,
-    /// Whether it was made for this run.
+    /// Whether this run created the topic.
     pub is_new: bool,
 }
 
-/// Makes a call.
-pub(crate) fn call(driver: &mut Driver, call: Call) -> Result<Answer, String> {
-    driver.call(call).map_err(|error| error.to_string())
+/// Sends a request and waits for its response.
+pub(crate) fn call(driver: &mut Driver, call: Call) -> Result<Answer> {
+    driver.call(call).map_err(Error::other)
 }
 
-/// What to say of an answer that makes no sense.
-pub(crate) fn strange(error: impl std::fmt::Display) -> String {
-    format!("the broker's answer cannot be read: {error}")
-}
-
-fn describe(driver: &mut Driver, name: &str) -> Result<TopicDescription, String> {
+fn describe(driver: &mut Driver, name: &str) -> Result<TopicDescription> {
     let answer = call(driver, admin::describe_topics(Some(vec![name.to_owned()])))?;
-    let mut topics = admin::topics_described(&answer).map_err(strange)?;
-    topics.pop().ok_or_else(|| strange("it leaves the topic out"))
+    let mut topics = admin::topics_described(&answer).map_err(Error::protocol)?;
+    topics.pop().ok_or_else(|| Error::protocol("topic missing from response"))
 }
 
-/// The brokers of the cluster.
-///
-/// # Errors
-/// Why they are not known.
-pub fn cluster(driver: &mut Driver) -> Result<ClusterDescription, String> {
+/// Describes the cluster's brokers.
+pub fn cluster(driver: &mut Driver) -> Result<ClusterDescription> {
     let answer = call(driver, admin::describe_cluster())?;
-    admin::cluster_described(&answer).map_err(strange)?.map_err(|refused| refused.to_string())
+    admin::cluster_described(&answer).map_err(Error::protocol)?.map_err(Error::other)
 }
 
 impl Topic {
-    /// Finds the topic, or makes it, as the options say.
-    ///
-    /// # Errors
-    /// What is wrong, and what to do.
-    pub fn prepare(driver: &mut Driver, options: &TopicOptions) -> Result<Self, String> {
+    /// Looks up, creates or replaces the topic according to `options`.
+    pub fn prepare(driver: &mut Driver, options: &TopicOptions) -> Result<Self> {
         let name = options.topic.as_str();
         let mut found = describe(driver, name)?;
         if found.error.is_none() && options.replace {
@@ -85,16 +73,16 @@ impl Topic {
         let is_new = match found.error {
             ErrorCode::NONE => false,
             ErrorCode::UNKNOWN_TOPIC_OR_PARTITION if options.existing => {
-                return Err(format!("there is no topic {name}; without --existing it is made"));
+                return Err(Error::Options(format!("topic {name} does not exist; omit --existing to create it")));
             }
             ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => create(driver, options)?,
-            error => return Err(format!("topic {name}: the broker answers {error}")),
+            error => return Err(Error::Rejected { request: format!("Metadata for topic {name}"), code: error }),
         };
         let grown = options.partitions.filter(|_| is_new).map_or(Ok(()), |wanted| grow(driver, name, wanted));
         let topic = grown.and_then(|()| leaders(driver, name)).and_then(|leaders| {
             let topic = Self { name: name.into(), leaders, is_new };
             if is_new {
-                // Kafka tells who leads a partition before the leader knows. It is asked until it does.
+                // Kafka advertises leaders before they are ready; ListOffsets retries until they are.
                 topic.offsets(driver, Position::End)?;
             }
             Ok(topic)
@@ -105,47 +93,38 @@ impl Topic {
         let topic = topic?;
         let count = topic.leaders.len();
         match options.partitions {
-            Some(wanted) if wanted as usize != count => Err(format!(
-                "topic {name} has {count} partitions, not {wanted}; --replace deletes it and makes it anew, another \
-                 --topic leaves it alone"
-            )),
+            Some(wanted) if wanted as usize != count => Err(Error::Options(format!(
+                "topic {name} has {count} partitions, not {wanted}; use --replace to delete and \
+                 recreate it, or choose another --topic"
+            ))),
             _ => Ok(topic),
         }
     }
 
-    /// The same topic, after its partitions may have got other leaders.
-    ///
-    /// # Errors
-    /// They have none, or the broker does not answer.
-    pub fn found_again(&self, driver: &mut Driver) -> Result<Self, String> {
+    /// Returns a copy with up-to-date leader addresses.
+    pub fn refresh_leaders(&self, driver: &mut Driver) -> Result<Self> {
         Ok(Self { leaders: leaders(driver, &self.name)?, ..self.clone() })
     }
 
-    /// Deletes it, if it was made for this run and is not to be kept.
-    ///
-    /// # Errors
-    /// It is still there.
-    pub fn clean_up(&self, driver: &mut Driver, options: &TopicOptions) -> Result<(), String> {
+    /// Deletes the topic if this run created it, unless `--keep` is set.
+    pub fn clean_up(&self, driver: &mut Driver, options: &TopicOptions) -> Result<()> {
         if !self.is_new || options.keep {
             return Ok(());
         }
-        // The driver's connection may have broken meanwhile. A question finds a new one; a change would be lost with the old.
-        let mut question = admin::describe_topics(Some(Vec::new()));
-        question.timeout = Some(CLEAN_UP_MAX);
-        call(driver, question)?;
+        // The connection may be stale. Reconnect with a read-only request, since DeleteTopics is not retried.
+        let mut ping = admin::describe_topics(Some(Vec::new()));
+        ping.timeout = Some(CLEANUP_TIMEOUT);
+        call(driver, ping)?;
         delete(driver, &self.name)
     }
 
-    /// What an acknowledgement means in this topic. Only Corelog says that.
-    ///
-    /// # Errors
-    /// The broker does not answer.
-    pub fn durability(&self, driver: &mut Driver) -> Result<Option<&'static str>, String> {
+    /// Returns the label for the topic's `corelog.durability`, or `None` for other brokers.
+    pub fn durability(&self, driver: &mut Driver) -> Result<Option<&'static str>> {
         let resource = Resource { kind: TOPIC_RESOURCE, name: self.name.to_string() };
         let keys = vec!["corelog.durability".to_owned()];
         let answer = call(driver, admin::describe_configs(vec![resource], Some(keys), false))?;
-        let described = admin::configs_described(&answer).map_err(strange)?;
-        // Who may not ask measures all the same.
+        let described = admin::configs_described(&answer).map_err(Error::protocol)?;
+        // Ignore errors such as missing DescribeConfigs permission.
         let settings = described.into_iter().filter_map(|(_, settings)| settings.ok()).flatten();
         let value = settings.filter_map(|setting| setting.value).next();
         Ok(match value.as_deref() {
@@ -156,130 +135,130 @@ impl Topic {
         })
     }
 
-    /// Where all partitions begin and end.
-    ///
-    /// # Errors
-    /// Not all of them are known in time.
-    pub fn range(&self, driver: &mut Driver) -> Result<(Offsets, Offsets), String> {
+    /// Returns the start and end offsets of all partitions.
+    pub fn range(&self, driver: &mut Driver) -> Result<(Offsets, Offsets)> {
         Ok((self.offsets(driver, Position::Beginning)?, self.offsets(driver, Position::End)?))
     }
 
-    /// Whether so many bytes more have room on the volumes of the brokers, as far as they say.
-    ///
-    /// # Errors
-    /// They have not.
-    pub fn check_room(&self, driver: &mut Driver, bytes: u64) -> Result<(), String> {
+    /// Fails if the brokers report less than `bytes` of free disk space in total.
+    pub fn check_disk_space(&self, driver: &mut Driver, bytes: u64) -> Result<()> {
         let brokers = cluster(driver)?.brokers;
-        let mut room = 0;
+        let mut free = 0;
         for broker in &brokers {
             let answer = call(driver, admin::describe_log_dirs(broker.id))?;
-            for folder in admin::log_dirs_described(&answer).map_err(strange)?.map_err(|error| error.to_string())? {
-                // A broker that does not say may have room enough.
-                let Some(usable) = folder.usable_bytes else { return Ok(()) };
-                room += usable as u64;
+            for dir in admin::log_dirs_described(&answer).map_err(Error::protocol)?.map_err(Error::other)? {
+                // Skip the check if free space is not reported.
+                let Some(usable) = dir.usable_bytes else { return Ok(()) };
+                free += usable as u64;
             }
         }
-        if room >= bytes {
+        if free >= bytes {
             return Ok(());
         }
-        let (wanted, room) = (crate::number::bytes(bytes), crate::number::bytes(room));
-        Err(format!(
-            "there is not enough disk: the records take {wanted}, and the brokers have {room} left; send fewer"
-        ))
+        let (wanted, free) = (crate::number::bytes(bytes), crate::number::bytes(free));
+        Err(Error::Options(format!(
+            "not enough disk space: the records need {wanted} but the brokers have {free} free; \
+             send fewer records"
+        )))
     }
 
-    fn offsets(&self, driver: &mut Driver, position: Position) -> Result<Offsets, String> {
+    fn offsets(&self, driver: &mut Driver, position: Position) -> Result<Offsets> {
         let partitions: Vec<i32> = (0..self.leaders.len() as i32).collect();
-        let found = offsets(driver, &self.name, &partitions, position, false, SETTLED_MAX);
-        found.map_err(|error| format!("topic {}: {error}", self.name))
+        let found = offsets(driver, &self.name, &partitions, position, false, METADATA_TIMEOUT);
+        found.map_err(|error| Error::context(format!("topic {}", self.name), error))
     }
 }
 
-/// Whether it was made; otherwise it was there, and the broker that was asked did not know yet.
-fn create(driver: &mut Driver, options: &TopicOptions) -> Result<bool, String> {
+/// Creates the topic. Returns false if it already exists, which stale metadata can hide.
+fn create(driver: &mut Driver, options: &TopicOptions) -> Result<bool> {
     let topic = NewTopic {
         name: options.topic.clone(),
-        partitions: Some(options.partitions.unwrap_or(PARTITIONS).min(PARTITIONS_AT_ONCE)),
+        partitions: Some(options.partitions.unwrap_or(PARTITIONS).min(PARTITIONS_PER_REQUEST)),
         replication_factor: options.replication_factor,
         configs: options.configs.clone(),
     };
     let answer = call(driver, admin::create_topics(vec![topic], false))?;
-    let created = admin::topics_created(&answer).map_err(strange)?;
+    let created = admin::topics_created(&answer).map_err(Error::protocol)?;
     match created.into_iter().next().map(|topic| topic.result) {
         Some(Ok(())) => Ok(true),
         Some(Err(refused)) if refused.error == ErrorCode::TOPIC_ALREADY_EXISTS => Ok(false),
-        Some(Err(refused)) => Err(format!("topic {} cannot be made: {refused}", options.topic)),
-        None => Err(strange("it leaves the topic out")),
+        Some(Err(refused)) => Err(Error::Broker(format!("cannot create topic {}: {refused}", options.topic))),
+        None => Err(Error::protocol("topic missing from response")),
     }
 }
 
-/// Gives a topic that was just made the partitions that one request could not.
-fn grow(driver: &mut Driver, name: &str, wanted: i32) -> Result<(), String> {
-    for before in (PARTITIONS_AT_ONCE..wanted).step_by(PARTITIONS_AT_ONCE as usize) {
-        let count = wanted.min(before.saturating_add(PARTITIONS_AT_ONCE));
+/// Grows a new topic to `wanted` partitions, in steps that fit in one request.
+fn grow(driver: &mut Driver, name: &str, wanted: i32) -> Result<()> {
+    for before in (PARTITIONS_PER_REQUEST..wanted).step_by(PARTITIONS_PER_REQUEST as usize) {
+        let count = wanted.min(before.saturating_add(PARTITIONS_PER_REQUEST));
         let answer = call(driver, admin::create_partitions(vec![(name.to_owned(), count)], false))?;
-        let grown = admin::partitions_created(&answer).map_err(strange)?;
+        let grown = admin::partitions_created(&answer).map_err(Error::protocol)?;
         if let Some(refused) = grown.into_iter().find_map(|topic| topic.result.err()) {
-            return Err(format!("topic {name} cannot get {count} partitions: {refused}"));
+            return Err(Error::Broker(format!("cannot grow topic {name} to {count} partitions: {refused}")));
         }
-        // Kafka answers before its brokers know.
-        let shown =
+        // Kafka responds before the metadata has propagated.
+        let visible =
             wait_until(
                 driver,
                 |driver| Ok((describe(driver, name)?.partitions.len() >= count as usize).then_some(())),
             )?;
-        shown.ok_or_else(|| format!("topic {name} does not show its {count} partitions after {SETTLED_MAX:?}"))?;
+        visible.ok_or_else(|| {
+            Error::Timeout(format!("topic {name} did not reach {count} partitions within {METADATA_TIMEOUT:?}"))
+        })?;
     }
     Ok(())
 }
 
-fn delete(driver: &mut Driver, name: &str) -> Result<(), String> {
+fn delete(driver: &mut Driver, name: &str) -> Result<()> {
     let answer = call(driver, admin::delete_topics(vec![name.to_owned()]))?;
-    let deleted = admin::topics_deleted(&answer).map_err(strange)?;
+    let deleted = admin::topics_deleted(&answer).map_err(Error::protocol)?;
     if let Some(Err(refused)) = deleted.into_iter().next().map(|topic| topic.result) {
-        return Err(format!("topic {name} cannot be deleted: {refused}"));
+        return Err(Error::Broker(format!("cannot delete topic {name}: {refused}")));
     }
     let gone = wait_until(driver, |driver| {
         Ok((describe(driver, name)?.error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION).then_some(()))
     })?;
-    gone.ok_or_else(|| format!("topic {name} is still there {SETTLED_MAX:?} after it was deleted"))
+    gone.ok_or_else(|| Error::Timeout(format!("topic {name} still exists {METADATA_TIMEOUT:?} after deletion")))
 }
 
-fn leaders(driver: &mut Driver, name: &str) -> Result<Vec<SocketAddr>, String> {
+fn leaders(driver: &mut Driver, name: &str) -> Result<Vec<SocketAddr>> {
     let found = wait_until(driver, |driver| {
         let topic = describe(driver, name)?;
         let leaders: Option<Vec<i32>> = topic.partitions.iter().map(|partition| partition.leader).collect();
         Ok(leaders.filter(|leaders| !leaders.is_empty()))
     })?;
-    let leaders = found.ok_or_else(|| format!("not all partitions of topic {name} have a leader"))?;
+    let leaders = found.ok_or_else(|| Error::Timeout(format!("not all partitions of topic {name} have a leader")))?;
     let mut addresses = BTreeMap::new();
     for broker in cluster(driver)?.brokers {
         addresses.insert(broker.id, resolve(&broker.address.host, broker.address.port)?);
     }
-    let address = |leader| addresses.get(leader).copied().ok_or_else(|| format!("broker {leader} has no address"));
+    let address =
+        |leader| addresses.get(leader).copied().ok_or_else(|| Error::Broker(format!("broker {leader} has no address")));
     leaders.iter().map(address).collect()
 }
 
-/// The address of a broker; of a name with several the first that somebody listens on.
-pub(crate) fn resolve(host: &str, port: u16) -> Result<SocketAddr, String> {
-    let found = (host, port).to_socket_addrs().map_err(|error| format!("the broker at {host}:{port}: {error}"))?;
+/// Resolves a broker's host name, preferring the first address that accepts connections.
+pub(crate) fn resolve(host: &str, port: u16) -> Result<SocketAddr> {
+    let found = (host, port)
+        .to_socket_addrs()
+        .map_err(|error| Error::context(format!("cannot resolve {host}:{port}"), error))?;
     let found: Vec<SocketAddr> = found.collect();
-    let listens = |address: &&SocketAddr| TcpStream::connect_timeout(address, CONNECT_MAX).is_ok();
+    let listens = |address: &&SocketAddr| TcpStream::connect_timeout(address, CONNECT_TIMEOUT).is_ok();
     let first = if found.len() > 1 { found.iter().find(listens) } else { None };
-    first.or(found.first()).copied().ok_or_else(|| format!("the broker's name {host} has no address"))
+    first.or(found.first()).copied().ok_or_else(|| Error::Broker(format!("no address found for {host}")))
 }
 
-/// Asks until there is an answer, or for too long.
+/// Polls until the callback returns `Some`. Returns `None` on timeout.
 pub(crate) fn wait_until<T>(
     driver: &mut Driver,
-    mut ask: impl FnMut(&mut Driver) -> Result<Option<T>, String>,
-) -> Result<Option<T>, String> {
-    let begun = Instant::now();
+    mut poll: impl FnMut(&mut Driver) -> Result<Option<T>>,
+) -> Result<Option<T>> {
+    let start_time = Instant::now();
     loop {
-        let answer = ask(driver)?;
-        if answer.is_some() || begun.elapsed() >= SETTLED_MAX {
+        let answer = poll(driver)?;
+        if answer.is_some() || start_time.elapsed() >= METADATA_TIMEOUT {
             return Ok(answer);
         }
-        std::thread::sleep(LOOK_AGAIN);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }

@@ -13,9 +13,9 @@ use crate::interrupt::on_interrupt;
 use crate::output::{Progress, Table, show};
 use clap::{Args, Subcommand};
 use corelog_client::driver::Driver;
-use corelog_perf::file::expect_writable;
-use corelog_perf::limits::Limits;
-use corelog_perf::load::crew;
+use corelog_perf::file::check_writable;
+use corelog_perf::limits::MachineLimits;
+use corelog_perf::load::worker_pool;
 use corelog_perf::outcome::Outcome;
 use corelog_perf::run::Run;
 use corelog_perf::{terminal, workload};
@@ -55,7 +55,7 @@ enum Verb {
     /// Two brokers against each other: which one is slower, beyond chance
     Compare(compare::Compare),
     /// What the machine itself gives, without a broker: bare loops that receive, send, and write as a journal does
-    Machine(Limits),
+    Machine(MachineLimits),
     /// One HTML file that shows kept results, laid over each other
     Report(report::Report),
 }
@@ -63,13 +63,13 @@ enum Verb {
 #[derive(Debug, Subcommand)]
 enum Workload {
     /// Records in, at a --rate or as many as the broker takes
-    Produce(workload::flow::Produce),
+    Produce(workload::produce::Produce),
     /// Records out: a whole topic again and again, or its --tail
     Consume(workload::consume::Consume),
     /// Records in and out, and how long each takes from one end to the other
-    EndToEnd(workload::flow::EndToEnd),
+    EndToEnd(workload::produce::EndToEnd),
     /// Producers, consumers at the tail, and consumers that read from the beginning, at once
-    Mixed(workload::flow::Mixed),
+    Mixed(workload::produce::Mixed),
     /// Thousands of connections: how fast they open, what they cost, how evenly they are served
     Connections(workload::connections::Connections),
     /// The same traffic over more and more partitions
@@ -88,7 +88,7 @@ impl Bench {
     pub(crate) fn run(self) -> Result<(), Failure> {
         // A report has an option of that name for itself.
         let output = self.output.as_deref().filter(|_| !matches!(self.verb, Verb::Report(_)));
-        output.map_or(Ok(()), expect_writable).map_err(Failure::new)?;
+        output.map_or(Ok(()), check_writable).map_err(Failure::new)?;
         let stop = Arc::new(AtomicBool::new(false));
         let stopping = stop.clone();
         on_interrupt(move || stopping.store(true, Ordering::Relaxed))?;
@@ -115,7 +115,7 @@ impl Bench {
     /// Runs a workload. What it came to is in `outcomes`, also where it failed later.
     fn load(&self, workload: &Workload, stop: &AtomicBool, outcomes: &mut Vec<Outcome>) -> Result<(), Failure> {
         let mut line = Progress::new(true);
-        let mut progress = |progress: &crew::Progress| line.show(|_| terminal::progress(progress));
+        let mut progress = |progress: &worker_pool::Progress| line.show(|_| terminal::progress(progress));
         let driver = match workload {
             Workload::Generator(_) => Driver::new(self.connect.config()),
             _ => self.connect.connect()?,
@@ -132,7 +132,7 @@ impl Bench {
 
 impl Workload {
     /// Runs a workload that has one outcome.
-    fn run_once(&self, bench: &mut workload::Bench<'_>) -> Result<Outcome, String> {
+    fn run_once(&self, bench: &mut workload::Bench<'_>) -> corelog_perf::Result<Outcome> {
         match self {
             Self::Produce(workload) => workload.run(bench),
             Self::Consume(workload) => workload.run(bench),

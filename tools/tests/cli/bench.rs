@@ -112,7 +112,7 @@ fn commits_end_when_they_are_told_to() {
     assert_eq!(end_of(&mut bench).code(), Some(1));
     let said = bench.wait_with_output().unwrap();
     let outcome: Value = serde_json::from_str(&text(&said.stdout)).unwrap();
-    assert_eq!(outcome["interrupted"], "it was told to stop");
+    assert_eq!(outcome["interrupted"], "interrupted");
     assert!(number(&outcome["figures"]["commits/s"]) > 0.0, "{outcome}");
     assert!(!cluster.done(&["topic", "list"]).contains(&topic));
 }
@@ -150,7 +150,7 @@ fn loads_of_every_kind_have_an_outcome() {
 fn the_load_measures_itself_without_a_broker() {
     let outcome = corelog(&[&["bench", "generator", "--json"], SHORT].concat());
     let outcome: Value = serde_json::from_str(&text(&outcome.stdout)).unwrap();
-    assert!(number(&outcome["figures"]["records per CPU second of the load"]) > 0.0, "{outcome}");
+    assert!(number(&outcome["figures"]["records per generator CPU second"]) > 0.0, "{outcome}");
 }
 
 #[test]
@@ -182,18 +182,21 @@ fn a_load_that_makes_no_sense_is_refused() {
     cluster.done(&["topic", "create", &topic, "--partitions", "3"]);
     let missing = name("missing");
     for (arguments, wanted) in [
-        (&["produce", "--topic", &topic, "--partitions", "4"][..], "has 3 partitions, not 4; --replace"),
-        (&["produce", "--topic", &missing, "--existing"], "there is no topic missing-"),
+        (&["produce", "--topic", &topic, "--partitions", "4"][..], "has 3 partitions, not 4; use --replace"),
+        (&["produce", "--topic", &missing, "--existing"], "does not exist; omit --existing"),
         (&["produce", "--topic", "a b"], "topic a b"),
-        (&["produce", "--topic", &topic, "--broker-pid", "4294967295"], "there is no process"),
-        (&["produce", "--topic", &topic, "--rate", "1000000000000"], "there is not enough disk"),
-        (&["produce", "--topic", &topic, "--verify", "--record-size", "5"], "--verify needs records of 12 bytes"),
+        (&["produce", "--topic", &topic, "--broker-pid", "4294967295"], "--broker-pid: no process"),
+        (&["produce", "--topic", &topic, "--rate", "1000000000000"], "not enough disk space"),
+        (
+            &["produce", "--topic", &topic, "--verify", "--record-size", "5"],
+            "--verify needs records of at least 12 bytes",
+        ),
         (&["end-to-end", "--topic", &topic, "--acks", "0"], "--acks 1 or all"),
         (&["produce", "--topic", &topic, "--idempotent", "--acks", "1"], "--idempotent needs"),
         (&["produce", "--topic", &topic, "--output", "/no/such/runs.json"], "cannot write to /no/such/runs.json: "),
         (&["produce", "--topic", &topic, "--hlog", "/no/such/run.hlog"], "cannot write to /no/such/run.hlog: "),
-        (&["recovery", "--topic", &topic, "--broker-pid", "4294967295"], "there is no process"),
-        (&["recovery", "--topic", &topic, "--hlog", "run.hlog"], "does not go by seconds"),
+        (&["recovery", "--topic", &topic, "--broker-pid", "4294967295"], "--broker-pid: no process"),
+        (&["recovery", "--topic", &topic, "--hlog", "run.hlog"], "--hlog is not supported"),
         // The broker of these tests takes no batch above 64 KiB.
         (&["produce", "--topic", &topic, "--record-size", "70000"], "MESSAGE_TOO_LARGE"),
     ] {

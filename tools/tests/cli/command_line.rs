@@ -32,7 +32,7 @@ fn help_shows_examples_and_exit_statuses() {
         (&["cluster", "log-dirs", "--help"], "corelog cluster log-dirs --topic orders"),
         (&["cluster", "info", "--help"], "--bootstrap <HOST:PORT>"),
         (&["bench", "report", "--help"], "corelog bench report runs.json"),
-        (&["bench", "machine", "--help"], "--dir <FOLDER>"),
+        (&["bench", "machine", "--help"], "--dir <DIR>"),
         (&["completions", "--help"], "corelog completions bash >"),
         (&["--version"], "corelog 0."),
     ] {
@@ -245,7 +245,7 @@ fn kept_results_become_a_report() {
     assert_eq!((files[0].as_str(), files.len()), (report.as_str(), 5), "{}", text(&made.stderr));
     assert!(files.iter().all(|file| Path::new(file).exists()));
     assert!(std::fs::read_to_string(&report).unwrap().contains("machine, receiving 64 KiB"));
-    refused(&["bench", "report", &results, &results], 1, "two runs are called \"machine, receiving 64 KiB\"");
+    refused(&["bench", "report", &results, &results], 1, "duplicate run name \"machine, receiving 64 KiB\"");
     let before = std::fs::read(&results).unwrap();
     refused(&["bench", "report", &results, "--output", &results], 1, "has results, which the report would replace");
     assert_eq!(std::fs::read(&results).unwrap(), before);
@@ -259,9 +259,9 @@ fn what_is_no_result_makes_no_report() {
     refused(&["bench", "report"], 2, "<FILE>");
     refused(&["bench", "report", file, "-o", report], 1, "cannot read");
     for (content, wanted) in [
-        ("not a result", "is not JSON"),
-        ("{\"version\": 3}", "is no result of `corelog bench`"),
-        ("{\"name\": \"a\", \"joules\": 3}", "was written by a newer version: it has \"joules\""),
+        ("not a result", "invalid JSON"),
+        ("{\"version\": 3}", "not a `corelog bench` result"),
+        ("{\"name\": \"a\", \"joules\": 3}", "written by a newer version: unknown field \"joules\""),
     ] {
         std::fs::write(file, content).unwrap();
         refused(&["bench", "report", file, "-o", report], 1, wanted);

@@ -12,7 +12,7 @@ fn in_memory() -> String {
 /// Starts a comparison of two brokers, as short as can be.
 fn compare(folder: &std::path::Path, base: &str, more: &[&str]) -> std::process::Output {
     let (folder, new) = (folder.to_str().unwrap(), in_memory());
-    let short = ["--pairs", "1", "--seconds", "0.5", "--rate", "500", "--folder", folder];
+    let short = ["--pairs", "1", "--seconds", "0.5", "--rate", "500", "--dir", folder];
     corelog(&[&["bench", "compare", "--base", base, "--new", &new], &short[..], more].concat())
 }
 
@@ -49,7 +49,7 @@ fn a_broker_that_does_not_start_is_quoted() {
     let said = compare(folder.path(), "sh -c 'echo no room on {port}'", &[]);
     assert_eq!(said.status.code(), Some(1));
     let error = text(&said.stderr);
-    assert!(error.contains("the base broker has ended; it wrote:\nno room on "), "{error}");
+    assert!(error.contains("cannot start the base broker: process exited; output:\nno room on "), "{error}");
     let said = compare(folder.path(), "no/such/broker", &[]);
-    assert!(text(&said.stderr).contains("--base: no/such/broker is no program"), "{}", text(&said.stderr));
+    assert!(text(&said.stderr).contains("--base: no/such/broker is neither an executable"), "{}", text(&said.stderr));
 }

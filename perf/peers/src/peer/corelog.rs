@@ -1,13 +1,14 @@
-//! Corelog itself, a row for each durability that a topic can have.
+//! Corelog, with one row per durability level.
 
 use std::process::Command;
 
 use corelog_perf::outcome::Outcome;
+use corelog_perf::{Error, Result};
 
 use super::Peer;
+use crate::environment::{Environment, Instance};
 use crate::install::run;
 use crate::load::Load;
-use crate::place::{Place, Turn};
 use crate::server::Server;
 
 /// Corelog with topics of one durability.
@@ -17,7 +18,7 @@ pub struct Corelog {
     durability: &'static str,
 }
 
-/// What `corelog.durability` can be.
+/// Values of `corelog.durability`.
 pub const LEVELS: [Corelog; 3] = [
     Corelog { setting: "fsync", durability: "on stable storage" },
     Corelog { setting: "write", durability: "written" },
@@ -37,20 +38,21 @@ impl Peer for Corelog {
         self.durability
     }
 
-    fn install(&self, place: &Place) -> Result<String, String> {
-        let version = run(Command::new(&place.corelog).arg("--version"));
-        let version = version.map_err(|error| format!("{error}; build it with `cargo build --release -p corelog`"))?;
+    fn install(&self, environment: &Environment) -> Result<String> {
+        let version = run(Command::new(&environment.corelog).arg("--version"));
+        let version = version
+            .map_err(|error| Error::Process(format!("{error}; build it with `cargo build --release -p corelog`")))?;
         Ok(version.split_whitespace().nth(1).unwrap_or_default().to_owned())
     }
 
-    fn start(&self, place: &Place, turn: &Turn) -> Result<Server, String> {
-        let mut command = turn.command(&place.corelog);
-        command.args(["start", "--memory", "1G", "--metrics", "off", "--data-dir"]).arg(turn.folder.join("data"));
-        command.args(["--listen", &format!("127.0.0.1:{}", turn.ports[0])]);
-        Server::start(&mut command, &turn.folder.join("log"))
+    fn start(&self, environment: &Environment, instance: &Instance) -> Result<Server> {
+        let mut command = instance.command(&environment.corelog);
+        command.args(["start", "--memory", "1G", "--metrics", "off", "--data-dir"]).arg(instance.dir.join("data"));
+        command.args(["--listen", &format!("127.0.0.1:{}", instance.ports[0])]);
+        Server::start(&mut command, &instance.dir.join("log"))
     }
 
-    fn load(&self, load: &Load<'_>) -> Result<Outcome, String> {
+    fn load(&self, load: &Load<'_>) -> Result<Outcome> {
         load.with_bench(&[("corelog.durability", self.setting)])
     }
 }

@@ -1,44 +1,45 @@
-//! Apache Kafka, one node with KRaft: as it comes, and with a flush for each batch.
+//! Single-node Apache Kafka (KRaft), with default settings and with a flush per batch.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use corelog_perf::outcome::Outcome;
+use corelog_perf::{Error, Result};
 
 use super::Peer;
+use crate::environment::{Environment, Instance};
 use crate::install::{maven, run, version_of_jar};
 use crate::load::Load;
-use crate::place::{Place, Turn, at};
 use crate::server::Server;
 
-/// Kafka with one way to flush.
+/// Kafka with one flush policy.
 #[derive(Clone, Copy, Debug)]
 pub struct Kafka {
     name: &'static str,
     durability: &'static str,
-    /// `log.flush.interval.messages`, where it is not the default.
+    /// Override of `log.flush.interval.messages`.
     flush_messages: Option<u64>,
 }
 
-/// What is compared: its default leaves flushing to the system.
+/// Compared flush policies. By default, Kafka leaves flushing to the OS.
 pub const FLUSHES: [Kafka; 2] = [
     Kafka { name: "Apache Kafka", durability: "written", flush_messages: None },
     Kafka { name: "Apache Kafka, flush 1", durability: "on stable storage", flush_messages: Some(1) },
 ];
 
-/// Pins it, also for the tests of real clients.
+/// Pins the Kafka version; also used by the client compatibility tests.
 const POM: &str = "tests/clients/java/pom.xml";
 
 impl Kafka {
-    fn jars(place: &Place) -> Result<PathBuf, String> {
-        let folder = place.installed("kafka")?;
-        maven(&place.repository.join(POM), &folder)?;
-        Ok(folder)
+    fn jars(environment: &Environment) -> Result<PathBuf> {
+        let dir = environment.installed("kafka")?;
+        maven(&environment.repository.join(POM), &dir)?;
+        Ok(dir)
     }
 
-    fn java(turn: &Turn, jars: &Path, class: &str, properties: &Path) -> Command {
-        let mut command = turn.command(Path::new("java"));
+    fn java(instance: &Instance, jars: &Path, class: &str, properties: &Path) -> Command {
+        let mut command = instance.command(Path::new("java"));
         command.args(["-Xms1g", "-Xmx1g", "-cp"]).arg(jars.join("*")).arg(class);
         if class == "kafka.tools.StorageTool" {
             command.args(["format", "-t", "AAAAAAAAAAAAAAAAAAAAAA", "-c"]);
@@ -47,8 +48,8 @@ impl Kafka {
         command
     }
 
-    fn properties(&self, turn: &Turn) -> String {
-        let [clients, controller, ..] = turn.ports;
+    fn properties(&self, instance: &Instance) -> String {
+        let [clients, controller, ..] = instance.ports;
         let flush =
             self.flush_messages.map_or_else(String::new, |each| format!("log.flush.interval.messages={each}\n"));
         format!(
@@ -61,7 +62,7 @@ impl Kafka {
              log.dirs={}\n\
              offsets.topic.replication.factor=1\n\
              {flush}",
-            turn.folder.join("data").display(),
+            instance.dir.join("data").display(),
         )
     }
 }
@@ -79,19 +80,19 @@ impl Peer for Kafka {
         self.durability
     }
 
-    fn install(&self, place: &Place) -> Result<String, String> {
-        version_of_jar(&Self::jars(place)?, "kafka_2.13-")
+    fn install(&self, environment: &Environment) -> Result<String> {
+        version_of_jar(&Self::jars(environment)?, "kafka_2.13-")
     }
 
-    fn start(&self, place: &Place, turn: &Turn) -> Result<Server, String> {
-        let jars = Self::jars(place)?;
-        let properties = turn.folder.join("server.properties");
-        fs::write(&properties, self.properties(turn)).map_err(at(&properties))?;
-        run(&mut Self::java(turn, &jars, "kafka.tools.StorageTool", &properties))?;
-        Server::start(&mut Self::java(turn, &jars, "kafka.Kafka", &properties), &turn.folder.join("log"))
+    fn start(&self, environment: &Environment, instance: &Instance) -> Result<Server> {
+        let jars = Self::jars(environment)?;
+        let properties = instance.dir.join("server.properties");
+        fs::write(&properties, self.properties(instance)).map_err(Error::at_path(&properties))?;
+        run(&mut Self::java(instance, &jars, "kafka.tools.StorageTool", &properties))?;
+        Server::start(&mut Self::java(instance, &jars, "kafka.Kafka", &properties), &instance.dir.join("log"))
     }
 
-    fn load(&self, load: &Load<'_>) -> Result<Outcome, String> {
+    fn load(&self, load: &Load<'_>) -> Result<Outcome> {
         load.with_bench(&[])
     }
 }

@@ -1,22 +1,22 @@
-//! ZeroMQ, as the limit of a socket: its own proxy between producers and consumers, which keeps nothing and acknowledges
-//! nothing.
+//! ZeroMQ PUSH/PULL proxy: a transport-only baseline without storage or acknowledgements.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::Bytes;
 use corelog_perf::outcome::Outcome;
+use corelog_perf::{Error, Result};
 use tokio::sync::Mutex;
 use zeromq::{PullSocket, PushSocket, Socket, SocketRecv, SocketSend};
 
 use super::Peer;
+use crate::environment::{Environment, Instance};
 use crate::install::{once, run};
-use crate::lanes::{Client, Receiver, Sender};
-use crate::load::{Load, Work};
-use crate::place::{Place, Turn};
+use crate::load::{Load, Phase};
+use crate::native::{Client, Receiver, Sender};
 use crate::server::Server;
 
-/// The package that brings the library, and what starts its proxy.
+/// Python package that bundles libzmq.
 const PACKAGE: &str = "pyzmq";
 const PROXY: &str = "import sys, zmq
 context = zmq.Context()
@@ -29,11 +29,11 @@ zmq.proxy(*ends)";
 #[derive(Clone, Copy, Debug)]
 pub struct ZeroMq;
 
-fn python(place: &Place) -> Result<PathBuf, String> {
-    let folder = place.installed("zeromq")?;
-    let python = folder.join("bin/python3");
-    once(&folder, || {
-        run(Command::new("python3").args(["-m", "venv"]).arg(&folder))?;
+fn python(environment: &Environment) -> Result<PathBuf> {
+    let dir = environment.installed("zeromq")?;
+    let python = dir.join("bin/python3");
+    once(&dir, || {
+        run(Command::new("python3").args(["-m", "venv"]).arg(&dir))?;
         let pip = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--only-binary", ":all:", PACKAGE];
         run(Command::new(&python).args(pip)).map(|_| ())
     })?;
@@ -53,32 +53,32 @@ impl Peer for ZeroMq {
         "never"
     }
 
-    fn works(&self) -> &'static [Work] {
-        &[Work::In, Work::Through]
+    fn phases(&self) -> &'static [Phase] {
+        &[Phase::Produce, Phase::EndToEnd]
     }
 
-    fn install(&self, place: &Place) -> Result<String, String> {
-        let version = run(Command::new(python(place)?).args(["-c", "import zmq; print(zmq.zmq_version())"]))?;
+    fn install(&self, environment: &Environment) -> Result<String> {
+        let version = run(Command::new(python(environment)?).args(["-c", "import zmq; print(zmq.zmq_version())"]))?;
         Ok(version.trim().to_owned())
     }
 
-    fn start(&self, place: &Place, turn: &Turn) -> Result<Server, String> {
-        let mut command = turn.command(Path::new(&python(place)?));
-        command.args(["-c", PROXY]).args(turn.ports[..2].iter().map(u16::to_string));
-        Server::start(&mut command, &turn.folder.join("log"))
+    fn start(&self, environment: &Environment, instance: &Instance) -> Result<Server> {
+        let mut command = instance.command(Path::new(&python(environment)?));
+        command.args(["-c", PROXY]).args(instance.ports[..2].iter().map(u16::to_string));
+        Server::start(&mut command, &instance.dir.join("log"))
     }
 
-    fn load(&self, load: &Load<'_>) -> Result<Outcome, String> {
+    fn load(&self, load: &Load<'_>) -> Result<Outcome> {
         let [producers, consumers] = [load.ports[0], load.ports[1]].map(|port| format!("tcp://127.0.0.1:{port}"));
-        load.with_lanes(async || Ok(Proxy { producers, consumers }))
+        load.with_native_client(async || Ok(Proxy { producers, consumers }))
     }
 }
 
-fn words(error: impl std::fmt::Display) -> String {
-    format!("zeromq: {error}")
+fn to_error(error: impl std::fmt::Display) -> Error {
+    Error::Broker(format!("zeromq: {error}"))
 }
 
-/// Where the proxy is for each side.
+/// Proxy endpoints.
 pub struct Proxy {
     producers: String,
     consumers: String,
@@ -88,40 +88,40 @@ impl Client for Proxy {
     type Sender = Mutex<PushSocket>;
     type Receiver = PullSocket;
 
-    const HOLDS: bool = false;
+    const STORES_RECORDS: bool = false;
 
-    async fn create(&self, _: &str) -> Result<(), String> {
-        // All lanes are one.
+    async fn create(&self, _: &str) -> Result<()> {
+        // The proxy has no separate queues.
         Ok(())
     }
 
-    async fn sender(&self, _: &str) -> Result<Self::Sender, String> {
+    async fn sender(&self, _: &str) -> Result<Self::Sender> {
         let mut socket = PushSocket::new();
-        socket.connect(&self.producers).await.map_err(words)?;
+        socket.connect(&self.producers).await.map_err(to_error)?;
         Ok(Mutex::new(socket))
     }
 
-    async fn receiver(&self, _: &str) -> Result<PullSocket, String> {
+    async fn receiver(&self, _: &str) -> Result<PullSocket> {
         let mut socket = PullSocket::new();
-        socket.connect(&self.consumers).await.map_err(words)?;
+        socket.connect(&self.consumers).await.map_err(to_error)?;
         Ok(socket)
     }
 }
 
 impl Sender for Mutex<PushSocket> {
-    async fn send(&self, records: Vec<Bytes>) -> Result<(), String> {
+    async fn send(&self, records: Vec<Bytes>) -> Result<()> {
         let mut socket = self.lock().await;
         for record in records {
-            socket.send(record.into()).await.map_err(words)?;
+            socket.send(record.into()).await.map_err(to_error)?;
         }
         Ok(())
     }
 }
 
 impl Receiver for PullSocket {
-    async fn receive(&mut self, see: &mut dyn FnMut(&[u8])) -> Result<(), String> {
-        let message = self.recv().await.map_err(words)?;
-        message.iter().for_each(|frame| see(frame));
+    async fn receive(&mut self, on_record: &mut dyn FnMut(&[u8])) -> Result<()> {
+        let message = self.recv().await.map_err(to_error)?;
+        message.iter().for_each(|frame| on_record(frame));
         Ok(())
     }
 }

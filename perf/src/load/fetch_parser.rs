@@ -1,15 +1,14 @@
-//! Walks through the answers to Fetch as they come in, from batch header to batch header, without keeping the records.
-//!
-//! Version 11 of Fetch: the last whose lengths have a fixed size; every broker since Kafka 2.3 has it.
+//! Streaming Fetch response parser that reads batch headers and can skip the records.
 
 use corelog_client::wire::error_code::ErrorCode;
 use corelog_client::wire::record_batch::{BatchSpan, HEADER_LEN};
 
-/// The version of Fetch that is walked through.
+use crate::{Error, Result};
+
+/// Fetch version used (Kafka 2.3+): the last with fixed-width lengths.
 pub const FETCH_VERSION: i16 = 11;
 
-/// An answer longer than this is none.
-const ANSWER_BYTES_MAX: u32 = 1 << 30;
+const RESPONSE_BYTES_MAX: u32 = 1 << 30;
 
 /// Length, correlation id, throttle time, error, session, number of topics.
 const HEAD: usize = 4 + 4 + 4 + 2 + 4 + 4;
@@ -17,29 +16,29 @@ const HEAD: usize = 4 + 4 + 4 + 2 + 4 + 4;
 const PARTITION: usize = 4 + 2 + 8 + 8 + 8 + 4;
 /// Preferred read replica, length of the records.
 const RECORDS: usize = 4 + 4;
-/// An aborted transaction.
+/// Producer id and first offset of an aborted transaction.
 const ABORTED: usize = 8 + 8;
 
-/// What was met.
+/// Parsed element of a response.
 #[derive(Clone, Copy, Debug)]
-pub enum Met<'a> {
-    /// The part of the answer that is about this partition begins.
+pub enum Parsed<'a> {
+    /// Start of a partition's data.
     Partition(i32, ErrorCode),
-    /// A batch of the partition met last; its records are there if the whole batch was asked for.
+    /// Batch of the current partition: only the header, unless the whole batch was requested.
     Batch(BatchSpan, &'a [u8]),
 }
 
-/// The next step.
+/// Result of [`FetchParser::step`].
 #[derive(Clone, Copy, Debug)]
 pub enum Step<'a> {
-    /// Nothing more can be said before so many bytes are there.
+    /// At least this many input bytes are required.
     Needs(usize),
-    /// What was met, how many bytes are done with, and how many behind them are to be passed over.
-    Met(Option<Met<'a>>, usize, usize),
+    /// Optional item, bytes consumed, and bytes to skip after those.
+    Parsed(Option<Parsed<'a>>, usize, usize),
 }
 
 #[derive(Clone, Copy, Debug)]
-enum At {
+enum State {
     Head,
     Topic,
     Partition,
@@ -47,115 +46,118 @@ enum At {
     Batch,
 }
 
-/// Where in an answer the walk is.
+/// Parser state.
 #[derive(Clone, Copy, Debug)]
-pub struct Walk {
-    at: At,
+pub struct FetchParser {
+    at: State,
     topics: u32,
     partitions: u32,
-    /// Bytes of records of this partition that are still to come.
+    /// Record bytes remaining in the current partition.
     records: usize,
 }
 
-impl Default for Walk {
+impl Default for FetchParser {
     fn default() -> Self {
-        Self { at: At::Head, topics: 0, partitions: 0, records: 0 }
+        Self { at: State::Head, topics: 0, partitions: 0, records: 0 }
     }
 }
 
-fn number(bytes: &[u8], at: usize) -> u32 {
-    u32::from_be_bytes(*bytes[at..].first_chunk().expect("the part is there whole"))
+fn read_u32(bytes: &[u8], at: usize) -> u32 {
+    u32::from_be_bytes(*bytes[at..].first_chunk().expect("length was checked"))
 }
 
-impl Walk {
-    /// Goes on with `bytes`, which begin where the last step ended. With `is_whole`, the next batch is wanted with its records.
+impl FetchParser {
+    /// Parses the next element from `bytes`, which start where the last step ended. With `is_whole`, a batch includes
+    /// its records.
     ///
     /// # Errors
-    /// This is no answer to Fetch.
-    pub fn step<'a>(&mut self, bytes: &'a [u8], is_whole: bool) -> Result<Step<'a>, String> {
+    /// If the response is malformed or has a top-level error code.
+    pub fn step<'a>(&mut self, bytes: &'a [u8], is_whole: bool) -> Result<Step<'a>> {
         let needs = match self.at {
-            At::Head => HEAD,
-            At::Topic => 2,
-            At::Partition => PARTITION,
-            At::Aborted => RECORDS,
-            At::Batch => HEADER_LEN.min(self.records),
+            State::Head => HEAD,
+            State::Topic => 2,
+            State::Partition => PARTITION,
+            State::Aborted => RECORDS,
+            State::Batch => HEADER_LEN.min(self.records),
         };
         if bytes.len() < needs {
             return Ok(Step::Needs(needs));
         }
         let error = |at: usize| ErrorCode(i16::from_be_bytes([bytes[at], bytes[at + 1]]));
         match self.at {
-            At::Head => {
-                if number(bytes, 0) > ANSWER_BYTES_MAX {
-                    return Err("an answer of that length is none of a Kafka broker".to_owned());
+            State::Head => {
+                if read_u32(bytes, 0) > RESPONSE_BYTES_MAX {
+                    return Err(Error::Protocol("Fetch response is too large".to_owned()));
                 }
                 if !error(12).is_none() {
-                    return Err(format!("the broker refuses to be read: {}", error(12)));
+                    return Err(Error::Rejected { request: "Fetch".to_owned(), code: error(12) });
                 }
-                self.topics = number(bytes, HEAD - 4);
+                self.topics = read_u32(bytes, HEAD - 4);
                 Ok(self.next(HEAD, 0))
             }
-            At::Topic => {
+            State::Topic => {
                 let name = usize::from(u16::from_be_bytes([bytes[0], bytes[1]]));
                 if bytes.len() < 2 + name + 4 {
                     return Ok(Step::Needs(2 + name + 4));
                 }
                 self.topics -= 1;
-                self.partitions = number(bytes, 2 + name);
+                self.partitions = read_u32(bytes, 2 + name);
                 Ok(self.next(2 + name + 4, 0))
             }
-            At::Partition => {
+            State::Partition => {
                 self.partitions -= 1;
-                let aborted = number(bytes, PARTITION - 4) as i32;
-                self.at = At::Aborted;
-                let met = Met::Partition(number(bytes, 0) as i32, error(4));
-                Ok(Step::Met(Some(met), PARTITION, aborted.max(0) as usize * ABORTED))
+                let aborted = read_u32(bytes, PARTITION - 4) as i32;
+                self.at = State::Aborted;
+                let item = Parsed::Partition(read_u32(bytes, 0) as i32, error(4));
+                Ok(Step::Parsed(Some(item), PARTITION, aborted.max(0) as usize * ABORTED))
             }
-            At::Aborted => {
-                self.records = (number(bytes, 4) as i32).max(0) as usize;
+            State::Aborted => {
+                self.records = (read_u32(bytes, 4) as i32).max(0) as usize;
                 Ok(self.next(RECORDS, 0))
             }
-            At::Batch => self.batch(bytes, is_whole),
+            State::Batch => self.batch(bytes, is_whole),
         }
     }
 
-    fn batch<'a>(&mut self, bytes: &'a [u8], is_whole: bool) -> Result<Step<'a>, String> {
+    fn batch<'a>(&mut self, bytes: &'a [u8], is_whole: bool) -> Result<Step<'a>> {
         let span = match self.records {
-            HEADER_LEN.. => BatchSpan::read(bytes).map_err(|error| format!("a batch cannot be read: {error}"))?,
+            HEADER_LEN.. => {
+                BatchSpan::read(bytes).map_err(|error| Error::Protocol(format!("invalid batch: {error}")))?
+            }
             _ => BatchSpan { base_offset: 0, last_offset: 0, leader_epoch: 0, record_count: 0, size: usize::MAX },
         };
         if span.size > self.records {
-            // Cut off at the limit of the request.
+            // The batch was truncated at the fetch size limit.
             let rest = std::mem::take(&mut self.records);
             return Ok(self.next(0, rest));
         }
-        let shown = if is_whole { span.size } else { HEADER_LEN };
-        if bytes.len() < shown {
-            return Ok(Step::Needs(shown));
+        let len = if is_whole { span.size } else { HEADER_LEN };
+        if bytes.len() < len {
+            return Ok(Step::Needs(len));
         }
         self.records -= span.size;
         self.find_next();
-        Ok(Step::Met(Some(Met::Batch(span, &bytes[..shown])), shown, span.size - shown))
+        Ok(Step::Parsed(Some(Parsed::Batch(span, &bytes[..len])), len, span.size - len))
     }
 
-    fn next(&mut self, consumed: usize, unwanted: usize) -> Step<'static> {
+    fn next(&mut self, consumed: usize, skip: usize) -> Step<'static> {
         self.find_next();
-        Step::Met(None, consumed, unwanted)
+        Step::Parsed(None, consumed, skip)
     }
 
-    /// Goes to where the next part begins.
+    /// Selects the next state from the remaining counts.
     fn find_next(&mut self) {
         self.at = match (self.records, self.partitions, self.topics) {
-            (1.., ..) => At::Batch,
-            (0, 1.., _) => At::Partition,
-            (0, 0, 1..) => At::Topic,
-            (0, 0, 0) => At::Head,
+            (1.., ..) => State::Batch,
+            (0, 1.., _) => State::Partition,
+            (0, 0, 1..) => State::Topic,
+            (0, 0, 0) => State::Head,
         };
     }
 
-    /// Whether the next byte is the first of an answer.
+    /// Whether the parser is between responses.
     pub fn is_at_start(&self) -> bool {
-        matches!(self.at, At::Head)
+        matches!(self.at, State::Head)
     }
 }
 
@@ -202,26 +204,26 @@ mod tests {
         encode_response(5, ApiKey::Fetch, FETCH_VERSION, &response).unwrap().concat()
     }
 
-    /// What is met if the bytes come in pieces of this size.
-    fn met(bytes: &[u8], piece: usize, is_whole: bool) -> Vec<String> {
-        let (mut walk, mut seen) = (Walk::default(), Vec::new());
-        let (mut at, mut there) = (0, 0);
+    /// Parses `bytes` in chunks of `piece` bytes and describes the items.
+    fn item(bytes: &[u8], piece: usize, is_whole: bool) -> Vec<String> {
+        let (mut parser, mut seen) = (FetchParser::default(), Vec::new());
+        let (mut at, mut available) = (0, 0);
         loop {
-            there = there.max(at);
-            match walk.step(&bytes[at..there], is_whole).unwrap() {
+            available = available.max(at);
+            match parser.step(&bytes[at..available], is_whole).unwrap() {
                 Step::Needs(count) => {
-                    assert!(count > there - at);
-                    if there == bytes.len() {
-                        assert!(at == there && walk.is_at_start());
+                    assert!(count > available - at);
+                    if available == bytes.len() {
+                        assert!(at == available && parser.is_at_start());
                         return seen;
                     }
-                    there = (there + piece).min(bytes.len());
+                    available = (available + piece).min(bytes.len());
                 }
-                Step::Met(met, consumed, unwanted) => {
-                    at += consumed + unwanted;
-                    match met {
-                        Some(Met::Partition(index, error)) => seen.push(format!("partition {index} {}", error.0)),
-                        Some(Met::Batch(span, bytes)) => {
+                Step::Parsed(item, consumed, skip) => {
+                    at += consumed + skip;
+                    match item {
+                        Some(Parsed::Partition(index, error)) => seen.push(format!("partition {index} {}", error.0)),
+                        Some(Parsed::Batch(span, bytes)) => {
                             assert_eq!(bytes.len(), if is_whole { span.size } else { HEADER_LEN });
                             seen.push(format!("{} records from {}", span.record_count, span.base_offset));
                         }
@@ -233,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_walked_through_however_it_is_cut() {
+    fn parses_response_in_any_chunk_size() {
         let answer = answer();
         let wanted = [
             "partition 4 0",
@@ -245,9 +247,9 @@ mod tests {
             "partition 1 0",
         ];
         for piece in [1, 2, 60, 61, 100, 1 << 20] {
-            assert_eq!(met(&answer, piece, false), wanted, "{piece}");
-            assert_eq!(met(&answer, piece, true), wanted, "{piece}");
+            assert_eq!(item(&answer, piece, false), wanted, "{piece}");
+            assert_eq!(item(&answer, piece, true), wanted, "{piece}");
         }
-        assert_eq!(met(&[&answer[..], &answer[..]].concat(), 77, false), [wanted, wanted].concat());
+        assert_eq!(item(&[&answer[..], &answer[..]].concat(), 77, false), [wanted, wanted].concat());
     }
 }

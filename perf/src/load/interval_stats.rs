@@ -1,43 +1,43 @@
-//! What a thread counts, interval by interval.
+//! Measurement window and per-interval statistics.
 //!
-//! Invariants: a record that was due before the measuring began, or after it ended, is in no latency of the measured time,
-//! however late its answer comes; one that was due while it was measured is, however late.
+//! A latency is included in the result exactly if its record was scheduled within the window, however late the response
+//! arrives.
 
 use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
 
 use super::schedule::{Due, SECOND};
-use crate::outcome::Flow;
+use crate::outcome::Traffic;
 
-/// Latencies are counted up to this; none is longer.
+/// Larger latencies are clamped to this.
 const LATENCY_MAX: u64 = 3600 * SECOND;
 
-/// A histogram of latencies in nanoseconds. All have the same bounds, so that they can be added.
+/// Creates a nanosecond latency histogram. All have the same bounds, so they can be merged.
 pub fn histogram() -> Histogram<u64> {
     let histogram = Histogram::new_with_bounds(1, LATENCY_MAX, 3);
-    histogram.expect("the bounds are two magnitudes apart, and three digits can be kept")
+    histogram.expect("valid bounds")
 }
 
-/// What comes when the measuring has ended belongs to this interval: late answers to records that were due before.
+/// Interval index for responses that arrive after the window.
 pub const LATE: i64 = i64::MAX;
 
-/// Records that were due and not sent when the measuring ended are still sent for so long.
-pub const LATE_MAX: u64 = 10 * SECOND;
+/// Time after the window during which the backlog is still sent, in nanoseconds.
+pub const GRACE_PERIOD: u64 = 10 * SECOND;
 
-/// When it is measured, in nanoseconds since the load's clock began.
+/// Measurement window, in nanoseconds on the load generator's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
     /// The end of the warm-up.
     pub begins: u64,
-    /// The end of the measuring.
+    /// The end of the measurement.
     pub ends: u64,
-    /// How long the intervals of the timeline are.
+    /// Length of a reporting interval.
     pub interval: u64,
 }
 
 impl Window {
-    /// In which interval a moment is: those of the warm-up are negative.
+    /// Returns the index of the interval containing `now`; negative during warm-up.
     pub fn interval_of(&self, now: u64) -> i64 {
         if now >= self.ends {
             return LATE;
@@ -45,7 +45,7 @@ impl Window {
         (i128::from(now) - i128::from(self.begins)).div_euclid(i128::from(self.interval)) as i64
     }
 
-    /// When an interval ends.
+    /// Returns the end time of an interval.
     pub fn end_of(&self, interval: i64) -> u64 {
         if interval == LATE {
             return u64::MAX;
@@ -54,27 +54,27 @@ impl Window {
         end.clamp(0, i128::from(self.ends)) as u64
     }
 
-    /// Whether a moment is measured.
+    /// Whether `now` is within the window.
     pub fn contains(&self, now: u64) -> bool {
         (self.begins..self.ends).contains(&now)
     }
 }
 
-/// What was counted in an interval.
+/// Counters and latency histograms of an interval.
 #[derive(Clone, Debug, Default)]
-pub struct Tally {
-    /// Records that were acknowledged.
-    pub input: Flow,
-    /// Records that were received.
-    pub output: Flow,
-    /// Latencies by what was timed.
+pub struct IntervalStats {
+    /// Acknowledged records.
+    pub input: Traffic,
+    /// Consumed records.
+    pub output: Traffic,
+    /// Latency histograms by name.
     pub times: BTreeMap<&'static str, Histogram<u64>>,
-    /// Whatever else a workload counts.
+    /// Additional counters by name.
     pub counts: BTreeMap<&'static str, u64>,
 }
 
-impl Tally {
-    /// Records that were due then have got what they waited for now.
+impl IntervalStats {
+    /// Records the latencies of records that completed at `now`.
     pub fn time(&mut self, window: &Window, name: &'static str, due: Due, now: u64) {
         let is_measured = now >= window.begins;
         for (at, count) in due.points() {
@@ -85,12 +85,12 @@ impl Tally {
         }
     }
 
-    /// Counts something else.
+    /// Adds to a named counter.
     pub fn count(&mut self, name: &'static str, count: u64) {
         *self.counts.entry(name).or_default() += count;
     }
 
-    /// Adds another's.
+    /// Merges `other` into `self`.
     pub fn add(&mut self, other: &Self) {
         for (sum, one) in [(&mut self.input, other.input), (&mut self.output, other.output)] {
             sum.records += one.records;
@@ -111,28 +111,28 @@ mod tests {
     const WINDOW: Window = Window { begins: 1000, ends: 2500, interval: 1000 };
 
     #[test]
-    fn intervals_begin_with_the_measuring() {
+    fn interval_zero_starts_after_warm_up() {
         let at = |now| WINDOW.interval_of(now);
         assert_eq!((at(0), at(999), at(1000), at(1999), at(2000), at(9000)), (-1, -1, 0, 0, 1, LATE));
         assert_eq!((WINDOW.end_of(-1), WINDOW.end_of(0), WINDOW.end_of(1)), (1000, 2000, 2500));
     }
 
     #[test]
-    fn latencies_belong_to_the_time_in_which_records_were_due() {
+    fn latency_is_attributed_by_due_time() {
         let count = |due: u64, now: u64| {
-            let mut tally = Tally::default();
-            tally.time(&WINDOW, "ack", Due::now(due, 7), now);
-            tally.times.get("ack").map_or(0, Histogram::len)
+            let mut stats = IntervalStats::default();
+            stats.time(&WINDOW, "ack", Due::now(due, 7), now);
+            stats.times.get("ack").map_or(0, Histogram::len)
         };
-        assert_eq!(count(10, 20), 7, "the warm-up has its own");
+        assert_eq!(count(10, 20), 7, "recorded in a warm-up interval");
         assert_eq!(count(10, 1500), 0);
-        assert_eq!(count(1000, 99_000), 7, "late, but charged");
+        assert_eq!(count(1000, 99_000), 7, "late responses are included");
         assert_eq!(count(2500, 2600), 0);
     }
 
     #[test]
-    fn tallies_add_up() {
-        let mut one = Tally { input: Flow { records: 1, bytes: 10 }, ..Default::default() };
+    fn stats_merge() {
+        let mut one = IntervalStats { input: Traffic { records: 1, bytes: 10 }, ..Default::default() };
         one.time(&WINDOW, "ack", Due::now(1000, 2), 1100);
         let mut sum = one.clone();
         sum.add(&one);

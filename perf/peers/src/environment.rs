@@ -1,0 +1,114 @@
+//! Directories, ports and cores used by the brokers.
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use nix::sys::statvfs::statvfs;
+
+use corelog_perf::{Error, Result};
+
+/// Ports allocated per broker.
+const PORTS: usize = 4;
+
+/// Paths used by the benchmark.
+#[derive(Clone, Debug)]
+pub struct Environment {
+    /// Repository root.
+    pub repository: PathBuf,
+    /// Installation root, with one subdirectory per broker.
+    pub installed: PathBuf,
+    /// Root of the temporary data directories.
+    pub data: PathBuf,
+    /// The `corelog` binary.
+    pub corelog: PathBuf,
+}
+
+impl Environment {
+    /// Returns a broker's installation directory, creating it if necessary.
+    pub fn installed(&self, name: &str) -> Result<PathBuf> {
+        let dir = self.installed.join(name);
+        fs::create_dir_all(&dir).map_err(Error::at_path(&dir))?;
+        Ok(dir)
+    }
+
+    /// Fails if the data directory has less than `bytes` of free space.
+    pub fn check_disk_space(&self, bytes: u64) -> Result<()> {
+        fs::create_dir_all(&self.data).map_err(Error::at_path(&self.data))?;
+        let disk = statvfs(&self.data).map_err(|error| Error::context(self.data.display(), error))?;
+        let free = disk.blocks_available() * disk.fragment_size();
+        if free >= bytes {
+            return Ok(());
+        }
+        let gigabytes = |bytes: u64| bytes as f64 / 1e9;
+        Err(Error::Options(format!(
+            "not enough disk space: {} has {:.1} GB free but a broker may write {:.1} GB; change \
+             --data or reduce --seconds",
+            self.data.display(),
+            gigabytes(free),
+            gigabytes(bytes),
+        )))
+    }
+}
+
+/// Resources allocated to one broker run.
+#[derive(Clone, Debug)]
+pub struct Instance {
+    /// Initially empty working directory.
+    pub dir: PathBuf,
+    /// Free loopback ports; the first is for clients.
+    pub ports: [u16; PORTS],
+    /// Cores in `taskset` syntax.
+    pub cores: String,
+}
+
+impl Instance {
+    /// Recreates the broker's directory and picks free ports.
+    pub fn begin(environment: &Environment, name: &str, cores: &str) -> Result<Self> {
+        let dir = environment.data.join(name);
+        remove(&dir)?;
+        fs::create_dir_all(&dir).map_err(Error::at_path(&dir))?;
+        // Bind all ports at once so that they are distinct.
+        let held: Result<Vec<_>, _> = (0..PORTS).map(|_| TcpListener::bind(("127.0.0.1", 0))).collect();
+        let held = held.map_err(|error| Error::context("no free port", error))?;
+        let ports = std::array::from_fn(|number| held[number].local_addr().map_or(0, |address| address.port()));
+        Ok(Self { dir, ports, cores: cores.to_owned() })
+    }
+
+    /// Builds a command that runs in this directory, on these cores, and is killed if this process dies.
+    pub fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL", "taskset", "-c", &self.cores]).arg(program);
+        command.current_dir(&self.dir).stdin(Stdio::null());
+        command
+    }
+}
+
+/// Removes a directory tree if it exists.
+pub fn remove(dir: &Path) -> Result<()> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if dir.exists() => Err(Error::at_path(dir)(error)),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn instance_has_empty_dir_and_free_ports() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().to_owned();
+        let environment =
+            Environment { repository: path.clone(), installed: path.clone(), data: path.clone(), corelog: path };
+        let first = Instance::begin(&environment, "broker", "0").unwrap();
+        fs::write(first.dir.join("old"), "").unwrap();
+        let second = Instance::begin(&environment, "broker", "0").unwrap();
+        assert_eq!(fs::read_dir(&second.dir).unwrap().count(), 0);
+        assert!(second.ports.iter().all(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()));
+        assert!(environment.check_disk_space(1).is_ok());
+        assert!(environment.check_disk_space(u64::MAX).unwrap_err().to_string().starts_with("not enough disk"));
+    }
+}

@@ -1,0 +1,177 @@
+//! Self-describing records for detecting loss, duplication, reordering and corruption.
+//!
+//! A value consists of a producer tag (4 bytes), a sequence number per producer and partition (8 bytes), and padding
+//! derived from both and the size. Tags start at a random number, so a topic may hold records of several runs.
+
+use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+
+use crate::Result;
+
+/// Smallest value that fits the tag and sequence number.
+pub const VERIFIABLE_BYTES_MIN: usize = 12;
+
+/// Picks a run's first producer tag. Two runs of 1000 producers collide with probability 1 in 2 million.
+pub fn first_producer() -> u32 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    (SplitMix64::seed_from_u64(since.as_nanos() as u64 ^ u64::from(std::process::id()).rotate_left(32)).next_u64()
+        >> 32) as u32
+}
+
+/// Builds a record value of `size` bytes.
+pub fn write(producer: u32, number: u64, size: usize) -> Vec<u8> {
+    assert!(size >= VERIFIABLE_BYTES_MIN, "record too small");
+    let mut value = Vec::with_capacity(size + 8);
+    value.extend_from_slice(&producer.to_be_bytes());
+    value.extend_from_slice(&number.to_be_bytes());
+    let mut padding = padding(producer, number, size);
+    while value.len() < size {
+        value.extend_from_slice(&padding.next_u64().to_le_bytes());
+    }
+    value.truncate(size);
+    value
+}
+
+fn padding(producer: u32, number: u64, size: usize) -> SplitMix64 {
+    let of_producer = SplitMix64::seed_from_u64(u64::from(producer) << 32 | size as u64).next_u64();
+    SplitMix64::seed_from_u64(of_producer ^ number)
+}
+
+/// Verification failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum VerifyError {
+    /// The value is truncated or its padding does not match.
+    #[error("corrupt record")]
+    Corrupt,
+    /// Gap in the sequence numbers.
+    #[error("{count} records are missing starting at sequence {number}")]
+    Lost {
+        /// First missing sequence number.
+        number: u64,
+        /// Size of the gap.
+        count: u64,
+    },
+    /// The sequence number was already seen.
+    #[error("record {number} is duplicated or out of order")]
+    Duplicate {
+        /// Repeated sequence number.
+        number: u64,
+    },
+}
+
+/// Verifies the records of one partition.
+#[derive(Debug, Default)]
+pub struct Verifier {
+    /// Next expected sequence number by producer.
+    next: BTreeMap<u32, u64>,
+    /// Acknowledged record count by producer.
+    acknowledged: BTreeMap<u32, u64>,
+    /// Number of intact records seen.
+    pub seen: u64,
+    /// Accept any initial sequence number.
+    from_anywhere: bool,
+}
+
+impl Verifier {
+    /// Creates a verifier for a partition that is not read from its start.
+    pub fn from_anywhere() -> Self {
+        Self { from_anywhere: true, ..Self::default() }
+    }
+
+    /// Verifies the partition's next value.
+    pub fn verify(&mut self, value: &[u8]) -> Result<(), VerifyError> {
+        let (Some(producer), Some(number)) = (value.first_chunk(), value.get(4..).and_then(|rest| rest.first_chunk()))
+        else {
+            return Err(VerifyError::Corrupt);
+        };
+        let (producer, number) = (u32::from_be_bytes(*producer), u64::from_be_bytes(*number));
+        let mut padding = padding(producer, number, value.len());
+        let is_whole =
+            value[VERIFIABLE_BYTES_MIN..].chunks(8).all(|part| *part == padding.next_u64().to_le_bytes()[..part.len()]);
+        if !is_whole {
+            return Err(VerifyError::Corrupt);
+        }
+        self.seen += 1;
+        let first = if self.from_anywhere { number } else { 0 };
+        let next = self.next.entry(producer).or_insert(first);
+        match number {
+            _ if number < *next => Err(VerifyError::Duplicate { number }),
+            _ if number > *next => Err(VerifyError::Lost { number: *next, count: number - *next }),
+            _ => {
+                *next += 1;
+                Ok(())
+            }
+        }
+    }
+
+    /// Resets the expected sequence numbers before a range is reread.
+    pub fn reset(&mut self) {
+        self.next.clear();
+    }
+
+    /// Records that the producer's sequence numbers below `end` are acknowledged.
+    pub fn acknowledged(&mut self, producer: u32, end: u64) {
+        let known = self.acknowledged.entry(producer).or_default();
+        *known = end.max(*known);
+    }
+
+    /// Fails if any acknowledged record has not been seen.
+    pub fn finish(&self) -> Result<(), VerifyError> {
+        for (producer, end) in &self.acknowledged {
+            let next = self.next.get(producer).copied().unwrap_or(0);
+            if next < *end {
+                return Err(VerifyError::Lost { number: next, count: end - next });
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(records: &[(u32, u64)], size: usize) -> (Verifier, Result<(), VerifyError>) {
+        let mut check = Verifier::default();
+        let result = records.iter().try_for_each(|(producer, number)| check.verify(&write(*producer, *number, size)));
+        (check, result)
+    }
+
+    #[test]
+    fn accepts_intact_ordered_records() {
+        for size in [12, 13, 20, 200] {
+            let (mut check, result) = check(&[(1, 0), (2, 0), (1, 1), (1, 2), (2, 1)], size);
+            assert_eq!((result, check.seen), (Ok(()), 5));
+            check.acknowledged(1, 3);
+            check.acknowledged(2, 1);
+            assert_eq!(check.finish(), Ok(()));
+        }
+    }
+
+    #[test]
+    fn detects_loss_duplication_and_reordering() {
+        assert_eq!(check(&[(1, 0), (1, 3)], 50).1, Err(VerifyError::Lost { number: 1, count: 2 }));
+        assert_eq!(check(&[(1, 1)], 50).1, Err(VerifyError::Lost { number: 0, count: 1 }));
+        assert_eq!(check(&[(1, 0), (1, 1), (1, 1)], 50).1, Err(VerifyError::Duplicate { number: 1 }));
+        assert_eq!(check(&[(1, 0), (1, 1), (1, 0)], 50).1, Err(VerifyError::Duplicate { number: 0 }));
+        let (mut check, _) = check(&[(1, 0)], 50);
+        check.acknowledged(1, 2);
+        assert_eq!(check.finish(), Err(VerifyError::Lost { number: 1, count: 1 }), "loss at the log end");
+    }
+
+    #[test]
+    fn detects_bit_flips_and_truncation() {
+        let value = write(3, 0, 40);
+        for at in 0..value.len() {
+            let mut altered = value.clone();
+            altered[at] ^= 1;
+            assert!(Verifier::default().verify(&altered).is_err(), "{at}");
+        }
+        for len in (0..VERIFIABLE_BYTES_MIN).chain([39]) {
+            assert_eq!(Verifier::default().verify(&value[..len]), Err(VerifyError::Corrupt), "{len}");
+        }
+    }
+}

@@ -1,0 +1,339 @@
+//! Worker pool: runs the load generator threads and aggregates their statistics.
+//!
+//! All workers use the same clock and measurement window. If one fails, all stop, and the partial result is marked as
+//! interrupted.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::BufWriter;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::{Duration, SystemTime};
+
+use super::context::{Clock, Context};
+use super::e2e_latency::LatencyTracker;
+use super::interval_stats::{IntervalStats, LATE, Window};
+use super::schedule::SECOND;
+use super::verify::Verifier;
+use super::worker::{Client, ClientTotal, GENERATOR_CPU, IntervalReport, OVERDUE, Worker};
+use crate::cost::{Sample, steal_seconds};
+use crate::histogram::IntervalLog;
+use crate::outcome::{Cost, Interval};
+use crate::{Error, Result};
+
+/// Clients and per-partition state assigned to one worker.
+#[derive(Debug, Default)]
+pub struct WorkerSpec {
+    /// Producers and consumers.
+    pub clients: Vec<Client>,
+    /// End-to-end latency trackers by partition.
+    pub trackers: BTreeMap<i32, LatencyTracker>,
+    /// Record verifiers by partition.
+    pub verifiers: BTreeMap<i32, Verifier>,
+}
+
+/// Timing, CPU affinity and instrumentation of a run.
+#[derive(Clone, Debug)]
+pub struct RunConfig {
+    /// Unmeasured time at the start.
+    pub warm_up: Duration,
+    /// Maximum measured time.
+    pub duration: Duration,
+    /// Reporting interval.
+    pub interval: Duration,
+    /// Core of each worker; workers without an entry are not pinned.
+    pub cores: Vec<usize>,
+    /// Process whose resource usage is sampled.
+    pub broker_pid: Option<u32>,
+    /// Path of the `.hlog` interval log.
+    pub log: Option<PathBuf>,
+}
+
+/// Progress update, emitted once per interval.
+#[derive(Clone, Debug)]
+pub struct Progress {
+    /// False during warm-up.
+    pub is_measured: bool,
+    /// Interval length.
+    pub seconds: f64,
+    /// Interval statistics.
+    pub interval: Interval,
+}
+
+/// Aggregated measurements of a run.
+#[derive(Clone, Debug, Default)]
+pub struct Measurement {
+    /// Totals over the measurement window.
+    pub stats: IntervalStats,
+    /// Per-interval statistics.
+    pub timeline: Vec<Interval>,
+    /// Measured duration.
+    pub seconds: f64,
+    /// Number of workers.
+    pub threads: usize,
+    /// Broker resource usage.
+    pub cost: Option<Cost>,
+    /// CPU steal time, in seconds.
+    pub steal: f64,
+    /// Per-client totals, including warm-up.
+    pub served: Vec<ClientTotal>,
+    /// Reason for ending early, if any.
+    pub interrupted: Option<String>,
+}
+
+/// Runs the clients until they finish, time runs out or `stop` is set.
+///
+/// # Errors
+/// If the run fails before measurement starts. Later failures are reported in [`Measurement::interrupted`].
+pub fn run(
+    specs: Vec<WorkerSpec>,
+    timing: &RunConfig,
+    stop: &AtomicBool,
+    progress: &mut dyn FnMut(&Progress),
+) -> Result<Measurement> {
+    run_threads(timing, stop, progress, |clock, window, reports| {
+        let worker = |spec: WorkerSpec| {
+            let mut context = Context::new(clock, window);
+            (context.trackers, context.verifiers) = (spec.trackers, spec.verifiers);
+            let worker = Worker::new(context, spec.clients, reports.clone())?;
+            Ok(move |abort: &AtomicBool| worker.work(abort))
+        };
+        specs.into_iter().map(worker).collect()
+    })
+}
+
+/// Like [`run`], with custom workers created by `threads`.
+///
+/// Each worker must send an [`IntervalReport`] per interval and on exit, and return when its flag is set or soon after
+/// the window ends.
+pub fn run_threads<Work>(
+    timing: &RunConfig,
+    stop: &AtomicBool,
+    progress: &mut dyn FnMut(&Progress),
+    threads: impl FnOnce(Clock, Window, &Sender<IntervalReport>) -> Result<Vec<Work>>,
+) -> Result<Measurement>
+where
+    Work: FnOnce(&AtomicBool) -> Result<()> + Send,
+{
+    let nanoseconds = |duration: Duration| duration.as_nanos().min(u128::from(u64::MAX / 4)) as u64;
+    let begins = nanoseconds(timing.warm_up);
+    let window =
+        Window { begins, ends: begins + nanoseconds(timing.duration), interval: nanoseconds(timing.interval).max(1) };
+    let (sender, reports) = channel();
+    let clock = Clock::start();
+    let workers = threads(clock, window, &sender)?;
+    drop(sender);
+    let abort = AtomicBool::new(false);
+    let log = timing.log.as_ref().map(|path| {
+        let created = File::create(path)
+            .and_then(|file| IntervalLog::begin(BufWriter::new(file), SystemTime::now() + timing.warm_up));
+        created.map_err(|error| Error::context(format!("cannot write to {}", path.display()), error))
+    });
+    let log = log.transpose()?;
+    let measured = Measurement { threads: workers.len(), ..Measurement::default() };
+    let mut aggregator = Aggregator { window, open: BTreeMap::new(), measured, log };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = workers
+            .into_iter()
+            .enumerate()
+            .map(|(number, work)| {
+                let (core, abort) = (timing.cores.get(number).copied(), &abort);
+                scope.spawn(move || {
+                    let result = pin(core).and_then(|()| work(abort));
+                    if result.is_err() {
+                        abort.store(true, Ordering::Relaxed);
+                    }
+                    result
+                })
+            })
+            .collect();
+        let collected = aggregator.collect(&reports, &clock, timing.broker_pid, stop, &abort, progress);
+        abort.store(true, Ordering::Relaxed);
+        let results = threads.into_iter().map(|thread| thread.join().expect("worker panicked"));
+        let failed = results.filter_map(Result::err).next().map(|error| error.to_string());
+        aggregator.measured.interrupted = failed.or(aggregator.measured.interrupted.take());
+        collected
+    })?;
+    let mut measured = aggregator.measured;
+    match measured.interrupted.take() {
+        Some(reason) if measured.seconds == 0.0 => Err(Error::Aborted(reason)),
+        reason => {
+            measured.interrupted = reason;
+            Ok(measured)
+        }
+    }
+}
+
+/// Pins the calling thread to `core`, if given, and minimizes its timer slack.
+pub fn pin(core: Option<usize>) -> Result<()> {
+    // Best effort: the default slack would add up to 50 µs to measured latencies.
+    let _ = nix::sys::prctl::set_timerslack(1);
+    match core {
+        Some(id) if !core_affinity::set_for_current(core_affinity::CoreId { id }) => {
+            Err(Error::Options(format!("cannot pin the load generator to core {id}; choose another with --pin")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Merges the workers' interval reports.
+struct Aggregator {
+    window: Window,
+    /// Incomplete intervals: number of reports received, and their sum.
+    open: BTreeMap<i64, (usize, IntervalStats)>,
+    measured: Measurement,
+    log: Option<IntervalLog<BufWriter<File>>>,
+}
+
+impl Aggregator {
+    fn collect(
+        &mut self,
+        reports: &Receiver<IntervalReport>,
+        clock: &Clock,
+        broker: Option<u32>,
+        stop: &AtomicBool,
+        abort: &AtomicBool,
+        progress: &mut dyn FnMut(&Progress),
+    ) -> Result<()> {
+        let mut before = broker.filter(|_| self.window.begins == 0).map(Sample::take).transpose()?;
+        let mut steal_before = None;
+        let mut ended_at = None;
+        loop {
+            let now = clock.now();
+            if now >= self.window.begins && steal_before.is_none() {
+                steal_before = Some(steal_seconds());
+            }
+            if now >= self.window.begins && before.is_none() && broker.is_some() && ended_at.is_none() {
+                before = broker.map(Sample::take).transpose()?;
+            }
+            if now >= self.window.ends && ended_at.is_none() {
+                ended_at = Some(self.window.ends);
+                self.close_costs(broker, before.as_ref(), steal_before);
+            }
+            if stop.load(Ordering::Relaxed) && !abort.swap(true, Ordering::Relaxed) {
+                self.measured.interrupted = Some(Error::Interrupted.to_string());
+            }
+            let next = [self.window.begins, self.window.ends].into_iter().find(|at| *at > now).unwrap_or(u64::MAX);
+            match reports.recv_timeout(Duration::from_nanos((next - now).min(SECOND / 10))) {
+                Ok(report) => self.add_report(report, progress),
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+        }
+        let now = clock.now();
+        if ended_at.is_none() {
+            self.close_costs(broker, before.as_ref(), steal_before);
+        }
+        let end = ended_at.unwrap_or(now);
+        self.measured.seconds = end.saturating_sub(self.window.begins) as f64 / SECOND as f64;
+        for (interval, (_, stats)) in std::mem::take(&mut self.open) {
+            self.close(interval, &stats, if interval == LATE { now } else { end }, progress);
+        }
+        Ok(())
+    }
+
+    /// Takes the final resource sample. If the broker has exited, the clients report that error.
+    fn close_costs(&mut self, broker: Option<u32>, before: Option<&Sample>, steal_before: Option<f64>) {
+        self.measured.steal = steal_before.map_or(0.0, |before| steal_seconds() - before);
+        let after = broker.and_then(|pid| Sample::take(pid).ok());
+        self.measured.cost = before.zip(after).map(|(before, after)| before.until(&after));
+    }
+
+    fn add_report(&mut self, report: IntervalReport, progress: &mut dyn FnMut(&Progress)) {
+        let (count, stats) = self.open.entry(report.interval).or_default();
+        *count += 1;
+        stats.add(&report.stats);
+        self.measured.served.extend(report.served);
+        if *count == self.measured.threads && report.interval != LATE {
+            let stats = std::mem::take(stats);
+            self.open.remove(&report.interval);
+            self.close(report.interval, &stats, self.window.end_of(report.interval), progress);
+        }
+    }
+
+    /// Finalizes an interval and reports progress.
+    fn close(&mut self, interval: i64, stats: &IntervalStats, end: u64, progress: &mut dyn FnMut(&Progress)) {
+        let seconds = |nanoseconds: u64| nanoseconds as f64 / SECOND as f64;
+        if interval == LATE {
+            // Responses after the window count towards latency but not throughput.
+            let mut late = IntervalStats { times: stats.times.clone(), ..IntervalStats::default() };
+            late.count(OVERDUE, stats.counts.get(OVERDUE).copied().unwrap_or(0));
+            self.write_log(&late, self.window.ends, end);
+            self.measured.stats.add(&late);
+            return;
+        }
+        let begin = if interval == i64::MIN { 0 } else { self.window.end_of(interval - 1) };
+        let latencies = stats.times.iter().map(|(name, times)| {
+            let at = |quantile| times.value_at_quantile(quantile);
+            ((*name).to_owned(), [at(0.5), at(0.99), at(0.999), times.max()])
+        });
+        let update = Progress {
+            is_measured: interval >= 0,
+            seconds: seconds(end.saturating_sub(begin)),
+            interval: Interval {
+                until: seconds(end) - seconds(self.window.begins),
+                records_in: stats.input.records,
+                records_out: stats.output.records,
+                latencies: latencies.collect(),
+            },
+        };
+        progress(&update);
+        if interval >= 0 {
+            self.write_log(stats, begin, end);
+            self.measured.stats.add(stats);
+            self.measured.timeline.push(update.interval);
+        }
+    }
+
+    /// Appends to the interval log, if enabled.
+    fn write_log(&mut self, stats: &IntervalStats, begin: u64, end: u64) {
+        let since = Duration::from_nanos(begin.saturating_sub(self.window.begins));
+        let length = Duration::from_nanos(end.saturating_sub(begin));
+        for (name, times) in &stats.times {
+            let log = self.log.as_mut().map_or(Ok(()), |log| log.interval(name, since, length, times));
+            if let Err(error) = log {
+                self.log = None;
+                self.measured.interrupted = Some(Error::context("cannot write the latency log", error).to_string());
+            }
+        }
+    }
+}
+
+impl Measurement {
+    /// Mean CPU utilization of the workers. Near 1, the load generator is the bottleneck.
+    pub fn generator_utilization(&self) -> f64 {
+        let cpu = self.stats.counts.get(GENERATOR_CPU).copied().unwrap_or(0);
+        cpu as f64 / SECOND as f64 / (self.seconds.max(1e-9) * self.threads.max(1) as f64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn utilization_counts_only_started_workers() {
+        let timing = RunConfig {
+            warm_up: Duration::ZERO,
+            duration: Duration::from_secs(3600),
+            interval: Duration::from_secs(1),
+            // More cores than workers.
+            cores: vec![0, 0, 0, 0],
+            broker_pid: None,
+            log: None,
+        };
+        let busy = |reports: &Sender<IntervalReport>| {
+            let reports = reports.clone();
+            move |_: &AtomicBool| {
+                let mut stats = IntervalStats::default();
+                stats.count(GENERATOR_CPU, SECOND);
+                reports.send(IntervalReport { interval: 0, stats, served: Vec::new() }).map_err(Error::other)
+            }
+        };
+        let threads = |_, _, reports: &Sender<IntervalReport>| Ok(vec![busy(reports), busy(reports)]);
+        let mut measured = run_threads(&timing, &AtomicBool::new(false), &mut |_| {}, threads).unwrap();
+        measured.seconds = 1.0;
+        assert_eq!((measured.threads, measured.generator_utilization()), (2, 1.0));
+    }
+}

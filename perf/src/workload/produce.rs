@@ -1,0 +1,174 @@
+//! The `produce`, `end-to-end` and `mixed` workloads, which differ only in their consumers.
+
+use std::sync::Arc;
+
+use clap::Args;
+
+use super::clients::{ConsumerSpec, add_consumers, add_producers, worker_specs};
+use super::fill::FillOptions;
+use super::options::{FetchOptions, RecordOptions, RecordedOptions, RunOptions, SendOptions, TopicOptions};
+use super::{Bench, outcome, with_topic};
+use crate::load::connect_latency::SocketPool;
+use crate::load::consumer::{CATCH_UP_BYTES, CATCH_UP_RECORDS, ReadMode};
+use crate::outcome::Outcome;
+use crate::{Error, Result};
+
+/// Options of `corelog bench produce`.
+#[derive(Clone, Debug, Args)]
+pub struct Produce {
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Options of `corelog bench end-to-end`.
+#[derive(Clone, Debug, Args)]
+pub struct EndToEnd {
+    #[command(flatten)]
+    reading: TailOptions,
+    #[command(flatten)]
+    common: Common,
+}
+
+/// Options of `corelog bench mixed`.
+#[derive(Clone, Debug, Args)]
+pub struct Mixed {
+    /// Number of catch-up consumers, which repeatedly read the prefilled records
+    #[arg(long, value_name = "N", default_value = "1", value_parser = clap::value_parser!(u32).range(1..))]
+    catch_up: u32,
+    #[command(flatten)]
+    fill: FillOptions,
+    #[command(flatten)]
+    reading: TailOptions,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Clone, Debug, Args)]
+struct Common {
+    #[command(flatten)]
+    sending: SendOptions,
+    #[command(flatten)]
+    records: RecordOptions,
+    #[command(flatten)]
+    topic: TopicOptions,
+    #[command(flatten)]
+    run: RunOptions,
+}
+
+#[derive(Clone, Debug, Args)]
+struct TailOptions {
+    /// Number of tail consumers; if they outnumber the partitions, several read the same one
+    #[arg(long, value_name = "N", default_value = "4", value_parser = clap::value_parser!(u32).range(1..))]
+    consumers: u32,
+    #[command(flatten)]
+    fetch: FetchOptions,
+}
+
+/// Consumers that run alongside the producers.
+#[derive(Default)]
+struct Readers<'a> {
+    tail: Option<&'a TailOptions>,
+    /// Consumer count and prefill.
+    catch_up: Option<(u32, &'a FillOptions)>,
+}
+
+impl Produce {
+    /// Runs the workload. Fails if nothing could be measured.
+    pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
+        // Verification needs consumers.
+        let reading = TailOptions { consumers: self.common.sending.clients, fetch: FetchOptions::default() };
+        let tail = self.common.records.verify.then_some(&reading);
+        self.common.run("produce", bench, &Readers { tail, catch_up: None })
+    }
+}
+
+impl EndToEnd {
+    /// Runs the workload. Fails if nothing could be measured.
+    pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
+        self.common.run("end-to-end", bench, &Readers { tail: Some(&self.reading), catch_up: None })
+    }
+}
+
+impl Mixed {
+    /// Runs the workload. Fails if nothing could be measured.
+    pub fn run(&self, bench: &mut Bench<'_>) -> Result<Outcome> {
+        let readers = Readers { tail: Some(&self.reading), catch_up: Some((self.catch_up, &self.fill)) };
+        self.common.run("mixed", bench, &readers)
+    }
+}
+
+impl Common {
+    fn run(&self, workload: &str, bench: &mut Bench<'_>, readers: &Readers<'_>) -> Result<Outcome> {
+        let timing = self.run.timing()?;
+        if readers.tail.is_some() && self.sending.acks == 0 {
+            return Err(Error::Options(
+                "matching consumed records needs acknowledged offsets; use --acks 1 or all".to_owned(),
+            ));
+        }
+        with_topic(bench, &self.topic, |bench, topic| {
+            let producer_config = self.sending.producer_config(&topic.name, &self.records)?;
+            if let Some((_, fill)) = readers.catch_up {
+                // Prefilled records are not verified.
+                fill.fill(bench, topic, &RecordOptions { verify: false, ..self.records.clone() })?;
+            }
+            if let Some(rate) = self.sending.rate {
+                let seconds = (timing.warm_up + timing.duration).as_secs_f64();
+                let bytes = rate as f64 * seconds * self.records.record_size.mean() as f64;
+                topic.check_disk_space(&mut bench.driver, bytes as u64)?;
+            }
+            let (begin, end) = match readers.tail {
+                Some(_) => topic.range(&mut bench.driver)?,
+                None => Default::default(),
+            };
+            let mut workers = worker_specs(topic, self.run.threads());
+            let mut recorded = RecordedOptions::default().records(&self.records).sending(&self.sending);
+            if let Some(reading) = readers.tail {
+                let consumer_config = Arc::new(reading.fetch.consumer_config(&topic.name));
+                let is_verified = self.records.verify;
+                let clients = reading.consumers as usize;
+                let tail = ConsumerSpec {
+                    clients,
+                    mode: ReadMode::Tail,
+                    from: &end,
+                    end: &end,
+                    is_verified,
+                    is_catch_up: false,
+                };
+                add_consumers(&mut workers, topic, &mut SocketPool::default(), &consumer_config, &tail)?;
+                recorded = recorded.with("consumers", clients);
+                if let Some((clients, _)) = readers.catch_up {
+                    let clients = clients as usize;
+                    let again = ConsumerSpec {
+                        clients,
+                        mode: ReadMode::Repeat,
+                        from: &begin,
+                        is_verified: false,
+                        is_catch_up: true,
+                        ..tail
+                    };
+                    add_consumers(&mut workers, topic, &mut SocketPool::default(), &consumer_config, &again)?;
+                    recorded = recorded.with("catch-up", clients);
+                }
+            }
+            add_producers(
+                &mut workers,
+                &mut bench.driver,
+                topic,
+                &mut SocketPool::default(),
+                &self.sending,
+                &producer_config,
+                None,
+            )?;
+            let measured = bench.measure(workers, &timing)?;
+            let per_second =
+                |name: &str| measured.stats.counts.get(name).copied().unwrap_or(0) as f64 / measured.seconds;
+            let (records, bytes) = (per_second(CATCH_UP_RECORDS), per_second(CATCH_UP_BYTES));
+            let mut outcome = outcome(workload, &self.run, recorded.with("partitions", topic.leaders.len()), measured);
+            if readers.catch_up.is_some() {
+                outcome.metrics.insert("catch-up records/s".to_owned(), records);
+                outcome.metrics.insert("catch-up MB/s".to_owned(), bytes / 1e6);
+            }
+            Ok(outcome)
+        })
+    }
+}
