@@ -25,7 +25,9 @@ impl Run<'_> {
         logs: &mut [(ShardTopology, Logs)],
         node: BrokerId,
     ) -> Result<(), StartError> {
-        let lost = lost_epochs(logs);
+        // After an unclean start the epoch must also be unused, because lost offsets may be assigned again.
+        let margin = i64::from(!self.report.was_clean);
+        let lost = lost_epochs(logs, margin);
         if lost == 0 {
             return Ok(());
         }
@@ -36,7 +38,7 @@ impl Run<'_> {
             self.drive_metadata(metadata)?;
             adopt(metadata.image(), logs);
         }
-        match lost_epochs(logs) {
+        match lost_epochs(logs, 0) {
             0 => Ok(()),
             lost => Err(refuse(format!(
                 "records are {lost} leader epochs ahead of the metadata log; restore the data directory \
@@ -59,8 +61,9 @@ pub(super) fn adopt(image: &MetadataImage, logs: &mut [(ShardTopology, Logs)]) {
     }
 }
 
-/// Returns the largest amount by which a partition's leader epoch trails that of its records.
-fn lost_epochs(logs: &[(ShardTopology, Logs)]) -> i64 {
-    let lost = |p: &Partition| p.epochs.latest().map_or(0, |latest| i64::from(latest) - i64::from(p.leader_epoch));
+/// Returns the number of bumps that puts every leader epoch at least `margin` above that of the last record.
+fn lost_epochs(logs: &[(ShardTopology, Logs)], margin: i64) -> i64 {
+    let lost =
+        |p: &Partition| p.epochs.latest().map_or(0, |latest| i64::from(latest) + margin - i64::from(p.leader_epoch));
     logs.iter().flat_map(|(_, logs)| logs.iter()).map(lost).max().unwrap_or(0).max(0)
 }
