@@ -1,4 +1,4 @@
-//! The commands, one module each.
+//! Subcommands, one module each.
 
 pub(crate) mod bench;
 pub(crate) mod check;

@@ -1,5 +1,4 @@
-//! What the commands that talk to a broker have in common: where it is, how long it may take, and what is said when there
-//! is none.
+//! Connection options and error messages common to all client commands.
 
 use crate::exit::Failure;
 use clap::Args;
@@ -11,62 +10,60 @@ use corelog_wire::error_code::ErrorCode;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-/// The address to begin with where none is said.
 const BOOTSTRAP: &str = "127.0.0.1:9092";
 
-/// How long a request may take where nobody says it.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a topic that was just created may take to be known everywhere.
+/// Time allowed for a new topic's metadata to propagate.
 const NEW_TOPIC_WAIT: Duration = Duration::from_millis(500);
 
-/// How long a topic may take that the broker creates because it was asked for.
+/// Time allowed for automatic topic creation.
 const CREATED_TOPIC_WAIT: Duration = Duration::from_secs(5);
 
-/// Where the cluster is.
+/// Connection options.
 #[derive(Debug, Args)]
 pub(crate) struct Connect {
-    /// A broker of the cluster, or several with commas between them; one that answers is enough
+    /// Comma-separated bootstrap brokers; at least one must be reachable
     #[arg(long, short = 'b', value_name = "HOST:PORT", env = "CORELOG_BOOTSTRAP", default_value = BOOTSTRAP,
         value_delimiter = ',', global = true)]
     bootstrap: Vec<Address>,
-    /// How many seconds a request may take, and a record until it is written [default: 30, and 120 for a record]
+    /// Request and delivery timeout, in seconds or with a unit such as 500ms [default: 30 per request, 120 per record]
     #[arg(long, value_name = "SECONDS", value_parser = seconds, global = true)]
     timeout: Option<Duration>,
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {
-    match text.parse::<f64>() {
+    match text.parse().or_else(|_| humantime::parse_duration(text).map(|duration| duration.as_secs_f64())) {
         Ok(seconds) if (0.001..=86_400.0).contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
-        _ => Err("not a number of seconds between 0.001 and 86400".to_owned()),
+        _ => Err("expected a duration between 0.001 and 86400 seconds".to_owned()),
     }
 }
 
 impl Connect {
-    /// How long a request may take.
+    /// Returns the request timeout.
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout.unwrap_or(TIMEOUT)
     }
 
-    /// What a client of these options is like.
+    /// Builds the client configuration.
     pub(crate) fn config(&self) -> ClientConfig {
         let mut config = ClientConfig::new(self.bootstrap.clone());
         config.request_timeout = self.timeout();
-        // Without a word of the user, a broker that starts again costs no record: the client waits as long as Java's.
+        // By default keep the Java client's delivery timeout, which outlasts a broker restart.
         if let Some(timeout) = self.timeout {
             config.producer.delivery_timeout = timeout;
         }
-        // Otherwise all that is written one line at a time would go to partition 0.
+        // Otherwise every single-line invocation would write to partition 0.
         config.producer.first_partition = RandomState::new().hash_one(()) as usize;
         config
     }
 
-    /// A client that has reached a broker.
+    /// Connects to a bootstrap broker.
     pub(crate) fn connect(&self) -> Result<Driver, Failure> {
         self.connect_with(self.config())
     }
 
-    /// The same, with a configuration that began as [`Self::config`].
+    /// Like [`Self::connect`], with a customized [`Self::config`].
     pub(crate) fn connect_with(&self, config: ClientConfig) -> Result<Driver, Failure> {
         let mut driver = Driver::new(config);
         match driver.connect(self.timeout()) {
@@ -77,16 +74,16 @@ impl Connect {
 
     fn unreachable(&self, error: &Unreachable) -> Failure {
         let Unreachable(failures) = error;
-        // Where something listens that is no broker, or none for us, another one beside it is no help.
+        // Do not suggest `corelog start` if another service is listening on the port.
         let is_taken = |error: &ConnectionError| {
             !matches!(error, ConnectionError::Broken(_) | ConnectionError::TimedOut(_) | ConnectionError::Closed)
         };
         let cure = match failures.iter().any(|(_, error)| is_taken(error)) {
-            true => "name another with --bootstrap HOST:PORT",
-            false => "start one with `corelog start`, or name another with --bootstrap HOST:PORT",
+            true => "use --bootstrap HOST:PORT",
+            false => "start one with `corelog start`, or use --bootstrap HOST:PORT",
         };
         let message = match failures.as_slice() {
-            [] => format!("no broker answered at {} within {:?}; {cure}", self.addresses(), self.timeout()),
+            [] => format!("no broker responded at {} within {:?}; {cure}", self.addresses(), self.timeout()),
             [(address, reason)] => format!("no broker at {address}: {reason}; {cure}"),
             several => {
                 let reasons: Vec<_> = several.iter().map(|(address, reason)| format!("{address} ({reason})")).collect();
@@ -96,14 +93,14 @@ impl Connect {
         Failure::new(message)
     }
 
-    /// The addresses as they were given.
+    /// Returns the bootstrap addresses, comma-separated.
     pub(crate) fn addresses(&self) -> String {
         let addresses: Vec<_> = self.bootstrap.iter().map(ToString::to_string).collect();
         addresses.join(",")
     }
 }
 
-/// How many partitions a topic has, which may take as long as a request. Waits for one that is about to be there.
+/// Returns a topic's partition count, waiting briefly for a topic that is being created.
 pub(crate) fn partitions(
     driver: &mut Driver,
     topic: &str,
@@ -135,16 +132,17 @@ pub(crate) fn partitions(
     Err(Failure::new(match error {
         Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => no_such_topic(topic),
         Some(ErrorCode::INVALID_TOPIC_EXCEPTION) => {
-            format!("\"{topic}\" cannot be the name of a topic: letters, digits, dots, - and _ make one, 249 at most")
+            format!("invalid topic name \"{topic}\": use at most 249 letters, digits, '.', '-' and '_'")
         }
-        Some(error) if !error.is_none() => format!("topic {topic}: the broker answers {error}"),
-        _ => format!("the broker did not say in time what topic {topic} is; is it busy? --timeout gives it longer"),
+        Some(error) if !error.is_none() => format!("cannot fetch metadata of topic {topic}: {error}"),
+        _ => format!("timed out fetching metadata of topic {topic} (see --timeout)"),
     }))
 }
 
-/// What to say of a topic that is not there.
+pub(crate) fn no_such_partition(topic: &str, partition: i32, partition_count: usize) -> Failure {
+    Failure::new(format!("topic {topic} has no partition {partition} (partition count: {partition_count})"))
+}
+
 pub(crate) fn no_such_topic(topic: &str) -> String {
-    format!(
-        "there is no topic {topic}; `corelog topic list` shows those there are, `corelog topic create {topic}` makes it"
-    )
+    format!("topic {topic} does not exist; see `corelog topic list`, or run `corelog topic create {topic}`")
 }

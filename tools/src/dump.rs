@@ -1,7 +1,6 @@
-//! Shows what is in a file of a data directory, and what is wrong with it.
+//! File inspection for `corelog dump`: detects the file type and dispatches to its module.
 //!
-//! Owns the recognition of a file, by its name or by its first bytes; one module per kind of file reads it. Nothing is
-//! ever written. What a file says is not believed: sizes are bounded by the file's own length.
+//! Files are never modified. Their contents are untrusted: every size is bounded by the file length.
 
 mod copies;
 mod index;
@@ -20,27 +19,26 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// What to show.
+/// Output verbosity.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Options {
-    /// Every record, not only the batches.
+    /// Print individual records as well as batches.
     pub(crate) records: bool,
-    /// Only the totals and what is wrong.
+    /// Print only totals and corruption.
     pub(crate) summary: bool,
 }
 
-/// Why a file was not shown at all.
-#[derive(Debug)]
+/// An error that prevents dumping a file. Corruption goes to the [`Report`] instead.
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum DumpError {
-    /// The file cannot be read.
+    #[error("cannot be read: {0}")]
     Unreadable(io::Error),
-    /// It is nothing that Corelog or Kafka writes.
+    #[error("has an unrecognized file type")]
     Unknown,
-    /// The output cannot be written.
+    #[error("cannot write the output: {0}")]
     Output(io::Error),
 }
 
-/// The kinds of files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FileKind {
     Segment,
@@ -55,7 +53,7 @@ enum FileKind {
     Snapshot,
 }
 
-/// Shows a file.
+/// Prints and verifies one file.
 pub(crate) fn dump(path: &Path, options: Options, report: &mut Report<'_>) -> Result<(), DumpError> {
     let mut file = File::open(path).map_err(DumpError::Unreadable)?;
     let metadata = file.metadata().map_err(DumpError::Unreadable)?;
@@ -80,7 +78,7 @@ pub(crate) fn dump(path: &Path, options: Options, report: &mut Report<'_>) -> Re
     }
 }
 
-/// What a file is: by its first bytes where they tell, otherwise by its name.
+/// Detects the file type by magic number, falling back to the file name.
 fn recognise(path: &Path, start: &[u8]) -> Option<FileKind> {
     match start {
         b"CLSB" => return Some(FileKind::Superblock),
@@ -90,7 +88,7 @@ fn recognise(path: &Path, start: &[u8]) -> Option<FileKind> {
         _ => {}
     }
     let name = path.file_name()?.to_str()?;
-    // What compaction writes has the name of a segment's file, and more behind it.
+    // Compaction output is named like a segment file plus a suffix.
     let cleaned = parse_cleaned_name(name).map(|(_, extension, _)| extension);
     match (name, cleaned.or(path.extension().and_then(|extension| extension.to_str()))) {
         ("leader-epoch-checkpoint", _) => Some(FileKind::EpochCheckpoint),
@@ -112,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_recognised_by_their_first_bytes_and_otherwise_by_their_names() {
+    fn detects_kind_by_magic_then_name() {
         let kind = |name: &str, start: &[u8]| recognise(Path::new(name), start);
         assert_eq!(kind("saved", b"CLJF"), Some(FileKind::Journal));
         assert_eq!(kind("shard-0/journal-0003", b"\0\0\0\0"), Some(FileKind::Journal));

@@ -1,65 +1,56 @@
-//! How a command ends: its exit status, and the one sentence that says why.
+//! Exit statuses and the top-level error type.
 
-use std::fmt;
 use std::io::Write;
 use std::process::ExitCode;
 
-/// Something is wrong that the operator can change: an occupied port, a missing file, a machine that lacks something.
+/// General failure, such as a port in use or a missing file.
 pub(crate) const FAILED: u8 = 1;
-// 2 is clap's, for a command line that makes no sense.
-/// Data is damaged: `dump` found it, or a start was refused that would have lost acknowledged records.
+// Status 2 is used for usage errors, as in clap.
+/// Corruption found by `dump` or during recovery.
 pub(crate) const DAMAGED: u8 = 65;
 
-/// The statuses as `--help` shows them.
+/// Help text for the exit statuses of local commands.
 pub(crate) const HELP: &str = "\
 Exit statuses:
-  0  done; for start: stopped as asked, everything written back
-  1  failed: the message says what, where, and what to do
-  2  the command line makes no sense
-  65 data is damaged; start refuses to lose acknowledged records without --accept-loss
-  70 the storage failed while the broker ran (an I/O error on the journal, a failed sync):
-     what was acknowledged is safe, the next start recovers from the device";
+  0  success; for start: clean shutdown
+  1  failure
+  2  invalid usage
+  65 corrupt data; start does not discard acknowledged records without --accept-loss
+  70 storage failure at runtime (journal I/O error or failed sync);
+     acknowledged records are recovered on the next start";
 
-/// The same of a command that talks to a broker.
+/// Help text for the exit statuses of client commands.
 pub(crate) const CLIENT_HELP: &str = "\
 Exit statuses:
-  0  done
-  1  failed: the message says what, where, and what to do
-  2  the command line makes no sense
-  130 ended at once by a second Ctrl-C";
+  0  success
+  1  failure
+  2  invalid usage
+  130 aborted by a second Ctrl-C";
 
-/// The end of a command that did not do what it was asked.
-#[derive(Debug)]
+/// A failed command: its exit status and user-facing message.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
 pub(crate) struct Failure {
-    /// The exit status.
     pub(crate) status: u8,
-    /// What is wrong, where, and what to do; empty where everything was said already.
+    /// Empty if the error has already been printed.
     pub(crate) message: String,
 }
 
 impl Failure {
-    /// With status [`FAILED`].
+    /// Creates a failure with status [`FAILED`].
     pub(crate) fn new(message: impl ToString) -> Self {
-        Self { status: FAILED, message: message.to_string() }
+        Self::with_status(FAILED, message)
     }
 
-    /// With a status of its own.
-    pub(crate) fn with_status(status: u8, message: impl Into<String>) -> Self {
-        Self { status, message: message.into() }
+    pub(crate) fn with_status(status: u8, message: impl ToString) -> Self {
+        Self { status, message: message.to_string() }
     }
 
-    /// Says why, and is the exit code.
+    /// Prints the message to stderr and returns the exit code.
     pub(crate) fn report(self) -> ExitCode {
         if !self.message.is_empty() {
-            // Where nobody can read it, the status has to do.
             let _ = writeln!(std::io::stderr(), "corelog: {self}");
         }
         ExitCode::from(self.status)
-    }
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
     }
 }

@@ -1,9 +1,23 @@
-//! How a record is shown: a format such as kcat has it, or JSON; and how places and times are written on a command line.
+//! Record formatting: kcat-style format strings and JSON.
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use corelog_wire::record_batch::Record;
 use serde_json::{Value, json};
 
-/// What stands in a format.
+/// A syntax error in a format string or escape sequence.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FormatError {
+    #[error("unknown placeholder %{0}; expected one of %t %p %o %k %K %s %S %T %h %%")]
+    UnknownPlaceholder(char),
+    #[error("unknown escape \\{0}; expected one of \\n \\r \\t \\0 \\\\ \\xHH")]
+    UnknownEscape(char),
+    #[error("unexpected {0} at the end; use {0}{0} for a literal {0}")]
+    Trailing(char),
+    #[error("\\x must be followed by two hexadecimal digits, such as \\x1f")]
+    InvalidHex,
+}
+
+/// A literal or placeholder in a format string.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Piece {
     Text(Vec<u8>),
@@ -18,21 +32,19 @@ enum Piece {
     Headers,
 }
 
-/// A format, read once.
+/// A parsed format string.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Format(Vec<Piece>);
 
-/// What can stand in a format, for the help.
 pub(crate) const FORMAT_HELP: &str = "\
-In a format:
+Format placeholders:
   %t topic        %k key            %s value             %h headers, as k=v,k=v
-  %p partition    %K its length     %S its length        %T timestamp in ms since 1970
-  %o offset       (-1: there is none)                    %% a percent sign
-  \\n \\r \\t \\0 \\\\ and \\xHH are the characters they usually are";
+  %p partition    %K key length     %S value length      %T timestamp in ms since 1970
+  %o offset       (lengths are -1 for null)              %% percent sign
+Escapes: \\n \\r \\t \\0 \\\\ \\xHH";
 
 impl Format {
-    /// Reads a format.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, FormatError> {
         let mut pieces = Vec::new();
         let mut literal = Vec::new();
         let bytes = unescape(text)?;
@@ -56,10 +68,8 @@ impl Format {
                 Some(b's') => Piece::Value,
                 Some(b'S') => Piece::ValueLength,
                 Some(b'h') => Piece::Headers,
-                Some(other) => {
-                    return Err(format!("%{} means nothing; %t %p %o %k %K %s %S %T %h %% do", char::from(*other)));
-                }
-                None => return Err("a % at the end means nothing; %% is a percent sign".to_owned()),
+                Some(other) => return Err(FormatError::UnknownPlaceholder(char::from(*other))),
+                None => return Err(FormatError::Trailing('%')),
             };
             if !literal.is_empty() {
                 pieces.push(Piece::Text(std::mem::take(&mut literal)));
@@ -72,7 +82,7 @@ impl Format {
         Ok(Self(pieces))
     }
 
-    /// Appends a record.
+    /// Appends the formatted record to `out`.
     pub(crate) fn write(&self, topic: &str, partition: i32, record: &Record<'_>, out: &mut Vec<u8>) {
         let length = |bytes: Option<&[u8]>| bytes.map_or(-1, |bytes| bytes.len() as i64);
         for piece in &self.0 {
@@ -105,7 +115,7 @@ fn number(number: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(number.to_string().as_bytes());
 }
 
-/// A record as JSON, on one line. Bytes that are no UTF-8 stand under another name, in base64.
+/// Converts a record to JSON. Keys and values that are not UTF-8 appear as `keyBase64` and `valueBase64`.
 pub(crate) fn json_of(topic: &str, partition: i32, record: &Record<'_>) -> Value {
     let headers: Vec<Value> = record
         .headers
@@ -131,25 +141,12 @@ fn put_bytes(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
     match bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| bytes)) {
         None => object[name] = Value::Null,
         Some(Ok(text)) => object[name] = text.into(),
-        Some(Err(bytes)) => object[format!("{name}Base64")] = base64(bytes).into(),
+        Some(Err(bytes)) => object[format!("{name}Base64")] = BASE64_STANDARD.encode(bytes).into(),
     }
 }
 
-fn base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for group in bytes.chunks(3) {
-        let word = group.iter().fold(0_u32, |word, byte| word << 8 | u32::from(*byte)) << (8 * (3 - group.len()));
-        for place in 0..4 {
-            let letter = ALPHABET[(word >> (18 - 6 * place) & 63) as usize];
-            text.push(if place <= group.len() { char::from(letter) } else { '=' });
-        }
-    }
-    text
-}
-
-/// Text with the usual escapes: `\n \r \t \0 \\ \xHH`.
-pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, String> {
+/// Expands the escapes `\n \r \t \0 \\ \xHH`.
+pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, FormatError> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
     while let Some((byte, behind)) = rest.split_first() {
@@ -158,7 +155,7 @@ pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, String> {
             bytes.push(*byte);
             continue;
         }
-        let (letter, behind) = rest.split_first().ok_or("a \\ at the end means nothing; \\\\ is a backslash")?;
+        let (letter, behind) = rest.split_first().ok_or(FormatError::Trailing('\\'))?;
         rest = behind;
         bytes.push(match letter {
             b'n' => b'\n',
@@ -171,9 +168,9 @@ pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, String> {
                 let code = digits.filter(|digits| digits.bytes().all(|digit| digit.is_ascii_hexdigit()));
                 let code = code.and_then(|digits| u8::from_str_radix(digits, 16).ok());
                 rest = rest.get(2..).unwrap_or(&[]);
-                code.ok_or("two hexadecimal digits stand behind \\x, such as \\x1f")?
+                code.ok_or(FormatError::InvalidHex)?
             }
-            other => return Err(format!("\\{} means nothing; \\n \\r \\t \\0 \\\\ \\xHH do", char::from(*other))),
+            other => return Err(FormatError::UnknownEscape(char::from(*other))),
         });
     }
     Ok(bytes)
@@ -199,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_shown_as_the_format_says() {
+    fn expands_placeholders() {
         let headers: [(&[u8], Option<&[u8]>); 2] = [(b"a", Some(b"1")), (b"b", None)];
         let record =
             NewRecord { timestamp: 1_700_000_000_000, key: Some(b"k"), value: Some(b"val"), headers: &headers };
@@ -213,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn json_keeps_what_is_no_text() {
+    fn json_encodes_binary_as_base64() {
         let headers: [(&[u8], Option<&[u8]>); 1] = [(b"h", None)];
         let record = NewRecord { timestamp: 5, key: None, value: Some(&[0xff, 0, 1, 2]), headers: &headers };
         let value: Value = serde_json::from_str(&shown("json", &record)).unwrap();
@@ -225,26 +222,19 @@ mod tests {
     }
 
     #[test]
-    fn base64_is_that_of_the_rfc() {
-        for (bytes, text) in [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foobar", "Zm9vYmFy")] {
-            assert_eq!(base64(bytes.as_bytes()), text);
-        }
-    }
-
-    #[test]
-    fn escapes_are_the_usual_ones() {
+    fn expands_escapes() {
         assert_eq!(unescape("a\\tb\\\\\\x1F\\0é").unwrap(), b"a\tb\\\x1f\0\xc3\xa9");
         for (text, wanted) in
-            [("\\", "at the end"), ("\\q", "\\q means nothing"), ("\\x1", "two hexadecimal"), ("\\x+1", "two")]
+            [("\\", "at the end"), ("\\q", "unknown escape \\q"), ("\\x1", "two hexadecimal"), ("\\x+1", "two")]
         {
-            assert!(unescape(text).unwrap_err().contains(wanted), "{text}");
+            assert!(unescape(text).unwrap_err().to_string().contains(wanted), "{text}");
         }
     }
 
     #[test]
-    fn what_is_no_format_is_refused() {
-        for (text, wanted) in [("%z", "%z means nothing"), ("%", "at the end"), ("\\q", "means nothing")] {
-            assert!(Format::parse(text).unwrap_err().contains(wanted), "{text}");
+    fn rejects_invalid_formats() {
+        for (text, wanted) in [("%z", "unknown placeholder %z"), ("%", "at the end"), ("\\q", "unknown escape")] {
+            assert!(Format::parse(text).unwrap_err().to_string().contains(wanted), "{text}");
         }
     }
 }

@@ -1,7 +1,6 @@
-//! The `corelog` program: reads the command line, runs one command, and ends with its exit status.
+//! The `corelog` binary: broker and command-line tools.
 //!
-//! Standard output carries what was asked for (the ready line, a dump, the findings of a check), standard error
-//! everything else.
+//! Results go to stdout; logs, warnings and errors go to stderr.
 
 mod command;
 mod connect;
@@ -25,25 +24,25 @@ use tracing_subscriber::EnvFilter;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What is logged unless somebody says otherwise.
+/// Log filter used without `--log` and `RUST_LOG`.
 const LOG_DEFAULT: &str = "warn";
 
 #[derive(Debug, Parser)]
 #[command(
     name = "corelog",
     version,
-    about = "A Kafka-compatible message broker for Linux, and its command line",
-    after_help = "Try:\n  corelog start                      a broker on 127.0.0.1:9092, data in ./corelog-data\n  \
-                  corelog check                      can this machine run it?\n  \
-                  corelog topic create orders        a topic\n  \
-                  echo hello | corelog produce orders\n  corelog consume orders\n  \
-                  corelog help start                 all that can be set",
+    about = "A Kafka-compatible message broker for Linux, with command-line tools",
+    after_help = "Examples:\n  corelog start                      run a broker on 127.0.0.1:9092, data in ./corelog-data\n  \
+        corelog check                      check system requirements\n  \
+        corelog topic create orders        create a topic\n  \
+        echo hello | corelog produce orders\n  corelog consume orders\n  \
+        corelog help start                 show all broker options",
     propagate_version = true,
     arg_required_else_help = true
 )]
 struct Cli {
-    /// What to log to standard error: error, warn, info, debug, trace, or a filter such as `corelog_engine=debug`
-    /// [default: the variable RUST_LOG, or warn]
+    /// Log level (error, warn, info, debug, trace) or a filter such as `corelog_engine=debug` [default: $RUST_LOG, or
+    /// warn]
     #[arg(long, global = true, value_name = "FILTER")]
     log: Option<String>,
     #[command(subcommand)]
@@ -52,27 +51,27 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Runs a broker until SIGTERM or SIGINT
+    /// Run a broker until SIGTERM or SIGINT
     Start(command::start::Start),
-    /// Says whether this machine can run a broker, and what to do about what is missing
+    /// Check that this machine meets the broker's requirements
     Check(command::check::Check),
-    /// Shows what is in files of a data directory, and what is corrupt where
+    /// Print data files and check them for corruption
     Dump(command::dump::Dump),
-    /// Creates, lists, describes, changes and deletes topics
+    /// Create, list, describe, alter and delete topics
     Topic(command::topic::Topic),
-    /// Shows and changes settings of topics and brokers
+    /// Show and change topic and broker settings
     Config(command::config::Config),
-    /// Shows groups of consumers and how far they have read; moves and deletes them
+    /// Inspect consumer groups, reset their offsets or delete them
     Group(command::group::Group),
-    /// Shows what the cluster is
+    /// Describe brokers and log directories
     Cluster(command::cluster::Cluster),
-    /// Writes lines to a topic
+    /// Produce lines of text to a topic
     Produce(command::produce::Produce),
-    /// Shows the records of a topic
+    /// Print the records of a topic
     Consume(command::consume::Consume),
-    /// Loads a broker of any kind and says how fast it is and what it costs
+    /// Benchmark a Kafka-compatible broker
     Bench(Box<command::bench::Bench>),
-    /// Prints what a shell needs to complete this command line
+    /// Generate a shell completion script
     Completions(command::completions::Completions),
 }
 
@@ -98,7 +97,7 @@ fn main() -> ExitCode {
     let cli = Cli::parse();
     let is_broker = matches!(cli.command, Command::Start(_));
     let done = match log_to_stderr(cli.log.as_deref(), is_broker) {
-        // With the log goes what it has still to write.
+        // Dropping the guard flushes the log.
         Ok(_log) => cli.command.run(),
         Err(failure) => Err(failure),
     };
@@ -108,8 +107,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Sends the log to standard error: what `--log` says, or `RUST_LOG`, or only what somebody should look at. A broker does not
-/// wait until that is read: lines that nobody takes are dropped.
+/// Sets up logging to stderr. The broker uses a non-blocking writer, which drops lines if stderr is not drained.
 fn log_to_stderr(filter: Option<&str>, is_broker: bool) -> Result<Option<WorkerGuard>, Failure> {
     let variable = std::env::var("RUST_LOG").ok().filter(|text| !text.is_empty());
     let (source, text) = match (filter, variable.as_deref()) {
@@ -118,9 +116,9 @@ fn log_to_stderr(filter: Option<&str>, is_broker: bool) -> Result<Option<WorkerG
         (None, None) => ("--log", LOG_DEFAULT),
     };
     let filter = EnvFilter::builder().parse(text).map_err(|error| {
-        Failure::new(format!("{source} \"{text}\" is no filter ({error}); try info, or corelog_engine=debug"))
+        Failure::new(format!("invalid {source} filter \"{text}\" ({error}); try info or corelog_engine=debug"))
     })?;
-    // Without `log_internal_errors` nothing is said, and nobody panics, where a line cannot be written.
+    // Reporting a failed log write would panic if stderr is closed.
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(std::io::stderr().is_terminal())
@@ -139,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn clap_definition_is_valid() {
         Cli::command().debug_assert();
     }
 }

@@ -1,31 +1,31 @@
-//! How results are shown: tables and colour on a terminal, lines with tabs between the fields in a pipe, JSON where it is
-//! asked for; and a progress line for long work.
+//! Command output: tables, JSON and progress.
 //!
-//! Invariants: results go to standard output alone, all else to standard error. A reader that goes away ends a command
-//! quietly. What a pipe gets has no headings, no colour and no padding.
+//! A terminal gets aligned columns with headings. A pipe gets tab-separated fields without headings, colour or padding.
+//! A closed pipe ends the command successfully.
 
 use crate::exit::Failure;
+use comfy_table::{CellAlignment, presets};
+use indicatif::{ProgressBar, ProgressStyle};
 use std::io::{BufWriter, ErrorKind, IsTerminal, StdoutLock, Write};
 use std::time::{Duration, Instant};
 
-/// How often a progress line changes.
+/// Minimum time between progress updates.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Work shorter than this shows no progress.
+/// Delay before progress is first shown.
 const PROGRESS_AFTER: Duration = Duration::from_secs(1);
 
-/// Where results go.
+/// Buffered stdout.
 pub(crate) struct Output {
     out: BufWriter<StdoutLock<'static>>,
     is_terminal: bool,
     has_colour: bool,
 }
 
-/// Nobody reads any more, or the output cannot be written.
+/// A failed write to stdout.
 pub(crate) enum OutputEnd {
-    /// The reader went away.
+    /// The reader closed the pipe.
     Closed,
-    /// It failed.
     Failed(std::io::Error),
 }
 
@@ -36,7 +36,7 @@ impl From<std::io::Error> for OutputEnd {
 }
 
 impl OutputEnd {
-    /// What the end means for the command.
+    /// Converts to the command's result. A closed pipe is not a failure.
     pub(crate) fn result(self) -> Result<(), Failure> {
         match self {
             Self::Closed => Ok(()),
@@ -45,7 +45,7 @@ impl OutputEnd {
     }
 }
 
-/// Writes what a command has to show; a reader that went away has seen enough.
+/// Runs `write` and flushes stdout, ignoring a closed pipe.
 pub(crate) fn show(write: impl FnOnce(&mut Output) -> Result<(), OutputEnd>) -> Result<(), Failure> {
     let mut output = Output::new();
     match write(&mut output).and_then(|()| output.flush()) {
@@ -62,7 +62,6 @@ impl Output {
         Self { out: BufWriter::with_capacity(64 << 10, stdout.lock()), is_terminal, has_colour }
     }
 
-    /// Whether a person reads it.
     pub(crate) fn is_terminal(&self) -> bool {
         self.is_terminal
     }
@@ -79,12 +78,12 @@ impl Output {
         Ok(writeln!(self.out, "{text}")?)
     }
 
-    /// JSON, on lines of its own for people, on one for programs.
+    /// Prints JSON: indented on a terminal, otherwise on one line.
     pub(crate) fn json(&mut self, value: &serde_json::Value) -> Result<(), OutputEnd> {
         if self.is_terminal { self.line(format_args!("{value:#}")) } else { self.line(value) }
     }
 
-    /// A heading, for people only.
+    /// Prints a heading, on a terminal only.
     pub(crate) fn heading(&mut self, text: &str) -> Result<(), OutputEnd> {
         match (self.is_terminal, self.has_colour) {
             (false, _) => Ok(()),
@@ -93,14 +92,13 @@ impl Output {
         }
     }
 
-    /// Rows of cells.
     pub(crate) fn table(&mut self, table: &Table) -> Result<(), OutputEnd> {
         let text = if self.is_terminal { table.for_people(self.has_colour) } else { table.for_programs() };
         self.bytes(text.as_bytes())
     }
 }
 
-/// Rows of cells under headings.
+/// A table that renders as aligned columns or as tab-separated values.
 pub(crate) struct Table {
     headings: &'static [&'static str],
     rows: Vec<Vec<String>>,
@@ -122,83 +120,58 @@ impl Table {
         self.rows.iter().map(|row| row.join("\t") + "\n").collect()
     }
 
-    /// Columns of numbers stand on the right.
+    /// Renders aligned columns, with numeric columns right-aligned.
     fn for_people(&self, has_colour: bool) -> String {
         let is_number = |column: usize| {
             let is_part = |byte: u8| byte.is_ascii_digit() || b",.".contains(&byte);
             !self.rows.is_empty() && self.rows.iter().all(|row| row[column].bytes().all(is_part))
         };
-        let width = |text: &str| text.chars().count();
-        let columns = 0..self.headings.len();
-        let widths: Vec<usize> = columns
-            .clone()
-            .map(|column| {
-                let cells = self.rows.iter().map(|row| width(&row[column]));
-                cells.chain([width(self.headings[column])]).max().unwrap_or(0)
-            })
-            .collect();
-        let numbers: Vec<bool> = columns.map(is_number).collect();
-        let line = |cells: &[&str]| {
-            let mut line = String::new();
-            for (column, cell) in cells.iter().enumerate() {
-                let padding = " ".repeat(widths[column] - width(cell));
-                let (before, after) = if numbers[column] { (padding.as_str(), "") } else { ("", padding.as_str()) };
-                line += &format!("{}{before}{cell}{after}", if column > 0 { "  " } else { "" });
+        let mut table = comfy_table::Table::new();
+        table.load_preset(presets::NOTHING).set_header(self.headings).add_rows(&self.rows);
+        for (index, column) in table.column_iter_mut().enumerate() {
+            column.set_padding((0, 2));
+            if is_number(index) {
+                column.set_cell_alignment(CellAlignment::Right);
             }
-            line.truncate(line.trim_end().len());
-            line
-        };
-        let heading = line(self.headings);
-        let heading = if has_colour { format!("\x1b[1m{heading}\x1b[0m\n") } else { heading + "\n" };
-        let rows = self.rows.iter().map(|row| line(&row.iter().map(String::as_str).collect::<Vec<_>>()) + "\n");
-        heading + &rows.collect::<String>()
+        }
+        let text = table.trim_fmt() + "\n";
+        if has_colour { format!("\x1b[1m{}", text.replacen('\n', "\x1b[0m\n", 1)) } else { text }
     }
 }
 
-/// A line on standard error that says how far long work is; only where a person sees it.
+/// A progress line on stderr, shown only on a terminal and cleared on drop.
 pub(crate) struct Progress {
-    is_shown: bool,
-    started: Instant,
-    last: Option<Instant>,
+    bar: ProgressBar,
+    next_update: Instant,
 }
 
 impl Progress {
-    /// Begins; says nothing unless `is_wanted` and standard error is a terminal.
-    pub(crate) fn new(is_wanted: bool) -> Self {
-        Self { is_shown: is_wanted && std::io::stderr().is_terminal(), started: Instant::now(), last: None }
+    pub(crate) fn new(enabled: bool) -> Self {
+        let bar = if enabled { ProgressBar::no_length() } else { ProgressBar::hidden() };
+        bar.set_style(ProgressStyle::with_template("{wide_msg}").expect("valid template"));
+        Self { bar, next_update: Instant::now() + PROGRESS_AFTER }
     }
 
-    /// Shows where things stand, if it is time for that again.
+    /// Updates the line if an update is due. `text` receives the total elapsed time.
     pub(crate) fn show(&mut self, text: impl FnOnce(Duration) -> String) {
         let now = Instant::now();
-        let next = self.last.map_or(self.started + PROGRESS_AFTER, |last| last + PROGRESS_INTERVAL);
-        if self.is_shown && now >= next {
-            self.last = Some(now);
-            let _ = write!(std::io::stderr(), "\r\x1b[K{}", text(now - self.started));
+        if now >= self.next_update && !self.bar.is_hidden() {
+            self.next_update = now + PROGRESS_INTERVAL;
+            self.bar.set_message(text(self.bar.elapsed()));
         }
     }
 
-    /// Takes the line away.
     pub(crate) fn clear(&mut self) {
-        if self.last.take().is_some() {
-            let _ = write!(std::io::stderr(), "\r\x1b[K");
-        }
+        self.bar.finish_and_clear();
     }
 }
 
-impl Drop for Progress {
-    fn drop(&mut self) {
-        self.clear();
-    }
-}
-
-/// Says on standard error what is no result.
+/// Prints a diagnostic to stderr, ignoring write errors.
 pub(crate) fn say(words: impl std::fmt::Display) {
-    // Whoever closed standard error does not want to know.
     let _ = writeln!(std::io::stderr(), "corelog: {words}");
 }
 
-/// A number with its noun: `1 record`, `12 records`.
+/// Formats a count with a pluralized noun: `1 record`, `12 records`.
 pub(crate) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
@@ -215,18 +188,18 @@ mod tests {
     }
 
     #[test]
-    fn programs_get_tabs_and_no_headings() {
+    fn tsv_has_no_headings() {
         assert_eq!(table().for_programs(), "orders\t12\na b\t3\n");
     }
 
     #[test]
-    fn people_get_columns() {
+    fn aligns_columns() {
         assert_eq!(table().for_people(false), "TOPIC   PARTITIONS\norders          12\na b              3\n");
         assert!(table().for_people(true).starts_with("\x1b[1mTOPIC   PARTITIONS\x1b[0m\n"));
     }
 
     #[test]
-    fn numbers_have_their_noun() {
+    fn pluralizes_counts() {
         assert_eq!((count(1, "record"), count(0, "record")), ("1 record".to_owned(), "0 records".to_owned()));
     }
 }

@@ -1,22 +1,22 @@
-//! Places in a log as they stand on a command line.
+//! Parser for the log positions of `--from` and `--to`.
 
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A place in a log.
+/// A log position as given on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// The first record that is there.
+    /// The log start offset.
     Beginning,
-    /// Behind the last one.
+    /// The log end offset.
     End,
-    /// An offset.
+    /// An absolute offset.
     Offset(i64),
-    /// So many before the end.
+    /// This many offsets before the log end.
     Last(u64),
-    /// The first record of this time or a later one, in ms since 1970.
+    /// The first record at or after this Unix time in milliseconds.
     Timestamp(i64),
-    /// The same, counted back from now.
+    /// The first record that is at most this old.
     Ago(Duration),
 }
 
@@ -24,8 +24,7 @@ impl FromStr for Place {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong =
-            || format!("\"{text}\" is no place in a log; try beginning, end, 41, -10, @2026-01-31T12:00 or @15m");
+        let wrong = || format!("invalid position \"{text}\"; try beginning, end, 41, -10, @2026-01-31T12:00 or @15m");
         match text {
             "beginning" | "start" | "earliest" => return Ok(Self::Beginning),
             "end" | "latest" => return Ok(Self::End),
@@ -42,75 +41,30 @@ impl FromStr for Place {
     }
 }
 
-/// The time, in ms since 1970.
+/// Returns the Unix time in milliseconds.
 pub(crate) fn now_ms() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
     i64::try_from(since.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// How long ago: `90s`, `15m`, `12h`, `7d`.
+/// Parses an age such as `90s` or `7d`. It must fit in an `i64` of milliseconds.
 fn ago(text: &str) -> Option<Duration> {
-    let seconds = match text.chars().last()? {
-        's' => 1,
-        'm' => 60,
-        'h' => 3_600,
-        'd' => 86_400,
-        _ => return None,
-    };
-    let number: u64 = text[..text.len() - 1].parse().ok()?;
-    // More than there are milliseconds is longer ago than anything.
-    number.checked_mul(seconds).filter(|seconds| *seconds <= i64::MAX as u64 / 1_000).map(Duration::from_secs)
+    let age = humantime::parse_duration(text.strip_prefix('+').unwrap_or(text)).ok()?;
+    i64::try_from(age.as_millis()).is_ok().then_some(age)
 }
 
-/// Milliseconds since 1970, or a date, perhaps with a time of day in UTC.
+/// Parses Unix milliseconds, or a UTC date with an optional time of day.
 fn timestamp(text: &str) -> Option<i64> {
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return text.parse().ok();
     }
     let text = text.strip_suffix('Z').unwrap_or(text);
     let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "00:00"));
-    let date = numbers::<3>(date, '-', &[4, 2, 2])?;
-    let (time, millis) = match time.split_once('.') {
-        Some((time, fraction)) if (1..=9).contains(&fraction.len()) => {
-            (time, format!("{fraction:0<3}").get(..3)?.parse::<i64>().ok()?)
-        }
-        Some(_) => return None,
-        None => (time, 0),
-    };
-    let [hour, minute, second] = match time.len() {
-        5 => {
-            let [hour, minute] = numbers::<2>(time, ':', &[2, 2])?;
-            [hour, minute, 0]
-        }
-        _ => numbers::<3>(time, ':', &[2, 2, 2])?,
-    };
-    let [year, month, day] = date;
-    let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    let days = [31, if is_leap { 29 } else { 28 }, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-    let length = *days.get(usize::try_from(month - 1).ok()?)?;
-    if year < 1970 || !(1..=length).contains(&day) || hour > 23 || minute > 59 || second > 59 {
-        return None;
-    }
-    let leap_days = |year: i64| year / 4 - year / 100 + year / 400;
-    let days = (year - 1970) * 365 + leap_days(year - 1) - leap_days(1969)
-        + days[..(month - 1) as usize].iter().sum::<i64>()
-        + day
-        - 1;
-    Some(((days * 24 + hour) * 60 + minute) * 60_000 + second * 1_000 + millis)
-}
-
-/// `N` numbers with a separator between them, each with so many digits.
-fn numbers<const N: usize>(text: &str, separator: char, digits: &[usize; N]) -> Option<[i64; N]> {
-    let mut numbers = [0; N];
-    let mut parts = text.split(separator);
-    for (number, digits) in numbers.iter_mut().zip(digits) {
-        let part = parts.next()?;
-        if part.len() != *digits || !part.bytes().all(|byte| byte.is_ascii_digit()) {
-            return None;
-        }
-        *number = part.parse().ok()?;
-    }
-    parts.next().is_none().then_some(numbers)
+    // humantime requires the seconds.
+    let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
+    let seconds = if time.len() == "HH:MM".len() { ":00" } else { "" };
+    let time = humantime::parse_rfc3339(&format!("{date}T{time}{seconds}.{fraction}Z")).ok()?;
+    time.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()
 }
 
 #[cfg(test)]
@@ -118,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_read_as_people_write_them() {
+    fn parses_positions() {
         for (text, place) in [
             ("beginning", Place::Beginning),
             ("end", Place::End),
@@ -140,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_place_is_refused_with_examples() {
+    fn rejects_invalid_positions() {
         for text in [
             "",
             "-",
@@ -154,6 +108,8 @@ mod tests {
             "@2023-1-1",
             "@2023-01-01T24:00",
             "@2023-01-01T1:00",
+            "@2023-01-01T01:00:00+02:00",
+            "@2023-01-01T01:00:00.5+02:00",
             "@1969-12-31",
             "@5",
             "99999999999999999999",

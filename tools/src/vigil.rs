@@ -1,30 +1,27 @@
-//! Looks after whether a topic can be read or written, and decides what is to be done while it cannot.
+//! Stall detection: decides when to warn or give up while a topic is unavailable.
 //!
-//! Invariant: an obstacle is told once, however long it lasts, and a short one not at all. Pure: it is told how time passes.
+//! Each stall is reported once, and short stalls not at all. The caller supplies elapsed time.
 
 use std::time::Duration;
 
-/// How long an obstacle is nothing to talk about: leaders move, and brokers start again.
+/// Default warning threshold, long enough for a leader change or a quick broker restart.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// What is to be done.
+/// The action that the caller should take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     GoOn,
-    /// Tell of the obstacle, and go on.
     Tell,
-    /// End with it.
     GiveUp,
 }
 
-/// How long an obstacle was waited for.
+/// Tracks the duration of the current stall.
 #[derive(Debug)]
 pub(crate) struct Vigil {
-    /// A shorter obstacle is nothing to talk about.
     silence: Duration,
-    /// Nobody waits longer than this; without it, for ever.
+    /// `None` waits forever.
     patience: Option<Duration>,
-    /// None without an obstacle.
+    /// Duration of the current stall, if there is one.
     waited: Option<Duration>,
     is_told: bool,
 }
@@ -34,19 +31,19 @@ impl Vigil {
         Self { silence: SILENCE_MAX, patience, waited: None, is_told: false }
     }
 
-    /// For an obstacle that is usual for so long.
+    /// Creates a monitor with a custom warning threshold and no timeout.
     pub(crate) fn of_usual(silence: Duration) -> Self {
         Self { silence, ..Self::new(None) }
     }
 
-    /// So long it was waited since the last look. Time in which others held it up does not count.
+    /// Adds time spent waiting for the broker. Callers exclude time blocked on output.
     pub(crate) fn pass(&mut self, time: Duration) {
         if let Some(waited) = &mut self.waited {
             *waited += time;
         }
     }
 
-    /// Takes whether there is an obstacle now.
+    /// Records whether the operation is stalled and returns the action to take.
     pub(crate) fn look(&mut self, is_there: bool) -> Verdict {
         if !is_there {
             (self.waited, self.is_told) = (None, false);
@@ -68,7 +65,7 @@ impl Vigil {
 mod tests {
     use super::*;
 
-    /// What is decided from second to second.
+    /// Feeds one sample per second.
     fn verdicts<const N: usize>(vigil: &mut Vigil, is_there: [bool; N]) -> [Verdict; N] {
         is_there.map(|is_there| {
             let verdict = vigil.look(is_there);
@@ -78,18 +75,18 @@ mod tests {
     }
 
     #[test]
-    fn an_obstacle_is_told_once_and_a_short_one_not_at_all() {
+    fn warns_once_and_ignores_short_stalls() {
         let mut vigil = Vigil::new(None);
         assert_eq!(verdicts(&mut vigil, [false, true, true, true, false, false]), [Verdict::GoOn; 6]);
         let told = [Verdict::GoOn, Verdict::GoOn, Verdict::GoOn, Verdict::Tell, Verdict::GoOn];
         assert_eq!(verdicts(&mut vigil, [true; 5]), told);
         assert_eq!(verdicts(&mut vigil, [true; 100]), [Verdict::GoOn; 100]);
         vigil.look(false);
-        assert_eq!(verdicts(&mut vigil, [true; 5]), told, "it is another one");
+        assert_eq!(verdicts(&mut vigil, [true; 5]), told, "a new stall warns again");
     }
 
     #[test]
-    fn whoever_has_no_patience_left_ends() {
+    fn gives_up_after_timeout() {
         let mut vigil = Vigil::new(Some(Duration::from_secs(2)));
         assert_eq!(verdicts(&mut vigil, [true, true, false]), [Verdict::GoOn; 3]);
         vigil.look(false);

@@ -123,8 +123,8 @@ fn a_file_made_for_kafka_starts_it_and_says_in_one_line_what_changes_nothing() {
     let options = Options::new().argument("--config").argument(path);
     let broker = options.clone().try_start(new_folder(), ANY_PORT).expect("it starts");
     drop(served(&broker));
-    let stderr = broker.stderr_when(|stderr| stderr.contains("change nothing here"));
-    let warnings: Vec<_> = stderr.lines().filter(|line| line.contains("change nothing here")).collect();
+    let stderr = broker.stderr_when(|stderr| stderr.contains("ignoring Kafka settings"));
+    let warnings: Vec<_> = stderr.lines().filter(|line| line.contains("ignoring Kafka settings")).collect();
     assert_eq!(warnings.len(), 1, "{stderr}");
     assert!(warnings[0].contains("num.io.threads") && !warnings[0].contains("num.partitions"), "{stderr}");
 

@@ -1,22 +1,22 @@
-//! Where a broker is: a host and a port.
+//! Broker addresses.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// The port of brokers where none is said.
+/// The port used when an address has none.
 pub const DEFAULT_PORT: u16 = 9092;
 
-/// A host, by name or by number, and a port.
+/// A host name or IP address, and a port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Address {
-    /// The host; an IPv6 address without brackets.
+    /// Host name or IP address. IPv6 addresses have no brackets.
     pub host: String,
     /// The port.
     pub port: u16,
 }
 
 impl Address {
-    /// An address.
+    /// Creates an address.
     pub fn new(host: impl Into<String>, port: u16) -> Self {
         Self { host: host.into(), port }
     }
@@ -31,19 +31,12 @@ impl fmt::Display for Address {
     }
 }
 
-/// Text that is no address; it says what would be.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The error returned when parsing an [`Address`] fails.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("\"{0}\" is not HOST:PORT, such as 127.0.0.1:{DEFAULT_PORT}")]
 pub struct ParseAddressError(String);
 
-impl fmt::Display for ParseAddressError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "\"{}\" is not HOST:PORT, such as 127.0.0.1:{DEFAULT_PORT}", self.0)
-    }
-}
-
-impl std::error::Error for ParseAddressError {}
-
-/// `HOST:PORT`, `[IPV6]:PORT`, or a host alone, whose port is then [`DEFAULT_PORT`].
+/// Parses `HOST:PORT` or `[IPV6]:PORT`. The port defaults to [`DEFAULT_PORT`].
 impl FromStr for Address {
     type Err = ParseAddressError;
 
@@ -74,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_read_as_people_write_them() {
+    fn parses_addresses() {
         for (text, host, port) in [
             ("127.0.0.1:9092", "127.0.0.1", 9092),
             (" broker.example:19092 ", "broker.example", 19092),
@@ -89,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_is_refused_with_an_example() {
+    fn rejects_invalid_addresses() {
         for text in ["", "9092", ":9092", "a:", "a:b", "a:0", "a:99999", "a b:1", "http://a:1", "::1", "[::1", "[::1]9"]
         {
             let error = text.parse::<Address>().expect_err(text);

@@ -1,6 +1,7 @@
-//! Operations on topics, settings and the cluster: the requests, as calls, and what their answers say, owned.
+//! Admin requests for topics, configs and the cluster.
 //!
-//! Each pair of functions is pure: one makes a [`Call`], the other reads the [`Answer`]. Who makes the calls does not matter.
+//! Each operation is a pair of pure functions: one builds a [`Call`], the other decodes the [`Response`] into owned
+//! values or returns a [`DecodeError`] if it is malformed.
 
 use std::sync::Arc;
 
@@ -34,18 +35,18 @@ use crate::address::Address;
 use crate::call::{Call, Target};
 use crate::connection::Answer;
 
-/// The first version of DeleteTopics that can name topics by id, and no longer names them as before.
+/// First DeleteTopics version that uses `topics` instead of `topic_names`.
 const DELETE_BY_STATE: i16 = 6;
 
-/// How long the cluster may take for a change, in milliseconds.
+/// Broker-side timeout of mutating requests.
 const CHANGE_TIMEOUT_MS: i32 = 30_000;
 
-/// An error, and what the broker says about it.
+/// An error code and message returned by the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
-    /// The error.
+    /// The error code.
     pub error: ErrorCode,
-    /// The broker's words, if it has any.
+    /// The broker's error message.
     pub message: Option<String>,
 }
 
@@ -66,29 +67,29 @@ impl std::fmt::Display for Refused {
 
 impl std::error::Error for Refused {}
 
-/// What became of the part of a request that has this name.
+/// The result for one topic or group of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// The topic or the resource.
+    /// Topic name or group id.
     pub name: String,
-    /// Whether it was done.
+    /// Success, or the broker's error.
     pub result: Result<(), Refused>,
 }
 
 /// A topic to create.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewTopic {
-    /// Its name.
+    /// Topic name.
     pub name: String,
-    /// How many partitions; the brokers' default if it is not said.
+    /// Partition count, or `None` for the broker default.
     pub partitions: Option<i32>,
-    /// How many replicas of each; the brokers' default if it is not said.
+    /// Replication factor, or `None` for the broker default.
     pub replication_factor: Option<i16>,
-    /// Its settings.
+    /// Topic config overrides.
     pub configs: Vec<(String, String)>,
 }
 
-/// Creates topics, or only checks whether they could be created.
+/// Builds a CreateTopics request.
 pub fn create_topics(topics: Vec<NewTopic>, validate_only: bool) -> Call {
     let call = Call::new(ApiKey::CreateTopics, move |header| {
         let configs: Vec<Vec<CreatableTopicConfig<'_>>> = topics
@@ -115,25 +116,22 @@ pub fn create_topics(topics: Vec<NewTopic>, validate_only: bool) -> Call {
     call.to(Target::Controller).changing()
 }
 
-/// A topic that was created, or was not.
+/// The CreateTopics result for one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Created {
-    /// Its name.
+    /// Topic name.
     pub name: String,
-    /// Whether it was created.
+    /// Success, or the broker's error.
     pub result: Result<(), Refused>,
-    /// Its id; zero if the broker does not say.
+    /// Topic id, or zero if not reported.
     pub id: TopicId,
-    /// How many partitions it has, if the broker says.
+    /// Partition count, if reported.
     pub partitions: Option<i32>,
-    /// How many replicas of each, if the broker says.
+    /// Replication factor, if reported.
     pub replication_factor: Option<i16>,
 }
 
-/// What became of [`create_topics`].
-///
-/// # Errors
-/// It is no such answer.
+/// Decodes the response to [`create_topics`].
 pub fn topics_created(answer: &Answer) -> Result<Vec<Created>, DecodeError> {
     let response: CreateTopicsResponse<'_> = answer.decode()?;
     let created = |topic: corelog_wire::api::create_topics::CreatableTopicResult<'_>| Created {
@@ -146,7 +144,7 @@ pub fn topics_created(answer: &Answer) -> Result<Vec<Created>, DecodeError> {
     Ok(response.topics.iter().map(created).collect())
 }
 
-/// Deletes topics.
+/// Builds a DeleteTopics request.
 pub fn delete_topics(names: Vec<String>) -> Call {
     let call = Call::new(ApiKey::DeleteTopics, move |header| {
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -163,10 +161,7 @@ pub fn delete_topics(names: Vec<String>) -> Call {
     call.to(Target::Controller).changing()
 }
 
-/// What became of [`delete_topics`].
-///
-/// # Errors
-/// It is no such answer.
+/// Decodes the response to [`delete_topics`].
 pub fn topics_deleted(answer: &Answer) -> Result<Vec<Outcome>, DecodeError> {
     let response: DeleteTopicsResponse<'_> = answer.decode()?;
     let outcome = |topic: corelog_wire::api::delete_topics::DeletableTopicResult<'_>| Outcome {
@@ -176,9 +171,7 @@ pub fn topics_deleted(answer: &Answer) -> Result<Vec<Outcome>, DecodeError> {
     Ok(response.responses.iter().map(outcome).collect())
 }
 
-/// Removes the records of a partition below an offset; [`HIGH_WATERMARK`] stands for all of them.
-///
-/// [`HIGH_WATERMARK`]: corelog_wire::api::delete_records::HIGH_WATERMARK
+/// Builds a DeleteRecords request for the records below `offset`. An offset of -1 means the high watermark.
 pub fn delete_records(topic: &str, partition: i32, offset: i64) -> Call {
     let topic: Arc<str> = topic.into();
     let target = Target::Leader(topic.clone(), partition);
@@ -190,10 +183,7 @@ pub fn delete_records(topic: &str, partition: i32, offset: i64) -> Call {
     call.to(target).changing()
 }
 
-/// What became of [`delete_records`]: where the log of the partition begins now.
-///
-/// # Errors
-/// It is no such answer.
+/// Decodes the response to [`delete_records`] into the new log start offset.
 pub fn records_deleted(answer: &Answer) -> Result<Result<i64, ErrorCode>, DecodeError> {
     let response: DeleteRecordsResponse<'_> = answer.decode()?;
     let mut partitions = response.topics.iter().flat_map(|topic| topic.partitions.iter());
@@ -203,7 +193,7 @@ pub fn records_deleted(answer: &Answer) -> Result<Result<i64, ErrorCode>, Decode
     }))
 }
 
-/// Gives topics more partitions: how many each is to have, those that are there included.
+/// Builds a CreatePartitions request from topic names and their new total partition counts.
 pub fn create_partitions(topics: Vec<(String, i32)>, validate_only: bool) -> Call {
     let call = Call::new(ApiKey::CreatePartitions, move |header| {
         let topics: Vec<_> = topics
@@ -217,10 +207,7 @@ pub fn create_partitions(topics: Vec<(String, i32)>, validate_only: bool) -> Cal
     call.to(Target::Controller).changing()
 }
 
-/// What became of [`create_partitions`].
-///
-/// # Errors
-/// It is no such answer.
+/// Decodes the response to [`create_partitions`].
 pub fn partitions_created(answer: &Answer) -> Result<Vec<Outcome>, DecodeError> {
     let response: CreatePartitionsResponse<'_> = answer.decode()?;
     let outcome = |topic: corelog_wire::api::create_partitions::CreatePartitionsTopicResult<'_>| Outcome {
@@ -230,39 +217,39 @@ pub fn partitions_created(answer: &Answer) -> Result<Vec<Outcome>, DecodeError> 
     Ok(response.results.iter().map(outcome).collect())
 }
 
-/// A partition, as it is described.
+/// Partition metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionDescription {
-    /// Its index.
+    /// Partition index.
     pub index: i32,
-    /// What is wrong with it, or none.
+    /// Partition-level error code.
     pub error: ErrorCode,
     /// The leader's broker id, if it has one.
     pub leader: Option<i32>,
     /// The leader's epoch, or -1.
     pub leader_epoch: i32,
-    /// The brokers that have a replica, the preferred leader first.
+    /// Replica broker ids, the preferred leader first.
     pub replicas: Vec<i32>,
-    /// Those of them in sync with the leader.
+    /// In-sync replica broker ids.
     pub isr: Vec<i32>,
 }
 
-/// A topic, as it is described.
+/// Topic metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicDescription {
-    /// Its name.
+    /// Topic name.
     pub name: String,
-    /// What is wrong with it, or none.
+    /// Topic-level error code.
     pub error: ErrorCode,
-    /// Its id; zero where brokers have none.
+    /// Topic id, or zero if the broker does not support ids.
     pub id: TopicId,
-    /// Whether it is Kafka's own.
+    /// Whether this is an internal topic, such as `__consumer_offsets`.
     pub is_internal: bool,
-    /// Its partitions by index.
+    /// Partitions, sorted by index.
     pub partitions: Vec<PartitionDescription>,
 }
 
-/// Describes these topics, or all of them.
+/// Builds a Metadata request for the given topics, or for all topics.
 pub fn describe_topics(names: Option<Vec<String>>) -> Call {
     Call::new(ApiKey::Metadata, move |header| {
         let topics: Option<Vec<_>> = names.as_ref().map(|names| {
@@ -277,10 +264,7 @@ pub fn describe_topics(names: Option<Vec<String>>) -> Call {
     })
 }
 
-/// What [`describe_topics`] found, by name.
-///
-/// # Errors
-/// It is no such answer.
+/// Decodes the response to [`describe_topics`], sorted by name.
 pub fn topics_described(answer: &Answer) -> Result<Vec<TopicDescription>, DecodeError> {
     let response: MetadataResponse<'_> = answer.decode()?;
     let partition = |partition: corelog_wire::api::metadata::MetadataResponsePartition<'_>| PartitionDescription {
@@ -307,37 +291,34 @@ pub fn topics_described(answer: &Answer) -> Result<Vec<TopicDescription>, Decode
     Ok(topics)
 }
 
-/// A broker, as it is described.
+/// Broker metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerDescription {
-    /// Its id.
+    /// Broker id.
     pub id: i32,
-    /// Where clients reach it.
+    /// Advertised address.
     pub address: Address,
-    /// Its rack, if it has one.
+    /// The broker's `broker.rack`.
     pub rack: Option<String>,
 }
 
-/// The cluster, as it is described.
+/// Cluster metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterDescription {
-    /// Its id.
+    /// Cluster id.
     pub id: String,
-    /// The controller's broker id, if one is named.
+    /// The controller's broker id, if known.
     pub controller: Option<i32>,
-    /// Its brokers by id.
+    /// Brokers, sorted by id.
     pub brokers: Vec<BrokerDescription>,
 }
 
-/// Describes the cluster.
+/// Builds a DescribeCluster request.
 pub fn describe_cluster() -> Call {
     Call::new(ApiKey::DescribeCluster, |header| encode_request(header, &DescribeClusterRequest::default()))
 }
 
-/// What [`describe_cluster`] found.
-///
-/// # Errors
-/// It is no such answer.
+/// Decodes the response to [`describe_cluster`].
 pub fn cluster_described(answer: &Answer) -> Result<Result<ClusterDescription, Refused>, DecodeError> {
     let response: DescribeClusterResponse<'_> = answer.decode()?;
     if let Err(refused) = Refused::read(response.error_code, response.error_message) {
@@ -364,40 +345,37 @@ pub struct LogDirReplica {
     pub topic: String,
     /// The partition.
     pub partition: i32,
-    /// How large its log is, in bytes.
+    /// Log size in bytes.
     pub bytes: i64,
-    /// By how many offsets it lies behind; -1 if that is not known.
+    /// Lag in offsets, or -1 if unknown.
     pub offset_lag: i64,
-    /// Whether it is about to move here from another directory of its broker.
+    /// Whether this is a future replica, being moved from another log directory (KIP-113).
     pub is_future: bool,
 }
 
-/// A log directory, as it is described.
+/// A broker's log directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogDir {
-    /// Its path on the broker.
+    /// Path on the broker.
     pub path: String,
-    /// What is wrong with it, or none.
+    /// Directory-level error code.
     pub error: ErrorCode,
-    /// The size of its volume in bytes, if the broker says.
+    /// Size of the volume, if reported.
     pub total_bytes: Option<i64>,
-    /// The room on its volume in bytes, if the broker says.
+    /// Free space on the volume, if reported.
     pub usable_bytes: Option<i64>,
-    /// What lies in it, by topic and partition.
+    /// Replicas, sorted by topic and partition.
     pub replicas: Vec<LogDirReplica>,
 }
 
-/// Describes the log directories of a broker, and all that lies in them.
+/// Builds a DescribeLogDirs request for all replicas of a broker.
 pub fn describe_log_dirs(broker: i32) -> Call {
     let call =
         Call::new(ApiKey::DescribeLogDirs, |header| encode_request(header, &DescribeLogDirsRequest { topics: None }));
     call.to(Target::Broker(broker))
 }
 
-/// What [`describe_log_dirs`] found.
-///
-/// # Errors
-/// It is no such answer.
+/// Decodes the response to [`describe_log_dirs`].
 pub fn log_dirs_described(answer: &Answer) -> Result<Result<Vec<LogDir>, Refused>, DecodeError> {
     let response: DescribeLogDirsResponse<'_> = answer.decode()?;
     if let Err(refused) = Refused::read(response.error_code, None) {
@@ -427,36 +405,36 @@ pub fn log_dirs_described(answer: &Answer) -> Result<Result<Vec<LogDir>, Refused
     Ok(Ok(response.results.iter().map(directory).collect()))
 }
 
-/// Something that has settings: a resource type of [`corelog_wire::api::describe_configs`], and its name.
+/// A config resource.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Resource {
-    /// What it is.
+    /// A resource type from [`corelog_wire::api::describe_configs`].
     pub kind: i8,
-    /// Its name.
+    /// Topic name or broker id; empty for the cluster-wide defaults.
     pub name: String,
 }
 
-/// What was found of a resource or done to it, or why not.
+/// The result for one resource of a request.
 pub type OfResource<T> = (Resource, Result<T, Refused>);
 
-/// A setting, as it is described.
+/// One entry of a DescribeConfigs response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setting {
-    /// Its name.
+    /// Config key.
     pub name: String,
-    /// Its value; none for a secret.
+    /// The value, or `None` if unset or sensitive.
     pub value: Option<String>,
-    /// Where the value comes from.
+    /// Config source code.
     pub source: i8,
-    /// Its type.
+    /// Config type code.
     pub kind: i8,
-    /// Whether it cannot be changed.
+    /// Whether the value cannot be altered dynamically.
     pub is_read_only: bool,
-    /// Whether it is a secret.
+    /// Whether the value is a secret.
     pub is_sensitive: bool,
-    /// The places that the value could come from and that have one, the strongest first: name there, value, source.
+    /// Synonyms as `(key, value, source)`, highest precedence first.
     pub synonyms: Vec<(String, Option<String>, i8)>,
-    /// What it means.
+    /// Description of the key.
     pub documentation: Option<String>,
 }
 
@@ -477,7 +455,7 @@ impl Setting {
     }
 }
 
-/// Describes the settings of these resources: all of them, or those named.
+/// Builds a DescribeConfigs request for the given keys, or for all keys.
 pub fn describe_configs(resources: Vec<Resource>, keys: Option<Vec<String>>, documentation: bool) -> Call {
     Call::new(ApiKey::DescribeConfigs, move |header| {
         let keys: Option<Vec<&str>> = keys.as_ref().map(|keys| keys.iter().map(String::as_str).collect());
@@ -492,17 +470,13 @@ pub fn describe_configs(resources: Vec<Resource>, keys: Option<Vec<String>>, doc
         let request = DescribeConfigsRequest {
             resources: (&resources).into(),
             include_synonyms: true,
-            // Before version 3 nobody could ask for it.
             include_documentation: documentation && header.request_api_version >= 3,
         };
         encode_request(header, &request)
     })
 }
 
-/// What [`describe_configs`] found of each resource.
-///
-/// # Errors
-/// It is no such answer.
+/// Decodes the response to [`describe_configs`].
 pub fn configs_described(answer: &Answer) -> Result<Vec<OfResource<Vec<Setting>>>, DecodeError> {
     let response: DescribeConfigsResponse<'_> = answer.decode()?;
     let described = |one: corelog_wire::api::describe_configs::DescribeConfigsResult<'_>| {
@@ -514,18 +488,18 @@ pub fn configs_described(answer: &Answer) -> Result<Vec<OfResource<Vec<Setting>>
     Ok(response.results.iter().map(described).collect())
 }
 
-/// A change to a setting: an operation of [`corelog_wire::api::incremental_alter_configs`], and the value to do it with.
+/// One operation of an IncrementalAlterConfigs request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The setting.
+    /// Config key.
     pub name: String,
-    /// The operation.
+    /// An operation code from [`corelog_wire::api::incremental_alter_configs`].
     pub operation: i8,
-    /// The value; none where the operation takes it away.
+    /// The operand, or `None` for a deletion.
     pub value: Option<String>,
 }
 
-/// Changes settings of resources, each of them all or nothing; or only checks whether it could.
+/// Builds an IncrementalAlterConfigs request. The changes to each resource are atomic.
 pub fn alter_configs(changes: Vec<(Resource, Vec<Change>)>, validate_only: bool) -> Call {
     let call = Call::new(ApiKey::IncrementalAlterConfigs, move |header| {
         let lines: Vec<Vec<AlterableConfig<'_>>> = changes
@@ -555,10 +529,7 @@ pub fn alter_configs(changes: Vec<(Resource, Vec<Change>)>, validate_only: bool)
     call.changing()
 }
 
-/// What became of [`alter_configs`].
-///
-/// # Errors
-/// It is no such answer.
+/// Decodes the response to [`alter_configs`].
 pub fn configs_altered(answer: &Answer) -> Result<Vec<OfResource<()>>, DecodeError> {
     let response: IncrementalAlterConfigsResponse<'_> = answer.decode()?;
     let altered = |one: corelog_wire::api::incremental_alter_configs::AlterConfigsResourceResponse<'_>| {

@@ -1,7 +1,7 @@
-//! Single requests: to any broker, to the controller, to a certain broker or to the leader of a partition.
+//! One-off requests with routing, retries and a deadline.
 //!
-//! Invariants: a call ends once, with an answer or with why there is none, at its deadline at the latest. One that changes
-//! something is sent once: where its connection breaks, nobody knows what became of it, and it says so.
+//! Every call completes exactly once, by its deadline. A mutating call is never retried: if its connection fails, the
+//! outcome is reported as unknown.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,12 +15,12 @@ use corelog_wire::header::RequestHeader;
 use crate::cluster::{Cluster, Tag};
 use crate::connection::{Answer, Connection, ConnectionError, SendError};
 
-/// Whom to ask.
+/// The broker that a call is routed to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// Whoever answers.
+    /// Any connected broker.
     Any,
-    /// The controller, or any broker that passes requests on to it where none is named.
+    /// The controller, or any broker if the controller is unknown.
     Controller,
     /// The broker with this id.
     Broker(i32),
@@ -28,27 +28,27 @@ pub enum Target {
     Leader(Arc<str>, i32),
 }
 
-/// Writes a request behind the header that it is given, in the version that the header names.
+/// Encodes a request with the given header, in the header's API version.
 pub type Encode = Box<dyn Fn(&RequestHeader<'_>) -> Result<Segments, EncodeError> + Send>;
 
-/// A request to be made.
+/// A request and its routing options.
 pub struct Call {
     /// The API.
     pub api: ApiKey,
-    /// Whom to ask.
+    /// The destination broker.
     pub target: Target,
-    /// The highest version that would do.
+    /// Highest acceptable API version.
     pub version_max: i16,
-    /// Whether it changes something: then it is sent once.
+    /// Whether the request changes state and so must not be retried.
     pub changes_something: bool,
-    /// How long all of it may take; the client's request timeout where it is not said.
+    /// Total time limit. Defaults to the client's request timeout.
     pub timeout: Option<Duration>,
-    /// Writes it.
+    /// The request encoder.
     pub encode: Encode,
 }
 
 impl Call {
-    /// A request that changes nothing, to any broker.
+    /// Creates a retriable call to any broker.
     pub fn new(
         api: ApiKey,
         encode: impl Fn(&RequestHeader<'_>) -> Result<Segments, EncodeError> + Send + 'static,
@@ -63,14 +63,14 @@ impl Call {
         }
     }
 
-    /// The same, to somebody else.
+    /// Sets the destination.
     #[must_use]
     pub fn to(mut self, target: Target) -> Self {
         self.target = target;
         self
     }
 
-    /// The same, as one that changes something.
+    /// Marks the call as mutating, which disables retries.
     #[must_use]
     pub fn changing(mut self) -> Self {
         self.changes_something = true;
@@ -84,35 +84,23 @@ impl fmt::Debug for Call {
     }
 }
 
-/// Names a call.
+/// Identifies a call within its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallId(pub(crate) u64);
 
-/// Why a call has no answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The reason that a call has no response.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// Nobody could be asked in time, or nobody answered; with what went wrong, where that is known.
+    /// The deadline passed. Includes the last failure, if any.
+    #[error("{0} request timed out{detail}", detail = crate::detail(.1))]
     TimedOut(ApiKey, Option<String>),
-    /// The connection broke before the answer came: nobody knows whether the change was made.
+    /// A mutating request was sent but got no response, so it may have been applied.
+    #[error("no response to {0} ({1}); the outcome is unknown")]
     Unknown(ApiKey, ConnectionError),
-    /// The broker cannot be asked that.
+    /// The broker does not support the request.
+    #[error(transparent)]
     Unsendable(SendError),
 }
-
-impl fmt::Display for CallError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TimedOut(api, None) => write!(f, "no broker answered {api} in time"),
-            Self::TimedOut(api, Some(reason)) => write!(f, "no broker answered {api} in time: {reason}"),
-            Self::Unknown(api, error) => {
-                write!(f, "the connection broke before {api} was answered ({error}); whether it was done is not known")
-            }
-            Self::Unsendable(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for CallError {}
 
 #[derive(Debug)]
 struct Pending {
@@ -122,12 +110,12 @@ struct Pending {
     last_failure: Option<String>,
 }
 
-/// The calls of a client.
+/// Pending and completed calls.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     pending: BTreeMap<u64, Pending>,
     done: BTreeMap<u64, Result<Answer, CallError>>,
-    /// How many calls have ended.
+    /// Total number of completed calls.
     news: u64,
     next: u64,
 }
@@ -194,7 +182,6 @@ impl Calls {
         self.done.insert(id, result);
     }
 
-    /// Grows with every call that ends.
     pub(crate) fn news(&self) -> u64 {
         self.news
     }
@@ -208,7 +195,7 @@ impl Calls {
     }
 }
 
-/// The connection on which a target can be asked, if it is ready.
+/// Returns the connection to `target` if it is ready, and otherwise starts connecting.
 fn connection_to<'a>(now: Duration, cluster: &'a mut Cluster, target: &Target) -> Option<&'a mut Connection<Tag>> {
     match target {
         Target::Any => cluster.any(now),

@@ -1,13 +1,12 @@
-//! A whole client without sockets and without a clock: events in, actions out.
+//! The sans-I/O client state machine.
 //!
 //! ```text
-//! opened, received, closed -> Client -> poll -> Connect, Send, Close
-//!                               |
-//!                               +-> deliveries, read events, group events, answers to calls
+//! handle_connected, handle_read, handle_closed -> Client -> poll -> Connect, Send, Close
+//!                                                   +-> deliveries, read events, group events, responses
 //! ```
 //!
-//! Time is a parameter, a duration since any moment that its owner chose; it never goes back. After every event, and when
-//! [`Client::deadline`] has come, [`Client::poll`] is called and its actions are done.
+//! `now` is a monotonic time since an arbitrary epoch. Call [`Client::poll`] and perform its actions after every event
+//! and at [`Client::deadline`].
 
 use std::time::Duration;
 
@@ -22,25 +21,25 @@ use crate::group_member::{GroupConfig, GroupEvent, GroupMember};
 use crate::metadata::Metadata;
 use crate::producer::{Delivery, Producer, ProducerConfig, Refusal};
 
-/// How a client behaves.
+/// Client configuration.
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
-    /// What it calls itself; brokers log it.
+    /// The `client.id` sent in request headers.
     pub client_id: String,
-    /// Where to begin: brokers that tell about all others.
+    /// Bootstrap broker addresses.
     pub bootstrap: Vec<Address>,
-    /// How long a request may take.
+    /// Timeout of a single request.
     pub request_timeout: Duration,
-    /// Whether the cluster may create a topic that the client wants and that is not there.
+    /// Whether Metadata requests allow automatic topic creation.
     pub may_create_topics: bool,
-    /// How it writes.
+    /// Producer settings.
     pub producer: ProducerConfig,
-    /// How it reads.
+    /// Consumer settings.
     pub consumer: ConsumerConfig,
 }
 
 impl ClientConfig {
-    /// The defaults.
+    /// Creates the default configuration.
     pub fn new(bootstrap: Vec<Address>) -> Self {
         Self {
             client_id: "corelog".to_owned(),
@@ -53,7 +52,7 @@ impl ClientConfig {
     }
 }
 
-/// A client.
+/// A Kafka producer, consumer, group member and admin client over one connection pool.
 #[derive(Debug)]
 pub struct Client {
     cluster: Cluster,
@@ -64,8 +63,10 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client that knows nothing yet. Panics if there is no address to begin with, or if the producer's settings
-    /// contradict each other.
+    /// Creates a client.
+    ///
+    /// # Panics
+    /// If `bootstrap` is empty or the producer settings are inconsistent.
     pub fn new(config: ClientConfig) -> Self {
         let ClientConfig { client_id, bootstrap, request_timeout, may_create_topics, producer, consumer } = config;
         Self {
@@ -77,29 +78,29 @@ impl Client {
         }
     }
 
-    /// A connection that was asked for is open.
+    /// Reports that an [`Action::Connect`] succeeded.
     pub fn opened(&mut self, now: Duration, id: ConnectionId) {
         self.cluster.opened(now, id);
     }
 
-    /// Room to read bytes of a connection into; never empty. None if the client has given the connection up.
+    /// Returns a non-empty buffer for the next socket read, or `None` if the connection is not open.
     pub fn room(&mut self, id: ConnectionId) -> Option<&mut [u8]> {
         self.cluster.room(id)
     }
 
-    /// So many bytes were read into that room.
+    /// Reports that `count` bytes were read into [`Self::read_buffer`].
     pub fn received(&mut self, now: Duration, id: ConnectionId, count: usize) {
         self.cluster.received(now, id, count);
         self.settle(now);
     }
 
-    /// Says that from now on [`Self::written`] tells what sockets have taken. Without it, what is given to be sent counts as
+    /// Declares that the caller reports socket writes via [`Self::handle_written`]. By default, queued bytes count as
     /// written.
     pub fn expect_writes(&mut self) {
         self.producer.hear_of_writes();
     }
 
-    /// A socket has taken so many bytes more of what it was given.
+    /// Reports that `count` more bytes were written to the socket.
     pub fn written(&mut self, now: Duration, id: ConnectionId, count: usize) {
         for tag in self.cluster.written(id, count) {
             if let Tag::Produce(serial) = tag {
@@ -108,13 +109,13 @@ impl Client {
         }
     }
 
-    /// A connection broke, or could not be opened.
+    /// Reports that a connection failed or could not be opened.
     pub fn closed(&mut self, now: Duration, id: ConnectionId, error: ConnectionError) {
         self.cluster.closed(now, id, error);
         self.settle(now);
     }
 
-    /// Gives what became of requests to whoever made them.
+    /// Routes completed requests to the components that sent them.
     fn settle(&mut self, now: Duration) {
         while let Some((tag, result)) = self.cluster.next_outcome() {
             match tag {
@@ -133,7 +134,7 @@ impl Client {
         }
     }
 
-    /// Does what is to be done now, and adds what is to be done with sockets to `actions`.
+    /// Advances the client and appends the socket operations to perform to `actions`.
     pub fn poll(&mut self, now: Duration, actions: &mut Vec<Action>) {
         self.cluster.tick(now);
         self.settle(now);
@@ -143,12 +144,12 @@ impl Client {
             group.poll(now, &mut self.cluster, &mut self.consumer);
         }
         self.consumer.poll(now, &mut self.cluster);
-        // They may have found out that what is known is old.
+        // The steps above may have marked the metadata stale.
         self.cluster.refresh(now);
         self.cluster.take_actions(actions);
     }
 
-    /// When [`Self::poll`] is to be called though nothing happened.
+    /// Returns the time at which [`Self::poll`] must be called if no event occurs first.
     pub fn deadline(&self, now: Duration) -> Option<Duration> {
         let producer = self.producer.deadline(now);
         let consumer = self.consumer.deadline(now);
@@ -156,47 +157,47 @@ impl Client {
         [self.cluster.deadline(now), producer, consumer, group, self.calls.deadline()].into_iter().flatten().min()
     }
 
-    /// Grows whenever there is something more to be taken: a delivery, something read, news of the group, the answer to a
-    /// call. Whoever waits for one of these looks before it waits for the network.
+    /// Returns the total number of deliveries, read events, group events and completed calls. A driver must not block
+    /// if it has increased.
     pub fn news(&self) -> u64 {
         let group = self.group.as_ref().map_or(0, GroupMember::news);
         self.producer.news() + self.consumer.news() + group + self.calls.news()
     }
 
-    /// What is known about the cluster.
+    /// Returns the cached cluster metadata.
     pub fn metadata(&self) -> &Metadata {
         &self.cluster.metadata
     }
 
-    /// Learns about a topic, and keeps knowing.
+    /// Includes a topic in all future metadata refreshes.
     pub fn want_topic(&mut self, topic: &str) {
         self.cluster.metadata.want(topic);
     }
 
-    /// Asks again what the cluster looks like, soon.
+    /// Schedules a metadata refresh.
     pub fn refresh_metadata(&mut self) {
         self.cluster.metadata.mark_stale();
     }
 
-    /// Whether some broker can be asked.
+    /// Returns whether any broker connection is ready.
     pub fn is_connected(&self) -> bool {
         self.cluster.is_ready()
     }
 
-    /// Whether every address to begin with has been tried and failed, and no connection is open.
+    /// Returns whether all bootstrap addresses have failed and no connection is ready.
     pub fn is_unreachable(&self) -> bool {
         self.cluster.is_unreachable()
     }
 
-    /// Addresses that could not be reached when they were last tried, and why.
+    /// Returns the addresses whose last connection failed, with the errors.
     pub fn failures(&self) -> impl Iterator<Item = (&Address, &ConnectionError)> {
         self.cluster.failures()
     }
 
-    /// Takes a record to be sent; without a partition its key decides which. `token` comes back with the delivery.
+    /// Queues a record. Without `partition`, the partitioner chooses one. `token` is returned in the [`Delivery`].
     ///
     /// # Errors
-    /// It was not taken: too much waits, the topic is not known yet, or it has no such partition.
+    /// If the buffer is full, the topic's metadata is not yet known, or the partition does not exist.
     pub fn produce(
         &mut self,
         now: Duration,
@@ -208,63 +209,63 @@ impl Client {
         self.producer.accept(now, &mut self.cluster, topic, partition, record, token)
     }
 
-    /// What became of records: once for every batch.
+    /// Returns the next delivery report. There is one per batch.
     pub fn take_delivery(&mut self) -> Option<Delivery> {
         self.producer.take_delivery()
     }
 
-    /// What keeps records from being delivered at the moment, if that is known.
+    /// Returns the reason that deliveries are stalled, if known.
     pub fn write_obstacle(&self) -> Option<String> {
         self.producer.obstacle(&self.cluster)
     }
 
-    /// Whether batches are sent without waiting for more records.
+    /// Sets whether batches are sent without lingering.
     pub fn set_flushing(&mut self, is_flushing: bool) {
         self.producer.set_flushing(is_flushing);
     }
 
-    /// Whether every record that was taken has been reported, and every report taken.
+    /// Returns whether the delivery reports of all queued records have been taken.
     pub fn is_drained(&self) -> bool {
         self.producer.is_drained()
     }
 
-    /// How many bytes of records wait to be delivered, framing included.
+    /// Returns the size of undelivered records, including framing.
     pub fn buffered_bytes(&self) -> usize {
         self.producer.buffered_bytes()
     }
 
-    /// Reads a partition from a position on; from elsewhere, if it was read already.
+    /// Starts consuming a partition at `position`, replacing any previous assignment of it.
     pub fn assign(&mut self, topic: &str, partition: i32, position: Position) {
         self.consumer.assign(&mut self.cluster, topic, partition, position);
     }
 
-    /// Stops reading a partition; what was read of it and not taken yet is dropped.
+    /// Stops consuming a partition and discards its buffered records.
     pub fn unassign(&mut self, topic: &str, partition: i32) {
         self.consumer.unassign(topic, partition);
     }
 
-    /// The offset that is read next, once it is known.
+    /// Returns the next offset to be consumed, if known.
     pub fn position(&self, topic: &str, partition: i32) -> Option<i64> {
         self.consumer.position(topic, partition)
     }
 
-    /// What keeps a partition, or everything, from being read at the moment; none where all is well.
+    /// Returns the reason that consuming is stalled, if it is.
     pub fn obstacle(&self) -> Option<String> {
         let of_partition = self.consumer.obstacle(&self.cluster);
         of_partition.or_else(|| {
             let failure = match self.cluster.is_ready() {
-                // A member may be kept from its coordinator alone; what else is away concerns nobody now.
+                // With a working connection, only an unreachable coordinator can stall the member.
                 true => self.group.as_ref().filter(|group| !group.is_settled())?.obstacle(&self.cluster),
                 false => self.cluster.first_failure(),
             };
-            Some(format!("there is no broker at {}", failure?))
+            Some(format!("cannot reach broker at {}", failure?))
         })
     }
 
-    /// What was read. A partition is read on when this was taken.
+    /// Returns the next read event, which allows the next fetch of its partition.
     pub fn take_read(&mut self) -> Option<ReadEvent> {
         loop {
-            // What is said late of records in front of a place that is gone would count as said of those behind the new one.
+            // Defer the reset: a late `mark_consumed` for the old position would be applied to the new one.
             if self.group.as_ref().is_some_and(GroupMember::is_busy) && self.consumer.is_next_out_of_range() {
                 return None;
             }
@@ -273,7 +274,7 @@ impl Client {
                 (ReadEvent::Failed { topic, partition, error: ReadError::OutOfRange(offset) }, Some(group))
                     if group.has(topic, *partition) =>
                 {
-                    // Of a topic that was made anew while it was read, the first record is the next one.
+                    // A recreated topic is read from the beginning, regardless of the reset policy.
                     let is_anew = self.consumer.is_orphan(&self.cluster, topic, *partition);
                     let position = if is_anew { Position::Beginning } else { group.reset() };
                     self.consumer.assign(&mut self.cluster, topic, *partition, position);
@@ -285,83 +286,87 @@ impl Client {
         }
     }
 
-    /// Joins a group, whose partitions are then read as it is told; what is read of them comes from [`Self::take_read`].
-    /// Panics if it has joined one already.
+    /// Joins a consumer group. Records of assigned partitions arrive via [`Self::take_read`].
+    ///
+    /// # Panics
+    /// If called twice.
     pub fn join_group(&mut self, config: GroupConfig) {
-        assert!(self.group.is_none(), "a client is a member of one group");
+        assert!(self.group.is_none(), "the client has already joined a group");
         self.group = Some(GroupMember::new(config, &mut self.cluster));
     }
 
-    /// What became of the membership.
+    /// Returns the next group membership event.
     pub fn take_group_event(&mut self) -> Option<GroupEvent> {
         self.group.as_mut()?.take_event()
     }
 
-    /// Says that everything of a partition in front of `next` was dealt with, so that this is committed; the epoch is that of
-    /// the [records](crate::consumer::Fetched::leader_epoch), or -1. Says whether the partition is still the member's own.
+    /// Marks the records below `next` as processed and eligible for commit. Returns whether the partition is still
+    /// assigned.
+    ///
+    /// `leader_epoch` is [`Fetched::leader_epoch`](crate::consumer::Fetched::leader_epoch), or -1.
     pub fn consumed(&mut self, topic: &str, partition: i32, next: i64, leader_epoch: i32) -> bool {
         let topic_id = self.consumer.topic_id(topic, partition);
-        self.group.as_mut().is_some_and(|group| group.consumed(topic, partition, next, leader_epoch, topic_id))
+        self.group.as_mut().is_some_and(|group| group.mark_consumed(topic, partition, next, leader_epoch, topic_id))
     }
 
-    /// Says whether something that was read is still being dealt with. A member that is to give partitions up then waits a
-    /// little for it, so that it can be committed, too.
+    /// Sets whether the application is still processing records. If so, a revocation waits briefly so that they can be
+    /// committed.
     pub fn set_busy(&mut self, is_busy: bool) {
         if let Some(group) = &mut self.group {
             group.set_busy(is_busy);
         }
     }
 
-    /// Whether the member is about to give partitions up: what is taken now may be read again by another.
+    /// Returns whether partitions are being revoked. Records taken now may be consumed again by the next owner.
     pub fn is_giving_up(&self) -> bool {
         self.group.as_ref().is_some_and(GroupMember::is_giving_up)
     }
 
-    /// Commits what was dealt with, soon.
+    /// Schedules a commit of the processed offsets.
     pub fn commit_group(&mut self) {
         if let Some(group) = &mut self.group {
             group.commit_soon();
         }
     }
 
-    /// Whether everything that was dealt with is committed.
+    /// Returns whether all processed offsets are committed.
     pub fn is_group_committed(&self) -> bool {
         self.group.as_ref().is_none_or(GroupMember::is_committed)
     }
 
-    /// Whether the group has told the member what to read, and nothing is under way that would change it.
+    /// Returns whether the member has its assignment and start offsets, and no rebalance is in progress.
     pub fn is_group_settled(&self) -> bool {
         self.group.as_ref().is_some_and(GroupMember::is_settled)
     }
 
-    /// Whether the member waits until the others have joined as well: the group rebalances.
+    /// Returns whether a JoinGroup or SyncGroup request is waiting for other members.
     pub fn is_waiting_for_members(&self) -> bool {
         self.group.as_ref().is_some_and(GroupMember::is_waiting_for_members)
     }
 
-    /// The partitions that the group gave to this member.
+    /// Returns the partitions assigned to this member.
     pub fn group_partitions(&self) -> impl Iterator<Item = &(std::sync::Arc<str>, i32)> {
         self.group.iter().flat_map(GroupMember::partitions)
     }
 
-    /// Commits what was dealt with and leaves the group, within `timeout`; [`GroupEvent::Left`] says when that is done.
+    /// Commits and leaves the group within `timeout`, then emits [`GroupEvent::Left`].
     pub fn leave_group(&mut self, now: Duration, timeout: Duration) {
         if let Some(group) = &mut self.group {
             group.leave(now, &mut self.cluster, &mut self.consumer, timeout);
         }
     }
 
-    /// Whether this client is a member of no group, nor about to become one.
+    /// Returns whether the client is neither in a group nor joining one.
     pub fn is_out_of_group(&self) -> bool {
         self.group.as_ref().is_none_or(GroupMember::is_out)
     }
 
-    /// Begins a call.
+    /// Starts a call.
     pub fn call(&mut self, now: Duration, call: Call) -> CallId {
         self.calls.begin(now, &mut self.cluster, call)
     }
 
-    /// The end of a call, if it has ended; it is given once.
+    /// Removes and returns the result of a completed call.
     pub fn take_answer(&mut self, id: CallId) -> Option<Result<Answer, CallError>> {
         self.calls.take(id)
     }

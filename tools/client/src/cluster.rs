@@ -1,9 +1,8 @@
-//! The connections to the brokers of a cluster, and the metadata that say who they are.
+//! Connection pool and metadata refresh.
 //!
 //! Invariants:
-//! - One connection per address and use, opened when somebody has something to send there, and not before the backoff of
-//!   the last failure is over.
-//! - Every tag that was sent comes back once: with an answer, or as lost.
+//! - There is at most one connection per address and purpose, opened on demand and subject to reconnect backoff.
+//! - Every tagged request completes exactly once, with a response or a connection error.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -16,32 +15,31 @@ use crate::connection::{Answer, Connection, ConnectionError, Yield};
 use crate::limits::{CONNECT_TIMEOUT, NEXT_BOOTSTRAP_AFTER, RECONNECT_BACKOFF_MAX, RETRY_BACKOFF};
 use crate::metadata::Metadata;
 
-/// Names a connection for as long as the client lives; never used again.
+/// Identifies a connection. Never reused within a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
-/// What whoever owns the sockets has to do.
+/// A socket operation for the driver to perform.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Open a connection to this address, and say when it is open or that it could not be.
+    /// Connect to the address and report success or failure.
     Connect(ConnectionId, Address),
     /// Write these bytes, in order.
     Send(ConnectionId, Vec<Bytes>),
-    /// Close it; nothing more is heard of it.
+    /// Close the socket without reporting back.
     Close(ConnectionId),
 }
 
-/// What a connection is for. A broker answers in the order in which it was asked, so what may wait for long has a
-/// connection of its own.
+/// The purpose of a connection. Responses arrive in request order, so long-blocking requests need their own connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Use {
-    /// Records, metadata, and all else.
+    /// Everything except group coordination.
     Data,
-    /// A group's coordinator: JoinGroup waits for all other members.
+    /// Requests to the group coordinator, where JoinGroup blocks until all members have joined.
     Coordination,
 }
 
-/// Whose request it was.
+/// Identifies the sender of a request, for routing its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tag {
     Metadata,
@@ -53,26 +51,25 @@ pub(crate) enum Tag {
     Group(u64),
 }
 
-/// What became of a request.
+/// A completed request.
 pub(crate) type Outcome = (Tag, Result<Answer, ConnectionError>);
 
-/// What is known about an address.
+/// Connection and backoff state of an address.
 #[derive(Debug, Default)]
 struct Contact {
     connection: Option<ConnectionId>,
-    /// No attempt before this.
+    /// Earliest time of the next connection attempt.
     not_before: Duration,
     backoff: Duration,
-    /// What went wrong last; none since it was open.
+    /// The last error, cleared when a connection becomes ready.
     failure: Option<ConnectionError>,
-    /// Whether it was ever reached.
     is_proven: bool,
 }
 
 #[derive(Debug)]
 struct Link {
     contact: (Address, Use),
-    /// When it was asked for.
+    /// Start of the connection attempt.
     since: Duration,
     state: LinkState,
 }
@@ -96,17 +93,17 @@ pub(crate) struct Cluster {
     request_timeout: Duration,
     may_create_topics: bool,
     bootstrap: Vec<Address>,
-    /// Whose turn it is of the bootstrap addresses.
+    /// Round-robin index of the next address to try.
     next_bootstrap: usize,
     contacts: BTreeMap<(Address, Use), Contact>,
     links: BTreeMap<ConnectionId, Link>,
     next_id: u64,
     actions: Vec<Action>,
     outcomes: VecDeque<Outcome>,
-    /// Empty between calls: room for what a connection yields.
+    /// Scratch buffer, empty between calls.
     yields: Vec<Yield<Tag>>,
     pub(crate) metadata: Metadata,
-    /// Grows whenever metadata arrive or a connection becomes ready or is lost: whoever waits for one looks again.
+    /// Incremented when metadata arrives or a connection becomes ready or fails, so that blocked components retry.
     pub(crate) changes: u64,
 }
 
@@ -117,7 +114,7 @@ impl Cluster {
         request_timeout: Duration,
         may_create_topics: bool,
     ) -> Self {
-        assert!(!bootstrap.is_empty(), "a client knows an address to begin with");
+        assert!(!bootstrap.is_empty(), "at least one bootstrap address is required");
         Self {
             client_id: client_id.to_owned(),
             request_timeout,
@@ -135,12 +132,12 @@ impl Cluster {
         }
     }
 
-    /// When a request that is sent now is overdue.
+    /// Returns the deadline of a request sent at `now`.
     pub(crate) fn request_deadline(&self, now: Duration) -> Duration {
         now + self.request_timeout
     }
 
-    /// The connection to a broker, if it is ready; otherwise it will be opened, when it may.
+    /// Returns the connection to a broker if it is ready. Otherwise starts connecting, subject to backoff.
     pub(crate) fn broker(&mut self, now: Duration, broker: i32) -> Option<&mut Connection<Tag>> {
         let address = match self.metadata.broker(broker) {
             Some(address) => address.clone(),
@@ -152,29 +149,28 @@ impl Cluster {
         self.address(now, (address, Use::Data))
     }
 
-    /// The connection to a group's coordinator, if it is ready; otherwise it will be opened, when it may.
+    /// Like [`Self::broker`], for the dedicated coordinator connection.
     pub(crate) fn coordinator(&mut self, now: Duration, address: &Address) -> Option<&mut Connection<Tag>> {
         self.address(now, (address.clone(), Use::Coordination))
     }
 
-    /// When a group's coordinator there may be tried again, if the last attempt to reach it failed.
+    /// Returns the end of the reconnect backoff if the coordinator connection has failed.
     pub(crate) fn coordinator_lost_until(&self, address: &Address) -> Option<Duration> {
         let contact = self.contacts.get(&(address.clone(), Use::Coordination))?;
         (contact.failure.is_some() && contact.connection.is_none()).then_some(contact.not_before)
     }
 
-    /// Why a group's coordinator cannot be reached there.
+    /// Describes the last failure of the coordinator connection.
     pub(crate) fn coordinator_failure(&self, address: &Address) -> Option<String> {
         let contact = self.contacts.get(&(address.clone(), Use::Coordination))?;
         Some(format!("{address}: {}", self.reason(address, contact)?))
     }
 
-    /// Closes the connection to a group's coordinator, if there is one; what was asked there is not answered any more. If it
-    /// could not be reached, that stays known, and the next attempt waits as long as it would have.
+    /// Closes the coordinator connection and fails its in-flight requests. Keeps the failure and backoff state.
     pub(crate) fn hang_up(&mut self, address: &Address) {
         let contact = self.contacts.get_mut(&(address.clone(), Use::Coordination));
         if let Some(id) = contact.and_then(|contact| contact.connection.take()) {
-            let link = self.links.remove(&id).expect("a contact's connection is a link");
+            let link = self.links.remove(&id).expect("an endpoint's connection has a link");
             self.actions.push(Action::Close(id));
             if let LinkState::Open(connection) = link.state {
                 self.outcomes.extend(connection.into_unanswered().map(|tag| (tag, Err(ConnectionError::Closed))));
@@ -182,20 +178,20 @@ impl Cluster {
         }
     }
 
-    /// Forgets what is known of a group's coordinator there, with which nobody has to do any more.
+    /// Closes the coordinator connection and discards its failure and backoff state.
     pub(crate) fn forget_coordinator(&mut self, address: &Address) {
         self.hang_up(address);
         self.contacts.remove(&(address.clone(), Use::Coordination));
     }
 
-    /// A connection to some broker.
+    /// Returns any ready connection. Otherwise tries bootstrap and known broker addresses in rotation.
     pub(crate) fn any(&mut self, now: Duration) -> Option<&mut Connection<Tag>> {
         let found = self.data_links().find(|link| link.is_ready()).map(|link| link.contact.clone());
         if let Some(contact) = found {
             return self.address(now, contact);
         }
         if self.data_links().any(|link| now < link.since + NEXT_BOOTSTRAP_AFTER) {
-            return None; // One is on its way.
+            return None; // A recent attempt is still pending.
         }
         let known: Vec<Address> = self.metadata.brokers().map(|(_, address)| address.clone()).collect();
         let count = self.bootstrap.len() + known.len();
@@ -229,13 +225,12 @@ impl Cluster {
             }
             return None;
         };
-        match &mut self.links.get_mut(&id).expect("a contact's connection is a link").state {
+        match &mut self.links.get_mut(&id).expect("an endpoint's connection has a link").state {
             LinkState::Open(connection) if connection.is_ready() => Some(connection),
             _ => None,
         }
     }
 
-    /// The socket is open.
     pub(crate) fn opened(&mut self, now: Duration, id: ConnectionId) {
         let deadline = self.request_deadline(now);
         if let Some(link) = self.links.get_mut(&id) {
@@ -243,7 +238,6 @@ impl Cluster {
         }
     }
 
-    /// Room for bytes of a connection; none if it is gone.
     pub(crate) fn room(&mut self, id: ConnectionId) -> Option<&mut [u8]> {
         match &mut self.links.get_mut(&id)?.state {
             LinkState::Open(connection) => Some(connection.room()),
@@ -251,7 +245,6 @@ impl Cluster {
         }
     }
 
-    /// Bytes were read into that room.
     pub(crate) fn received(&mut self, now: Duration, id: ConnectionId, count: usize) {
         let deadline = self.request_deadline(now);
         let Some(Link { contact: to, state: LinkState::Open(connection), .. }) = self.links.get_mut(&id) else {
@@ -263,7 +256,7 @@ impl Cluster {
             match one {
                 Yield::Ready => {
                     self.changes += 1;
-                    let contact = self.contacts.get_mut(to).expect("a link has a contact");
+                    let contact = self.contacts.get_mut(to).expect("a link has an endpoint");
                     (contact.backoff, contact.failure, contact.is_proven) = (Duration::ZERO, None, true);
                 }
                 Yield::Answer(tag, answer) => self.outcomes.push_back((tag, Ok(answer))),
@@ -274,7 +267,7 @@ impl Cluster {
         }
     }
 
-    /// The socket has taken so many bytes more; whose requests it has now taken to the end that are never answered.
+    /// Records `count` written bytes and returns the tags of the one-way requests that are now fully written.
     pub(crate) fn written(&mut self, id: ConnectionId, count: usize) -> Vec<Tag> {
         match self.links.get_mut(&id).map(|link| &mut link.state) {
             Some(LinkState::Open(connection)) => connection.written(count).collect(),
@@ -282,18 +275,18 @@ impl Cluster {
         }
     }
 
-    /// The connection broke, or could not be opened.
+    /// Fails the connection's in-flight requests and starts the reconnect backoff.
     pub(crate) fn closed(&mut self, now: Duration, id: ConnectionId, error: ConnectionError) {
         let Some(link) = self.links.remove(&id) else { return };
         self.changes += 1;
         let error = match error {
-            // It has said what it speaks, and hangs up on the first request.
+            // Disconnecting right after ApiVersions suggests a SASL listener.
             ConnectionError::Broken(reason) if link.is_ready() && !self.metadata.is_known() => {
                 ConnectionError::Unwelcome(reason)
             }
             error => error,
         };
-        let contact = self.contacts.get_mut(&link.contact).expect("a link has a contact");
+        let contact = self.contacts.get_mut(&link.contact).expect("a link has an endpoint");
         contact.connection = None;
         contact.backoff = (contact.backoff * 2).clamp(RETRY_BACKOFF, RECONNECT_BACKOFF_MAX);
         contact.not_before = now + contact.backoff;
@@ -309,11 +302,11 @@ impl Cluster {
         self.closed(now, id, error);
     }
 
-    /// Does what time demands: gives up what is overdue, asks for metadata.
+    /// Closes timed-out connections and refreshes metadata if due.
     pub(crate) fn tick(&mut self, now: Duration) {
         let overdue = |link: &Link| match &link.state {
             LinkState::Connecting { deadline } if *deadline <= now => {
-                Some(ConnectionError::Broken("the connection could not be opened in time".to_owned()))
+                Some(ConnectionError::Broken("connection attempt timed out".to_owned()))
             }
             LinkState::Connecting { .. } => None,
             LinkState::Open(connection) => connection.overdue(now).map(ConnectionError::TimedOut),
@@ -325,7 +318,7 @@ impl Cluster {
         self.refresh(now);
     }
 
-    /// Asks for metadata, if it is time.
+    /// Requests metadata if a refresh is due.
     pub(crate) fn refresh(&mut self, now: Duration) {
         if self.metadata.due_at().is_some_and(|at| at <= now) {
             self.ask_metadata(now);
@@ -347,13 +340,12 @@ impl Cluster {
         if let Some(sent) = sent {
             self.metadata.asked(now);
             if sent.is_err() {
-                // A broker that has no Metadata; another may.
+                // This broker has no compatible Metadata version; retry later.
                 self.metadata.failed();
             }
         }
     }
 
-    /// Takes an answer to a request for metadata.
     pub(crate) fn metadata_answered(&mut self, now: Duration, result: &Result<Answer, ConnectionError>) {
         self.changes += 1;
         let response = result.as_ref().ok().and_then(|answer| answer.decode::<MetadataResponse<'_>>().ok());
@@ -363,12 +355,12 @@ impl Cluster {
         }
     }
 
-    /// What became of the next request, in the order in which it was known.
+    /// Returns the next completed request, in completion order.
     pub(crate) fn next_outcome(&mut self) -> Option<Outcome> {
         self.outcomes.pop_front()
     }
 
-    /// What is to be done with sockets.
+    /// Appends the pending socket operations to `actions`.
     pub(crate) fn take_actions(&mut self, actions: &mut Vec<Action>) {
         actions.append(&mut self.actions);
         for (id, link) in &mut self.links {
@@ -380,19 +372,19 @@ impl Cluster {
         }
     }
 
-    /// When [`Self::tick`], or whoever waits for a connection, has something to do.
+    /// Returns the next timeout, backoff expiry or metadata refresh.
     pub(crate) fn deadline(&self, now: Duration) -> Option<Duration> {
         let links = self.links.values().filter_map(|link| match &link.state {
             LinkState::Connecting { deadline } => Some(*deadline),
             LinkState::Open(connection) => connection.deadline(),
         });
         let retries = self.contacts.values().filter(|contact| contact.connection.is_none() && contact.not_before > now);
-        // Without a connection that is ready there is nobody to ask; one that gets ready is an event.
+        // A refresh needs a ready connection, and becoming ready triggers a poll anyway.
         let metadata = self.metadata.due_at().filter(|_| self.is_ready());
         links.chain(retries.map(|contact| contact.not_before)).chain(metadata).chain(self.next_bootstrap_at(now)).min()
     }
 
-    /// When another address has its turn, because those that were tried do not answer.
+    /// Returns the time at which another address is tried because the current attempts are still pending.
     fn next_bootstrap_at(&self, now: Duration) -> Option<Duration> {
         let is_untried = |address: &Address| {
             let contact = self.contacts.get(&(address.clone(), Use::Data));
@@ -403,40 +395,40 @@ impl Cluster {
         (at > now && !self.is_ready() && addresses.any(is_untried)).then_some(at)
     }
 
-    /// Whether some connection can be used.
+    /// Returns whether any data connection is ready.
     pub(crate) fn is_ready(&self) -> bool {
         self.data_links().any(Link::is_ready)
     }
 
-    /// The addresses that failed, and why; each until it is open again.
+    /// Returns the addresses whose last connection failed, with the errors.
     pub(crate) fn failures(&self) -> impl Iterator<Item = (&Address, &ConnectionError)> {
         self.contacts.iter().filter_map(|((address, _), contact)| Some((address, contact.failure.as_ref()?)))
     }
 
-    /// The first address that failed, and why.
+    /// Describes the first failed address.
     pub(crate) fn first_failure(&self) -> Option<String> {
         let mut contacts = self.contacts.iter();
         contacts.find_map(|((address, _), contact)| Some(format!("{address}: {}", self.reason(address, contact)?)))
     }
 
-    /// Why an address cannot be reached, if it cannot; with who says that a broker is there, if nobody ever found one.
+    /// Describes an address's failure, with a hint if it is an advertised address that has never worked.
     fn reason(&self, address: &Address, contact: &Contact) -> Option<String> {
         let failure = contact.failure.as_ref()?;
         let is_hearsay = !contact.is_proven && !self.bootstrap.contains(address);
         let source = match is_hearsay {
-            true => " (the cluster gives out this address: see advertised.listeners, or `corelog start --advertise`)",
+            true => " (address advertised by the cluster: check advertised.listeners or `corelog start --advertise`)",
             false => "",
         };
         Some(format!("{failure}{source}"))
     }
 
-    /// Why a partition cannot be read or written now, if that is known: it has no leader, or its leader cannot be reached.
+    /// Returns the reason that a partition is unavailable: a topic error, no leader, or an unreachable leader.
     pub(crate) fn obstacle(&self, topic: &str, partition: i32) -> Option<String> {
         let error =
             || self.metadata.topic(topic)?.error.filter(|error| !error.is_none()).map(|error| error.to_string());
         let Some((leader, _)) = self.metadata.leader(topic, partition) else {
             self.metadata.topic(topic)?.error?;
-            return Some(error().unwrap_or_else(|| "a partition without a leader".to_owned()));
+            return Some(error().unwrap_or_else(|| "no leader".to_owned()));
         };
         let address = self.metadata.broker(leader)?;
         let contact = self.contacts.get(&(address.clone(), Use::Data));
@@ -444,7 +436,7 @@ impl Cluster {
         failure.map(|failure| format!("broker {leader} at {address}: {failure}")).or_else(error)
     }
 
-    /// Why a partition cannot be written now; none if its leader can be asked.
+    /// Like [`Self::stall_reason`], but `None` exactly when the leader's connection is ready.
     pub(crate) fn write_obstacle(&self, topic: &str, partition: i32) -> Option<String> {
         let leader = self.metadata.leader(topic, partition).and_then(|(leader, _)| self.metadata.broker(leader));
         let is_ready = |address: &Address| {
@@ -454,10 +446,10 @@ impl Cluster {
         if leader.is_some_and(is_ready) {
             return None;
         }
-        Some(self.obstacle(topic, partition).unwrap_or_else(|| "there is no connection to its leader yet".to_owned()))
+        Some(self.obstacle(topic, partition).unwrap_or_else(|| "not yet connected to the leader".to_owned()))
     }
 
-    /// Whether every address to begin with has failed, and nothing is open.
+    /// Returns whether all bootstrap addresses have failed and no connection is ready.
     pub(crate) fn is_unreachable(&self) -> bool {
         let failed = |address: &Address| {
             let contact = self.contacts.get(&(address.clone(), Use::Data));

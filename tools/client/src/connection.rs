@@ -1,11 +1,9 @@
-//! One connection to a broker: frames, correlation ids, versions.
+//! Per-connection protocol state: framing, correlation ids and version negotiation.
 //!
 //! Invariants:
-//! - The first request is ApiVersions. Nothing else is sent before its answer is there; what the broker does not speak is
-//!   refused here, never sent.
-//! - A broker answers in the order in which it was asked. An answer out of turn means that the two sides no longer agree,
-//!   and the connection is of no use any more.
-//! - Answers are cut out of the bytes that were read, without a copy.
+//! - ApiVersions completes before any other request is sent. Unsupported requests fail locally.
+//! - Responses arrive in request order. Anything else is a fatal connection error.
+//! - Response frames are split off the read buffer without copying.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -23,82 +21,59 @@ use corelog_wire::message::{Message, Request, VersionRange};
 
 use crate::limits::{ANSWER_BYTES_MAX, READ_BYTES_MIN};
 
-/// A frame's length prefix.
+/// Size of a frame's length prefix.
 const PREFIX: usize = 4;
 
-/// Why a connection is of no use any more.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A fatal connection error.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConnectionError {
-    /// It could not be opened, or it broke; in the words of the system.
+    /// Connecting, reading or writing failed.
+    #[error("{0}")]
     Broken(String),
-    /// It broke as soon as the broker, which is one, was asked something; in the words of the system.
+    /// The broker disconnected right after ApiVersions.
+    #[error("{0} at the first request; the listener may require SASL, which is not supported")]
     Unwelcome(String),
-    /// What came is TLS.
+    /// The server sent a TLS alert.
+    #[error("the listener requires TLS, which is not supported")]
     WantsTls,
-    /// What came is no answer of a Kafka broker.
+    /// The server violated the Kafka protocol.
+    #[error("not a Kafka broker: {0}")]
     NotKafka(String),
-    /// The broker refused to say what it speaks.
+    /// The broker rejected ApiVersions.
+    #[error("ApiVersions failed with {0}")]
     Refused(ErrorCode),
-    /// A request was not answered in time.
+    /// A request timed out.
+    #[error("{0} request timed out")]
     TimedOut(ApiKey),
-    /// The client closed it itself.
+    /// The client closed the connection.
+    #[error("the connection was closed")]
     Closed,
 }
 
-impl fmt::Display for ConnectionError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Broken(reason) => f.write_str(reason),
-            Self::Unwelcome(reason) => {
-                write!(f, "{reason} at the first request; it may want a password (SASL), which corelog cannot give")
-            }
-            Self::WantsTls => f.write_str("this port wants TLS, which corelog does not speak"),
-            Self::NotKafka(reason) => write!(f, "it does not speak Kafka's protocol: {reason}"),
-            Self::Refused(error) => write!(f, "it refused the connection with {error}"),
-            Self::TimedOut(api) => write!(f, "it did not answer {api} in time"),
-            Self::Closed => f.write_str("the connection was closed"),
-        }
-    }
-}
-
-impl std::error::Error for ConnectionError {}
-
-/// A request that cannot be sent to this broker.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The reason that a request cannot be sent to a broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// The broker lacks the API, or every version of it that would do.
+    /// Client and broker have no acceptable version in common.
+    #[error("the broker supports no compatible version of {0}")]
     Unsupported(ApiKey),
-    /// The request says something that the version agreed on cannot.
+    /// The request cannot be encoded in the negotiated version.
+    #[error("cannot encode {0} for this broker: {1}")]
     Encode(ApiKey, EncodeError),
 }
 
-impl fmt::Display for SendError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unsupported(api) => write!(f, "the broker cannot do {api} in a version that this client speaks"),
-            Self::Encode(api, error) => write!(f, "{api} cannot be sent to this broker: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for SendError {}
-
-/// What a broker answered: a frame, not decoded yet.
+/// An undecoded response frame.
 #[derive(Clone, Debug)]
 pub struct Answer {
     /// The API.
     pub api: ApiKey,
-    /// The version of request and answer.
+    /// The API version.
     pub version: i16,
     /// Header and body.
     pub frame: Bytes,
 }
 
 impl Answer {
-    /// Reads the answer, borrowed from its frame.
-    ///
-    /// # Errors
-    /// The bytes are no such answer.
+    /// Decodes the body, borrowing from the frame.
     pub fn decode<'r, M: Message<'r>>(&'r self) -> Result<M, DecodeError> {
         let mut decoder = Decoder::new(&self.frame);
         ResponseHeader::decode(&mut decoder, self.api, self.version)?;
@@ -106,12 +81,12 @@ impl Answer {
     }
 }
 
-/// What a connection yields, in order.
+/// An event produced by received bytes.
 #[derive(Clone, Debug)]
 pub enum Yield<T> {
-    /// Requests can be sent now.
+    /// Version negotiation is complete.
     Ready,
-    /// An answer, and what its request was tagged with.
+    /// A response, with the tag of its request.
     Answer(T, Answer),
 }
 
@@ -121,33 +96,33 @@ struct InFlight<T> {
     api: ApiKey,
     version: i16,
     deadline: Duration,
-    /// None for ApiVersions, which is nobody's but ours.
+    /// `None` for the connection's own ApiVersions request.
     tag: Option<T>,
 }
 
-/// A request that is never answered, and is not written yet.
+/// A one-way request (acks=0) that is not yet fully written.
 #[derive(Debug)]
 struct Unwritten<T> {
     api: ApiKey,
-    /// Its last byte, counted from the first that was ever to be written.
+    /// Position of the request's end in the output stream.
     end: u64,
     deadline: Duration,
     tag: T,
 }
 
-/// The protocol of one connection. `T` tells requests apart for whoever sends them.
+/// Protocol state of one connection. `T` is the caller's request tag.
 pub struct Connection<T> {
     client_id: String,
     next_id: i32,
     in_flight: VecDeque<InFlight<T>>,
     unwritten: VecDeque<Unwritten<T>>,
-    /// How many bytes there were to write so far, and how many the socket has taken.
+    /// Total bytes queued for the socket.
     queued: u64,
     written: u64,
-    /// The broker's ranges, once they are known.
+    /// The broker's version ranges by API key, once negotiated.
     versions: Option<BTreeMap<i16, VersionRange>>,
     input: BytesMut,
-    /// How much of `input` was read; the rest is room.
+    /// Length of the filled prefix of `input`.
     filled: usize,
     output: Vec<Bytes>,
 }
@@ -161,7 +136,7 @@ impl<T: fmt::Debug> fmt::Debug for Connection<T> {
 }
 
 impl<T> Connection<T> {
-    /// A connection that was just opened: asks what the broker speaks, which is to be answered by `deadline`.
+    /// Creates the state for a new socket and queues an ApiVersions request that times out at `deadline`.
     pub fn open(client_id: &str, deadline: Duration) -> Self {
         let mut connection = Self {
             client_id: client_id.to_owned(),
@@ -194,20 +169,21 @@ impl<T> Connection<T> {
         self.versions.is_some()
     }
 
-    /// The version that both sides have and that is not above `version_max`.
+    /// Returns the highest common version of `api`, up to `version_max`.
     pub fn version(&self, api: ApiKey, version_max: i16) -> Option<i16> {
         let (theirs, ours) = (self.versions.as_ref()?.get(&api.key())?, api.versions());
         let version = theirs.max.min(ours.max).min(version_max);
         (version >= theirs.min && version >= ours.min).then_some(version)
     }
 
-    /// The broker's own range of an API.
+    /// Returns the versions of `api` that the broker supports.
     pub fn broker_range(&self, api: i16) -> Option<VersionRange> {
         self.versions.as_ref()?.get(&api).copied()
     }
 
-    /// Sends a request in the highest version that both sides have. It is to be answered by `deadline`; without one, it
-    /// is never answered (Produce with acks 0), and nothing is heard of it.
+    /// Queues a request in the highest common version, and returns that version.
+    ///
+    /// A `deadline` of `None` means that no response is expected (acks=0); the tag is then dropped.
     pub fn send<'a, R: Request<'a>>(
         &mut self,
         request: &R,
@@ -218,7 +194,7 @@ impl<T> Connection<T> {
         self.send_with(R::KEY, version_max, deadline, tag, |header| encode_request(header, request))
     }
 
-    /// Sends a request that is never answered, and is to be written by `deadline`: [`Self::written`] then gives its tag back.
+    /// Queues a request that has no response and must be written by `deadline`. [`Self::written`] returns its tag.
     pub fn send_unanswered<'a, R: Request<'a>>(
         &mut self,
         request: &R,
@@ -232,16 +208,16 @@ impl<T> Connection<T> {
         Ok(version)
     }
 
-    /// The socket has taken so many bytes more; the tags of what it has now taken to the end and is never answered.
+    /// Records `count` written bytes and returns the tags of the one-way requests that are now fully written.
     pub fn written(&mut self, count: usize) -> impl Iterator<Item = T> {
         self.written += count as u64;
-        assert!(self.written <= self.queued, "no more is written than there was to write");
+        assert!(self.written <= self.queued, "more bytes written than queued");
         let is_written = |request: &&Unwritten<T>| request.end <= self.written;
         let count = self.unwritten.iter().take_while(is_written).count();
         self.unwritten.drain(..count).map(|request| request.tag)
     }
 
-    /// As [`Self::send`], for a request that depends on the version: `encode` gets the header to write in front.
+    /// Like [`Self::send`], for version-dependent requests: `encode` receives the request header.
     pub fn send_with(
         &mut self,
         api: ApiKey,
@@ -279,7 +255,7 @@ impl<T> Connection<T> {
         Ok(())
     }
 
-    /// What is to be written to the socket, in order.
+    /// Takes the buffers to write to the socket, in order.
     pub fn take_output(&mut self) -> Vec<Bytes> {
         std::mem::take(&mut self.output)
     }
@@ -289,36 +265,37 @@ impl<T> Connection<T> {
         !self.output.is_empty()
     }
 
-    /// The requests that are not answered yet.
+    /// Returns the number of requests awaiting a response.
     pub fn in_flight(&self) -> usize {
         self.in_flight.len()
     }
 
-    /// The request that waits longest, if it should have been answered by `now`.
+    /// Returns the API of the first request whose deadline has passed.
     pub fn overdue(&self, now: Duration) -> Option<ApiKey> {
         let unwritten = self.unwritten.iter().map(|request| (request.deadline, request.api));
         let mut all = self.in_flight.iter().map(|request| (request.deadline, request.api)).chain(unwritten);
         all.find(|(deadline, _)| *deadline <= now).map(|(_, api)| api)
     }
 
-    /// Something of an answer came: none is overdue before this. A large one may take long on a slow link.
+    /// Extends all response deadlines to at least `deadline`, so that a large response on a slow link does not time
+    /// out.
     pub fn hear(&mut self, deadline: Duration) {
         self.in_flight.iter_mut().for_each(|request| request.deadline = request.deadline.max(deadline));
     }
 
-    /// When the next request will be overdue.
+    /// Returns the earliest request deadline.
     pub fn deadline(&self) -> Option<Duration> {
         let unwritten = self.unwritten.iter().map(|request| request.deadline);
         self.in_flight.iter().map(|request| request.deadline).chain(unwritten).min()
     }
 
-    /// The tags of the requests that will not be answered, or written, any more: the connection is gone.
+    /// Consumes the connection and returns the tags of its incomplete requests.
     pub fn into_unanswered(self) -> impl Iterator<Item = T> {
         let unwritten = self.unwritten.into_iter().map(|request| request.tag);
         self.in_flight.into_iter().filter_map(|request| request.tag).chain(unwritten)
     }
 
-    /// Room to read into; never empty. Say with [`Self::received`] how much of it was filled.
+    /// Returns a non-empty buffer for the next socket read. Report the result with [`Self::handle_read`].
     pub fn room(&mut self) -> &mut [u8] {
         let rest = self.frame_length().map_or(PREFIX, |length| PREFIX + length).saturating_sub(self.filled).max(1);
         if self.input.len() - self.filled < rest {
@@ -328,12 +305,12 @@ impl<T> Connection<T> {
         &mut self.input[self.filled..]
     }
 
-    /// Says that so many bytes were read into [`Self::room`], and gives what they complete.
+    /// Processes `count` bytes read into [`Self::read_buffer`] and appends the resulting events.
     ///
     /// # Errors
-    /// The connection is of no use any more.
+    /// On a protocol violation or failed handshake. The connection must then be closed.
     pub fn received(&mut self, count: usize, yields: &mut Vec<Yield<T>>) -> Result<(), ConnectionError> {
-        assert!(count <= self.input.len() - self.filled, "no more is read than there was room for");
+        assert!(count <= self.input.len() - self.filled, "read exceeds the buffer");
         self.filled += count;
         while let Some(length) = self.frame_length() {
             if length > ANSWER_BYTES_MAX {
@@ -352,17 +329,17 @@ impl<T> Connection<T> {
         Ok(())
     }
 
-    /// What it is that announces so long an answer: others begin with words of their own.
+    /// Guesses from an implausible length prefix which protocol the server speaks.
     fn stranger(&self, length: usize) -> ConnectionError {
         match self.input.first_chunk::<PREFIX>() {
-            // An alert, in any version of TLS: what it was sent is no greeting.
+            // A TLS alert record.
             Some([0x15, 0x03, ..]) => ConnectionError::WantsTls,
-            Some(b"HTTP") => ConnectionError::NotKafka("it is a web server".to_owned()),
-            _ => ConnectionError::NotKafka(format!("it announced an answer of {length} bytes")),
+            Some(b"HTTP") => ConnectionError::NotKafka("received an HTTP response".to_owned()),
+            _ => ConnectionError::NotKafka(format!("invalid response size {length}")),
         }
     }
 
-    /// The length of the frame that is being read; a negative one comes out as too large.
+    /// Returns the current frame's length. Read as unsigned, so that a negative length exceeds the limit.
     fn frame_length(&self) -> Option<usize> {
         let prefix = self.input[..self.filled].first_chunk::<PREFIX>()?;
         Some(u32::from_be_bytes(*prefix) as usize)
@@ -370,10 +347,10 @@ impl<T> Connection<T> {
 
     fn answered(&mut self, frame: Bytes) -> Result<Option<Yield<T>>, ConnectionError> {
         let not_kafka = |reason: &str| ConnectionError::NotKafka(reason.to_owned());
-        let request = self.in_flight.pop_front().ok_or_else(|| not_kafka("it answered what nobody asked"))?;
+        let request = self.in_flight.pop_front().ok_or_else(|| not_kafka("unsolicited response"))?;
         let id = frame.first_chunk().map(|id| i32::from_be_bytes(*id));
         if id != Some(request.correlation_id) {
-            return Err(not_kafka("its answers are not in the order of the requests"));
+            return Err(not_kafka("correlation id mismatch"));
         }
         let answer = Answer { api: request.api, version: request.version, frame };
         match request.tag {
@@ -382,8 +359,8 @@ impl<T> Connection<T> {
         }
     }
 
-    /// Takes the broker's ranges. A broker that does not have our version answers in version 0 (KIP-511), and is asked
-    /// again in the highest that it has.
+    /// Stores the broker's version ranges and returns `true`. On UNSUPPORTED_VERSION, which is encoded as version 0
+    /// (KIP-511), retries with a lower version instead.
     fn versions_answered(&mut self, answer: Answer, deadline: Duration) -> Result<bool, ConnectionError> {
         let garbled = |error: DecodeError| ConnectionError::NotKafka(error.to_string());
         let mut decoder = Decoder::new(&answer.frame);
@@ -393,7 +370,7 @@ impl<T> Connection<T> {
         let version = if refused { 0 } else { answer.version };
         let response = ApiVersionsResponse::decode(&mut decoder, version).map_err(garbled)?;
         if refused {
-            // A broker of before KIP-511 names no ranges; it does have version 0.
+            // Brokers before KIP-511 list no ranges but support version 0.
             let theirs = response.api_keys.iter().find(|api| api.api_key == ApiKey::ApiVersions.key());
             let version = theirs.map_or(0, |theirs| theirs.max_version).clamp(0, answer.version - 1);
             self.ask_versions(version, deadline);

@@ -1,10 +1,10 @@
-//! Reads partitions that it was assigned: each from a position on, in order, every record once.
+//! Consumer of assigned partitions.
 //!
 //! Invariants:
-//! - A partition has at most one fetch under way and one answer that was not taken yet: what nobody takes, nobody reads.
-//! - A position moves only over what was handed out, so records come in order and none twice, whatever is tried again.
-//! - An offset belongs to one topic id: where a topic is deleted and made anew, reading does not go on in the middle of it.
-//! - Record bytes are never copied: what is handed out borrows from the frame that was read.
+//! - Each partition has at most one fetch in flight or one buffered result, which provides backpressure.
+//! - The position advances only past records returned to the application, so retries never reorder or duplicate.
+//! - A position is tied to a topic id and is invalidated if the topic is recreated.
+//! - Records reference the response frame and are not copied.
 
 mod fetched;
 mod request;
@@ -23,45 +23,45 @@ use crate::limits::RETRY_BACKOFF;
 
 pub use fetched::{Fetched, RecordsFault};
 
-/// Where to begin.
+/// A start position in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Position {
-    /// With the first record that is still there.
+    /// The log start offset.
     Beginning,
-    /// With the next record that will be written.
+    /// The end of the log.
     End,
-    /// With this offset.
+    /// An absolute offset.
     Offset(i64),
-    /// With the first record that has this timestamp (ms since 1970) or a later one; at the end if there is none.
+    /// The first record at or after this Unix time in milliseconds, or the end if there is none.
     Timestamp(i64),
 }
 
 impl Position {
-    /// What asks a broker for the offset of this position.
+    /// Returns the ListOffsets timestamp for this position. Panics for [`Self::Offset`].
     pub(crate) fn timestamp(self) -> i64 {
         match self {
             Self::Beginning => EARLIEST_TIMESTAMP,
             Self::End => LATEST_TIMESTAMP,
             Self::Timestamp(timestamp) => timestamp,
-            Self::Offset(_) => panic!("an offset is a place already"),
+            Self::Offset(_) => panic!("an absolute offset needs no lookup"),
         }
     }
 }
 
-/// How records are read.
+/// Consumer configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct ConsumerConfig {
-    /// How long a broker may wait for records.
+    /// Maximum time that the broker waits for records (`fetch.max.wait.ms`).
     pub wait_max: Duration,
-    /// How many bytes of records it should have by then.
+    /// Bytes that the broker waits for (`fetch.min.bytes`).
     pub bytes_min: i32,
-    /// How many bytes of records an answer may have; a first batch that is larger is sent all the same (KIP-74).
+    /// Response size limit (`fetch.max.bytes`). The first batch may exceed it (KIP-74).
     pub bytes_max: i32,
-    /// The same for each partition in it.
+    /// Size limit per partition (`max.partition.fetch.bytes`).
     pub partition_bytes_max: i32,
-    /// Whether records of transactions that were aborted, or are not decided yet, stay unread.
+    /// Whether to hide aborted and open transactions (`isolation.level`).
     pub committed_only: bool,
-    /// Whether the checksums of batches are computed again.
+    /// Whether to verify batch CRCs (`check.crcs`).
     pub check_crcs: bool,
 }
 
@@ -78,48 +78,38 @@ impl Default for ConsumerConfig {
     }
 }
 
-/// Why a partition is read no further.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A non-retriable error that stops consumption of a partition.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// There is nothing at this offset, nor will be: the log has been cut off in front of it, or ends before it, or the
-    /// topic was deleted and made anew.
+    /// The offset is outside the log, or the topic was recreated.
+    #[error("offset {0} is out of range")]
     OutOfRange(i64),
-    /// The broker refused.
+    /// The broker returned an error.
+    #[error("{0}")]
     Refused(ErrorCode),
-    /// The broker lacks what is needed to ask it.
+    /// The broker does not support the request.
+    #[error(transparent)]
     Unsendable(SendError),
 }
 
-impl std::fmt::Display for ReadError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::OutOfRange(offset) => write!(f, "offset {offset} is not in its log"),
-            Self::Refused(error) => error.fmt(f),
-            Self::Unsendable(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for ReadError {}
-
-/// What there is to know about a partition.
+/// The result of reading a partition.
 #[derive(Clone, Debug)]
 pub enum ReadEvent {
-    /// Records, or only news of how far the log goes.
+    /// A fetch result, possibly without records.
     Fetched(Fetched),
-    /// It is read no further, unless it is assigned again.
+    /// The partition is stopped until it is assigned again.
     Failed {
         /// The topic.
         topic: Arc<str>,
         /// The partition.
         partition: i32,
-        /// Why.
+        /// The cause.
         error: ReadError,
     },
 }
 
 impl ReadEvent {
-    /// Bytes of records in it.
+    /// Returns the size of the buffered records.
     fn bytes(&self) -> usize {
         match self {
             Self::Fetched(fetched) => fetched.records.len(),
@@ -130,13 +120,13 @@ impl ReadEvent {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Where to begin is to be asked.
+    /// The start position needs a ListOffsets request.
     Unplaced(Position),
     Placing(Position),
     /// The next offset to read.
     At(i64),
     Fetching(i64),
-    /// What was read from the first offset on is not taken yet; the second is read next.
+    /// A fetch result awaits the application. Holds its start offset and the next fetch offset.
     Held(i64, i64),
     Failed,
 }
@@ -146,17 +136,17 @@ struct Assignment {
     topic: Arc<str>,
     partition: i32,
     state: State,
-    /// The id of the topic in which its place was found; zero if it is not known.
+    /// The topic id that the position belongs to, or zero if unknown.
     topic_id: TopicId,
-    /// Nothing is asked before this.
+    /// End of the retry backoff.
     not_before: Duration,
-    /// What the last request met; none if all went well.
+    /// The error of the last request, if it failed.
     last_failure: Option<String>,
-    /// The number of what was told of it last, which may have been taken.
+    /// Key of the latest event, which may already have been taken.
     last_event: Option<u64>,
 }
 
-/// A fetch or a search for offsets under way: its broker, and the partitions with what was asked for.
+/// An in-flight Fetch or ListOffsets request, with the ids of the assignments it covers.
 #[derive(Debug)]
 struct Request {
     broker: i32,
@@ -164,19 +154,17 @@ struct Request {
     partitions: Vec<u64>,
 }
 
-/// The consumer.
 #[derive(Debug)]
 pub(crate) struct Consumer {
     config: ConsumerConfig,
-    /// By place, a number that is never used again: answers and events name partitions by it, and may come late.
+    /// Keyed by an id that is never reused, so that late responses for replaced assignments are ignored.
     assignments: BTreeMap<u64, Assignment>,
     by_name: BTreeMap<(Arc<str>, i32), u64>,
     next_place: u64,
     requests: BTreeMap<u64, Request>,
     next_serial: u64,
-    /// What is not taken yet, by its number: of each partition one at most, since nothing more is read of it until then.
+    /// Pending events by sequence number, at most one per partition.
     events: BTreeMap<u64, ReadEvent>,
-    /// How many events there have been.
     news: u64,
     /// Whether something changed since requests were last sent.
     is_dirty: bool,
@@ -199,7 +187,7 @@ impl Consumer {
         }
     }
 
-    /// Reads a partition from a position on; what was read of it before and not taken yet is dropped.
+    /// Starts consuming a partition at `position`, discarding its buffered records.
     pub(crate) fn assign(&mut self, cluster: &mut Cluster, topic: &str, partition: i32, position: Position) {
         let topic = cluster.metadata.want(topic);
         let state = match position {
@@ -223,17 +211,17 @@ impl Consumer {
         self.next_place += 1;
     }
 
-    /// Stops reading a partition; what was read of it and not taken yet is dropped.
+    /// Stops consuming a partition and discards its buffered records.
     pub(crate) fn unassign(&mut self, topic: &str, partition: i32) {
         let Some(place) = self.by_name.remove(&(topic.into(), partition)) else { return };
-        // What is dropped makes room for others.
+        // Freed buffer space may unblock other fetches.
         self.is_dirty = true;
         if let Some(event) = self.assignments.remove(&place).and_then(|gone| gone.last_event) {
             self.events.remove(&event);
         }
     }
 
-    /// The next offset to be handed out, once it is known.
+    /// Returns the next offset to be returned to the application, if known.
     pub(crate) fn position(&self, topic: &str, partition: i32) -> Option<i64> {
         let place = self.by_name.get(&(topic.into(), partition))?;
         match self.assignments[place].state {
@@ -242,19 +230,19 @@ impl Consumer {
         }
     }
 
-    /// The topic that the place in a partition is of, if it is read and that is known.
+    /// Returns the topic id that a partition's position belongs to, if known.
     pub(crate) fn topic_id(&self, topic: &str, partition: i32) -> Option<TopicId> {
         let place = self.by_name.get(&(topic.into(), partition))?;
         Some(self.assignments[place].topic_id).filter(|id| !id.is_zero())
     }
 
-    /// Whether the topic of a partition was deleted and made anew since the place in it was found.
+    /// Returns whether the topic id has changed since the position was resolved.
     pub(crate) fn is_orphan(&self, cluster: &Cluster, topic: &Arc<str>, partition: i32) -> bool {
         let place = self.by_name.get(&(topic.clone(), partition));
         place.is_some_and(|place| self.assignments[place].is_orphan(cluster))
     }
 
-    /// The first partition that cannot be read at the moment, and why.
+    /// Describes the first stalled partition.
     pub(crate) fn obstacle(&self, cluster: &Cluster) -> Option<String> {
         self.assignments.values().filter(|assignment| assignment.state != State::Failed).find_map(|assignment| {
             let Assignment { topic, partition, last_failure, .. } = assignment;
@@ -263,12 +251,11 @@ impl Consumer {
         })
     }
 
-    /// Whether the next event says that a place is gone.
     pub(crate) fn is_next_out_of_range(&self) -> bool {
         matches!(self.events.values().next(), Some(ReadEvent::Failed { error: ReadError::OutOfRange(_), .. }))
     }
 
-    /// What was read. From now on, more of that partition is read.
+    /// Returns the next event and resumes fetching its partition.
     pub(crate) fn take_event(&mut self) -> Option<ReadEvent> {
         let (_, event) = self.events.pop_first()?;
         if let ReadEvent::Fetched(fetched) = &event {
@@ -283,7 +270,7 @@ impl Consumer {
         Some(event)
     }
 
-    /// Asks for what can be asked for.
+    /// Sends the requests that are due.
     pub(crate) fn poll(&mut self, now: Duration, cluster: &mut Cluster) {
         if self.seen_changes != cluster.changes {
             (self.seen_changes, self.is_dirty) = (cluster.changes, true);
@@ -291,7 +278,7 @@ impl Consumer {
         let is_due = |assignment: &Assignment| {
             assignment.not_before > Duration::ZERO && assignment.not_before <= now && assignment.wants_request()
         };
-        // What cannot be asked for yet sets the flag again.
+        // The flag is set again if a request has to wait for its connection.
         if self.is_dirty || self.assignments.values().any(is_due) {
             self.is_dirty = false;
             self.ask(now, cluster);
@@ -307,16 +294,15 @@ impl Consumer {
 
     fn tell(&mut self, place: u64, event: ReadEvent) {
         self.news += 1;
-        self.assignments.get_mut(&place).expect("events are of what is read").last_event = Some(self.news);
+        self.assignments.get_mut(&place).expect("the partition is assigned").last_event = Some(self.news);
         self.events.insert(self.news, event);
     }
 
-    /// Grows with every event.
     pub(crate) fn news(&self) -> u64 {
         self.news
     }
 
-    /// When [`Self::poll`] has something to do.
+    /// Returns the next backoff expiry.
     pub(crate) fn deadline(&self, now: Duration) -> Option<Duration> {
         let waiting = self.assignments.values().filter(|assignment| assignment.wants_request());
         waiting.map(|assignment| assignment.not_before).filter(|at| *at > now).min()
@@ -333,7 +319,7 @@ impl Assignment {
         !self.topic_id.is_zero() && id.is_some_and(|id| id != self.topic_id)
     }
 
-    /// Goes back to where it was before the request, which met this, and waits a little.
+    /// Reverts to the state before the failed request and starts the retry backoff.
     fn step_back(&mut self, now: Duration, failure: String) {
         self.last_failure = Some(failure);
         self.state = match self.state {

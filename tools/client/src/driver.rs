@@ -1,7 +1,7 @@
-//! The sockets and the clock of a [`Client`]: one thread, no runtime.
+//! Blocking, single-threaded socket driver for a [`Client`].
 //!
-//! Invariants: sockets never block; a turn waits in one place only, in poll(2), for at most as long as it was told; names
-//! are looked up when a connection is opened, which is the one thing that can take longer.
+//! Sockets are non-blocking and the driver waits only in poll(2). DNS lookup is the one operation that can exceed a
+//! timeout.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -26,13 +26,13 @@ use crate::cluster::{Action, ConnectionId};
 use crate::connection::{Answer, ConnectionError};
 use crate::limits::NEXT_ADDRESS_AFTER;
 
-/// After how long without a turn answers may have come that would seem to be overdue.
+/// After this long without a poll, sockets are read before timeouts are checked, since responses may be waiting.
 const ABSENCE_MAX: Duration = Duration::from_secs(1);
 
-/// How many pieces one write takes.
+/// Maximum buffers per vectored write.
 const WRITE_PIECES_MAX: usize = 64;
 
-/// No broker could be reached: each address that was tried, and why not.
+/// No broker was reachable. Lists each failed address with its error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreachable(pub Vec<(Address, ConnectionError)>);
 
@@ -51,42 +51,42 @@ impl std::error::Error for Unreachable {}
 struct Socket {
     stream: TcpStream,
     is_open: bool,
-    /// When it began to connect.
+    /// Start of the connection attempt.
     since: Duration,
-    /// Addresses of the same name that are tried if this one fails.
+    /// Remaining resolved addresses of the host.
     others: VecDeque<SocketAddr>,
     output: VecDeque<Bytes>,
 }
 
-/// Ends a turn that waits, from another thread.
+/// Interrupts [`Driver::poll`] from another thread.
 #[derive(Clone, Debug)]
 pub struct Waker(Arc<EventFd>);
 
 impl Waker {
-    /// Ends the turn that waits now, or the next one that would.
+    /// Makes the current or next poll return.
     pub fn wake(&self) {
-        // It fails only where it was woken 2^64 times and nobody looked: it wakes then, too.
+        // Fails only if the counter would overflow, in which case a wakeup is already pending.
         let _ = self.0.write(1);
     }
 }
 
-/// A client with sockets.
+/// Runs a [`Client`] on real sockets and the system clock.
 #[derive(Debug)]
 pub struct Driver {
     waker: Option<Waker>,
-    /// Where somebody is to read what comes of this; none if nobody is looked for, or nobody is there any more.
+    /// The descriptor passed to [`Self::watch_reader`], until its reader closes.
     output: Option<OwnedFd>,
     has_lost_reader: bool,
     client: Client,
     sockets: BTreeMap<ConnectionId, Socket>,
     started: Instant,
-    /// When the last turn ended.
+    /// End of the previous poll.
     last_turn: Duration,
     actions: Vec<Action>,
 }
 
 impl Driver {
-    /// A client that connects when it has something to do.
+    /// Creates a driver. Connections are opened on demand.
     pub fn new(config: ClientConfig) -> Self {
         let mut client = Client::new(config);
         client.expect_writes();
@@ -102,10 +102,7 @@ impl Driver {
         }
     }
 
-    /// What other threads can end a turn with.
-    ///
-    /// # Errors
-    /// The process has no file descriptor left.
+    /// Returns a waker for this driver. Fails if the eventfd cannot be created.
     pub fn waker(&mut self) -> std::io::Result<Waker> {
         if let Some(waker) = &self.waker {
             return Ok(waker.clone());
@@ -115,33 +112,29 @@ impl Driver {
         Ok(waker)
     }
 
-    /// Looks after whoever reads this file, a pipe say: a turn ends when nobody does any more, and
-    /// [`Self::has_lost_reader`] says so.
-    ///
-    /// # Errors
-    /// The process has no file descriptor left.
+    /// Makes [`Self::poll`] return when the reader of `output`, typically a pipe, closes. Fails if the descriptor
+    /// cannot be duplicated.
     pub fn watch_reader(&mut self, output: BorrowedFd<'_>) -> std::io::Result<()> {
         self.output = Some(output.try_clone_to_owned()?);
         Ok(())
     }
 
-    /// Whether nobody reads any more what [`Self::watch_reader`] was told of.
+    /// Returns whether the reader watched by [`Self::watch_reader`] has closed.
     pub fn has_lost_reader(&self) -> bool {
         self.has_lost_reader
     }
 
-    /// The client, to ask it.
+    /// Returns the client.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// The client, to tell it something; [`Self::turn`] then does it. With the time as it knows it.
+    /// Returns the client and the current time. Changes take effect at the next [`Self::poll`].
     pub fn client_mut(&mut self) -> (&mut Client, Duration) {
         (&mut self.client, self.started.elapsed())
     }
 
-    /// Sends and receives what there is; if there is nothing, and nothing new to be taken from the client, waits for it,
-    /// `wait_max` at most.
+    /// Performs pending I/O. Blocks for up to `wait_max` unless the client has new events.
     pub fn turn(&mut self, wait_max: Duration) {
         let news = self.client.news();
         let is_late = self.started.elapsed() > self.last_turn + ABSENCE_MAX;
@@ -157,7 +150,7 @@ impl Driver {
         self.last_turn = self.started.elapsed();
     }
 
-    /// Waits for sockets, and reads and writes what can be. Says whether the waker ended the wait.
+    /// Waits for socket readiness, then reads and writes. Returns whether the waker fired.
     fn exchange(&mut self, wait_max: Duration) -> bool {
         let (ready, is_woken) = self.wait(wait_max);
         for (id, flags) in ready {
@@ -171,7 +164,7 @@ impl Driver {
         is_woken
     }
 
-    /// Turns until `done` gives something, or until `timeout` is over.
+    /// Polls until `done` returns a value or `timeout` expires.
     pub fn until<T>(&mut self, timeout: Duration, mut done: impl FnMut(&mut Client) -> Option<T>) -> Option<T> {
         let deadline = self.started.elapsed().saturating_add(timeout);
         loop {
@@ -186,10 +179,10 @@ impl Driver {
         }
     }
 
-    /// Connects and learns what the cluster looks like.
+    /// Connects and fetches the cluster metadata.
     ///
     /// # Errors
-    /// Every address to begin with failed, or none answered within `timeout`.
+    /// If all bootstrap addresses fail or none responds within `timeout`.
     pub fn connect(&mut self, timeout: Duration) -> Result<(), Unreachable> {
         let known = self.until(timeout, |client| {
             (client.metadata().is_known() || client.is_unreachable()).then(|| client.metadata().is_known())
@@ -200,15 +193,12 @@ impl Driver {
         }
     }
 
-    /// What is known about why no broker can be reached.
+    /// Returns the current connection failures.
     pub fn unreachable(&self) -> Unreachable {
         Unreachable(self.client.failures().map(|(address, error)| (address.clone(), error.clone())).collect())
     }
 
-    /// Makes a call and waits for its end.
-    ///
-    /// # Errors
-    /// As the call has it.
+    /// Runs a call to completion.
     pub fn call(&mut self, call: Call) -> Result<Answer, CallError> {
         let now = self.started.elapsed();
         let id = self.client.call(now, call);
@@ -220,7 +210,7 @@ impl Driver {
         }
     }
 
-    /// Makes the client decide, and does what it decided.
+    /// Polls the client and performs its actions until there are none left.
     fn act(&mut self) {
         let mut actions = std::mem::take(&mut self.actions);
         loop {
@@ -246,9 +236,9 @@ impl Driver {
         self.actions = actions;
     }
 
-    /// The sockets for which there is something to do, and whether the waker was used.
+    /// Returns the ready sockets and whether the waker fired.
     fn wait(&mut self, until: Duration) -> (Vec<(ConnectionId, PollFlags)>, bool) {
-        // Rounded up: a turn that wakes before its time would find nothing to do.
+        // Round up to avoid waking just before a deadline.
         let millis = until.as_micros().div_ceil(1000);
         let timeout = PollTimeout::try_from(millis).unwrap_or(PollTimeout::MAX);
         let mut ids = Vec::with_capacity(self.sockets.len());
@@ -264,14 +254,14 @@ impl Driver {
             fds.push(PollFd::new(waker.0.as_fd(), PollFlags::POLLIN));
         }
         if let Some(output) = &self.output {
-            // Errors are told unasked.
+            // POLLERR and POLLHUP are always reported.
             fds.push(PollFd::new(output.as_fd(), PollFlags::empty()));
         }
         if poll(&mut fds, timeout).is_err() {
-            // A signal: whoever waits for one looks after the turn.
+            // Interrupted by a signal; the caller polls again.
             return (Vec::new(), false);
         }
-        // Nothing there to be read: it was not woken.
+        // The read fails with EAGAIN unless the waker fired.
         let is_woken = self.waker.as_ref().is_some_and(|waker| waker.0.read().is_ok());
         let flags: Vec<_> = fds.iter().map(|fd| fd.revents().unwrap_or(PollFlags::empty())).collect();
         if self.output.is_some() && flags.last().is_some_and(|flags| !flags.is_empty()) {
@@ -282,12 +272,12 @@ impl Driver {
 
     fn open(&mut self, id: ConnectionId, address: &Address) {
         match (address.host.as_str(), address.port).to_socket_addrs() {
-            Ok(found) => self.open_next(id, found.collect(), "the name has no address".to_owned()),
-            Err(error) => self.lost(id, format!("the name cannot be looked up ({error})")),
+            Ok(found) => self.open_next(id, found.collect(), "the host has no addresses".to_owned()),
+            Err(error) => self.lost(id, format!("cannot resolve host ({error})")),
         }
     }
 
-    /// Tries the next address of a name.
+    /// Connects to the next resolved address, or fails with the last error if none is left.
     fn open_next(&mut self, id: ConnectionId, mut addresses: VecDeque<SocketAddr>, mut reason: String) {
         while let Some(address) = addresses.pop_front() {
             match begin_connect(address) {
@@ -303,19 +293,19 @@ impl Driver {
         self.lost(id, reason);
     }
 
-    /// When a name's next address has its turn, because the one that is tried does not answer.
+    /// Returns the time at which a pending connection attempt falls back to its next address.
     fn next_address_at(&self) -> Option<Duration> {
         let waiting = self.sockets.values().filter(|socket| !socket.is_open && !socket.others.is_empty());
         waiting.map(|socket| socket.since + NEXT_ADDRESS_AFTER).min()
     }
 
-    /// Goes on with the next address of each name whose last one did not answer in time.
+    /// Moves timed-out connection attempts on to their next address.
     fn leave_silent_addresses(&mut self, now: Duration) {
         let is_silent = |_: &ConnectionId, socket: &mut Socket| {
             !socket.is_open && !socket.others.is_empty() && socket.since + NEXT_ADDRESS_AFTER <= now
         };
         for (id, socket) in self.sockets.extract_if(.., is_silent).collect::<Vec<_>>() {
-            self.open_next(id, socket.others, "it does not answer".to_owned());
+            self.open_next(id, socket.others, "connection attempt timed out".to_owned());
         }
     }
 
@@ -332,7 +322,7 @@ impl Driver {
                 self.client.opened(now, id);
             }
             Ok(code) => {
-                let socket = self.sockets.remove(&id).expect("looked at");
+                let socket = self.sockets.remove(&id).expect("checked above");
                 self.open_next(id, socket.others, words(Errno::from_raw(code)));
             }
             Err(error) => self.lost(id, words(error)),
@@ -391,7 +381,7 @@ impl Driver {
     }
 }
 
-/// A socket that is being connected.
+/// Starts a non-blocking connect.
 fn begin_connect(address: SocketAddr) -> Result<TcpStream, Errno> {
     let family = if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
     let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
@@ -401,12 +391,11 @@ fn begin_connect(address: SocketAddr) -> Result<TcpStream, Errno> {
         Err(error) => return Err(error),
     }
     let stream = TcpStream::from(fd);
-    // Requests are written whole; there is nothing to gather.
+    // Requests are written whole, so Nagle's algorithm only adds latency.
     let _ = stream.set_nodelay(true);
     Ok(stream)
 }
 
-/// The system's words without its number.
 fn words(error: Errno) -> String {
     error.desc().to_lowercase()
 }
@@ -417,7 +406,7 @@ mod tests {
     use std::net::TcpListener;
 
     #[test]
-    fn a_silent_address_makes_room_for_the_next_of_its_name() {
+    fn falls_back_to_next_resolved_address() {
         let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let [silent, next] = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
         let mut driver = Driver::new(ClientConfig::new(vec!["127.0.0.1:1".parse().unwrap()]));
@@ -430,6 +419,6 @@ mod tests {
         assert_eq!(tried(&driver), silent);
         driver.leave_silent_addresses(began + NEXT_ADDRESS_AFTER);
         assert_eq!(tried(&driver), next);
-        assert_eq!(driver.next_address_at(), None, "the last one has all the time that is left");
+        assert_eq!(driver.next_address_at(), None, "the last address gets the remaining time");
     }
 }

@@ -1,22 +1,18 @@
-//! A member of a consumer group (the classic protocol): joins, is told what to read, reads on from what the group has
-//! committed, commits, and makes room for others.
+//! Consumer group member for the classic rebalance protocol.
 //!
 //! ```text
-//!            +--------------------- rebalance, forgotten, coordinator lost ---------------------+
-//!            v                                                                                  |
-//! GivingUp -> Joining -> (the leader: Assigning ->) Syncing -> Stable -> GivingUp -> Joining ...
-//!                                                              Leaving -> Out
+//! Joining -> (leader: Assigning ->) Syncing -> Stable -> Revoking -> Joining ...
+//! any phase -> Leaving -> Closed
 //! ```
 //!
 //! Invariants:
-//! - At least once: what is committed was said to be [dealt with](GroupMember::consumed); what was only read is read again
-//!   by whoever has the partition next. A commit never goes back behind one of the same owner.
-//! - A partition is read only between the SyncGroup that gave it and the moment it is given up; whatever was read of it and
-//!   not taken by then is dropped. Before it is given up, what was dealt with is committed, if that can be done in time.
-//! - One request of each kind is under way. JoinGroup and SyncGroup may wait for long; the coordinator has a connection of its
-//!   own, on which nothing is sent behind them.
-//! - Nothing is tried again without a pause, whatever the broker answers; what makes no sense ends the membership with an
-//!   error.
+//! - Delivery is at least once: only offsets [marked as consumed](GroupMember::mark_consumed) are committed, and an
+//!   owner's commits never move backwards.
+//! - A partition is read only between its assignment and its revocation. Revoking first tries to commit, within a time
+//!   limit, and then discards buffered records.
+//! - At most one request of each kind is in flight. Nothing is queued behind JoinGroup or SyncGroup, which may block
+//!   for long.
+//! - Every retry backs off. A malformed response ends the membership with an error.
 
 pub mod assignor;
 mod coordinator;
@@ -25,7 +21,6 @@ mod offsets;
 pub mod subscription;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,36 +38,34 @@ pub(crate) use coordinator::{Found, find_coordinator, read_coordinator};
 use coordinator::{Verdict, verdict};
 use subscription::Partitions;
 
-/// How a member behaves.
+/// Consumer group configuration.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
-    /// The group.
+    /// The `group.id`.
     pub group_id: String,
-    /// A name that stays over restarts, of a static member (KIP-345): it does not leave when it closes, and when it comes
-    /// back within the session timeout it has its partitions again, without a rebalance.
+    /// The `group.instance.id` of a static member (KIP-345), which sends no LeaveGroup and keeps its partitions if it
+    /// restarts within the session timeout.
     pub instance_id: Option<String>,
-    /// The topics to read.
+    /// Subscribed topics.
     pub topics: Vec<String>,
-    /// The assignment strategies that it can do with, the one it likes best first. If all of them are cooperative, it keeps
-    /// its partitions through rebalances.
+    /// Supported assignors in order of preference. Rebalancing is cooperative only if all of them are.
     pub assignors: Vec<Assignor>,
-    /// After how long without a heartbeat the group goes on without it.
+    /// Time without a heartbeat after which the coordinator evicts the member.
     pub session_timeout: Duration,
-    /// How long the others wait for it in a rebalance.
+    /// Time that the coordinator waits for the member to rejoin.
     pub rebalance_timeout: Duration,
-    /// How often it says that it is alive.
+    /// Time between heartbeats.
     pub heartbeat_interval: Duration,
-    /// How often it commits what was dealt with; also before partitions are given up and before it leaves. Without it, it
-    /// commits only when it is [told to](crate::client::Client::commit_group).
+    /// Auto-commit interval. Also enables commits before revoking and leaving. With `None`, commits are
+    /// [explicit](crate::client::Client::commit_group).
     pub commit_interval: Option<Duration>,
-    /// Where to begin with a partition that the group has committed nothing of, or whose log no longer has what was
-    /// committed; not an offset.
+    /// Start position if the committed offset is missing or out of range (`auto.offset.reset`). Must not be
+    /// [`Position::Offset`].
     pub reset: Position,
 }
 
 impl GroupConfig {
-    /// The defaults of Kafka's own consumer, but that it begins at the beginning, and knows every assignor, so that it can
-    /// join any group.
+    /// Uses the Java consumer's defaults, except that it resets to the beginning and offers all assignors.
     pub fn new(group_id: &str, topics: Vec<String>) -> Self {
         Self {
             group_id: group_id.to_owned(),
@@ -88,118 +81,108 @@ impl GroupConfig {
     }
 }
 
-/// Why a member is none any more, or could not commit.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A membership or commit failure.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GroupError {
-    /// The coordinator refused.
+    /// The coordinator returned an error.
+    #[error("{0} failed with {1}")]
     Refused(ApiKey, ErrorCode),
-    /// The coordinator cannot be asked that.
+    /// The coordinator does not support the request.
+    #[error(transparent)]
     Unsendable(SendError),
-    /// What a broker or the group's leader said makes no sense.
+    /// A response or assignment was malformed.
+    #[error("{0}")]
     Nonsense(String),
-    /// The coordinator did not answer in time.
+    /// The coordinator did not respond in time.
+    #[error("timed out waiting for the coordinator")]
     TimedOut,
 }
 
-impl fmt::Display for GroupError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Refused(api, error) => write!(f, "the coordinator answers {api} with {error}"),
-            Self::Unsendable(error) => error.fmt(f),
-            Self::Nonsense(reason) => f.write_str(reason),
-            Self::TimedOut => f.write_str("the coordinator did not answer in time"),
-        }
-    }
-}
-
-impl std::error::Error for GroupError {}
-
-/// What a member is told.
+/// A change in group membership or assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupEvent {
-    /// A rebalance is over, and these partitions came to those that it has; perhaps none.
+    /// A rebalance completed and added these partitions, possibly none.
     Assigned(Vec<(Arc<str>, i32)>),
-    /// It no longer has these: another member will.
+    /// These partitions were revoked in a rebalance.
     Revoked(Vec<(Arc<str>, i32)>),
-    /// The same, and the group had gone on without it: another member may be reading them already, and what was dealt with
-    /// since the last commit is read again.
+    /// The member was evicted. These partitions may already have a new owner, and uncommitted records will be consumed
+    /// again.
     Lost(Vec<(Arc<str>, i32)>),
-    /// The log of a partition does not have this offset any more; it is read from where
-    /// [`reset`](GroupConfig::reset) says, or from its beginning if the topic was deleted and made anew.
+    /// The `(topic, partition, offset)` was out of range. Consumption resumes at [`GroupConfig::reset`], or at the
+    /// beginning of a recreated topic.
     OutOfRange(Arc<str>, i32, i64),
-    /// What was dealt with could not be committed; it goes on reading.
+    /// A commit failed. Consumption continues.
     CommitFailed(GroupError),
-    /// It has left the group, as it was asked to.
+    /// The member left the group on request.
     Left,
-    /// It cannot be a member any more.
+    /// The membership ended with a fatal error.
     Failed(GroupError),
 }
 
-/// A partition that it has.
+/// Offset state of an assigned partition.
 #[derive(Clone, Copy, Debug, Default)]
 struct Owned {
-    /// Whether it is known where to read on, and it is read.
+    /// Whether the committed offset has been fetched and consumption has started.
     is_placed: bool,
-    /// The next offset and its leader epoch, behind what was dealt with.
+    /// Offset after the last processed record, and that record's leader epoch.
     consumed: Option<(i64, i32)>,
-    /// The next offset, behind what was committed.
     committed: Option<i64>,
-    /// The topic that both are of, if it is known: another one may have its name by now.
+    /// The topic id that the offsets belong to, or zero if unknown.
     topic_id: TopicId,
 }
 
 impl Owned {
-    /// What is still to be committed.
+    /// Returns the offset and leader epoch that still need committing.
     fn uncommitted(&self) -> Option<(i64, i32)> {
         self.consumed.filter(|(offset, _)| self.committed != Some(*offset))
     }
 }
 
-/// Where it stands with its group.
+/// Membership state. `until` is the deadline of a phase.
 #[derive(Debug)]
 enum Phase {
-    /// Is about to join; what was dealt with is being committed, until then, and these partitions are given up.
+    /// Committing before revoking partitions and rejoining.
     GivingUp { what: Partitions, until: Duration, has_committed: bool },
-    /// JoinGroup is to be sent, or under way.
+    /// JoinGroup is due or in flight.
     Joining,
-    /// It leads the group, and waits until it knows all the topics, but only so long.
+    /// The leader waits for the metadata of all subscribed topics.
     Assigning { members: Vec<Member>, until: Duration },
-    /// SyncGroup is to be sent, with these assignments by member, or under way.
+    /// SyncGroup is due or in flight. Only the leader has assignments.
     Syncing { assignments: Vec<(String, Vec<u8>)> },
-    /// In a generation of the group.
+    /// Consuming and heartbeating.
     Stable,
-    /// Commits, and leaves; until then.
+    /// Committing, then sending LeaveGroup.
     Leaving { until: Duration, has_committed: bool },
-    /// It is no member any more.
+    /// The membership has ended.
     Out,
 }
 
-/// The next offset of each of some partitions.
+/// Offsets to commit, by topic and partition.
 type NextOffsets = BTreeMap<(Arc<str>, i32), i64>;
 
-/// The member.
 #[derive(Debug)]
 pub(crate) struct GroupMember {
     config: GroupConfig,
     topics: BTreeSet<Arc<str>>,
     coordinator: Option<Address>,
-    /// Where it was last, if it is looked for because it was lost.
+    /// The previous coordinator, during rediscovery.
     lost_coordinator: Option<Address>,
-    /// Nothing is sent before this.
+    /// End of the retry backoff.
     not_before: Duration,
     phase: Phase,
     member_id: String,
-    /// Of the last JoinGroup; -1 if there was none.
+    /// Generation from the last JoinGroup response, or -1.
     generation: i32,
     /// The assignor of the generation.
     assignor: Assignor,
-    /// The generation that gave it what it has.
+    /// The generation in which `owned` was assigned.
     assigned_by: Option<i32>,
     owned: BTreeMap<(Arc<str>, i32), Owned>,
-    /// What the leader made its assignment for; none if another member leads.
+    /// Present while this member is the group leader.
     led: Option<Led>,
-    /// The requests under way: FindCoordinator; JoinGroup, SyncGroup or LeaveGroup; and those that go beside them.
+    /// Serial of the in-flight FindCoordinator request.
     finding: Option<u64>,
+    /// Serial of the in-flight JoinGroup, SyncGroup or LeaveGroup request.
     step: Option<u64>,
     heartbeat: Option<u64>,
     commit: Option<(u64, NextOffsets)>,
@@ -208,17 +191,17 @@ pub(crate) struct GroupMember {
     heartbeat_at: Duration,
     commit_at: Duration,
     is_commit_wanted: bool,
-    /// Why the last commit before it leaves was refused so far.
+    /// The latest retriable error of the final commit.
     refusal: Option<ErrorCode>,
-    /// Whether something that was read is still being dealt with.
+    /// Whether the application is still processing records.
     is_busy: bool,
-    /// Why it joins; brokers log it.
+    /// The reason sent in JoinGroup (KIP-800).
     reason: &'static str,
     events: VecDeque<GroupEvent>,
     news: u64,
 }
 
-/// The topics of all members, and how many partitions they had.
+/// The group's subscribed topics and their partition counts at the last assignment.
 #[derive(Debug)]
 struct Led {
     topics: BTreeSet<Arc<str>>,
@@ -227,12 +210,11 @@ struct Led {
 }
 
 impl GroupMember {
-    /// A member to be. Panics if it could not do with any assignor, is to begin at an offset, whatever the partition, or is
-    /// to read what is too long for the name of a topic.
+    /// Creates a member. Panics if there is no assignor, `reset` is an absolute offset, or a topic name is too long.
     pub(crate) fn new(config: GroupConfig, cluster: &mut Cluster) -> Self {
-        assert!(!config.assignors.is_empty(), "a member knows how to assign");
-        assert!(!matches!(config.reset, Position::Offset(_)), "an offset is no place in all partitions");
-        assert!(config.topics.iter().all(|topic| topic.len() <= TOPIC_NAME_BYTES_MAX), "topics have short names");
+        assert!(!config.assignors.is_empty(), "at least one assignor is required");
+        assert!(!matches!(config.reset, Position::Offset(_)), "the reset position must not be an offset");
+        assert!(config.topics.iter().all(|topic| topic.len() <= TOPIC_NAME_BYTES_MAX), "topic name too long");
         let topics = config.topics.iter().map(|topic| cluster.metadata.want(topic)).collect();
         Self {
             assignor: config.assignors[0],
@@ -264,9 +246,9 @@ impl GroupMember {
         }
     }
 
-    /// A partition was dealt with up to this offset, which is of that topic, if it is still read. Says whether it is its own. What
-    /// is said late, of an earlier time as its owner, changes nothing: others have gone on from there.
-    pub(crate) fn consumed(
+    /// Marks the records below `next` as processed and returns whether the partition is owned. Ignores offsets that
+    /// would move backwards, such as late calls from an earlier assignment.
+    pub(crate) fn mark_consumed(
         &mut self,
         topic: &str,
         partition: i32,
@@ -285,7 +267,7 @@ impl GroupMember {
         is_its_own
     }
 
-    /// A partition no longer has the offset at which it was to be read: what was said of it before means nothing.
+    /// Discards a partition's offsets after an out-of-range reset.
     pub(crate) fn begins_anew(&mut self, cluster: &Cluster, topic: &Arc<str>, partition: i32) {
         let place = (topic.clone(), partition);
         if let Some(owned) = self.owned.get_mut(&place) {
@@ -297,72 +279,62 @@ impl GroupMember {
         }
     }
 
-    /// Commits what was dealt with, soon.
     pub(crate) fn commit_soon(&mut self) {
         self.is_commit_wanted = true;
     }
 
-    /// Says whether something that was read is still being dealt with.
     pub(crate) fn set_busy(&mut self, is_busy: bool) {
         self.is_busy = is_busy;
     }
 
-    /// Whether something that was read is still being dealt with.
     pub(crate) fn is_busy(&self) -> bool {
         self.is_busy
     }
 
-    /// Whether it is about to give partitions up.
     pub(crate) fn is_giving_up(&self) -> bool {
         matches!(&self.phase, Phase::GivingUp { what, .. } if !what.is_empty())
     }
 
-    /// Whether everything that was dealt with is committed.
+    /// Returns whether all processed offsets are committed.
     pub(crate) fn is_committed(&self) -> bool {
         self.commit.is_none() && self.owned.values().all(|owned| owned.uncommitted().is_none())
     }
 
-    /// Whether it is in a generation of the group, and knows where to read each of its partitions.
+    /// Returns whether the member is stable and has fetched all committed offsets.
     pub(crate) fn is_settled(&self) -> bool {
         matches!(self.phase, Phase::Stable) && self.owned.values().all(|owned| owned.is_placed)
     }
 
-    /// Whether what it has asked is answered when all other members have joined.
+    /// Returns whether JoinGroup or SyncGroup is in flight.
     pub(crate) fn is_waiting_for_members(&self) -> bool {
         matches!(self.phase, Phase::Joining | Phase::Syncing { .. }) && self.step.is_some()
     }
 
-    /// Why its coordinator cannot be reached, if that is so.
+    /// Describes the failure of the coordinator connection, if any.
     pub(crate) fn obstacle(&self, cluster: &Cluster) -> Option<String> {
         cluster.coordinator_failure(self.coordinator.as_ref().or(self.lost_coordinator.as_ref())?)
     }
 
-    /// Whether it is no member any more, nor will be.
     pub(crate) fn is_out(&self) -> bool {
         matches!(self.phase, Phase::Out)
     }
 
-    /// The partitions that it has.
     pub(crate) fn partitions(&self) -> impl Iterator<Item = &(Arc<str>, i32)> {
         self.owned.keys()
     }
 
-    /// Whether it has a partition.
     pub(crate) fn has(&self, topic: &Arc<str>, partition: i32) -> bool {
         self.owned.contains_key(&(topic.clone(), partition))
     }
 
-    /// Where to begin where there is nothing to go on from.
     pub(crate) fn reset(&self) -> Position {
         self.config.reset
     }
 
-    /// The next thing that it was told.
     pub(crate) fn take_event(&mut self) -> Option<GroupEvent> {
         self.events.pop_front()
     }
 
-    /// Grows with every event.
     pub(crate) fn news(&self) -> u64 {
         self.news
     }
@@ -372,14 +344,14 @@ impl GroupMember {
         self.events.push_back(event);
     }
 
-    /// Commits and leaves, within `timeout`. Nothing is read any more.
+    /// Stops consuming, then commits and leaves within `timeout`.
     pub(crate) fn leave(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer, timeout: Duration) {
         if matches!(self.phase, Phase::Leaving { .. } | Phase::Out) {
             return;
         }
         self.owned.keys().for_each(|(topic, partition)| consumer.unassign(topic, *partition));
         self.phase = Phase::Leaving { until: now + timeout, has_committed: self.config.commit_interval.is_none() };
-        // What follows JoinGroup on its connection waits until all others have joined.
+        // Reconnect, since requests would queue behind a pending JoinGroup or SyncGroup.
         if self.step.take().is_some()
             && let Some(coordinator) = &self.coordinator
         {
@@ -387,12 +359,12 @@ impl GroupMember {
         }
     }
 
-    /// Does what is to be done now.
+    /// Advances the state machine and sends the requests that are due.
     pub(crate) fn poll(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer) {
         loop {
             let phase = std::mem::discriminant(&self.phase);
             self.act(now, cluster, consumer);
-            // A phase that has just begun may have something to do at once.
+            // A new phase may have work to do immediately.
             if std::mem::discriminant(&self.phase) == phase {
                 break;
             }
@@ -428,14 +400,13 @@ impl GroupMember {
         }
     }
 
-    /// Whether what was dealt with of partitions that are about to go, or of all if none are, is committed.
+    /// Returns whether the revoked partitions are committed. An empty set means all partitions.
     fn is_committed_of(&self, what: &Partitions) -> bool {
         let is_asked = |place: &(Arc<str>, i32)| what.is_empty() || what.contains(place);
         self.commit.is_none()
             && self.owned.iter().all(|(place, owned)| owned.uncommitted().is_none() || !is_asked(place))
     }
 
-    /// Takes what became of a request.
     pub(crate) fn answered(
         &mut self,
         now: Duration,
@@ -449,7 +420,7 @@ impl GroupMember {
             self.finding = None;
             return self.found(now, cluster, consumer, result);
         }
-        // What is none of these was given up.
+        // Ignore responses to abandoned requests.
         let (is_step, is_heartbeat, is_fetch) = (is(self.step), is(self.heartbeat), is(self.fetch));
         let is_commit = is(self.commit.as_ref().map(|(serial, _)| *serial));
         if !(is_step || is_heartbeat || is_fetch || is_commit) {
@@ -481,7 +452,7 @@ impl GroupMember {
         self.follow(now, cluster, consumer, answer.api, judged);
     }
 
-    /// Does what an answer demands.
+    /// Reacts to the error code of a coordinator response.
     fn follow(
         &mut self,
         now: Duration,
@@ -500,7 +471,7 @@ impl GroupMember {
             Verdict::Elsewhere => self.lose_coordinator(now, cluster),
             Verdict::Rejoin => {
                 self.pause(now);
-                self.rejoin(now, "the group rebalances");
+                self.rejoin(now, "the group is rebalancing");
             }
             Verdict::Forgotten { .. } if matches!(self.phase, Phase::Leaving { .. }) => {
                 self.left(cluster, GroupError::Refused(api, error));
@@ -514,7 +485,7 @@ impl GroupMember {
         self.not_before = now + RETRY_BACKOFF;
     }
 
-    /// Begins a rebalance, unless one has begun.
+    /// Starts rejoining, unless already doing so.
     fn rejoin(&mut self, now: Duration, reason: &'static str) {
         match self.phase {
             Phase::Stable => {
@@ -532,10 +503,10 @@ impl GroupMember {
         self.phase = Phase::GivingUp { what, until: now + COMMIT_BEFORE_REBALANCE_MAX, has_committed: false };
     }
 
-    /// Gives up what it was about to, and goes to join.
+    /// Unassigns the revoked partitions and moves to [`Phase::Joining`].
     fn give_up(&mut self, consumer: &mut Consumer) {
         let Phase::GivingUp { what, .. } = std::mem::replace(&mut self.phase, Phase::Joining) else {
-            unreachable!("only what is about to be given up is")
+            unreachable!("not revoking")
         };
         for (topic, partition) in &what {
             consumer.unassign(topic, *partition);
@@ -546,7 +517,7 @@ impl GroupMember {
         }
     }
 
-    /// The group has gone on without it.
+    /// Drops all partitions and rejoins after UNKNOWN_MEMBER_ID or ILLEGAL_GENERATION.
     fn forgotten(&mut self, now: Duration, consumer: &mut Consumer, keeps_id: bool) {
         if !keeps_id {
             self.member_id.clear();
@@ -554,7 +525,7 @@ impl GroupMember {
         self.generation = -1;
         self.lose_all(consumer);
         self.phase = Phase::Joining;
-        self.reason = "the group has forgotten this member";
+        self.reason = "the member was removed from the group";
         self.pause(now);
     }
 
@@ -568,7 +539,7 @@ impl GroupMember {
         }
     }
 
-    /// It cannot be a member any more.
+    /// Ends the membership with a fatal error.
     fn fail(&mut self, cluster: &mut Cluster, consumer: &mut Consumer, error: GroupError) {
         if let Phase::Leaving { .. } = self.phase {
             return self.left(cluster, error);
@@ -578,7 +549,7 @@ impl GroupMember {
         self.tell(GroupEvent::Failed(error));
     }
 
-    /// It has left, or at least nobody will hear of it again. What is not committed by now never will be, for this reason.
+    /// Completes leaving. If offsets remain uncommitted, reports a commit failure with `reason`.
     fn left(&mut self, cluster: &mut Cluster, reason: GroupError) {
         let is_over = matches!(self.phase, Phase::Leaving { has_committed: true, .. });
         if !is_over && !self.is_committed() {
@@ -598,7 +569,7 @@ impl GroupMember {
         }
     }
 
-    /// When [`Self::poll`] has something to do.
+    /// Returns the time of the next required [`Self::poll`].
     pub(crate) fn deadline(&self, now: Duration) -> Option<Duration> {
         let of_phase = match &self.phase {
             Phase::Out => return None,

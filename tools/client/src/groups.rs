@@ -1,9 +1,8 @@
-//! Operations on groups, from outside of them: the requests, as calls, and what their answers say, owned.
+//! Admin requests for consumer groups.
 //!
-//! Each pair of functions is pure. [`of_coordinator`] alone makes calls: it finds the broker that coordinates a group, and
-//! asks again where it was not, or not yet, the one.
+//! As in [`crate::admin`], each operation is a pure request builder and response decoder. [`call_coordinator`] runs one
+//! against a group's coordinator.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -36,33 +35,32 @@ use crate::group_member::subscription::{Partitions, decode_assignment};
 use crate::group_member::{Found, find_coordinator, read_coordinator};
 use crate::limits::RETRY_BACKOFF;
 
-/// The last version of OffsetCommit and OffsetFetch that names topics; later ones have their ids instead.
+/// Last OffsetCommit and OffsetFetch version that identifies topics by name.
 const BY_NAME_MAX: i16 = 9;
 
-/// The first version of OffsetFetch that asks for several groups.
+/// First OffsetFetch version with batched groups (KIP-709).
 const MANY_GROUPS: i16 = 8;
 
-/// The first version of OffsetFetch that can wait for transactions.
+/// First OffsetFetch version with `require_stable` (KIP-447).
 const STABLE_FROM: i16 = 7;
 
-/// The first versions of ListGroups that filter by state and by type.
+/// First ListGroups version with a state filter (KIP-518).
 const STATES_FROM: i16 = 4;
 
-/// A group, as its coordinator names it.
+/// One entry of a ListGroups response.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ListedGroup {
-    /// Its id.
+    /// Group id.
     pub id: String,
-    /// What kind of protocol its members speak: `consumer` for consumers, `connect` for workers of Kafka Connect; empty if
-    /// nobody ever joined it.
+    /// Protocol type, such as `consumer` or `connect`. Empty if the group never had members.
     pub protocol_type: String,
-    /// How it is; empty if the broker is too old to say.
+    /// Group state. Empty on older brokers.
     pub state: String,
-    /// `Classic` or `Consumer`, say; empty if the broker is too old to say.
+    /// Group type, such as `Classic` or `Consumer`. Empty on older brokers.
     pub kind: String,
 }
 
-/// Names the groups that a broker coordinates: all of them, or those in one of these states.
+/// Builds a ListGroups request, filtered by `states` unless that is empty. Older brokers do not filter.
 pub fn list_groups(broker: i32, states: Vec<String>) -> Call {
     let call = Call::new(ApiKey::ListGroups, move |header| {
         let states: Vec<&str> = states.iter().map(String::as_str).collect();
@@ -73,10 +71,7 @@ pub fn list_groups(broker: i32, states: Vec<String>) -> Call {
     call.to(Target::Broker(broker))
 }
 
-/// What [`list_groups`] found. A broker that is too old to filter names all.
-///
-/// # Errors
-/// It is no such answer.
+/// Decodes the response to [`list_groups`].
 pub fn groups_listed(answer: &Answer) -> Result<(ErrorCode, Vec<ListedGroup>), DecodeError> {
     let response: ListGroupsResponse<'_> = answer.decode()?;
     let group = |group: corelog_wire::api::list_groups::ListedGroup<'_>| ListedGroup {
@@ -88,41 +83,41 @@ pub fn groups_listed(answer: &Answer) -> Result<(ErrorCode, Vec<ListedGroup>), D
     Ok((response.error_code, response.groups.iter().map(group).collect()))
 }
 
-/// A member of a group, as it is described.
+/// A member in a DescribeGroups response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberDescription {
-    /// Its id.
+    /// Member id.
     pub id: String,
-    /// Its own name, if it is static.
+    /// Instance id of a static member.
     pub instance_id: Option<String>,
-    /// What its client calls itself.
+    /// The member's `client.id`.
     pub client_id: String,
-    /// Where it is, as the broker sees it.
+    /// The member's address as seen by the broker.
     pub host: String,
-    /// What it reads; none while that is not known, or if it is no consumer.
+    /// Assigned partitions, or `None` if the assignment is not a consumer assignment.
     pub assigned: Option<Partitions>,
 }
 
-/// A group, as it is described.
+/// A group in a DescribeGroups response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupDescription {
-    /// Its id.
+    /// Group id.
     pub id: String,
-    /// Why it is not described, or none.
+    /// Group-level error code.
     pub error: ErrorCode,
-    /// The same in words, if the broker has any.
+    /// The broker's error message.
     pub message: Option<String>,
-    /// How it is: `Empty`, `PreparingRebalance`, `CompletingRebalance`, `Stable` or `Dead`.
+    /// `Empty`, `PreparingRebalance`, `CompletingRebalance`, `Stable` or `Dead`.
     pub state: String,
-    /// What kind of protocol its members speak.
+    /// Protocol type, such as `consumer`.
     pub protocol_type: String,
-    /// The assignor that they use, once they have agreed.
+    /// The selected assignor, or empty.
     pub protocol: String,
-    /// Its members, by id.
+    /// Members, sorted by id.
     pub members: Vec<MemberDescription>,
 }
 
-/// Describes a group, to be asked of its coordinator.
+/// Builds a DescribeGroups request.
 pub fn describe_group(coordinator: i32, group: Arc<str>) -> Call {
     let call = Call::new(ApiKey::DescribeGroups, move |header| {
         encode_request(header, &DescribeGroupsRequest { groups: (&[&*group]).into(), ..Default::default() })
@@ -130,10 +125,7 @@ pub fn describe_group(coordinator: i32, group: Arc<str>) -> Call {
     call.to(Target::Broker(coordinator))
 }
 
-/// What [`describe_group`] found; none if the answer does not name the group.
-///
-/// # Errors
-/// It is no such answer.
+/// Decodes the response to [`describe_group`]. Returns `None` if it lists no group.
 pub fn group_described(answer: &Answer) -> Result<Option<GroupDescription>, DecodeError> {
     let response: DescribeGroupsResponse<'_> = answer.decode()?;
     let Some(group) = response.groups.first() else { return Ok(None) };
@@ -143,7 +135,6 @@ pub fn group_described(answer: &Answer) -> Result<Option<GroupDescription>, Deco
         instance_id: member.group_instance_id.map(str::to_owned),
         client_id: member.client_id.to_owned(),
         host: member.client_host.trim_start_matches('/').to_owned(),
-        // Bytes that are no assignment are those of another protocol.
         assigned: decode_assignment(member.member_assignment).ok().filter(|_| is_of_consumers),
     };
     let mut members: Vec<_> = group.members.iter().map(member).collect();
@@ -159,7 +150,7 @@ pub fn group_described(answer: &Answer) -> Result<Option<GroupDescription>, Deco
     }))
 }
 
-/// Deletes a group that has no members, to be asked of its coordinator.
+/// Builds a DeleteGroups request. The group must be empty.
 pub fn delete_group(coordinator: i32, group: Arc<str>) -> Call {
     let call = Call::new(ApiKey::DeleteGroups, move |header| {
         encode_request(header, &DeleteGroupsRequest { groups_names: (&[&*group]).into() })
@@ -167,10 +158,7 @@ pub fn delete_group(coordinator: i32, group: Arc<str>) -> Call {
     call.to(Target::Broker(coordinator)).changing()
 }
 
-/// What became of [`delete_group`].
-///
-/// # Errors
-/// It is no such answer.
+/// Decodes the response to [`delete_group`].
 pub fn groups_deleted(answer: &Answer) -> Result<Vec<Outcome>, DecodeError> {
     let response: DeleteGroupsResponse<'_> = answer.decode()?;
     let outcome = |one: corelog_wire::api::delete_groups::DeletableGroupResult<'_>| Outcome {
@@ -180,16 +168,16 @@ pub fn groups_deleted(answer: &Answer) -> Result<Vec<Outcome>, DecodeError> {
     Ok(response.results.iter().map(outcome).collect())
 }
 
-/// How a topic is named in an answer.
+/// A topic reference, whose form depends on the API version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TopicName {
-    /// By its name.
+    /// A topic name.
     Name(String),
-    /// By its id.
+    /// A topic id.
     Id(TopicId),
 }
 
-/// What a group has committed of a partition.
+/// The committed offset of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedOffset {
     /// The topic.
@@ -198,35 +186,33 @@ pub struct CommittedOffset {
     pub partition: i32,
     /// The next offset to read; -1 if nothing was committed.
     pub offset: i64,
-    /// The leader epoch of the record in front of it, or -1.
+    /// Leader epoch of the last consumed record, or -1.
     pub leader_epoch: i32,
-    /// What was committed with it.
+    /// Application-defined commit metadata.
     pub metadata: String,
-    /// Why it is not known, or none.
+    /// Partition-level error code.
     pub error: ErrorCode,
 }
 
-/// What a group has committed.
+/// The OffsetFetch result for one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommittedOffsets {
-    /// Why nothing is known, or none.
+    /// Group-level error code.
     pub error: ErrorCode,
-    /// Partition by partition.
+    /// Per-partition results.
     pub partitions: Vec<CommittedOffset>,
 }
 
 /// Some partitions of a topic.
 #[derive(Clone, Debug)]
 pub(crate) struct NamedPartitions {
-    /// The topic's name.
     pub(crate) name: Arc<str>,
-    /// The topic's id; zero if it is not known.
+    /// Zero if unknown.
     pub(crate) id: TopicId,
-    /// The partitions.
     pub(crate) partitions: Vec<i32>,
 }
 
-/// Writes OffsetFetch for some partitions, or for all that the group has committed something of.
+/// Encodes an OffsetFetch request for the given partitions, or for all committed offsets.
 pub(crate) fn encode_offset_fetch(
     header: &RequestHeader<'_>,
     group_id: &str,
@@ -257,7 +243,7 @@ impl NamedPartitions {
     }
 }
 
-/// What OffsetFetch says of its one group.
+/// Decodes an OffsetFetch response for a single group.
 pub(crate) fn read_offset_fetch(answer: &Answer) -> Result<CommittedOffsets, DecodeError> {
     let response: OffsetFetchResponse<'_> = answer.decode()?;
     if answer.version < MANY_GROUPS {
@@ -291,7 +277,7 @@ pub(crate) fn read_offset_fetch(answer: &Answer) -> Result<CommittedOffsets, Dec
     Ok(CommittedOffsets { error: group.error_code, partitions: lines.collect() })
 }
 
-/// Asks a group's coordinator for all that it has committed.
+/// Builds an OffsetFetch request for all of a group's offsets.
 pub fn committed_offsets(coordinator: i32, group: Arc<str>) -> Call {
     let encode = move |header: &RequestHeader<'_>| encode_offset_fetch(header, &group, None, false);
     let mut call = Call::new(ApiKey::OffsetFetch, encode).to(Target::Broker(coordinator));
@@ -299,21 +285,18 @@ pub fn committed_offsets(coordinator: i32, group: Arc<str>) -> Call {
     call
 }
 
-/// What [`committed_offsets`] found, by name.
-///
-/// # Errors
-/// It is no such answer.
+/// Decodes the response to [`committed_offsets`]. Topics are identified by name.
 pub fn offsets_fetched(answer: &Answer) -> Result<CommittedOffsets, DecodeError> {
     read_offset_fetch(answer)
 }
 
-/// A topic, and partitions of it with what is to be done.
+/// A topic name and its per-partition request entries.
 pub type OfTopic<T> = (Arc<str>, Vec<T>);
 
-/// A partition, and whether something was done to it.
+/// A topic, a partition and its result.
 pub type OfPartition = (String, i32, Result<(), ErrorCode>);
 
-/// Commits offsets for a group that has no members, to be asked of its coordinator.
+/// Builds an OffsetCommit request on behalf of an empty group.
 pub fn commit_offsets(coordinator: i32, group: Arc<str>, offsets: Vec<OfTopic<(i32, i64)>>) -> Call {
     let call = Call::new(ApiKey::OffsetCommit, move |header| {
         let line = |(partition_index, committed_offset): &(i32, i64)| OffsetCommitRequestPartition {
@@ -338,10 +321,7 @@ pub fn commit_offsets(coordinator: i32, group: Arc<str>, offsets: Vec<OfTopic<(i
     call
 }
 
-/// What became of [`commit_offsets`].
-///
-/// # Errors
-/// It is no such answer.
+/// Decodes the response to [`commit_offsets`].
 pub fn offsets_committed(answer: &Answer) -> Result<Vec<OfPartition>, DecodeError> {
     let response: OffsetCommitResponse<'_> = answer.decode()?;
     let lines = response.topics.iter().flat_map(|topic| {
@@ -350,7 +330,7 @@ pub fn offsets_committed(answer: &Answer) -> Result<Vec<OfPartition>, DecodeErro
     Ok(lines.collect())
 }
 
-/// Forgets what a group has committed of partitions, to be asked of its coordinator.
+/// Builds an OffsetDelete request.
 pub fn delete_offsets(coordinator: i32, group: Arc<str>, partitions: Vec<OfTopic<i32>>) -> Call {
     let call = Call::new(ApiKey::OffsetDelete, move |header| {
         let line = |partition: &i32| OffsetDeleteRequestPartition { partition_index: *partition };
@@ -365,10 +345,7 @@ pub fn delete_offsets(coordinator: i32, group: Arc<str>, partitions: Vec<OfTopic
     call.to(Target::Broker(coordinator)).changing()
 }
 
-/// What became of [`delete_offsets`]: of the whole, and of each partition.
-///
-/// # Errors
-/// It is no such answer.
+/// Decodes the response to [`delete_offsets`] into the group-level error and per-partition results.
 pub fn offsets_deleted(answer: &Answer) -> Result<(ErrorCode, Vec<OfPartition>), DecodeError> {
     let response: OffsetDeleteResponse<'_> = answer.decode()?;
     let lines = response.topics.iter().flat_map(|topic| {
@@ -381,34 +358,22 @@ fn done(error: ErrorCode) -> Result<(), ErrorCode> {
     if error.is_none() { Ok(()) } else { Err(error) }
 }
 
-/// Why a coordinator gave no answer.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The error returned by [`call_coordinator`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CoordinatorError {
-    /// Nobody says who coordinates the group; with the broker's words, if it has any.
+    /// FindCoordinator failed with this code and message.
+    #[error("coordinator not found{detail} ({0})", detail = crate::detail(.1))]
     NotFound(ErrorCode, Option<String>),
-    /// An answer makes no sense.
+    /// A response was malformed.
+    #[error("malformed {0} response: {1}")]
     Nonsense(ApiKey, String),
-    /// It could not be asked.
+    /// A request got no response.
+    #[error(transparent)]
     Call(CallError),
 }
 
-impl fmt::Display for CoordinatorError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotFound(error, Some(message)) => write!(f, "no broker coordinates it: {message} ({error})"),
-            Self::NotFound(error, None) => write!(f, "no broker coordinates it: {error}"),
-            Self::Nonsense(api, reason) => write!(f, "the broker's answer to {api} makes no sense: {reason}"),
-            Self::Call(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for CoordinatorError {}
-
-/// Asks the coordinator of a group. `error` says of an answer whether another broker is to be asked, or the same later.
-///
-/// # Errors
-/// There is none that answers within `timeout`.
+/// Finds a group's coordinator and runs `call` against it, retrying until `timeout` while the coordinator is moving or
+/// loading. `error` extracts the error code from a decoded response.
 pub fn of_coordinator<T>(
     driver: &mut Driver,
     group: &Arc<str>,
@@ -422,8 +387,8 @@ pub fn of_coordinator<T>(
         let key = group.clone();
         let finding = Call::new(ApiKey::FindCoordinator, move |header| find_coordinator(header, &key));
         let answer = driver.call(finding).map_err(CoordinatorError::Call)?;
-        let found =
-            read_coordinator(&answer).map_err(|reason| CoordinatorError::Nonsense(ApiKey::FindCoordinator, reason))?;
+        let found = read_coordinator(&answer)
+            .map_err(|error| CoordinatorError::Nonsense(ApiKey::FindCoordinator, error.to_string()))?;
         match found {
             Found::At(id, _) => {
                 let call = call(id);

@@ -1,11 +1,11 @@
-//! A Kafka client: what to send and what answers mean, without sockets and without a clock; and one driver that has both.
+//! A sans-I/O Kafka client with a small blocking socket driver.
 //!
-//! Invariants of this crate:
-//! - Everything but [`driver`] is synchronous and pure: events and the time go in, actions come out.
-//! - Whatever was taken ends: a record with a delivery, a call with an answer or an error, each within its time.
-//! - A broker that answers nonsense costs its connection, never a panic and never memory without bound.
+//! Invariants:
+//! - The [`client`] is deterministic: events and time go in, actions come out. Only the [`driver`] performs I/O.
+//! - Every accepted record and every call completes exactly once, within its timeout.
+//! - A malformed response never causes a panic or unbounded allocation.
 //!
-//! `README.md` beside this crate says how to use it and how to go on with it.
+//! See the crate's `README.md` for usage.
 
 pub mod address;
 pub mod admin;
@@ -23,5 +23,10 @@ pub mod offsets;
 pub mod partitioner;
 pub mod producer;
 
-/// The messages and record batches that the client speaks, for who sends frames of their own.
+/// The protocol crate, for callers that encode their own requests.
 pub use corelog_wire as wire;
+
+/// Formats an optional error detail as a `": detail"` suffix.
+fn detail(text: &Option<String>) -> String {
+    text.as_ref().map_or_else(String::new, |text| format!(": {text}"))
+}

@@ -1,10 +1,9 @@
-//! What the cluster looks like: brokers, topics, leaders; and when that has to be asked again.
+//! Cluster metadata cache and refresh scheduling.
 //!
 //! Invariants:
-//! - Only topics that somebody [wants](Metadata::want) are asked for and kept.
-//! - What is known stays until it is known better: an answer that says nothing about a leader takes away that leader,
-//!   a failed request takes away nothing.
-//! - One request at a time, and none sooner than [`RETRY_BACKOFF`] after the last.
+//! - Only [tracked](Metadata::track) topics are requested and cached.
+//! - A failed request or a retriable topic error keeps the cached leaders.
+//! - At most one request is in flight, and requests are at least [`RETRY_BACKOFF`] apart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use corelog_wire::ids::TopicId;
 use crate::address::Address;
 use crate::limits::{METADATA_AGE_MAX, RETRY_BACKOFF};
 
-/// A partition of a topic.
+/// Cached partition metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Partition {
     /// The leader's broker id, if it has one.
@@ -26,14 +25,14 @@ pub struct Partition {
     pub leader_epoch: i32,
 }
 
-/// A topic that somebody wants.
+/// Cached topic metadata.
 #[derive(Clone, Debug, Default)]
 pub struct Topic {
-    /// Its id; zero if it is not known, or if the brokers have none.
+    /// Topic id, or zero if unknown.
     pub id: TopicId,
-    /// What the last answer said about it; none if there was no answer yet.
+    /// Error code from the last response, or `None` before the first.
     pub error: Option<ErrorCode>,
-    /// Its partitions by index; empty if it is not known.
+    /// Partitions by index; empty if unknown.
     pub partitions: Vec<Partition>,
 }
 
@@ -42,7 +41,7 @@ impl Topic {
         let mut partitions = Vec::new();
         for partition in topic.partitions {
             let Ok(index) = usize::try_from(partition.partition_index) else { continue };
-            // A partition has a line of its own in the answer, so an index is below their number.
+            // Valid indexes are below the entry count. This also bounds the allocation.
             if index >= topic.partitions.len() {
                 continue;
             }
@@ -55,7 +54,7 @@ impl Topic {
         Self { id: topic.topic_id, error: Some(topic.error_code), partitions }
     }
 
-    /// Whether there is nothing more to wait for.
+    /// Returns whether every partition has a leader or the topic has a non-retriable error.
     fn is_settled(&self) -> bool {
         match self.error {
             Some(ErrorCode::NONE) => self.partitions.iter().all(|partition| partition.leader.is_some()),
@@ -65,7 +64,7 @@ impl Topic {
     }
 }
 
-/// The cache.
+/// Cached brokers, topics and partition leaders.
 #[derive(Debug)]
 pub struct Metadata {
     brokers: BTreeMap<i32, Address>,
@@ -85,7 +84,7 @@ impl Default for Metadata {
 }
 
 impl Metadata {
-    /// Nothing known, nothing wanted but the brokers.
+    /// Creates an empty cache that is due for a refresh.
     pub fn new() -> Self {
         Self {
             brokers: BTreeMap::new(),
@@ -99,7 +98,7 @@ impl Metadata {
         }
     }
 
-    /// Asks for a topic from now on.
+    /// Includes a topic in future refreshes and returns its interned name.
     pub fn want(&mut self, topic: &str) -> Arc<str> {
         if let Some((name, _)) = self.topics.get_key_value(topic) {
             return name.clone();
@@ -110,28 +109,28 @@ impl Metadata {
         name
     }
 
-    /// A topic that is wanted.
+    /// Returns a tracked topic.
     pub fn topic(&self, topic: &str) -> Option<&Topic> {
         self.topics.get(topic)
     }
 
-    /// How many partitions a topic has, once that is known.
+    /// Returns a topic's partition count, if known.
     pub fn partition_count(&self, topic: &str) -> Option<usize> {
         self.topics.get(topic).map(|topic| topic.partitions.len()).filter(|count| *count > 0)
     }
 
-    /// The leader of a partition and its epoch.
+    /// Returns a partition's leader id and leader epoch.
     pub fn leader(&self, topic: &str, partition: i32) -> Option<(i32, i32)> {
         let partition = self.topics.get(topic)?.partitions.get(usize::try_from(partition).ok()?)?;
         partition.leader.map(|leader| (leader, partition.leader_epoch))
     }
 
-    /// The id of a topic, where there is one.
+    /// Returns a topic's id, if known.
     pub fn topic_id(&self, topic: &str) -> Option<TopicId> {
         self.topics.get(topic).map(|topic| topic.id).filter(|id| !id.is_zero())
     }
 
-    /// Where a broker is.
+    /// Returns a broker's advertised address.
     pub fn broker(&self, id: i32) -> Option<&Address> {
         self.brokers.get(&id)
     }
@@ -151,17 +150,17 @@ impl Metadata {
         self.cluster_id.as_deref()
     }
 
-    /// Whether there was an answer yet.
+    /// Returns whether any refresh has succeeded.
     pub fn is_known(&self) -> bool {
         self.answered_at.is_some()
     }
 
-    /// Says that something turned out to be wrong: it is asked again soon.
+    /// Schedules an early refresh.
     pub fn mark_stale(&mut self) {
         self.is_stale = true;
     }
 
-    /// When to ask next; none while a request is under way.
+    /// Returns the time of the next refresh, or `None` while one is in flight.
     pub fn due_at(&self) -> Option<Duration> {
         if self.is_under_way {
             return None;
@@ -171,25 +170,22 @@ impl Metadata {
         Some(if self.is_stale { soon } else { aged.max(soon) })
     }
 
-    /// The topics to ask for.
     pub(crate) fn wanted(&self) -> Vec<Arc<str>> {
         self.topics.keys().cloned().collect()
     }
 
-    /// A request was sent.
     pub(crate) fn asked(&mut self, now: Duration) {
         self.asked_at = Some(now);
         self.is_under_way = true;
         self.is_stale = false;
     }
 
-    /// The request was lost.
     pub(crate) fn failed(&mut self) {
         self.is_under_way = false;
         self.is_stale = true;
     }
 
-    /// Takes an answer.
+    /// Updates the cache from a response.
     pub(crate) fn apply(&mut self, now: Duration, response: &MetadataResponse<'_>) {
         self.is_under_way = false;
         if !response.error_code.is_none() {
@@ -258,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_kept_until_it_ages() {
+    fn caches_until_max_age() {
         let mut metadata = Metadata::new();
         assert_eq!(metadata.due_at(), Some(Duration::ZERO));
         metadata.want("t");
@@ -275,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_settled_is_asked_again_soon() {
+    fn refreshes_unresolved_topics_early() {
         let mut metadata = Metadata::new();
         metadata.want("t");
         apply(&mut metadata, SECOND, ErrorCode::LEADER_NOT_AVAILABLE, &[]);
@@ -288,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn one_request_at_a_time_and_a_new_wish_during_it_is_not_lost() {
+    fn topic_tracked_during_request_is_refreshed() {
         let mut metadata = Metadata::new();
         metadata.asked(SECOND);
         assert_eq!(metadata.due_at(), None);
@@ -299,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_passing_error_takes_away_no_leader() {
+    fn retriable_error_keeps_leaders() {
         let mut metadata = Metadata::new();
         metadata.want("t");
         apply(&mut metadata, SECOND, ErrorCode::NONE, &[partition(0, 1)]);
@@ -309,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_that_cannot_be_allocates_nothing() {
+    fn ignores_invalid_partition_indexes() {
         let mut metadata = Metadata::new();
         metadata.want("t");
         apply(&mut metadata, SECOND, ErrorCode::NONE, &[partition(i32::MAX, 1), partition(-1, 1), partition(0, 1)]);

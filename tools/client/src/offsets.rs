@@ -1,7 +1,6 @@
-//! Offsets of partitions, asked of their leaders: requests, answers, and one round after the other until all are known.
+//! Blocking offset lookup with ListOffsets, across partition leaders and with retries.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,35 +18,25 @@ use crate::consumer::Position;
 use crate::driver::Driver;
 use crate::limits::RETRY_BACKOFF;
 
-/// Offsets by partition; -1 where no record has that time.
+/// Offsets by partition. -1 means that no record matches the timestamp.
 pub type Offsets = BTreeMap<i32, i64>;
 
-/// Why offsets are not known.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The error returned by [`offsets`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OffsetsError {
-    /// The leaders were not known, or did not answer, in time; with what they said last.
+    /// The timeout expired. Includes the last retriable error, if any.
+    #[error("{}", .0.as_deref().unwrap_or("a partition has no leader"))]
     TimedOut(Option<String>),
-    /// The leader of a partition refused.
+    /// A partition returned a non-retriable error.
+    #[error("partition {0}: {1}")]
     Refused(i32, ErrorCode),
-    /// It could not be asked.
+    /// A request got no response.
+    #[error(transparent)]
     Call(CallError),
 }
 
-impl fmt::Display for OffsetsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TimedOut(None) => f.write_str("a partition has no leader"),
-            Self::TimedOut(Some(reason)) => f.write_str(reason),
-            Self::Refused(partition, error) => write!(f, "the leader of partition {partition} answers {error}"),
-            Self::Call(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for OffsetsError {}
-
-/// Asks a broker for offsets of partitions that it leads. `timestamp` is a time in ms since 1970, or a negative constant
-/// of [`corelog_wire::api::list_offsets`].
+/// Builds a ListOffsets request. `timestamp` is in Unix milliseconds, or a sentinel from
+/// [`corelog_wire::api::list_offsets`].
 pub fn list_offsets(broker: i32, topic: &Arc<str>, partitions: Vec<i32>, timestamp: i64, committed_only: bool) -> Call {
     let topic = topic.clone();
     let call = Call::new(ApiKey::ListOffsets, move |header| {
@@ -69,10 +58,10 @@ pub fn list_offsets(broker: i32, topic: &Arc<str>, partitions: Vec<i32>, timesta
     call.to(Target::Broker(broker))
 }
 
-/// The offset of a position in each of the partitions.
+/// Resolves `position` to an offset in each partition.
 ///
 /// # Errors
-/// Not all of them are known after `timeout`, or a leader refused for good.
+/// On a non-retriable error, or if a partition is unresolved after `timeout`.
 pub fn offsets(
     driver: &mut Driver,
     topic: &str,
@@ -113,7 +102,7 @@ pub fn offsets(
         if Instant::now() >= deadline {
             return Err(OffsetsError::TimedOut(last));
         }
-        // What a leader refused waits; a leader that was not known is asked as soon as it is.
+        // Back off, but retry as soon as missing leaders become known.
         let is_led = |client: &Client| partitions.iter().all(|one| client.metadata().leader(topic, *one).is_some());
         let was_led = is_led(driver.client());
         driver.client_mut().0.refresh_metadata();
@@ -121,7 +110,7 @@ pub fn offsets(
     }
 }
 
-/// Takes what an answer says; what is to be asked again is left out.
+/// Adds a response's offsets to `known`, skipping partitions with retriable errors.
 fn take(answer: &Answer, known: &mut Offsets, last: &mut Option<String>) -> Result<(), OffsetsError> {
     let response = match answer.decode::<ListOffsetsResponse<'_>>() {
         Ok(response) => response,

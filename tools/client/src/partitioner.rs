@@ -1,10 +1,10 @@
-//! Which partition a record goes to: the same one that Kafka's own producer chooses for the same key.
+//! Key partitioner, compatible with the Java producer's default.
 
-/// The hash of a key as Kafka's producer has it: MurmurHash2 (Austin Appleby, public domain) with 32 bits and Kafka's seed.
+/// 32-bit MurmurHash2 (Austin Appleby, public domain) with Kafka's seed.
 pub fn murmur2(key: &[u8]) -> u32 {
     const MULTIPLIER: u32 = 0x5bd1_e995;
     const SEED: u32 = 0x9747_b28c;
-    // Kafka's arrays are below 2 GiB, and so are its keys.
+    // Keys are shorter than 2 GiB, so the cast is lossless.
     let mut hash = SEED ^ key.len() as u32;
     let mut words = key.chunks_exact(4);
     for word in &mut words {
@@ -21,7 +21,7 @@ pub fn murmur2(key: &[u8]) -> u32 {
     hash ^ (hash >> 15)
 }
 
-/// The partition of a key.
+/// Returns the partition for a key. Panics if `partitions` is zero.
 pub fn partition_of(key: &[u8], partitions: usize) -> i32 {
     assert!(partitions > 0, "a topic has a partition");
     ((murmur2(key) & 0x7fff_ffff) as usize % partitions) as i32
@@ -32,8 +32,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_are_kafkas() {
-        // What org.apache.kafka.common.utils.Utils.murmur2 gives.
+    fn murmur2_matches_kafka() {
+        // Results of org.apache.kafka.common.utils.Utils.murmur2.
         for (key, hash) in [
             ("21", -973_932_308_i32),
             ("foobar", -790_332_482),
@@ -47,7 +47,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_has_one_partition_and_keys_have_many() {
+    fn keys_cover_all_partitions() {
         let partitions: std::collections::BTreeSet<_> =
             (0..100).map(|key: i32| partition_of(&key.to_be_bytes(), 6)).collect();
         assert_eq!(partitions, (0..6).collect());

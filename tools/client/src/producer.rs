@@ -1,14 +1,14 @@
-//! Sends records: batches per partition, at most once or exactly as often as they were given, in order.
+//! Batching producer with optional idempotence (KIP-98).
 //!
 //! Invariants:
-//! - Every record that was accepted is reported once, with the offset it got or with why it has none, in a [`Delivery`].
-//! - The batches of a partition get their sequence numbers in the order in which they are first sent, and keep them when
-//!   they are sent again. While one of them is to be sent again, nothing behind it is sent before it is through.
-//! - A batch that is too large for its topic is sent again in two, which keep its numbers.
-//! - The first batch of a partition, or under a producer id, is through before the second is sent.
-//! - When a batch of an idempotent producer is given up, the numbers behind it would leave a gap. Everything under way is
-//!   waited for, then a new producer id begins at 0; what was sent under the old one without an answer is given up, too.
-//! - Record bytes are copied once into their batch, and once more by the frame that carries it.
+//! - Every accepted record is reported in exactly one [`Delivery`].
+//! - Batches get their sequence numbers when first sent and keep them on retry. A retry blocks later batches of its
+//!   partition.
+//! - An oversized batch is split in two, preserving its sequence numbers.
+//! - A partition's first batch under a producer id is acknowledged before the second is sent.
+//! - A failed batch leaves a sequence gap, so the producer drains in-flight requests and obtains a new id. Batches that
+//!   may have been written under the old id fail too.
+//! - Record bytes are copied twice: into the batch and into the request frame.
 
 mod lane;
 mod request;
@@ -28,19 +28,19 @@ use crate::limits::{EXPIRY_CHECK, REQUESTS_IN_FLIGHT_MAX, RETRY_BACKOFF};
 use crate::partitioner::partition_of;
 use lane::{Batch, Lane};
 
-/// Who must have a record before it counts as delivered.
+/// The acknowledgement required for delivery (`acks`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acks {
-    /// Nobody: it counts as delivered when the socket has taken it, and its offset stays unknown.
+    /// A record is delivered once written to the socket. Its offset is unknown.
     None,
     /// The leader.
     Leader,
-    /// Every replica in sync.
+    /// All in-sync replicas.
     All,
 }
 
 impl Acks {
-    /// The number on the wire.
+    /// Returns the protocol value.
     pub fn code(self) -> i16 {
         match self {
             Self::None => 0,
@@ -50,34 +50,34 @@ impl Acks {
     }
 }
 
-/// How records are sent.
+/// Producer configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct ProducerConfig {
-    /// Who must have them.
+    /// Required acknowledgement.
     pub acks: Acks,
-    /// How batches are compressed.
+    /// Batch compression codec.
     pub compression: Compression,
-    /// The codec's level, where not its default.
+    /// Compression level, or `None` for the codec's default.
     pub compression_level: Option<i32>,
-    /// How long a batch waits for more records.
+    /// Time that a batch waits for more records (`linger.ms`).
     pub linger: Duration,
-    /// A batch that has this many bytes waits no longer.
+    /// Uncompressed size at which a batch is closed (`batch.size`).
     pub batch_bytes: usize,
-    /// How many bytes of batches a request has at most, unless one batch alone has more.
+    /// Maximum batch bytes per request. A single batch may exceed it.
     pub request_bytes_max: usize,
-    /// How many produce requests are under way to one broker, at most [`REQUESTS_IN_FLIGHT_MAX`].
+    /// In-flight Produce requests per broker, at most [`REQUESTS_IN_FLIGHT_MAX`].
     pub requests_in_flight: usize,
-    /// How many bytes of records may wait to be delivered.
+    /// Maximum size of undelivered records (`buffer.memory`).
     pub buffer_bytes: usize,
-    /// How long a record may take to its delivery, tries included. As long as others reach the same broker or partition,
-    /// the time of one that waits for its turn does not run.
+    /// Time limit for delivery, including retries. For an unsent batch, it restarts whenever its partition or broker
+    /// acknowledges another.
     pub delivery_timeout: Duration,
-    /// How long the replicas in sync may take.
+    /// Time that the leader waits for replication.
     pub replicas_timeout: Duration,
-    /// Whether the broker is to recognise what is sent twice (KIP-98). Needs [`Acks::All`].
+    /// Enables idempotence (KIP-98). Requires [`Acks::All`].
     pub idempotent: bool,
-    /// Which partition the first records without a key go to, counted round and round. A random number spreads the records
-    /// of many producers that write little each.
+    /// Initial sticky partition, modulo the partition count. Randomize it to spread the records of short-lived
+    /// producers.
     pub first_partition: usize,
 }
 
@@ -100,71 +100,54 @@ impl Default for ProducerConfig {
     }
 }
 
-/// Why a record was not accepted.
+/// The reason that a record was not queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Too much waits to be delivered: come again when something was.
+    /// The buffer is full. Retry after a delivery.
     Full,
-    /// The topic's partitions are not known yet: come again when metadata came.
+    /// The topic's metadata is not yet known. Retry after a refresh.
     Unknown,
     /// The topic has no such partition.
     NoPartition,
 }
 
-/// Why a batch was not delivered.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The reason that a batch was not delivered.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DeliveryError {
-    /// The broker refused it, in its own words where it has any.
+    /// The broker returned a non-retriable error code and an optional message.
+    #[error("{0}{detail}", detail = crate::detail(.1))]
     Refused(ErrorCode, Option<String>),
-    /// Time was up. With what the last try met, or what was in the way; none if it waited behind others all the time.
+    /// The delivery timeout expired. Includes the last failure, unless the batch was only ever queued.
+    #[error("delivery timed out{}", crate::detail(.0))]
     TimedOut(Option<String>),
-    /// The connection broke each time that this record, in a batch of so many bytes, was sent; with what the last try met.
-    /// It is hardly written.
+    /// The broker repeatedly disconnected on a batch of this size. Includes the last connection error.
+    #[error("a batch of {0} bytes probably exceeds the broker's request size limit: {1}")]
     TooLarge(usize, String),
-    /// The broker lacks what is needed to send it.
+    /// The broker does not support the request.
+    #[error(transparent)]
     Unsendable(SendError),
 }
 
-impl std::fmt::Display for DeliveryError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Refused(error, None) => error.fmt(f),
-            Self::Refused(error, Some(words)) => write!(f, "{error}: {words}"),
-            Self::TimedOut(None) => f.write_str("it waited behind other records for too long"),
-            Self::TimedOut(Some(reason)) => write!(f, "it was not delivered in time: {reason}"),
-            Self::TooLarge(bytes, last) => {
-                write!(
-                    f,
-                    "with {bytes} bytes it seems to be more than the broker takes at once; the last try met {last}"
-                )
-            }
-            Self::Unsendable(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for DeliveryError {}
-
-/// What became of a batch.
+/// The delivery report for one batch.
 #[derive(Clone, Debug)]
 pub struct Delivery {
     /// The topic.
     pub topic: Arc<str>,
     /// The partition.
     pub partition: i32,
-    /// The offset of the first record, the others follow; -1 with [`Acks::None`]. Or why there is none.
+    /// The base offset (-1 with [`Acks::None`]), or the error.
     pub result: Result<i64, DeliveryError>,
-    /// Whether records that were not delivered may have been written all the same: a try ended without an answer.
+    /// Whether a failed batch may have been written anyway, because an attempt had an unknown outcome.
     pub may_be_written: bool,
-    /// What the records were given with, in their order.
+    /// The caller's tokens, in record order.
     pub tokens: Vec<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Identity {
-    /// None is wanted.
+    /// Idempotence is off.
     Anonymous,
-    /// None there; once nothing is under way, it is asked for.
+    /// An id will be requested once no Produce request is in flight.
     Missing {
         not_before: Duration,
     },
@@ -175,58 +158,56 @@ enum Identity {
     },
 }
 
-/// A produce request under way.
+/// An in-flight Produce request.
 #[derive(Debug)]
 struct Request {
     broker: i32,
-    /// The batches and their lanes, in the order of the request.
+    /// Queue indexes and batches, in request order.
     batches: Vec<(usize, Batch)>,
 }
 
-/// Where keyless records of a topic go at the moment, and its lanes by partition.
+/// A topic's queue indexes by partition, and its current sticky partition.
 #[derive(Debug, Default)]
 struct TopicLanes {
     lanes: Vec<Option<usize>>,
     sticky: Option<i32>,
 }
 
-/// The producer.
 #[derive(Debug)]
 pub(crate) struct Producer {
     config: ProducerConfig,
     identity: Identity,
     topics: BTreeMap<Arc<str>, TopicLanes>,
     lanes: Vec<Lane>,
-    /// Lanes with something to send, by leader; each at most once in all.
+    /// Sendable queues by leader. Each queue appears at most once.
     ready: BTreeMap<i32, VecDeque<usize>>,
-    /// Lanes with something to send whose leader is not known.
+    /// Sendable queues whose leader is unknown.
     leaderless: Vec<usize>,
-    /// Open batches by the end of their wait, which is the order in which they were opened.
+    /// Open batches as `(linger deadline, queue, serial)`, earliest first.
     lingering: VecDeque<(Duration, usize, u64)>,
-    /// Lanes that wait for another try.
+    /// Queues in retry backoff, with its expiry.
     backing_off: VecDeque<(Duration, usize)>,
     requests: BTreeMap<u64, Request>,
     in_flight: BTreeMap<i32, usize>,
-    /// When each broker took records last.
+    /// Time of each broker's last acknowledgement.
     taken_at: BTreeMap<i32, Duration>,
     next_serial: u64,
     buffered_bytes: usize,
     next_expiry: Duration,
-    /// The `changes` of the cluster that leaders were looked up in.
+    /// Value of [`Cluster::changes`] at the last leader lookup.
     seen_changes: u64,
     sticky_turn: usize,
     is_flushing: bool,
-    /// Whether it is told what sockets have taken.
+    /// Whether the driver reports socket writes.
     hears_of_writes: bool,
     deliveries: VecDeque<Delivery>,
-    /// How many deliveries there have been.
     news: u64,
 }
 
 impl Producer {
     pub(crate) fn new(config: ProducerConfig) -> Self {
-        assert!((1..=REQUESTS_IN_FLIGHT_MAX).contains(&config.requests_in_flight), "one to five requests under way");
-        assert!(!config.idempotent || config.acks == Acks::All, "an idempotent producer waits for all replicas");
+        assert!((1..=REQUESTS_IN_FLIGHT_MAX).contains(&config.requests_in_flight), "requests_in_flight must be 1 to 5");
+        assert!(!config.idempotent || config.acks == Acks::All, "idempotence requires acks=all");
         let identity =
             if config.idempotent { Identity::Missing { not_before: Duration::ZERO } } else { Identity::Anonymous };
         Self {
@@ -253,8 +234,8 @@ impl Producer {
         }
     }
 
-    /// Accepts a record. Without a partition, its key decides; without a key, it goes where the last one went, until that
-    /// batch is closed.
+    /// Appends a record to its partition's open batch. Keyless records stick to one partition until that batch closes
+    /// (KIP-480).
     pub(crate) fn accept(
         &mut self,
         now: Duration,
@@ -298,7 +279,7 @@ impl Producer {
         Ok(())
     }
 
-    /// Where records without a key go at the moment: one partition after the other, but for those that have no leader.
+    /// Returns the current sticky partition, skipping partitions without a leader.
     fn sticky(&mut self, cluster: &Cluster, topic: &str, count: usize) -> i32 {
         let turn = self.sticky_turn % count;
         let mut next = (turn..count).chain(0..turn).map(|index| index as i32);
@@ -326,14 +307,14 @@ impl Producer {
         lane
     }
 
-    /// Closes the open batch of a lane, and makes the lane ready.
+    /// Closes a queue's open batch and schedules the queue for sending.
     fn close(&mut self, cluster: &Cluster, index: usize) {
         let lane = &mut self.lanes[index];
         if !lane.close() {
             return;
         }
         let (topic, partition) = (lane.topic.clone(), lane.partition);
-        let topic = self.topics.get_mut(&topic).expect("a lane has a topic");
+        let topic = self.topics.get_mut(&topic).expect("a queue's topic is registered");
         if topic.sticky == Some(partition) {
             topic.sticky = None;
             self.sticky_turn = partition as usize + 1;
@@ -341,7 +322,7 @@ impl Producer {
         self.enqueue(cluster, index);
     }
 
-    /// Puts a lane where it is sent from, if it can send.
+    /// Adds a sendable queue to its leader's ready list.
     fn enqueue(&mut self, cluster: &Cluster, index: usize) {
         let lane = &mut self.lanes[index];
         if lane.is_queued || !lane.can_send(&self.config) {
@@ -354,11 +335,11 @@ impl Producer {
         }
     }
 
-    /// Sends what can be sent.
+    /// Handles timers and sends ready batches.
     pub(crate) fn poll(&mut self, now: Duration, cluster: &mut Cluster) {
         self.close_lingering(now, cluster);
         while self.backing_off.front().is_some_and(|(at, _)| *at <= now) {
-            let (_, index) = self.backing_off.pop_front().expect("looked at");
+            let (_, index) = self.backing_off.pop_front().expect("checked above");
             self.lanes[index].is_backing_off = false;
             self.enqueue(cluster, index);
         }
@@ -403,7 +384,7 @@ impl Producer {
         }
     }
 
-    /// Whether batches can be given numbers, or need none. Asks for an identity where it lacks and nothing is under way.
+    /// Returns whether a producer id is available or unnecessary. Otherwise requests one, once nothing is in flight.
     fn has_identity(&mut self, now: Duration, cluster: &mut Cluster) -> bool {
         match self.identity {
             Identity::Anonymous | Identity::Known { .. } => return true,
@@ -412,7 +393,7 @@ impl Producer {
             Identity::Missing { .. } => {}
         }
         let deadline = cluster.request_deadline(now);
-        // Without a transaction its timeout says nothing, but brokers check it.
+        // Brokers validate the timeout even without a transactional id.
         let request = InitProducerIdRequest { transaction_timeout_ms: 60_000, ..Default::default() };
         if let Some(connection) = cluster.any(now) {
             match connection.send(&request, i16::MAX, Some(deadline), Tag::ProducerId) {
@@ -423,7 +404,6 @@ impl Producer {
         false
     }
 
-    /// Takes the answer to the request for a producer id.
     pub(crate) fn identified(&mut self, now: Duration, result: &Result<Answer, ConnectionError>) {
         self.identity = Identity::Missing { not_before: now + RETRY_BACKOFF };
         let Ok(answer) = result else { return };
@@ -439,7 +419,7 @@ impl Producer {
         }
     }
 
-    /// Gives up what was sent under an old producer id without an answer: under the new one it could be written twice.
+    /// Fails batches that may have been written under the old producer id, since resending could duplicate them.
     fn give_up_doubtful(&mut self) {
         for index in 0..self.lanes.len() {
             let lane = &mut self.lanes[index];
@@ -452,7 +432,7 @@ impl Producer {
         }
     }
 
-    /// Gives up everything that waits.
+    /// Fails all queued batches.
     fn fail_all(&mut self, error: &DeliveryError) {
         for index in 0..self.lanes.len() {
             self.lanes[index].close();
@@ -462,7 +442,7 @@ impl Producer {
         }
     }
 
-    /// Gives up batches that waited too long.
+    /// Fails queued batches whose delivery timeout has expired.
     fn expire(&mut self, now: Duration, cluster: &Cluster) {
         let timeout = self.config.delivery_timeout;
         for index in 0..self.lanes.len() {
@@ -472,7 +452,7 @@ impl Producer {
                 self.close(cluster, index);
             }
             while self.lanes[index].waiting.front().is_some_and(is_overdue) {
-                let batch = self.lanes[index].waiting.pop_front().expect("looked at");
+                let batch = self.lanes[index].waiting.pop_front().expect("checked above");
                 let reason = batch.last_failure.clone().or_else(|| {
                     let lane = &self.lanes[index];
                     cluster.write_obstacle(&lane.topic, lane.partition)
@@ -482,7 +462,7 @@ impl Producer {
         }
     }
 
-    /// Reports a batch that is not tried again.
+    /// Fails a batch, and discards the producer id if that leaves a sequence gap.
     fn give_up(&mut self, now: Duration, index: usize, batch: Batch, error: DeliveryError) {
         if batch.has_number() && matches!(self.identity, Identity::Known { .. }) {
             self.identity = Identity::Missing { not_before: now };
@@ -504,7 +484,7 @@ impl Producer {
         });
     }
 
-    /// What the first partition that has something to send waits for, if that is known.
+    /// Describes the first stalled partition.
     pub(crate) fn obstacle(&self, cluster: &Cluster) -> Option<String> {
         self.lanes.iter().filter(|lane| !lane.is_idle()).find_map(|lane| {
             let failure = || lane.waiting.front()?.last_failure.clone();
@@ -513,37 +493,33 @@ impl Producer {
         })
     }
 
-    /// What became of batches.
     pub(crate) fn take_delivery(&mut self) -> Option<Delivery> {
         self.deliveries.pop_front()
     }
 
-    /// Grows with every delivery.
     pub(crate) fn news(&self) -> u64 {
         self.news
     }
 
-    /// Whether everything that was accepted was reported.
+    /// Returns whether the delivery reports of all accepted records have been taken.
     pub(crate) fn is_drained(&self) -> bool {
         self.buffered_bytes == 0 && self.deliveries.is_empty()
     }
 
-    /// Whether batches wait for no more records.
     pub(crate) fn set_flushing(&mut self, is_flushing: bool) {
         self.is_flushing = is_flushing;
     }
 
-    /// From now on it is told of every write, and counts nothing as delivered that still waits for its socket.
+    /// Defers acks=0 deliveries until the driver reports the socket write.
     pub(crate) fn hear_of_writes(&mut self) {
         self.hears_of_writes = true;
     }
 
-    /// The bytes of records that wait to be delivered.
     pub(crate) fn buffered_bytes(&self) -> usize {
         self.buffered_bytes
     }
 
-    /// When [`Self::poll`] has something to do.
+    /// Returns the time of the next required [`Self::poll`].
     pub(crate) fn deadline(&self, now: Duration) -> Option<Duration> {
         if self.buffered_bytes == 0 {
             return None;
@@ -554,7 +530,7 @@ impl Producer {
             Identity::Missing { not_before } if self.requests.is_empty() => Some(not_before),
             _ => None,
         };
-        // If it is due, a connection is what lacks, and that is an event.
+        // If already due, the request awaits a connection, which triggers a poll anyway.
         let identity = identity.filter(|at| *at > now);
         [lingering, backing_off, identity, Some(self.next_expiry)].into_iter().flatten().min()
     }

@@ -1,6 +1,5 @@
-//! The driver against sockets that do not behave; what it does with a real broker is shown by `tests/tests/own_client.rs`
-//! and `tools/tests/commands/`.
-#![allow(clippy::unwrap_used, reason = "in a test a panic is a failure with a place")]
+//! Driver tests against misbehaving sockets. The broker and CLI integration tests cover real brokers.
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -14,20 +13,20 @@ use corelog_client::client::ClientConfig;
 use corelog_client::driver::Driver;
 use corelog_wire::api_key::ApiKey;
 
-/// The bound of every wait.
+/// Timeout for every wait.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 fn driver(address: &str) -> Driver {
     Driver::new(ClientConfig::new(vec![address.parse().unwrap()]))
 }
 
-/// What is said of an address that cannot be reached.
+/// Returns the error message of a failed connect.
 fn reason(address: &str, timeout: Duration) -> String {
     driver(address).connect(timeout).unwrap_err().to_string()
 }
 
 #[test]
-fn an_address_where_nobody_listens_is_refused_at_once() {
+fn refused_connection_fails_fast() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);
@@ -37,14 +36,14 @@ fn an_address_where_nobody_listens_is_refused_at_once() {
 }
 
 #[test]
-fn a_name_that_nobody_has_is_said() {
+fn reports_dns_failure() {
     let said = reason("no.such.host.invalid:9092", WAIT_MAX);
-    assert!(said.contains("no.such.host.invalid:9092: the name cannot be looked up"), "{said}");
+    assert!(said.contains("no.such.host.invalid:9092: cannot resolve host"), "{said}");
 }
 
 #[test]
-fn a_name_with_several_addresses_is_tried_on_all() {
-    // Where localhost is ::1 as well, nobody listens there.
+fn tries_all_resolved_addresses() {
+    // If localhost also resolves to ::1, that address is refused.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let serving = std::thread::spawn(move || {
@@ -55,11 +54,11 @@ fn a_name_with_several_addresses_is_tried_on_all() {
     });
     let said = reason(&format!("localhost:{port}"), WAIT_MAX);
     assert!(said.contains("the broker closed the connection") || said.contains("reset"), "{said}");
-    assert!((10..100).contains(&serving.join().unwrap()), "a request for versions came");
+    assert!((10..100).contains(&serving.join().unwrap()), "expected an ApiVersions request");
 }
 
 #[test]
-fn a_broker_that_says_nothing_is_waited_for_no_longer_than_told() {
+fn silent_broker_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let began = Instant::now();
@@ -68,22 +67,22 @@ fn a_broker_that_says_nothing_is_waited_for_no_longer_than_told() {
 }
 
 #[test]
-fn what_is_no_kafka_is_said() {
+fn reports_non_kafka_server() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     let serving = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         stream.write_all(b"SSH-2.0-OpenSSH_9.2p1\r\n").unwrap();
-        // Until the client has gone.
+        // Wait for the client to disconnect.
         let _ = stream.read_to_end(&mut Vec::new());
     });
     let said = reason(&address.to_string(), WAIT_MAX);
-    assert!(said.contains("it does not speak Kafka's protocol"), "{said}");
+    assert!(said.contains("not a Kafka broker"), "{said}");
     serving.join().unwrap();
 }
 
 #[test]
-fn a_call_without_a_broker_ends_in_time_and_says_why() {
+fn call_timeout_includes_connection_error() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
@@ -95,16 +94,16 @@ fn a_call_without_a_broker_ends_in_time_and_says_why() {
 }
 
 #[test]
-fn a_turn_can_be_ended_from_another_thread() {
+fn waker_interrupts_poll() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut driver = driver(&listener.local_addr().unwrap().to_string());
     let waker = driver.waker().unwrap();
-    // Woken before it waits: it does not wait.
+    // A wakeup before the poll is not lost.
     waker.wake();
     driver.turn(WAIT_MAX);
     let waking = std::thread::spawn(move || waker.wake());
     let began = Instant::now();
-    // The connection that opens ends turns, too; only the waker ends the last one in time.
+    // Connection events also end a poll, so repeat until the thread has run.
     while !waking.is_finished() {
         driver.turn(Duration::from_millis(10));
     }
@@ -113,7 +112,7 @@ fn a_turn_can_be_ended_from_another_thread() {
 }
 
 #[test]
-fn a_turn_ends_when_nobody_reads_any_more() {
+fn poll_returns_when_reader_closes() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut driver = driver(&listener.local_addr().unwrap().to_string());
     let (reader, writer) = std::io::pipe().unwrap();

@@ -1,8 +1,7 @@
-//! `corelog bench`: loads any broker of Kafka's protocol and says how fast it is and what it costs.
+//! `corelog bench`: benchmarks a Kafka-compatible broker.
 //!
-//! Invariants: standard output carries the result alone, a table or one line of JSON. A run that ended early shows what was
-//! measured until then, says why it ended, and has status 1. Where a result is to go is looked at before the run, and what was
-//! measured is printed whether or not it can be written there.
+//! Only the result goes to stdout. An interrupted run prints its partial result and exits with status 1. The output
+//! file is checked before the run, and the result is printed even if writing that file fails.
 
 mod compare;
 mod report;
@@ -25,15 +24,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The command line of `corelog bench`.
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "Examples:\n  \
        corelog bench produce --pin 1 --broker-pid $(pidof corelog)\n  \
        corelog bench produce --rate 100000 --linger 5 --duration 60\n  \
        corelog bench produce --verify --compression zstd --json\n\n\
-     With the broker on cores of its own (taskset -c 0 corelog start) and the load on another (--pin 1), neither takes the \
-     other's time.\n\n{CLIENT_HELP}"
+     Pin the broker (taskset -c 0 corelog start) and the load generator (--pin 1) to different cores so that they do \
+     not compete for CPU.\n\n{CLIENT_HELP}"
 ))]
 pub(crate) struct Bench {
     #[command(subcommand)]
@@ -41,7 +39,7 @@ pub(crate) struct Bench {
     /// Print the result as JSON
     #[arg(long, global = true)]
     json: bool,
-    /// Append the result as a line of JSON to this file, too, for `corelog bench report`; of compare, a line for each side
+    /// Also append the result to this file as JSON lines, for `corelog bench report`
     #[arg(long, short = 'o', value_name = "FILE", global = true)]
     output: Option<PathBuf>,
     #[command(flatten)]
@@ -52,41 +50,41 @@ pub(crate) struct Bench {
 enum Verb {
     #[command(flatten)]
     Load(Box<Workload>),
-    /// Two brokers against each other: which one is slower, beyond chance
+    /// Compare two brokers and report statistically significant differences
     Compare(compare::Compare),
-    /// What the machine itself gives, without a broker: bare loops that receive, send, and write as a journal does
+    /// Measure the machine's raw network and disk performance, without a broker
     Machine(MachineLimits),
-    /// One HTML file that shows kept results, laid over each other
+    /// Render saved results as an HTML report
     Report(report::Report),
 }
 
 #[derive(Debug, Subcommand)]
 enum Workload {
-    /// Records in, at a --rate or as many as the broker takes
+    /// Produce records at a fixed --rate or at maximum throughput
     Produce(workload::produce::Produce),
-    /// Records out: a whole topic again and again, or its --tail
+    /// Consume a whole topic repeatedly, or only its --tail
     Consume(workload::consume::Consume),
-    /// Records in and out, and how long each takes from one end to the other
+    /// Measure end-to-end latency from producer to consumer
     EndToEnd(workload::produce::EndToEnd),
-    /// Producers, consumers at the tail, and consumers that read from the beginning, at once
+    /// Run producers, tailing consumers and catch-up consumers together
     Mixed(workload::produce::Mixed),
-    /// Thousands of connections: how fast they open, what they cost, how evenly they are served
+    /// Measure connect latency, resource usage and fairness with thousands of connections
     Connections(workload::connections::Connections),
-    /// The same traffic over more and more partitions
+    /// Repeat one workload with increasing partition counts
     Partitions(workload::partitions::Partitions),
-    /// How long groups of consumers take until every member has its partitions
+    /// Measure consumer group rebalance time
     Groups(workload::groups::Groups),
-    /// Offsets that groups commit
+    /// Measure offset commit throughput
     Commits(workload::commits::Commits),
-    /// How long nobody gets an acknowledgement when the broker is restarted
+    /// Measure how long producers are stalled by a broker restart
     Recovery(workload::recovery::Recovery),
-    /// The load itself, without a broker: how many records it can send
+    /// Measure the load generator's own throughput, without a broker
     Generator(workload::generator::Generator),
 }
 
 impl Bench {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        // A report has an option of that name for itself.
+        // `bench report` has its own `--output`.
         let output = self.output.as_deref().filter(|_| !matches!(self.verb, Verb::Report(_)));
         output.map_or(Ok(()), check_writable).map_err(Failure::new)?;
         let stop = Arc::new(AtomicBool::new(false));
@@ -108,11 +106,11 @@ impl Bench {
         result?;
         match interrupted {
             None => Ok(()),
-            Some(reason) => Err(Failure::new(format!("the run ended early: {reason}; its figures count up to there"))),
+            Some(reason) => Err(Failure::new(format!("the run ended early: {reason}; the results are partial"))),
         }
     }
 
-    /// Runs a workload. What it came to is in `outcomes`, also where it failed later.
+    /// Runs a workload, appending to `outcomes`. Results collected before a failure are kept.
     fn load(&self, workload: &Workload, stop: &AtomicBool, outcomes: &mut Vec<Outcome>) -> Result<(), Failure> {
         let mut line = Progress::new(true);
         let mut progress = |progress: &worker_pool::Progress| line.show(|_| terminal::progress(progress));
@@ -149,7 +147,7 @@ impl Workload {
 }
 
 fn json(outcome: &Outcome) -> Result<String, Failure> {
-    serde_json::to_string(outcome).map_err(|error| Failure::new(format!("the result cannot be written: {error}")))
+    serde_json::to_string(outcome).map_err(|error| Failure::new(format!("cannot serialize the result: {error}")))
 }
 
 fn append(file: &Path, outcome: &Outcome) -> Result<(), Failure> {

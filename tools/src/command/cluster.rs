@@ -1,4 +1,4 @@
-//! `corelog cluster`: what the cluster is, and what lies where.
+//! `corelog cluster`: describes brokers and log directories.
 
 use super::topic::ask;
 use crate::connect::{Connect, no_such_topic};
@@ -11,7 +11,6 @@ use corelog_client::driver::Driver;
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// The command line of `corelog cluster`.
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "Examples:\n  corelog cluster info\n  corelog cluster info --bootstrap broker.example:9092 --json\n  \
@@ -29,10 +28,9 @@ pub(crate) struct Cluster {
 
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
-    /// Shows the brokers: id, address, rack, whether it is the controller, how many partitions it leads and how many
-    /// replicas it has
+    /// List brokers (columns: id, address, rack, controller, leader count, replica count)
     Info,
-    /// Shows how large the logs are and where they lie: broker, directory, topic, partition, bytes
+    /// Show log sizes (columns: broker, directory, topic, partition, bytes)
     LogDirs(LogDirs),
 }
 
@@ -41,7 +39,7 @@ enum ClusterCommand {
     corelog cluster log-dirs --topic orders --topic payments\n  \
     corelog cluster log-dirs | sort -t \"$(printf '\\t')\" -k5,5nr | head")]
 struct LogDirs {
-    /// Only this topic; may be repeated
+    /// Show only this topic; may be repeated
     #[arg(long, short = 't', value_name = "TOPIC")]
     topic: Vec<String>,
 }
@@ -50,8 +48,7 @@ impl Cluster {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let mut driver = self.connect.connect()?;
         let cluster = ask(&mut driver, admin::describe_cluster(), admin::cluster_described)?;
-        let cluster =
-            cluster.map_err(|refused| Failure::new(format!("the broker does not describe its cluster: {refused}")))?;
+        let cluster = cluster.map_err(|refused| Failure::new(format!("cannot describe the cluster: {refused}")))?;
         match &self.command {
             ClusterCommand::Info => {
                 let topics = ask(&mut driver, admin::describe_topics(None), admin::topics_described)?;
@@ -120,7 +117,7 @@ impl LogDirs {
         for broker in &cluster.brokers {
             let found = ask(driver, admin::describe_log_dirs(broker.id), admin::log_dirs_described)?;
             let found = found.map_err(|refused| {
-                Failure::new(format!("broker {} does not describe its log directories: {refused}", broker.id))
+                Failure::new(format!("cannot describe the log directories of broker {}: {refused}", broker.id))
             })?;
             directories.extend(found.into_iter().map(|directory| (broker.id, directory)));
         }
@@ -159,7 +156,7 @@ fn bytes(directory: &LogDir) -> u64 {
     directory.replicas.iter().map(|replica| u64::try_from(replica.bytes).unwrap_or(0)).sum()
 }
 
-/// Directory by directory, with totals of each and of each topic.
+/// Prints one table per log directory, then totals per topic.
 fn for_people(out: &mut Output, directories: &[(i32, LogDir)]) -> Result<(), OutputEnd> {
     let mut topics: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for (broker, directory) in directories {
@@ -177,7 +174,7 @@ fn for_people(out: &mut Output, directories: &[(i32, LogDir)]) -> Result<(), Out
         out.heading(&format!("broker {broker}, {}: {replicas}, {all}{room}{wrong}", directory.path))?;
         let mut table = Table::new(&["TOPIC", "PARTITION", "BYTES", ""]);
         for replica in &directory.replicas {
-            let state = if replica.is_future { "moving here" } else { "" };
+            let state = if replica.is_future { "future replica" } else { "" };
             table.row([
                 replica.topic.clone(),
                 replica.partition.to_string(),

@@ -1,4 +1,4 @@
-//! `corelog config`: shows and changes settings of topics and brokers.
+//! `corelog config`: describes and alters topic and broker settings.
 
 use super::topic::ask;
 use crate::connect::{Connect, no_such_topic};
@@ -18,10 +18,9 @@ use serde_json::{Value, json};
 use std::fmt;
 use std::str::FromStr;
 
-/// The command line of `corelog config`.
 #[derive(Debug, Args)]
 #[command(after_help = format!(
-    "A target is topic:NAME, broker:ID, or broker for what holds for all brokers.\n\n\
+    "A target is topic:NAME, broker:ID, or broker for the cluster-wide defaults.\n\n\
      Examples:\n  \
        corelog config get topic:orders\n  \
        corelog config get broker:1 log.retention.ms message.max.bytes\n  \
@@ -40,9 +39,9 @@ pub(crate) struct Config {
 
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
-    /// Shows settings: target, key, value, where the value comes from
+    /// Show settings (columns: target, key, value, source)
     Get(Get),
-    /// Changes settings
+    /// Change settings
     Set(Set),
 }
 
@@ -52,13 +51,13 @@ enum ConfigCommand {
     corelog config get broker:1 log.retention.ms"
 )]
 struct Get {
-    /// topic:NAME, broker:ID or broker; and the keys to show [default: those that somebody set]
+    /// Targets (topic:NAME, broker:ID or broker) and keys to show [default: explicitly set keys]
     #[arg(required = true, value_name = "TARGET|KEY")]
     word: Vec<Word>,
-    /// Show every setting, with its default where nobody set it
+    /// Include settings that have their default value
     #[arg(long, short = 'a')]
     all: bool,
-    /// Show type and meaning as well
+    /// Include each setting's type and description
     #[arg(long)]
     docs: bool,
 }
@@ -69,18 +68,18 @@ struct Get {
     corelog config set broker message.max.bytes=2097152\n  corelog config set topic:orders --unset retention.ms"
 )]
 struct Set {
-    /// topic:NAME, broker:ID or broker; and KEY=VALUE, or += and -= for an element of a list
+    /// Targets (topic:NAME, broker:ID or broker) and changes: KEY=VALUE, or KEY+=ITEM and KEY-=ITEM for lists
     #[arg(required = true, value_name = "TARGET|KEY=VALUE")]
     word: Vec<Word>,
-    /// A setting that is to have its default again; may be repeated
+    /// Reset a setting to its default; may be repeated
     #[arg(long, value_name = "KEY")]
     unset: Vec<String>,
-    /// Only check whether it could be changed
+    /// Validate the changes without applying them
     #[arg(long)]
     validate_only: bool,
 }
 
-/// What has settings.
+/// A config resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Target {
     Topic(String),
@@ -97,7 +96,7 @@ impl Target {
         }
     }
 
-    /// Who has to be asked: a broker alone knows its own settings.
+    /// Returns the broker to send the request to. Per-broker settings are only available from that broker.
     fn asks(&self) -> Broker {
         match self {
             Self::Broker(id) => Broker::Broker(*id),
@@ -116,7 +115,7 @@ impl fmt::Display for Target {
     }
 }
 
-/// A word of the command line: a target, a key, or a change.
+/// A positional argument.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Word {
     Target(Target),
@@ -135,7 +134,7 @@ impl FromStr for Word {
                 _ => (key, SET_OPERATION),
             };
             return match key.trim() {
-                "" => Err("there is no key before the =, such as in retention.ms=86400000".to_owned()),
+                "" => Err("no key before =; expected KEY=VALUE, such as retention.ms=86400000".to_owned()),
                 key => Ok(Self::Change(key.to_owned(), operation, value.trim().to_owned())),
             };
         }
@@ -143,7 +142,7 @@ impl FromStr for Word {
             Some(("topic", name)) if !name.is_empty() => Ok(Self::Target(Target::Topic(name.to_owned()))),
             Some(("broker", id)) => match id.parse() {
                 Ok(id) if id >= 0 => Ok(Self::Target(Target::Broker(id))),
-                _ => Err(format!("\"{id}\" is not the id of a broker; `corelog cluster info` shows them")),
+                _ => Err(format!("invalid broker id \"{id}\"; see `corelog cluster info`")),
             },
             Some(_) => Err("a target is topic:NAME, broker:ID or broker".to_owned()),
             None if matches!(text, "broker" | "brokers") => Ok(Self::Target(Target::AllBrokers)),
@@ -162,8 +161,7 @@ impl Config {
     }
 }
 
-/// A command line that makes no sense.
-fn senseless(message: impl Into<String>) -> Failure {
+fn senseless(message: impl ToString) -> Failure {
     Failure::with_status(2, message)
 }
 
@@ -177,12 +175,12 @@ fn targets(words: &[Word]) -> Result<Vec<Target>, Failure> {
         }
     }
     if targets.is_empty() {
-        return Err(senseless("no target is named; it is topic:NAME, broker:ID or broker"));
+        return Err(senseless("missing target; expected topic:NAME, broker:ID or broker"));
     }
     Ok(targets)
 }
 
-/// Brokers that are named have to be there: nobody else can be asked.
+/// Fails if a target names a broker that is not in the cluster.
 fn check_brokers(driver: &Driver, targets: &[Target]) -> Result<(), Failure> {
     let metadata = driver.client().metadata();
     for target in targets {
@@ -190,23 +188,23 @@ fn check_brokers(driver: &Driver, targets: &[Target]) -> Result<(), Failure> {
             && metadata.broker(*id).is_none()
         {
             let there: Vec<_> = metadata.brokers().map(|(id, _)| id.to_string()).collect();
-            return Err(Failure::new(format!("there is no broker {id}; the cluster has {}", there.join(", "))));
+            return Err(Failure::new(format!("broker {id} does not exist; broker ids: {}", there.join(", "))));
         }
     }
     Ok(())
 }
 
-fn refused(target: &Target, refused: &Refused) -> String {
-    match (target, refused.error) {
+fn refused(target: &Target, cause: &Refused) -> String {
+    match (target, cause.error) {
         (Target::Topic(name), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => no_such_topic(name),
-        _ => format!("{target}: {refused}"),
+        _ => format!("{target}: {cause}"),
     }
 }
 
 impl Get {
     fn run(&self, connect: &Connect, json: bool) -> Result<(), Failure> {
         if let Some(Word::Change(key, ..)) = self.word.iter().find(|word| matches!(word, Word::Change(..))) {
-            return Err(senseless(format!("`get` changes nothing; `corelog config set` sets {key}")));
+            return Err(senseless(format!("`get` does not take values; use `corelog config set` to set {key}")));
         }
         let targets = targets(&self.word)?;
         let keys: Vec<String> = self
@@ -223,22 +221,24 @@ impl Get {
         for target in &targets {
             let call = admin::describe_configs(vec![target.resource()], None, self.docs || json);
             let described = ask(&mut driver, call.to(target.asks()), admin::configs_described)?;
-            let (_, settings) =
-                described.into_iter().next().ok_or_else(|| Failure::new(format!("{target} is not described")))?;
+            let (_, settings) = described
+                .into_iter()
+                .next()
+                .ok_or_else(|| Failure::new(format!("{target} is missing from the response")))?;
             let settings = settings.map_err(|error| Failure::new(refused(target, &error)))?;
             found.push((target, self.wanted(target, settings, &keys)?));
         }
         self.show(&found, keys.is_empty(), json)
     }
 
-    /// The settings that were asked for.
+    /// Filters `settings` by `keys` and `--all`. Fails on an unknown key.
     fn wanted(&self, target: &Target, settings: Vec<Setting>, keys: &[String]) -> Result<Vec<Setting>, Failure> {
         if let Some(key) = keys.iter().find(|key| settings.iter().all(|setting| setting.name != **key)) {
             let names = settings.iter().map(|setting| setting.name.as_str());
             let near = nearest(key, names).map_or(String::new(), |near| format!("; did you mean {near}?"));
             return Err(Failure::new(match target {
-                // What holds for all brokers is what was set for them, and nothing else.
-                Target::AllBrokers => format!("nobody set {key} for all brokers"),
+                // The cluster-wide resource only lists keys that were set explicitly.
+                Target::AllBrokers => format!("{key} has no cluster-wide value"),
                 _ => format!("{target} has no setting {key}{near}"),
             }));
         }
@@ -276,10 +276,10 @@ impl Get {
             }
             let nothing = found.iter().all(|(_, settings)| settings.is_empty());
             if nothing && is_by_default && out.is_terminal() {
-                return out.line("nothing is set here, so the defaults hold; --all shows them");
+                return out.line("no overrides; use --all to show the defaults");
             }
             let mut table = Table::new(match self.docs {
-                true => &["TARGET", "KEY", "VALUE", "SOURCE", "TYPE", "MEANING"],
+                true => &["TARGET", "KEY", "VALUE", "SOURCE", "TYPE", "DESCRIPTION"],
                 false => &["TARGET", "KEY", "VALUE", "SOURCE"],
             });
             for (target, setting) in
@@ -321,7 +321,7 @@ impl Set {
             self.unset.iter().map(|name| Change { name: name.clone(), operation: DELETE_OPERATION, value: None });
         let changes: Vec<Change> = set.chain(unset).collect();
         if changes.is_empty() {
-            return Err(senseless("nothing to change; give KEY=VALUE, or --unset KEY"));
+            return Err(senseless("nothing to change; specify KEY=VALUE or --unset KEY"));
         }
         let mut driver = connect.connect()?;
         check_brokers(&driver, &targets)?;
@@ -333,13 +333,13 @@ impl Set {
             match outcome.into_iter().next() {
                 Some((_, Ok(()))) => changed.push(target.to_string()),
                 Some((_, Err(error))) => failures.push(refused(target, &error)),
-                None => failures.push(format!("{target}: the broker's answer does not say whether it was changed")),
+                None => failures.push(format!("{target} is missing from the response")),
             }
         }
         show(|out| match (json, out.is_terminal()) {
             (true, _) => out.json(&json!({ "changed": changed, "validateOnly": self.validate_only })),
             (false, true) => {
-                let done = if self.validate_only { "could be changed" } else { "was changed" };
+                let done = if self.validate_only { "can be changed" } else { "was changed" };
                 changed.iter().try_for_each(|target| out.line(format_args!("{target} {done}")))
             }
             (false, false) => Ok(()),
@@ -353,7 +353,7 @@ fn source(source: i8) -> &'static str {
         kinds::TOPIC_SOURCE => "topic",
         kinds::DYNAMIC_BROKER_SOURCE => "broker",
         kinds::DYNAMIC_DEFAULT_BROKER_SOURCE => "all brokers",
-        kinds::STATIC_BROKER_SOURCE => "start of the broker",
+        kinds::STATIC_BROKER_SOURCE => "static",
         kinds::DEFAULT_SOURCE => "default",
         _ => "unknown",
     }
@@ -397,7 +397,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_targets_keys_or_changes() {
+    fn parses_positional_arguments() {
         let target = |target| Ok(Word::Target(target));
         assert_eq!("topic:a".parse(), target(Target::Topic("a".to_owned())));
         assert_eq!("broker:7".parse(), target(Target::Broker(7)));
@@ -413,7 +413,7 @@ mod tests {
             ("=1", "no key"),
             ("topic:", "a target is"),
             ("group:g", "a target is"),
-            ("broker:x", "not the id"),
+            ("broker:x", "invalid broker id"),
             ("topic", "a target is"),
         ] {
             assert!(text.parse::<Word>().unwrap_err().contains(wanted), "{text}");

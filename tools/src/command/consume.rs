@@ -1,7 +1,7 @@
-//! `corelog consume`: shows the records of a topic.
+//! `corelog consume`: prints the records of a topic.
 //!
-//! Invariants: what was read is shown before more is waited for. With `--exit`, the command ends where the log ended when
-//! it began, however much is written meanwhile. What keeps it from reading is told, and with `--exit` the end after a while.
+//! Output is flushed before waiting for more records. With `--exit`, the command stops at the log end offsets observed
+//! at startup. A stalled read logs a warning, and with `--exit` fails after the timeout.
 
 mod group;
 mod printer;
@@ -26,16 +26,15 @@ use std::ops::ControlFlow;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-/// The longest turn: after it, obstacles and new partitions are looked for. A broker answers more often.
+/// Maximum poll duration before checking for stalls and new partitions.
 const TURN_MAX: Duration = Duration::from_secs(1);
 
-/// The command line of `corelog consume`.
 #[derive(Debug, Args)]
 #[command(after_help = format!(
-    "Records of one partition come in order; those of several, as they arrive. Ctrl-C ends it.\n\n\
-     Without --group nothing is remembered: every run begins where --from says. With it, several consumers share the\n\
-     partitions, and each run goes on where the group has got to; what was shown is committed, every five seconds\n\
-     and at the end.\n\n{FORMAT_HELP}\n\n\
+    "Records are ordered within a partition but not across partitions. Press Ctrl-C to stop.\n\n\
+     Without --group, every run starts at --from. With --group, the partitions are divided among the members and\n\
+     each run resumes at the committed offsets. Offsets of printed records are committed every five seconds\n\
+     and on exit.\n\n{FORMAT_HELP}\n\n\
      Examples:\n  \
        corelog consume orders\n  \
        corelog consume orders --from end --format '%T %k: %s\\n'\n  \
@@ -45,46 +44,45 @@ const TURN_MAX: Duration = Duration::from_secs(1);
        corelog consume orders --group billing --instance-id billing-1 --assignor cooperative-sticky\n\n{CLIENT_HELP}"
 ))]
 pub(crate) struct Consume {
-    /// The topic
+    /// Topic to consume
     #[arg(value_name = "TOPIC")]
     topic: String,
-    /// Where to begin: beginning, end, an offset, -N for the last N of each partition, or @ and a time: ms since 1970,
-    /// 2026-01-31, 2026-01-31T12:00:00 (UTC), or how long ago, such as @15m. With --group, where the group has committed
-    /// nothing yet
-    #[arg(long, short = 'o', value_name = "PLACE", default_value = "beginning", allow_hyphen_values = true)]
+    /// Start position: beginning, end, an offset, -N (last N records of each partition) or @TIME (Unix milliseconds,
+    /// 2026-01-31, 2026-01-31T12:00:00 in UTC, or an age such as 15m). With --group, applies only to partitions without
+    /// a committed offset
+    #[arg(long, short = 'o', value_name = "POSITION", default_value = "beginning", allow_hyphen_values = true)]
     from: Place,
-    /// The partition; may be repeated [default: all of them]
+    /// Partition to consume; may be repeated [default: all]
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     partition: Vec<i32>,
-    /// End after so many records
+    /// Exit after N records
     #[arg(long, short = 'c', value_name = "N")]
     count: Option<u64>,
-    /// End at the end of the log, as it is when the command begins
+    /// Exit at the log end offsets observed at startup
     #[arg(long, short = 'e')]
     exit: bool,
-    /// Read as a member of this group of consumers
+    /// Consumer group to join
     #[arg(long, short = 'g', value_name = "GROUP", conflicts_with = "partition",
         value_parser = clap::builder::NonEmptyStringValueParser::new())]
     group: Option<String>,
-    /// The name of this member, which stays: if it ends and comes back within 45 seconds, the group does not rebalance
+    /// Static member id (group.instance.id); restarting within 45 seconds causes no rebalance
     #[arg(long, value_name = "NAME", requires = "group",
         value_parser = clap::builder::NonEmptyStringValueParser::new())]
     instance_id: Option<String>,
-    /// How the group shares the partitions: range, roundrobin or cooperative-sticky; several with commas between them, the
-    /// best one first [default: all of them, as the group likes it]
+    /// Comma-separated assignors in order of preference: range, roundrobin, cooperative-sticky [default: all]
     #[arg(long, value_name = "ASSIGNOR", requires = "group", value_delimiter = ',')]
     assignor: Vec<Assignor>,
-    /// Commit nothing: the group does not remember what was shown
+    /// Do not commit offsets
     #[arg(long, requires = "group")]
     no_commit: bool,
-    /// How each record is shown
+    /// Output format for each record
     #[arg(long, short = 'f', value_name = "FORMAT", default_value = "%s\\n", value_parser = Format::parse,
         conflicts_with = "json", allow_hyphen_values = true)]
     format: Format,
-    /// Show each record as JSON, one to a line
+    /// Print each record as a line of JSON
     #[arg(long)]
     json: bool,
-    /// Also show records of transactions that were aborted or are not decided yet
+    /// Include records of aborted and open transactions (read_uncommitted)
     #[arg(long)]
     uncommitted: bool,
     #[command(flatten)]
@@ -92,12 +90,11 @@ pub(crate) struct Consume {
 }
 
 impl Consume {
-    /// Shows records until it is enough.
     pub(crate) fn run(self) -> Result<(), Failure> {
         if self.count == Some(0) {
             return Ok(());
         }
-        // There is nothing to finish, but the first process of a container has no default action that would end it.
+        // PID 1 in a container has no default signal actions, so it must exit explicitly.
         if self.group.is_none() && std::process::id() == 1 {
             on_interrupt(|| std::process::exit(INTERRUPTED))?;
         }
@@ -106,7 +103,7 @@ impl Consume {
         let mut driver = self.connect.connect_with(config)?;
         let there = connect::partitions(&mut driver, &self.topic, false, self.connect.timeout())?;
         let watched = driver.watch_reader(std::io::stdout().as_fd());
-        watched.map_err(|error| Failure::new(format!("cannot wait for standard output: {error}")))?;
+        watched.map_err(|error| Failure::new(format!("cannot poll standard output: {error}")))?;
         if let Some(group) = &self.group {
             return self.run_in_group(&mut driver, group, there);
         }
@@ -125,14 +122,11 @@ impl Consume {
         match partitions.iter().find(|partition| **partition as usize >= there) {
             None if partitions.is_empty() => Ok((0..there as i32).collect()),
             None => Ok(partitions),
-            Some(missing) => {
-                let range = if there == 1 { "only 0".to_owned() } else { format!("0 to {}", there - 1) };
-                Err(Failure::new(format!("topic {} has no partition {missing}; it has {range}", self.topic)))
-            }
+            Some(missing) => Err(connect::no_such_partition(&self.topic, *missing, there)),
         }
     }
 
-    /// Begins to read, and says up to where each partition is read; up to everything where it is followed.
+    /// Assigns the partitions at `--from`. Returns the offsets to stop at, which are empty without `--exit`.
     fn assign(&self, driver: &mut Driver, partitions: &[i32]) -> Result<BTreeMap<i32, i64>, Failure> {
         let asked = |driver: &mut Driver, position: Position| self.offsets(driver, partitions, position);
         let needs_range = matches!(self.from, Place::Offset(_) | Place::Last(_));
@@ -156,10 +150,12 @@ impl Consume {
                         let topic = &self.topic;
                         return Err(Failure::new(match begin == end {
                             true => format!(
-                                "partition {partition} of topic {topic} is empty and goes on with offset {end}, not with {offset}; --from {end} waits there"
+                                "offset {offset} is out of range: partition {partition} of topic {topic} \
+                                 is empty and its next offset is {end}"
                             ),
                             false => format!(
-                                "partition {partition} of topic {topic} has no offset {offset}; it has {begin} to {}",
+                                "partition {partition} of topic {topic}: offset {offset} is out of range \
+                                 ({begin} to {})",
                                 end - 1
                             ),
                         }));
@@ -172,14 +168,14 @@ impl Consume {
         Ok(if self.exit { ends } else { Offsets::new() })
     }
 
-    /// Waits for something to read, and says what is in the way; perhaps that is the end.
+    /// Polls the client once, first warning or failing if reads have been stalled for too long.
     fn wait(&self, driver: &mut Driver, vigil: &mut Vigil) -> Result<(), Failure> {
         let obstacle = self.obstacle(driver);
         match (vigil.look(obstacle.is_some()), obstacle) {
             (Verdict::Tell, Some(reason)) => say(format_args!("{reason}; still trying")),
             (Verdict::GiveUp, Some(reason)) => {
                 let timeout = self.connect.timeout();
-                return Err(Failure::new(format!("{reason}; given up after {timeout:?}, --timeout says how long")));
+                return Err(Failure::new(format!("{reason}; timed out after {timeout:?} (see --timeout)")));
             }
             _ => {}
         }
@@ -189,21 +185,21 @@ impl Consume {
         Ok(())
     }
 
-    /// Why the topic cannot be read at the moment, if that is so.
+    /// Returns the reason that reads are stalled, if they are.
     fn obstacle(&self, driver: &Driver) -> Option<String> {
         let client = driver.client();
         match client.metadata().topic(&self.topic)?.error {
-            Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => Some(format!("there is no topic {} any more", self.topic)),
+            Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => Some(format!("topic {} no longer exists", self.topic)),
             _ => client.obstacle(),
         }
     }
 
-    /// With `--exit`, nobody waits for ever.
+    /// Creates a stall monitor, which times out only with `--exit`.
     fn vigil(&self) -> Vigil {
         Vigil::new(self.exit.then(|| self.connect.timeout()))
     }
 
-    /// Reads partitions that the topic has got since, unless some were named or an end was.
+    /// Assigns newly added partitions, unless `--partition` or `--exit` is set.
     fn follow_new_partitions(&self, driver: &mut Driver, there: &mut usize) {
         let (client, _) = driver.client_mut();
         let count = client.metadata().partition_count(&self.topic).unwrap_or(0);
@@ -225,7 +221,7 @@ impl Consume {
         while left > 0 && !(self.exit && ends.is_empty()) {
             let Some(event) = driver.client_mut().0.take_read() else {
                 out.flush()?;
-                // What begins at its end is not waited for.
+                // A partition that starts at its end offset yields no fetch result.
                 let client = driver.client();
                 ends.retain(|partition, end| client.position(&self.topic, *partition).is_none_or(|at| at < *end));
                 if self.exit && ends.is_empty() {
@@ -248,7 +244,7 @@ impl Consume {
                         Ok(end) => end,
                         Err(failure) => return Ok(Err(failure)),
                     };
-                    // What was lost does not come any more.
+                    // After truncation, the original end offset may never be reached.
                     if let Some(at) = ends.get_mut(&partition) {
                         *at = end.min(*at);
                     }
@@ -267,10 +263,7 @@ impl Consume {
             if let Err(fault) = shown {
                 out.flush()?;
                 let place = format!("partition {} of topic {}", fetched.partition, self.topic);
-                return Ok(Err(Failure::new(format!(
-                    "{place}: {fault}; --from {} reads on behind it",
-                    fault.offset + 1
-                ))));
+                return Ok(Err(Failure::new(format!("{place}: {fault}; use --from {} to skip it", fault.offset + 1))));
             }
             if fetched.next >= end {
                 ends.remove(&fetched.partition);
@@ -281,7 +274,8 @@ impl Consume {
         Ok(Ok(()))
     }
 
-    /// Reads a partition on that does not have the next offset, of which the topic had this id; where it ends.
+    /// Repositions a partition after OFFSET_OUT_OF_RANGE and returns its log end offset. `id` is the topic id at
+    /// startup.
     fn go_on_elsewhere(
         &self,
         driver: &mut Driver,
@@ -293,31 +287,34 @@ impl Consume {
         let begin = self.offsets(driver, &[partition], Position::Beginning)?[&partition];
         let end = self.offsets(driver, &[partition], Position::End)?[&partition];
         let (client, _) = driver.client_mut();
-        // A topic that was deleted and made anew has other records from its first one on.
+        // A recreated topic has a new id and is read from the beginning.
         if offset >= begin && client.metadata().topic_id(topic) == id {
-            // Meanwhile others may have written on, even up to there.
+            // The log may have grown past `offset` again since the truncation.
             let next = end.min(offset);
             say(format_args!(
-                "partition {partition} of topic {topic} has lost records in front of offset {offset}; going on with {next}"
+                "partition {partition} of topic {topic} was truncated below offset {offset}; resuming at \
+                 {next}"
             ));
             client.assign(topic, partition, Position::Offset(next));
         } else {
             say(format_args!(
-                "partition {partition} of topic {topic} no longer has offset {offset}; going on with the first it has"
+                "partition {partition} of topic {topic} no longer has offset {offset}; resuming at the \
+                 log start"
             ));
             client.assign(topic, partition, Position::Beginning);
         }
         Ok(end)
     }
 
-    /// The offsets of a position.
+    /// Resolves `position` to an offset in each partition.
     fn offsets(&self, driver: &mut Driver, partitions: &[i32], position: Position) -> Result<Offsets, Failure> {
         offsets(driver, &self.topic, partitions, position, !self.uncommitted, self.connect.timeout())
-            .map_err(|error| Failure::new(format!("the offsets of topic {} are not known: {error}", self.topic)))
+            .map_err(|error| Failure::new(format!("cannot list offsets of topic {}: {error}", self.topic)))
     }
 
-    /// Appends what was fetched below `end`, at most `left` records; the offset behind what was shown. After each record,
-    /// `then` gets the text and the offset behind it.
+    /// Formats up to `remaining` records below offset `end` into `text` and returns the next offset.
+    ///
+    /// Calls `after_record` with the buffer and the next offset after each record.
     fn write(
         &self,
         fetched: &Fetched,

@@ -1,4 +1,4 @@
-//! `corelog group`: groups of consumers, how far they have read, and what to do about it.
+//! `corelog group`: consumer group administration.
 
 mod delete;
 mod describe;
@@ -24,10 +24,9 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The pause before a broker that is about to know its groups is asked again.
+/// Retry backoff while a coordinator is loading.
 const LOADING_PAUSE: Duration = Duration::from_millis(100);
 
-/// The command line of `corelog group`.
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "Examples:\n  \
@@ -50,15 +49,15 @@ pub(crate) struct Group {
 
 #[derive(Debug, Subcommand)]
 enum GroupCommand {
-    /// Names the groups: group, state, type, protocol
+    /// List groups (columns: group, state, type, protocol)
     List(list::List),
-    /// Shows how far a group has read: topic, partition, committed offset, end of the log, lag, member, client, host
+    /// Show offsets and lag (columns: topic, partition, committed offset, log end offset, lag, member, client, host)
     Describe(describe::Describe),
-    /// Moves a group to other offsets; without --execute it only shows what would change
+    /// Reset committed offsets; a dry run without --execute
     ResetOffsets(reset::ResetOffsets),
-    /// Deletes groups that have no members, and what they have committed
+    /// Delete empty groups and their committed offsets
     Delete(delete::Delete),
-    /// Forgets what a group has committed of topics that it does not read
+    /// Delete committed offsets of topics that the group is not subscribed to
     DeleteOffsets(delete::DeleteOffsets),
 }
 
@@ -75,11 +74,11 @@ impl Group {
     }
 }
 
-/// Topics and partitions as they stand on a command line: `orders`, or `orders:0,3`.
+/// A `--topic` argument: `orders` or `orders:0,3`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct TopicAndPartitions {
     topic: String,
-    /// None for all of them.
+    /// `None` selects all partitions.
     partitions: Option<Vec<i32>>,
 }
 
@@ -105,7 +104,7 @@ impl FromStr for TopicAndPartitions {
     }
 }
 
-/// What asks brokers about groups.
+/// Admin client and options common to the group subcommands.
 struct Asker {
     driver: Driver,
     timeout: Duration,
@@ -113,12 +112,12 @@ struct Asker {
 }
 
 impl Asker {
-    /// Asks any broker.
+    /// Sends a request and decodes its response.
     fn ask<T>(&mut self, call: Call, read: impl FnOnce(&Answer) -> Result<T, DecodeError>) -> Result<T, Failure> {
         super::topic::ask(&mut self.driver, call, read)
     }
 
-    /// Asks the coordinator of a group.
+    /// Sends a request to the group's coordinator.
     fn ask_coordinator<T>(
         &mut self,
         group: &Arc<str>,
@@ -130,11 +129,10 @@ impl Asker {
         answer.map_err(|error| Failure::new(format!("group {group}: {error}")))
     }
 
-    /// Every group of the cluster, by name; only those in these states, if some are named.
+    /// Lists the groups of all brokers, sorted by id and filtered by `states` unless that is empty.
     fn list(&mut self, states: &[String]) -> Result<Vec<ListedGroup>, Failure> {
         let cluster = self.ask(admin::describe_cluster(), admin::cluster_described)?;
-        let cluster =
-            cluster.map_err(|refused| Failure::new(format!("the broker does not describe its cluster: {refused}")))?;
+        let cluster = cluster.map_err(|refused| Failure::new(format!("cannot describe the cluster: {refused}")))?;
         let deadline = Instant::now() + self.timeout;
         let mut all = Vec::new();
         for broker in cluster.brokers {
@@ -147,7 +145,7 @@ impl Asker {
                         self.driver.until(LOADING_PAUSE, |_| None::<()>);
                     }
                     error => {
-                        return Err(Failure::new(format!("broker {} does not name its groups: {error}", broker.id)));
+                        return Err(Failure::new(format!("cannot list groups on broker {}: {error}", broker.id)));
                     }
                 }
             };
@@ -159,8 +157,7 @@ impl Asker {
         Ok(all)
     }
 
-    /// Describes a group; none if there is no such group. One whose members speak another protocol than the classic one has
-    /// none here.
+    /// Describes a group, or returns `None` if it does not exist. Members are only listed for classic groups.
     fn describe(&mut self, group: &Arc<str>) -> Result<Option<GroupDescription>, Failure> {
         let described = self.ask_coordinator(
             group,
@@ -174,7 +171,7 @@ impl Asker {
                 if !error.is_none() && error != ErrorCode::GROUP_ID_NOT_FOUND =>
             {
                 let words = message.map_or(String::new(), |message| format!(": {message}"));
-                Err(Failure::new(format!("group {group} is not described{words} ({error})")))
+                Err(Failure::new(format!("cannot describe group {group}{words} ({error})")))
             }
             _ => {
                 let listed = self.list(&[])?.into_iter().find(|listed| *listed.id == **group);
@@ -183,7 +180,7 @@ impl Asker {
                 };
                 if let Some(ListedGroup { kind, .. }) = listed.as_ref().filter(is_other) {
                     let kind = kind.to_lowercase();
-                    say(format_args!("group {group} speaks the {kind} protocol; its members are not shown here"));
+                    say(format_args!("group {group} uses the {kind} protocol; its members are not shown"));
                 }
                 Ok(listed.map(|listed| GroupDescription {
                     id: listed.id,
@@ -198,15 +195,15 @@ impl Asker {
         }
     }
 
-    /// What to say of a group that is not there.
+    /// Builds the error for an unknown group, suggesting a similar name.
     fn no_such_group(&mut self, group: &str) -> Failure {
         let listed = self.list(&[]).unwrap_or_default();
         let near = nearest(group, listed.iter().map(|listed| listed.id.as_str()));
         let near = near.map_or(String::new(), |near| format!("did you mean {near}? "));
-        Failure::new(format!("there is no group {group}; {near}`corelog group list` shows those there are"))
+        Failure::new(format!("group {group} does not exist; {near}see `corelog group list`"))
     }
 
-    /// What a group has committed, by topic and partition.
+    /// Fetches the committed offsets of a group, by topic.
     fn committed(&mut self, group: &Arc<str>) -> Result<BTreeMap<String, Offsets>, Failure> {
         let CommittedOffsets { error, partitions } = self.ask_coordinator(
             group,
@@ -215,7 +212,7 @@ impl Asker {
             |fetched| fetched.error,
         )?;
         if !error.is_none() && error != ErrorCode::GROUP_ID_NOT_FOUND {
-            return Err(Failure::new(format!("the offsets of group {group} are not known: {error}")));
+            return Err(Failure::new(format!("cannot fetch offsets of group {group}: {error}")));
         }
         let mut committed: BTreeMap<String, Offsets> = BTreeMap::new();
         for line in partitions {
@@ -226,7 +223,7 @@ impl Asker {
         Ok(committed)
     }
 
-    /// Those of these topics that are there, by name.
+    /// Describes the given topics, omitting those that do not exist.
     fn topics(&mut self, names: Vec<String>) -> Result<BTreeMap<String, TopicDescription>, Failure> {
         if names.is_empty() {
             return Ok(BTreeMap::new());
@@ -236,19 +233,17 @@ impl Asker {
         Ok(there.map(|topic| (topic.name.clone(), topic)).collect())
     }
 
-    /// The offset of a place in each of these partitions.
+    /// Resolves `position` to an offset in each partition.
     fn offsets(&mut self, topic: &str, partitions: &[i32], position: Position) -> Result<Offsets, Failure> {
         offsets(&mut self.driver, topic, partitions, position, false, self.timeout)
-            .map_err(|error| Failure::new(format!("the offsets of topic {topic} are not known: {error}")))
+            .map_err(|error| Failure::new(format!("cannot list offsets of topic {topic}: {error}")))
     }
 }
 
-/// A number, or a dash where there is none.
 fn or_dash(number: Option<impl ToString>) -> String {
     number.map_or("-".to_owned(), |number| number.to_string())
 }
 
-/// A text, or a dash where it is empty.
 fn shown(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
@@ -258,7 +253,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn topics_are_read_as_people_write_them() {
+    fn parses_topic_and_partitions() {
         let read = |text: &str| text.parse::<TopicAndPartitions>().map(|read| (read.topic, read.partitions));
         assert_eq!(read("orders"), Ok(("orders".to_owned(), None)));
         assert_eq!(read("orders:3,0,3"), Ok(("orders".to_owned(), Some(vec![0, 3]))));

@@ -1,7 +1,7 @@
-//! `corelog produce`: writes lines to a topic.
+//! `corelog produce`: produces one record per input line.
 //!
-//! Invariants: status 0 means that every line was acknowledged as `--acks` says. At the first one that was not, no more is
-//! read; what is under way is waited for, and the failure says how many lines were written, and of how many nobody knows.
+//! Exit status 0 means that every line was acknowledged according to `--acks`. On the first failure the command stops
+//! reading, waits for in-flight records and reports how many were written, failed or have an unknown outcome.
 
 mod watch;
 
@@ -27,73 +27,72 @@ use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::time::{Duration, Instant};
 use watch::Watch;
 
-/// What is read at once.
+/// Size of one read from the input.
 const BLOCK_BYTES: usize = 256 << 10;
 
-/// How many blocks wait to be sent.
+/// Capacity of the input queue, in blocks.
 const BLOCKS_WAITING_MAX: usize = 8;
 
-/// The longest turn while lines wait: after it, it is looked whether there is something to say of them.
+/// Maximum poll duration between stall checks while records are pending.
 const TURN_MAX: Duration = Duration::from_secs(1);
 
-/// The longest line. No broker takes a record of that size.
+/// Maximum line length, well above any broker's record size limit.
 const LINE_BYTES_MAX: usize = 128 << 20;
 
-/// The command line of `corelog produce`.
 #[derive(Debug, Args)]
 #[command(after_help = format!(
-    "Each line is a record. Without a key, lines go to one partition after the other, a batch at a time; with a key, to\n\
-     the partition that Java's clients choose; librdkafka does with partitioner=murmur2_random.\n\n\
+    "Each line becomes a record. Batches of keyless records rotate over the partitions. Keyed records are\n\
+     partitioned as by the Java client (librdkafka: partitioner=murmur2_random).\n\n\
      Examples:\n  \
        echo hello | corelog produce greetings\n  \
        corelog produce orders --file orders.txt --key-separator : --compression zstd\n  \
        corelog produce orders --header source=shop --header version=2 --partition 0\n\n{CLIENT_HELP}"
 ))]
 pub(crate) struct Produce {
-    /// The topic
+    /// Topic to produce to
     #[arg(value_name = "TOPIC")]
     topic: String,
-    /// The file to read instead of standard input
+    /// Read from this file instead of standard input
     #[arg(long, short = 'f', value_name = "FILE")]
     file: Option<PathBuf>,
-    /// What stands between key and value in a line, such as : or \t
+    /// Separator between key and value, such as : or \t
     #[arg(long, short = 'k', value_name = "TEXT", value_parser = separator, allow_hyphen_values = true)]
     key_separator: Option<Separator>,
-    /// A header of every record; may be repeated
+    /// Header to add to every record; may be repeated
     #[arg(long, short = 'H', value_name = "KEY=VALUE", value_parser = header)]
     header: Vec<(String, String)>,
-    /// The partition, whatever the keys are
+    /// Send all records to this partition, regardless of key
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     partition: Option<i32>,
-    /// Who must have a record before it counts as written: 0 nobody, 1 the leader, all every replica in sync
+    /// Required acknowledgements: 0 (none), 1 (leader) or all (in-sync replicas)
     #[arg(long, value_name = "ACKS", default_value = "all", value_parser = acks)]
     acks: Acks,
-    /// How batches are compressed: none, gzip, snappy, lz4 or zstd
+    /// Compression codec: none, gzip, snappy, lz4 or zstd
     #[arg(long, short = 'z', value_name = "CODEC", default_value = "none", value_parser = compression)]
     compression: Compression,
-    /// An empty value is no value: a tombstone, which deletes its key from a compacted topic
+    /// Send empty values as null (tombstones), which delete their key from a compacted topic
     #[arg(long)]
     tombstones: bool,
-    /// Print what was written as JSON
+    /// Print a summary as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     connect: Connect,
 }
 
-/// What stands between key and value; never empty.
+/// A non-empty key separator.
 #[derive(Clone, Debug)]
 struct Separator(Vec<u8>);
 
 fn separator(text: &str) -> Result<Separator, String> {
-    let bytes = crate::format::unescape(text)?;
-    if bytes.is_empty() { Err("a separator has at least one character".to_owned()) } else { Ok(Separator(bytes)) }
+    let bytes = crate::format::unescape(text).map_err(|error| error.to_string())?;
+    if bytes.is_empty() { Err("the separator must not be empty".to_owned()) } else { Ok(Separator(bytes)) }
 }
 
 fn header(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("not KEY=VALUE, such as source=shop".to_owned()),
+        _ => Err("expected KEY=VALUE, such as source=shop".to_owned()),
     }
 }
 
@@ -102,41 +101,53 @@ fn acks(text: &str) -> Result<Acks, String> {
         "0" => Ok(Acks::None),
         "1" => Ok(Acks::Leader),
         "all" | "-1" => Ok(Acks::All),
-        _ => Err("acknowledgements are 0, 1 or all".to_owned()),
+        _ => Err("expected 0, 1 or all".to_owned()),
     }
 }
 
 fn compression(text: &str) -> Result<Compression, String> {
-    Compression::from_name(text).ok_or_else(|| "codecs are none, gzip, snappy, lz4 and zstd".to_owned())
+    Compression::from_name(text).ok_or_else(|| "expected none, gzip, snappy, lz4 or zstd".to_owned())
 }
 
-/// What a line is split into.
 type KeyAndValue<'a> = (Option<&'a [u8]>, Option<&'a [u8]>);
 
-/// What the reading thread sends.
+/// A message from the input thread.
 enum Input {
-    /// Whole lines; only the last line of all may lack its end.
+    /// Complete lines. Only the last line of the input may lack its newline.
     Lines(Vec<u8>),
-    /// There are no more.
     End,
-    Failed(String),
+    Failed(InputError),
 }
 
-/// What was written, by partition.
+/// The reason that the input was not read to its end.
+#[derive(Debug, thiserror::Error)]
+enum InputError {
+    #[error("{0} cannot be read: {1}")]
+    Read(String, std::io::Error),
+    #[error("{0} has a line longer than {limit}", limit = size::show(LINE_BYTES_MAX as u64))]
+    LineTooLong(String),
+    #[error("line {line} does not contain the key separator {separator:?}")]
+    MissingSeparator { line: u64, separator: String },
+    #[error("interrupted before the end of {0}")]
+    Interrupted(PathBuf),
+}
+
+/// Delivery results so far.
 #[derive(Debug, Default)]
 struct Written {
     records: u64,
     bytes: u64,
     partitions: BTreeMap<i32, Range>,
-    /// The last line of those that were written.
+    /// Highest acknowledged line number.
     last: u64,
     failed: u64,
-    /// How many were not acknowledged, and may have been written all the same.
+    /// Records that were not acknowledged but may have been written.
     unknown: u64,
-    /// The first line that was not written, or not for certain, and why.
+    /// Number and error message of the first unacknowledged line.
     failure: Option<(u64, String)>,
-    /// How many the client was given, and of how many it has said what became of them.
+    /// Records passed to the client.
     given: u64,
+    /// Records with a delivery report, successful or not.
     settled: u64,
 }
 
@@ -174,24 +185,24 @@ impl Written {
         }
     }
 
-    /// Keeps the failure of the first line of all.
+    /// Records a failure, keeping the one with the lowest line number.
     fn fail(&mut self, line: u64, reason: impl FnOnce() -> String) {
         if self.failure.as_ref().is_none_or(|(first, _)| line < *first) {
             self.failure = Some((line, reason()));
         }
     }
 
-    /// How much was written, said behind what went wrong first.
+    /// Formats the totals that follow the first error message.
     fn in_words(&self) -> String {
         let verb = if self.records == 1 { "was" } else { "were" };
         let is_behind = self.failure.as_ref().is_some_and(|(first, _)| self.last > *first);
-        let place = if is_behind { ", some of them behind it" } else { " before it" };
+        let place = if is_behind { ", some of them after it" } else { " before it" };
         let mut words = format!("{} {verb} written{place}", count(self.records, "record"));
-        // The first of them was named already.
+        // A single failure is already covered by the error message.
         if self.failed + self.unknown > 1 {
-            for (number, what) in [(self.failed, "not"), (self.unknown, "perhaps")] {
+            for (number, outcome) in [(self.failed, "failed"), (self.unknown, "unconfirmed")] {
                 if number > 0 {
-                    words += &format!(", and {} {what}", count(number, "record"));
+                    words += &format!(", {number} {outcome}");
                 }
             }
         }
@@ -199,7 +210,8 @@ impl Written {
     }
 }
 
-/// Reads lines in a thread of its own, so that what is slow to come holds up nothing. After Ctrl-C it reads no more.
+/// Reads blocks of lines until end of input or Ctrl-C. Runs on its own thread so that slow input does not block the
+/// client.
 fn read_lines(
     mut source: impl Read,
     name: &str,
@@ -218,7 +230,7 @@ fn read_lines(
                 continue;
             }
             Err(error) => {
-                let _ = lines.send(Input::Failed(format!("{name} cannot be read: {error}")));
+                let _ = lines.send(Input::Failed(InputError::Read(name.to_owned(), error)));
                 return waker.wake();
             }
         };
@@ -227,15 +239,13 @@ fn read_lines(
             Some(end) => begin + end + 1,
             None if read == 0 => kept.len(),
             None if kept.len() > LINE_BYTES_MAX => {
-                let limit = size::show(LINE_BYTES_MAX as u64);
-                let _ = lines.send(Input::Failed(format!("{name} has a line of more than {limit}; is it text?")));
+                let _ = lines.send(Input::Failed(InputError::LineTooLong(name.to_owned())));
                 return waker.wake();
             }
             None => 0,
         };
         let rest = kept.split_off(whole);
         let block = std::mem::replace(&mut kept, rest);
-        // Whoever does not listen has ended.
         if !block.is_empty() && lines.send(Input::Lines(block)).is_err() {
             return;
         }
@@ -250,7 +260,6 @@ fn read_lines(
 }
 
 impl Produce {
-    /// Writes all lines.
     pub(crate) fn run(self) -> Result<(), Failure> {
         let source: (Box<dyn Read + Send>, String) = match &self.file {
             Some(path) if path != Path::new("-") => {
@@ -268,8 +277,7 @@ impl Produce {
         let mut driver = self.connect.connect_with(config)?;
         let partitions = connect::partitions(&mut driver, &self.topic, true, self.connect.timeout())?;
         if let Some(partition) = self.partition.filter(|partition| *partition as usize >= partitions) {
-            let there = if partitions == 1 { "only 0".to_owned() } else { format!("0 to {}", partitions - 1) };
-            return Err(Failure::new(format!("topic {} has no partition {partition}; it has {there}", self.topic)));
+            return Err(connect::no_such_partition(&self.topic, partition, partitions));
         }
 
         let waker = driver.waker().map_err(|error| Failure::new(format!("cannot wait for input: {error}")))?;
@@ -294,8 +302,8 @@ impl Produce {
         self.report(sent, &writing.written)
     }
 
-    /// Gives the client every line, until there are no more or one could not be written.
-    fn send(&self, writing: &mut Writing, lines: &Receiver<Input>) -> Result<(), String> {
+    /// Submits lines until the input ends or a delivery fails.
+    fn send(&self, writing: &mut Writing, lines: &Receiver<Input>) -> Result<(), InputError> {
         let headers: Vec<(&[u8], Option<&[u8]>)> =
             self.header.iter().map(|(key, value)| (key.as_bytes(), Some(value.as_bytes()))).collect();
         let is_piped = self.file.is_some() || !std::io::stdin().is_terminal();
@@ -318,7 +326,7 @@ impl Produce {
                 }
                 Ok(Input::End) => return Ok(()),
                 Ok(Input::Failed(reason)) => return Err(reason),
-                // What was read before Ctrl-C is written.
+                // Lines read before Ctrl-C are still produced.
                 Err(TryRecvError::Empty) if writing.is_interrupted.load(Ordering::Acquire) => {
                     return self.interrupted();
                 }
@@ -334,23 +342,21 @@ impl Produce {
         Ok(())
     }
 
-    /// What is typed or piped ends with Ctrl-C; of a file there is more, and nobody may take it for written.
-    fn interrupted(&self) -> Result<(), String> {
+    /// Ctrl-C is a normal end for stdin, but an error for a partly read file.
+    fn interrupted(&self) -> Result<(), InputError> {
         let file = self.file.as_ref().filter(|file| file.as_path() != Path::new("-"));
-        file.map_or(Ok(()), |file| Err(format!("interrupted before the end of {}", file.display())))
+        file.map_or(Ok(()), |file| Err(InputError::Interrupted(file.clone())))
     }
 
-    /// Key and value of a line.
-    fn split<'a>(&self, line: &'a [u8], number: u64) -> Result<KeyAndValue<'a>, String> {
+    /// Splits a line into key and value.
+    fn split<'a>(&self, line: &'a [u8], number: u64) -> Result<KeyAndValue<'a>, InputError> {
         let (key, value) = match &self.key_separator {
             None => (None, line),
             Some(Separator(separator)) => {
                 let at = line.windows(separator.len()).position(|window| window == separator);
-                let at = at.ok_or_else(|| {
-                    let separator = String::from_utf8_lossy(separator);
-                    format!(
-                        "line {number} has no {separator:?} between key and value; --key-separator says there is one"
-                    )
+                let at = at.ok_or_else(|| InputError::MissingSeparator {
+                    line: number,
+                    separator: String::from_utf8_lossy(separator).into_owned(),
                 })?;
                 (Some(&line[..at]), &line[at + separator.len()..])
             }
@@ -358,7 +364,7 @@ impl Produce {
         Ok((key, if self.tombstones && value.is_empty() { None } else { Some(value) }))
     }
 
-    /// Gives a record to the client, when it takes it; not behind one that could not be written.
+    /// Submits a record, polling while the client applies backpressure. Does nothing after a failed delivery.
     fn give(&self, writing: &mut Writing, record: &NewRecord<'_>, number: u64) {
         while writing.written.failure.is_none() {
             let (client, now) = writing.driver.client_mut();
@@ -372,14 +378,14 @@ impl Produce {
                 Err(Refusal::Full | Refusal::Unknown) => writing.turn(Duration::from_millis(100)),
                 Err(Refusal::NoPartition) => {
                     written.failed += 1;
-                    written.fail(number, || format!("line {number} could not be written: its partition is gone"));
+                    written.fail(number, || format!("line {number} could not be written: unknown partition"));
                 }
             }
         }
     }
 
-    /// Says what was written.
-    fn report(&self, sent: Result<(), String>, written: &Written) -> Result<(), Failure> {
+    /// Prints the summary and returns the first failure, if any.
+    fn report(&self, sent: Result<(), InputError>, written: &Written) -> Result<(), Failure> {
         if self.json {
             let partitions: Vec<_> = written
                 .partitions
@@ -412,19 +418,18 @@ impl Produce {
             let more = if written.partitions.len() > 4 { ", ..." } else { "" };
             let colon = if places.is_empty() { "" } else { ": " };
             let (records, places) = (count(written.records, "record"), places.join(", "));
-            // Whoever closed standard error does not want to know.
             let _ = writeln!(std::io::stderr(), "{records} written to {}{colon}{places}{more}", self.topic);
         }
         let reason = match (sent, &written.failure) {
             (_, Some((_, reason))) => reason.clone(),
-            (Err(reason), None) => reason,
+            (Err(error), None) => error.to_string(),
             (Ok(()), None) => return Ok(()),
         };
         Err(Failure::new(format!("{reason}; {}", written.in_words())))
     }
 }
 
-/// The client at work.
+/// State of a running `produce` command.
 struct Writing {
     driver: Driver,
     written: Written,
@@ -434,7 +439,7 @@ struct Writing {
 }
 
 impl Writing {
-    /// Lets the client work, takes what became of lines, and says what the others wait for.
+    /// Polls the client, collects delivery reports and warns about stalls.
     fn turn(&mut self, wait_max: Duration) {
         let is_waiting = self.written.given > self.written.settled;
         self.driver.turn(if is_waiting { wait_max.min(TURN_MAX) } else { wait_max });
@@ -449,7 +454,7 @@ impl Writing {
         }
     }
 
-    /// Waits until what was given is written, or is not.
+    /// Waits until every submitted record has a delivery report.
     fn drain(&mut self) {
         self.driver.client_mut().0.set_flushing(true);
         self.take_deliveries();
@@ -471,7 +476,7 @@ mod tests {
     use corelog_client::producer::DeliveryError;
 
     #[test]
-    fn what_was_written_behind_a_failure_is_not_said_to_be_before_it() {
+    fn summary_reports_records_written_after_failure() {
         let deliver = |written: &mut Written, lines: std::ops::Range<u64>, is_written: bool| {
             let result = if is_written { Ok(0) } else { Err(DeliveryError::TimedOut(None)) };
             let (topic, tokens) = ("t".into(), lines.collect());
@@ -483,24 +488,23 @@ mod tests {
         deliver(&mut written, 7..8, false);
         assert_eq!(written.in_words(), "2 records were written before it");
         deliver(&mut written, 8..9, true);
-        assert_eq!(written.in_words(), "3 records were written, some of them behind it");
+        assert_eq!(written.in_words(), "3 records were written, some of them after it");
         deliver(&mut written, 3..5, false);
-        assert_eq!(written.in_words(), "3 records were written, some of them behind it, and 3 records not");
+        assert_eq!(written.in_words(), "3 records were written, some of them after it, 3 failed");
         let (line, reason) = written.failure.unwrap();
         assert_eq!((line, reason.starts_with("line 3 could not be written to t, partition 0: ")), (3, true));
     }
 
     #[test]
-    fn what_nobody_knows_is_not_said_to_be_lost() {
+    fn unknown_outcome_is_not_counted_as_failed() {
         let mut written = Written::default();
         for (may_be_written, line) in [(true, 2), (false, 5), (true, 7)] {
             let result = Err(DeliveryError::TimedOut(Some("it is away".to_owned())));
             written.take(Delivery { topic: "t".into(), partition: 0, result, may_be_written, tokens: vec![line] });
         }
         assert_eq!((written.failed, written.unknown), (1, 2));
-        assert_eq!(written.in_words(), "0 records were written before it, and 1 record not, and 2 records perhaps");
-        let reason =
-            "line 2 may or may not have been written to t, partition 0: it was not delivered in time: it is away";
+        assert_eq!(written.in_words(), "0 records were written before it, 1 failed, 2 unconfirmed");
+        let reason = "line 2 may or may not have been written to t, partition 0: delivery timed out: it is away";
         assert_eq!(written.failure, Some((2, reason.to_owned())));
     }
 }

@@ -1,4 +1,4 @@
-//! `corelog topic`: creates, lists, describes, changes and deletes topics.
+//! `corelog topic`: topic administration.
 
 use crate::connect::{Connect, no_such_topic};
 use crate::exit::{CLIENT_HELP, Failure};
@@ -14,10 +14,9 @@ use corelog_wire::error_code::ErrorCode;
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// How long a description waits for offsets, if a request may take so long.
+/// Time limit for listing offsets in `describe`, unless `--timeout` is lower.
 const OFFSETS_WAIT: Duration = Duration::from_secs(5);
 
-/// The command line of `corelog topic`.
 #[derive(Debug, Args)]
 #[command(after_help = format!(
     "Examples:\n  \
@@ -39,16 +38,15 @@ pub(crate) struct Topic {
 
 #[derive(Debug, Subcommand)]
 enum TopicCommand {
-    /// Creates a topic
+    /// Create a topic
     Create(Create),
-    /// Names the topics: name, partitions, replicas
+    /// List topics (columns: name, partitions, replication factor)
     List(List),
-    /// Shows partitions, leaders, offsets and settings: topic, partition, leader, leader epoch, replicas, in sync, first
-    /// offset, next offset
+    /// Describe topics (columns: topic, partition, leader, leader epoch, replicas, ISR, first offset, next offset)
     Describe(Describe),
-    /// Gives a topic more partitions or other settings
+    /// Add partitions to a topic or change its settings
     Alter(Alter),
-    /// Deletes topics and all that is in them
+    /// Delete topics and their records
     Delete(Delete),
 }
 
@@ -56,21 +54,21 @@ enum TopicCommand {
 #[command(after_help = "Examples:\n  corelog topic create orders\n  \
     corelog topic create orders --partitions 12 --config retention.ms=86400000 --config compression.type=zstd")]
 struct Create {
-    /// Its name
+    /// Topic name
     name: String,
-    /// How many partitions it has [default: num.partitions of the broker]
+    /// Number of partitions [default: the broker's num.partitions]
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
-    /// How many replicas each partition has [default: default.replication.factor of the broker]
+    /// Replicas per partition [default: the broker's default.replication.factor]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
     replication_factor: Option<i16>,
-    /// A setting; may be repeated
+    /// Topic setting; may be repeated
     #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = key_and_value)]
     config: Vec<(String, String)>,
-    /// It is well if the topic is there already
+    /// Do not fail if the topic already exists
     #[arg(long)]
     if_not_exists: bool,
-    /// Only check whether it could be created
+    /// Validate the request without creating the topic
     #[arg(long)]
     validate_only: bool,
 }
@@ -78,7 +76,7 @@ struct Create {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  corelog topic list\n  corelog topic list | cut -f1")]
 struct List {
-    /// Also those that are the cluster's own
+    /// Include internal topics
     #[arg(long)]
     internal: bool,
 }
@@ -86,7 +84,7 @@ struct List {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  corelog topic describe\n  corelog topic describe orders --json")]
 struct Describe {
-    /// The topics [default: all but the cluster's own]
+    /// Topics to describe [default: all except internal topics]
     name: Vec<String>,
 }
 
@@ -94,15 +92,15 @@ struct Describe {
 #[command(after_help = "Examples:\n  corelog topic alter orders --partitions 24\n  \
     corelog topic alter orders --config retention.ms=60000 --unset segment.ms")]
 struct Alter {
-    /// Its name
+    /// Topic name
     name: String,
-    /// How many partitions it is to have; never fewer than it has
+    /// New total number of partitions; can only increase
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
     partitions: Option<i32>,
-    /// A setting; may be repeated
+    /// Topic setting; may be repeated
     #[arg(long, short = 'c', value_name = "KEY=VALUE", value_parser = key_and_value)]
     config: Vec<(String, String)>,
-    /// A setting that is to have its default again; may be repeated
+    /// Reset a setting to its default; may be repeated
     #[arg(long, value_name = "KEY")]
     unset: Vec<String>,
 }
@@ -110,19 +108,19 @@ struct Alter {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  corelog topic delete orders\n  corelog topic delete old-1 old-2 --if-exists")]
 struct Delete {
-    /// Their names
+    /// Topics to delete
     #[arg(required = true)]
     name: Vec<String>,
-    /// It is well if a topic is not there
+    /// Do not fail if a topic does not exist
     #[arg(long)]
     if_exists: bool,
 }
 
-/// A setting as it stands on a command line.
+/// Parses a `KEY=VALUE` argument.
 pub(crate) fn key_and_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.trim().is_empty() => Ok((key.trim().to_owned(), value.trim().to_owned())),
-        _ => Err("not KEY=VALUE, such as retention.ms=86400000".to_owned()),
+        _ => Err("expected KEY=VALUE, such as retention.ms=86400000".to_owned()),
     }
 }
 
@@ -133,8 +131,7 @@ impl Topic {
             && alter.config.is_empty()
             && alter.unset.is_empty()
         {
-            let message =
-                format!("nothing to change in {}; give --partitions N, --config KEY=VALUE or --unset KEY", alter.name);
+            let message = format!("nothing to change in {}; specify --partitions, --config or --unset", alter.name);
             return Err(Failure::with_status(2, message));
         }
         let mut driver = self.connect.connect()?;
@@ -151,7 +148,7 @@ impl Topic {
     }
 }
 
-/// Makes a call and reads its answer.
+/// Sends a request and decodes its response.
 pub(crate) fn ask<T>(
     driver: &mut Driver,
     call: corelog_client::call::Call,
@@ -159,28 +156,26 @@ pub(crate) fn ask<T>(
 ) -> Result<T, Failure> {
     let api = call.api;
     let answer = driver.call(call).map_err(|error| Failure::new(error.to_string()))?;
-    read(&answer).map_err(|error| Failure::new(format!("the broker's answer to {api} makes no sense: {error}")))
+    read(&answer).map_err(|error| Failure::new(format!("malformed {api} response: {error}")))
 }
 
-/// What a refusal means for a topic.
-fn refused(topic: &str, deed: &str, refused: &Refused) -> Failure {
-    Failure::new(match refused.error {
+/// Converts a broker error into a user-facing failure. `action` is a past participle, such as "created".
+fn refused(topic: &str, deed: &str, cause: &Refused) -> Failure {
+    Failure::new(match cause.error {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID => no_such_topic(topic),
         ErrorCode::TOPIC_ALREADY_EXISTS => {
-            format!(
-                "there is a topic {topic} already; `corelog topic describe {topic}` shows it, --if-not-exists accepts it"
-            )
+            format!("topic {topic} already exists; use --if-not-exists to ignore this")
         }
         ErrorCode::TOPIC_DELETION_DISABLED => {
-            format!("topic {topic} was not {deed}: delete.topic.enable is false at the brokers")
+            format!("topic {topic} was not {deed}: deletion is disabled (delete.topic.enable=false)")
         }
-        _ => format!("topic {topic} was not {deed}: {refused}"),
+        _ => format!("topic {topic} was not {deed}: {cause}"),
     })
 }
 
-/// The one answer to a question about one thing.
+/// Extracts the only entry of a single-topic response.
 fn only<T>(mut answers: Vec<T>, topic: &str) -> Result<T, Failure> {
-    let none = || Failure::new(format!("the broker's answer says nothing about topic {topic}"));
+    let none = || Failure::new(format!("topic {topic} is missing from the response"));
     answers.pop().filter(|_| answers.is_empty()).ok_or_else(none)
 }
 
@@ -199,7 +194,7 @@ impl Create {
             Err(error) if error.error == ErrorCode::TOPIC_ALREADY_EXISTS && self.if_not_exists => {
                 show(|out| match (json, out.is_terminal()) {
                     (true, _) => out.json(&json!({ "topic": self.name, "created": false })),
-                    (false, true) => out.line(format_args!("there is a topic {} already", self.name)),
+                    (false, true) => out.line(format_args!("topic {} already exists", self.name)),
                     (false, false) => Ok(()),
                 })
             }
@@ -221,7 +216,7 @@ impl Create {
         let partitions = created.partitions.or(self.partitions);
         let replicas = created.replication_factor.or(self.replication_factor);
         if out.is_terminal() {
-            let done = if self.validate_only { "could be created" } else { "was created" };
+            let done = if self.validate_only { "can be created" } else { "was created" };
             let of = partitions.map_or(String::new(), |partitions| {
                 let replicas =
                     replicas.map_or(String::new(), |replicas| format!(" of {}", count(replicas as u64, "replica")));
@@ -251,7 +246,7 @@ impl List {
                 return out.json(&topics.into());
             }
             if topics.is_empty() && out.is_terminal() {
-                return out.line("there are no topics; `corelog topic create NAME` makes one");
+                return out.line("no topics found; `corelog topic create NAME` creates one");
             }
             let mut table = Table::new(&["TOPIC", "PARTITIONS", "REPLICAS"]);
             for topic in &topics {
@@ -262,7 +257,7 @@ impl List {
     }
 }
 
-/// How many replicas a partition has; of the one that has most, where they differ.
+/// Returns the largest replica count of any partition.
 fn replicas(topic: &TopicDescription) -> usize {
     topic.partitions.iter().map(|partition| partition.replicas.len()).max().unwrap_or(0)
 }
@@ -277,7 +272,7 @@ fn summary(topic: &TopicDescription) -> Value {
     })
 }
 
-/// A topic, its offsets, and the settings that are its own.
+/// A topic with its offsets and config overrides.
 struct Described {
     topic: TopicDescription,
     begins: Offsets,
@@ -293,7 +288,7 @@ impl Describe {
             return Err(refused(&topic.name, "described", &Refused { error: topic.error, message: None }));
         }
         topics.retain(|topic| topic.error.is_none() && (!topic.is_internal || !self.name.is_empty()));
-        // Their leaders are learned all at once.
+        // Fetch metadata for all topics in one request.
         topics.iter().for_each(|topic| driver.client_mut().0.want_topic(&topic.name));
         let described =
             topics.into_iter().map(|topic| described(driver, topic, wait)).collect::<Result<Vec<_>, _>>()?;
@@ -323,11 +318,11 @@ const PARTITION_HEADINGS: &[&str] =
 
 fn described(driver: &mut Driver, topic: TopicDescription, wait: Duration) -> Result<Described, Failure> {
     let led: Vec<i32> = topic.partitions.iter().filter(|one| one.leader.is_some()).map(|one| one.index).collect();
-    // Offsets are worth a wait, but a partition that cannot tell them is described all the same.
+    // Describe the topic even if its offsets are unavailable.
     let mut asked = |position| offsets(driver, &topic.name, &led, position, false, wait);
     let known = asked(Position::Beginning).and_then(|begins| Ok((begins, asked(Position::End)?)));
     let (begins, ends) = known.unwrap_or_else(|error| {
-        say(format_args!("the offsets of topic {} are not known: {error}", topic.name));
+        say(format_args!("cannot list offsets of topic {}: {error}", topic.name));
         Default::default()
     });
     let resource = Resource { kind: TOPIC_RESOURCE, name: topic.name.clone() };
@@ -410,7 +405,7 @@ impl Alter {
             self.unset.iter().map(|name| Change { name: name.clone(), operation: DELETE_OPERATION, value: None });
         let changes: Vec<_> = set.chain(unset).collect();
         let resource = Resource { kind: TOPIC_RESOURCE, name: self.name.clone() };
-        // The settings first: they are all or nothing, and more partitions cannot be taken back.
+        // Alter settings first: that step is atomic, whereas adding partitions cannot be undone.
         if !changes.is_empty() {
             let call = admin::alter_configs(vec![(resource, changes)], false);
             let (_, result) = only(ask(driver, call, admin::configs_altered)?, &self.name)?;

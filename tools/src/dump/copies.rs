@@ -1,4 +1,4 @@
-//! Files kept in two copies: checkpoints of a shard and snapshots of the metadata.
+//! Dumps A/B files: shard checkpoints and metadata snapshots.
 
 use super::{DumpError, Options, Report};
 use bytes::Bytes;
@@ -9,18 +9,18 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// The newest checkpoint in a shard's folder that is whole.
+/// Returns the newest valid checkpoint in a shard directory.
 pub(super) fn newest_checkpoint(folder: &Path) -> Option<Checkpoint> {
     Checkpoint::from_copy(&newest(&checkpoint::KIND, folder)?).ok()
 }
 
-/// The first use of a journal file that recovery needs, as the checkpoint or snapshot beside the journal says.
+/// Returns the first journal file ordinal that recovery needs, according to the directory's checkpoint or snapshot.
 pub(super) fn first_ordinal_needed(folder: &Path) -> Option<u64> {
     let kinds = [checkpoint::KIND, corelog_shard::metadata::SNAPSHOT];
     kinds.iter().find_map(|kind| newest(kind, folder)).map(|copy| copy.first_ordinal)
 }
 
-/// The newer of two copies that is whole.
+/// Returns the valid slot with the highest generation.
 fn newest(kind: &Kind, folder: &Path) -> Option<Copy> {
     let read = |generation| {
         let file = File::open(Path::new(&kind.path(folder.to_str()?, generation))).ok()?;
@@ -31,18 +31,18 @@ fn newest(kind: &Kind, folder: &Path) -> Option<Copy> {
 
 fn bytes(file: &File, len: u64) -> std::io::Result<Bytes> {
     let len = len.min(CONTENT_BYTES_MAX + HEADER_BYTES as u64);
-    let mut bytes = vec![0; usize::try_from(len).expect("at most what a copy can have")];
+    let mut bytes = vec![0; usize::try_from(len).expect("length is bounded")];
     file.read_exact_at(&mut bytes, 0)?;
     Ok(Bytes::from(bytes))
 }
 
-/// Shows the header of a copy; the copy, when it is whole.
+/// Prints a slot's header and returns the slot if it is valid.
 fn header(kind: &Kind, file: &File, len: u64, report: &mut Report<'_>) -> Result<Option<Copy>, DumpError> {
     let bytes = bytes(file, len).map_err(DumpError::Unreadable)?;
     match kind.decode(&bytes) {
         Ok(Some(copy)) => {
             report.line(format_args!(
-                "  generation {}, written by incarnation {}, {} bytes; the journal is needed from ordinal {} on",
+                "  generation {}, written by incarnation {}, {} bytes; journal replay starts at ordinal {}",
                 copy.generation,
                 copy.incarnation,
                 copy.content.len(),
@@ -55,13 +55,12 @@ fn header(kind: &Kind, file: &File, len: u64, report: &mut Report<'_>) -> Result
             Ok(None)
         }
         Err(what) => {
-            report.fault(0, format_args!("{what}; the other copy counts"))?;
+            report.fault(0, format_args!("{what}; recovery uses the other copy"))?;
             Ok(None)
         }
     }
 }
 
-/// Shows a checkpoint.
 pub(super) fn dump_checkpoint(
     file: &File,
     len: u64,
@@ -97,7 +96,7 @@ pub(super) fn dump_checkpoint(
         }
         if p.first_dirty > 0 {
             report.line(format_args!(
-                "    clean up to offset {}, the last replacement has number {}",
+                "    compacted up to offset {}, last replacement number {}",
                 p.first_dirty, p.cleanings
             ))?;
         }
@@ -116,7 +115,6 @@ pub(super) fn dump_checkpoint(
     ))
 }
 
-/// Shows a snapshot of the metadata.
 pub(super) fn dump_snapshot(file: &File, len: u64, options: Options, report: &mut Report<'_>) -> Result<(), DumpError> {
     let Some(copy) = header(&corelog_shard::metadata::SNAPSHOT, file, len, report)? else { return Ok(()) };
     let image = match corelog_replication::metadata::snapshot::from_bytes(&copy.content) {

@@ -1,7 +1,6 @@
-//! The sparse indexes beside a segment: `.index` (offset to position) and `.timeindex` (timestamp to offset).
+//! Dumps the sparse segment indexes: `.index` (offset to position) and `.timeindex` (timestamp to offset).
 //!
-//! Nothing in Corelog depends on them; a fault here costs a reader time, no record. Each entry is checked against the
-//! segment, when that is there.
+//! Entries are verified against the segment if it exists. A corrupt index slows reads but loses no records.
 
 use super::segment::read_batch;
 use super::surroundings::{base_offset, segment_of};
@@ -13,10 +12,10 @@ use std::path::Path;
 
 const OFFSET_ENTRY_BYTES: usize = 8;
 const TIME_ENTRY_BYTES: usize = 12;
-/// Kafka's indexes are at most 2 GiB; nothing larger is read.
+/// Kafka's maximum index size. Larger files are not read.
 const INDEX_BYTES_MAX: u64 = 2 << 30;
 
-/// What the segment beside an index says of a batch.
+/// The batch header fields that index entries are verified against.
 #[derive(Clone, Copy, Debug)]
 struct Batch {
     position: u64,
@@ -25,7 +24,7 @@ struct Batch {
     max_timestamp: i64,
 }
 
-/// The batches of the segment beside an index, as far as they can be read; `None` when there is no segment.
+/// Returns the readable batches of the index's segment, or `None` if the segment is missing.
 fn batches(path: &Path) -> Result<Option<Vec<Batch>>, DumpError> {
     let Ok(file) = File::open(segment_of(path)) else { return Ok(None) };
     let len = file.metadata().map_err(DumpError::Unreadable)?.len();
@@ -45,10 +44,10 @@ fn batches(path: &Path) -> Result<Option<Vec<Batch>>, DumpError> {
     Ok(Some(found))
 }
 
-/// The entries of an index, without the zeros that Kafka keeps in reserve behind them.
+/// Reads the index entries, without the preallocated zeros that follow them.
 fn entries(file: &File, len: u64, entry_bytes: usize, report: &mut Report<'_>) -> Result<Vec<u8>, DumpError> {
     if len > INDEX_BYTES_MAX {
-        report.fault(INDEX_BYTES_MAX, format_args!("the file has {len} bytes, no index is that large"))?;
+        report.fault(INDEX_BYTES_MAX, format_args!("file too large for an index ({len} bytes)"))?;
         return Ok(Vec::new());
     }
     let mut bytes = vec![0; usize::try_from(len).expect("at most 2 GiB")];
@@ -65,20 +64,20 @@ fn entries(file: &File, len: u64, entry_bytes: usize, report: &mut Report<'_>) -
     Ok(bytes)
 }
 
-/// Says what stands around an index; the base offset, and the batches of its segment.
+/// Returns the base offset and the segment's batches, printing a note if either is unavailable.
 fn context(path: &Path, report: &mut Report<'_>) -> Result<(i64, Option<Vec<Batch>>), DumpError> {
     let batches = batches(path)?;
     if batches.is_none() {
-        report.line(format_args!("  the segment is not beside it, so the entries are only checked for their order"))?;
+        report.line(format_args!("  segment not found; checking only the order of entries"))?;
     }
     let base = base_offset(path);
     if base.is_none() {
-        report.line(format_args!("  the name says no base offset, so offsets are shown relative to 0"))?;
+        report.line(format_args!("  no base offset in the file name; offsets are relative"))?;
     }
     Ok((base.unwrap_or(0), batches))
 }
 
-/// Shows a `.index`.
+/// Dumps an `.index` file.
 pub(super) fn dump_offsets(
     path: &Path,
     file: &File,
@@ -97,7 +96,7 @@ pub(super) fn dump_offsets(
             report.line(format_args!("  offset {offset} at position {position}"))?;
         }
         if last.is_some_and(|(last_offset, last_position)| offset <= last_offset || position <= last_position) {
-            report.fault(at, format_args!("offset {offset} at {position} does not follow the entry before"))?;
+            report.fault(at, format_args!("offset {offset} at {position} is out of order"))?;
         } else if let Some(batches) = &batches {
             let found = batches.binary_search_by_key(&position, |batch| batch.position).map(|index| batches[index]);
             match found {
@@ -117,7 +116,7 @@ pub(super) fn dump_offsets(
     report.line(format_args!("  {} entries", bytes.len() / OFFSET_ENTRY_BYTES))
 }
 
-/// Shows a `.timeindex`.
+/// Dumps a `.timeindex` file.
 pub(super) fn dump_times(
     path: &Path,
     file: &File,
@@ -136,7 +135,7 @@ pub(super) fn dump_times(
             report.line(format_args!("  timestamp {timestamp} at offset {offset}"))?;
         }
         if last.is_some_and(|(last_timestamp, last_offset)| timestamp <= last_timestamp || offset < last_offset) {
-            report.fault(at, format_args!("timestamp {timestamp} at {offset} does not follow the entry before"))?;
+            report.fault(at, format_args!("timestamp {timestamp} at {offset} is out of order"))?;
         } else if let Some(batches) = &batches {
             let index = batches.partition_point(|batch| batch.last_offset < offset);
             match batches.get(index).filter(|batch| batch.base_offset <= offset) {

@@ -1,9 +1,8 @@
-//! Journal files, of a shard or of the metadata log.
+//! Dumps shard and metadata journal files.
 //!
-//! A break in the chain of commits is damage only when something that was known durable lies behind it: the marks that
-//! every commit and file header carries tell, those of the other files of the ring too. Above every mark it is the torn
-//! end that a crash leaves, which nobody was told about. A file that the checkpoint beside it no longer needs may hold
-//! anything.
+//! Every commit and file header records the highest sequence known to be durable. An invalid commit at or below the
+//! highest such mark in any file of the journal is corruption. Above it, it is a torn write left by a crash. Files that
+//! the checkpoint no longer needs may contain anything.
 
 use super::copies::first_ordinal_needed;
 use super::segment::show_records;
@@ -17,10 +16,9 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// The longest journal file that can be configured, in bytes.
+/// Maximum configurable journal file size.
 const JOURNAL_BYTES_MAX: u64 = 4 << 30;
 
-/// Shows a journal file.
 pub(super) fn dump(
     path: &Path,
     file: &File,
@@ -29,13 +27,13 @@ pub(super) fn dump(
     report: &mut Report<'_>,
 ) -> Result<(), DumpError> {
     if len > JOURNAL_BYTES_MAX {
-        return report.fault(JOURNAL_BYTES_MAX, format_args!("the file has {len} bytes, no journal file is that long"));
+        return report.fault(JOURNAL_BYTES_MAX, format_args!("file too large for a journal ({len} bytes)"));
     }
     let bytes = read(file, len).map_err(DumpError::Unreadable)?;
     let parts = inspect(&bytes, BLOCK_MIN);
     let header = parts.iter().find_map(|part| if let Part::File(header) = part { Some(header) } else { None });
     let incarnation = header.map_or(u64::MAX, |header| header.incarnation);
-    // Without a header, the commits that can be recognised say what the file held.
+    // Without a file header, infer the first sequence from the recognizable commits.
     let behind =
         parts.iter().filter_map(|part| if let Part::Behind(_, commit) = part { Some(commit.sequence) } else { None });
     let first = header.map_or(behind.min().unwrap_or(0), |header| header.first_sequence);
@@ -58,12 +56,12 @@ pub(super) fn dump(
             let at = range.start;
             if sequence > mark {
                 report.line(format_args!(
-                    "  from byte {at} on: a torn end, as a crash leaves it ({words}); commit {sequence} was not known durable"
+                    "  torn write at byte {at} ({words}); commit {sequence} was not known durable"
                 ))?;
             } else if let Some(first) = needed.filter(|first| header.is_some_and(|header| header.ordinal < *first)) {
                 report.line(format_args!(
-                    "  from byte {at} on damaged ({words}), but nothing in this file is needed: the checkpoint needs the \
-                     journal from ordinal {first} on"
+                    "  invalid data at byte {at} ({words}), but the file is obsolete: replay starts at \
+                     ordinal {first}"
                 ))?;
             } else {
                 report.fault(at, format_args!("{words}; commits up to {mark} were known durable"))?;
@@ -84,9 +82,9 @@ pub(super) fn dump(
             }
         }
     }
-    // What was begun says itself how long it is; a file that was only prepared does not. An empty one may be in preparation.
+    // A preallocated file has no header to state its length. An empty file may still be awaiting allocation.
     if let Some(whole) = len_beside(path).filter(|whole| header.is_none() && (1..*whole).contains(&len)) {
-        report.fault(len, format_args!("the file is cut off, the files beside it have {whole} bytes"))?;
+        report.fault(len, format_args!("file is truncated; other journal files have {whole} bytes"))?;
     }
     report.line(format_args!("  {commits} commits with {entries} entries, {len} bytes"))
 }
@@ -97,13 +95,13 @@ fn read(file: &File, len: u64) -> std::io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Where in the chain of commits a walk through a file is.
+/// Current position in the commit chain.
 struct Place {
-    /// The sequence that comes next.
+    /// Next expected sequence.
     next: u64,
-    /// The bytes of the last commit.
+    /// Byte range of the last commit.
     commit: Range<u64>,
-    /// Its sequence.
+    /// Sequence of the last commit.
     sequence: u64,
 }
 
@@ -114,13 +112,13 @@ impl Place {
         self.next = sequence + 1;
     }
 
-    /// The sequence of the commit that is broken at these bytes.
+    /// Returns the sequence of the commit that the corrupt `range` belongs to.
     fn broken(&self, range: &Range<u64>) -> u64 {
         if self.commit.contains(&range.start) { self.sequence } else { self.next }
     }
 }
 
-/// The highest sequence of this incarnation that anything in this file or beside it knew to be durable.
+/// Returns the highest sequence of `incarnation` that any file of the journal records as durable.
 fn mark_of(path: &Path, parts: &[Part], incarnation: u64) -> u64 {
     let mark_in = |parts: &[Part]| parts.iter().map(|part| mark_in(part, incarnation)).max().unwrap_or(0);
     let mut mark = mark_in(parts);
@@ -142,7 +140,7 @@ fn mark_of(path: &Path, parts: &[Part], incarnation: u64) -> u64 {
     mark
 }
 
-/// The length of the journal's files, as one beside this says.
+/// Returns the journal file length recorded in a sibling file's header.
 fn len_beside(path: &Path) -> Option<u64> {
     let path = std::path::absolute(path).ok()?;
     path.parent()?.read_dir().ok()?.flatten().find_map(|entry| {
@@ -155,7 +153,7 @@ fn len_beside(path: &Path) -> Option<u64> {
 
 fn mark_in(part: &Part, incarnation: u64) -> u64 {
     match part {
-        // A later incarnation went on behind the last commit that counted.
+        // A later incarnation continues after the last recovered commit.
         Part::File(header) if header.incarnation > incarnation => header.previous_end.max(header.durable_sequence),
         Part::File(header) => header.durable_sequence,
         Part::Commit(_, commit) | Part::Behind(_, commit) => commit.durable_sequence,

@@ -1,7 +1,6 @@
-//! Producer snapshots (`<offset>.snapshot`): what a partition knew of its idempotent producers at an offset, in Kafka's
-//! format.
+//! Dumps producer state snapshots (`<offset>.snapshot`) in Kafka's format.
 //!
-//! Corelog writes them and never reads them; a fault here costs nobody anything until Kafka takes over the folder.
+//! The broker writes these but never reads them, so corruption only matters if Kafka takes over the directory.
 
 use super::surroundings::base_offset;
 use super::{DumpError, Options, Report};
@@ -10,13 +9,12 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// The largest file that is read: 46 bytes a producer.
+/// Larger files are not read.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 30;
-/// The bytes in front of the first producer, and of each.
+/// Size of the header before the first producer entry.
 const HEAD_BYTES: usize = 10;
 const PRODUCER_BYTES: usize = 46;
 
-/// Shows a snapshot.
 pub(super) fn dump(
     path: &Path,
     file: &File,
@@ -25,7 +23,7 @@ pub(super) fn dump(
     report: &mut Report<'_>,
 ) -> Result<(), DumpError> {
     if len > SNAPSHOT_BYTES_MAX {
-        return report.fault(SNAPSHOT_BYTES_MAX, format_args!("the file has {len} bytes, no snapshot is that large"));
+        return report.fault(SNAPSHOT_BYTES_MAX, format_args!("file too large for a snapshot ({len} bytes)"));
     }
     let mut bytes = vec![0; usize::try_from(len).expect("at most 1 GiB")];
     file.read_exact_at(&mut bytes, 0).map_err(DumpError::Unreadable)?;
@@ -42,8 +40,7 @@ pub(super) fn dump(
     };
     let base = base_offset(path);
     if base.is_none() {
-        report
-            .line(format_args!("  the name says no offset, so what the producers wrote last is not held against it"))?;
+        report.line(format_args!("  no offset in the file name; last offsets are not checked"))?;
     }
     let mut before = None;
     for (number, p) in producers.iter().enumerate() {
@@ -65,11 +62,11 @@ pub(super) fn dump(
         if base.is_some_and(|base| p.last_offset >= base) {
             report.fault(
                 at,
-                format_args!("producer {} wrote offset {} behind the snapshot", p.producer_id, p.last_offset),
+                format_args!("producer {} has last offset {} beyond the snapshot", p.producer_id, p.last_offset),
             )?;
         }
         if p.producer_id < 0 || before == Some(p.producer_id) {
-            report.fault(at, format_args!("producer {} cannot be there", p.producer_id))?;
+            report.fault(at, format_args!("invalid or duplicate producer id {}", p.producer_id))?;
         }
         before = Some(p.producer_id);
     }

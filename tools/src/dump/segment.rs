@@ -1,9 +1,8 @@
-//! Segments of a partition (`.log`): Kafka's record batches, one behind the other from byte 0.
+//! Dumps log segments (`.log`): consecutive Kafka record batches.
 //!
-//! Every batch is checked: its length, its CRC, that its offsets follow those before it, that leader epochs do not go
-//! back. How far the file has to be right depends on what stands around it (see `surroundings`): a sealed segment to its
-//! last byte; the segment that is being written back up to the checkpoint's flushed position, because what follows
-//! stands in the journal.
+//! Verifies each batch's length, CRC, offset continuity and leader epoch order. The [`Extent`] determines how much of
+//! the file must be valid: all of a sealed segment, but the active segment only up to the checkpointed position, since
+//! the journal holds the rest.
 
 use super::surroundings::{Extent, base_offset, extent_of};
 use super::{DumpError, Options, Report};
@@ -12,14 +11,14 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// The most bytes that the records of one batch are decompressed to.
+/// Maximum decompressed size of one batch.
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
-/// The smallest unit in which segments are written back.
+/// Minimum write-back block size.
 const BLOCK_BYTES_MIN: u64 = 512;
-/// The piece in which the rest of a file is looked at.
+/// Read size when scanning for trailing zeros.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Reads a batch's bytes, or says why there is none at `position`.
+/// Reads the batch at `position` into `buffer`. The inner error means that the batch is malformed.
 pub(super) fn read_batch(
     file: &File,
     len: u64,
@@ -44,13 +43,12 @@ struct Walk {
     next_offset: Option<i64>,
     first_offset: Option<i64>,
     leader_epoch: i32,
-    /// Batches may be missing between others.
+    /// Whether compaction may have left offset gaps.
     may_have_gaps: bool,
     batches: u64,
     records: u64,
 }
 
-/// Shows a segment.
 pub(super) fn dump(
     path: &Path,
     file: &File,
@@ -62,7 +60,7 @@ pub(super) fn dump(
     report.line(format_args!("  {}", extent.explain()))?;
     let next_offset = base_offset(path);
     if next_offset.is_none() {
-        report.line(format_args!("  the name says no base offset, so the first one is taken as it comes"))?;
+        report.line(format_args!("  no base offset in the file name; the first offset is not checked"))?;
     }
     let may_have_gaps = extent.may_have_gaps();
     let mut walk =
@@ -112,17 +110,17 @@ pub(super) fn dump(
     }
 }
 
-/// What is wrong with a batch that is complete.
+/// Validates a complete batch and describes the first problem found.
 fn fault(batch: &RecordBatch<'_>, walk: &Walk) -> Option<String> {
     if !batch.has_valid_crc() {
         let (stored, computed) = (batch.crc(), batch.computed_crc());
-        return Some(format!("the CRC is {stored:#010x}, the bytes give {computed:#010x}"));
+        return Some(format!("the CRC is {stored:#010x}, computed {computed:#010x}"));
     }
     // Only compaction leaves gaps.
     let follows =
         |expected: i64| expected == batch.base_offset() || walk.may_have_gaps && expected < batch.base_offset();
     if let Some(expected) = walk.next_offset.filter(|expected| !follows(*expected)) {
-        return Some(format!("the batch begins at offset {}, {expected} would follow", batch.base_offset()));
+        return Some(format!("base offset is {}, expected {expected}", batch.base_offset()));
     }
     if batch.last_offset_delta() < 0 {
         return Some(format!("the last offset delta is {}", batch.last_offset_delta()));
@@ -134,8 +132,7 @@ fn fault(batch: &RecordBatch<'_>, walk: &Walk) -> Option<String> {
     (epoch < walk.leader_epoch).then(|| format!("leader epoch {epoch} follows {}", walk.leader_epoch))
 }
 
-/// The walk cannot go on at `position`, where a batch of `size` bytes would be: is that the end of what counts, or a
-/// fault?
+/// Classifies an unreadable batch of `size` bytes at `position` as either an unflushed tail or corruption.
 fn end(
     file: &File,
     len: u64,
@@ -146,31 +143,31 @@ fn end(
     report: &mut Report<'_>,
 ) -> Result<(), DumpError> {
     if extent.relies_on(position) {
-        return report.fault(position, format_args!("{why}; nothing behind it can be read"));
+        return report.fault(position, format_args!("{why}; the rest of the file is unreadable"));
     }
     let data_end = zeros_from(file, position, len)?;
     if data_end == position {
         return report.line(format_args!("  from byte {position} on: {} reserved bytes, all zero", len - position));
     }
-    // The end of what was written so far lies in the middle of the batch, where a block ends. The last bytes may be zeros
-    // themselves: every record without headers ends with one.
+    // A partial write-back ends mid-batch on a block boundary. Round up, since valid data may end in zeros: every
+    // record without headers does.
     let written_end = data_end.next_multiple_of(BLOCK_BYTES_MIN);
     let cut = written_end < position + size && (data_end < len || len.is_multiple_of(BLOCK_BYTES_MIN));
     if cut || matches!(extent, Extent::Flushed { .. } | Extent::Unknown) {
         return report.line(format_args!(
-            "  from byte {position} on nothing counts here ({why}); what follows stands in the journal"
+            "  unflushed tail at byte {position} ({why}); the remaining records are in the journal"
         ));
     }
     report.fault(position, format_args!("{why}"))
 }
 
-/// The position from which the file holds nothing but zeros.
+/// Returns the position at which the file's trailing zeros start, at least `from`.
 fn zeros_from(file: &File, from: u64, len: u64) -> Result<u64, DumpError> {
     let mut piece = vec![0; PIECE_BYTES];
     let mut end = len;
     while end > from {
         let start = end.saturating_sub(PIECE_BYTES as u64).max(from);
-        let piece = &mut piece[..usize::try_from(end - start).expect("at most a piece")];
+        let piece = &mut piece[..usize::try_from(end - start).expect("at most one chunk")];
         file.read_exact_at(piece, start).map_err(DumpError::Unreadable)?;
         if let Some(last) = piece.iter().rposition(|byte| *byte != 0) {
             return Ok(start + last as u64 + 1);
@@ -192,7 +189,7 @@ fn show(batch: &RecordBatch<'_>, position: u64, options: Options, report: &mut R
     };
     let (first_ms, last_ms) = (batch.base_timestamp(), batch.max_timestamp());
     let times = match attributes.has_delete_horizon() {
-        true => format!("{time} up to {last_ms}, tombstones stay until {first_ms}"),
+        true => format!("{time} up to {last_ms}, delete horizon {first_ms}"),
         false => format!("{time} {first_ms}..{last_ms}"),
     };
     let mut extra = String::new();
@@ -217,7 +214,7 @@ fn show(batch: &RecordBatch<'_>, position: u64, options: Options, report: &mut R
     ))
 }
 
-/// Shows the records of a batch that begins at `position` of the file.
+/// Prints the records of the batch at byte `position`, if `--records` is set.
 pub(super) fn show_records(
     batch: &RecordBatch<'_>,
     position: u64,

@@ -1,4 +1,4 @@
-//! The superblock: who a data directory belongs to and how it is laid out.
+//! Dumps the superblock: the identity and layout of a data directory.
 
 use super::{DumpError, Report};
 use crate::size;
@@ -7,14 +7,13 @@ use corelog_wire::ids::{DirectoryId, TopicId};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-/// Shows one of the two copies.
 pub(super) fn dump(file: &File, len: u64, report: &mut Report<'_>) -> Result<(), DumpError> {
     let mut bytes = vec![0; usize::try_from(len).unwrap_or(BLOCK_MIN).min(BLOCK_MIN)];
     file.read_exact_at(&mut bytes, 0).map_err(DumpError::Unreadable)?;
     let c = match inspect(&bytes) {
         Ok(contents) => contents,
         Err(what) => {
-            return report.fault(0, format_args!("{what}; the other copy counts"));
+            return report.fault(0, format_args!("{what}; recovery uses the other copy"));
         }
     };
     report.line(format_args!(
@@ -27,7 +26,7 @@ pub(super) fn dump(file: &File, len: u64, report: &mut Report<'_>) -> Result<(),
         "  generation {}, incarnation {}, the last stop was {}",
         c.generation,
         c.incarnation,
-        if c.clean { "clean" } else { "not clean, or it runs" }
+        if c.clean { "clean" } else { "unclean, or the broker is running" }
     ))?;
     report.line(format_args!(
         "  {} shards (layout generation {}), blocks of {} bytes, journal files of {}, metadata log files of {}",

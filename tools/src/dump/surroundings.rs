@@ -1,7 +1,7 @@
-//! What stands around a segment in its data directory: up to where its bytes have to be right.
+//! Determines how much of a segment file must be valid.
 //!
-//! The shard's checkpoint says it exactly (a byte of a segment counts only below the flushed position). For a file that
-//! was copied away, the other segments beside it say something: all but the last were sealed.
+//! The shard checkpoint is authoritative. Without one, as for copied files, every segment except the last in its
+//! directory is assumed to be sealed.
 
 use super::copies::newest_checkpoint;
 use corelog_shard::storage::checkpoint::PartitionCheckpoint;
@@ -12,24 +12,23 @@ use corelog_shard::storage::paths::{parse_cleaned_name, parse_name};
 use corelog_shard::storage::superblock::BLOCK_MIN;
 use std::path::{Path, PathBuf};
 
-/// Up to where a segment's bytes count.
+/// The part of a segment that must be valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Extent {
-    /// The checkpoint says that the segment is complete, with this length.
+    /// Checkpointed as sealed with this length.
     Sealed { len: u64, cleaned: bool },
-    /// The checkpoint says that it is being written back: whole batches up to `batches_end`, and the beginning of
-    /// another up to `position`.
+    /// Being written back: complete batches up to `batches_end`, then a partial batch up to `position`.
     Flushed { batches_end: u64, position: u64 },
-    /// The checkpoint does not know it yet, or no longer: nothing in it counts.
+    /// Not referenced by the checkpoint, so nothing needs to be valid.
     Unknown,
-    /// There is no checkpoint, but a later segment stands beside it: it has to be right to the end.
+    /// No checkpoint, but a later segment exists, so the whole file must be valid.
     Earlier { len: u64 },
-    /// There is no checkpoint, and it is the last one there.
+    /// No checkpoint and no later segment.
     Last,
 }
 
 impl Extent {
-    /// Whether a batch that begins at `position` has to be right.
+    /// Returns whether a batch starting at `position` must be valid.
     pub(super) fn relies_on(&self, position: u64) -> bool {
         match *self {
             Self::Sealed { len, .. } | Self::Earlier { len } => position < len,
@@ -38,50 +37,37 @@ impl Extent {
         }
     }
 
-    /// What is wrong with the length of the file, if anything.
+    /// Describes a mismatch between the file length and the checkpoint.
     pub(super) fn fault_of_len(&self, len: u64) -> Option<String> {
         match *self {
             Self::Sealed { len: wanted, .. } if wanted != len => {
-                Some(format!("the checkpoint says that this segment has {wanted} bytes, the file has {len}"))
+                Some(format!("the checkpoint expects {wanted} bytes, the file has {len}"))
             }
             Self::Flushed { position, .. } if position > len => {
-                Some(format!("the checkpoint relies on the bytes below {position}, the file has {len}"))
+                Some(format!("the checkpoint expects at least {position} bytes, the file has {len}"))
             }
             _ => None,
         }
     }
 
-    /// Whether batches may be missing between others, as compaction leaves it.
+    /// Returns whether compaction may have left offset gaps.
     pub(super) fn may_have_gaps(&self) -> bool {
         !matches!(self, Self::Sealed { cleaned: false, .. } | Self::Flushed { .. })
     }
 
-    /// For people.
     pub(super) fn explain(&self) -> String {
         match self {
-            Self::Sealed { len, cleaned } => {
-                let (what, who) = match cleaned {
-                    true => ("a cleaned segment", "the checkpoint, or the journal after it,"),
-                    false => ("a sealed segment", "the checkpoint"),
-                };
-                format!("{what}: {who} says that all {len} bytes count")
-            }
-            Self::Flushed { position, .. } => {
-                format!("being written back: the checkpoint relies on the bytes below {position}")
-            }
-            Self::Unknown => {
-                "the checkpoint relies on nothing in it: the journal still has its records, or it is left over"
-                    .to_owned()
-            }
-            Self::Earlier { .. } => {
-                "no checkpoint tells, but a later segment stands beside it: it has to be whole".to_owned()
-            }
-            Self::Last => "no checkpoint tells how far it counts".to_owned(),
+            Self::Sealed { len, cleaned: true } => format!("cleaned segment of {len} bytes"),
+            Self::Sealed { len, cleaned: false } => format!("sealed segment of {len} bytes"),
+            Self::Flushed { position, .. } => format!("active segment, checkpointed up to byte {position}"),
+            Self::Unknown => "not in the checkpoint: not yet flushed, or orphaned".to_owned(),
+            Self::Earlier { .. } => "no checkpoint; assumed sealed because a later segment exists".to_owned(),
+            Self::Last => "no checkpoint; the flushed position is unknown".to_owned(),
         }
     }
 }
 
-/// What is to be expected of the segment at `path`, which has `len` bytes.
+/// Returns the extent of the `len`-byte segment at `path`.
 pub(super) fn extent_of(path: &Path, len: u64, base: Option<i64>) -> Extent {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let Some((folder, base)) = path.parent().zip(base) else { return Extent::Last };
@@ -92,7 +78,8 @@ pub(super) fn extent_of(path: &Path, len: u64, base: Option<i64>) -> Extent {
     })
 }
 
-/// With a `number` the file is one that compaction wrote: it counts once the journal says so, and gets its name then.
+/// Looks the segment up in the shard checkpoints. `number` is set for compaction output that has not been renamed yet,
+/// which is live only once its replacement is journaled.
 fn by_checkpoint(folder: &Path, base: i64, number: Option<u64>, len: u64) -> Option<Extent> {
     let name = folder.file_name()?.to_str()?;
     let topics = folder.parent().filter(|topics| topics.file_name().is_some_and(|name| name == "topics"))?;
@@ -126,7 +113,7 @@ fn by_checkpoint(folder: &Path, base: i64, number: Option<u64>, len: u64) -> Opt
     known
 }
 
-/// The last segment at `base` that took the place of others after the checkpoint was made, as the journal has it.
+/// Returns the latest compaction replacement at `base` journaled after the checkpoint.
 fn newest_replacement(shard: &Path, partition: &PartitionCheckpoint, base: i64) -> Option<Replacement> {
     let ours = |entry: &EntryHeader| {
         entry.kind == EntryKind::Replaced
@@ -155,12 +142,12 @@ fn is_last(folder: &Path, base: i64) -> bool {
     })
 }
 
-/// The base offset in a segment file's name.
+/// Parses the base offset from a segment file name.
 pub(super) fn base_offset(path: &Path) -> Option<i64> {
     Some(parse_name(path.file_name()?.to_str()?)?.0)
 }
 
-/// The segment beside one of its index files.
+/// Returns the path of the segment that an index file belongs to.
 pub(super) fn segment_of(path: &Path) -> PathBuf {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     match parse_cleaned_name(name) {

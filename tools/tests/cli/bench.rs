@@ -1,19 +1,19 @@
-//! `corelog bench` against a broker: short loads of every kind, their results as JSON, and what goes wrong.
+//! `corelog bench`: short runs of every workload, and error handling.
 
 use super::*;
 use std::path::Path;
 
-/// As short as a load can be that is still measured.
+/// Arguments for the shortest measurable run.
 const SHORT: &[&str] = &["--warm-up", "0.2", "--duration", "1"];
 
 impl Cluster {
-    /// Runs a load to its end; its outcome.
+    /// Runs a workload and returns its JSON result.
     fn bench(&self, arguments: &[&str]) -> Value {
         self.json(&[&["bench"], arguments, SHORT].concat())
     }
 }
 
-/// A broker whose acknowledgements wait for no disk: that may stand still for longer than a load lasts.
+/// Starts a broker with memory durability, since a disk stall could outlast a short run.
 fn in_memory() -> Cluster {
     Cluster::start_with(&["--set", "corelog.durability=memory"])
 }
@@ -27,7 +27,7 @@ fn latencies(outcome: &Value) -> Vec<&str> {
 }
 
 #[test]
-fn records_are_sent_at_a_rate_read_back_and_checked() {
+fn produce_at_rate_and_verify() {
     let cluster = in_memory();
     let topic = name("bench");
     for more in [
@@ -46,11 +46,11 @@ fn records_are_sent_at_a_rate_read_back_and_checked() {
         }
     }
     let listed = cluster.done(&["topic", "list"]);
-    assert!(!listed.contains(&topic), "what the load made is gone: {listed}");
+    assert!(!listed.contains(&topic), "the topic should be deleted: {listed}");
 }
 
 #[test]
-fn records_of_several_runs_are_checked_together() {
+fn verifies_records_of_several_runs() {
     let cluster = in_memory();
     let topic = name("twice");
     let here = ["--topic", &topic, "--record-size", "20", "--batch-bytes", "1000", "--verify"];
@@ -64,7 +64,7 @@ fn records_of_several_runs_are_checked_together() {
 }
 
 #[test]
-fn compressed_records_are_there_before_others_are_measured() {
+fn prefills_compressed_records() {
     let cluster = in_memory();
     let topic = name("compressed");
     let small = ["--topic", &topic, "--batch-bytes", "8000", "--compression"];
@@ -77,7 +77,7 @@ fn compressed_records_are_there_before_others_are_measured() {
 }
 
 #[test]
-fn a_topic_gets_more_partitions_than_one_request_may_make_and_is_read_whole() {
+fn partition_count_above_request_limit() {
     let cluster = in_memory();
     let topic = name("wide");
     let outcome = cluster.bench(&["produce", "--topic", &topic, "--partitions", "10001", "--rate", "100", "--keep"]);
@@ -90,7 +90,7 @@ fn a_topic_gets_more_partitions_than_one_request_may_make_and_is_read_whole() {
 }
 
 #[test]
-fn without_acknowledgements_nothing_is_said_of_them() {
+fn acks_0_reports_no_ack_latency() {
     let cluster = in_memory();
     let topic = name("unheard");
     let outcome = cluster.bench(&["produce", "--topic", &topic, "--acks", "0", "--rate", "1000"]);
@@ -99,15 +99,12 @@ fn without_acknowledgements_nothing_is_said_of_them() {
 }
 
 #[test]
-fn commits_end_when_they_are_told_to() {
+fn commits_stop_on_sigint() {
     let cluster = in_memory();
     let topic = name("endless");
     let mut command = cluster.command(&["bench", "commits", "--topic", &topic, "--commits", "1000000000", "--json"]);
     let mut bench = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let deadline = Instant::now() + WAIT_MAX;
-    while !cluster.done(&["group", "list"]).contains("commits-") {
-        assert!(Instant::now() < deadline, "nothing is committed");
-    }
+    corelog_harness::wait_until("the first commit arrives", || cluster.done(&["group", "list"]).contains("commits-"));
     kill(Pid::from_raw(bench.id() as i32), Signal::SIGINT).unwrap();
     assert_eq!(end_of(&mut bench).code(), Some(1));
     let said = bench.wait_with_output().unwrap();
@@ -118,7 +115,7 @@ fn commits_end_when_they_are_told_to() {
 }
 
 #[test]
-fn loads_of_every_kind_have_an_outcome() {
+fn every_workload_produces_a_result() {
     let cluster = in_memory();
     let topic = name("kinds");
     let small = ["--topic", &topic, "--batch-bytes", "8000"];
@@ -147,14 +144,14 @@ fn loads_of_every_kind_have_an_outcome() {
 }
 
 #[test]
-fn the_load_measures_itself_without_a_broker() {
+fn generator_runs_without_broker() {
     let outcome = corelog(&[&["bench", "generator", "--json"], SHORT].concat());
     let outcome: Value = serde_json::from_str(&text(&outcome.stdout)).unwrap();
     assert!(number(&outcome["figures"]["records per generator CPU second"]) > 0.0, "{outcome}");
 }
 
 #[test]
-fn what_a_run_cost_and_its_result_are_kept() {
+fn saves_result_and_resource_usage() {
     let cluster = Cluster::spawn(&["--set", "corelog.durability=memory"]);
     let (broker, folder) = cluster.broker.as_ref().unwrap();
     let (pid, file) = (broker.process.process_id().to_string(), folder.path().join("results"));
@@ -176,7 +173,7 @@ fn what_a_run_cost_and_its_result_are_kept() {
 }
 
 #[test]
-fn a_load_that_makes_no_sense_is_refused() {
+fn rejects_invalid_workloads() {
     let cluster = Cluster::start();
     let topic = name("there");
     cluster.done(&["topic", "create", &topic, "--partitions", "3"]);
@@ -197,7 +194,7 @@ fn a_load_that_makes_no_sense_is_refused() {
         (&["produce", "--topic", &topic, "--hlog", "/no/such/run.hlog"], "cannot write to /no/such/run.hlog: "),
         (&["recovery", "--topic", &topic, "--broker-pid", "4294967295"], "--broker-pid: no process"),
         (&["recovery", "--topic", &topic, "--hlog", "run.hlog"], "--hlog is not supported"),
-        // The broker of these tests takes no batch above 64 KiB.
+        // The test broker's message.max.bytes is 64 KiB.
         (&["produce", "--topic", &topic, "--record-size", "70000"], "MESSAGE_TOO_LARGE"),
     ] {
         if cluster.is_ours() || wanted != "MESSAGE_TOO_LARGE" {
@@ -211,7 +208,7 @@ fn a_load_that_makes_no_sense_is_refused() {
     assert!(text(&said.stderr).contains("no broker at 127.0.0.1:1: connection refused"));
 }
 
-/// Processes that a shell started; the number of their group is in this file.
+/// On drop, kills the process group whose id is stored in this file.
 struct Restarted(std::path::PathBuf);
 
 impl Drop for Restarted {
@@ -222,7 +219,7 @@ impl Drop for Restarted {
 }
 
 #[test]
-fn a_restart_is_timed_from_acknowledgement_to_acknowledgement() {
+fn recovery_measures_restart() {
     let cluster = Cluster::spawn(&[]);
     let (broker, folder) = cluster.broker.as_ref().unwrap();
     let restarted = Restarted(folder.path().join("group"));
@@ -232,7 +229,7 @@ fn a_restart_is_timed_from_acknowledgement_to_acknowledgement() {
         cluster.bootstrap,
         folder.path().join("data").display(),
     );
-    // A process that was killed may hold its files a little longer.
+    // Retry, since the killed process may briefly keep its file locks.
     let again = format!("setsid sh -c 'until {start}; do sleep 0.1; done' >/dev/null 2>&1 &");
     let restart = format!("kill -9 {}; {again} echo $! >{}", broker.process.process_id(), restarted.0.display());
     let fill = ["--fill", "1000", "--batch-bytes", "8000", "--verify"];
@@ -242,24 +239,21 @@ fn a_restart_is_timed_from_acknowledgement_to_acknowledgement() {
 }
 
 #[test]
-fn a_broker_that_dies_leaves_half_a_result() {
+fn broker_crash_yields_partial_result() {
     let mut cluster = Cluster::spawn(&[]);
     let (broker, folder) = cluster.broker.take().unwrap();
     let file = folder.path().join("results");
     let mut command = cluster.command(&["bench", "produce", "--rate", "1000", "--warm-up", "0", "--json"]);
-    // It says how it goes on to a file, which has the first interval after a second.
     let bench = command.args(["--duration", "600"]).stdout(File::create(&file).unwrap()).stderr(Stdio::piped()).spawn();
     let mut bench = bench.unwrap();
-    // Until it has connected and been acknowledged something.
-    let deadline = Instant::now() + WAIT_MAX;
-    while !rows(&cluster.run(&["topic", "describe", "corelog-bench"]).out).iter().any(|cells| cells[7] != "0") {
-        assert!(Instant::now() < deadline, "nothing is written");
-    }
+    corelog_harness::wait_until("the first record arrives", || {
+        rows(&cluster.run(&["topic", "describe", "corelog-bench"]).out).iter().any(|cells| cells[7] != "0")
+    });
     drop(broker);
     assert_eq!(end_of(&mut bench).code(), Some(1));
     let mut said = String::new();
     bench.stderr.take().unwrap().read_to_string(&mut said).unwrap();
-    assert!(said.contains("the run ended early: 127.0.0.1:") && said.contains("figures count up to there"), "{said}");
+    assert!(said.contains("the run ended early: 127.0.0.1:") && said.contains("the results are partial"), "{said}");
     let outcome: Value = serde_json::from_str(&std::fs::read_to_string(&file).unwrap()).unwrap();
     assert!(outcome["interrupted"].as_str().unwrap().contains("127.0.0.1:"), "{outcome}");
     assert!(number(&outcome["input"]["records"]) > 0.0, "{outcome}");

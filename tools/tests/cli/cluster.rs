@@ -1,4 +1,4 @@
-//! A broker to talk to, and the commands that do.
+//! Test fixture that runs client commands against a broker.
 
 use super::broker::{Broker, text};
 use serde_json::Value;
@@ -7,17 +7,16 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The bound of every wait.
+/// Timeout for every wait.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A cluster to talk to.
 pub(crate) struct Cluster {
     pub(crate) bootstrap: String,
-    /// Absent where it was there before us.
+    /// `None` for an external cluster.
     pub(crate) broker: Option<(Broker, tempfile::TempDir)>,
 }
 
-/// How a command ended, and what it said.
+/// Exit status and output of a command.
 pub(crate) struct Said {
     pub(crate) status: i32,
     pub(crate) out: String,
@@ -43,12 +42,12 @@ impl Cluster {
         Self { bootstrap: broker.address().to_owned(), broker: Some((broker, folder)) }
     }
 
-    /// Kills the broker; where its data is.
+    /// Kills the broker and returns its directory.
     pub(crate) fn kill(&mut self) -> tempfile::TempDir {
-        self.broker.take().expect("it is ours").1
+        self.broker.take().expect("not an external cluster").1
     }
 
-    /// Starts it again at the same address.
+    /// Restarts the broker on the same address.
     pub(crate) fn revive(&mut self, folder: tempfile::TempDir, more: &[&str]) {
         let arguments = [&["--listen", self.bootstrap.as_str()], more].concat();
         self.broker = Some((Broker::start_on(2, &folder.path().join("data"), &arguments), folder));
@@ -64,13 +63,13 @@ impl Cluster {
         command
     }
 
-    /// Runs a command to its end, with this on its standard input.
+    /// Runs a command to completion with `input` on stdin.
     pub(crate) fn run_with(&self, arguments: &[&str], input: &[u8]) -> Said {
         let mut command = self.command(arguments);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let mut stdin = child.stdin.take().unwrap();
         let input = input.to_vec();
-        // A command that ends early does not read all of it.
+        // The command may exit without reading all input.
         let writing = std::thread::spawn(move || drop(stdin.write_all(&input)));
         let output = child.wait_with_output().unwrap();
         writing.join().unwrap();
@@ -81,7 +80,7 @@ impl Cluster {
         self.run_with(arguments, b"")
     }
 
-    /// Runs a command that does what it should, quietly; what it printed.
+    /// Asserts that a command succeeds with an empty stderr, and returns its stdout.
     pub(crate) fn done_with(&self, arguments: &[&str], input: &[u8]) -> String {
         let said = self.run_with(arguments, input);
         assert_eq!((said.status, said.err.as_str()), (0, ""), "{arguments:?}");
@@ -98,7 +97,7 @@ impl Cluster {
         serde_json::from_str(&out).unwrap()
     }
 
-    /// Runs a command that fails with this status and one sentence, which contains these words.
+    /// Asserts that a command fails with `status` and a one-line error containing the given text.
     pub(crate) fn refused(&self, arguments: &[&str], status: i32, wanted: &str) {
         let said = self.run(arguments);
         assert_eq!((said.status, said.out.as_str()), (status, ""), "{arguments:?}: {}", said.err);
@@ -107,19 +106,19 @@ impl Cluster {
     }
 }
 
-/// A name that no other test and no other run uses.
+/// Returns a name that is unique across tests and runs.
 pub(crate) fn name(what: &str) -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
     format!("{what}-{since}-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Waits for the end of a process that was told to end.
+/// Waits for a process to exit.
 pub(crate) fn end_of(child: &mut Child) -> std::process::ExitStatus {
     corelog_harness::poll(WAIT_MAX, || child.try_wait().unwrap()).expect("the command did not exit")
 }
 
-/// Writes so many numbered lines to each partition.
+/// Produces `lines` numbered records to each partition.
 pub(crate) fn fill(cluster: &Cluster, topic: &str, partitions: i32, lines: i32) {
     for partition in 0..partitions {
         let text: String = (0..lines).map(|line| format!("{partition}-{line}\n")).collect();
@@ -127,7 +126,7 @@ pub(crate) fn fill(cluster: &Cluster, topic: &str, partitions: i32, lines: i32) 
     }
 }
 
-/// Rows of a table as a pipe gets them.
+/// Parses tab-separated output.
 pub(crate) fn rows(out: &str) -> Vec<Vec<&str>> {
     out.lines().map(|line| line.split('\t').collect()).collect()
 }

@@ -1,10 +1,10 @@
-//! The built program: what it says and how it ends when the command line or the machine is not as it should be.
+//! Help text, argument errors, and broker startup and shutdown.
 
 use crate::broker::{Broker, corelog, text};
 use nix::sys::signal::Signal;
 use std::path::Path;
 
-/// The command fails with this status, and says so on standard error alone.
+/// Asserts that the command fails with `status`, the given text on stderr and an empty stdout.
 fn refused(arguments: &[&str], status: i32, wanted: &str) {
     let output = corelog(arguments);
     let said = text(&output.stderr);
@@ -43,7 +43,7 @@ fn help_shows_examples_and_exit_statuses() {
 }
 
 #[test]
-fn a_command_line_that_makes_no_sense_ends_with_2() {
+fn usage_errors_exit_with_2() {
     refused(&["start", "--listen", "nowhere"], 2, "\"nowhere\" is not HOST:PORT, such as 127.0.0.1:9092");
     refused(&["start", "--memory", "lots"], 2, "\"lots\" is not a size, such as 512MiB");
     refused(&["start", "--cores", "0"], 2, "at least 1 core is required");
@@ -55,25 +55,25 @@ fn a_command_line_that_makes_no_sense_ends_with_2() {
         (&["topic"][..], "Usage: corelog topic"),
         (&["topic", "create"], "<NAME>"),
         (&["topic", "create", "a", "--partitions", "0"], "0 is not in 1.."),
-        (&["topic", "create", "a", "--config", "retention.ms"], "not KEY=VALUE, such as retention.ms=86400000"),
-        (&["topic", "alter", "a"], "nothing to change in a; give --partitions N, --config KEY=VALUE or --unset KEY"),
+        (&["topic", "create", "a", "--config", "retention.ms"], "expected KEY=VALUE, such as retention.ms=86400000"),
+        (&["topic", "alter", "a"], "nothing to change in a; specify --partitions, --config or --unset"),
         (&["topic", "list", "--bootstrap", "9092"], "\"9092\" is not HOST:PORT, such as 127.0.0.1:9092"),
-        (&["topic", "list", "--timeout", "0"], "not a number of seconds"),
-        (&["config", "get", "retention.ms"], "no target is named; it is topic:NAME, broker:ID or broker"),
-        (&["config", "get", "topic:a", "b=c"], "`get` changes nothing; `corelog config set` sets b"),
+        (&["topic", "list", "--timeout", "0"], "expected a duration"),
+        (&["config", "get", "retention.ms"], "missing target; expected topic:NAME, broker:ID or broker"),
+        (&["config", "get", "topic:a", "b=c"], "`get` does not take values; use `corelog config set` to set b"),
         (&["config", "get", "group:a"], "a target is topic:NAME, broker:ID or broker"),
-        (&["config", "set", "topic:a"], "nothing to change; give KEY=VALUE, or --unset KEY"),
+        (&["config", "set", "topic:a"], "nothing to change; specify KEY=VALUE or --unset KEY"),
         (&["config", "set", "topic:a", "retention.ms"], "\"retention.ms\" is neither KEY=VALUE nor a target"),
-        (&["config", "set", "a=b"], "no target is named"),
+        (&["config", "set", "a=b"], "missing target"),
         (&["group", "reset-offsets", "", "--all-topics", "--to", "latest"], "a value is required for '<GROUP>'"),
         (&["produce"], "<TOPIC>"),
-        (&["produce", "a", "--acks", "2"], "acknowledgements are 0, 1 or all"),
-        (&["produce", "a", "--compression", "rar"], "codecs are none, gzip, snappy, lz4 and zstd"),
-        (&["produce", "a", "--header", "b"], "not KEY=VALUE, such as source=shop"),
-        (&["produce", "a", "--key-separator", ""], "a separator has at least one character"),
+        (&["produce", "a", "--acks", "2"], "expected 0, 1 or all"),
+        (&["produce", "a", "--compression", "rar"], "expected none, gzip, snappy, lz4 or zstd"),
+        (&["produce", "a", "--header", "b"], "expected KEY=VALUE, such as source=shop"),
+        (&["produce", "a", "--key-separator", ""], "the separator must not be empty"),
         (&["produce", "a", "--partition=-1"], "-1 is not in 0.."),
-        (&["consume", "a", "--from", "middle"], "is no place in a log; try beginning, end, 41, -10"),
-        (&["consume", "a", "--format", "%q"], "%q means nothing"),
+        (&["consume", "a", "--from", "middle"], "invalid position \"middle\"; try beginning, end, 41, -10"),
+        (&["consume", "a", "--format", "%q"], "unknown placeholder %q"),
         (&["consume", "a", "--json", "--format", "%s"], "cannot be used with"),
         (&["completions", "csh"], "invalid value 'csh'"),
     ] {
@@ -82,18 +82,18 @@ fn a_command_line_that_makes_no_sense_ends_with_2() {
 }
 
 #[test]
-fn wrong_settings_end_with_1_and_one_sentence() {
+fn invalid_settings_exit_with_1() {
     refused(&["start", "--set", "num.partition=4"], 1, "did you mean num.partitions?");
     refused(&["start", "--set", "num.partitions=many"], 1, "num.partitions: not a number of type INT: \"many\"");
     refused(&["start", "--memory", "1M"], 1, "value must be at least 67108864, got 1048576");
     refused(&["start", "--config", "/no/such/file"], 1, "cannot read the configuration /no/such/file");
-    refused(&["--log", "a=b=c", "start"], 1, "--log \"a=b=c\" is no filter");
+    refused(&["--log", "a=b=c", "start"], 1, "invalid --log filter \"a=b=c\"");
     let output = corelog(&["start", "--set", "num.partition=4"]);
     assert_eq!(text(&output.stderr).lines().count(), 1);
 }
 
 #[test]
-fn a_broker_on_several_cores_stops_with_all_of_them() {
+fn multi_core_broker_starts_and_stops() {
     let folder = tempfile::tempdir().unwrap();
     let broker = Broker::start_on(2, &folder.path().join("data"), &[]);
     assert!(broker.ready.contains("128 MiB of memory on 2 cores; new"), "{}", broker.ready);
@@ -109,7 +109,7 @@ fn a_broker_on_several_cores_stops_with_all_of_them() {
 }
 
 #[test]
-fn more_cores_than_the_memory_is_enough_for_are_refused() {
+fn rejects_too_little_memory_per_core() {
     let folder = tempfile::tempdir().unwrap();
     let data_dir = folder.path().join("data");
     let arguments = ["start", "--cores", "3", "--memory", "128MiB", "--data-dir", data_dir.to_str().unwrap()];
@@ -117,7 +117,7 @@ fn more_cores_than_the_memory_is_enough_for_are_refused() {
 }
 
 #[test]
-fn a_wrong_line_of_the_file_is_named() {
+fn config_error_includes_line_number() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("server.properties");
     std::fs::write(&path, "# ours\nnum.partitions=3\nlog.retention.hors=1\n").unwrap();
@@ -129,13 +129,13 @@ fn a_wrong_line_of_the_file_is_named() {
 }
 
 #[test]
-fn dumping_what_is_no_file_of_ours_ends_with_1() {
+fn dump_of_unknown_file_exits_with_1() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("notes.txt");
     std::fs::write(&path, "nothing of ours").unwrap();
     let dump = |path: &Path| corelog(&["dump", path.to_str().unwrap()]);
     for (path, wanted) in [
-        (path.as_path(), "is no file that Corelog writes"),
+        (path.as_path(), "has an unrecognized file type"),
         (Path::new("/no/such.log"), "cannot be read: No such file"),
         (folder.path(), "cannot be read: is a directory"),
     ] {
@@ -146,7 +146,7 @@ fn dumping_what_is_no_file_of_ours_ends_with_1() {
 }
 
 #[test]
-fn a_broker_says_when_it_is_ready_and_stops_when_it_is_asked() {
+fn broker_prints_ready_line_and_stops_on_signal() {
     let folder = tempfile::tempdir().unwrap();
     let data_dir = folder.path().join("data");
     let broker = Broker::start(&data_dir, &["--set", "num.io.threads=3"]);
@@ -174,21 +174,21 @@ fn a_broker_says_when_it_is_ready_and_stops_when_it_is_asked() {
 }
 
 #[test]
-fn a_second_broker_on_the_port_is_refused() {
+fn start_fails_if_port_is_in_use() {
     let folder = tempfile::tempdir().unwrap();
     let broker = Broker::start(&folder.path().join("one"), &[]);
     let other = folder.path().join("two");
     let arguments = ["start", "--listen", broker.address(), "--data-dir", other.to_str().unwrap()];
     refused(&arguments, 1, "is another broker running?");
-    assert!(!other.exists(), "data was touched before the port was had");
+    assert!(!other.exists(), "data directory created before binding");
     let other = other.to_str().unwrap();
     let arguments = ["start", "--listen", "127.0.0.1:0", "--metrics", broker.address(), "--data-dir", other];
     refused(&arguments, 1, "choose another address with --metrics HOST:PORT, or --metrics off");
-    assert!(!std::path::Path::new(other).exists(), "data was touched before the ports were had");
+    assert!(!std::path::Path::new(other).exists(), "data directory created before binding");
 }
 
 #[test]
-fn the_ready_line_says_where_the_metrics_are() {
+fn ready_line_includes_metrics_address() {
     let folder = tempfile::tempdir().unwrap();
     let broker = Broker::start(folder.path(), &["--metrics", "127.0.0.1:0"]);
     let (_, rest) = broker.ready.split_once("; metrics at http://").unwrap();
@@ -204,7 +204,7 @@ fn the_ready_line_says_where_the_metrics_are() {
 }
 
 #[test]
-fn another_node_id_is_refused() {
+fn rejects_changed_node_id() {
     let folder = tempfile::tempdir().unwrap();
     Broker::start(folder.path(), &[]).stop(Signal::SIGTERM);
     let data_dir = folder.path().to_str().unwrap();
@@ -216,7 +216,7 @@ fn another_node_id_is_refused() {
 }
 
 #[test]
-fn a_check_names_what_it_looked_at() {
+fn check_lists_results() {
     let folder = tempfile::tempdir().unwrap();
     let output = corelog(&["check", "--data-dir", folder.path().to_str().unwrap()]);
     let said = text(&output.stdout);
@@ -232,7 +232,7 @@ fn a_check_names_what_it_looked_at() {
 }
 
 #[test]
-fn kept_results_become_a_report() {
+fn report_renders_saved_results() {
     let folder = tempfile::tempdir().unwrap();
     let place = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let (results, report) = (place("runs.json"), place("report.html"));
@@ -247,12 +247,12 @@ fn kept_results_become_a_report() {
     assert!(std::fs::read_to_string(&report).unwrap().contains("machine, receiving 64 KiB"));
     refused(&["bench", "report", &results, &results], 1, "duplicate run name \"machine, receiving 64 KiB\"");
     let before = std::fs::read(&results).unwrap();
-    refused(&["bench", "report", &results, "--output", &results], 1, "has results, which the report would replace");
+    refused(&["bench", "report", &results, "--output", &results], 1, "the report would overwrite the input file");
     assert_eq!(std::fs::read(&results).unwrap(), before);
 }
 
 #[test]
-fn what_is_no_result_makes_no_report() {
+fn report_rejects_invalid_input() {
     let folder = tempfile::tempdir().unwrap();
     let (file, report) = (folder.path().join("x.json"), folder.path().join("report.html"));
     let (file, report) = (file.to_str().unwrap(), report.to_str().unwrap());

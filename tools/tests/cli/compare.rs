@@ -1,15 +1,15 @@
-//! `corelog bench compare`: it works, and it leaves nothing behind. Who is faster is not for a test.
+//! `corelog bench compare`: output and cleanup. Performance is not asserted.
 
 use super::*;
 
-/// Starts this broker so that acknowledgements wait for no disk: that may stand still for longer than a round lasts.
+/// Returns a broker command with memory durability, since a disk stall could outlast a round.
 fn in_memory() -> String {
     let corelog = env!("CARGO_BIN_EXE_corelog");
     let small = "--cores 1 --memory 1G --metrics off --set corelog.durability=memory";
     format!("{corelog} start --listen 127.0.0.1:{{port}} --data-dir '{{data}}' {small}")
 }
 
-/// Starts a comparison of two brokers, as short as can be.
+/// Runs a minimal comparison.
 fn compare(folder: &std::path::Path, base: &str, more: &[&str]) -> std::process::Output {
     let (folder, new) = (folder.to_str().unwrap(), in_memory());
     let short = ["--pairs", "1", "--seconds", "0.5", "--rate", "500", "--dir", folder];
@@ -17,7 +17,7 @@ fn compare(folder: &std::path::Path, base: &str, more: &[&str]) -> std::process:
 }
 
 #[test]
-fn a_broker_is_compared_with_itself() {
+fn compares_broker_with_itself() {
     let folder = tempfile::tempdir().unwrap();
     let (report, kept) = (folder.path().join("report.html"), folder.path().join("runs.json"));
     let options = ["--report", report.to_str().unwrap(), "--output", kept.to_str().unwrap()];
@@ -33,18 +33,18 @@ fn a_broker_is_compared_with_itself() {
     assert_eq!(runs.iter().map(|run| &run["name"]).collect::<Vec<_>>(), ["base", "new"]);
     std::fs::remove_file(report).unwrap();
     std::fs::remove_file(kept).unwrap();
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "data of brokers is still there");
+    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "broker data was not removed");
 }
 
 #[test]
-fn a_report_that_cannot_be_written_is_found_out_first() {
+fn unwritable_report_fails_early() {
     let folder = tempfile::tempdir().unwrap();
     let said = compare(folder.path(), "no/such/broker", &["--report", "/no/such/report.html"]);
     assert!(text(&said.stderr).contains("cannot write to /no/such/report.html: "), "{}", text(&said.stderr));
 }
 
 #[test]
-fn a_broker_that_does_not_start_is_quoted() {
+fn startup_failure_includes_broker_output() {
     let folder = tempfile::tempdir().unwrap();
     let said = compare(folder.path(), "sh -c 'echo no room on {port}'", &[]);
     assert_eq!(said.status.code(), Some(1));

@@ -1,4 +1,4 @@
-//! `corelog dump` on files that are whole, and on the same files with something wrong in them.
+//! `corelog dump` on valid and corrupted files.
 
 use bytes::Bytes;
 use corelog_shard::storage::ab_file::Copy;
@@ -14,7 +14,7 @@ use std::process::Command;
 
 const DAMAGED: i32 = 65;
 
-/// Dumps files; the exit status and what was said.
+/// Runs `corelog dump` and returns its exit status and stdout.
 fn dump_with(options: &[&str], files: &[&Path]) -> (i32, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_corelog")).arg("dump").args(options).args(files).output().unwrap();
     (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
@@ -49,7 +49,7 @@ fn batch(base_offset: i64, records: i32, compression: Compression, timestamp: i6
     builder.build()
 }
 
-/// Four batches of ten records, and where each begins.
+/// Builds four batches of ten records. Returns the bytes and the batch positions.
 fn segment(base_offset: i64) -> (Vec<u8>, Vec<usize>) {
     let mut bytes = Vec::new();
     let mut starts = Vec::new();
@@ -84,7 +84,7 @@ impl Folder {
         self.write(&format!("topics/orders-0/{base_offset:020}.log"), bytes)
     }
 
-    /// A checkpoint that knows a sealed segment at 0 and flushes one at 40.
+    /// Writes a checkpoint with a sealed segment at offset 0 and an active one at 40.
     fn checkpoint(&self, generation: u64, sealed_len: usize, position: usize, batches_end: usize) -> PathBuf {
         let sealed = SealedSegment {
             base_offset: 0,
@@ -124,7 +124,7 @@ impl Folder {
 }
 
 #[test]
-fn a_whole_segment_is_shown_batch_by_batch() {
+fn valid_segment() {
     let folder = Folder::new();
     let (bytes, starts) = segment(0);
     let path = folder.segment(0, &bytes);
@@ -139,7 +139,7 @@ fn a_whole_segment_is_shown_batch_by_batch() {
 }
 
 #[test]
-fn producer_snapshots_are_shown_and_checked() {
+fn producer_snapshots() {
     let folder = Folder::new();
     let producer = |producer_id, last_offset| ProducerEntry {
         producer_id,
@@ -158,8 +158,8 @@ fn producer_snapshots_are_shown_and_checked() {
         said.contains("  producer 7 epoch 3, last sequence 14, last offset 19 (delta 4), timestamp 1000"),
         "{said}"
     );
-    corrupt(&write(&producer_snapshot::encode(&[producer(7, 19), producer(9, 40)])), 10 + 46, "behind the snapshot");
-    corrupt(&write(&producer_snapshot::encode(&[producer(7, 19), producer(7, 20)])), 10 + 46, "cannot be there");
+    corrupt(&write(&producer_snapshot::encode(&[producer(7, 19), producer(9, 40)])), 10 + 46, "beyond the snapshot");
+    corrupt(&write(&producer_snapshot::encode(&[producer(7, 19), producer(7, 20)])), 10 + 46, "duplicate producer id");
     let mut bad = whole.clone();
     bad[30] ^= 1;
     corrupt(&write(&bad), 2, "CRC mismatch");
@@ -168,7 +168,7 @@ fn producer_snapshots_are_shown_and_checked() {
 }
 
 #[test]
-fn every_flipped_byte_of_a_segment_is_found() {
+fn detects_bit_flips_in_segment() {
     let folder = Folder::new();
     let (bytes, starts) = segment(0);
     folder.checkpoint(1, bytes.len(), 0, 0);
@@ -177,7 +177,7 @@ fn every_flipped_byte_of_a_segment_is_found() {
         bad[starts[1] + at] ^= 0x10;
         let path = folder.segment(0, &bad);
         let (status, said) = dump_with(&[], &[&path]);
-        // A leader epoch that is too large is seen only when the next batch goes back.
+        // An inflated leader epoch is only detected at the next batch.
         let position = starts[if at == 13 { 2 } else { 1 }];
         assert_eq!(status, DAMAGED, "byte {at}: {said}");
         assert!(said.contains(&format!("CORRUPT at byte {position}: ")), "byte {at}: {said}");
@@ -185,37 +185,37 @@ fn every_flipped_byte_of_a_segment_is_found() {
 }
 
 #[test]
-fn a_sealed_segment_has_to_be_whole() {
+fn sealed_segment_must_be_complete() {
     let folder = Folder::new();
     let (bytes, starts) = segment(0);
     folder.checkpoint(1, bytes.len(), 0, 0);
-    sound(&folder.segment(0, &bytes), &format!("a sealed segment: the checkpoint says that all {} bytes", bytes.len()));
+    sound(&folder.segment(0, &bytes), &format!("sealed segment of {} bytes", bytes.len()));
     corrupt(&folder.segment(0, &bytes[..bytes.len() - 1]), starts[3], "cut off");
-    corrupt(&folder.segment(0, &bytes[..starts[3]]), starts[3], "the checkpoint says that this segment has");
+    corrupt(&folder.segment(0, &bytes[..starts[3]]), starts[3], "the checkpoint expects");
     let mut longer = bytes.clone();
     longer.resize(bytes.len() + 100, 0);
-    corrupt(&folder.segment(0, &longer), longer.len(), "the checkpoint says that this segment has");
+    corrupt(&folder.segment(0, &longer), longer.len(), "the checkpoint expects");
 }
 
 #[test]
-fn without_a_checkpoint_only_the_last_segment_may_be_unfinished() {
+fn only_last_segment_may_be_partial_without_checkpoint() {
     let folder = Folder::new();
     let bytes = segment(0).0;
     let mut reserved = bytes.clone();
     reserved.resize(64 << 10, 0);
     let path = folder.segment(0, &reserved);
     sound(&path, &format!("from byte {} on: {} reserved bytes, all zero", bytes.len(), reserved.len() - bytes.len()));
-    // Cut in the middle of a batch, where a block ends.
+    // Truncate mid-batch at a block boundary.
     let mut cut = batch(0, 100, Compression::None, 1_000)[..1024].to_vec();
     cut.resize(4096, 0);
-    sound(&folder.segment(0, &cut), "what follows stands in the journal");
+    sound(&folder.segment(0, &cut), "the remaining records are in the journal");
     folder.segment(40, &segment(40).0);
     let path = folder.segment(0, &reserved);
-    corrupt(&path, bytes.len(), "nothing behind it can be read");
+    corrupt(&path, bytes.len(), "the rest of the file is unreadable");
 }
 
 #[test]
-fn a_corrupt_last_batch_is_damage_though_it_ends_with_a_zero() {
+fn detects_corrupt_last_batch_ending_in_zero() {
     let folder = Folder::new();
     let mut builder = BatchBuilder::new();
     builder.append(&NewRecord { timestamp: 1, value: Some(b"no headers"), ..Default::default() });
@@ -228,21 +228,21 @@ fn a_corrupt_last_batch_is_damage_though_it_ends_with_a_zero() {
 }
 
 #[test]
-fn the_flushed_position_is_where_a_segment_may_end() {
+fn active_segment_is_verified_up_to_flushed_position() {
     let folder = Folder::new();
     let (bytes, starts) = segment(40);
     folder.checkpoint(1, 1, starts[2] + 10, starts[2]);
     let mut stale = bytes.clone();
     stale[starts[2] + 30..].fill(0x55);
     let path = folder.segment(40, &stale);
-    sound(&path, &format!("from byte {} on nothing counts here", starts[2]));
+    sound(&path, &format!("unflushed tail at byte {} ", starts[2]));
     stale[starts[1] + 70] ^= 1;
     corrupt(&folder.segment(40, &stale), starts[1], "the CRC is");
-    corrupt(&folder.segment(40, &bytes[..starts[2]]), starts[2], "the checkpoint relies on the bytes below");
-    sound(&folder.segment(80, &[0x77; 700]), "the checkpoint relies on nothing in it");
-    // The newer checkpoint counts.
+    corrupt(&folder.segment(40, &bytes[..starts[2]]), starts[2], "the checkpoint expects at least");
+    sound(&folder.segment(80, &[0x77; 700]), "not in the checkpoint");
+    // The newer checkpoint takes precedence.
     folder.checkpoint(2, 1, 0, 0);
-    sound(&folder.segment(40, &stale), "relies on the bytes below 0");
+    sound(&folder.segment(40, &stale), "checkpointed up to byte 0");
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn indexes_are_checked_against_their_segment() {
     corrupt(&folder.write(index, &offsets(0)[..20]), 16, "the last entry has 4 of 8 bytes");
     let mut unordered = offsets(0);
     unordered.rotate_left(8);
-    corrupt(&folder.write(index, &unordered), 16, "does not follow the entry before");
+    corrupt(&folder.write(index, &unordered), 16, "is out of order");
 
     let times = |timestamp: i64| {
         encode_times(&[
@@ -280,28 +280,28 @@ fn indexes_are_checked_against_their_segment() {
     let timeindex = "topics/orders-0/00000000000000000040.timeindex";
     sound(&folder.write(timeindex, &times(4_009)), "timestamp 4009 at offset 79");
     corrupt(&folder.write(timeindex, &times(4_010)), 12, "the batch with offset 79 has timestamp 4009, not 4010");
-    corrupt(&folder.write(timeindex, &times(2_000)), 12, "does not follow the entry before");
+    corrupt(&folder.write(timeindex, &times(2_000)), 12, "is out of order");
 }
 
 #[test]
-fn kafkas_text_files_are_checked() {
+fn text_files() {
     let folder = Folder::new();
     let epochs = |text: &str| folder.write("topics/orders-0/leader-epoch-checkpoint", text.as_bytes());
     sound(&epochs("0\n2\n1 0\n4 50\n"), "leader epoch 4 from offset 50");
     corrupt(&epochs("0\n2\n1 0\n4 x\n"), 8, "\"4 x\" is not a leader epoch and an offset");
-    corrupt(&epochs("0\n2\n4 0\n1 50\n"), 8, "does not follow the line before");
-    corrupt(&epochs("0\n3\n1 0\n4 50\n"), 13, "it announces 3 leader epochs and holds 2");
-    corrupt(&epochs("7\n0\n"), 0, "its version is 7");
-    corrupt(&epochs(""), 0, "\"\" is not the version");
+    corrupt(&epochs("0\n2\n4 0\n1 50\n"), 8, "is out of order");
+    corrupt(&epochs("0\n3\n1 0\n4 50\n"), 13, "expected 3 leader epochs, found 2");
+    corrupt(&epochs("7\n0\n"), 0, "unsupported version 7");
+    corrupt(&epochs(""), 0, "invalid version \"\"");
     let metadata = |text: &[u8]| folder.write("topics/orders-0/partition.metadata", text);
     sound(&metadata(b"version: 0\ntopic_id: CQkJCQkJCQkJCQkJCQkJCQ\n"), "topic id CQkJCQkJCQkJCQkJCQkJCQ");
     corrupt(&metadata(b"version: 0\ntopic_id: nonsense\n"), 11, "\"nonsense\" is not an identifier");
-    corrupt(&metadata(b"version: 0\n"), 11, "the line with the topic id is missing");
-    corrupt(&metadata(b"version: 0\n\xff\xff"), 11, "it is not text");
+    corrupt(&metadata(b"version: 0\n"), 11, "missing or invalid topic id");
+    corrupt(&metadata(b"version: 0\n\xff\xff"), 11, "invalid UTF-8");
 }
 
 #[test]
-fn checkpoints_are_shown_and_damage_in_them_is_found() {
+fn checkpoints() {
     let folder = Folder::new();
     let path = folder.checkpoint(4, 3000, 8192, 8000);
     let said = sound(&path, "generation 4, written by incarnation 3");
@@ -316,7 +316,7 @@ fn checkpoints_are_shown_and_damage_in_them_is_found() {
 const BLOCK: usize = 4096;
 const FILE_LEN: usize = 16 * BLOCK;
 
-/// A journal file with three commits of one batch each; where each begins.
+/// Builds a journal file with three single-batch commits. Returns the bytes and the commit positions.
 fn journal(durable_sequence_of_the_last: u64) -> (Vec<u8>, Vec<usize>) {
     let header = FileHeader {
         kind: JournalKind::Shard,
@@ -384,7 +384,7 @@ fn journal(durable_sequence_of_the_last: u64) -> (Vec<u8>, Vec<usize>) {
 }
 
 #[test]
-fn a_whole_journal_file_is_shown() {
+fn valid_journal() {
     let folder = Folder::new();
     let (bytes, starts) = journal(51);
     let path = folder.write("shard-0/journal-0000", &bytes);
@@ -397,27 +397,27 @@ fn a_whole_journal_file_is_shown() {
 }
 
 #[test]
-fn a_broken_commit_is_damage_only_below_a_mark() {
+fn invalid_commit_is_corruption_only_if_durable() {
     let folder = Folder::new();
-    // The second commit is broken, and the third knew that the second was durable.
+    // Corrupt the second commit, which the third records as durable.
     let (mut bytes, starts) = journal(51);
     bytes[starts[1] + 200] ^= 1;
     let path = folder.write("shard-0/journal-0000", &bytes);
     let (status, said) = dump_with(&[], &[&path]);
     assert_eq!(status, DAMAGED, "{said}");
     assert!(said.contains("commits up to 51 were known durable"), "{said}");
-    // The checkpoint needs the journal from ordinal 7 on, and this is 3.
+    // The file has ordinal 3, and replay starts at 7.
     let checkpoint = folder.checkpoint(1, 0, 0, 0);
-    sound(&path, "nothing in this file is needed");
+    sound(&path, "the file is obsolete");
     std::fs::remove_file(checkpoint).unwrap();
 
-    // Nothing knew it: the torn end of a crash.
+    // A commit that is not recorded as durable is a torn write.
     let (mut bytes, starts) = journal(49);
     bytes[starts[2] + 200] ^= 1;
     let path = folder.write("shard-0/journal-0000", &bytes);
-    sound(&path, "a torn end, as a crash leaves it");
+    sound(&path, "torn write at byte");
 
-    // The next incarnation went on behind commit 52, says its file.
+    // The next incarnation's file header records commit 52 as recovered.
     let next = FileHeader {
         kind: JournalKind::Shard,
         slot: 1,
@@ -443,7 +443,7 @@ fn a_broken_commit_is_damage_only_below_a_mark() {
 }
 
 #[test]
-fn several_files_are_shown_whatever_is_wrong_with_one() {
+fn continues_after_bad_file() {
     let folder = Folder::new();
     let (bytes, _) = segment(0);
     let good = folder.segment(0, &bytes);
@@ -451,7 +451,7 @@ fn several_files_are_shown_whatever_is_wrong_with_one() {
     let missing = folder.root.path().join("missing.log");
     let (status, said) = dump_with(&["--summary"], &[&bad, &missing, &good]);
     assert_eq!(status, DAMAGED);
-    assert!(said.contains("its version is 9") && said.contains("4 batches, 40 records"), "{said}");
+    assert!(said.contains("unsupported version 9") && said.contains("4 batches, 40 records"), "{said}");
     let (status, _) = dump_with(&[], &[&good, &missing]);
     assert_eq!(status, 1);
     let empty = folder.write("shard-0/superblock-a", &Bytes::from(vec![0; 4096]));
@@ -459,18 +459,13 @@ fn several_files_are_shown_whatever_is_wrong_with_one() {
 }
 
 #[test]
-fn no_bytes_make_it_panic() {
+fn random_mutations_do_not_panic() {
     let folder = Folder::new();
     folder.checkpoint(1, 700, 300, 200);
     let checkpoint = std::fs::read(folder.root.path().join("shard-0/checkpoint-b")).unwrap();
     let (records, _) = segment(40);
-    let mut random = 0x9E37_79B9_7F4A_7C15_u64;
-    let mut next = move |below: usize| {
-        random ^= random << 13;
-        random ^= random >> 7;
-        random ^= random << 17;
-        (random % below as u64) as usize
-    };
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut next = move |below: usize| rng.usize(..below);
     for round in 0..40 {
         let mut mutated = |bytes: &[u8]| {
             let mut bytes = bytes.to_vec();
@@ -500,7 +495,7 @@ fn no_bytes_make_it_panic() {
 }
 
 #[test]
-fn whoever_does_not_listen_to_complaints_gets_a_status() {
+fn closed_stderr_preserves_exit_status() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let mut command = Command::new(env!("CARGO_BIN_EXE_corelog"));

@@ -1,9 +1,9 @@
-//! Commands on groups of consumers, and members of groups.
+//! `corelog group` and `corelog consume --group`.
 
 use super::*;
 
 #[test]
-fn a_group_goes_on_where_it_has_got_to() {
+fn resumes_at_committed_offsets() {
     let cluster = Cluster::start();
     let (topic, group) = (name("group"), name("group"));
     cluster.done(&["topic", "create", &topic, "--partitions", "3"]);
@@ -16,8 +16,8 @@ fn a_group_goes_on_where_it_has_got_to() {
         lines
     };
     assert_eq!(consume(&["--no-commit"]).len(), 30);
-    assert_eq!(consume(&[]).len(), 30, "nothing was remembered of the first run");
-    assert!(consume(&[]).is_empty(), "all was shown, and this is remembered");
+    assert_eq!(consume(&[]).len(), 30, "the first run should not commit");
+    assert!(consume(&[]).is_empty(), "the second run should commit");
     cluster.done_with(&["produce", &topic, "--partition", "1"], b"more\n");
     assert_eq!(consume(&["--assignor", "cooperative-sticky"]), ["more"]);
 
@@ -43,7 +43,7 @@ fn a_group_goes_on_where_it_has_got_to() {
 }
 
 #[test]
-fn a_count_in_a_group_commits_what_was_shown_and_no_more() {
+fn count_commits_only_printed_records() {
     let cluster = Cluster::start();
     let (topic, group) = (name("count"), name("count"));
     cluster.done(&["topic", "create", &topic]);
@@ -57,14 +57,14 @@ fn a_count_in_a_group_commits_what_was_shown_and_no_more() {
     assert_eq!(
         cluster.done(&["consume", &topic, "--group", &other, "--exit", "--from", "beginning"]),
         "",
-        "it has begun"
+        "the end offset should be committed"
     );
     let timed = name("count");
     assert_eq!(cluster.done(&["consume", &topic, "--group", &timed, "--exit", "--from", "@1h"]).lines().count(), 10);
 }
 
 #[test]
-fn members_are_shown_and_leave_when_they_are_interrupted() {
+fn describes_member_and_commits_on_interrupt() {
     let cluster = Cluster::start();
     let (topic, group) = (name("member"), name("member"));
     cluster.done(&["topic", "create", &topic, "--partitions", "2"]);
@@ -88,15 +88,11 @@ fn members_are_shown_and_leave_when_they_are_interrupted() {
     assert_eq!(described["partitions"][1]["client"], "corelog");
 
     let reset = ["group", "reset-offsets", &group, "--topic", &topic, "--to", "earliest", "--execute"];
-    cluster.refused(
-        &reset,
-        1,
-        "is Stable with 1 member (corelog at 127.0.0.1); its offsets can be moved when it has no",
-    );
-    cluster.refused(&["group", "delete", &group], 1, "has members and was not deleted; stop them first");
-    cluster.refused(&["group", "delete-offsets", &group, "--topic", &topic], 1, "nothing of topic");
+    cluster.refused(&reset, 1, "is Stable with 1 member (corelog at 127.0.0.1); stop its members before resetting");
+    cluster.refused(&["group", "delete", &group], 1, "it is not empty; stop its members first");
+    cluster.refused(&["group", "delete-offsets", &group, "--topic", &topic], 1, "no committed offsets for topic");
 
-    // Two at once are one.
+    // Two simultaneous signals count as one.
     for signal in [Signal::SIGSTOP, Signal::SIGINT, Signal::SIGTERM, Signal::SIGCONT] {
         kill(Pid::from_raw(child.id() as i32), signal).unwrap();
     }
@@ -106,11 +102,11 @@ fn members_are_shown_and_leave_when_they_are_interrupted() {
     assert_eq!(err, "");
     let committed = cluster.done(&["group", "describe", &group]);
     let committed: Vec<String> = rows(&committed).iter().map(|row| row[2..5].join(" ")).collect();
-    assert_eq!(committed, ["5 5 0", "5 5 0"], "what was shown is committed at the end");
+    assert_eq!(committed, ["5 5 0", "5 5 0"], "printed records are committed on exit");
 }
 
 #[test]
-fn a_group_is_moved_only_when_it_is_said_twice() {
+fn reset_offsets_requires_execute() {
     let cluster = Cluster::start();
     let (topic, group) = (name("reset"), name("reset"));
     cluster.done(&["topic", "create", &topic, "--partitions", "2"]);
@@ -125,15 +121,15 @@ fn a_group_is_moved_only_when_it_is_said_twice() {
     let left = || cluster.done(&["consume", &topic, "--group", &group, "--exit", "--no-commit"]).lines().count();
     let (rows, said) = moved(&["--topic", &topic, "--to", "earliest"]);
     assert_eq!(rows, ["0 10 0 -10", "1 10 0 -10"]);
-    assert_eq!(said, "corelog: nothing was changed; --execute sets 2 offsets\n");
-    assert_eq!(left(), 0, "it was a rehearsal");
+    assert_eq!(said, "corelog: dry run; use --execute to set 2 offsets\n");
+    assert_eq!(left(), 0, "a dry run changes nothing");
     let (rows, said) = moved(&["--all-topics", "--to", "earliest", "--execute"]);
     assert_eq!((rows.len(), said.as_str()), (2, ""));
     assert_eq!(left(), 20);
     let one = format!("{topic}:1");
     assert_eq!(moved(&["--topic", &one, "--to", "7", "--execute"]).0, ["1 0 7 7"]);
     assert_eq!(left(), 13);
-    assert_eq!(moved(&["--topic", &one, "--to", "4711", "--execute"]).0, ["1 7 10 3"], "it ends there");
+    assert_eq!(moved(&["--topic", &one, "--to", "4711", "--execute"]).0, ["1 7 10 3"], "clamped to the log end");
     assert_eq!(moved(&["--topic", &topic, "--to", "-2", "--execute"]).0, ["0 0 8 8", "1 10 8 -2"]);
     assert_eq!(moved(&["--topic", &topic, "--to", "@1h"]).0, ["0 8 0 -8", "1 8 0 -8"]);
     assert_eq!(moved(&["--topic", &topic, "--to", "@2100-01-01"]).0, ["0 8 10 2", "1 8 10 2"]);
@@ -142,17 +138,17 @@ fn a_group_is_moved_only_when_it_is_said_twice() {
     let json = cluster.json(&["group", "reset-offsets", &group, "--topic", &one, "--to", "3"]);
     assert_eq!((&json["executed"], &json["offsets"][0]["new"]), (&Value::Bool(false), &3.into()));
 
-    // A group that is not there yet can be made so that it begins where it should.
+    // Resetting an unknown group creates it.
     let new = name("reset");
     let said = cluster.run(&["group", "reset-offsets", &new, "--topic", &one, "--to", "9"]);
-    assert!(said.status == 0 && said.err.contains(&format!("there is no group {new} yet; nothing was changed")));
+    assert!(said.status == 0 && said.err.contains(&format!("group {new} does not exist yet; dry run")));
     cluster.done(&["group", "reset-offsets", &new, "--topic", &one, "--to", "9", "--execute"]);
     let described = cluster.done(&["group", "describe", &new]);
     assert_eq!(self::rows(&described), [[topic.as_str(), "1", "9", "10", "1", "-", "-", "-"]]);
 }
 
 #[test]
-fn groups_and_offsets_are_deleted() {
+fn deletes_groups_and_offsets() {
     let cluster = Cluster::start();
     let (topic, group) = (name("delete"), name("delete"));
     cluster.done(&["topic", "create", &topic, "--partitions", "3"]);
@@ -168,15 +164,15 @@ fn groups_and_offsets_are_deleted() {
     let missing = name("missing");
     let said = cluster.run(&["group", "delete", &missing, &group]);
     assert_eq!((said.status, said.out), (1, format!("{group}\n")), "the other is deleted");
-    assert!(said.err.starts_with(&format!("corelog: there is no group {missing}")), "{}", said.err);
+    assert!(said.err.starts_with(&format!("corelog: group {missing} does not exist")), "{}", said.err);
     assert_eq!(cluster.done(&["group", "delete", &missing, "--if-exists"]), "");
     let listed = cluster.done(&["group", "list"]);
     assert!(!listed.contains(&group), "{listed}");
-    cluster.refused(&["group", "describe", &group], 1, &format!("there is no group {group}"));
+    cluster.refused(&["group", "describe", &group], 1, &format!("group {group} does not exist"));
 }
 
 #[test]
-fn what_cannot_be_done_to_a_group_is_said_with_the_reason() {
+fn group_errors() {
     let cluster = Cluster::start();
     let (topic, group) = (name("said"), name("said"));
     cluster.done(&["topic", "create", &topic]);
@@ -184,29 +180,33 @@ fn what_cannot_be_done_to_a_group_is_said_with_the_reason() {
     cluster.done(&["group", "reset-offsets", &near, "--topic", &topic, "--to", "0", "--execute"]);
     let one = format!("{topic}:1");
     for (arguments, status, wanted) in [
-        (&["group", "describe", &group][..], 1, format!("there is no group {group}; did you mean {near}? `corelog")),
-        (&["group", "reset-offsets", &group, "--all-topics", "--to", "0"], 1, format!("there is no group {group}")),
+        (
+            &["group", "describe", &group][..],
+            1,
+            format!("group {group} does not exist; did you mean {near}? see `corelog"),
+        ),
+        (&["group", "reset-offsets", &group, "--all-topics", "--to", "0"], 1, format!("group {group} does not exist")),
         (
             &["group", "reset-offsets", &near, "--topic", &one, "--to", "0"],
             1,
-            "has no partition 1; it has only 0".to_owned(),
+            "has no partition 1 (partition count: 1)".to_owned(),
         ),
         (
             &["group", "reset-offsets", &near, "--topic", "nowhere", "--to", "0"],
             1,
-            "there is no topic nowhere".to_owned(),
+            "topic nowhere does not exist".to_owned(),
         ),
         (&["group", "reset-offsets", &near, "--to", "0"], 2, "--topic".to_owned()),
         (&["group", "reset-offsets", &near, "--all-topics"], 2, "--to".to_owned()),
         (
             &["group", "delete-offsets", &near, "--topic", "nowhere"],
             1,
-            "has committed nothing of topic nowhere".to_owned(),
+            "has no committed offsets for topic nowhere".to_owned(),
         ),
-        (&["group", "list", "--state", "busy"], 2, "no state of a group".to_owned()),
+        (&["group", "list", "--state", "busy"], 2, "unknown group state".to_owned()),
         (&["consume", &topic, "--group", &group, "--partition", "0"], 2, "cannot be used with".to_owned()),
-        (&["consume", &topic, "--group", &group, "--from", "7"], 2, "reset-offsets` moves a group".to_owned()),
-        (&["consume", &topic, "--group", &group, "--assignor", "fair"], 2, "not range, roundrobin or".to_owned()),
+        (&["consume", &topic, "--group", &group, "--from", "7"], 2, "use `corelog group reset-offsets`".to_owned()),
+        (&["consume", &topic, "--group", &group, "--assignor", "fair"], 2, "expected range, roundrobin or".to_owned()),
         (&["consume", &topic, "--instance-id", "a"], 2, "--group".to_owned()),
     ] {
         let said = cluster.run(arguments);

@@ -1,8 +1,8 @@
-//! The commands that talk to a broker, as the built program: what they print, how they end, and what they leave behind.
+//! Integration tests of the `corelog` binary.
 //!
-//! With `CORELOG_TEST_BOOTSTRAP=HOST:PORT` they talk to a broker that is already there, Apache Kafka for example, which shows
-//! whether they do what they should with any broker; tests that need a broker of their own then do nothing.
-#![allow(clippy::unwrap_used, reason = "in a test a panic is a failure with a place")]
+//! Set `CORELOG_TEST_BOOTSTRAP=HOST:PORT` to run the client commands against an external broker, such as Apache Kafka.
+//! Tests that control the broker process always start their own. An exported `CORELOG_BOOTSTRAP` is ignored.
+#![allow(clippy::unwrap_used, reason = "tests may panic")]
 
 mod bench;
 mod broker;
@@ -26,7 +26,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 #[test]
-fn a_topic_is_created_listed_described_changed_and_deleted() {
+fn topic_lifecycle() {
     let cluster = Cluster::start();
     let topic = name("life");
     let topic = topic.as_str();
@@ -72,25 +72,25 @@ fn a_topic_is_created_listed_described_changed_and_deleted() {
 }
 
 #[test]
-fn a_topic_that_is_there_or_is_not_can_be_accepted() {
+fn topic_if_exists_and_if_not_exists() {
     let cluster = Cluster::start();
     let topic = name("there");
     let created = cluster.json(&["topic", "create", &topic]);
     assert_eq!((&created["created"], &created["partitions"]), (&Value::Bool(true), &1.into()));
-    cluster.refused(&["topic", "create", &topic], 1, &format!("there is a topic {topic} already"));
+    cluster.refused(&["topic", "create", &topic], 1, &format!("topic {topic} already exists"));
     assert_eq!(cluster.done(&["topic", "create", &topic, "--if-not-exists"]), "");
     assert_eq!(cluster.json(&["topic", "create", &topic, "--if-not-exists"])["created"], false);
     let missing = name("missing");
     let said = cluster.run(&["topic", "delete", &missing, &topic]);
     assert_eq!((said.status, said.out), (1, format!("{topic}\n")), "the other is deleted");
-    assert!(said.err.contains(&format!("there is no topic {missing}")), "{}", said.err);
+    assert!(said.err.contains(&format!("topic {missing} does not exist")), "{}", said.err);
     assert_eq!(cluster.done(&["topic", "delete", &missing, "--if-exists"]), "");
     assert_eq!(cluster.json(&["topic", "create", &missing, "--validate-only"])["created"], false);
-    cluster.refused(&["topic", "describe", &missing], 1, &format!("there is no topic {missing}"));
+    cluster.refused(&["topic", "describe", &missing], 1, &format!("topic {missing} does not exist"));
 }
 
 #[test]
-fn what_cannot_be_done_to_a_topic_is_said_with_the_reason() {
+fn topic_errors() {
     let cluster = Cluster::start();
     let topic = name("refused");
     cluster.done(&["topic", "create", &topic, "--partitions", "2"]);
@@ -103,8 +103,8 @@ fn what_cannot_be_done_to_a_topic_is_said_with_the_reason() {
         (&["topic", "alter", &topic, "--partitions", "1"], "INVALID_PARTITIONS"),
         (&["topic", "alter", &topic, "--config", "cleanup.policy=burn"], "INVALID_CONFIG"),
         (&["topic", "alter", &missing, "--partitions", "3"], "`corelog topic create "),
-        (&["topic", "alter", &missing, "--config", "retention.ms=1"], "there is no topic "),
-        (&["topic", "describe", &missing], "`corelog topic list` shows those there are"),
+        (&["topic", "alter", &missing, "--config", "retention.ms=1"], " does not exist"),
+        (&["topic", "describe", &missing], "see `corelog topic list`"),
     ] {
         cluster.refused(arguments, 1, wanted);
     }
@@ -113,7 +113,7 @@ fn what_cannot_be_done_to_a_topic_is_said_with_the_reason() {
 }
 
 #[test]
-fn settings_are_shown_and_changed() {
+fn config_get_and_set() {
     let cluster = Cluster::start();
     let (one, two) = (name("config"), name("config"));
     cluster.done(&["topic", "create", &one]);
@@ -152,24 +152,24 @@ fn settings_are_shown_and_changed() {
 }
 
 #[test]
-fn what_is_no_setting_is_said_with_the_reason() {
+fn config_errors() {
     let cluster = Cluster::start();
     let topic = name("config");
     cluster.done(&["topic", "create", &topic]);
     let target = format!("topic:{topic}");
     for (arguments, wanted) in [
         (&["config", "get", &target, "retention.mss"][..], "did you mean retention.ms?"),
-        (&["config", "get", "broker:77"], "there is no broker 77; the cluster has 1"),
-        (&["config", "get", "topic:missing"], "there is no topic missing"),
+        (&["config", "get", "broker:77"], "broker 77 does not exist; broker ids: 1"),
+        (&["config", "get", "topic:missing"], "topic missing does not exist"),
         (&["config", "set", &target, "retention.ms=soon"], "INVALID_CONFIG"),
-        (&["config", "set", "broker:77", "a=b"], "there is no broker 77"),
+        (&["config", "set", "broker:77", "a=b"], "broker 77 does not exist"),
     ] {
         cluster.refused(arguments, 1, wanted);
     }
 }
 
 #[test]
-fn the_cluster_is_described() {
+fn cluster_info() {
     let cluster = Cluster::start();
     let topic = name("info");
     cluster.done(&["topic", "create", &topic, "--partitions", "3"]);
@@ -184,7 +184,7 @@ fn the_cluster_is_described() {
 }
 
 #[test]
-fn lines_come_back_as_they_went_in() {
+fn produce_consume_round_trip() {
     let cluster = Cluster::start();
     let lines: String = (0..3000).map(|number| format!("key-{}:value {number}\n", number % 50)).collect();
     for (codec, acks) in [("none", "all"), ("gzip", "1"), ("snappy", "all"), ("lz4", "0"), ("zstd", "all")] {
@@ -193,8 +193,8 @@ fn lines_come_back_as_they_went_in() {
         let arguments = ["produce", &topic, "--key-separator", ":", "--compression", codec, "--acks", acks];
         let began = Instant::now();
         assert_eq!(cluster.done_with(&arguments, lines.as_bytes()), "");
-        assert!(began.elapsed() < WAIT_MAX / 2, "acks {acks}: it waits for what does not come");
-        // With acks 0 nobody waits for the write; so many records do.
+        assert!(began.elapsed() < WAIT_MAX / 2, "acks {acks}: produce took too long");
+        // With acks=0 the records may not be appended yet, so wait for them with --count.
         let read = cluster.done(&["consume", &topic, "--count", "3000", "--format", "%k:%s\\n"]);
         assert_eq!(read, lines, "{codec}");
         if acks != "0" {
@@ -204,7 +204,7 @@ fn lines_come_back_as_they_went_in() {
 }
 
 #[test]
-fn keys_and_partitions_decide_where_a_line_goes() {
+fn produce_partitioning() {
     let cluster = Cluster::start();
     let topic = name("places");
     cluster.done(&["topic", "create", &topic, "--partitions", "6"]);
@@ -217,7 +217,7 @@ fn keys_and_partitions_decide_where_a_line_goes() {
     assert_eq!(serde_json::from_str::<Value>(&read).unwrap()["records"], 0, "nothing came in");
     let before = read_count(&cluster, &topic, "4");
     cluster.done_with(&["produce", &topic, "--partition", "4", "--key-separator", "="], b"a=1\nb=2\nc=3");
-    assert_eq!(read_count(&cluster, &topic, "4"), before + 3, "the last line needs no end");
+    assert_eq!(read_count(&cluster, &topic, "4"), before + 3, "the final newline is optional");
 }
 
 fn read_count(cluster: &Cluster, topic: &str, partition: &str) -> usize {
@@ -225,7 +225,7 @@ fn read_count(cluster: &Cluster, topic: &str, partition: &str) -> usize {
 }
 
 #[test]
-fn headers_nulls_and_bytes_survive() {
+fn headers_nulls_and_binary_round_trip() {
     let cluster = Cluster::start();
     let topic = name("bytes");
     cluster.done(&["topic", "create", &topic]);
@@ -248,7 +248,7 @@ fn headers_nulls_and_bytes_survive() {
 }
 
 #[test]
-fn reading_begins_where_it_is_told() {
+fn consume_from_position() {
     let cluster = Cluster::start();
     let topic = name("from");
     cluster.done(&["topic", "create", &topic]);
@@ -271,31 +271,30 @@ fn reading_begins_where_it_is_told() {
     let some = cluster.done(&["consume", &topic, "--from", "41", "--count", "3"]);
     assert_eq!(some, "41\n42\n43\n");
     assert_eq!(cluster.done(&["consume", &topic, "--count", "0"]), "");
-    cluster.refused(&["consume", &topic, "--from", "101"], 1, "has no offset 101; it has 0 to 99");
-    cluster.refused(&["consume", &topic, "--partition", "1"], 1, "has no partition 1; it has only 0");
+    cluster.refused(&["consume", &topic, "--from", "101"], 1, "offset 101 is out of range (0 to 99)");
+    cluster.refused(&["consume", &topic, "--partition", "1"], 1, "has no partition 1 (partition count: 1)");
     let missing = name("missing");
-    cluster.refused(&["consume", &missing], 1, &format!("there is no topic {missing}; `corelog topic list` shows"));
-    assert!(!cluster.done(&["topic", "list"]).contains(&missing), "to read a topic does not create it");
+    cluster.refused(&["consume", &missing], 1, &format!("topic {missing} does not exist; see `corelog topic list`"));
+    assert!(!cluster.done(&["topic", "list"]).contains(&missing), "consume must not create the topic");
 }
 
 #[test]
-fn an_empty_topic_ends_at_once() {
+fn consume_exits_on_empty_topic() {
     let cluster = Cluster::start();
     let topic = name("empty");
     cluster.done(&["topic", "create", &topic, "--partitions", "4"]);
     assert_eq!(cluster.done(&["consume", &topic, "--exit"]), "");
-    cluster.refused(&["consume", &topic, "--from", "7"], 1, "is empty and goes on with offset 0, not with 7");
+    cluster.refused(&["consume", &topic, "--from", "7"], 1, "is empty and its next offset is 0");
 }
 
 #[test]
-fn lines_that_cannot_be_written_are_named() {
+fn produce_errors_include_line_number() {
     let cluster = Cluster::start();
     let topic = name("lines");
     cluster.done(&["topic", "create", &topic]);
     let said = cluster.run_with(&["produce", &topic, "--key-separator", ":"], b"a:1\nb:2\nc\nd:4\n");
     assert_eq!(said.status, 1);
-    let wanted = "corelog: line 3 has no \":\" between key and value; --key-separator says there is one; \
-                  2 records were written before it\n";
+    let wanted = "corelog: line 3 does not contain the key separator \":\"; 2 records were written before it\n";
     assert_eq!(said.err, wanted);
     assert_eq!(cluster.done(&["consume", &topic, "--exit", "--format", "%k%s\\n"]), "a1\nb2\n");
 
@@ -311,12 +310,12 @@ fn lines_that_cannot_be_written_are_named() {
 
     cluster.refused(&["produce", &topic, "--file", "/no/such/file"], 1, "/no/such/file cannot be read: No such file");
     cluster.refused(&["produce", &topic, "--file", "/"], 1, "/ cannot be read: Is a directory");
-    cluster.refused(&["produce", &topic, "--partition", "1"], 1, "has no partition 1; it has only 0");
-    cluster.refused(&["produce", "a b"], 1, "\"a b\" cannot be the name of a topic");
+    cluster.refused(&["produce", &topic, "--partition", "1"], 1, "has no partition 1 (partition count: 1)");
+    cluster.refused(&["produce", "a b"], 1, "invalid topic name \"a b\"");
 }
 
 #[test]
-fn a_file_is_written_and_a_missing_topic_is_created() {
+fn produce_file_auto_creates_topic() {
     let cluster = Cluster::start();
     let topic = name("file");
     let mut file = tempfile::NamedTempFile::new().unwrap();
@@ -330,16 +329,16 @@ fn a_file_is_written_and_a_missing_topic_is_created() {
 }
 
 #[test]
-fn a_broker_that_creates_no_topics_is_respected() {
+fn produce_fails_without_auto_creation() {
     let cluster = Cluster::start_with(&["--set", "auto.create.topics.enable=false"]);
     if cluster.is_ours() {
-        cluster.refused(&["produce", "nowhere"], 1, "there is no topic nowhere; `corelog topic list` shows those");
+        cluster.refused(&["produce", "nowhere"], 1, "topic nowhere does not exist; see `corelog topic list`");
         assert_eq!(cluster.done(&["topic", "list"]), "");
     }
 }
 
 #[test]
-fn reading_follows_until_it_is_interrupted() {
+fn consume_follows_until_interrupted() {
     let cluster = Cluster::start();
     let topic = name("follow");
     cluster.done(&["topic", "create", &topic]);
@@ -364,7 +363,7 @@ fn reading_follows_until_it_is_interrupted() {
 }
 
 #[test]
-fn a_reader_that_goes_away_ends_reading_quietly() {
+fn consume_exits_on_closed_pipe() {
     let cluster = Cluster::start();
     let topic = name("pipe");
     cluster.done(&["topic", "create", &topic]);
@@ -382,7 +381,7 @@ fn a_reader_that_goes_away_ends_reading_quietly() {
 }
 
 #[test]
-fn what_was_typed_is_written_when_typing_is_interrupted() {
+fn produce_flushes_on_interrupt() {
     let cluster = Cluster::start();
     let topic = name("typed");
     cluster.done(&["topic", "create", &topic]);
@@ -395,7 +394,7 @@ fn what_was_typed_is_written_when_typing_is_interrupted() {
         .unwrap();
     let mut stdin = child.stdin.take().unwrap();
     stdin.write_all(b"one\ntwo\nhalf a li").unwrap();
-    // They are on their way as soon as they are typed.
+    // Complete lines are sent without waiting for more input.
     assert_eq!(cluster.done(&["consume", &topic, "--count", "2"]), "one\ntwo\n");
     kill(Pid::from_raw(child.id() as i32), Signal::SIGINT).unwrap();
     assert_eq!(end_of(&mut child).code(), Some(0));
@@ -407,7 +406,7 @@ fn what_was_typed_is_written_when_typing_is_interrupted() {
 }
 
 #[test]
-fn log_directories_are_described() {
+fn cluster_log_dirs() {
     let cluster = Cluster::start();
     let topic = name("logs");
     cluster.done(&["topic", "create", &topic, "--partitions", "2"]);
@@ -424,17 +423,18 @@ fn log_directories_are_described() {
     assert_eq!(json[0]["bytes"], sum);
     assert!(json[0]["volumeFreeBytes"].as_u64().unwrap() > 0);
     let missing = name("missing");
-    cluster.refused(&["cluster", "log-dirs", "--topic", &missing], 1, &format!("there is no topic {missing}"));
+    cluster.refused(&["cluster", "log-dirs", "--topic", &missing], 1, &format!("topic {missing} does not exist"));
 }
 
 #[test]
-fn without_a_broker_there_is_one_sentence() {
+fn unreachable_broker_error() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);
     let cluster = Cluster { bootstrap: address.clone(), broker: None };
     let wanted = format!(
-        "no broker at {address}: connection refused; start one with `corelog start`, or name another with --bootstrap HOST:PORT\n"
+        "no broker at {address}: connection refused; start one with `corelog start`, or use --bootstrap \
+         HOST:PORT\n"
     );
     for arguments in [
         &["topic", "list"][..],
@@ -451,34 +451,34 @@ fn without_a_broker_there_is_one_sentence() {
         let said = cluster.run(arguments);
         assert_eq!((said.status, said.out), (1, String::new()), "{arguments:?}");
         assert_eq!(said.err, format!("corelog: {wanted}"), "{arguments:?}");
-        assert!(began.elapsed() < Duration::from_secs(20), "what is refused is refused at once");
+        assert!(began.elapsed() < Duration::from_secs(20), "a refused connection should fail fast");
     }
-    cluster.refused(&["topic", "list", "--bootstrap", "no.such.host.invalid:1"], 1, "the name cannot be looked up");
+    cluster.refused(&["topic", "list", "--bootstrap", "no.such.host.invalid:1"], 1, "cannot resolve host");
 }
 
 #[test]
-fn one_address_that_answers_is_enough() {
+fn one_reachable_bootstrap_address_suffices() {
     let cluster = Cluster::start();
     let topic = name("second");
     cluster.done(&["topic", "create", &topic]);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let dead = listener.local_addr().unwrap();
     drop(listener);
-    // One that takes connections and never says a word.
+    // Accepts connections but never responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     for other in [dead, silent.local_addr().unwrap()] {
         let bootstrap = format!("{other},{}", cluster.bootstrap);
         let began = Instant::now();
         let out = cluster.done(&["topic", "describe", &topic, "--bootstrap", &bootstrap]);
         assert!(out.starts_with(&topic), "{out}");
-        assert!(began.elapsed() < Duration::from_secs(20), "it is not waited for as long as a request may take");
+        assert!(began.elapsed() < Duration::from_secs(20), "should not wait for the request timeout");
     }
     let both = format!("{dead},127.0.0.1:1");
     cluster.refused(&["topic", "list", "--bootstrap", &both], 1, "no broker at any of ");
 }
 
 #[test]
-fn what_listens_but_is_no_broker_is_named() {
+fn non_kafka_listener_error() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let cluster = Cluster { bootstrap: listener.local_addr().unwrap().to_string(), broker: None };
     let serving = std::thread::spawn(move || {
@@ -487,16 +487,16 @@ fn what_listens_but_is_no_broker_is_named() {
         let _ = stream.read(&mut request).unwrap();
         stream.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").unwrap();
     });
-    cluster.refused(&["topic", "list"], 1, "it does not speak Kafka's protocol");
+    cluster.refused(&["topic", "list"], 1, "not a Kafka broker");
     serving.join().unwrap();
-    // One that never says a word.
+    // Accepts connections but never responds.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let cluster = Cluster { bootstrap: listener.local_addr().unwrap().to_string(), broker: None };
     cluster.refused(&["topic", "list", "--timeout", "0.3"], 1, "no broker");
 }
 
 #[test]
-fn a_broker_that_goes_away_fails_the_lines_it_did_not_take() {
+fn produce_fails_when_broker_dies() {
     let mut cluster = Cluster::spawn(&[]);
     cluster.done(&["topic", "create", "gone"]);
     let mut child = cluster
@@ -508,7 +508,7 @@ fn a_broker_that_goes_away_fails_the_lines_it_did_not_take() {
     let mut stdin = child.stdin.take().unwrap();
     stdin.write_all(b"one\n").unwrap();
     assert_eq!(cluster.done(&["consume", "gone", "--count", "1", "--timeout", "30"]).as_str(), "one\n");
-    // The second is not sent before the first is through; of the second nobody knows when the broker goes.
+    // Seeing line 2 implies that line 1 was acknowledged. Line 2's acknowledgement races with the kill.
     stdin.write_all(b"two\n").unwrap();
     assert_eq!(cluster.done(&["consume", "gone", "--count", "2", "--timeout", "30"]).as_str(), "one\ntwo\n");
     cluster.broker = None;
@@ -517,7 +517,7 @@ fn a_broker_that_goes_away_fails_the_lines_it_did_not_take() {
     assert_eq!(end_of(&mut child).code(), Some(1));
     let mut err = String::new();
     child.stderr.take().unwrap().read_to_string(&mut err).unwrap();
-    // What it says while it still tries comes first.
+    // Skip stall warnings.
     let err: String = err.split_inclusive('\n').filter(|line| !line.ends_with("still trying\n")).collect();
     let is_of_line = |line: u32| {
         ["could not be", "may or may not have been"]
@@ -530,7 +530,7 @@ fn a_broker_that_goes_away_fails_the_lines_it_did_not_take() {
 }
 
 #[test]
-fn shells_get_their_completions() {
+fn shell_completions() {
     for (shell, wanted) in
         [("bash", "complete -F _corelog"), ("zsh", "#compdef corelog"), ("fish", "complete -c corelog")]
     {
@@ -546,7 +546,7 @@ fn shells_get_their_completions() {
 }
 
 #[test]
-fn people_get_tables() {
+fn terminal_output() {
     let cluster = Cluster::start();
     let topic = name("table");
     cluster.done(&["topic", "create", &topic, "--partitions", "2"]);
@@ -554,12 +554,12 @@ fn people_get_tables() {
         (&["topic", "list"][..], "\x1b[1mTOPIC"),
         (&["topic", "describe", &topic], "2 partitions, id "),
         (&["cluster", "info"], "1 broker, "),
-        (&["cluster", "log-dirs", "--topic", &topic], "2 replicas, 0 bytes, "),
-        (&["group", "list", "--state", "dead"], "there are no such groups"),
+        (&["cluster", "log-dirs", "--topic", &topic], "2 replicas, 0 B, "),
+        (&["group", "list", "--state", "dead"], "no groups found"),
         (&["group", "reset-offsets", &topic, "--topic", &topic, "--to", "latest", "--execute"], "DIFFERENCE"),
         (&["group", "describe", &topic], "Empty, 0 members, lag 0"),
         (&["group", "delete", &topic], "was deleted"),
-        (&["config", "get", &format!("topic:{topic}")], "nothing is set here, so the defaults hold; --all shows them"),
+        (&["config", "get", &format!("topic:{topic}")], "no overrides; use --all to show the defaults"),
         (&["topic", "alter", &topic, "--config", "retention.ms=1000"], "was changed"),
         (&["topic", "delete", &topic], "was deleted"),
     ] {
@@ -568,7 +568,7 @@ fn people_get_tables() {
         let mut child = command.env_remove("NO_COLOR").stdout(Stdio::from(pty.slave)).spawn().unwrap();
         drop(command);
         let mut shown = Vec::new();
-        // A terminal whose other side is closed gives an error at its end.
+        // Reading a pty fails with EIO once the other side is closed.
         let _ = File::from(pty.master).read_to_end(&mut shown);
         assert_eq!(end_of(&mut child).code(), Some(0));
         let shown = text(&shown);

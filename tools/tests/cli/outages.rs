@@ -1,14 +1,14 @@
-//! What commands do when the other side, of the network or of the pipe, does not do its part.
+//! Client commands under broker outages and blocked or closed pipes.
 
 use super::*;
 
-/// Every line that a child says on standard error, as it comes.
+/// Streams the lines of a child's stderr.
 fn errors_of(child: &mut std::process::Child) -> impl Iterator<Item = String> + use<> {
     BufReader::new(child.stderr.take().unwrap()).lines().map(|line| line.unwrap())
 }
 
 #[test]
-fn reading_says_that_the_broker_is_gone_and_goes_on_with_all_partitions_when_it_is_back() {
+fn consume_warns_and_resumes_after_outage() {
     let mut cluster = Cluster::spawn(&[]);
     let topic = name("outage");
     cluster.done(&["topic", "create", &topic]);
@@ -24,13 +24,13 @@ fn reading_says_that_the_broker_is_gone_and_goes_on_with_all_partitions_when_it_
     assert!(said.starts_with(&wanted) && said.ends_with("; still trying"), "{said}");
     cluster.revive(folder, &[]);
     cluster.done_with(&["produce", &topic, "--partition", "1"], b"two\n");
-    assert_eq!(out.next().unwrap().unwrap(), "two", "of a partition that was not there when it began");
+    assert_eq!(out.next().unwrap().unwrap(), "two", "the new partition should be consumed");
     child.kill().unwrap();
     end_of(&mut child);
 }
 
 #[test]
-fn what_a_broker_has_lost_does_not_show_the_rest_again() {
+fn consume_does_not_repeat_after_truncation() {
     let mut cluster = Cluster::spawn(&[]);
     let topic = name("lost");
     cluster.done(&["topic", "create", &topic]);
@@ -47,8 +47,8 @@ fn what_a_broker_has_lost_does_not_show_the_rest_again() {
     assert!(out.by_ref().take(3).eq(["one", "two", "three"]));
     drop(cluster.kill());
     cluster.revive(older, &[]);
-    let wanted = format!("partition 0 of topic {topic} has lost records in front of offset 3; going on with 1");
-    // It may have been said before that the broker was gone.
+    let wanted = format!("partition 0 of topic {topic} was truncated below offset 3; resuming at 1");
+    // A stall warning may come first.
     assert!(errors_of(&mut child).take(2).any(|said| said == format!("corelog: {wanted}")));
     cluster.done_with(&["produce", &topic], b"new\n");
     assert_eq!(out.next().unwrap(), "new");
@@ -57,7 +57,7 @@ fn what_a_broker_has_lost_does_not_show_the_rest_again() {
 }
 
 #[test]
-fn an_address_that_leads_nowhere_is_named() {
+fn unreachable_advertised_address_error() {
     let mut cluster = Cluster::spawn(&[]);
     let topic = name("nowhere");
     cluster.done(&["topic", "create", &topic]);
@@ -66,16 +66,16 @@ fn an_address_that_leads_nowhere_is_named() {
     cluster.refused(&["consume", &topic, "--exit", "--timeout", "5"], 1, "127.0.0.1:1: connection refused");
     let said = cluster.run(&["topic", "describe", &topic, "--timeout", "5"]);
     assert_eq!((said.status, said.out.trim_end().ends_with("\t-\t-")), (0, true), "{}", said.out);
-    let wanted = format!("corelog: the offsets of topic {topic} are not known: ");
+    let wanted = format!("corelog: cannot list offsets of topic {topic}: ");
     assert!(said.err.starts_with(&wanted) && said.err.contains("127.0.0.1:1: connection refused"), "{}", said.err);
 }
 
 #[test]
-fn a_topic_that_is_deleted_while_it_is_read_ends_what_was_to_end() {
+fn consume_exit_fails_if_topic_is_deleted() {
     let cluster = Cluster::start();
     let topic = name("deleted");
     cluster.done(&["topic", "create", &topic]);
-    // More than a pipe and the client hold.
+    // More than the pipe and the client can buffer.
     let lines: String = (0..100_000).map(|line| format!("{line:0>100}\n")).collect();
     cluster.done_with(&["produce", &topic], lines.as_bytes());
     let mut command = cluster.command(&["consume", &topic, "--exit", "--timeout", "5"]);
@@ -86,11 +86,11 @@ fn a_topic_that_is_deleted_while_it_is_read_ends_what_was_to_end() {
     assert!(out.count() < 99_999);
     assert_eq!(end_of(&mut child).code(), Some(1));
     let said = errors_of(&mut child).find(|line| !line.ends_with("still trying")).unwrap();
-    assert!(said.starts_with(&format!("corelog: there is no topic {topic} any more; given up after 5s")), "{said}");
+    assert!(said.starts_with(&format!("corelog: topic {topic} no longer exists; timed out after 5s")), "{said}");
 }
 
 #[test]
-fn a_reader_that_goes_away_is_missed_though_nothing_comes() {
+fn idle_consume_detects_closed_pipe() {
     let cluster = Cluster::start();
     let (topic, group) = (name("quiet"), name("quiet"));
     cluster.done(&["topic", "create", &topic]);
@@ -107,7 +107,7 @@ fn a_reader_that_goes_away_is_missed_though_nothing_comes() {
 }
 
 #[test]
-fn a_member_whose_reader_is_slow_is_alive() {
+fn member_with_blocked_stdout_rebalances() {
     let cluster = Cluster::start();
     let (topic, group) = (name("slow"), name("slow"));
     cluster.done(&["topic", "create", &topic, "--partitions", "2"]);
@@ -116,7 +116,7 @@ fn a_member_whose_reader_is_slow_is_alive() {
     let mut slow = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut out = BufReader::new(slow.stdout.take().unwrap());
     out.read_line(&mut String::new()).unwrap();
-    // Nobody reads on, and yet it makes room for another member at once, not when its session is over after 45 seconds.
+    // The blocked member must rejoin well before its 45-second session expires.
     let began = Instant::now();
     let read = cluster.done(&["consume", &topic, "--group", &group, "--exit"]);
     assert!(read.lines().count() > 10_000);
@@ -128,7 +128,7 @@ fn a_member_whose_reader_is_slow_is_alive() {
 }
 
 #[test]
-fn a_second_interruption_ends_writing_though_the_broker_hangs() {
+fn second_interrupt_aborts_stalled_produce() {
     let cluster = Cluster::spawn(&[]);
     let (broker, _) = cluster.broker.as_ref().unwrap();
     let topic = name("hung");
@@ -145,7 +145,7 @@ fn a_second_interruption_ends_writing_though_the_broker_hangs() {
         let lines = [[b'x'; 99].as_slice(), b"\n"].concat().repeat(1_000);
         while stdin.write_all(&lines).is_ok() && written.send(()).is_ok() {}
     });
-    // Until nobody reads any more: the client is full, and so is what stands in front of it.
+    // Wait until the producer buffer, the input queue and the pipe are all full.
     while writing.recv_timeout(Duration::from_secs(1)).is_ok() {}
     corelog_harness::wait_until("the command exits", || {
         kill(Pid::from_raw(child.id() as i32), Signal::SIGINT).unwrap();

@@ -364,7 +364,7 @@ fn a_dump_finds_nothing_wrong_wherever_the_power_is_cut() {
             let said =
                 dump(&broker.node.disk.restart(cut)).unwrap_or_else(|what| panic!("seed {seed} cut {cut}: {what}"));
             unfinished += u32::from(said.contains(".cleaned\n"));
-            cleaned += u32::from(said.contains("a cleaned segment"));
+            cleaned += u32::from(said.contains("cleaned segment of"));
             for _ in 0..2 {
                 broker.advance(&mut |_, _| {});
             }

@@ -1,4 +1,4 @@
-//! A client against a script: the test is the cluster, decides what it answers, and when.
+//! Client tests against a scripted cluster with a simulated clock.
 
 mod calling;
 mod connecting;
@@ -47,21 +47,21 @@ impl Sent {
     }
 }
 
-/// The correlation id of a request, and its answer, if that is there.
+/// A request's correlation id and its response, once scripted.
 type Unanswered = (i32, Option<Vec<u8>>);
 
-/// The cluster, and the time.
+/// The client under test, with mock brokers and a clock.
 struct World {
     client: Client,
     now: Duration,
-    /// Connections that the client asked for and nobody answered yet.
+    /// Pending connection attempts.
     connecting: VecDeque<(ConnectionId, Address)>,
     open: BTreeMap<ConnectionId, Address>,
-    /// How many bytes each socket was given and nobody told the client of yet.
+    /// Bytes per connection not yet reported as written.
     unwritten: BTreeMap<ConnectionId, usize>,
     closed: Vec<ConnectionId>,
     sent: VecDeque<Sent>,
-    /// The requests of each connection that are not answered, with the answers that wait for those before them.
+    /// Outstanding requests per connection. Responses are delivered in request order.
     unanswered: BTreeMap<ConnectionId, VecDeque<Unanswered>>,
     versions: Vec<ApiVersion>,
     /// The leader of each partition of the one topic.
@@ -101,19 +101,19 @@ impl World {
         }
     }
 
-    /// A world whose client knows the topic, with these leaders.
+    /// Creates a cluster with these partition leaders and a client that has its metadata.
     fn ready(leaders: &[i32], change: impl FnOnce(&mut ClientConfig)) -> Self {
         let mut world = Self::new(change);
         world.leaders = leaders.to_vec();
         world.client.want_topic(TOPIC);
         world.run();
         assert!(world.sent.is_empty() && world.client.metadata().partition_count(TOPIC).is_some());
-        // What is asked again is asked at once: the last time was long ago.
+        // Skip past the metadata refresh backoff.
         world.now += Duration::from_secs(10);
         world
     }
 
-    /// Does what the client wants done, once.
+    /// Polls the client once and records its actions.
     fn poll(&mut self) {
         let mut actions = Vec::new();
         self.client.poll(self.now, &mut actions);
@@ -133,7 +133,7 @@ impl World {
         }
     }
 
-    /// Tells the client that the sockets have taken everything.
+    /// Reports all queued bytes as written.
     fn write(&mut self) {
         for (id, count) in std::mem::take(&mut self.unwritten) {
             self.client.written(self.now, id, count);
@@ -162,7 +162,8 @@ impl World {
         }
     }
 
-    /// Runs until the client waits: opens connections, answers ApiVersions and Metadata, leaves all else in `sent`.
+    /// Runs until the client is idle, accepting connections and serving ApiVersions and Metadata. Other requests stay
+    /// in `sent`.
     fn run(&mut self) {
         for _ in 0..100 {
             self.poll();
@@ -190,27 +191,27 @@ impl World {
             self.sent = left;
             if is_idle {
                 let next = self.client.deadline(self.now);
-                assert!(next.is_none_or(|at| at > self.now), "the client would turn without end");
+                assert!(next.is_none_or(|at| at > self.now), "the client would busy-loop");
                 return;
             }
         }
-        panic!("the client does not come to rest");
+        panic!("the client never becomes idle");
     }
 
-    /// Lets time pass, to where the client wants to act and on, and runs.
+    /// Advances the clock, running the client at each of its deadlines.
     fn pass(&mut self, time: Duration) {
         let until = self.now + time;
         while let Some(at) = self.client.deadline(self.now).filter(|at| *at <= until) {
             self.now = at.max(self.now);
             self.run();
-            // What is due now and cannot be done yet is no reason to stay.
+            // Guarantee progress even if a deadline stays due.
             self.now += Duration::from_millis(1);
         }
         self.now = until.max(self.now);
         self.run();
     }
 
-    /// Answers a request, after those that came before it on its connection.
+    /// Responds to a request, once all earlier requests on its connection have a response.
     fn answer<'a>(&mut self, sent: &Sent, response: &impl Message<'a>) {
         let bytes = encode_response(sent.correlation_id, sent.api, sent.version, response).unwrap().concat();
         let waiting = self.unanswered.get_mut(&sent.connection).unwrap();
@@ -262,7 +263,7 @@ impl World {
         self.answer(sent, &response);
     }
 
-    /// The next request, which is of this API.
+    /// Pops the next request, asserting its API.
     fn next(&mut self, api: ApiKey) -> Sent {
         let sent = self.sent.pop_front().unwrap_or_else(|| panic!("{api} was not sent"));
         assert_eq!(sent.api, api);
@@ -274,7 +275,6 @@ impl World {
         i32::from(self.open[&sent.connection].port) - 9000
     }
 
-    /// The connection breaks.
     fn break_connection(&mut self, id: ConnectionId) {
         self.open.remove(&id);
         self.client.closed(self.now, id, ConnectionError::Broken("reset".to_owned()));

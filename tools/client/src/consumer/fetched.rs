@@ -1,7 +1,6 @@
-//! Batches of one partition as they were read, and the records in them.
+//! Fetch results and record iteration.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -11,57 +10,48 @@ use corelog_wire::record_batch::{ControlRecord, ControlType, Record, batches};
 
 use crate::limits::DECOMPRESSED_BATCH_BYTES_MAX;
 
-/// What a fetch brought of a partition.
+/// The fetch result for one partition.
 #[derive(Clone, Debug)]
 pub struct Fetched {
     /// The topic.
     pub topic: Arc<str>,
     /// The partition.
     pub partition: i32,
-    /// The first offset that was asked for.
+    /// The requested fetch offset.
     pub from: i64,
-    /// The offset behind what was read: where the next fetch begins.
+    /// The offset of the next fetch.
     pub next: i64,
     /// The leader epoch of the last batch that was read, or -1.
     pub leader_epoch: i32,
-    /// Up to where there was something to read when the broker answered: the high watermark, or the last stable offset.
+    /// The readable end of the log: the last stable offset under read_committed, otherwise the high watermark.
     pub end: i64,
     /// The high watermark.
     pub high_watermark: i64,
-    /// The first offset that is still there, or -1.
+    /// The log start offset, or -1.
     pub log_start: i64,
-    /// Whole batches, the first of which may begin before `from`; perhaps a cut one behind them.
+    /// Raw batches. The first may start before `from`, and the last may be truncated.
     pub records: Bytes,
-    /// The aborted transactions in them, with the offset of each one's first record and its producer id.
+    /// Aborted transactions as `(first offset, producer id)`.
     pub(super) aborted: Vec<(i64, i64)>,
     pub(super) check_crcs: bool,
-    /// The assignment it is of.
     pub(super) place: u64,
 }
 
-/// Records that cannot be read.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A corrupt or undecodable batch.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the batch at offset {offset} cannot be read: {reason}")]
 pub struct RecordsFault {
-    /// The first offset of the batch, or the offset that was to be read where not even that is known.
+    /// The batch's base offset, or the last known offset if its header is unreadable.
     pub offset: i64,
-    /// What is wrong.
+    /// Description of the problem.
     pub reason: String,
 }
 
-impl fmt::Display for RecordsFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the batch at offset {} cannot be read: {}", self.offset, self.reason)
-    }
-}
-
-impl std::error::Error for RecordsFault {}
-
 impl Fetched {
-    /// What an answer, which is in `frame`, says of a partition that was asked for from an offset on. With `committed_only`
-    /// it was asked for committed records alone.
+    /// Builds the result of a fetch at offset `from`. `data` must borrow from `frame`.
     pub fn new(topic: Arc<str>, from: i64, frame: &Bytes, data: &PartitionData<'_>, committed_only: bool) -> Self {
         let records = data.records.and_then(|records| records.as_slice()).unwrap_or(&[]);
-        // The headers alone say how far it goes; what is in the batches is for whoever takes them.
+        // Parse only the batch headers here. Records are decoded on demand.
         let sound = batches(records).map_while(Result::ok);
         let (next, leader_epoch) =
             sound.fold((from, -1), |(next, _), batch| (next.max(batch.next_offset()), batch.partition_leader_epoch()));
@@ -89,23 +79,23 @@ impl Fetched {
         }
     }
 
-    /// Whether nothing more was there to be read.
+    /// Returns whether this fetch reached the readable end of the log.
     pub fn is_at_end(&self) -> bool {
         self.next >= self.end
     }
 
-    /// Shows every record to `visit`, in order, until it breaks off: no control records, none below `from`, and none of
-    /// an aborted transaction.
+    /// Calls `visit` on each record until it breaks. Skips control records, aborted transactions and offsets below
+    /// `from`.
     ///
     /// # Errors
-    /// A batch is damaged; what stands in front of it was shown.
+    /// If a batch is corrupt. All earlier records have been visited.
     pub fn records<B>(
         &self,
         mut visit: impl FnMut(&Record<'_>) -> ControlFlow<B>,
     ) -> Result<ControlFlow<B>, RecordsFault> {
         let mut aborted = self.aborted.clone();
         aborted.sort_unstable_by(|a, b| b.cmp(a));
-        // Producers within an aborted transaction at this place.
+        // Producers that are inside an aborted transaction at the current offset.
         let mut aborting = BTreeSet::new();
         let mut offset = self.from;
         for batch in batches(&self.records) {
@@ -113,10 +103,10 @@ impl Fetched {
             offset = batch.base_offset();
             let fault = |reason: String| RecordsFault { offset, reason };
             if self.check_crcs && !batch.has_valid_crc() {
-                return Err(fault("its checksum does not fit".to_owned()));
+                return Err(fault("CRC mismatch".to_owned()));
             }
             while aborted.last().is_some_and(|(first, _)| *first <= batch.last_offset()) {
-                aborting.insert(aborted.pop().expect("looked at").1);
+                aborting.insert(aborted.pop().expect("checked above").1);
             }
             let attributes = batch.attributes();
             let is_aborted = attributes.is_transactional() && aborting.contains(&batch.producer_id());

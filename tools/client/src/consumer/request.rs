@@ -1,4 +1,4 @@
-//! The consumer's requests: offsets to begin with, and records.
+//! The consumer's ListOffsets and Fetch requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use super::{Assignment, Consumer, Position, ReadError, ReadEvent, Request, State
 use crate::cluster::{Cluster, Tag};
 use crate::connection::{Answer, ConnectionError};
 
-/// The first version that names topics by id alone.
+/// First Fetch version that identifies topics by id.
 const FETCH_BY_ID: i16 = 13;
 
-/// How far the partition that is named first moves with each request: a prime number, so that all come in front.
+/// Rotation of the partition order per request. Prime, so that every partition eventually comes first.
 const TURN_STEP: usize = 7_919;
 
 impl Consumer {
-    /// Sends requests to every leader that has none under way of that kind.
+    /// Sends Fetch and ListOffsets requests, keeping at most one of each in flight per leader.
     pub(super) fn ask(&mut self, now: Duration, cluster: &mut Cluster) {
         for (place, offset) in self.orphans(cluster) {
             self.fail(place, ReadError::OutOfRange(offset));
@@ -44,7 +44,7 @@ impl Consumer {
         for request in self.requests.values() {
             wanted.remove(&(request.broker, request.is_fetch));
         }
-        // What is not taken yet is held in memory.
+        // Bound the memory held by buffered results.
         let is_full =
             self.events.values().map(ReadEvent::bytes).sum::<usize>() >= self.config.bytes_max.max(1) as usize;
         for ((broker, is_fetch), mut partitions) in wanted {
@@ -52,13 +52,13 @@ impl Consumer {
                 continue;
             }
             if cluster.broker(now, broker).is_none() {
-                // Nobody else opens that connection, so it is looked at again, also when its backoff is over.
+                // Check again on each poll, which reconnects once the backoff has expired.
                 self.is_dirty = true;
                 continue;
             }
             let name = |place: &u64| (&self.assignments[place].topic, self.assignments[place].partition);
             partitions.sort_by(|a, b| name(a).cmp(&name(b)));
-            // The first ones may fill an answer: each has its turn in front.
+            // Rotate for fairness, since the first partitions may fill the response.
             let first = (self.next_serial as usize).wrapping_mul(TURN_STEP) % partitions.len();
             partitions.rotate_left(first);
             // Partitions of one topic stay together.
@@ -71,8 +71,7 @@ impl Consumer {
         }
     }
 
-    /// The places, with their offsets, whose topic was deleted and made anew since they were found: what is at that offset
-    /// now has nothing to do with what was read before.
+    /// Returns the assignments, with their offsets, whose topic was recreated after the position was resolved.
     fn orphans(&mut self, cluster: &Cluster) -> Vec<(u64, i64)> {
         let mut orphans = Vec::new();
         for (place, assignment) in &mut self.assignments {
@@ -83,14 +82,14 @@ impl Consumer {
                     orphans.push((*place, offset));
                 }
             } else if let Some(id) = cluster.metadata.topic_id(&assignment.topic) {
-                // Nothing was read in front of offset 0, so that place is as good in any topic.
+                // Offset 0 is also valid in a recreated topic.
                 assignment.topic_id = id;
             }
         }
         orphans
     }
 
-    /// Partitions of one topic each; they stand beside each other.
+    /// Groups assignments by topic. Those of one topic must be adjacent.
     fn by_topic<'a, T>(&'a self, partitions: &[u64], line: impl Fn(&'a Assignment) -> T) -> Vec<(&'a str, Vec<T>)> {
         let mut topics: Vec<(&str, Vec<T>)> = Vec::new();
         for place in partitions {
@@ -112,7 +111,7 @@ impl Consumer {
             current_leader_epoch: leader_epoch(assignment),
             timestamp: match assignment.state {
                 State::Unplaced(position) => position.timestamp(),
-                _ => panic!("only those without a place are looked up"),
+                _ => panic!("only unresolved positions are looked up"),
             },
         });
         let topics: Vec<_> =
@@ -138,7 +137,7 @@ impl Consumer {
             current_leader_epoch: leader_epoch(assignment),
             fetch_offset: match assignment.state {
                 State::At(offset) => offset,
-                _ => panic!("only those with a place are read"),
+                _ => panic!("only resolved positions are fetched"),
             },
             partition_max_bytes: self.config.partition_bytes_max,
             ..Default::default()
@@ -186,7 +185,6 @@ impl Consumer {
         self.next_serial += 1;
     }
 
-    /// Takes the answer to a search for offsets, or that there is none.
     pub(crate) fn offsets_answered(
         &mut self,
         now: Duration,
@@ -228,7 +226,6 @@ impl Consumer {
         }
     }
 
-    /// Takes the answer to a fetch, or that there is none.
     pub(crate) fn fetch_answered(
         &mut self,
         now: Duration,
@@ -242,7 +239,7 @@ impl Consumer {
         let response = result.as_ref().ok().and_then(|answer| answer.decode::<FetchResponse<'_>>().ok());
         let error = response.as_ref().map(|response| response.error_code).filter(|error| !error.is_none());
         let response = response.filter(|response| response.error_code.is_none());
-        // An answer names topics or their ids, never both, and may have any order.
+        // A response has either topic names or ids, in any order.
         let mut answers = Vec::with_capacity(request.partitions.len());
         for topic in response.iter().flat_map(|response| response.responses) {
             let key = |data: &PartitionData<'_>| (data.partition_index, topic.topic_id, topic.topic);
@@ -256,7 +253,7 @@ impl Consumer {
             let by_id = cluster.metadata.topic_id(&assignment.topic).and_then(|id| find(id, ""));
             match by_id.or_else(|| find(TopicId::ZERO, &assignment.topic)).map(|at| &answers[at].1) {
                 Some(data) if data.error_code.is_none() => {
-                    self.read(place, offset, frame.expect("there is an answer"), data);
+                    self.read(place, offset, frame.expect("a response was decoded"), data);
                 }
                 Some(data) if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE => {
                     self.fail(place, ReadError::OutOfRange(offset));
@@ -270,9 +267,8 @@ impl Consumer {
         }
     }
 
-    /// Takes what was read of a partition.
     fn read(&mut self, place: u64, offset: i64, frame: &Bytes, data: &PartitionData<'_>) {
-        let assignment = self.assignments.get_mut(&place).expect("it was looked at just now");
+        let assignment = self.assignments.get_mut(&place).expect("checked by the caller");
         let mut fetched = Fetched::new(assignment.topic.clone(), offset, frame, data, self.config.committed_only);
         (fetched.check_crcs, fetched.place) = (self.config.check_crcs, place);
         (assignment.state, assignment.last_failure) = (State::Held(offset, fetched.next), None);
@@ -280,11 +276,11 @@ impl Consumer {
     }
 }
 
-/// What a request met whose answer was of no use; `error` is what it says of the partition, if it does.
+/// Describes a retriable failure. `error` is the response's error code for the partition, if any.
 fn failure(result: &Result<Answer, ConnectionError>, error: Option<ErrorCode>) -> String {
     match (result, error) {
         (Err(error), _) => error.to_string(),
         (Ok(_), Some(error)) => error.to_string(),
-        (Ok(_), None) => "an answer that leaves it out".to_owned(),
+        (Ok(_), None) => "partition missing from the response".to_owned(),
     }
 }

@@ -1,9 +1,7 @@
-//! Who reads which partitions: what the leader of a group decides for all its members.
+//! Partition assignors, run by the group leader. Compatible with those of other Kafka clients.
 //!
-//! The strategies are those of Kafka's own clients, under the same names, so that a group may have members of any kind.
-//!
-//! Invariants: a partition has one reader at most; it has one whenever some member wants its topic, except while it moves
-//! from one member to another ([`Assignor::CooperativeSticky`]). The same members and topics give the same result.
+//! Assignment is deterministic. Every partition of a subscribed topic gets exactly one owner, except while
+//! [`Assignor::CooperativeSticky`] is moving it.
 
 mod sticky;
 
@@ -15,37 +13,36 @@ use std::sync::Arc;
 
 use super::subscription::{Partitions, Subscription};
 
-/// A strategy.
+/// A partition assignment strategy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Assignor {
-    /// Consecutive partitions of each topic, topic by topic.
+    /// Assigns a contiguous range of each topic's partitions.
     Range,
-    /// All partitions of all topics, in turn.
+    /// Distributes the partitions of all topics in rotation.
     RoundRobin,
-    /// As even as can be with as few partitions moved as can be; what moves is given up first and assigned by the next
-    /// rebalance (KIP-429).
+    /// Balances with minimal movement. A moved partition is revoked first and assigned in the next rebalance (KIP-429).
     CooperativeSticky,
 }
 
-/// How many partitions each topic has; topics that are not there are absent.
+/// Partition counts of the existing topics.
 pub type PartitionCounts = BTreeMap<Arc<str>, i32>;
 
-/// A member, as the leader sees it.
+/// A group member, as listed in the leader's JoinGroup response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
+    /// Member id.
     pub id: String,
-    /// Its own name, if it is static (KIP-345).
+    /// Instance id of a static member (KIP-345).
     pub instance_id: Option<String>,
-    /// What it wants and has.
+    /// Subscribed topics and owned partitions.
     pub subscription: Subscription,
 }
 
 impl Assignor {
-    /// All of them.
+    /// All assignors.
     pub const ALL: [Self; 3] = [Self::Range, Self::RoundRobin, Self::CooperativeSticky];
 
-    /// Its name in JoinGroup.
+    /// Returns the protocol name used in JoinGroup.
     pub fn name(self) -> &'static str {
         match self {
             Self::Range => "range",
@@ -59,7 +56,7 @@ impl Assignor {
         self == Self::CooperativeSticky
     }
 
-    /// What each member is to read, in the order of the members.
+    /// Returns one assignment per member, in the order of `members`.
     pub fn assign(self, members: &[Member], counts: &PartitionCounts) -> Vec<Partitions> {
         let mut order: Vec<usize> = (0..members.len()).collect();
         order.sort_by(|a, b| in_order(&members[*a], &members[*b]));
@@ -68,7 +65,7 @@ impl Assignor {
             Self::RoundRobin => round_robin(members, &order, counts),
             Self::CooperativeSticky => sticky::assign(members, &order, counts),
         };
-        assert_eq!(assigned.len(), members.len(), "every member has an assignment, be it empty");
+        assert_eq!(assigned.len(), members.len(), "one assignment per member");
         assigned
     }
 }
@@ -79,16 +76,20 @@ impl fmt::Display for Assignor {
     }
 }
 
-impl FromStr for Assignor {
-    type Err = String;
+/// The error returned when parsing an unknown [`Assignor`] name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected range, roundrobin or cooperative-sticky")]
+pub struct ParseAssignorError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|assignor| assignor.name() == text);
-        found.ok_or_else(|| "not range, roundrobin or cooperative-sticky".to_owned())
+impl FromStr for Assignor {
+    type Err = ParseAssignorError;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Self::ALL.into_iter().find(|assignor| assignor.name() == text).ok_or(ParseAssignorError)
     }
 }
 
-/// Static members first, by their names: a member that comes back gets what it had.
+/// Orders static members first, by instance id, so that their assignments survive restarts.
 fn in_order(a: &Member, b: &Member) -> Ordering {
     match (&a.instance_id, &b.instance_id) {
         (Some(one), Some(other)) => one.cmp(other),

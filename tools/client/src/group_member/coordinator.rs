@@ -1,10 +1,11 @@
-//! Which broker coordinates the group, how it is asked, and what its errors mean.
+//! Coordinator discovery and classification of coordinator errors.
 
 use std::time::Duration;
 
 use corelog_wire::api::find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse, GROUP_KEY};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::array::Array;
+use corelog_wire::decoder::DecodeError;
 use corelog_wire::encoder::{EncodeError, Segments};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
@@ -16,23 +17,22 @@ use crate::cluster::{Cluster, Tag};
 use crate::connection::{Answer, ConnectionError};
 use crate::consumer::Consumer;
 
-/// The first version of FindCoordinator that asks for many keys, and no longer for one.
+/// First FindCoordinator version with batched keys (KIP-699).
 const MANY_KEYS: i16 = 4;
 
-/// What an error of the coordinator means for a member.
+/// A member's reaction to a coordinator error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It is none.
     Fine,
-    /// To be tried again.
     Again,
-    /// Another broker is to be asked.
+    /// The coordinator has moved or is unavailable.
     Elsewhere,
-    /// The group rebalances; the member is to join again.
+    /// The group is rebalancing.
     Rejoin,
-    /// The group knows the member no longer, or is in another generation, where the member may keep its id.
-    Forgotten { keeps_id: bool },
-    /// It will not get better.
+    /// The member id is unknown, or is still valid but its generation is stale.
+    Forgotten {
+        keeps_id: bool,
+    },
     Fatal,
 }
 
@@ -50,25 +50,33 @@ pub(super) fn verdict(error: ErrorCode) -> Verdict {
     }
 }
 
-/// What FindCoordinator says of a group.
+/// The result of FindCoordinator.
 pub(crate) enum Found {
-    /// The broker with this id coordinates it, and is there.
+    /// The coordinator's broker id and address.
     At(i32, Address),
-    /// None does; with the broker's words, if it has any.
+    /// The broker's error code and message.
     Nowhere(ErrorCode, Option<String>),
 }
 
-/// What FindCoordinator says of its one key.
-///
-/// # Errors
-/// The answer makes no sense.
-pub(crate) fn read_coordinator(answer: &Answer) -> Result<Found, String> {
-    let response: FindCoordinatorResponse<'_> = answer.decode().map_err(|error| error.to_string())?;
+/// A malformed FindCoordinator response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LookupError {
+    #[error(transparent)]
+    Decode(#[from] DecodeError),
+    #[error("no coordinator listed")]
+    Empty,
+    #[error("invalid coordinator {id} at {host:?}, port {port}")]
+    Invalid { id: i32, host: String, port: i32 },
+}
+
+/// Decodes a FindCoordinator response for a single key.
+pub(crate) fn read_coordinator(answer: &Answer) -> Result<Found, LookupError> {
+    let response: FindCoordinatorResponse<'_> = answer.decode()?;
     let (error, message, id, host, port) = match response.coordinators.first() {
         Some(one) if answer.version >= MANY_KEYS => {
             (one.error_code, one.error_message, one.node_id, one.host, one.port)
         }
-        None if answer.version >= MANY_KEYS => return Err("it names no coordinator".to_owned()),
+        None if answer.version >= MANY_KEYS => return Err(LookupError::Empty),
         _ => (response.error_code, response.error_message, response.node_id, response.host, response.port),
     };
     if !error.is_none() {
@@ -76,11 +84,11 @@ pub(crate) fn read_coordinator(answer: &Answer) -> Result<Found, String> {
     }
     match u16::try_from(port) {
         Ok(port) if port > 0 && !host.is_empty() && id >= 0 => Ok(Found::At(id, Address::new(host, port))),
-        _ => Err(format!("it names a coordinator {id} at {host:?}, port {port}")),
+        _ => Err(LookupError::Invalid { id, host: host.to_owned(), port }),
     }
 }
 
-/// Writes FindCoordinator for one group.
+/// Encodes a FindCoordinator request for one group.
 pub(crate) fn find_coordinator(header: &RequestHeader<'_>, group: &str) -> Result<Segments, EncodeError> {
     let keys = [group];
     let has_many = header.request_api_version >= MANY_KEYS;
@@ -93,7 +101,7 @@ pub(crate) fn find_coordinator(header: &RequestHeader<'_>, group: &str) -> Resul
 }
 
 impl GroupMember {
-    /// Whether the coordinator is known, and was not found to be gone; otherwise it is looked for.
+    /// Returns whether a usable coordinator is known, and otherwise starts discovery.
     pub(super) fn has_coordinator(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer) -> bool {
         let lost_until = self.coordinator.as_ref().and_then(|address| cluster.coordinator_lost_until(address));
         if lost_until.is_some_and(|until| until > now) {
@@ -143,26 +151,23 @@ impl GroupMember {
         }
     }
 
-    /// The coordinator is gone, or is it no longer: it is looked for, after a pause. What it was asked is asked again.
+    /// Abandons in-flight requests and schedules rediscovery after a backoff.
     pub(super) fn lose_coordinator(&mut self, now: Duration, cluster: &mut Cluster) {
         self.pause(now);
         (self.step, self.heartbeat, self.commit, self.fetch) = (None, None, None, None);
-        // A generation that was not entered is over: others wait for nobody twice.
+        // An interrupted sync cannot be resumed.
         if matches!(self.phase, super::Phase::Assigning { .. } | super::Phase::Syncing { .. }) {
             self.phase = super::Phase::Joining;
         }
         if let Some(address) = self.coordinator.take() {
-            // Whoever is asked names the same one, most of the time: there is no use in that before it can be tried again.
+            // Discovery usually returns the same broker, so also wait out its reconnect backoff.
             self.not_before = self.not_before.max(cluster.coordinator_lost_until(&address).unwrap_or_default());
             cluster.hang_up(&address);
             self.lost_coordinator = Some(address);
         }
     }
 
-    /// Sends something to the coordinator, if its connection is ready; the serial of the request.
-    ///
-    /// # Errors
-    /// The coordinator cannot be asked that.
+    /// Sends a request to the coordinator and returns its serial, or `None` if the connection is not ready.
     pub(super) fn ask(
         &self,
         now: Duration,
@@ -172,7 +177,7 @@ impl GroupMember {
         deadline: Duration,
         encode: impl FnOnce(&RequestHeader<'_>) -> Result<Segments, EncodeError>,
     ) -> Result<Option<u64>, GroupError> {
-        let address = self.coordinator.as_ref().expect("it is asked once it is known");
+        let address = self.coordinator.as_ref().expect("the coordinator is known");
         let Some(connection) = cluster.coordinator(now, address) else { return Ok(None) };
         let tag = Tag::Group(self.next_serial);
         match connection.send_with(api, version_max, Some(deadline), tag, encode) {
@@ -182,7 +187,6 @@ impl GroupMember {
     }
 }
 
-/// An answer of this API makes no sense.
 pub(super) fn nonsense(api: ApiKey, reason: impl std::fmt::Display) -> GroupError {
-    GroupError::Nonsense(format!("the coordinator's answer to {api} makes no sense: {reason}"))
+    GroupError::Nonsense(format!("malformed {api} response: {reason}"))
 }

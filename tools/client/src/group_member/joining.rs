@@ -1,4 +1,4 @@
-//! The way into a generation of the group and out of it: JoinGroup, SyncGroup, Heartbeat, LeaveGroup.
+//! Membership requests: JoinGroup, SyncGroup, Heartbeat and LeaveGroup.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,10 +22,9 @@ use crate::connection::Answer;
 use crate::consumer::Consumer;
 use crate::limits::{ANSWER_GRACE, GROUP_MEMBERS_MAX, GROUP_METADATA_BYTES_MAX};
 
-/// What kind of group one of consumers is.
 const PROTOCOL_TYPE: &str = "consumer";
 
-/// The first version of LeaveGroup that takes several members out, and names none outside of the list.
+/// First LeaveGroup version that uses `members` instead of `member_id`.
 const LEAVE_MANY: i16 = 3;
 
 fn millis(time: Duration) -> i32 {
@@ -33,7 +32,7 @@ fn millis(time: Duration) -> i32 {
 }
 
 impl GroupMember {
-    /// Sends what the phase demands.
+    /// Sends the request that the current phase requires.
     pub(super) fn advance(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer) {
         if let Phase::Assigning { until, .. } = self.phase
             && (until <= now || self.knows_topics(cluster))
@@ -60,7 +59,7 @@ impl GroupMember {
         }
     }
 
-    /// Until when an answer is due that waits for the other members.
+    /// Returns the deadline for JoinGroup and SyncGroup, which wait for the other members.
     fn long_deadline(&self, now: Duration, cluster: &Cluster) -> Duration {
         cluster.request_deadline(now).max(now + self.config.rebalance_timeout + ANSWER_GRACE)
     }
@@ -107,12 +106,12 @@ impl GroupMember {
         }
         let name = response.protocol_name.unwrap_or_default();
         let chosen = self.config.assignors.iter().find(|assignor| assignor.name() == name);
-        self.assignor = *chosen.ok_or_else(|| wrong(&format!("it chose {name:?}, which this member cannot do")))?;
+        self.assignor = *chosen.ok_or_else(|| wrong(&format!("unsupported assignor {name:?}")))?;
         if response.protocol_type.is_some_and(|of| of != PROTOCOL_TYPE) {
-            return Err(wrong("the group is none of consumers"));
+            return Err(wrong("not a consumer group"));
         }
         if response.generation_id < 0 || response.member_id.is_empty() {
-            return Err(wrong("it names no generation or no member"));
+            return Err(wrong("missing generation or member id"));
         }
         self.generation = response.generation_id;
         self.member_id = response.member_id.to_owned();
@@ -129,7 +128,7 @@ impl GroupMember {
             .collect();
         self.led = Some(Led { topics, counts: PartitionCounts::new(), seen_changes: cluster.changes });
         if response.skip_assignment {
-            // It came back, and the assignment is there still; but it is to see when topics change.
+            // A returning static leader keeps the assignment but must still watch the metadata (KIP-814).
             self.watch(cluster);
             self.phase = Phase::Syncing { assignments: Vec::new() };
         } else {
@@ -138,13 +137,13 @@ impl GroupMember {
         Ok(ErrorCode::NONE)
     }
 
-    /// Whether it was said of every topic of the group what it is, be it that it is not there.
+    /// Returns whether every subscribed topic has metadata or an error.
     fn knows_topics(&self, cluster: &Cluster) -> bool {
         let is_known = |topic: &Arc<str>| cluster.metadata.topic(topic).is_some_and(|topic| topic.error.is_some());
         self.led.as_ref().is_none_or(|led| led.topics.iter().all(is_known))
     }
 
-    /// How many partitions the topics of the group have now.
+    /// Returns the current partition counts of the group's topics.
     fn counts(led: &Led, cluster: &Cluster) -> PartitionCounts {
         let count = |topic: &Arc<str>| {
             let known = cluster.metadata.topic(topic)?;
@@ -155,14 +154,14 @@ impl GroupMember {
         led.topics.iter().filter_map(count).collect()
     }
 
-    /// Remembers what topics are like, so that it sees when they change.
+    /// Records the partition counts, to detect later changes.
     fn watch(&mut self, cluster: &Cluster) {
         if let Some(led) = &mut self.led {
             (led.counts, led.seen_changes) = (Self::counts(led, cluster), cluster.changes);
         }
     }
 
-    /// Decides for the whole group.
+    /// Runs the assignor and moves to [`Phase::Syncing`].
     fn assign(&mut self, cluster: &Cluster) {
         let Phase::Assigning { members, .. } = &self.phase else { unreachable!("only a leader assigns") };
         let led = self.led.as_ref().expect("a leader knows the topics of its group");
@@ -202,7 +201,7 @@ impl GroupMember {
         }
         let assigned = decode_assignment(response.assignment).map_err(garbled)?;
         if !assigned.iter().all(|(topic, _)| self.topics.contains(topic)) {
-            // A static member that came back with other topics is first given what it had: it joins again for what it wants.
+            // A static member that restarts with a new subscription first receives its old assignment.
             return Ok(ErrorCode::REBALANCE_IN_PROGRESS);
         }
         self.assigned_by = Some(self.generation);
@@ -215,21 +214,21 @@ impl GroupMember {
         if gone.is_empty() {
             self.phase = Phase::Stable;
         } else {
-            // What another is to have is given up first, and joining again says so (KIP-429).
-            self.reason = "partitions were given up for another member";
+            // Revoke, then rejoin so that the partitions can be reassigned (KIP-429).
+            self.reason = "partitions were revoked";
             self.begin_giving_up(now, gone);
         }
         Ok(ErrorCode::NONE)
     }
 
-    /// What there is to do in a generation: heartbeats; and the leader watches the topics.
+    /// Sends heartbeats. The leader also rejoins when partition counts change.
     fn keep_alive(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer) {
         if let Some(led) = &mut self.led
             && led.seen_changes != cluster.changes
         {
             led.seen_changes = cluster.changes;
             if Self::counts(led, cluster) != led.counts {
-                return self.rejoin(now, "topics or partitions have come or gone");
+                return self.rejoin(now, "topic metadata changed");
             }
         }
         if self.heartbeat.is_some() || self.heartbeat_at > now {
@@ -279,7 +278,7 @@ impl GroupMember {
         })
     }
 
-    /// Takes the answer to LeaveGroup. Whatever it is, but for another time or place to say it, the member is gone.
+    /// Completes leaving, unless the error is retriable.
     pub(super) fn farewell_answered(
         &mut self,
         cluster: &mut Cluster,
@@ -294,11 +293,11 @@ impl GroupMember {
     }
 }
 
-/// The members of a group, as JoinGroup shows them to their leader. One whose subscription makes no sense wants nothing.
+/// Decodes the member list of a JoinGroup response. A malformed subscription counts as empty.
 fn members(response: &JoinGroupResponse<'_>) -> Result<Vec<Member>, GroupError> {
     let bytes: usize = response.members.iter().map(|member| member.metadata.len()).sum();
     if response.members.len() > GROUP_MEMBERS_MAX || bytes > GROUP_METADATA_BYTES_MAX {
-        let reason = format!("{} members with {bytes} bytes are more than any group has", response.members.len());
+        let reason = format!("group too large: {} members with {bytes} bytes of metadata", response.members.len());
         return Err(nonsense(ApiKey::JoinGroup, reason));
     }
     let member = |member: corelog_wire::api::join_group::JoinGroupResponseMember<'_>| Member {

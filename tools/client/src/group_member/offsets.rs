@@ -1,4 +1,4 @@
-//! Offsets of the member's partitions: where the group has got to, asked when they come, and what is committed.
+//! A group member's OffsetFetch and OffsetCommit requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use crate::connection::Answer;
 use crate::consumer::{Consumer, Position};
 use crate::groups::{self, NamedPartitions, TopicName};
 
-/// The last version of OffsetCommit and OffsetFetch that names topics; later ones have their ids instead.
+/// Last OffsetCommit and OffsetFetch version that identifies topics by name.
 const BY_NAME_MAX: i16 = 9;
 
 impl GroupMember {
-    /// Whether requests about offsets can be sent: nothing that waits for others is in front of them.
+    /// Returns whether the member has a generation and no blocking request is in flight.
     fn may_ask_offsets(&self) -> bool {
         let is_in_generation = matches!(self.phase, Phase::Stable | Phase::GivingUp { .. } | Phase::Leaving { .. })
             && self.generation >= 0;
         is_in_generation && self.step.is_none()
     }
 
-    /// Asks where to read on in partitions that have come.
+    /// Fetches the committed offsets of newly assigned partitions.
     pub(super) fn fetch_offsets(&mut self, now: Duration, cluster: &mut Cluster) {
         if self.fetch.is_some() || !self.may_ask_offsets() || matches!(self.phase, Phase::Leaving { .. }) {
             return;
@@ -45,7 +45,7 @@ impl GroupMember {
         let sent = self.ask(now, cluster, ApiKey::OffsetFetch, version_max, deadline, |header| {
             groups::encode_offset_fetch(header, group, Some(&topics), true)
         });
-        // A coordinator that has no OffsetFetch has no JoinGroup.
+        // Any coordinator that supports JoinGroup also supports OffsetFetch.
         if let Ok(Some(serial)) = sent {
             self.fetch = Some(serial);
             self.next_serial += 1;
@@ -83,7 +83,7 @@ impl GroupMember {
             consumer.assign(cluster, &place.0, place.1, position);
         }
         if self.owned.values().any(|owned| !owned.is_placed) && worst.is_none() {
-            // It left some out: they are asked for again.
+            // Retry the partitions that the response omitted.
             worst = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
         }
         if worst == ErrorCode::UNKNOWN_TOPIC_ID || worst == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION {
@@ -92,7 +92,7 @@ impl GroupMember {
         Ok(worst)
     }
 
-    /// Commits what was dealt with, if it is time.
+    /// Commits the processed offsets if a commit is due.
     pub(super) fn commit_offsets(&mut self, now: Duration, cluster: &mut Cluster) {
         let is_due = match self.phase {
             Phase::GivingUp { has_committed, .. } | Phase::Leaving { has_committed, .. } => {
@@ -106,7 +106,7 @@ impl GroupMember {
         for ((topic, _), owned) in &mut self.owned {
             let id = cluster.metadata.topic_id(topic);
             if !owned.topic_id.is_zero() && id.is_some_and(|id| id != owned.topic_id) {
-                // What was dealt with is of a topic that is gone, and its offsets say nothing in the one that has its name.
+                // Do not commit offsets of a deleted topic to its recreated successor.
                 owned.consumed = None;
             }
         }
@@ -169,7 +169,6 @@ impl GroupMember {
         }
     }
 
-    /// Takes what became of a commit of these offsets.
     pub(super) fn committed(&mut self, answer: &Answer, offsets: &NextOffsets) -> Result<ErrorCode, GroupError> {
         let response: OffsetCommitResponse<'_> =
             answer.decode().map_err(|error| nonsense(ApiKey::OffsetCommit, error))?;
@@ -181,7 +180,7 @@ impl GroupMember {
                     owned.committed = Some(*offset);
                 }
             }
-            // Who keeps its partitions reads on meanwhile: there would always be more to commit.
+            // A cooperative member keeps consuming, so stop after one commit.
             if let Phase::GivingUp { what, has_committed, .. } = &mut self.phase
                 && what.is_empty()
             {
@@ -189,7 +188,7 @@ impl GroupMember {
             }
             return Ok(ErrorCode::NONE);
         };
-        // What ends the membership counts more than what concerns one partition.
+        // Membership errors take precedence over partition errors.
         let is_of_member = |error: &ErrorCode| {
             matches!(verdict(*error), Verdict::Elsewhere | Verdict::Rejoin | Verdict::Forgotten { .. })
                 || *error == ErrorCode::FENCED_INSTANCE_ID
@@ -197,8 +196,7 @@ impl GroupMember {
         let error = std::iter::once(first).chain(errors).find(is_of_member).unwrap_or(first);
         let is_of_topic = matches!(error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
         match verdict(error) {
-            // The others wait for what the group's leader decides. Then this is a member of that generation, and may commit;
-            // unless it leads itself, and decides nothing any more.
+            // Retry once the leader's SyncGroup completes the rebalance. A leaving leader never sends one.
             Verdict::Rejoin if matches!(self.phase, Phase::Leaving { .. }) && self.led.is_none() => {
                 self.refusal = Some(error);
             }
@@ -209,7 +207,7 @@ impl GroupMember {
                 self.settle_for_uncommitted();
             }
             Verdict::Fatal if is_of_member(&error) => {}
-            // Topics that are gone need no commit, and what is refused for good needs no second try before it goes.
+            // Do not delay revoking or leaving for a non-retriable error or a deleted topic.
             Verdict::Fatal => {
                 self.settle_for_uncommitted();
                 self.tell(GroupEvent::CommitFailed(GroupError::Refused(ApiKey::OffsetCommit, error)));
@@ -219,13 +217,13 @@ impl GroupMember {
                 self.settle_for_uncommitted();
                 return Ok(ErrorCode::NONE);
             }
-            // It is tried again after the pause.
+            // Retry after the backoff.
             _ => self.is_commit_wanted = true,
         }
         Ok(error)
     }
 
-    /// Goes on without having committed.
+    /// Lets revoking or leaving proceed without a successful commit.
     fn settle_for_uncommitted(&mut self) {
         if let Phase::GivingUp { has_committed, .. } | Phase::Leaving { has_committed, .. } = &mut self.phase {
             *has_committed = true;
@@ -233,7 +231,8 @@ impl GroupMember {
     }
 }
 
-/// Partitions by topic, with name and id; and the highest version that can name them.
+/// Groups partitions by topic. Also returns the highest usable API version, which depends on whether all topic ids are
+/// known.
 fn named<'a>(cluster: &Cluster, places: impl Iterator<Item = &'a (Arc<str>, i32)>) -> (Vec<NamedPartitions>, i16) {
     let with_id = |(name, partitions): (&Arc<str>, Vec<i32>)| {
         let id = cluster.metadata.topic_id(name).unwrap_or(TopicId::ZERO);

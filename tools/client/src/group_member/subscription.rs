@@ -1,9 +1,7 @@
-//! What consumers of a group tell each other through JoinGroup and SyncGroup: subscriptions and assignments, in the format
-//! of Kafka's own clients (ConsumerProtocolSubscription and ConsumerProtocolAssignment, versions 0 to 3).
+//! Codecs for ConsumerProtocolSubscription and ConsumerProtocolAssignment, versions 0 to 3.
 //!
-//! Invariants:
-//! - Later versions only add fields at the end, so a version that is not known is read as the latest that is.
-//! - Bytes of others are read with every length checked against what is left; nonsense is an error.
+//! Later versions only append fields, so unknown versions decode as the latest known one. All lengths are checked,
+//! since other clients supply the bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,33 +11,33 @@ use corelog_wire::decoder::{DecodeError, DecodeErrorKind, Decoder};
 /// The latest version of both formats.
 const VERSION: i16 = 3;
 
-/// The version from which on a subscription says what its member owns (KIP-429).
+/// First subscription version with owned partitions (KIP-429).
 const OWNED_FROM: i16 = 1;
 
-/// The version from which on it says since which generation.
+/// First subscription version with a generation (KIP-792).
 const GENERATION_FROM: i16 = 2;
 
-/// Partitions of topics.
+/// A set of `(topic, partition)` pairs.
 pub type Partitions = BTreeSet<(Arc<str>, i32)>;
 
-/// What a member wants, and what it has.
+/// A member's JoinGroup metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subscription {
-    /// The topics that it reads.
+    /// Subscribed topics.
     pub topics: BTreeSet<Arc<str>>,
-    /// The partitions that it has not given up.
+    /// Currently owned partitions.
     pub owned: Partitions,
-    /// The generation that gave it those.
+    /// The generation in which `owned` was assigned.
     pub generation: Option<i32>,
 }
 
 impl Subscription {
-    /// Writes it. Panics if a topic's name is too long to be one.
+    /// Encodes the subscription. Panics if a topic name exceeds `i16::MAX` bytes.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = VERSION.to_be_bytes().to_vec();
         put_count(&mut bytes, self.topics.len());
         self.topics.iter().for_each(|topic| put_string(&mut bytes, topic));
-        // Java's assignor looks for the generation here where the version has no field for it; librdkafka's ends with it.
+        // Older Java and librdkafka assignors read the generation from the user data.
         let user_data = self.generation.unwrap_or(-1).to_be_bytes();
         put_count(&mut bytes, user_data.len());
         bytes.extend(user_data);
@@ -50,10 +48,7 @@ impl Subscription {
         bytes
     }
 
-    /// Reads one.
-    ///
-    /// # Errors
-    /// The bytes are no subscription.
+    /// Decodes a subscription of any version.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut decoder = Decoder::new(bytes);
         let version = version(&mut decoder)?;
@@ -70,7 +65,7 @@ impl Subscription {
     }
 }
 
-/// Writes what a member is to read. Panics if a topic's name is too long to be one.
+/// Encodes an assignment. Panics if a topic name exceeds `i16::MAX` bytes.
 pub(crate) fn encode_assignment(assigned: &Partitions) -> Vec<u8> {
     let mut bytes = VERSION.to_be_bytes().to_vec();
     put_partitions(&mut bytes, assigned);
@@ -79,10 +74,7 @@ pub(crate) fn encode_assignment(assigned: &Partitions) -> Vec<u8> {
     bytes
 }
 
-/// Reads what a member is to read; no bytes are no partitions.
-///
-/// # Errors
-/// The bytes are no assignment.
+/// Decodes an assignment of any version. Empty input is an empty assignment.
 pub fn decode_assignment(bytes: &[u8]) -> Result<Partitions, DecodeError> {
     if bytes.is_empty() {
         return Ok(Partitions::new());
@@ -92,7 +84,7 @@ pub fn decode_assignment(bytes: &[u8]) -> Result<Partitions, DecodeError> {
     partitions(&mut decoder)
 }
 
-/// Partitions by topic, as messages want them.
+/// Groups partitions by topic.
 pub(crate) fn by_topic<'a>(
     partitions: impl IntoIterator<Item = &'a (Arc<str>, i32)>,
 ) -> BTreeMap<&'a Arc<str>, Vec<i32>> {
@@ -156,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subscription_is_written_as_java_writes_it() {
+    fn subscription_matches_java_encoding() {
         let subscription = Subscription {
             topics: BTreeSet::from(["ab".into()]),
             owned: set(&[("ab", 0), ("ab", 3)]),
@@ -176,11 +168,11 @@ mod tests {
     }
 
     #[test]
-    fn older_and_newer_subscriptions_are_read() {
+    fn decodes_older_and_newer_versions() {
         let version_0 = [0, 0, 0, 0, 0, 1, 0, 1, b'a', 255, 255, 255, 255];
         let read = Subscription::decode(&version_0).unwrap();
         assert_eq!((read.topics.len(), read.owned.len(), read.generation), (1, 0, None));
-        // As librdkafka writes version 1: the generation stands at the end of the user data.
+        // In librdkafka's version 1, the generation ends the user data.
         let version_1 = [0, 1, 0, 0, 0, 0, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0];
         assert_eq!(Subscription::decode(&version_1).unwrap().generation, Some(5));
         let version_9 = [&[0, 9], &Subscription { generation: Some(4), ..Default::default() }.encode()[2..], &[1, 2]];
@@ -188,14 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn an_assignment_comes_back() {
+    fn assignment_round_trip() {
         let assigned = set(&[("a", 0), ("a", 1), ("b", 5)]);
         assert_eq!(decode_assignment(&encode_assignment(&assigned)), Ok(assigned));
         assert_eq!(decode_assignment(&[]), Ok(Partitions::new()));
     }
 
     #[test]
-    fn every_cut_and_every_large_count_is_an_error() {
+    fn rejects_truncated_input_and_huge_counts() {
         let subscription =
             Subscription { topics: BTreeSet::from(["t".into()]), owned: set(&[("t", 1)]), generation: Some(1) };
         let whole = subscription.encode();

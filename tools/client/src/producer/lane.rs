@@ -1,4 +1,4 @@
-//! The records for one partition: an open batch, batches that wait, and how many are under way.
+//! Per-partition batch queue and sequence numbering.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,54 +10,52 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch, advance_s
 use super::{Identity, ProducerConfig};
 use crate::cluster::Cluster;
 
-/// Where the fields of the idempotent producer stand in a batch, and its CRC.
+/// Byte positions of record batch header fields.
 const CRC_AT: usize = 17;
 const PRODUCER_ID_AT: usize = 43;
 const PRODUCER_EPOCH_AT: usize = 51;
 const BASE_SEQUENCE_AT: usize = 53;
-/// What a record takes beside its key, value and headers, at most.
+/// Maximum encoded size of a record beyond its key, value and headers.
 const RECORD_OVERHEAD: usize = 36;
 
-/// An upper bound of what a record takes in a batch.
+/// Returns an upper bound on a record's encoded size.
 pub(super) fn record_size(record: &NewRecord<'_>) -> usize {
     let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
     let headers = record.headers.iter().map(|(key, value)| key.len() + length(*value) + 10);
     length(record.key) + length(record.value) + headers.sum::<usize>() + RECORD_OVERHEAD
 }
 
-/// Bytes of a batch, before and after it was closed.
+/// Batch contents, which are encoded when first sent.
 #[derive(Debug)]
 enum Content {
     Open(Box<BatchBuilder>),
     Built(Bytes),
 }
 
-/// A batch.
+/// A record batch and its retry state.
 #[derive(Debug)]
 pub(super) struct Batch {
-    /// The order of batches.
+    /// Creation order.
     pub(super) serial: u64,
-    /// When its first record came; once it was sent, since when its time runs.
+    /// Start of the delivery timeout: initially the time of the first record.
     opened_at: Duration,
-    /// What its records count in the buffer.
+    /// Bytes charged against the producer's buffer.
     pub(super) record_bytes: usize,
-    /// What its records were given with.
+    /// The caller's token for each record.
     pub(super) tokens: Vec<u64>,
-    /// What the last try met.
     pub(super) last_failure: Option<String>,
-    /// Whether a try ended without an answer, or with one that leaves it open.
+    /// Whether any attempt had an unknown outcome.
     pub(super) may_be_written: bool,
-    /// Whether the connection broke when it was sent last.
+    /// Whether the connection failed during the last attempt.
     pub(super) was_cut_off: bool,
-    /// How often it was sent.
     pub(super) tries: u32,
-    /// The number of its first record, if it has one, and the producer id that it is of.
+    /// Producer id and base sequence, once assigned.
     number: Option<(i64, i32)>,
     content: Content,
 }
 
 impl Batch {
-    /// Since when its time to be delivered runs: if it was never sent, not before the last progress of those in front of it.
+    /// Returns the start of the delivery timeout. For an unsent batch, that is no earlier than `progress`.
     pub(super) fn waits_since(&self, progress: Duration) -> Duration {
         if self.tries == 0 { self.opened_at.max(progress) } else { self.opened_at }
     }
@@ -66,23 +64,23 @@ impl Batch {
         self.number.is_some()
     }
 
-    /// The bytes; known once it was sent.
+    /// Returns the encoded batch. Panics if it has not been built yet.
     pub(super) fn bytes(&self) -> &Bytes {
         match &self.content {
             Content::Built(bytes) => bytes,
-            Content::Open(_) => panic!("a batch is built when it is sent first"),
+            Content::Open(_) => panic!("the batch has not been built"),
         }
     }
 
-    /// The records in two batches, numbered as they were; none if it has one record alone, or was not sent yet.
+    /// Splits the batch in half, preserving sequence numbers. Returns `None` for a single record or an unbuilt batch.
     pub(super) fn halves(&self, config: &ProducerConfig) -> Option<(Self, Self)> {
         let Content::Built(bytes) = &self.content else { return None };
         let first_count = self.tokens.len() / 2;
         if first_count == 0 {
             return None;
         }
-        let (batch, _) = RecordBatch::split_from(bytes).expect("a batch that was built is one");
-        let payload = batch.decompressed_payload(usize::MAX).expect("what was compressed can be decompressed");
+        let (batch, _) = RecordBatch::split_from(bytes).expect("a locally built batch is valid");
+        let payload = batch.decompressed_payload(usize::MAX).expect("a locally built batch is valid");
         let empty = |number, tokens: &[u64]| Self {
             record_bytes: 0,
             tokens: tokens.to_vec(),
@@ -97,7 +95,7 @@ impl Batch {
         let advanced = |(id, sequence)| (id, advance_sequence(sequence, first_count as i32));
         let mut halves = [empty(self.number, first_tokens), empty(self.number.map(advanced), second_tokens)];
         for (index, record) in batch.records(&payload).enumerate() {
-            let record = record.expect("what was written can be read");
+            let record = record.expect("a locally built batch is valid");
             let headers: Vec<_> = record.headers.collect();
             let record =
                 NewRecord { timestamp: record.timestamp, key: record.key, value: record.value, headers: &headers };
@@ -115,7 +113,7 @@ impl Batch {
     }
 }
 
-/// What is to be sent to a partition.
+/// The unsent batches of one partition.
 #[derive(Debug)]
 pub(super) struct Lane {
     pub(super) topic: Arc<str>,
@@ -123,17 +121,17 @@ pub(super) struct Lane {
     open: Option<Batch>,
     /// Closed batches by serial.
     pub(super) waiting: VecDeque<Batch>,
-    /// How many batches are under way.
+    /// Number of in-flight batches.
     pub(super) in_flight: usize,
     pub(super) is_queued: bool,
     pub(super) is_backing_off: bool,
     next_sequence: i32,
-    /// Whether the broker has taken a batch under the present producer id.
+    /// Whether a batch was acknowledged under the current producer id.
     is_known: bool,
-    /// When it took the last one, and the newest that it took.
+    /// Time of the last acknowledgement.
     taken_at: Duration,
     newest_taken: u64,
-    /// Whether the broker has refused the last one for now, while it may take those of other partitions.
+    /// Whether the last batch failed with a retriable error.
     pub(super) is_refused: bool,
 }
 
@@ -162,7 +160,7 @@ impl Lane {
         }
     }
 
-    /// Whether a record of this size belongs into the next batch.
+    /// Returns whether a record of `size` bytes needs a new batch.
     pub(super) fn would_overflow(&self, size: usize, batch_bytes: usize) -> bool {
         self.open.is_some() && self.open_bytes() + size > batch_bytes
     }
@@ -179,12 +177,11 @@ impl Lane {
         self.open.as_ref()
     }
 
-    /// Whether nothing of it waits or is under way.
     pub(super) fn is_idle(&self) -> bool {
         self.open.is_none() && self.waiting.is_empty() && self.in_flight == 0
     }
 
-    /// Appends a record, to a new batch of this serial if none is open; says whether it was.
+    /// Appends a record. Returns `true` if that opened a new batch, which gets `serial`.
     pub(super) fn append(
         &mut self,
         now: Duration,
@@ -225,34 +222,35 @@ impl Lane {
         true
     }
 
-    /// Whether the next batch may be sent. One that was sent before goes alone. So does the first of all: a broker that
-    /// does not know the topic yet refuses it, and may know it when the second comes, which it takes whatever its number is.
+    /// Returns whether the next batch can be sent.
+    ///
+    /// Retries are not pipelined. Nor is the first batch: the broker could reject it for an unknown topic and then
+    /// accept the second, since a new producer may start at any sequence.
     pub(super) fn can_send(&self, config: &ProducerConfig) -> bool {
         let Some(next) = self.waiting.front() else { return false };
         let goes_alone = next.tries > 0 || !self.is_known;
         !self.is_backing_off && self.in_flight < if goes_alone { 1 } else { config.requests_in_flight }
     }
 
-    /// The broker has taken a batch.
     pub(super) fn taken(&mut self, now: Duration, serial: u64) {
         (self.is_known, self.is_refused, self.taken_at) = (true, false, now);
         self.newest_taken = self.newest_taken.max(serial);
     }
 
-    /// Whether the broker has taken something newer: behind that a batch would stand in the wrong order.
+    /// Returns whether a later batch was acknowledged, so that resending this one would reorder records.
     pub(super) fn is_overtaken(&self, serial: u64) -> bool {
         self.newest_taken > serial
     }
 
-    /// When the broker has taken records last, of this partition or of any; by broker it is known when each did. What waits
-    /// behind them has lost no time before: the link is slow, or there is a quota.
+    /// Returns the time of the last acknowledgement for this partition or its leader. Unsent batches time out relative
+    /// to it, so a slow link or a quota does not expire them.
     pub(super) fn last_progress(&self, cluster: &Cluster, by_broker: &BTreeMap<i32, Duration>) -> Duration {
         let leader = cluster.metadata.leader(&self.topic, self.partition);
         let of_broker = leader.filter(|_| !self.is_refused).and_then(|(leader, _)| by_broker.get(&leader).copied());
         self.taken_at.max(of_broker.unwrap_or_default())
     }
 
-    /// The next batch, ready to be sent; its time runs since the last `progress` at the latest.
+    /// Dequeues the next batch, assigns its sequence, encodes it and counts it as in flight.
     pub(super) fn take_next(&mut self, identity: Identity, progress: Duration) -> Option<Batch> {
         let mut batch = self.waiting.pop_front()?;
         batch.opened_at = batch.waits_since(progress);
@@ -286,37 +284,37 @@ impl Lane {
         Some(batch)
     }
 
-    /// Puts back what was just taken: it is not sent now.
+    /// Reverses [`Self::take_next`]. The batch keeps its sequence.
     pub(super) fn untake(&mut self, mut batch: Batch) {
         batch.tries -= 1;
         self.in_flight -= 1;
         self.waiting.push_front(batch);
     }
 
-    /// Puts a batch that was sent back into its place.
+    /// Reinserts a batch for retry, in serial order.
     pub(super) fn put_back(&mut self, batch: Batch) {
         let place = self.waiting.partition_point(|waiting| waiting.serial < batch.serial);
         self.waiting.insert(place, batch);
     }
 
-    /// Whether a batch of lower number still waits or is under way.
+    /// Returns whether an earlier batch is queued or any batch is in flight.
     pub(super) fn has_older(&self, serial: u64) -> bool {
         self.in_flight > 0 || self.waiting.front().is_some_and(|waiting| waiting.serial < serial)
     }
 
-    /// A new producer id begins at 0.
+    /// Restarts at sequence 0 for a new producer id.
     pub(super) fn restart_numbers(&mut self) {
         (self.next_sequence, self.is_known) = (0, false);
     }
 }
 
-/// The batch with another producer id, epoch and first number.
+/// Copies a batch with a new producer id, epoch and base sequence, and updates its CRC.
 fn renumbered(batch: &[u8], id: i64, epoch: i16, sequence: i32) -> Bytes {
     let mut bytes = batch.to_vec();
     bytes[PRODUCER_ID_AT..PRODUCER_EPOCH_AT].copy_from_slice(&id.to_be_bytes());
     bytes[PRODUCER_EPOCH_AT..BASE_SEQUENCE_AT].copy_from_slice(&epoch.to_be_bytes());
     bytes[BASE_SEQUENCE_AT..BASE_SEQUENCE_AT + 4].copy_from_slice(&sequence.to_be_bytes());
-    let crc = RecordBatch::split_from(&bytes).expect("a batch that was built is one").0.computed_crc();
+    let crc = RecordBatch::split_from(&bytes).expect("a locally built batch is valid").0.computed_crc();
     bytes[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
     bytes.into()
 }

@@ -1,4 +1,4 @@
-//! Produce requests: which batches go together, and what the answers mean for them.
+//! Produce request assembly and response handling.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use crate::cluster::{Cluster, Tag};
 use crate::connection::{Answer, ConnectionError};
 use crate::limits::{RETRY_BACKOFF, SPLIT_BATCH_BYTES_MIN};
 
-/// The first version that names topics by id alone.
+/// First Produce version that identifies topics by id.
 const BY_ID: i16 = 13;
 
 impl Producer {
-    /// Sends requests to a broker, as long as there is something to send and it may have one more.
+    /// Sends ready batches to a broker, up to the in-flight limit.
     pub(super) fn send_to(&mut self, now: Duration, cluster: &mut Cluster, broker: i32) {
         loop {
             let in_flight = self.in_flight.get(&broker).copied().unwrap_or(0);
@@ -33,22 +33,21 @@ impl Producer {
         }
     }
 
-    /// One batch per lane, until the request is full.
+    /// Takes one batch per ready queue, up to the request size limit.
     fn take_batches(&mut self, cluster: &Cluster, broker: i32) -> Vec<(usize, Batch)> {
-        let queue = self.ready.get_mut(&broker).expect("only called for one with lanes");
+        let queue = self.ready.get_mut(&broker).expect("the broker has a ready list");
         let (mut taken, mut bytes) = (Vec::new(), 0);
         for _ in 0..queue.len() {
             let index = *queue.front().expect("counted");
             if !self.lanes[index].can_send(&self.config) {
-                // Since it was queued its batches were given up, or one came back and waits for another try.
+                // Since it became ready, its batches expired or it started backing off.
                 queue.pop_front();
                 self.lanes[index].is_queued = false;
                 continue;
             }
             let progress = self.lanes[index].last_progress(cluster, &self.taken_at);
-            let batch = self.lanes[index].take_next(self.identity, progress).expect("a lane that can send has a batch");
+            let batch = self.lanes[index].take_next(self.identity, progress).expect("a sendable queue has a batch");
             if bytes > 0 && bytes + batch.bytes().len() > self.config.request_bytes_max {
-                // It keeps its number: it is the next to be sent.
                 self.lanes[index].untake(batch);
                 break;
             }
@@ -60,7 +59,7 @@ impl Producer {
         for (index, _) in &taken {
             self.enqueue(cluster, *index);
         }
-        // Those of one topic beside each other.
+        // Group by topic.
         taken.sort_by(|(a, _), (b, _)| {
             let key = |index: usize| (&self.lanes[index].topic, self.lanes[index].partition);
             key(*a).cmp(&key(*b))
@@ -93,7 +92,7 @@ impl Producer {
         let is_answered = self.config.acks != Acks::None;
         let deadline = cluster.request_deadline(now);
         let (serial, tag) = (self.next_serial, Tag::Produce(self.next_serial));
-        let connection = cluster.broker(now, broker).expect("it was ready when this was begun");
+        let connection = cluster.broker(now, broker).expect("checked by the caller");
         let sent = match is_answered || !self.hears_of_writes {
             true => connection.send(&request, version_max, is_answered.then_some(deadline), tag),
             false => connection.send_unanswered(&request, version_max, deadline, tag),
@@ -108,7 +107,7 @@ impl Producer {
         }
     }
 
-    /// A request that is never answered was written.
+    /// Completes an acks=0 request that has been written to the socket.
     pub(crate) fn written(&mut self, now: Duration, cluster: &Cluster, serial: u64) {
         if let Some(request) = self.requests.remove(&serial) {
             *self.in_flight.get_mut(&request.broker).expect("it was counted") -= 1;
@@ -117,7 +116,7 @@ impl Producer {
         }
     }
 
-    /// Reports batches that nothing more will be heard of.
+    /// Completes batches that will get no response.
     fn conclude(
         &mut self,
         now: Duration,
@@ -133,7 +132,7 @@ impl Producer {
         }
     }
 
-    /// Takes the answer to a produce request, or that there is none.
+    /// Handles a Produce response or the failure of its connection.
     pub(crate) fn answered(
         &mut self,
         now: Duration,
@@ -150,7 +149,7 @@ impl Producer {
             Ok(answer) => answer.decode::<ProduceResponse<'_>>().map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
-        // In the order of the request, which is that of every broker known.
+        // Brokers normally respond in request order. Search only if they do not.
         let all = || {
             response.iter().flat_map(|response| response.responses.iter()).flat_map(|topic| {
                 topic.partition_responses.iter().map(move |partition| (topic.name, topic.topic_id, partition))
@@ -176,10 +175,10 @@ impl Producer {
                 }
                 (unknown, _) => {
                     let reason = unknown.as_ref().err().cloned();
-                    let reason = reason.unwrap_or_else(|| "an answer that leaves the partition out".to_owned());
+                    let reason = reason.unwrap_or_else(|| "partition missing from the response".to_owned());
                     batch.may_be_written = true;
                     let size = batch.bytes().len();
-                    // A broker hangs up on a request that is too large for it, and would do so each time.
+                    // Brokers close the connection on oversized requests, so further retries are futile.
                     let is_hung_up_on = matches!(result, Err(ConnectionError::Broken(_)));
                     let was_cut_off = std::mem::replace(&mut batch.was_cut_off, is_hung_up_on);
                     if is_hung_up_on && was_cut_off && size > self.config.request_bytes_max {
@@ -196,7 +195,7 @@ impl Producer {
         }
     }
 
-    /// Decides what the broker's word means for a batch.
+    /// Delivers, retries, splits or fails a batch according to its error code.
     fn settle(
         &mut self,
         now: Duration,
@@ -207,24 +206,23 @@ impl Producer {
     ) {
         let error = answer.error_code;
         match error {
-            // The numbers of a duplicate are those of the original (KIP-98): the records are there.
+            // A duplicate means that an earlier attempt was written (KIP-98).
             ErrorCode::NONE | ErrorCode::DUPLICATE_SEQUENCE_NUMBER => {
                 self.lanes[index].taken(now, batch.serial);
                 self.deliver(index, batch, Ok(answer.base_offset));
             }
-            // Something older is to be sent again first, and is under way or waits in front.
-            // Or a new producer id is about to begin, because something older was given up.
+            // An earlier batch must be retried first, or has failed and a new producer id is pending.
             ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
                 if self.lanes[index].has_older(batch.serial) || !matches!(self.identity, Identity::Known { .. }) =>
             {
                 self.retry(now, index, batch, error.to_string());
             }
-            // What the topic takes is less than what a batch may have here.
+            // The topic's size limit is below the configured batch size.
             ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE if batch.tokens.len() > 1 => {
                 self.split(now, index, &batch);
             }
-            // The broker has forgotten the producer, or records of it that it had taken. Under a new id these count as new: safe
-            // only where none of them can have been written, which is so if every try was refused, and nothing behind them was.
+            // The broker lost the producer's state. Resending under a new id is safe only if this batch was definitely
+            // not written and no later batch was.
             ErrorCode::UNKNOWN_PRODUCER_ID
             | ErrorCode::INVALID_PRODUCER_EPOCH
             | ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
@@ -248,11 +246,11 @@ impl Producer {
         }
     }
 
-    /// Sends a batch again in two.
+    /// Retries a batch as two halves and lowers the batch size.
     fn split(&mut self, now: Duration, index: usize, batch: &Batch) {
-        let (first, second) = batch.halves(&self.config).expect("a batch that was sent and has two records has halves");
+        let (first, second) = batch.halves(&self.config).expect("the batch is built and has several records");
         self.config.batch_bytes = (self.config.batch_bytes / 2).max(SPLIT_BATCH_BYTES_MIN);
-        // Of two with the same serial, the last to be put back stands in front.
+        // Both halves have the same serial, so the one requeued last goes first.
         self.lanes[index].put_back(second);
         self.retry(now, index, first, ErrorCode::MESSAGE_TOO_LARGE.to_string());
     }
@@ -272,8 +270,8 @@ impl Producer {
     }
 }
 
-/// Whether a broker that answers this has looked at the records and not written them. Other errors may also come later, when
-/// the leader has written them and the replicas do not follow, or it is the leader no longer.
+/// Returns whether `error` guarantees that the batch was not appended. Other errors can occur after the leader's
+/// append.
 fn is_refused_unwritten(error: ErrorCode) -> bool {
     match error {
         ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID => true,

@@ -1,4 +1,4 @@
-//! `corelog bench report`: results that were kept become one HTML file, and files for the public HdrHistogram tools.
+//! `corelog bench report`: renders saved results as HTML and as HdrHistogram percentile files.
 
 use crate::exit::Failure;
 use crate::output::show;
@@ -10,13 +10,12 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Letters of a name that become part of a file's.
+/// Maximum number of characters of a run or latency name used in a file name.
 const NAME_MAX: usize = 60;
 
-const NO_CURVE: &str = "there is no curve in these runs: it takes two of one broker, measured with --broker-pid, that differ \
-                        in --batch-bytes, --clients or --partitions and in nothing else";
+const NO_CURVE: &str = "--curves needs at least two runs of one broker, measured with --broker-pid, that differ only in \
+ --batch-bytes, --clients or --partitions";
 
-/// The command line of `corelog bench report`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  \
        corelog bench produce --name before -o runs.json\n  \
@@ -24,17 +23,16 @@ const NO_CURVE: &str = "there is no curve in these runs: it takes two of one bro
        corelog bench report runs.json\n  \
        corelog bench report corelog.json kafka.json machine.json -o compared.html")]
 pub(crate) struct Report {
-    /// Files with results, as --output and --json make them; all their runs are laid over each other
+    /// Result files written by --output or --json; all runs are overlaid
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Where the report goes; what was there is replaced
+    /// Report file, overwritten if it exists
     #[arg(long, short = 'o', value_name = "FILE", default_value = "report.html")]
     output: PathBuf,
-    /// Write the percentiles of each latency into this folder, too, as .hgrm files that HdrHistogram's plotter reads; it is
-    /// made when missing
-    #[arg(long, value_name = "FOLDER")]
+    /// Also write latency percentiles as HdrHistogram .hgrm files to this directory, created if missing
+    #[arg(long, value_name = "DIR")]
     hgrm: Option<PathBuf>,
-    /// Draw what a record costs each broker over --batch-bytes, --clients and --partitions, instead of the runs themselves
+    /// Plot each broker's cost per record against --batch-bytes, --clients and --partitions instead
     #[arg(long)]
     curves: bool,
 }
@@ -45,7 +43,7 @@ impl Report {
         if let Some(file) = self.files.iter().find(|file| is_same(file, &self.output)) {
             let file = file.display();
             return Err(Failure::new(format!(
-                "{file} has results, which the report would replace; name another --output"
+                "the report would overwrite the input file {file}; choose another --output"
             )));
         }
         let page = match self.curves {
@@ -54,7 +52,7 @@ impl Report {
         };
         let mut written = vec![write(self.output.clone(), &page)?];
         if let Some(folder) = &self.hgrm {
-            let failed = |error| Failure::new(format!("cannot make the folder {}: {error}", folder.display()));
+            let failed = |error| Failure::new(format!("cannot create directory {}: {error}", folder.display()));
             fs::create_dir_all(folder).map_err(failed)?;
             for (place, run) in runs.iter().enumerate() {
                 written.extend(write_percentiles(folder, place + 1, run)?);
@@ -67,7 +65,7 @@ impl Report {
     }
 }
 
-/// Whether two paths lead to the same file, which is there.
+/// Returns whether both paths refer to the same existing file.
 fn is_same(one: &Path, other: &Path) -> bool {
     let place = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
     place(one).is_some_and(|one| place(other) == Some(one))
@@ -80,7 +78,7 @@ fn write(file: PathBuf, text: &str) -> Result<PathBuf, Failure> {
     }
 }
 
-/// A file for each latency; the run's place keeps names apart that are the same after what files cannot have was replaced.
+/// Writes one file per latency histogram. The numeric prefix keeps sanitized names unique.
 fn write_percentiles(folder: &Path, place: usize, run: &Run) -> Result<Vec<PathBuf>, Failure> {
     let plain = |name: &str| -> String {
         let letters = name.chars().take(NAME_MAX);

@@ -1,8 +1,7 @@
-//! `corelog consume --group`: shows records as a member of a group.
+//! `corelog consume --group`: consumes as a member of a consumer group.
 //!
-//! Invariants: what is committed was shown, and standard output has taken it. However slowly that goes, this is a member that
-//! is alive. However the command ends, it leaves its group (a static member does not: it is expected back), and what was shown
-//! is committed before.
+//! An offset is committed only after its record was written to stdout. Heartbeats continue while stdout is blocked. On
+//! exit the member commits, then leaves the group unless it is static.
 
 use super::printer::{PIECE_BYTES, Piece, Printer, Shown};
 use super::{Consume, TURN_MAX};
@@ -23,18 +22,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long the last commit and the farewell may take together, if a request may take so long.
+/// Time limit for the final commit plus LeaveGroup, unless `--timeout` is lower.
 const LEAVE_MAX: Duration = Duration::from_secs(10);
 
-/// How long a member without partitions waits for some: two heartbeats, by which the others hear that they are to give some up.
+/// Time that a member without partitions waits for an assignment: two heartbeat intervals, enough for a cooperative
+/// rebalance.
 const IDLE_MAX: Duration = Duration::from_secs(6);
 
-/// How long it is nothing to talk about that others are to join: a broker gives the first member of a group three seconds
-/// alone (`group.initial.rebalance.delay.ms`), and others hear of a rebalance as late and take a moment to commit.
+/// Join duration after which a notice is printed. Allows for `group.initial.rebalance.delay.ms`, a heartbeat interval
+/// and the other members' commits.
 const JOIN_SILENCE: Duration = Duration::from_secs(10);
 
 impl Consume {
-    /// Where to begin with partitions that the group has committed nothing of.
+    /// Returns the start position for partitions without a committed offset.
     fn reset(&self) -> Result<Position, Failure> {
         match self.from {
             Place::Beginning => Ok(Position::Beginning),
@@ -45,8 +45,8 @@ impl Consume {
                 Ok(Position::Timestamp((now_ms() - ago).max(0)))
             }
             Place::Offset(_) | Place::Last(_) => {
-                let message = "with --group, --from is where the group has committed nothing: beginning, end or @TIME; \
-                               `corelog group reset-offsets` moves a group to other offsets";
+                let message = "with --group, --from must be beginning, end or @TIME; use `corelog group reset-offsets` \
+                 to set specific offsets";
                 Err(Failure::with_status(2, message))
             }
         }
@@ -86,7 +86,7 @@ impl Consume {
         }
     }
 
-    /// Gives to the printer what comes, until it is enough.
+    /// Passes records to the printer until `--count`, `--exit` or a signal stops it.
     fn read_in_group(
         &self,
         driver: &mut Driver,
@@ -98,13 +98,13 @@ impl Consume {
         let mut ends = ends.clone();
         let mut left = self.count.unwrap_or(u64::MAX);
         let mut vigil = self.vigil();
-        // A rebalance takes as long as the slowest member: that is told, but no reason to end.
+        // A rebalance waits for the slowest member, so warn but never time out.
         let mut others = Vigil::of_usual(JOIN_SILENCE);
         let mut touched = BTreeSet::new();
         let mut idle_since = None;
         while left > 0 && !is_interrupted.load(Ordering::Acquire) {
             while let Some(event) = driver.client_mut().0.take_group_event() {
-                // The log is another one, or was cut off: it may be over before it comes to where it ended.
+                // The log was truncated or recreated and may never reach the original end offset.
                 if let GroupEvent::OutOfRange(_, partition, _) = &event
                     && let Some(end) = ends.get_mut(partition)
                 {
@@ -119,7 +119,7 @@ impl Consume {
             }
             mark(driver, printer)?;
             let (client, _) = driver.client_mut();
-            // What is taken while partitions are given up would be shown by their next owner as well.
+            // Records taken during a revocation would be printed again by the next owner.
             let may_read = printer.has_room() && !client.is_giving_up();
             let Some(event) = (if may_read { client.take_read() } else { None }) else {
                 if self.exit && printer.is_idle() && self.is_at_end(driver, &ends, &mut idle_since) {
@@ -145,14 +145,14 @@ impl Consume {
             };
             let end = ends.get(&fetched.partition).copied().unwrap_or(i64::MAX);
             if !touched.insert(fetched.partition) && fetched.from > end {
-                // It is read on while others are not at their end yet; nothing of that is shown, nor committed.
+                // Past the end offset while other partitions catch up: neither print nor commit.
                 continue;
             }
             if let Err(fault) = self.print(&fetched, end, &mut left, printer) {
                 let (topic, partition) = (&self.topic, fetched.partition);
                 return Ok(Err(Failure::new(format!(
-                    "partition {partition} of topic {topic}: {fault}; `corelog group reset-offsets {group} --topic \
-                     {topic}:{partition} --to {} --execute` moves the group on",
+                    "partition {partition} of topic {topic}: {fault}; skip it with `corelog group \
+                     reset-offsets {group} --topic {topic}:{partition} --to {} --execute`",
                     fault.offset + 1
                 ))));
             }
@@ -160,7 +160,7 @@ impl Consume {
         Ok(Ok(()))
     }
 
-    /// Gives what was fetched to the printer, in pieces, so that much of it is committed though not all was written.
+    /// Queues fetched records in chunks, so that a partly printed fetch can be partly committed.
     fn print(&self, fetched: &Fetched, end: i64, left: &mut u64, printer: &mut Printer) -> Result<(), RecordsFault> {
         let Fetched { topic, partition, leader_epoch, .. } = fetched;
         let piece = |text, next| {
@@ -178,7 +178,7 @@ impl Consume {
         shown.map(|_| ())
     }
 
-    /// Waits until standard output has taken everything, as a member that is alive; after Ctrl-C not for long.
+    /// Keeps the client running until the printer is drained. After Ctrl-C, waits only briefly.
     fn finish(driver: &mut Driver, is_interrupted: &AtomicBool, printer: &mut Printer) -> Result<(), OutputEnd> {
         let mut interrupted_at = None;
         loop {
@@ -200,8 +200,8 @@ impl Consume {
         Failure::new(format!("partition {partition} of topic {} cannot be read: {error}", self.topic))
     }
 
-    /// Whether each partition that the group gave to this member was read to where it ended when the command began. A member
-    /// without any, which is told since when, waits a little: others may be about to give some up to it.
+    /// Returns whether every assigned partition has reached its offset in `ends`. A member without partitions first
+    /// waits [`IDLE_MAX`] for an assignment.
     fn is_at_end(&self, driver: &Driver, ends: &Offsets, idle_since: &mut Option<Instant>) -> bool {
         let client = driver.client();
         let is_idle = client.is_group_settled() && client.group_partitions().next().is_none();
@@ -216,7 +216,7 @@ impl Consume {
         client.is_group_settled() && client.group_partitions().all(is_read)
     }
 
-    /// Takes what the group says; it may be the end.
+    /// Logs a group event, or fails if the event is fatal.
     fn hear(&self, group: &str, event: GroupEvent) -> Result<(), Failure> {
         let list = |partitions: Vec<(Arc<str>, i32)>| {
             let numbers: Vec<_> = partitions.iter().map(|(_, partition)| partition.to_string()).collect();
@@ -226,30 +226,30 @@ impl Consume {
         let is_watched = std::io::stderr().is_terminal();
         match event {
             GroupEvent::Assigned(partitions) if is_watched => {
-                say(format_args!("partitions of {topic} that come to this member of {group}: {}", list(partitions)));
+                say(format_args!("group {group}: assigned partitions of {topic}: {}", list(partitions)));
             }
             GroupEvent::Revoked(partitions) if is_watched => {
-                say(format_args!("partitions of {topic} that go to another member: {}", list(partitions)));
+                say(format_args!("group {group}: revoked partitions of {topic}: {}", list(partitions)));
             }
             GroupEvent::Assigned(_) | GroupEvent::Revoked(_) | GroupEvent::Left => {}
             GroupEvent::Lost(partitions) => say(format_args!(
-                "group {group} went on without this member; what was shown of partitions {} of {topic} since the last \
-                 commit may be read again",
+                "removed from group {group}; uncommitted records of partitions {} of {topic} may be \
+                 consumed again",
                 list(partitions)
             )),
             GroupEvent::OutOfRange(_, partition, offset) => say(format_args!(
-                "partition {partition} of topic {topic} no longer has offset {offset}; going on where --from says, or with the \
-                 first record if the topic was made anew"
+                "partition {partition} of topic {topic} no longer has offset {offset}; resuming at \
+                 --from, or at the log start if the topic was recreated"
             )),
             GroupEvent::CommitFailed(error) => {
-                say(format_args!("what was shown could not be committed: {error}; it may be read again"));
+                say(format_args!("offset commit failed: {error}; records may be consumed again"));
             }
             GroupEvent::Failed(error) => return Err(self.out_of_group(group, &error)),
         }
         Ok(())
     }
 
-    /// What it means that this is no member any more.
+    /// Converts a fatal group error into a user-facing failure.
     fn out_of_group(&self, group: &str, error: &GroupError) -> Failure {
         let code = match error {
             GroupError::Refused(_, code) => *code,
@@ -259,20 +259,21 @@ impl Consume {
             ErrorCode::FENCED_INSTANCE_ID => {
                 let name = self.instance_id.as_deref().unwrap_or_default();
                 format!(
-                    "another member of group {group} took the name {name}; every member needs an --instance-id of its own"
+                    "fenced by another member of group {group} with instance id {name}; --instance-id \
+                     must be unique"
                 )
             }
             ErrorCode::INCONSISTENT_GROUP_PROTOCOL => format!(
-                "group {group} has members that share partitions in another way, or are no consumers; \
-                 `corelog group describe {group}` shows how, --assignor says it here"
+                "group {group} uses an incompatible assignor or protocol type; compare --assignor with \
+                 `corelog group describe {group}`"
             ),
-            ErrorCode::GROUP_MAX_SIZE_REACHED => format!("group {group} has as many members as it may have"),
-            ErrorCode::INVALID_GROUP_ID => format!("{group:?} cannot be the name of a group"),
-            _ => format!("this is no member of group {group} any more: {error}"),
+            ErrorCode::GROUP_MAX_SIZE_REACHED => format!("group {group} has reached its maximum size"),
+            ErrorCode::INVALID_GROUP_ID => format!("invalid group id {group:?}"),
+            _ => format!("no longer a member of group {group}: {error}"),
         })
     }
 
-    /// Commits what was shown and leaves the group.
+    /// Commits the offsets of printed records and leaves the group.
     fn leave(&self, driver: &mut Driver, group: &str) -> Result<(), Failure> {
         let timeout = self.connect.timeout().min(LEAVE_MAX);
         let (client, now) = driver.client_mut();
@@ -284,19 +285,19 @@ impl Consume {
         while let Some(event) = driver.client_mut().0.take_group_event() {
             let reason = match event {
                 GroupEvent::CommitFailed(error) => error.to_string(),
-                GroupEvent::Lost(_) => "the group went on without this member".to_owned(),
+                GroupEvent::Lost(_) => "this member was removed from the group".to_owned(),
                 GroupEvent::Failed(error) => return Err(self.out_of_group(group, &error)),
                 _ => continue,
             };
             result = Err(Failure::new(format!(
-                "what was shown last could not be committed for group {group}: {reason}; it will be read again"
+                "final offset commit for group {group} failed: {reason}; records will be consumed again"
             )));
         }
         result
     }
 }
 
-/// Says that partitions of which there was nothing to show are at an end, too: the group has begun with them.
+/// Marks the position of partitions that yielded no records, so that they get a committed offset too.
 fn begin(driver: &mut Driver, touched: &BTreeSet<i32>) {
     let (client, _) = driver.client_mut();
     let untouched: Vec<_> =
@@ -308,11 +309,11 @@ fn begin(driver: &mut Driver, touched: &BTreeSet<i32>) {
     }
 }
 
-/// Says that what standard output has taken was dealt with, and whether there is more to come.
+/// Marks printed records as consumed and tells the client whether output is still pending.
 fn mark(driver: &mut Driver, printer: &mut Printer) -> Result<(), OutputEnd> {
     let (client, _) = driver.client_mut();
     while let Some(Shown { topic, partition, next, leader_epoch }) = printer.take_written()? {
-        // One that has gone to another member in the meantime is that member's to commit.
+        // The client ignores partitions that have been revoked since.
         client.consumed(&topic, partition, next, leader_epoch);
     }
     client.set_busy(!printer.is_idle());

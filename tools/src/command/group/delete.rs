@@ -1,4 +1,4 @@
-//! `corelog group delete` and `corelog group delete-offsets`: forgets groups, or a part of what they have committed.
+//! `corelog group delete` and `corelog group delete-offsets`.
 
 use super::{Asker, TopicAndPartitions};
 use crate::exit::Failure;
@@ -12,10 +12,10 @@ use std::sync::Arc;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  corelog group delete billing\n  corelog group delete old-1 old-2 --if-exists")]
 pub(super) struct Delete {
-    /// The groups
+    /// Groups to delete
     #[arg(value_name = "GROUP", required = true)]
     group: Vec<String>,
-    /// It is well if a group is not there
+    /// Do not fail if a group does not exist
     #[arg(long)]
     if_exists: bool,
 }
@@ -24,10 +24,10 @@ pub(super) struct Delete {
 #[command(after_help = "Examples:\n  corelog group delete-offsets billing --topic orders\n  \
     corelog group delete-offsets billing --topic orders:0,3 --topic payments")]
 pub(super) struct DeleteOffsets {
-    /// The group
+    /// Group id
     #[arg(value_name = "GROUP")]
     group: String,
-    /// A topic, or some partitions of it, such as orders:0,3; may be repeated
+    /// Topic with optional partitions, such as orders:0,3; may be repeated
     #[arg(long, short = 't', value_name = "TOPIC[:PARTITIONS]", required = true)]
     topic: Vec<TopicAndPartitions>,
 }
@@ -58,7 +58,7 @@ impl Delete {
         if failures.is_empty() { Ok(()) } else { Err(Failure::new(failures.join("\ncorelog: "))) }
     }
 
-    /// Deletes one group; false if it was not there, and need not be.
+    /// Deletes one group. Returns `false` if it does not exist and `--if-exists` is set.
     fn delete(&self, asker: &mut Asker, name: &str) -> Result<bool, Failure> {
         let group: Arc<str> = name.into();
         let outcomes = asker.ask_coordinator(
@@ -70,7 +70,7 @@ impl Delete {
             },
         )?;
         let Some(outcome) = outcomes.into_iter().next() else {
-            return Err(Failure::new(format!("the broker's answer says nothing about group {name}")));
+            return Err(Failure::new(format!("group {name} is missing from the response")));
         };
         match outcome.result {
             Ok(()) => Ok(true),
@@ -78,10 +78,10 @@ impl Delete {
                 ErrorCode::GROUP_ID_NOT_FOUND if self.if_exists => Ok(false),
                 ErrorCode::GROUP_ID_NOT_FOUND => Err(asker.no_such_group(name)),
                 ErrorCode::NON_EMPTY_GROUP => Err(Failure::new(format!(
-                    "group {name} has members and was not deleted; stop them first: \
-                     `corelog group describe {name} --members` names them"
+                    "cannot delete group {name}: it is not empty; stop its members first (see `corelog \
+                     group describe {name} --members`)"
                 ))),
-                _ => Err(Failure::new(format!("group {name} was not deleted: {refused}"))),
+                _ => Err(Failure::new(format!("cannot delete group {name}: {refused}"))),
             },
         }
     }
@@ -104,7 +104,8 @@ impl DeleteOffsets {
             };
             if chosen.is_empty() {
                 let message = format!(
-                    "group {group} has committed nothing of topic {topic}; `corelog group describe {group}` shows what it has"
+                    "group {group} has no committed offsets for topic {topic}; see `corelog group \
+                     describe {group}`"
                 );
                 return Err(Failure::new(message));
             }
@@ -116,9 +117,9 @@ impl DeleteOffsets {
             ErrorCode::NONE => {}
             ErrorCode::GROUP_ID_NOT_FOUND => return Err(asker.no_such_group(&self.group)),
             ErrorCode::NON_EMPTY_GROUP => {
-                return Err(Failure::new(format!("group {group} has members that are no consumers; stop them first")));
+                return Err(Failure::new(format!("group {group} has active non-consumer members; stop them first")));
             }
-            error => return Err(Failure::new(format!("the offsets of group {group} were not deleted: {error}"))),
+            error => return Err(Failure::new(format!("cannot delete offsets of group {group}: {error}"))),
         }
         let deleted: Vec<(&str, i32)> = lines
             .iter()
@@ -135,7 +136,7 @@ impl DeleteOffsets {
             }
             if out.is_terminal() {
                 let offsets = count(deleted.len() as u64, "offset");
-                return out.line(format_args!("{offsets} of group {group} were deleted"));
+                return out.line(format_args!("deleted {offsets} of group {group}"));
             }
             deleted.iter().try_for_each(|(topic, partition)| out.line(format_args!("{topic}\t{partition}")))
         })?;
@@ -144,9 +145,10 @@ impl DeleteOffsets {
             .filter_map(|(topic, partition, done)| Some((topic, partition, done.err()?)))
             .map(|(topic, partition, error)| match error {
                 ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC => format!(
-                    "group {group} reads topic {topic}, so the offset of partition {partition} stays; stop its members first"
+                    "cannot delete the offset of {topic}-{partition}: group {group} is subscribed to the \
+                     topic; stop its members first"
                 ),
-                error => format!("the offset of partition {partition} of topic {topic} was not deleted: {error}"),
+                error => format!("cannot delete the offset of {topic}-{partition}: {error}"),
             })
             .collect();
         if failures.is_empty() { Ok(()) } else { Err(Failure::new(failures.join("\ncorelog: "))) }

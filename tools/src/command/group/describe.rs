@@ -1,4 +1,4 @@
-//! `corelog group describe`: how far a group has read, and who reads.
+//! `corelog group describe`: committed offsets, lag and assignments.
 
 use super::{Asker, or_dash, shown};
 use crate::exit::Failure;
@@ -15,15 +15,15 @@ use std::sync::Arc;
 #[command(after_help = "Examples:\n  corelog group describe billing\n  corelog group describe billing --members\n  \
     corelog group describe billing --json | jq '[.partitions[].lag] | add'")]
 pub(super) struct Describe {
-    /// The group
+    /// Group id
     #[arg(value_name = "GROUP")]
     group: String,
-    /// Show the members instead: member, its own name if it is static, client, host, partitions
+    /// Show members instead (columns: member, instance id, client, host, partitions)
     #[arg(long)]
     members: bool,
 }
 
-/// A partition that the group has committed something of, or that a member reads.
+/// A partition that has a committed offset or is assigned to a member.
 struct Line<'a> {
     topic: &'a str,
     partition: i32,
@@ -33,7 +33,6 @@ struct Line<'a> {
 }
 
 impl Line<'_> {
-    /// How many offsets are still to be read.
     fn lag(&self) -> Option<i64> {
         Some(self.end?.saturating_sub(self.committed?).max(0))
     }
@@ -83,13 +82,13 @@ impl Describe {
             return out.table(&members(group));
         }
         if lines.is_empty() {
-            return out.line("it has committed nothing, and reads nothing");
+            return out.line("no committed offsets or assigned partitions");
         }
         out.table(&lag(lines))
     }
 }
 
-/// Who reads which partition.
+/// Maps each assigned partition to its member.
 fn readers(group: &GroupDescription) -> BTreeMap<(&str, i32), &MemberDescription> {
     let mut readers = BTreeMap::new();
     for member in &group.members {
@@ -100,10 +99,10 @@ fn readers(group: &GroupDescription) -> BTreeMap<(&str, i32), &MemberDescription
     readers
 }
 
-/// Where the logs of these partitions end; those that are not there, or have no leader, are left out.
+/// Fetches log end offsets, omitting unknown and leaderless partitions.
 fn ends(asker: &mut Asker, places: &BTreeMap<&str, BTreeSet<i32>>) -> Result<BTreeMap<String, Offsets>, Failure> {
     let there = asker.topics(places.keys().map(|topic| (*topic).to_owned()).collect())?;
-    // Their leaders are learned all at once.
+    // Fetch metadata for all topics in one request.
     there.keys().for_each(|name| asker.driver.client_mut().0.want_topic(name));
     let mut ends = BTreeMap::new();
     for (name, topic) in there {
@@ -135,7 +134,7 @@ fn lag(lines: &[Line<'_>]) -> Table {
     table
 }
 
-/// What a member reads, as `orders:0,1 payments:3`.
+/// Formats a member's assignment as `orders:0,1 payments:3`.
 fn assigned(member: &MemberDescription) -> String {
     let mut topics: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (topic, partition) in member.assigned.iter().flatten() {
@@ -146,7 +145,7 @@ fn assigned(member: &MemberDescription) -> String {
 }
 
 fn members(group: &GroupDescription) -> Table {
-    let mut table = Table::new(&["MEMBER", "NAME", "CLIENT", "HOST", "PARTITIONS"]);
+    let mut table = Table::new(&["MEMBER", "INSTANCE", "CLIENT", "HOST", "PARTITIONS"]);
     for member in &group.members {
         table.row([
             member.id.clone(),

@@ -1,4 +1,4 @@
-//! `corelog group list`: the groups that there are.
+//! `corelog group list`.
 
 use super::{Asker, shown};
 use crate::exit::Failure;
@@ -6,26 +6,25 @@ use crate::output::{Table, show};
 use clap::Args;
 use serde_json::{Value, json};
 
-/// The states that a group can be in, as brokers name them.
+/// Group states as spelled in the protocol.
 const STATES: [&str; 8] =
     ["Stable", "Empty", "PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling", "NotReady", "Dead"];
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  corelog group list\n  corelog group list --state stable,empty --json")]
 pub(super) struct List {
-    /// Only groups in this state: stable, empty, preparing-rebalance, completing-rebalance and so on; several with commas
-    /// between them
+    /// Filter by comma-separated states: stable, empty, preparing-rebalance, completing-rebalance, ...
     #[arg(long, value_name = "STATE", value_delimiter = ',', value_parser = state)]
     state: Vec<String>,
 }
 
-/// A state as the brokers name it.
+/// Parses a group state, ignoring case, `-` and `_`.
 fn state(text: &str) -> Result<String, String> {
     let is_same = |state: &&str| state.eq_ignore_ascii_case(&text.replace(['-', '_'], ""));
     let found = STATES.iter().find(|state| is_same(state));
     found
         .map(|state| (*state).to_owned())
-        .ok_or_else(|| format!("no state of a group; there are {}", STATES.join(", ")))
+        .ok_or_else(|| format!("unknown group state; expected one of {}", STATES.join(", ")))
 }
 
 impl List {
@@ -47,7 +46,7 @@ impl List {
                 return out.json(&Value::from(groups));
             }
             if groups.is_empty() && out.is_terminal() {
-                return out.line("there are no such groups; `corelog consume TOPIC --group GROUP` makes one");
+                return out.line("no groups found; `corelog consume TOPIC --group GROUP` creates one");
             }
             let mut table = Table::new(&["GROUP", "STATE", "TYPE", "PROTOCOL"]);
             for group in &groups {
@@ -68,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn states_are_read_as_people_write_them() {
+    fn parses_states() {
         for text in ["preparing-rebalance", "PreparingRebalance", "PREPARING_REBALANCE"] {
             assert_eq!(state(text).as_deref(), Ok("PreparingRebalance"));
         }

@@ -1,7 +1,6 @@
-//! `corelog group reset-offsets`: moves a group to other offsets.
+//! `corelog group reset-offsets`.
 //!
-//! Invariants: nothing changes without `--execute`. A group that has members is not touched: they would go on where they
-//! are, and commit over what was set.
+//! Nothing changes without `--execute`. The group must be empty, since active members would overwrite the new offsets.
 
 use super::{Asker, TopicAndPartitions, or_dash};
 use crate::connect::no_such_topic;
@@ -20,8 +19,8 @@ use std::sync::Arc;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Shows topic, partition, committed offset, new offset and the difference. An offset that a partition\n\
-    does not have becomes the first or the next one that it has. The group must have no members.\n\n\
+    after_help = "Columns: topic, partition, committed offset, new offset, difference. Out-of-range offsets are\n\
+    clamped to the log start or end. The group must have no active members.\n\n\
     Examples:\n  \
       corelog group reset-offsets billing --topic orders --to earliest\n  \
       corelog group reset-offsets billing --topic orders:0,3 --to 4711 --execute\n  \
@@ -29,25 +28,25 @@ use std::sync::Arc;
       corelog group reset-offsets billing --all-topics --to @15m --execute"
 )]
 pub(super) struct ResetOffsets {
-    /// The group; one that is not there is made, if topics are named
+    /// Group id; with --topic, the group is created if it does not exist
     #[arg(value_name = "GROUP", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     group: String,
-    /// A topic, or some partitions of it, such as orders:0,3; may be repeated
+    /// Topic with optional partitions, such as orders:0,3; may be repeated
     #[arg(long, short = 't', value_name = "TOPIC[:PARTITIONS]", required_unless_present = "all_topics")]
     topic: Vec<TopicAndPartitions>,
-    /// Every partition that the group has committed something of
+    /// Reset every partition that has a committed offset
     #[arg(long, conflicts_with = "topic")]
     all_topics: bool,
-    /// Where to: earliest, latest, an offset, -N for N before the end, or @ and a time: ms since 1970, 2026-01-31,
-    /// 2026-01-31T12:00:00 (UTC), or how long ago, such as @15m
-    #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
+    /// New position: earliest, latest, an offset, -N (N before the end) or @TIME (Unix milliseconds, 2026-01-31,
+    /// 2026-01-31T12:00:00 in UTC, or an age such as 15m)
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     to: Place,
-    /// Do it
+    /// Apply the changes instead of only printing them
     #[arg(long)]
     execute: bool,
 }
 
-/// A partition that is to be moved.
+/// A planned offset change for one partition.
 struct Move {
     topic: String,
     partition: i32,
@@ -74,10 +73,10 @@ impl ResetOffsets {
         }
         self.show(asker.json, &moves)?;
         if !self.execute && !asker.json {
-            let is_new = if described.is_none() { format!("there is no group {group} yet; ") } else { String::new() };
+            let is_new =
+                if described.is_none() { format!("group {group} does not exist yet; ") } else { String::new() };
             let moved = count(moves.len() as u64, "offset");
-            // It is no result, and nothing is lost if nobody reads it.
-            let _ = writeln!(std::io::stderr(), "corelog: {is_new}nothing was changed; --execute sets {moved}");
+            let _ = writeln!(std::io::stderr(), "corelog: {is_new}dry run; use --execute to set {moved}");
         }
         Ok(())
     }
@@ -94,14 +93,11 @@ impl ResetOffsets {
             true => String::new(),
             false => format!(" with {} ({}{more})", count(group.members.len() as u64, "member"), clients.join(", ")),
         };
-        let message = format!(
-            "group {} is {}{who}; its offsets can be moved when it has no members: stop them first",
-            group.id, group.state
-        );
+        let message = format!("group {} is {}{who}; stop its members before resetting offsets", group.id, group.state);
         Err(Failure::new(message))
     }
 
-    /// What would move where.
+    /// Computes the new offset of each selected partition.
     fn moves(&self, asker: &mut Asker, committed: &BTreeMap<String, Offsets>) -> Result<Vec<Move>, Failure> {
         let wanted = self.wanted(asker, committed)?;
         let mut moves = Vec::new();
@@ -124,7 +120,7 @@ impl ResetOffsets {
                     Place::End => end,
                     Place::Offset(offset) => offset,
                     Place::Last(count) => end.saturating_sub_unsigned(count),
-                    // Where nothing is as young as that, the next record will be.
+                    // Fall back to the log end if no record is that recent.
                     Place::Timestamp(_) | Place::Ago(_) => {
                         times.get(&partition).copied().filter(|offset| *offset >= 0).unwrap_or(end)
                     }
@@ -136,7 +132,7 @@ impl ResetOffsets {
         Ok(moves)
     }
 
-    /// The partitions to be moved, by topic.
+    /// Returns the partitions to reset, by topic.
     fn wanted(
         &self,
         asker: &mut Asker,
@@ -157,8 +153,7 @@ impl ResetOffsets {
             let all: Vec<i32> = described.partitions.iter().map(|partition| partition.index).collect();
             let chosen = partitions.clone().unwrap_or_else(|| all.clone());
             if let Some(missing) = chosen.iter().find(|partition| !all.contains(partition)) {
-                let range = if all.len() == 1 { "only 0".to_owned() } else { format!("0 to {}", all.len() - 1) };
-                return Err(Failure::new(format!("topic {topic} has no partition {missing}; it has {range}")));
+                return Err(crate::connect::no_such_partition(topic, *missing, all.len()));
             }
             let wanted = wanted.entry(topic.clone()).or_default();
             wanted.extend(chosen);
@@ -185,9 +180,9 @@ impl ResetOffsets {
             .filter_map(|(topic, partition, done)| Some((topic, partition, done.err()?)))
             .map(|(topic, partition, error)| match error {
                 ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::REBALANCE_IN_PROGRESS | ErrorCode::NON_EMPTY_GROUP => {
-                    format!("group {group} has got a member meanwhile; partition {partition} of topic {topic} stays as it is")
+                    format!("cannot reset the offset of {topic}-{partition}: group {group} is no longer empty")
                 }
-                error => format!("partition {partition} of topic {topic} stays as it is: {error}"),
+                error => format!("cannot reset the offset of {topic}-{partition}: {error}"),
             })
             .collect();
         if failures.is_empty() { Ok(()) } else { Err(Failure::new(failures.join("\ncorelog: "))) }

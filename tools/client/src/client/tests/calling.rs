@@ -1,4 +1,4 @@
-//! Calls: to whom, how often, and how they end.
+//! Call routing, retries and timeouts.
 
 use corelog_wire::api::describe_cluster::DescribeClusterResponse;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use crate::call::Target;
 use crate::connection::SendError;
 
 #[test]
-fn a_call_goes_where_it_is_told() {
+fn routes_to_target() {
     let mut world = World::ready(&[3], |_| {});
     for (target, broker) in
         [(Target::Any, 1), (Target::Controller, 2), (Target::Broker(3), 3), (Target::Leader(Arc::from(TOPIC), 0), 3)]
@@ -25,7 +25,7 @@ fn a_call_goes_where_it_is_told() {
 }
 
 #[test]
-fn a_call_that_changes_nothing_is_made_again() {
+fn retries_read_only_call() {
     let mut world = World::ready(&[1], |_| {});
     let id = world.client.call(world.now, admin::describe_cluster());
     world.run();
@@ -38,7 +38,7 @@ fn a_call_that_changes_nothing_is_made_again() {
 }
 
 #[test]
-fn a_call_that_changes_something_is_made_once() {
+fn does_not_retry_mutating_call() {
     let mut world = World::ready(&[1], |_| {});
     let id = world.client.call(world.now, admin::delete_topics(vec!["t".to_owned()]));
     world.run();
@@ -48,11 +48,11 @@ fn a_call_that_changes_something_is_made_once() {
     assert!(world.sent.is_empty());
     let error = world.client.take_answer(id).unwrap().unwrap_err();
     assert!(matches!(error, CallError::Unknown(ApiKey::DeleteTopics, _)), "{error:?}");
-    assert!(error.to_string().contains("is not known"), "{error}");
+    assert!(error.to_string().contains("the outcome is unknown"), "{error}");
 }
 
 #[test]
-fn a_call_ends_at_its_deadline() {
+fn times_out_at_deadline() {
     let mut world = World::ready(&[1], |config| config.request_timeout = Duration::from_secs(5));
     let id = world.client.call(world.now, admin::describe_cluster().to(Target::Broker(9)));
     world.pass(Duration::from_millis(4990));
@@ -63,7 +63,7 @@ fn a_call_ends_at_its_deadline() {
 }
 
 #[test]
-fn a_call_that_times_out_says_what_went_wrong() {
+fn timeout_includes_last_failure() {
     let mut world = World::new(|config| config.request_timeout = Duration::from_secs(2));
     let id = world.client.call(world.now, admin::describe_cluster());
     for _ in 0..10 {
@@ -74,11 +74,11 @@ fn a_call_that_times_out_says_what_went_wrong() {
         world.now += Duration::from_millis(300);
     }
     let error = world.client.take_answer(id).unwrap().unwrap_err();
-    assert_eq!(error.to_string(), "no broker answered DescribeCluster in time: b:9001: connection refused");
+    assert_eq!(error.to_string(), "DescribeCluster request timed out: b:9001: connection refused");
 }
 
 #[test]
-fn what_the_broker_lacks_is_said_at_once() {
+fn unsupported_api_fails_immediately() {
     let mut world = World::new(|_| {});
     world.versions.retain(|api| api.api_key != ApiKey::DescribeCluster.key());
     let id = world.client.call(world.now, admin::describe_cluster());
@@ -88,7 +88,7 @@ fn what_the_broker_lacks_is_said_at_once() {
 }
 
 #[test]
-fn requests_say_what_their_version_can_say() {
+fn encodes_for_negotiated_version() {
     use corelog_wire::api::delete_topics::DeleteTopicsRequest;
     for (max, by_state) in [(5, 0), (6, 2)] {
         let mut world = World::new(|_| {});

@@ -1,4 +1,4 @@
-//! Connections: who is asked, in which version, and what ends one.
+//! Bootstrapping, version negotiation and connection failures.
 
 use corelog_wire::error_code::ErrorCode;
 
@@ -8,7 +8,7 @@ fn only_open(world: &World) -> ConnectionId {
     *world.open.keys().next().unwrap()
 }
 
-/// Opens the first connection, and gives the request for versions.
+/// Opens the first connection and returns its ApiVersions request.
 fn begun(world: &mut World) -> Sent {
     world.poll();
     let (id, address) = world.connecting.pop_front().unwrap();
@@ -33,7 +33,7 @@ fn versions_answer(world: &mut World, sent: &Sent, version: i16, error_code: Err
 }
 
 #[test]
-fn the_highest_common_version_is_used() {
+fn uses_highest_common_version() {
     let mut world = World::new(|_| {});
     let sent = begun(&mut world);
     versions_answer(&mut world, &sent, sent.version, ErrorCode::NONE, &[(3, 0, 9), (18, 0, 3)]);
@@ -42,7 +42,7 @@ fn the_highest_common_version_is_used() {
 }
 
 #[test]
-fn a_broker_that_lacks_our_versions_is_asked_in_its_own() {
+fn downgrades_api_versions_request() {
     for (ranges, asked_next) in [(&[(18, 0, 2), (3, 0, 9)][..], 2), (&[], 0), (&[(18, 0, 99)], 4)] {
         let mut world = World::new(|_| {});
         let sent = begun(&mut world);
@@ -58,7 +58,7 @@ fn a_broker_that_lacks_our_versions_is_asked_in_its_own() {
 }
 
 #[test]
-fn a_broker_that_lacks_an_api_is_not_asked_for_it() {
+fn does_not_send_unsupported_api() {
     let mut world = World::new(|_| {});
     world.versions.retain(|api| api.api_key != ApiKey::Metadata.key());
     world.pass(Duration::from_secs(1));
@@ -66,7 +66,7 @@ fn a_broker_that_lacks_an_api_is_not_asked_for_it() {
 }
 
 #[test]
-fn answers_may_come_in_pieces() {
+fn reassembles_fragmented_response() {
     let mut world = World::new(|_| {});
     let sent = begun(&mut world);
     let ranges = all_versions();
@@ -80,7 +80,7 @@ fn answers_may_come_in_pieces() {
 }
 
 #[test]
-fn two_answers_may_come_at_once() {
+fn splits_coalesced_responses() {
     let mut world = World::ready(&[1], |_| {});
     for _ in 0..2 {
         world.client.call(world.now, crate::admin::describe_cluster());
@@ -93,17 +93,17 @@ fn two_answers_may_come_at_once() {
     world.receive(first.connection, &bytes);
     assert!(world.client.take_answer(CallId(0)).unwrap().is_ok());
     assert!(world.client.take_answer(CallId(1)).unwrap().is_ok());
-    assert!(world.client.take_answer(CallId(1)).is_none(), "an answer is given once");
+    assert!(world.client.take_answer(CallId(1)).is_none(), "a response is returned once");
 }
 
 #[test]
-fn what_is_no_kafka_costs_the_connection() {
+fn closes_on_non_kafka_response() {
     for (bytes, wanted) in [
-        (&b"HTTP/1.1 400 Bad Request\r\n"[..], "it is a web server"),
-        (&[0, 0, 0, 4, 0, 0, 0, 99], "not in the order"),
+        (&b"HTTP/1.1 400 Bad Request\r\n"[..], "received an HTTP response"),
+        (&[0, 0, 0, 4, 0, 0, 0, 99], "correlation id mismatch"),
         (&[0, 0, 0, 6, 0, 0, 0, 0, 0, 0], "ends"),
-        (&[0xff; 8], "it announced an answer of"),
-        (&[0, 0, 0, 0], "not in the order"),
+        (&[0xff; 8], "invalid response size"),
+        (&[0, 0, 0, 0], "correlation id mismatch"),
     ] {
         let mut world = World::new(|_| {});
         let sent = begun(&mut world);
@@ -114,16 +114,13 @@ fn what_is_no_kafka_costs_the_connection() {
         assert_eq!(failed, &address(1));
         assert!(matches!(error, ConnectionError::NotKafka(_)), "{error:?}");
         let said = error.to_string();
-        assert!(
-            said.contains("does not speak Kafka's protocol") && (said.contains(wanted) || wanted == "ends"),
-            "{said}"
-        );
+        assert!(said.contains("not a Kafka broker") && (said.contains(wanted) || wanted == "ends"), "{said}");
         assert!(world.client.is_unreachable());
     }
 }
 
 #[test]
-fn an_answer_that_nobody_asked_for_costs_the_connection() {
+fn closes_on_unsolicited_response() {
     let mut world = World::ready(&[1], |_| {});
     let id = only_open(&world);
     world.receive(id, &[0, 0, 0, 4, 0, 0, 0, 9]);
@@ -132,7 +129,7 @@ fn an_answer_that_nobody_asked_for_costs_the_connection() {
 }
 
 #[test]
-fn addresses_take_turns_until_one_answers() {
+fn rotates_bootstrap_addresses() {
     let mut world = World::new(|config| config.bootstrap = vec![address(1), address(2)]);
     world.poll();
     let (id, tried) = world.connecting.pop_front().unwrap();
@@ -152,11 +149,11 @@ fn addresses_take_turns_until_one_answers() {
     world.now = again;
     world.run();
     assert!(world.client.is_connected() && !world.client.is_unreachable());
-    assert_eq!(world.client.failures().count(), 1, "the one that answers is well again");
+    assert_eq!(world.client.failures().count(), 1, "a successful connection clears its failure");
 }
 
 #[test]
-fn an_address_that_never_answers_holds_up_the_others_for_a_moment_only() {
+fn tries_next_bootstrap_address_while_first_is_silent() {
     let mut world = World::new(|config| config.bootstrap = vec![address(1), address(2)]);
     let asked = begun(&mut world);
     let at = world.client.deadline(world.now).unwrap();
@@ -169,7 +166,7 @@ fn an_address_that_never_answers_holds_up_the_others_for_a_moment_only() {
 }
 
 #[test]
-fn the_wait_between_attempts_doubles_up_to_its_bound() {
+fn reconnect_backoff_is_exponential_and_capped() {
     let mut world = World::new(|_| {});
     let mut waits = Vec::new();
     for _ in 0..6 {
@@ -184,18 +181,18 @@ fn the_wait_between_attempts_doubles_up_to_its_bound() {
 }
 
 #[test]
-fn a_connection_that_does_not_open_is_given_up() {
+fn connect_times_out() {
     let mut world = World::new(|_| {});
     world.poll();
     let (id, _) = world.connecting.pop_front().unwrap();
     world.now = world.client.deadline(world.now).unwrap();
     world.poll();
     assert_eq!(world.closed, [id]);
-    assert!(world.client.failures().next().unwrap().1.to_string().contains("in time"));
+    assert!(world.client.failures().next().unwrap().1.to_string().contains("timed out"));
 }
 
 #[test]
-fn metadata_that_nobody_sends_cost_the_connection_and_are_asked_again() {
+fn reconnects_after_metadata_timeout() {
     let mut world = World::ready(&[1], |config| config.request_timeout = Duration::from_secs(2));
     let id = only_open(&world);
     world.client.refresh_metadata();
@@ -211,12 +208,12 @@ fn metadata_that_nobody_sends_cost_the_connection_and_are_asked_again() {
 }
 
 #[test]
-fn a_port_that_wants_tls_or_a_password_is_known_by_what_it_does() {
+fn detects_tls_and_sasl_listeners() {
     let mut world = World::new(|_| {});
     let sent = begun(&mut world);
     world.receive(sent.connection, &[0x15, 0x03, 0x03, 0x00, 0x02, 0x02, 0x46]);
     assert_eq!(world.client.failures().next().unwrap().1, &ConnectionError::WantsTls);
-    // Without a password, a broker answers what it speaks, and nothing else.
+    // A SASL listener serves ApiVersions, then disconnects unauthenticated clients.
     let mut world = World::new(|_| {});
     let sent = begun(&mut world);
     versions_answer(&mut world, &sent, sent.version, ErrorCode::NONE, &[(3, 0, 9), (18, 0, 3)]);
@@ -227,7 +224,7 @@ fn a_port_that_wants_tls_or_a_password_is_known_by_what_it_does() {
 }
 
 #[test]
-fn an_address_that_only_the_cluster_names_is_said_to_come_from_there() {
+fn hints_at_unreachable_advertised_address() {
     let mut world = World::ready(&[2], |_| {});
     world.client.assign(TOPIC, 0, Position::Offset(0));
     for is_first in [true, false] {
@@ -241,7 +238,7 @@ fn an_address_that_only_the_cluster_names_is_said_to_come_from_there() {
             world.break_connection(id);
         }
         let obstacle = world.client.obstacle().unwrap();
-        assert_eq!(obstacle.contains("the cluster gives out this address"), is_first, "{obstacle}");
+        assert_eq!(obstacle.contains("advertised by the cluster"), is_first, "{obstacle}");
         world.now += Duration::from_secs(1);
     }
 }

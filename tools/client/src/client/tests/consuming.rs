@@ -1,4 +1,4 @@
-//! Reading: where it begins, what is handed out, and how it goes on when things go wrong.
+//! Consumer positions, fetching and error recovery.
 
 use std::ops::ControlFlow;
 
@@ -49,7 +49,7 @@ impl World {
         }
     }
 
-    /// The next fetch, and the offsets it asks for by partition.
+    /// Pops the next Fetch request and its `(partition, offset)` pairs.
     fn fetch(&mut self) -> (Sent, Vec<(i32, i64)>) {
         let sent = self.next(ApiKey::Fetch);
         let request: FetchRequest<'_> = sent.decode();
@@ -91,7 +91,7 @@ fn reading(offset: i64, change: impl FnOnce(&mut ClientConfig)) -> World {
 }
 
 #[test]
-fn a_position_is_asked_of_the_leader() {
+fn resolves_position_at_leader() {
     for (position, timestamp) in [(Position::Beginning, -2), (Position::End, -1), (Position::Timestamp(55), 55)] {
         let mut world = World::ready(&[2], |_| {});
         world.client.assign(TOPIC, 0, position);
@@ -109,7 +109,7 @@ fn a_position_is_asked_of_the_leader() {
 }
 
 #[test]
-fn a_time_to_come_is_the_end() {
+fn future_timestamp_resolves_to_end() {
     let mut world = World::ready(&[1], |_| {});
     world.client.assign(TOPIC, 0, Position::Timestamp(55));
     world.run();
@@ -121,7 +121,7 @@ fn a_time_to_come_is_the_end() {
 }
 
 #[test]
-fn records_come_in_order_and_none_is_asked_for_before_the_last_was_taken() {
+fn fetches_in_order_with_backpressure() {
     let mut world = reading(2, |_| {});
     let (sent, offsets) = world.fetch();
     assert_eq!((offsets, sent.version), (vec![(0, 2)], 18));
@@ -149,7 +149,7 @@ fn records_come_in_order_and_none_is_asked_for_before_the_last_was_taken() {
 }
 
 #[test]
-fn gaps_and_codecs_are_no_obstacle() {
+fn handles_offset_gaps_and_codecs() {
     for compression in Compression::ALL {
         let mut world = reading(0, |_| {});
         let (sent, _) = world.fetch();
@@ -161,7 +161,7 @@ fn gaps_and_codecs_are_no_obstacle() {
 }
 
 #[test]
-fn batches_without_records_are_passed_over() {
+fn skips_empty_batches() {
     let mut world = reading(0, |_| {});
     let (sent, _) = world.fetch();
     world.answer_records(&sent, &BatchBuilder::new().last_offset_delta(6).build(), 7);
@@ -170,7 +170,7 @@ fn batches_without_records_are_passed_over() {
 }
 
 #[test]
-fn visiting_can_be_broken_off() {
+fn record_visitor_can_stop_early() {
     let mut world = reading(0, |_| {});
     let (sent, _) = world.fetch();
     world.answer_records(&sent, &plain(0, 4), 4);
@@ -184,7 +184,7 @@ fn visiting_can_be_broken_off() {
 }
 
 #[test]
-fn aborted_records_and_marks_stay_unread() {
+fn skips_aborted_and_control_records() {
     use corelog_wire::record_batch::{ControlType, end_transaction_marker, set_base_offset};
     let transactional =
         |base: i64, producer: i64| batch(base, 2, move |builder| builder.producer(producer, 0, 0).transactional(true));
@@ -223,7 +223,7 @@ fn aborted_records_and_marks_stay_unread() {
 }
 
 #[test]
-fn damage_is_named_and_what_stands_before_it_is_shown() {
+fn reports_corrupt_batch_after_valid_records() {
     let mut damaged = plain(2, 1);
     *damaged.last_mut().unwrap() ^= 1;
     for check_crcs in [true, false] {
@@ -240,16 +240,16 @@ fn damage_is_named_and_what_stands_before_it_is_shown() {
             true => {
                 let fault = end.unwrap_err();
                 assert_eq!((fault.offset, seen), (2, 2));
-                assert!(fault.to_string().contains("the batch at offset 2 cannot be read: its checksum"), "{fault}");
+                assert!(fault.to_string().contains("the batch at offset 2 cannot be read: CRC mismatch"), "{fault}");
             }
-            // The last byte is the number of headers, and one that is odd is negative.
+            // The flipped bit makes the zigzag-encoded header count negative.
             false => assert!(end.unwrap_err().reason.contains("record 0")),
         }
     }
 }
 
 #[test]
-fn a_moved_leader_is_followed() {
+fn follows_leader_change() {
     let mut world = reading(5, |_| {});
     let (sent, _) = world.fetch();
     world.leaders = vec![3];
@@ -265,7 +265,7 @@ fn a_moved_leader_is_followed() {
 }
 
 #[test]
-fn what_cannot_be_read_is_said_once_and_left_alone() {
+fn reports_fatal_error_once() {
     for (code, error) in [
         (ErrorCode::OFFSET_OUT_OF_RANGE, ReadError::OutOfRange(5)),
         (ErrorCode::TOPIC_AUTHORIZATION_FAILED, ReadError::Refused(ErrorCode::TOPIC_AUTHORIZATION_FAILED)),
@@ -286,7 +286,7 @@ fn what_cannot_be_read_is_said_once_and_left_alone() {
 }
 
 #[test]
-fn partitions_are_read_together_and_those_that_hold_something_wait() {
+fn fetch_excludes_partitions_with_buffered_records() {
     let mut world = World::ready(&[1, 1, 1], |_| {});
     for partition in 0..3 {
         world.client.assign(TOPIC, partition, Position::Offset(10 * i64::from(partition)));
@@ -302,20 +302,20 @@ fn partitions_are_read_together_and_those_that_hold_something_wait() {
         records: Some(Records::Slice(records)),
         ..Default::default()
     };
-    // In another order, and one of them is left out.
+    // Respond out of order and omit one partition.
     world.answer_fetch(&sent, &[data(2, &c), data(0, &a)]);
     world.pass(Duration::from_millis(300));
     let (_, offsets) = world.fetch();
     assert_eq!(offsets, [(1, 10)], "the others are not taken yet");
     assert_eq!(offsets_of(&world.fetched()), [0]);
     world.client.unassign(TOPIC, 2);
-    assert!(world.client.take_read().is_none(), "what is read no longer is dropped");
+    assert!(world.client.take_read().is_none(), "unassigning discards buffered records");
     world.pass(Duration::from_secs(1));
     assert!(world.sent.is_empty(), "one fetch at a time to a broker");
 }
 
 #[test]
-fn an_answer_that_keeps_coming_is_waited_for_however_slow_the_link_is() {
+fn partial_response_extends_deadline() {
     let mut world = reading(0, |_| {});
     let (sent, _) = world.fetch();
     let records = plain(0, 5);
@@ -333,11 +333,11 @@ fn an_answer_that_keeps_coming_is_waited_for_however_slow_the_link_is() {
     assert_eq!(offsets_of(&world.fetched()), [0, 1, 2, 3, 4]);
     world.run();
     world.pass(Duration::from_secs(40));
-    assert_eq!(world.closed, [sent.connection], "one that stands still is given up");
+    assert_eq!(world.closed, [sent.connection], "a silent connection times out");
 }
 
 #[test]
-fn no_more_is_asked_for_while_much_is_held() {
+fn pauses_fetching_when_buffer_is_full() {
     let mut world = World::ready(&[1, 1], |config| config.consumer.bytes_max = 50);
     world.client.assign(TOPIC, 0, Position::Offset(0));
     world.run();
@@ -354,7 +354,7 @@ fn no_more_is_asked_for_while_much_is_held() {
 }
 
 #[test]
-fn each_partition_is_named_first_in_its_turn() {
+fn rotates_partition_order() {
     let mut world = World::ready(&[1; 5], |_| {});
     (0..5).for_each(|partition| world.client.assign(TOPIC, partition, Position::Offset(0)));
     world.run();
@@ -372,7 +372,7 @@ fn each_partition_is_named_first_in_its_turn() {
 }
 
 #[test]
-fn a_partition_that_is_assigned_anew_forgets_what_was_read() {
+fn reassigning_discards_buffered_records() {
     let mut world = reading(0, |_| {});
     let (sent, _) = world.fetch();
     world.answer_records(&sent, &plain(0, 3), 3);
@@ -383,7 +383,7 @@ fn a_partition_that_is_assigned_anew_forgets_what_was_read() {
 }
 
 #[test]
-fn what_keeps_a_partition_from_being_read_is_known_until_it_is_over() {
+fn reports_stall_reason_until_recovery() {
     let mut world = reading(0, |_| {});
     let (sent, _) = world.fetch();
     assert_eq!(world.client.obstacle(), None);
@@ -402,7 +402,7 @@ fn what_keeps_a_partition_from_being_read_is_known_until_it_is_over() {
 }
 
 #[test]
-fn a_leader_that_refuses_at_first_is_tried_until_it_is_there() {
+fn retries_unreachable_leader() {
     let mut world = World::ready(&[2], |_| {});
     world.client.assign(TOPIC, 0, Position::Offset(0));
     for _ in 0..2 {
@@ -410,7 +410,7 @@ fn a_leader_that_refuses_at_first_is_tried_until_it_is_there() {
         let (id, tried) = world.connecting.pop_front().expect("the leader is tried");
         assert_eq!(tried, address(2));
         world.client.closed(world.now, id, ConnectionError::Broken("refused".to_owned()));
-        // What the cluster looks like is asked and answered, and nothing more happens before the backoff is over.
+        // Only a metadata refresh happens during the backoff.
         world.run();
         assert!(world.sent.is_empty());
         world.now = world.client.deadline(world.now).unwrap();
@@ -420,7 +420,7 @@ fn a_leader_that_refuses_at_first_is_tried_until_it_is_there() {
 }
 
 #[test]
-fn a_topic_that_was_made_anew_is_not_read_on_in_the_middle() {
+fn recreated_topic_invalidates_position() {
     for (offset, is_lost) in [(5, true), (0, false)] {
         let mut world = reading(offset, |_| {});
         let (sent, _) = world.fetch();
@@ -429,7 +429,7 @@ fn a_topic_that_was_made_anew_is_not_read_on_in_the_middle() {
         world.answer_fetch(&sent, &[data]);
         world.pass(Duration::from_millis(300));
         if is_lost {
-            assert!(world.sent.is_empty(), "the place is one of the old topic");
+            assert!(world.sent.is_empty(), "the position belongs to the old topic");
             match world.client.take_read() {
                 Some(ReadEvent::Failed { error, .. }) => assert_eq!(error, ReadError::OutOfRange(offset)),
                 other => panic!("{other:?}"),

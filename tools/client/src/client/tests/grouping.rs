@@ -1,5 +1,4 @@
-//! Membership in a group: how it is entered and left, what is read and committed meanwhile, and how it goes on when the
-//! group, its coordinator or the connection has other plans.
+//! Consumer group membership: joining, rebalancing, committing, leaving and coordinator failures.
 
 use std::sync::Arc;
 
@@ -29,7 +28,7 @@ mod world;
 use world::*;
 
 #[test]
-fn the_first_member_gets_an_id_leads_and_assigns_everything_to_itself() {
+fn first_member_leads_and_gets_all_partitions() {
     let mut world = World::joining(2, |_| {});
     world.coordinate(2);
     let (sent, member_id, subscription) = world.join();
@@ -64,7 +63,7 @@ fn the_first_member_gets_an_id_leads_and_assigns_everything_to_itself() {
     let assignment = line.assignment.to_vec();
     world.answer_sync(&sent, &assignment);
     assert_eq!(world.events(), [GroupEvent::Assigned(places(&[0, 1]))]);
-    assert!(!world.client.is_group_settled(), "nobody knows yet where to begin");
+    assert!(!world.client.is_group_settled(), "start offsets are still unknown");
     world.answer_offsets(&[(0, 42), (1, -1)]);
     assert!(world.client.is_group_settled());
     assert_eq!(world.client.position(TOPIC, 0), Some(42));
@@ -73,7 +72,7 @@ fn the_first_member_gets_an_id_leads_and_assigns_everything_to_itself() {
 }
 
 #[test]
-fn what_waits_for_others_has_a_connection_of_its_own() {
+fn coordinator_has_dedicated_connection() {
     let mut world = World::joining(1, |_| {});
     world.coordinate(3);
     let (sent, ..) = world.join();
@@ -84,7 +83,7 @@ fn what_waits_for_others_has_a_connection_of_its_own() {
 }
 
 #[test]
-fn a_leader_assigns_to_all_and_rebalances_when_topics_change() {
+fn leader_assigns_and_rejoins_on_metadata_change() {
     let mut world = World::joining(3, |_| {});
     world.coordinate(1);
     let (sent, _, subscription) = world.join();
@@ -122,12 +121,12 @@ fn a_leader_assigns_to_all_and_rebalances_when_topics_change() {
 }
 
 #[test]
-fn only_what_was_dealt_with_is_committed() {
+fn commits_only_processed_offsets() {
     let mut world = World::member(&[0, 1], |_| {});
     (0..3).for_each(|_| world.beat(ErrorCode::NONE));
-    assert!(world.sent.is_empty(), "nothing was dealt with");
+    assert!(world.sent.is_empty(), "nothing was processed");
     assert!(world.client.consumed(TOPIC, 1, 17, 3));
-    assert!(!world.client.consumed(TOPIC, 2, 17, 3), "it is not its own");
+    assert!(!world.client.consumed(TOPIC, 2, 17, 3), "not assigned");
     world.pass(Duration::from_millis(2500));
     world.forget_reads();
     let (sent, offsets) = world.commit();
@@ -138,7 +137,7 @@ fn only_what_was_dealt_with_is_committed() {
     world.client.consumed(TOPIC, 1, 18, 3);
     assert!(!world.client.is_group_committed());
     world.answer_commit(&sent, ErrorCode::NONE);
-    assert!(!world.client.is_group_committed(), "more was dealt with meanwhile");
+    assert!(!world.client.is_group_committed(), "more was processed meanwhile");
     world.client.commit_group();
     world.run();
     let (sent, offsets) = world.commit();
@@ -148,7 +147,7 @@ fn only_what_was_dealt_with_is_committed() {
 }
 
 #[test]
-fn an_eager_member_commits_and_gives_up_everything_before_it_joins_again() {
+fn eager_member_commits_and_revokes_before_rejoin() {
     let mut world = World::member(&[0, 1], |_| {});
     world.client.consumed(TOPIC, 0, 12, -1);
     world.beat(ErrorCode::REBALANCE_IN_PROGRESS);
@@ -169,7 +168,7 @@ fn an_eager_member_commits_and_gives_up_everything_before_it_joins_again() {
 }
 
 #[test]
-fn a_commit_that_does_not_come_back_holds_up_the_others_for_so_long_only() {
+fn stalled_commit_delays_rejoin_briefly() {
     let mut world = World::member(&[0], |_| {});
     world.client.consumed(TOPIC, 0, 12, -1);
     world.beat(ErrorCode::REBALANCE_IN_PROGRESS);
@@ -183,7 +182,7 @@ fn a_commit_that_does_not_come_back_holds_up_the_others_for_so_long_only() {
 }
 
 #[test]
-fn a_cooperative_member_keeps_reading_and_gives_up_only_what_goes() {
+fn cooperative_member_revokes_only_moved_partitions() {
     let cooperative = |config: &mut GroupConfig| config.assignors = vec![Assignor::CooperativeSticky];
     let mut world = World::member(&[0, 1, 2], cooperative);
     world.beat(ErrorCode::REBALANCE_IN_PROGRESS);
@@ -195,7 +194,7 @@ fn a_cooperative_member_keeps_reading_and_gives_up_only_what_goes() {
     world.client.consumed(TOPIC, 2, 15, -1);
     world.follow(&sent, 6, "cooperative-sticky", &[0, 1, 3]);
     assert_eq!(world.events(), [GroupEvent::Assigned(places(&[3]))]);
-    // The new one is looked up, what goes is committed, and then it joins again.
+    // Fetch the new partition's offset, commit the revoked one, then rejoin.
     let lookup = world.sent.iter().position(|sent| sent.api == ApiKey::OffsetFetch).unwrap();
     let lookup = world.sent.remove(lookup).unwrap();
     let (sent, offsets) = world.commit();
@@ -215,7 +214,7 @@ fn a_cooperative_member_keeps_reading_and_gives_up_only_what_goes() {
 }
 
 #[test]
-fn a_cooperative_member_that_reads_on_joins_behind_one_commit() {
+fn cooperative_member_rejoins_after_one_commit() {
     let cooperative = |config: &mut GroupConfig| config.assignors = vec![Assignor::CooperativeSticky];
     let mut world = World::member(&[0, 1], cooperative);
     world.client.consumed(TOPIC, 0, 12, -1);
@@ -231,7 +230,7 @@ fn a_cooperative_member_that_reads_on_joins_behind_one_commit() {
 }
 
 #[test]
-fn with_an_eager_assignor_among_them_cooperation_is_off() {
+fn any_eager_assignor_disables_cooperation() {
     let mut world = World::member(&[0], |config| config.assignors = vec![Assignor::CooperativeSticky, Assignor::Range]);
     world.beat(ErrorCode::REBALANCE_IN_PROGRESS);
     world.pass(SECOND);
@@ -239,11 +238,11 @@ fn with_an_eager_assignor_among_them_cooperation_is_off() {
 }
 
 #[test]
-fn a_coordinator_that_is_not_there_yet_is_looked_for_again() {
+fn retries_coordinator_lookup() {
     let mut world = World::joining(1, |_| {});
     for error in [ErrorCode::COORDINATOR_NOT_AVAILABLE, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS] {
         world.answer_coordinator(error, -1);
-        assert!(world.sent.is_empty(), "not without a pause");
+        assert!(world.sent.is_empty(), "should back off");
         world.pass(Duration::from_millis(150));
     }
     world.coordinate(3);
@@ -261,7 +260,7 @@ fn a_coordinator_that_is_not_there_yet_is_looked_for_again() {
 }
 
 #[test]
-fn a_coordinator_that_moves_takes_its_members_along() {
+fn follows_coordinator_change() {
     let mut world = World::member(&[0], |_| {});
     world.client.consumed(TOPIC, 0, 12, -1);
     world.beat(ErrorCode::NOT_COORDINATOR);
@@ -277,7 +276,7 @@ fn a_coordinator_that_moves_takes_its_members_along() {
 }
 
 #[test]
-fn a_connection_that_breaks_costs_no_membership() {
+fn keeps_member_id_after_disconnect() {
     let mut world = World::joining(1, |_| {});
     world.coordinate(2);
     let (sent, ..) = world.join();
@@ -294,8 +293,8 @@ fn a_connection_that_breaks_costs_no_membership() {
     world.coordinate(2);
     world.pass(SECOND);
     let (sent, member_id, _) = world.join();
-    assert_eq!(member_id, "me", "the id that it was given is still its own");
-    // The same in the middle of SyncGroup.
+    assert_eq!(member_id, "me", "the member id is kept");
+    // Disconnect during SyncGroup.
     let response = JoinGroupResponse {
         generation_id: 1,
         protocol_name: Some("range"),
@@ -313,7 +312,7 @@ fn a_connection_that_breaks_costs_no_membership() {
 }
 
 #[test]
-fn a_member_that_was_forgotten_loses_everything_and_joins_again() {
+fn evicted_member_loses_partitions_and_rejoins() {
     for (error, id) in [(ErrorCode::UNKNOWN_MEMBER_ID, ""), (ErrorCode::ILLEGAL_GENERATION, "me")] {
         let mut world = World::member(&[0, 1], |config| config.assignors = vec![Assignor::CooperativeSticky]);
         world.client.consumed(TOPIC, 0, 12, -1);
@@ -327,7 +326,7 @@ fn a_member_that_was_forgotten_loses_everything_and_joins_again() {
 }
 
 #[test]
-fn a_commit_that_comes_too_late_says_that_the_group_has_gone_on() {
+fn commit_after_eviction_reports_lost_partitions() {
     let mut world = World::member(&[0], |_| {});
     world.client.consumed(TOPIC, 0, 12, -1);
     world.client.commit_group();
@@ -338,7 +337,7 @@ fn a_commit_that_comes_too_late_says_that_the_group_has_gone_on() {
 }
 
 #[test]
-fn a_commit_that_is_refused_is_told_and_reading_goes_on() {
+fn rejected_commit_is_not_fatal() {
     let mut world = World::member(&[0], |_| {});
     world.client.consumed(TOPIC, 0, 12, -1);
     world.client.commit_group();
@@ -351,18 +350,18 @@ fn a_commit_that_is_refused_is_told_and_reading_goes_on() {
 }
 
 #[test]
-fn another_with_its_name_ends_a_static_member() {
+fn fenced_static_member_fails() {
     let mut world = World::member(&[0], |config| config.instance_id = Some("one".to_owned()));
     world.beat(ErrorCode::FENCED_INSTANCE_ID);
     let error = GroupError::Refused(ApiKey::Heartbeat, ErrorCode::FENCED_INSTANCE_ID);
     assert_eq!(world.events(), [GroupEvent::Lost(places(&[0])), GroupEvent::Failed(error)]);
     assert!(world.client.is_out_of_group());
     world.pass(60 * SECOND);
-    assert!(world.sent.is_empty(), "nothing more is said");
+    assert!(world.sent.is_empty(), "no further requests");
 }
 
 #[test]
-fn a_static_member_says_its_name_and_goes_without_a_word() {
+fn static_member_does_not_send_leave_group() {
     let mut world = World::joining(1, |config| config.instance_id = Some("one".to_owned()));
     world.coordinate(1);
     let (sent, ..) = world.join();
@@ -383,7 +382,7 @@ fn a_static_member_says_its_name_and_goes_without_a_word() {
 }
 
 #[test]
-fn leaving_commits_and_then_says_so() {
+fn commits_before_leave_group() {
     let mut world = World::member(&[0, 1], |_| {});
     world.client.consumed(TOPIC, 1, 12, -1);
     world.client.leave_group(world.now, 5 * SECOND);
@@ -402,13 +401,13 @@ fn leaving_commits_and_then_says_so() {
     world.answer(&sent, &LeaveGroupResponse::default());
     world.run();
     assert_eq!(world.events(), [GroupEvent::Left]);
-    assert!(world.closed.contains(&sent.connection), "nobody needs that connection any more");
+    assert!(world.closed.contains(&sent.connection), "the coordinator connection is closed");
     world.pass(20 * SECOND);
     assert!(world.sent.is_empty());
 }
 
 #[test]
-fn a_last_commit_that_is_refused_is_told() {
+fn reports_rejected_final_commit() {
     for error in [
         ErrorCode::UNKNOWN_MEMBER_ID,
         ErrorCode::ILLEGAL_GENERATION,
@@ -428,7 +427,7 @@ fn a_last_commit_that_is_refused_is_told() {
 }
 
 #[test]
-fn a_last_commit_waits_for_the_end_of_a_rebalance() {
+fn retries_final_commit_during_rebalance() {
     let mut world = World::member(&[0], |_| {});
     world.client.consumed(TOPIC, 0, 12, -1);
     world.client.leave_group(world.now, 5 * SECOND);
@@ -446,7 +445,7 @@ fn a_last_commit_waits_for_the_end_of_a_rebalance() {
 }
 
 #[test]
-fn what_is_still_being_dealt_with_is_waited_for_before_partitions_go() {
+fn revocation_waits_while_busy() {
     let mut world = World::member(&[0], |_| {});
     world.client.set_busy(true);
     world.beat(ErrorCode::REBALANCE_IN_PROGRESS);
@@ -464,7 +463,7 @@ fn what_is_still_being_dealt_with_is_waited_for_before_partitions_go() {
 }
 
 #[test]
-fn leaving_ends_in_time_whatever_the_broker_does() {
+fn leave_times_out() {
     let mut world = World::member(&[0], |_| {});
     world.client.consumed(TOPIC, 0, 12, -1);
     world.client.leave_group(world.now, 5 * SECOND);
@@ -475,7 +474,7 @@ fn leaving_ends_in_time_whatever_the_broker_does() {
 }
 
 #[test]
-fn leaving_waits_for_nobody_who_still_joins() {
+fn leave_does_not_wait_for_pending_join() {
     let mut world = World::member(&[0], |_| {});
     world.beat(ErrorCode::REBALANCE_IN_PROGRESS);
     world.pass(Duration::from_millis(200));
@@ -483,9 +482,9 @@ fn leaving_waits_for_nobody_who_still_joins() {
     world.client.leave_group(world.now, 5 * SECOND);
     world.run();
     let sent = world.next(ApiKey::LeaveGroup);
-    assert_ne!(sent.connection, join.connection, "on the old one it would wait for all others");
+    assert_ne!(sent.connection, join.connection, "LeaveGroup must not queue behind JoinGroup");
     assert!(world.closed.contains(&join.connection));
-    // Who never got an id has nothing to leave.
+    // Without a member id, no LeaveGroup is needed.
     let mut world = World::joining(1, |_| {});
     world.coordinate(1);
     world.join();
@@ -495,7 +494,7 @@ fn leaving_waits_for_nobody_who_still_joins() {
 }
 
 #[test]
-fn without_automatic_commits_nothing_is_committed_unasked() {
+fn no_commits_without_auto_commit() {
     let mut world = World::member(&[0], |config| config.commit_interval = None);
     world.client.consumed(TOPIC, 0, 12, -1);
     world.pass(20 * SECOND);
@@ -507,7 +506,7 @@ fn without_automatic_commits_nothing_is_committed_unasked() {
 }
 
 #[test]
-fn what_the_log_no_longer_has_is_begun_anew() {
+fn resets_out_of_range_offset() {
     use corelog_wire::api::fetch::{FetchResponse, FetchableTopicResponse, PartitionData};
     let mut world = World::joining(1, |config| config.reset = Position::End);
     world.coordinate(1);
@@ -529,7 +528,7 @@ fn what_the_log_no_longer_has_is_begun_anew() {
 }
 
 #[test]
-fn answers_that_make_no_sense_end_the_membership_with_an_error() {
+fn malformed_responses_are_fatal() {
     let sound = JoinGroupResponse {
         generation_id: 1,
         protocol_name: Some("range"),
@@ -562,7 +561,7 @@ fn answers_that_make_no_sense_end_the_membership_with_an_error() {
         let events = world.events();
         assert!(matches!(events[..], [GroupEvent::Failed(GroupError::Nonsense(_))]), "{assignment:?}: {events:?}");
     }
-    // A coordinator that is nowhere, and one that asks for an id again and again.
+    // An invalid coordinator port, then a repeated MEMBER_ID_REQUIRED.
     let mut world = World::joining(1, |_| {});
     let sent = world.next(ApiKey::FindCoordinator);
     let nowhere = [Coordinator { key: GROUP, node_id: 1, host: "b", port: 70_000, ..Default::default() }];
@@ -581,7 +580,7 @@ fn answers_that_make_no_sense_end_the_membership_with_an_error() {
 }
 
 #[test]
-fn what_it_did_not_ask_for_it_joins_again_for() {
+fn rejoins_if_assigned_unsubscribed_topic() {
     let mut world = World::joining(1, |_| {});
     world.coordinate(1);
     let (sent, ..) = world.join();
@@ -596,13 +595,13 @@ fn what_it_did_not_ask_for_it_joins_again_for() {
     let sent = world.next(ApiKey::SyncGroup);
     let other: Partitions = [(Arc::from("other"), 0)].into();
     world.answer_sync(&sent, &encode_assignment(&other));
-    assert!(world.sent.is_empty() && world.owned().is_empty(), "not without a pause");
+    assert!(world.sent.is_empty() && world.owned().is_empty(), "should back off");
     world.pass(Duration::from_millis(150));
     assert_eq!(world.join().2.generation, None);
 }
 
 #[test]
-fn what_is_refused_for_good_is_not_tried_again() {
+fn does_not_retry_fatal_errors() {
     for error in [
         ErrorCode::INCONSISTENT_GROUP_PROTOCOL,
         ErrorCode::GROUP_MAX_SIZE_REACHED,
@@ -620,7 +619,7 @@ fn what_is_refused_for_good_is_not_tried_again() {
 }
 
 #[test]
-fn offsets_that_are_not_there_yet_are_asked_for_again() {
+fn retries_offset_fetch() {
     let mut world = World::joining(2, |_| {});
     world.coordinate(1);
     let (sent, ..) = world.join();
@@ -631,7 +630,7 @@ fn offsets_that_are_not_there_yet_are_asked_for_again() {
     world.answer(&sent, &OffsetFetchResponse { groups: (&groups).into(), ..Default::default() });
     world.pass(SECOND);
     world.forget_reads();
-    // Of one partition it says that a transaction is open, of the other nothing.
+    // One partition has a pending transactional commit, and the other is omitted.
     let sent = world.next(ApiKey::OffsetFetch);
     assert!(sent.decode::<OffsetFetchRequest<'_>>().require_stable);
     let lines = [OffsetFetchResponsePartitions {
@@ -649,7 +648,7 @@ fn offsets_that_are_not_there_yet_are_asked_for_again() {
 }
 
 #[test]
-fn brokers_of_every_age_are_understood() {
+fn supports_all_api_versions() {
     for age in 0..=10 {
         let mut world = World::new(|_| {});
         world.leaders = vec![1];
@@ -678,7 +677,7 @@ fn brokers_of_every_age_are_understood() {
 }
 
 #[test]
-fn a_topic_that_was_made_anew_is_begun_with_its_first_record_once_the_old_ones_are_dealt_with() {
+fn recreated_topic_resets_to_beginning_once_idle() {
     let mut world = World::joining(1, |config| config.reset = Position::End);
     world.coordinate(1);
     let (sent, ..) = world.join();
@@ -690,10 +689,7 @@ fn a_topic_that_was_made_anew_is_begun_with_its_first_record_once_the_old_ones_a
     world.topic_id = TopicId([8; 16]);
     world.break_connection(sent.connection);
     world.pass(SECOND);
-    assert!(
-        world.client.take_read().is_none() && world.events().is_empty(),
-        "what is said of it now is of the old one"
-    );
+    assert!(world.client.take_read().is_none() && world.events().is_empty(), "the reset waits while busy");
     world.client.set_busy(false);
     assert!(world.client.take_read().is_none());
     assert_eq!(world.events(), [GroupEvent::OutOfRange(TOPIC.into(), 0, 10)]);
@@ -704,7 +700,7 @@ fn a_topic_that_was_made_anew_is_begun_with_its_first_record_once_the_old_ones_a
 }
 
 #[test]
-fn who_has_read_nothing_yet_commits_for_the_topic_that_took_the_name() {
+fn position_zero_carries_over_to_recreated_topic() {
     let mut world = World::joining(1, |_| {});
     world.coordinate(1);
     let (sent, ..) = world.join();
@@ -724,7 +720,7 @@ fn who_has_read_nothing_yet_commits_for_the_topic_that_took_the_name() {
 }
 
 #[test]
-fn what_is_in_the_way_of_a_member_is_its_coordinator_and_no_other_address() {
+fn stall_reason_names_coordinator() {
     let mut world = World::ready(&[3], |config| config.bootstrap = vec![address(1), address(2)]);
     let mut config = GroupConfig::new(GROUP, vec![TOPIC.to_owned()]);
     config.assignors = vec![Assignor::Range];
@@ -734,7 +730,7 @@ fn what_is_in_the_way_of_a_member_is_its_coordinator_and_no_other_address() {
     let (join, ..) = world.join();
     assert!(world.client.is_waiting_for_members());
     assert_eq!(world.client.obstacle(), None);
-    // From now on the coordinator refuses; it is asked for less and less often.
+    // The coordinator now refuses connections, so attempts back off.
     world.break_connection(join.connection);
     assert!(!world.client.is_waiting_for_members());
     let until = world.now + 5 * SECOND;
@@ -752,7 +748,7 @@ fn what_is_in_the_way_of_a_member_is_its_coordinator_and_no_other_address() {
                 _ => world.name_coordinator(&sent, ErrorCode::NONE, 2),
             }
         }
-        assert!(world.client.obstacle().unwrap().starts_with("there is no broker at b:9002: "));
+        assert!(world.client.obstacle().unwrap().starts_with("cannot reach broker at b:9002: "));
         world.now += Duration::from_millis(50);
     }
     assert!((4..=8).contains(&attempts), "{attempts}");

@@ -1,4 +1,4 @@
-//! Records: into which batches and requests they go, and what becomes of them when things go wrong.
+//! Producer batching, idempotence, retries and timeouts.
 
 use corelog_wire::api::init_producer_id::InitProducerIdResponse;
 use corelog_wire::api::produce::{PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceResponse};
@@ -9,7 +9,7 @@ use corelog_wire::record_batch::RecordBatch;
 use super::*;
 use crate::producer::{Acks, DeliveryError};
 
-/// A batch as the cluster sees it.
+/// A batch decoded from a Produce request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Seen {
     partition: i32,
@@ -51,14 +51,14 @@ impl World {
         self.client.produce(self.now, TOPIC, partition.into(), &record, token).unwrap();
     }
 
-    /// Gives the client a producer id.
+    /// Responds to InitProducerId.
     fn identify(&mut self, producer_id: i64) {
         let sent = self.next(ApiKey::InitProducerId);
         self.answer(&sent, &InitProducerIdResponse { producer_id, ..Default::default() });
         self.run();
     }
 
-    /// Gives the client a producer id, and the broker takes a first batch under it.
+    /// Assigns a producer id and acknowledges a first batch, which enables pipelining.
     fn introduce(&mut self) {
         self.give(0, "0");
         self.run();
@@ -69,7 +69,7 @@ impl World {
         assert_eq!(self.deliveries(), [(vec![0], Ok(0))]);
     }
 
-    /// Answers every partition of a produce request.
+    /// Responds to a Produce request with the same result for every partition.
     fn settle_produce(&mut self, sent: &Sent, error_code: ErrorCode, base_offset: i64) {
         let of: Vec<i32> = seen(sent).iter().map(|batch| batch.partition).collect();
         let answers: Vec<_> = of
@@ -100,7 +100,7 @@ fn anonymous(config: &mut ClientConfig) {
 }
 
 #[test]
-fn a_batch_waits_for_its_linger_and_no_longer() {
+fn batch_lingers() {
     let mut world = World::ready(&[1], |config| {
         anonymous(config);
         config.producer.linger = Duration::from_millis(50);
@@ -121,7 +121,7 @@ fn a_batch_waits_for_its_linger_and_no_longer() {
 }
 
 #[test]
-fn a_full_batch_and_a_flush_wait_for_nothing() {
+fn full_batch_and_flush_skip_linger() {
     let mut world = World::ready(&[1], |config| {
         anonymous(config);
         config.producer.linger = Duration::from_secs(60);
@@ -143,7 +143,7 @@ fn a_full_batch_and_a_flush_wait_for_nothing() {
 }
 
 #[test]
-fn one_request_carries_batches_of_many_partitions_and_goes_to_their_leader() {
+fn groups_batches_by_leader() {
     let mut world = World::ready(&[1, 2, 1], anonymous);
     for partition in [2, 0, 1] {
         world.give(partition, &partition.to_string());
@@ -153,7 +153,7 @@ fn one_request_carries_batches_of_many_partitions_and_goes_to_their_leader() {
     requests.sort_by_key(|sent| world.broker_of(sent));
     let places: Vec<_> = requests.iter().map(|sent| (world.broker_of(sent), seen(sent).len())).collect();
     assert_eq!(places, [(1, 2), (2, 1)]);
-    // The answer may be in any order.
+    // The response may list partitions in any order.
     let request: ProduceRequest<'_> = requests[0].decode();
     assert_eq!((request.acks, request.topic_data.len()), (-1, 1));
     let answers = [2, 0].map(|index| PartitionProduceResponse {
@@ -166,7 +166,7 @@ fn one_request_carries_batches_of_many_partitions_and_goes_to_their_leader() {
 }
 
 #[test]
-fn names_stand_in_for_ids_where_there_are_none() {
+fn uses_topic_names_without_ids() {
     let mut world = World::new(anonymous);
     world.topic_id = TopicId::ZERO;
     world.client.want_topic(TOPIC);
@@ -180,7 +180,7 @@ fn names_stand_in_for_ids_where_there_are_none() {
 }
 
 #[test]
-fn keys_choose_their_partition_and_keyless_records_stay_together() {
+fn keyed_and_sticky_partitioning() {
     let mut world = World::ready(&[1; 8], |config| {
         anonymous(config);
         config.producer.linger = Duration::from_millis(10);
@@ -212,7 +212,7 @@ fn keys_choose_their_partition_and_keyless_records_stay_together() {
 }
 
 #[test]
-fn what_cannot_be_taken_is_refused() {
+fn rejects_records_it_cannot_queue() {
     let mut world = World::new(|config| {
         anonymous(config);
         config.producer.buffer_bytes = 1000;
@@ -229,14 +229,14 @@ fn what_cannot_be_taken_is_refused() {
     world.run();
     let sent = world.produced();
     world.settle_produce(&sent, ErrorCode::NONE, 0);
-    // One alone is taken, whatever its size.
+    // An empty buffer accepts a record of any size.
     let huge = vec![b'x'; 5000];
     let record = NewRecord { value: Some(&huge), ..Default::default() };
     assert_eq!(world.client.produce(world.now, TOPIC, None, &record, 0), Ok(()));
 }
 
 #[test]
-fn without_acknowledgements_nothing_is_waited_for() {
+fn acks_0_expects_no_response() {
     let mut world = World::ready(&[1], |config| {
         anonymous(config);
         config.producer.acks = Acks::None;
@@ -246,7 +246,7 @@ fn without_acknowledgements_nothing_is_waited_for() {
     let sent = world.produced();
     assert_eq!(sent.decode::<ProduceRequest<'_>>().acks, 0);
     assert_eq!(world.deliveries(), [(vec![1], Ok(-1))]);
-    // The next answer on this connection is that to the next request.
+    // The next response on this connection belongs to the next request.
     let id = world.client.call(world.now, crate::admin::describe_cluster());
     world.run();
     let sent = world.next(ApiKey::DescribeCluster);
@@ -255,7 +255,7 @@ fn without_acknowledgements_nothing_is_waited_for() {
 }
 
 #[test]
-fn every_codec_comes_out_as_it_went_in() {
+fn codecs_round_trip() {
     for compression in Compression::ALL {
         let mut world = World::ready(&[1], |config| {
             anonymous(config);
@@ -269,14 +269,14 @@ fn every_codec_comes_out_as_it_went_in() {
 }
 
 #[test]
-fn five_requests_are_under_way_and_no_more() {
+fn limits_in_flight_requests() {
     let mut world = World::ready(&[1], |_| {});
     for value in 0..8 {
         world.give(0, &value.to_string());
         world.run();
     }
     world.identify(77);
-    // The first goes alone: the broker does not know the producer yet.
+    // The first batch of a producer id is not pipelined.
     let first = world.produced();
     assert!(world.sent.is_empty());
     world.settle_produce(&first, ErrorCode::NONE, 0);
@@ -289,7 +289,7 @@ fn five_requests_are_under_way_and_no_more() {
 }
 
 #[test]
-fn a_moved_leader_is_followed_in_order_with_the_same_numbers() {
+fn leader_change_preserves_order_and_sequences() {
     let mut world = World::ready(&[1], |_| {});
     world.introduce();
     world.give(0, "1");
@@ -299,7 +299,7 @@ fn a_moved_leader_is_followed_in_order_with_the_same_numbers() {
     let (first, second) = (world.produced(), world.produced());
     world.leaders = vec![2];
     world.settle_produce(&first, ErrorCode::NOT_LEADER_OR_FOLLOWER, -1);
-    assert!(world.sent.is_empty(), "the second is still under way");
+    assert!(world.sent.is_empty(), "the second is still in flight");
     world.settle_produce(&second, ErrorCode::NOT_LEADER_OR_FOLLOWER, -1);
     world.pass(Duration::from_millis(300));
     let again = world.produced();
@@ -314,7 +314,7 @@ fn a_moved_leader_is_followed_in_order_with_the_same_numbers() {
 }
 
 #[test]
-fn a_broken_connection_loses_and_doubles_nothing() {
+fn retry_after_disconnect_is_idempotent() {
     let mut world = World::ready(&[1], |_| {});
     world.give(0, "1");
     world.run();
@@ -324,14 +324,14 @@ fn a_broken_connection_loses_and_doubles_nothing() {
     assert!(world.deliveries().is_empty());
     world.pass(Duration::from_secs(1));
     let again = world.produced();
-    assert_eq!(seen(&again), seen(&first), "with the same number, so that the broker can tell");
-    // It had been written: the broker knows it again.
+    assert_eq!(seen(&again), seen(&first), "the retry keeps its sequence number");
+    // The first attempt was written, so the broker reports a duplicate.
     world.settle_produce(&again, ErrorCode::DUPLICATE_SEQUENCE_NUMBER, 12);
     assert_eq!(world.deliveries(), [(vec![1], Ok(12))]);
 }
 
 #[test]
-fn what_overtakes_a_lost_batch_is_sent_again_behind_it() {
+fn retries_out_of_order_batch_after_predecessor() {
     let mut world = World::ready(&[1], |_| {});
     world.introduce();
     world.give(0, "1");
@@ -351,7 +351,7 @@ fn what_overtakes_a_lost_batch_is_sent_again_behind_it() {
 }
 
 #[test]
-fn a_batch_that_is_given_up_leaves_no_gap() {
+fn failed_batch_resets_producer_id() {
     let mut world = World::ready(&[1], |_| {});
     world.introduce();
     for value in ["1", "2", "3"] {
@@ -371,7 +371,7 @@ fn a_batch_that_is_given_up_leaves_no_gap() {
     world.settle_produce(&second, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, -1);
     world.give(0, "4");
     world.pass(Duration::from_millis(300));
-    assert!(world.sent.is_empty(), "the third is still under way under the old id");
+    assert!(world.sent.is_empty(), "the third is still in flight under the old id");
     world.settle_produce(&third, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, -1);
     world.pass(Duration::from_millis(300));
     world.identify(78);
@@ -386,7 +386,7 @@ fn a_batch_that_is_given_up_leaves_no_gap() {
 }
 
 #[test]
-fn a_batch_that_is_too_large_is_sent_in_parts_under_its_numbers() {
+fn splits_oversized_batch() {
     for compression in [Compression::None, Compression::Lz4] {
         let mut world = World::ready(&[1], |config| config.producer.compression = compression);
         world.introduce();
@@ -416,7 +416,7 @@ fn a_batch_that_is_too_large_is_sent_in_parts_under_its_numbers() {
 }
 
 #[test]
-fn under_a_new_id_nothing_is_sent_that_may_be_written_already() {
+fn in_doubt_batch_is_not_resent_under_new_id() {
     let mut world = World::ready(&[1, 2], |_| {});
     world.give(0, "1");
     world.give(1, "2");
@@ -436,7 +436,7 @@ fn under_a_new_id_nothing_is_sent_that_may_be_written_already() {
 }
 
 #[test]
-fn a_producer_that_the_broker_forgot_begins_again() {
+fn reinitializes_after_unknown_producer_id() {
     let mut world = World::ready(&[1], |_| {});
     world.give(0, "1");
     world.run();
@@ -452,7 +452,7 @@ fn a_producer_that_the_broker_forgot_begins_again() {
 }
 
 #[test]
-fn time_is_up_for_what_is_never_delivered() {
+fn retries_until_delivery_timeout() {
     let mut world = World::ready(&[1], |config| {
         anonymous(config);
         config.producer.delivery_timeout = Duration::from_secs(3);
@@ -471,19 +471,19 @@ fn time_is_up_for_what_is_never_delivered() {
 }
 
 #[test]
-fn time_is_up_for_what_has_no_leader() {
+fn leaderless_partition_times_out() {
     let mut world = World::ready(&[-1], |config| {
         anonymous(config);
         config.producer.delivery_timeout = Duration::from_secs(3);
     });
     world.give(0, "1");
     world.pass(Duration::from_secs(4));
-    let timed_out = DeliveryError::TimedOut(Some("a partition without a leader".to_owned()));
+    let timed_out = DeliveryError::TimedOut(Some("no leader".to_owned()));
     assert_eq!(world.deliveries(), [(vec![1], Err(timed_out))]);
 }
 
 #[test]
-fn an_answer_that_leaves_a_batch_out_is_no_delivery() {
+fn retries_batch_missing_from_response() {
     let mut world = World::ready(&[1], anonymous);
     world.give(0, "1");
     world.run();
@@ -497,7 +497,7 @@ fn an_answer_that_leaves_a_batch_out_is_no_delivery() {
 }
 
 #[test]
-fn a_refused_producer_id_gives_up_what_waits() {
+fn init_producer_id_failure_fails_queued_batches() {
     let mut world = World::ready(&[1], |_| {});
     world.give(0, "1");
     world.run();
@@ -511,7 +511,7 @@ fn a_refused_producer_id_gives_up_what_waits() {
 }
 
 #[test]
-fn a_batch_that_is_given_up_while_it_waits_for_its_turn_is_not_missed() {
+fn queue_survives_expired_batch() {
     let mut world = World::ready(&[1, 1], |config| {
         anonymous(config);
         config.producer.requests_in_flight = 1;
@@ -532,7 +532,7 @@ fn a_batch_that_is_given_up_while_it_waits_for_its_turn_is_not_missed() {
 }
 
 #[test]
-fn without_acknowledgements_a_record_counts_once_its_socket_has_taken_it() {
+fn acks_0_delivers_after_socket_write() {
     let mut world = World::ready(&[1], |config| {
         anonymous(config);
         config.producer.acks = Acks::None;
@@ -546,14 +546,14 @@ fn without_acknowledgements_a_record_counts_once_its_socket_has_taken_it() {
     assert!(world.deliveries().is_empty() && !world.client.is_drained());
     let record = NewRecord { value: Some(&[b'x'; 100]), ..Default::default() };
     assert_eq!(world.client.produce(world.now, TOPIC, None, &record, 0), Err(Refusal::Full));
-    // The broker does not take half a request, so it is sent again.
+    // The broker discards a partial request, so it is resent.
     world.break_connection(sent.connection);
     world.pass(Duration::from_secs(1));
     assert_eq!(seen(&world.produced()), seen(&sent));
     world.write();
     assert_eq!(world.deliveries(), [(vec![1], Ok(-1))]);
     assert!(world.client.is_drained());
-    // A socket that takes nothing is no connection.
+    // A socket that accepts no bytes times out.
     world.give(0, "2");
     world.run();
     let sent = world.produced();
@@ -562,7 +562,7 @@ fn without_acknowledgements_a_record_counts_once_its_socket_has_taken_it() {
 }
 
 #[test]
-fn records_without_a_key_go_where_there_is_a_leader() {
+fn sticky_partitioner_skips_leaderless_partitions() {
     let mut world = World::ready(&[-1, -1, 2, -1], anonymous);
     for value in ["1", "2"] {
         world.give(None, value);
@@ -574,7 +574,7 @@ fn records_without_a_key_go_where_there_is_a_leader() {
 }
 
 #[test]
-fn the_first_partition_is_chosen_from_outside() {
+fn first_partition_is_configurable() {
     for (first, partition) in [(0, 0), (6, 2), (usize::MAX, 3)] {
         let mut world = World::ready(&[1; 4], |config| {
             anonymous(config);
@@ -587,7 +587,7 @@ fn the_first_partition_is_chosen_from_outside() {
 }
 
 #[test]
-fn a_record_that_costs_the_connection_each_time_is_given_up() {
+fn oversized_record_fails_after_two_disconnects() {
     let mut world = World::ready(&[1], |config| {
         anonymous(config);
         config.producer.request_bytes_max = 1000;
@@ -600,13 +600,15 @@ fn a_record_that_costs_the_connection_each_time_is_given_up() {
         world.break_connection(sent.connection);
         world.pass(Duration::from_secs(1));
     }
-    let Some((_, Err(DeliveryError::TooLarge(bytes, reason)))) = world.deliveries().pop() else { panic!("it counts") };
+    let Some((_, Err(DeliveryError::TooLarge(bytes, reason)))) = world.deliveries().pop() else {
+        panic!("expected TooLarge")
+    };
     assert!(bytes > 2000 && reason == "reset");
     assert!(world.sent.is_empty());
 }
 
 #[test]
-fn the_time_of_what_waits_for_its_turn_does_not_run_while_others_are_taken() {
+fn queued_batches_do_not_expire_during_progress() {
     let mut world = World::ready(&[1, 1], |config| {
         config.producer.requests_in_flight = 1;
         config.producer.delivery_timeout = Duration::from_secs(5);
@@ -616,7 +618,7 @@ fn the_time_of_what_waits_for_its_turn_does_not_run_while_others_are_taken() {
         world.give(value % 2, &value.to_string());
         world.run();
     }
-    // Each takes most of the time that one has.
+    // Each request takes most of the delivery timeout.
     let mut taken = Vec::new();
     while !world.client.is_drained() {
         let sent = world.produced();
@@ -626,7 +628,7 @@ fn the_time_of_what_waits_for_its_turn_does_not_run_while_others_are_taken() {
     }
     taken.sort_by_key(|(tokens, _)| tokens[0]);
     assert_eq!(taken, [1, 2, 3, 4, 5].map(|token| (vec![token], Ok(0))));
-    // Where nothing is taken any more, it runs.
+    // Without progress, queued batches expire.
     world.give(0, "6");
     world.run();
     world.give(0, "7");
@@ -638,7 +640,7 @@ fn the_time_of_what_waits_for_its_turn_does_not_run_while_others_are_taken() {
 }
 
 #[test]
-fn what_was_sent_without_an_answer_may_be_written() {
+fn batch_without_response_is_in_doubt() {
     for (is_answered, may_be_written) in [(true, false), (false, true)] {
         let mut world = World::ready(&[1], |config| config.producer.delivery_timeout = Duration::from_secs(1));
         world.introduce();
@@ -661,7 +663,7 @@ fn what_was_sent_without_an_answer_may_be_written() {
 }
 
 #[test]
-fn numbers_that_the_broker_does_not_follow_begin_anew_where_nothing_can_be_written_twice() {
+fn sequence_gap_resends_only_unwritten_batches() {
     for may_be_written in [false, true] {
         let mut world = World::ready(&[1], |_| {});
         world.introduce();
@@ -674,7 +676,7 @@ fn numbers_that_the_broker_does_not_follow_begin_anew_where_nothing_can_be_writt
         }
         world.give(0, "2");
         world.run();
-        // The broker has lost what it had taken before.
+        // The broker lost previously acknowledged records.
         while world.sent[0].api == ApiKey::Produce {
             let sent = world.produced();
             world.settle_produce(&sent, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, -1);

@@ -1,10 +1,8 @@
-//! The cooperative sticky assignment: even, and with as few partitions moved as can be.
+//! The cooperative sticky assignor (KIP-429).
 //!
 //! Invariants:
-//! - Members that want a topic differ by one partition at most, as far as their topics allow: no partition could go from its
-//!   reader to one that has two less.
-//! - A partition that another member still holds is assigned to nobody: its holder gives it up, and the next rebalance
-//!   assigns it (KIP-429).
+//! - The result is balanced: no partition could move to a subscriber that has at least two fewer than its owner.
+//! - A partition that another member still owns stays unassigned until the next rebalance.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,18 +10,17 @@ use std::sync::Arc;
 use super::{Member, PartitionCounts};
 use crate::group_member::subscription::Partitions;
 
-/// A topic and one of its partitions.
 type Place = (Arc<str>, i32);
 
-/// Members with the same topics, by how many partitions they have; the second number is the member's rank.
+/// A class of members with identical subscriptions, as `(partition count, rank)`.
 type ByLoad = BTreeSet<(usize, usize)>;
 
-/// How many partitions each member has. Members are named by rank.
+/// Partition counts per member, indexed by rank.
 struct Balance {
     loads: Vec<usize>,
     class_of: Vec<usize>,
     classes: Vec<ByLoad>,
-    /// The classes that want a topic.
+    /// The classes subscribed to each topic.
     classes_of: BTreeMap<Arc<str>, Vec<usize>>,
 }
 
@@ -50,7 +47,7 @@ impl Balance {
         balance
     }
 
-    /// The member that has least of those that want a topic.
+    /// Returns the subscriber of `topic` with the fewest partitions.
     fn least(&self, topic: &Arc<str>) -> Option<usize> {
         let classes = self.classes_of.get(topic)?;
         classes.iter().filter_map(|class| self.classes[*class].first()).min().map(|(_, rank)| *rank)
@@ -58,7 +55,7 @@ impl Balance {
 
     fn set(&mut self, rank: usize, load: usize) {
         let class = &mut self.classes[self.class_of[rank]];
-        assert!(class.remove(&(self.loads[rank], rank)), "every member stands in its class with its load");
+        assert!(class.remove(&(self.loads[rank], rank)), "class and load are in sync");
         class.insert((load, rank));
         self.loads[rank] = load;
     }
@@ -72,7 +69,7 @@ impl Balance {
     }
 }
 
-/// What each member is to read until the next rebalance; `order` says whose turn it is among equals.
+/// Computes this generation's assignment. `order` ranks the members to break ties.
 pub(super) fn assign(members: &[Member], order: &[usize], counts: &PartitionCounts) -> Vec<Partitions> {
     let ranked: Vec<&Member> = order.iter().map(|index| &members[*index]).collect();
     let there = |topic: &&Arc<str>| counts.contains_key(*topic);
@@ -92,12 +89,12 @@ pub(super) fn assign(members: &[Member], order: &[usize], counts: &PartitionCoun
     assigned
 }
 
-/// The reader of every partition, once all have moved.
+/// Computes the target owner of every partition.
 fn balanced(ranked: &[&Member], wanted: &[BTreeSet<&Arc<str>>], counts: &PartitionCounts) -> BTreeMap<Place, usize> {
     let mut balance = Balance::new(wanted);
     let mut readers = holders(ranked, wanted, counts);
     readers.values().for_each(|rank| balance.add(*rank));
-    // Topics that few can read first, while there is a choice among those who can read more.
+    // Assign the most constrained topics first.
     let mut topics: Vec<(&Arc<str>, i32)> = counts.iter().map(|(topic, count)| (topic, *count)).collect();
     let eligible = |topic: &Arc<str>| wanted.iter().filter(|topics| topics.contains(topic)).count();
     topics.sort_by_cached_key(|(topic, _)| eligible(topic));
@@ -112,11 +109,11 @@ fn balanced(ranked: &[&Member], wanted: &[BTreeSet<&Arc<str>>], counts: &Partiti
             }
         }
     }
-    // Every move makes the sum of the squares of the loads smaller, so this ends.
+    // Terminates, since every move reduces the sum of squared loads.
     loop {
         let mut has_moved = false;
         for ((topic, _), reader) in readers.iter_mut().rev() {
-            let least = balance.least(topic).expect("a partition with a reader is wanted");
+            let least = balance.least(topic).expect("an owned partition has a subscriber");
             if balance.loads[*reader] >= balance.loads[least] + 2 {
                 balance.remove(*reader);
                 balance.add(least);
@@ -129,7 +126,8 @@ fn balanced(ranked: &[&Member], wanted: &[BTreeSet<&Arc<str>>], counts: &Partiti
     }
 }
 
-/// Who has which partitions and may keep them: of several that claim one, who got it last; nobody, if that cannot be told.
+/// Returns the valid current owners. Conflicting claims go to the highest generation; a tie leaves the partition
+/// unowned.
 fn holders(ranked: &[&Member], wanted: &[BTreeSet<&Arc<str>>], counts: &PartitionCounts) -> BTreeMap<Place, usize> {
     let mut claims: BTreeMap<Place, (Option<i32>, Option<usize>)> = BTreeMap::new();
     for (rank, member) in ranked.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Assignments: those that other clients make, too, and what holds for all of them.
+//! Assignor examples and invariants.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ fn shown(assigned: &[Partitions]) -> Vec<String> {
     assigned.iter().map(one).collect()
 }
 
-/// Every partition that somebody wants has one reader, who wants it.
+/// Asserts that every subscribed partition is assigned to exactly one subscriber.
 fn check(members: &[Member], counts: &PartitionCounts, assigned: &[Partitions]) {
     let mut seen = BTreeSet::new();
     for (member, partitions) in members.iter().zip(assigned) {
@@ -36,7 +36,7 @@ fn check(members: &[Member], counts: &PartitionCounts, assigned: &[Partitions]) 
     assert_eq!(seen.len(), all);
 }
 
-/// What the members of a group have after one rebalance, and whether another follows because something was given up.
+/// Runs one rebalance and returns whether a partition was revoked.
 fn rebalance(members: &mut [Member], counts: &PartitionCounts, generation: i32) -> bool {
     let assigned = Assignor::CooperativeSticky.assign(members, counts);
     let mut has_given_up = false;
@@ -47,11 +47,11 @@ fn rebalance(members: &mut [Member], counts: &PartitionCounts, generation: i32) 
     has_given_up
 }
 
-/// Rebalances until nothing moves; how many partitions changed their reader.
+/// Rebalances until stable and returns the number of moved partitions.
 fn settle(members: &mut [Member], counts: &PartitionCounts, generation: &mut i32) -> usize {
     let before: Vec<Partitions> = members.iter().map(|member| member.subscription.owned.clone()).collect();
     for round in 0.. {
-        assert!(round < 3, "it does not settle");
+        assert!(round < 3, "the assignment does not converge");
         *generation += 1;
         if !rebalance(members, counts, *generation) {
             break;
@@ -63,7 +63,7 @@ fn settle(members: &mut [Member], counts: &PartitionCounts, generation: &mut i32
 }
 
 #[test]
-fn range_gives_consecutive_partitions_of_each_topic() {
+fn range_assignment() {
     let members = [member("b", &["t", "u"]), member("a", &["t", "u"]), member("c", &["t"])];
     let topics = counts(&[("t", 7), ("u", 3)]);
     let assigned = Assignor::Range.assign(&members, &topics);
@@ -72,7 +72,7 @@ fn range_gives_consecutive_partitions_of_each_topic() {
 }
 
 #[test]
-fn round_robin_gives_everything_in_turn() {
+fn round_robin_assignment() {
     let members = [member("a", &["t", "u"]), member("b", &["u"]), member("c", &["t", "u"])];
     let topics = counts(&[("t", 3), ("u", 4)]);
     let assigned = Assignor::RoundRobin.assign(&members, &topics);
@@ -81,7 +81,7 @@ fn round_robin_gives_everything_in_turn() {
 }
 
 #[test]
-fn static_members_come_first_by_their_names() {
+fn static_members_sort_first() {
     let mut members = [member("a", &["t"]), member("z", &["t"]), member("y", &["t"])];
     members[1].instance_id = Some("one".to_owned());
     members[2].instance_id = Some("two".to_owned());
@@ -89,7 +89,7 @@ fn static_members_come_first_by_their_names() {
 }
 
 #[test]
-fn nobody_and_nothing_are_no_trouble() {
+fn empty_inputs() {
     for assignor in Assignor::ALL {
         assert!(assignor.assign(&[], &counts(&[("t", 3)])).is_empty());
         assert_eq!(assignor.assign(&[member("a", &["t"])], &counts(&[])), [Partitions::new()]);
@@ -99,24 +99,24 @@ fn nobody_and_nothing_are_no_trouble() {
 }
 
 #[test]
-fn sticky_moves_only_what_it_must() {
+fn sticky_minimizes_movement() {
     let topics = counts(&[("t", 8), ("u", 4)]);
     let mut generation = 0;
     let mut members = vec![member("a", &["t", "u"]), member("b", &["t", "u"]), member("c", &["t", "u"])];
     settle(&mut members, &topics, &mut generation);
     assert!(members.iter().all(|member| member.subscription.owned.len() == 4));
-    // One more takes one from each.
+    // A new member takes one partition from each of the others.
     members.push(member("d", &["t", "u"]));
     assert_eq!(settle(&mut members, &topics, &mut generation), 3);
     assert!(members.iter().all(|member| member.subscription.owned.len() == 3));
-    // One less loses what it had, the others nothing.
+    // Removing a member moves only its own partitions.
     members.remove(1);
     assert_eq!(settle(&mut members, &topics, &mut generation), 0);
     assert!(members.iter().all(|member| member.subscription.owned.len() == 4));
 }
 
 #[test]
-fn what_moves_is_given_up_before_it_is_taken() {
+fn sticky_revokes_before_reassigning() {
     let topics = counts(&[("t", 4)]);
     let mut members = vec![member("a", &["t"])];
     rebalance(&mut members, &topics, 1);
@@ -130,7 +130,7 @@ fn what_moves_is_given_up_before_it_is_taken() {
 }
 
 #[test]
-fn of_two_who_claim_a_partition_the_later_has_it() {
+fn sticky_resolves_conflicting_claims() {
     let topics = counts(&[("t", 2)]);
     let claim = |id: &str, partitions: &[i32], generation| {
         let mut member = member(id, &["t"]);
@@ -140,13 +140,13 @@ fn of_two_who_claim_a_partition_the_later_has_it() {
     };
     let members = [claim("a", &[0], Some(3)), claim("b", &[0, 1], Some(4))];
     let assigned = Assignor::CooperativeSticky.assign(&members, &topics);
-    assert_eq!(assigned[0].len(), 0, "the first one's claim is old, and what it is to get moves from the other");
+    assert_eq!(assigned[0].len(), 0, "a's claim is stale, and b must revoke first");
     assert_eq!(assigned[1].len(), 1);
-    // Nobody knows whose it is: whoever gets it claims it already.
+    // On a tie, either claimant can get the partition immediately.
     let members = [claim("a", &[0], Some(4)), claim("b", &[0], Some(4))];
     let assigned = Assignor::CooperativeSticky.assign(&members, &topics);
     check(&members, &topics, &assigned);
-    // What is not there is nobody's; what its holder no longer wants is to be given up all the same.
+    // Claims to nonexistent partitions are ignored. An unsubscribed owner must still revoke first.
     let mut members = [claim("a", &[7], Some(1)), claim("b", &[0], Some(1))];
     members[1].subscription.topics.clear();
     let assigned = Assignor::CooperativeSticky.assign(&members, &topics);
@@ -154,13 +154,9 @@ fn of_two_who_claim_a_partition_the_later_has_it() {
 }
 
 #[test]
-fn different_topics_are_shared_as_evenly_as_they_can_be() {
-    // Any members, any topics, from one generator.
-    let mut state = 0x9E37_79B9_7F4A_7C15_u64;
-    let mut random = move |below: u64| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 33) % below
-    };
+fn sticky_balances_random_subscriptions() {
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut random = move |below: u64| rng.u64(..below);
     let names = ["a", "b", "c", "d", "e"];
     for _ in 0..300 {
         let topics = counts(&names.map(|name| (name, random(9) as i32)));
@@ -181,7 +177,7 @@ fn different_topics_are_shared_as_evenly_as_they_can_be() {
                     assert!(!could_give || more < less + 2, "{members:?}");
                 }
             }
-            assert_eq!(settle(&mut members, &topics, &mut generation), 0, "what is even stays as it is");
+            assert_eq!(settle(&mut members, &topics, &mut generation), 0, "a balanced assignment is stable");
             let one = random(members.len() as u64) as usize;
             match random(3) {
                 0 if members.len() > 1 => drop(members.remove(one)),
@@ -193,7 +189,7 @@ fn different_topics_are_shared_as_evenly_as_they_can_be() {
 }
 
 #[test]
-fn a_thousand_members_and_many_partitions_are_no_trouble() {
+fn sticky_handles_large_groups() {
     let topics = counts(&[("t", 5000), ("u", 5000)]);
     let mut members: Vec<Member> = (0..1000).map(|id| member(&format!("{id:04}"), &["t", "u"])).collect();
     let mut generation = 0;

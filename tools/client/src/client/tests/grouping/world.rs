@@ -1,4 +1,4 @@
-//! A coordinator and other members, as a script plays them.
+//! Mock group coordinator.
 
 use super::*;
 
@@ -14,8 +14,8 @@ pub(super) fn set(partitions: &[i32]) -> Partitions {
 }
 
 impl World {
-    /// A client that has just been told to join, of a topic with so many partitions, which broker 3 leads: what nobody
-    /// answers there holds up nothing else.
+    /// Creates a client that is starting to join. Broker 3 leads all partitions, so pending fetches block no other
+    /// request.
     pub(super) fn joining(partitions: usize, change: impl FnOnce(&mut GroupConfig)) -> Self {
         let mut world = Self::ready(&vec![3; partitions], |_| {});
         let mut config = GroupConfig::new(GROUP, vec![TOPIC.to_owned()]);
@@ -26,7 +26,7 @@ impl World {
         world
     }
 
-    /// Answers the search for the coordinator: it is this broker.
+    /// Responds to FindCoordinator with `broker`.
     pub(super) fn coordinate(&mut self, broker: i32) {
         self.answer_coordinator(ErrorCode::NONE, broker);
     }
@@ -51,7 +51,7 @@ impl World {
         self.answer(sent, &response);
     }
 
-    /// The next JoinGroup, and what it says of the member.
+    /// Pops the next JoinGroup request, with its member id and subscription.
     pub(super) fn join(&mut self) -> (Sent, String, Subscription) {
         let sent = self.next(ApiKey::JoinGroup);
         let request: JoinGroupRequest<'_> = sent.decode();
@@ -83,7 +83,7 @@ impl World {
         self.hand_out(partitions);
     }
 
-    /// Answers SyncGroup with these partitions.
+    /// Responds to SyncGroup with these partitions.
     pub(super) fn hand_out(&mut self, partitions: &[i32]) {
         let sent = self.next(ApiKey::SyncGroup);
         let request: SyncGroupRequest<'_> = sent.decode();
@@ -96,7 +96,7 @@ impl World {
         self.run();
     }
 
-    /// Answers the search for committed offsets; -1 is none. The partitions that were asked for are those named.
+    /// Responds to OffsetFetch, asserting that it requested exactly these partitions. -1 means no committed offset.
     pub(super) fn answer_offsets(&mut self, offsets: &[(i32, i64)]) {
         let sent = self.next(ApiKey::OffsetFetch);
         let request: OffsetFetchRequest<'_> = sent.decode();
@@ -137,7 +137,7 @@ impl World {
         self.run();
     }
 
-    /// The next commit, and its offsets by partition.
+    /// Pops the next OffsetCommit request and its `(partition, offset)` pairs.
     pub(super) fn commit(&mut self) -> (Sent, Vec<(i32, i64)>) {
         let sent = self.next(ApiKey::OffsetCommit);
         let request: OffsetCommitRequest<'_> = sent.decode();
@@ -168,12 +168,12 @@ impl World {
         self.run();
     }
 
-    /// Lets requests for records and offsets lie; what is left goes to the coordinator.
+    /// Drops pending Fetch and ListOffsets requests.
     pub(super) fn forget_reads(&mut self) {
         self.sent.retain(|sent| !matches!(sent.api, ApiKey::Fetch | ApiKey::ListOffsets));
     }
 
-    /// Lets time pass until the next heartbeat, and answers it.
+    /// Advances to the next heartbeat and responds to it.
     pub(super) fn beat(&mut self, error_code: ErrorCode) {
         self.pass(3 * SECOND);
         self.forget_reads();
@@ -185,7 +185,7 @@ impl World {
         std::iter::from_fn(|| self.client.take_group_event()).collect()
     }
 
-    /// A follower with these partitions, of which the group has committed nothing, that begins at offset 0.
+    /// Creates a stable follower that owns `partitions`, each committed at offset 10.
     pub(super) fn member(partitions: &[i32], change: impl FnOnce(&mut GroupConfig)) -> Self {
         let mut protocol = "";
         let mut world = Self::joining(4, |config| {
