@@ -2,14 +2,14 @@
 //!
 //! Files are never modified. Their contents are untrusted: every size is bounded by the file length.
 
-mod copies;
+mod ab_file;
+mod extent;
 mod index;
 mod journal;
 mod producers;
 mod report;
 mod segment;
 mod superblock;
-mod surroundings;
 mod text;
 
 pub(crate) use report::Report;
@@ -73,8 +73,8 @@ pub(crate) fn dump(path: &Path, options: Options, report: &mut Report<'_>) -> Re
         FileKind::PartitionMetadata => text::dump_metadata(&file, len, report),
         FileKind::Superblock => superblock::dump(&file, len, report),
         FileKind::Journal => journal::dump(path, &file, len, options, report),
-        FileKind::Checkpoint => copies::dump_checkpoint(&file, len, options, report),
-        FileKind::Snapshot => copies::dump_snapshot(&file, len, options, report),
+        FileKind::Checkpoint => ab_file::dump_checkpoint(&file, len, options, report),
+        FileKind::Snapshot => ab_file::dump_snapshot(&file, len, options, report),
     }
 }
 

@@ -8,10 +8,10 @@ mod dump;
 mod exit;
 mod format;
 mod interrupt;
+mod offset_spec;
 mod output;
-mod place;
 mod size;
-mod vigil;
+mod stall;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use corelog_engine::runtime::stop::without_signals;

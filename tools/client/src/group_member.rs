@@ -16,7 +16,7 @@
 
 pub mod assignor;
 mod coordinator;
-mod joining;
+mod membership;
 mod offsets;
 pub mod subscription;
 

@@ -10,7 +10,7 @@
 //!   may have been written under the old id fail too.
 //! - Record bytes are copied twice: into the batch and into the request frame.
 
-mod lane;
+mod partition_queue;
 mod request;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -26,7 +26,7 @@ use crate::cluster::{Cluster, Tag};
 use crate::connection::{Answer, ConnectionError, SendError};
 use crate::limits::{EXPIRY_CHECK, REQUESTS_IN_FLIGHT_MAX, RETRY_BACKOFF};
 use crate::partitioner::partition_of;
-use lane::{Batch, Lane};
+use partition_queue::{Batch, Lane};
 
 /// The acknowledgement required for delivery (`acks`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -245,7 +245,7 @@ impl Producer {
         record: &NewRecord<'_>,
         token: u64,
     ) -> Result<(), Refusal> {
-        let size = lane::record_size(record);
+        let size = partition_queue::record_size(record);
         if self.buffered_bytes > 0 && self.buffered_bytes + size > self.config.buffer_bytes {
             return Err(Refusal::Full);
         }

@@ -3,19 +3,20 @@
 //! Exit status 0 means that every line was acknowledged according to `--acks`. On the first failure the command stops
 //! reading, waits for in-flight records and reports how many were written, failed or have an unknown outcome.
 
-mod watch;
+mod monitor;
 
 use crate::connect::{self, Connect};
 use crate::exit::{CLIENT_HELP, Failure};
 use crate::interrupt::on_interrupt;
+use crate::offset_spec::now_ms;
 use crate::output::{Progress, count, say, show};
-use crate::place::now_ms;
 use crate::size;
 use clap::Args;
 use corelog_client::driver::{Driver, Waker};
 use corelog_client::producer::{Acks, Delivery, Refusal};
 use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::NewRecord;
+use monitor::Watch;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -25,7 +26,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::time::{Duration, Instant};
-use watch::Watch;
 
 /// Size of one read from the input.
 const BLOCK_BYTES: usize = 256 << 10;

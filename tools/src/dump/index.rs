@@ -2,8 +2,8 @@
 //!
 //! Entries are verified against the segment if it exists. A corrupt index slows reads but loses no records.
 
+use super::extent::{base_offset, segment_of};
 use super::segment::read_batch;
-use super::surroundings::{base_offset, segment_of};
 use super::{DumpError, Options, Report};
 use corelog_wire::record_batch::RecordBatch;
 use std::fs::File;

@@ -4,7 +4,7 @@
 //! highest such mark in any file of the journal is corruption. Above it, it is a torn write left by a crash. Files that
 //! the checkpoint no longer needs may contain anything.
 
-use super::copies::first_ordinal_needed;
+use super::ab_file::first_ordinal_needed;
 use super::segment::show_records;
 use super::{DumpError, Options, Report};
 use corelog_shard::storage::journal::format::{COMMIT_HEADER_LEN, ENTRY_HEADER_LEN, FILE_HEADER_LEN, FileHeader};

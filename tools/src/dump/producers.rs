@@ -2,7 +2,7 @@
 //!
 //! The broker writes these but never reads them, so corruption only matters if Kafka takes over the directory.
 
-use super::surroundings::base_offset;
+use super::extent::base_offset;
 use super::{DumpError, Options, Report};
 use corelog_shard::storage::log::producer_snapshot::{MalformedSnapshot, decode};
 use std::fs::File;

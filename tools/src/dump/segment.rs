@@ -4,7 +4,7 @@
 //! the file must be valid: all of a sealed segment, but the active segment only up to the checkpointed position, since
 //! the journal holds the rest.
 
-use super::surroundings::{Extent, base_offset, extent_of};
+use super::extent::{Extent, base_offset, extent_of};
 use super::{DumpError, Options, Report};
 use corelog_wire::record_batch::{HEADER_LEN, MalformedBatch, NO_PRODUCER_ID, RecordBatch, TimestampType};
 use std::fs::File;

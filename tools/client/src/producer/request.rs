@@ -8,7 +8,7 @@ use corelog_wire::api::produce::{
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
-use super::lane::Batch;
+use super::partition_queue::Batch;
 use super::{Acks, DeliveryError, Identity, Producer, Request};
 use crate::cluster::{Cluster, Tag};
 use crate::connection::{Answer, ConnectionError};

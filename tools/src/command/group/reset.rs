@@ -5,8 +5,8 @@
 use super::{Asker, TopicAndPartitions, or_dash};
 use crate::connect::no_such_topic;
 use crate::exit::Failure;
+use crate::offset_spec::{Place, now_ms};
 use crate::output::{Table, count, show};
-use crate::place::{Place, now_ms};
 use clap::Args;
 use corelog_client::consumer::Position;
 use corelog_client::groups::{self, GroupDescription, OfTopic};

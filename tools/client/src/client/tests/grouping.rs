@@ -23,9 +23,9 @@ use crate::group_member::assignor::Assignor;
 use crate::group_member::subscription::{Partitions, Subscription, decode_assignment, encode_assignment};
 use crate::group_member::{GroupConfig, GroupError, GroupEvent};
 
-mod world;
+mod coordinator;
 
-use world::*;
+use coordinator::*;
 
 #[test]
 fn first_member_leads_and_gets_all_partitions() {

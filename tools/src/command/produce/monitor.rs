@@ -1,7 +1,7 @@
 //! Warnings about stalled deliveries, so that an unavailable broker does not look like a hang.
 
 use crate::output::count;
-use crate::vigil::{Verdict, Vigil};
+use crate::stall::{Verdict, Vigil};
 use std::time::Duration;
 
 /// Time after Ctrl-C at which pending records are reported.

@@ -3,7 +3,7 @@
 //! The shard checkpoint is authoritative. Without one, as for copied files, every segment except the last in its
 //! directory is assumed to be sealed.
 
-use super::copies::newest_checkpoint;
+use super::ab_file::newest_checkpoint;
 use corelog_shard::storage::checkpoint::PartitionCheckpoint;
 use corelog_shard::storage::compaction::Replacement;
 use corelog_shard::storage::journal::format::{ENTRY_HEADER_LEN, EntryHeader, EntryKind};
