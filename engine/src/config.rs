@@ -158,7 +158,7 @@ mod tests {
         file.write_all(b"# f\xfcr M\xfcnchen\nnum.partitions=3\n").unwrap();
         let config = load(Some(file.path()), &[], &[]).unwrap();
         assert_eq!((config.node_id, config.num_partitions), (5, 3));
-        for bytes in [b"a=f\xfcr", "a=für".as_bytes()] {
+        for bytes in [b"f\xfcr", "für".as_bytes()] {
             assert_eq!(decode(bytes.to_vec()), "für");
         }
     }

@@ -94,10 +94,12 @@ impl ConfigError {
             reason[..1].make_ascii_uppercase();
         }
         match (kind, configs.get(key)) {
-            (ConfigErrorKind::UnknownKey(resource, hint), _) => format!("Unknown {resource} config name: {key}{hint}"),
+            (ConfigErrorKind::UnknownKey(resource, hint), _) => {
+                format!("Unknown {resource} config name: {key:.256}{hint}")
+            }
             (ConfigErrorKind::NotDynamic, _) => format!("Cannot update these configs dynamically: [{key}]"),
-            (_, Some(value)) => format!("Invalid value {value:.128} for configuration {key}: {reason}"),
-            (_, None) => format!("Invalid value for configuration {key}: {reason}"),
+            (_, Some(value)) => format!("Invalid value {value:.128} for configuration {key}: {reason:.1024}"),
+            (_, None) => format!("Invalid value for configuration {key}: {reason:.1024}"),
         }
     }
 }
