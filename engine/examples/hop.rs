@@ -6,9 +6,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use corelog_engine::host::{Decide, Exit, HostConfig};
 use corelog_engine::net::listener::Listener;
 use corelog_engine::node::{self, Member};
+use corelog_engine::reactor::{Decide, Exit, HostConfig};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::stop::Stop;
 use corelog_shard::io::{Action, Event};

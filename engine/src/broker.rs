@@ -1,11 +1,9 @@
-//! A broker from its configuration to its end: cores, port, data directory, recovery, hosts.
+//! Broker startup: selects cores and the I/O backend, binds ports, recovers the data directory and runs the reactors.
 //!
-//! Owns the order of a start: the ports are taken first (a second broker fails before it touches data), then the data
-//! directory is locked and recovered, which `/readyz` says, then clients are served. How many shards there are, randomness and the clock enter
-//! here.
+//! Ports are bound first, so that a second broker on the same port fails before touching data. The data directory is
+//! locked before anything is written to it.
 
-use std::fmt;
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, Read};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::MetadataExt;
@@ -14,7 +12,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, MEMORY_BYTES_MIN, SegmentReads};
-use corelog_shard::io::{Action, Event, LogLevel};
+use corelog_shard::io::{Action, Event};
 use corelog_shard::mesh::Message;
 use corelog_shard::metrics::Figures;
 use corelog_shard::recovery::{self, StartOptions, StartReport};
@@ -26,116 +24,118 @@ use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 
 use crate::admin::{AdminError, AdminServer};
-use crate::host::{ConnectionQuota, Decide, Exit, HostConfig, HostError};
 use crate::metrics::{Panel, Phase};
 use crate::net::connections::ConnectionLimits;
 use crate::net::listener::{ListenError, Listener};
 use crate::node::{self, Member};
+use crate::reactor::{ConnectionQuota, Decide, Exit, HostConfig, HostError, log};
+use crate::runtime::backend::{BackendChoice, IoBackend, Unavailable};
 use crate::runtime::disk::DirectDisk;
 use crate::runtime::file::DiskFiles;
 use crate::runtime::ring::Features;
 use crate::runtime::stop::Stop;
 use crate::runtime::{clock, limits};
 
-/// How long a start waits for the lock of the data directory: a killed broker's last writes hold it for a moment.
+/// How long startup waits for a lock. The in-flight writes of a killed broker hold the journal locks briefly.
 const LOCK_WAIT: Duration = Duration::from_secs(10);
-/// The pause between two tries.
 const LOCK_RETRY: Duration = Duration::from_millis(100);
 
-/// What to run.
+/// Arguments of [`run`].
 #[derive(Clone, Debug)]
 pub struct BrokerOptions {
-    /// The configuration, checked.
+    /// The validated configuration.
     pub config: BrokerConfig,
-    /// Start although acknowledged records are damaged.
+    /// Start even if acknowledged records are corrupt.
     pub accept_loss: bool,
-    /// How many cores to use, each with a shard of its own; `None` for all that this process may use and its memory is
-    /// enough for.
+    /// Number of cores, one shard each. `None` uses as many as CPU affinity and memory allow.
     pub cores: Option<u32>,
-    /// Where `/metrics`, `/healthz` and `/readyz` are; `None` for nowhere.
+    /// Address of `/metrics`, `/healthz` and `/readyz`. `None` disables them.
     pub metrics: Option<Endpoint>,
+    /// The requested I/O backend.
+    pub io_backend: BackendChoice,
 }
 
-/// What there is to say when clients are served.
+/// Startup summary, reported once the broker accepts clients.
 #[derive(Debug)]
 pub struct Ready {
-    /// The address listened on.
+    /// The bound Kafka address.
     pub address: SocketAddr,
-    /// The address that `/metrics` is at.
+    /// The bound metrics address.
     pub metrics: Option<SocketAddr>,
-    /// How many cores, and so shards, there are.
+    /// Number of shards.
     pub cores: u32,
-    /// What the start found.
+    /// The I/O backend in use.
+    pub io_backend: IoBackend,
+    /// The recovery report.
     pub report: StartReport,
     /// How long recovery took.
     pub recovery: Duration,
 }
 
-/// Why a broker did not start, or could not go on.
-#[derive(Debug)]
+/// A broker failed to start or to keep running.
+#[derive(Debug, thiserror::Error)]
 pub enum BrokerError {
-    /// There cannot be so many cores.
+    /// The core count is invalid for this configuration.
+    #[error(transparent)]
     Cores(ConfigError),
-    /// The port cannot be had.
+    /// The requested I/O backend is not usable.
+    #[error(transparent)]
+    Backend(Unavailable),
+    /// The Kafka listener could not be bound.
+    #[error(transparent)]
     Listen(ListenError),
-    /// There can be no `/metrics`.
+    /// The metrics server could not be started.
+    #[error(transparent)]
     Metrics(AdminError),
-    /// The address to listen on is none.
+    /// A listen address could not be resolved.
+    #[error("cannot listen on {0}: {1}")]
     Address(Endpoint, io::Error),
-    /// The data directory cannot be opened.
+    /// The data directory could not be opened or locked.
+    #[error("cannot use the data directory {0}: {1}; choose another --data-dir")]
     Directory(PathBuf, io::Error),
-    /// The data directory was refused.
+    /// Another process holds the lock on the data directory.
+    #[error("the data directory {0} is in use by another process: stop it, or choose another --data-dir")]
+    Locked(PathBuf),
+    /// Recovery failed.
+    #[error("{}", .0.message)]
     Start(StartError),
-    /// The machine does not let it run.
+    /// A reactor failed.
+    #[error(transparent)]
     Host(HostError),
-    /// Something the process needs from the system.
+    /// Another system call failed.
+    #[error("{0}: {1}")]
     System(&'static str, io::Error),
 }
 
-impl fmt::Display for BrokerError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Cores(error) => error.fmt(f),
-            Self::Listen(error) => error.fmt(f),
-            Self::Metrics(error) => error.fmt(f),
-            Self::Address(endpoint, error) => write!(f, "cannot listen on {endpoint}: {error}"),
-            Self::Directory(path, error) => {
-                write!(f, "cannot use the data directory {}: {error}; choose another --data-dir", path.display())
-            }
-            Self::Start(error) => f.write_str(&error.message),
-            Self::Host(error) => error.fmt(f),
-            Self::System(what, error) => write!(f, "{what}: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for BrokerError {}
-
-/// Runs a broker on the calling thread until it is asked to stop or cannot go on.
+/// Runs a broker on the calling thread until shutdown or a fatal error.
 ///
 /// # Errors
-/// Why it did not start. Once clients are served the end is an [`Exit`].
+/// Startup or the I/O backend failed. A fatal storage error is reported as [`Exit::Fatal`].
 pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -> Result<Exit, BrokerError> {
-    // A start opens every file of the journals.
+    // Recovery opens every journal file.
     limits::raise_open_files();
-    let features = Features::NEWEST.here().map_err(|error| BrokerError::System("cannot set up io_uring", error))?;
-    options.config.segment_reads = segment_reads(options.config.segment_reads, features);
     let given = given_cpus();
-    // A container may have many cores and the time of a few.
+    // A container's CPU quota may be lower than its number of visible cores.
     let worth = thread::available_parallelism().map_or(usize::MAX, usize::from).min(given.len());
     let cores = cores(&options.config, options.cores, worth).map_err(BrokerError::Cores)?;
+    let features = select_features(options.io_backend, cores)?;
+    options.config.segment_reads = segment_reads(options.config.segment_reads, features);
     let listener = Listener::bind(resolve(&options.config.listen)?).map_err(BrokerError::Listen)?;
     let metrics = start_metrics(options.metrics.as_ref(), cores)?;
     let begun = Instant::now();
     let directory = PathBuf::from(&options.config.data_dir);
-    // Clients are told where it is, and they are elsewhere.
+    // DescribeLogDirs reports the path to clients, so make it absolute.
     if let Some(absolute) =
         std::path::absolute(&directory).ok().and_then(|path| path.into_os_string().into_string().ok())
     {
         options.config.data_dir = absolute;
     }
+    let _lock = stop.unless_signalled(|| lock_directory(&directory))?;
     let recovered = stop.unless_signalled(|| recover(&options, &directory, listener.address(), cores));
     let (shards, report, files) = recovered?;
+    if !files.direct_io {
+        tracing::warn!("{} does not support O_DIRECT: using buffered writes with fdatasync", directory.display());
+    }
     for (level, line) in &report.lines {
         log(*level, line);
     }
@@ -144,20 +144,47 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     }
     let recovery = begun.elapsed();
     let files = files.split(shards.len()).map_err(|error| BrokerError::Directory(directory, error))?;
-    // With fewer shards than cores others are to use the rest: the system knows best where there is room.
+    // Pin shards only if they use every allowed core. Otherwise leave placement to the scheduler.
     let own = if shards.len() < given.len() { Vec::new() } else { given };
     let member = |(index, (decide, files))| Member { decide, files, cpu: own.get(index % own.len().max(1)).copied() };
     let members = shards.into_iter().zip(files).enumerate().map(member).collect();
     let panel = metrics.as_ref().map(|(panel, _)| panel.clone());
-    let config = HostConfig { metrics: panel.clone(), ..host_config(&options.config, cores) };
+    let config = HostConfig { features, metrics: panel.clone(), ..host_config(&options.config, cores) };
     node::run(config, listener, members, stop, |address| {
         if let Some(panel) = panel {
             panel.enter(Phase::Serving);
         }
         let metrics = metrics.as_ref().map(|(_, server)| server.address());
-        ready(&Ready { address, metrics, cores, report, recovery });
+        ready(&Ready { address, metrics, cores, io_backend: features.backend, report, recovery });
     })
     .map_err(BrokerError::Host)
+}
+
+/// Creates the data directory and locks it until the returned file is closed, waiting up to [`LOCK_WAIT`].
+///
+/// The journal locks are not sufficient: in a new directory, the superblock is written before any journal exists.
+fn lock_directory(directory: &Path) -> Result<File, BrokerError> {
+    let failed = |error| BrokerError::Directory(directory.to_owned(), error);
+    let file = std::fs::create_dir_all(directory).and_then(|()| File::open(directory)).map_err(failed)?;
+    let deadline = Instant::now() + LOCK_WAIT;
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(file),
+            Err(TryLockError::WouldBlock) if Instant::now() < deadline => thread::sleep(LOCK_RETRY),
+            Err(TryLockError::WouldBlock) => return Err(BrokerError::Locked(directory.to_owned())),
+            Err(TryLockError::Error(error)) => return Err(failed(error)),
+        }
+    }
+}
+
+/// Selects the I/O backend and its features, and warns about a fallback.
+fn select_features(choice: BackendChoice, shards: u32) -> Result<Features, BrokerError> {
+    let (backend, fallback) = choice.resolve(shards).map_err(BrokerError::Backend)?;
+    if let Some(reason) = fallback {
+        tracing::warn!("using the slower {backend} backend: {reason}");
+    }
+    let wanted = Features { backend, ..Features::NEWEST };
+    wanted.supported().map_err(|error| BrokerError::System("cannot set up the I/O backend", error))
 }
 
 /// Starts to answer operators, if they want to be.
@@ -169,7 +196,7 @@ fn start_metrics(endpoint: Option<&Endpoint>, cores: u32) -> Result<Option<(Pane
     Ok(Some((panel, server)))
 }
 
-/// How many cores to use of those that are `given`; says so where it is not what one might expect.
+/// Chooses the number of shards, and warns if memory limits it or it exceeds the allowed cores.
 fn cores(config: &BrokerConfig, wanted: Option<u32>, given: usize) -> Result<u32, ConfigError> {
     let given = (given as u32).clamp(1, SHARDS_MAX);
     let Some(wanted) = wanted else {
@@ -177,20 +204,20 @@ fn cores(config: &BrokerConfig, wanted: Option<u32>, given: usize) -> Result<u32
         if enough_for < given {
             let (each, there) = (MEMORY_BYTES_MIN >> 20, config.memory.total >> 20);
             tracing::warn!(
-                "using {enough_for} of {given} cores: each takes {each} MiB of memory, and there are {there} MiB; give \
-                 --memory, or --cores {enough_for} to be spared this line"
+                "using {enough_for} of {given} cores: each needs {each} MiB of memory and the budget is \
+                 {there} MiB; raise --memory, or pass --cores {enough_for} to silence this warning"
             );
         }
         return Ok(given.min(enough_for));
     };
     config.check_shards(wanted)?;
     if wanted > given {
-        tracing::warn!("{wanted} shards share {given} cores: more shards than cores gain nothing");
+        tracing::warn!("running {wanted} shards on {given} cores: more shards than cores do not improve performance");
     }
     Ok(wanted)
 }
 
-/// Locks and recovers the data directory; tries again for a while when it is locked.
+/// Recovers the data directory, retrying while a journal is locked.
 fn recover(
     options: &BrokerOptions,
     directory: &Path,
@@ -202,7 +229,7 @@ fn recover(
     let give_up = Instant::now() + LOCK_WAIT;
     loop {
         let mut disk =
-            DirectDisk::create(directory).map_err(|error| BrokerError::Directory(directory.to_owned(), error))?;
+            DirectDisk::open(directory).map_err(|error| BrokerError::Directory(directory.to_owned(), error))?;
         let start_options = StartOptions {
             now: clock::now(),
             seed: u64::from_ne_bytes(random[32..].try_into().expect("eight bytes")),
@@ -214,7 +241,7 @@ fn recover(
         };
         let mut config = options.config.clone();
         if !has_segments_beside_journal(directory) {
-            // A common sync reaches one file system.
+            // `syncfs` covers only one file system.
             config.syncfs_partitions_min = usize::MAX;
         }
         match recovery::start(&mut disk, config, &start_options) {
@@ -227,8 +254,7 @@ fn recover(
     }
 }
 
-/// Whether the segments lie on the same file system as everything else; the operator may have mounted or linked another one, for
-/// all of them or for some partitions.
+/// Whether all partition directories are on the data directory's file system. They may be mounts or symlinks.
 fn has_segments_beside_journal(directory: &Path) -> bool {
     let device = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.dev()).ok();
     let (topics, here) = (directory.join(TOPICS), device(directory));
@@ -242,7 +268,7 @@ fn random<const N: usize>() -> io::Result<[u8; N]> {
     Ok(bytes)
 }
 
-/// The address of an endpoint. Of a name with several it is the first of IPv4, which clients of such a name try first, too.
+/// Resolves an endpoint, preferring IPv4 as most clients do.
 fn resolve(endpoint: &Endpoint) -> Result<SocketAddr, BrokerError> {
     if endpoint.host.is_empty() {
         return Ok(SocketAddr::new(every_address(), endpoint.port));
@@ -250,10 +276,10 @@ fn resolve(endpoint: &Endpoint) -> Result<SocketAddr, BrokerError> {
     let failed = |error| BrokerError::Address(endpoint.clone(), error);
     let addresses: Vec<_> = (endpoint.host.as_str(), endpoint.port).to_socket_addrs().map_err(failed)?.collect();
     let first = addresses.iter().find(|address| address.is_ipv4()).or(addresses.first());
-    first.copied().ok_or_else(|| failed(io::Error::other("the name has no address")))
+    first.copied().ok_or_else(|| failed(io::Error::other("the host name resolves to no address")))
 }
 
-/// What stands for all addresses of this machine: of IPv6, too, where a socket of IPv6 takes both.
+/// Returns `::` if IPv6 sockets are dual-stack, otherwise `0.0.0.0`.
 fn every_address() -> IpAddr {
     let takes_both = std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|only| only.trim() == "0");
     match takes_both && UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok() {
@@ -262,7 +288,7 @@ fn every_address() -> IpAddr {
     }
 }
 
-/// Where clients are told to connect to.
+/// Returns the host and port advertised to clients.
 fn advertised(config: &BrokerConfig, address: SocketAddr) -> (String, u16) {
     match &config.advertised {
         Some(endpoint) => (endpoint.host.clone(), if endpoint.port == 0 { address.port() } else { endpoint.port }),
@@ -271,7 +297,7 @@ fn advertised(config: &BrokerConfig, address: SocketAddr) -> (String, u16) {
     }
 }
 
-/// How each of so many hosts runs.
+/// Derives the configuration of one reactor out of `cores`.
 fn host_config(config: &BrokerConfig, cores: u32) -> HostConfig {
     let each = config.clone().for_shard(cores).memory;
     let quota = ConnectionQuota::default();
@@ -284,38 +310,29 @@ fn host_config(config: &BrokerConfig, cores: u32) -> HostConfig {
             unfinished_bytes_max: (config.memory.frames / 4 / u64::from(cores)) as usize,
             ..ConnectionLimits::default()
         },
-        // The quota and the limit of open files bound it.
+        // Bounded by the quota and the open file limit instead.
         connections_max: usize::MAX,
         quota,
         ..HostConfig::default()
     }
 }
 
-/// How segments are read on a kernel with these features.
+/// Falls back to direct segment reads if `splice` is unavailable.
 fn segment_reads(wanted: SegmentReads, features: Features) -> SegmentReads {
     if wanted == SegmentReads::Splice && !features.splice {
-        tracing::warn!("this kernel's io_uring has no splice: segments are read directly and verified");
+        tracing::warn!("splice is unavailable: falling back to direct segment reads");
         return SegmentReads::Direct;
     }
     wanted
 }
 
-/// The cores that the process was given; none where the system does not say.
+/// Returns the CPUs in the affinity mask, or none if it cannot be read.
 fn given_cpus() -> Vec<usize> {
     let Ok(given) = sched_getaffinity(Pid::from_raw(0)) else { return Vec::new() };
     (0..CpuSet::count()).filter(|cpu| given.is_set(*cpu).unwrap_or(false)).collect()
 }
 
-fn log(level: LogLevel, line: &str) {
-    match level {
-        LogLevel::Error => tracing::error!("{line}"),
-        LogLevel::Warn => tracing::warn!("{line}"),
-        LogLevel::Info => tracing::info!("{line}"),
-        LogLevel::Debug => tracing::debug!("{line}"),
-    }
-}
-
-/// A shard is made on one thread and runs on another.
+/// Shards are recovered on one thread and run on another.
 const _: () = {
     const fn is_send<T: Send>() {}
     is_send::<Shard>();
@@ -358,7 +375,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_cores_are_used_that_there_is_memory_for() {
+    fn core_count_is_limited_by_memory() {
         let mut config = BrokerConfig::default();
         config.set("corelog.memory.bytes", &(256 << 20).to_string()).unwrap();
         for (wanted, given, expected) in
@@ -372,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_divided_among_hosts_but_for_large_requests() {
+    fn only_frame_memory_is_common_to_reactors() {
         let config = BrokerConfig::default();
         let (one, four) = (host_config(&config, 1), host_config(&config, 4));
         assert_eq!(one.frame_memory_bytes, four.frame_memory_bytes);
@@ -382,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn every_client_of_this_machine_reaches_a_listener_without_a_host() {
+    fn empty_host_listens_on_all_addresses() {
         let listener = Listener::bind(resolve(&Endpoint::parse(":0").unwrap()).unwrap()).unwrap();
         let port = listener.address().port();
         std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
@@ -393,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_on_other_file_systems_are_seen() {
+    fn detects_partitions_on_other_file_systems() {
         let folder = tempfile::tempdir().unwrap();
         assert!(has_segments_beside_journal(folder.path()));
         std::fs::create_dir_all(folder.path().join("topics/here-0")).unwrap();
@@ -403,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn without_splice_segments_are_read_directly() {
+    fn splice_falls_back_to_direct_reads() {
         use SegmentReads::{Direct, Splice};
         for (wanted, features, expected) in [
             (Direct, Features::NEWEST, Direct),
@@ -413,7 +430,8 @@ mod tests {
         ] {
             assert_eq!(segment_reads(wanted, features), expected);
         }
-        assert!(Features::NEWEST.here().unwrap().splice, "Linux 5.7 has it");
-        assert_eq!(Features::OLDEST.here().unwrap(), Features::OLDEST);
+        assert!(Features::NEWEST.supported().unwrap().splice);
+        let oldest = Features::OLDEST.supported().unwrap();
+        assert_eq!(oldest, Features { backend: oldest.backend, ..Features::OLDEST });
     }
 }

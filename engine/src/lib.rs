@@ -1,12 +1,13 @@
-//! Does what the shard decided: one host per core, its executor and ring, sockets and files.
+//! Runs the sans-I/O shards: one reactor per core, I/O backends, networking, configuration and metrics.
 //!
-//! See `README.md` beside the manifest for the invariants and how to work in it.
+//! See the crate's `README.md` for an overview.
 
 pub mod admin;
 pub mod broker;
 pub mod config;
-pub mod host;
 pub mod metrics;
 pub mod net;
 pub mod node;
+pub mod reactor;
 pub mod runtime;
+mod stats;

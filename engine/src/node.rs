@@ -1,12 +1,10 @@
-//! The hosts of a node: one thread for each shard, and the thread that lets connections in and says when to stop.
+//! Runs one reactor thread per shard and supervises them.
 //!
-//! The calling thread is the door: it starts the hosts, accepts, takes the request to stop, and waits for what the hosts
-//! say at their end. Invariants:
-//! - Clients are let in when every host runs.
-//! - A stop closes the port first, then reaches every host; the node has stopped when all of them have.
-//! - The first host that cannot go on, or whose thread panics, ends the node: the others are told to do nothing more,
-//!   and nobody waits for them. A node never goes on with a part of its shards.
-//! - A node with one shard is that shard's host on the calling thread, and nothing else.
+//! The calling thread accepts connections and handles shutdown. Invariants:
+//! - Connections are accepted only after every reactor has started.
+//! - Shutdown closes the listener first and completes when all reactors have stopped.
+//! - The first fatal error or panic ends the node: the other reactors are halted and not awaited.
+//! - A single shard runs directly on the calling thread.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,34 +18,34 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use crate::host::{self, Company, Counts, Decide, Exit, HostConfig, HostError};
 use crate::metrics::{Panel, Phase};
-use crate::net::door::{Door, Order, Reception};
+use crate::net::distributor::{Door, Order, Reception};
 use crate::net::listener::Listener;
-use crate::runtime::bell::Bell;
+use crate::reactor::{self, Company, Counts, Decide, Exit, HostConfig, HostError};
+use crate::runtime::clock;
 use crate::runtime::file::DiskFiles;
 use crate::runtime::frame_memory::FrameMemory;
 use crate::runtime::mesh::Post;
+use crate::runtime::notifier::Bell;
 use crate::runtime::stop::Stop;
-use crate::runtime::{clock, limits};
 
-/// A shard, and what its host needs for it.
+/// A shard and the resources of its reactor.
 pub struct Member<D> {
-    /// What decides.
+    /// The shard.
     pub decide: D,
-    /// The data directory, and the files of this shard that are open in it.
+    /// The data directory and the shard's open files.
     pub files: DiskFiles,
-    /// The core for its thread; `None` leaves it to the kernel.
+    /// Core to pin the thread to.
     pub cpu: Option<usize>,
 }
 
-/// Runs a host for each shard, in the order of their indices, until all have stopped or one cannot go on. `ready` is
-/// called with the address when clients are served. `config.cpu` is not used: each member has its own.
+/// Runs `members`, given in shard order, until all have stopped or one fails. Calls `ready` once clients are accepted.
+/// `config.cpu` is ignored.
 ///
-/// After [`Exit::Fatal`] and after an error, threads of other hosts may still run for a moment: end the process.
+/// After [`Exit::Fatal`] or an error, other reactors may still be running and the caller must exit the process.
 ///
 /// # Errors
-/// A host could not be set up, or its ring failed.
+/// A reactor could not start, or its I/O backend failed.
 pub fn run<D: Decide + Send + 'static>(
     config: HostConfig,
     listener: Listener,
@@ -58,22 +56,19 @@ pub fn run<D: Decide + Send + 'static>(
     if members.len() == 1
         && let Some(Member { decide, files, cpu }) = members.pop()
     {
-        return host::run(HostConfig { cpu, ..config }, listener, files, decide, stop, ready);
+        return reactor::run(HostConfig { cpu, ..config }, listener, files, decide, stop, ready);
     }
     Node::start(config, listener, members, stop)?.run(ready)
 }
 
-/// What a host's thread says.
+/// Status report of a reactor thread.
 enum News {
-    /// It is set up.
     Runs,
-    /// It has ended.
     Ended(Result<Exit, HostError>),
-    /// It panicked; what there is to say is on standard error.
     Panicked,
 }
 
-/// How a host's thread speaks to the door, whatever becomes of it.
+/// Reports a reactor thread's status to the supervisor, including a panic.
 struct Voice {
     shard: ShardId,
     news: Sender<(ShardId, News)>,
@@ -82,7 +77,7 @@ struct Voice {
 
 impl Voice {
     fn say(&self, news: News) {
-        // Nobody listens any more when the node has ended.
+        // The receiver is gone once the node has ended.
         let _ = self.news.send((self.shard, news));
         let _ = self.rung.write(1);
     }
@@ -103,10 +98,10 @@ struct Node {
     receptions: Vec<Arc<Reception>>,
     threads: Vec<JoinHandle<()>>,
     news: Receiver<(ShardId, News)>,
-    /// Readable when there is news.
+    /// Readable when a status report is queued.
     rung: Arc<EventFd>,
     counts: Counts,
-    /// Hosts that are not set up yet, and hosts that have not ended.
+    /// Reactors that have not started yet.
     starting: usize,
     left: usize,
     is_stopping: bool,
@@ -120,18 +115,17 @@ impl Node {
         members: Vec<Member<D>>,
         stop: Stop,
     ) -> Result<Self, HostError> {
-        let failed = |error: io::Error| HostError::new("cannot make what hosts share", error);
-        limits::raise_locked_memory();
+        let failed = |error: io::Error| HostError::new("cannot set up cross-shard communication", error);
         let bells = members.iter().map(|_| Bell::new().map(Arc::new)).collect::<Result<Vec<_>, _>>().map_err(failed)?;
         let for_bells = bells.iter().cloned().map(Some).collect();
         let memories = FrameMemory::shared(config.frame_memory_bytes, config.request_bytes_max, for_bells);
-        host::warn_of_short_memory(&config, &memories[0]);
+        reactor::warn_of_short_memory(&config, &memories[0]);
         let receptions: Vec<_> = bells.iter().map(|bell| Arc::new(Reception::new(Arc::clone(bell)))).collect();
         let rung = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
         let rung = Arc::new(rung.map_err(|errno| failed(errno.into()))?);
         let (sender, news) = mpsc::channel();
         let address = listener.address();
-        let door = Door::new(listener.into_nonblocking().map_err(failed)?, &receptions, host::gate(&config));
+        let door = Door::new(listener.into_nonblocking().map_err(failed)?, &receptions, reactor::gate(&config));
         let count = members.len();
         let mut node = Self {
             address,
@@ -156,7 +150,7 @@ impl Node {
             let thread = thread::Builder::new().name(format!("shard-{}", seat.me.0)).spawn(move || {
                 let company = Company::Node { reception, post };
                 let ready = || voice.say(News::Runs);
-                let ended = host::run_among(&config, seat, company, memory, member.files, member.decide, ready);
+                let ended = reactor::run_among(&config, seat, company, memory, member.files, member.decide, ready);
                 voice.say(News::Ended(ended));
             });
             match thread {
@@ -174,7 +168,7 @@ impl Node {
         let mut ready = Some(ready);
         while self.left > 0 {
             self.wait()?;
-            // The counter's value says nothing: the news is in the channel.
+            // Only resets the eventfd. The reports are in the channel.
             let _ = self.rung.read();
             while let Ok((shard, news)) = self.news.try_recv() {
                 if let Some(end) = self.heard(shard, news) {
@@ -198,13 +192,13 @@ impl Node {
             }
         }
         for thread in self.threads {
-            // They have said that they ended; what is left to them is to end.
+            // Every thread has already reported its result.
             let _ = thread.join();
         }
         Ok(Exit::Stopped(self.counts))
     }
 
-    /// Sleeps until somebody connects, a host says something, or the node shall stop.
+    /// Blocks until a connection, a status report or a shutdown request arrives.
     fn wait(&self) -> Result<(), HostError> {
         let failed = |errno: Errno| HostError::new("cannot wait for connections", errno.into());
         let mut descriptors = vec![self.rung.as_fd(), self.stop.descriptor()];
@@ -220,7 +214,7 @@ impl Node {
         }
     }
 
-    /// Takes in what a host says. Returns how the node ends, when it does so at once.
+    /// Handles a status report. Returns the node's result if it must end immediately.
     fn heard(&mut self, shard: ShardId, news: News) -> Option<Result<Exit, HostError>> {
         match news {
             News::Runs => self.starting -= 1,

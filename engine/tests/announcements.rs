@@ -6,7 +6,7 @@ mod echo;
 
 use std::io::Write;
 
-use corelog_engine::host::HostConfig;
+use corelog_engine::reactor::HostConfig;
 use echo::{HEAD, Host, request};
 
 const MIB: usize = 1 << 20;

@@ -6,9 +6,9 @@ mod echo;
 
 use std::sync::mpsc;
 
-use corelog_engine::host::{Exit, HostConfig};
 use corelog_engine::net::listener::Listener;
 use corelog_engine::node::{self, Member};
+use corelog_engine::reactor::{Exit, HostConfig};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::stop::Stop;
 use echo::{Client, Echo, Host, request};

@@ -7,13 +7,11 @@ mod echo;
 use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
 
-use corelog_engine::host::{ConnectionLimits, Exit, HostConfig};
+use corelog_engine::reactor::{ConnectionLimits, Exit, HostConfig};
 use corelog_engine::runtime::ring::Features;
 use echo::{Client, HEAD, Host, Random, request};
 
 const MIB: usize = 1 << 20;
-/// What the kernel may lack.
-const VARIANTS: [Features; 2] = [Features::NEWEST, Features::OLDEST];
 
 fn impatient() -> HostConfig {
     let connections = ConnectionLimits {
@@ -53,7 +51,7 @@ fn pipeline(host: &Host, frames: &[Vec<u8>]) {
 
 #[test]
 fn pipelined_requests_are_answered_in_order_on_every_connection() {
-    for features in VARIANTS {
+    for features in Features::ALL {
         let host = Host::start(HostConfig { features, ..HostConfig::default() });
         std::thread::scope(|scope| {
             for connection in 0..3 {
@@ -72,7 +70,7 @@ fn pipelined_requests_are_answered_in_order_on_every_connection() {
 
 #[test]
 fn frames_of_every_size_arrive_whole() {
-    for features in VARIANTS {
+    for features in Features::ALL {
         let host = Host::start(HostConfig { features, ..HostConfig::default() });
         let around = |size: usize| [size - 5, size - 4, size - 3, size, size + 1];
         let mut sizes: Vec<_> =
@@ -378,7 +376,7 @@ fn too_many_connections_are_refused_and_room_is_used_again() {
 
 #[test]
 fn files_work_while_connections_do() {
-    for features in VARIANTS {
+    for features in Features::ALL {
         let host = Host::start(HostConfig { features, ..HostConfig::default() });
         std::thread::scope(|scope| {
             for connection in 0..4 {

@@ -2,7 +2,7 @@
 
 mod echo;
 
-use corelog_engine::host::HostConfig;
+use corelog_engine::reactor::HostConfig;
 use echo::{Host, request, resident_bytes};
 
 #[test]

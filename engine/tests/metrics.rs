@@ -10,10 +10,10 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use corelog_engine::admin::AdminServer;
-use corelog_engine::host::{Decide, Exit, HostConfig};
 use corelog_engine::metrics::{Panel, Phase};
 use corelog_engine::net::listener::Listener;
 use corelog_engine::node::{self, Member};
+use corelog_engine::reactor::{Decide, Exit, HostConfig};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};

@@ -12,9 +12,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use corelog_engine::host::{Counts, Decide, Exit, HostConfig};
 use corelog_engine::net::listener::Listener;
 use corelog_engine::node::{self, Member};
+use corelog_engine::reactor::{Counts, Decide, Exit, HostConfig};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
@@ -320,7 +320,7 @@ fn every_shard_has_its_own_open_files() {
 /// The expectations of order and number are in [`Relay`].
 #[test]
 fn messages_under_load_arrive_once_and_in_order() {
-    for features in [Features::NEWEST, Features::OLDEST] {
+    for features in Features::ALL {
         let node = Node::start_with(3, HostConfig { features, ..HostConfig::default() });
         let requests = 3_000;
         std::thread::scope(|scope| {

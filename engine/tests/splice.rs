@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use corelog_engine::host::{ConnectionLimits, HostConfig};
+use corelog_engine::reactor::{ConnectionLimits, HostConfig};
 use corelog_engine::runtime::ring::Features;
 use echo::{BETWEEN, HEAD, Host, Random, SEGMENT, request};
 
@@ -88,7 +88,7 @@ fn await_closed(host: &Host) {
 #[test]
 fn parts_of_every_shape_arrive_whole_and_in_order() {
     let _alone = alone();
-    for features in [Features::NEWEST, Features::OLDEST] {
+    for features in Features::ALL {
         let (host, segment) = start(HostConfig { features, ..HostConfig::default() });
         let mut client = host.connect();
         let mut ask = |ranges: &[(usize, usize)]| {

@@ -13,8 +13,9 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use corelog_shard::metrics::Figures;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use crate::host::Counts;
+use crate::runtime::backend::IoBackend;
 use crate::runtime::mesh::Mailbox;
+use crate::stats::Counts;
 
 /// Node-wide limit on partitions with their own time series. The rest only contribute to topic totals.
 pub(super) const PARTITIONS_MAX: usize = 10_000;
@@ -28,6 +29,8 @@ pub struct HostFigures {
     pub cpu_us: u64,
     /// Calls of `io_uring_enter`.
     pub ring_enters: u64,
+    /// The I/O backend in use.
+    pub io_backend: IoBackend,
     /// I/O operations in flight.
     pub ring_in_flight: u64,
     /// Operations waiting for submission queue space.

@@ -1,7 +1,7 @@
-//! Who gets memory for a large frame, and in which order.
+//! Admission control for large frames: FIFO queues of connections waiting for frame memory.
 //!
-//! Invariants: a frame is served from the budget only when nobody of its kind waits before it; the frame that has
-//! waited longest may take the lane, so that somebody always gets on. Small frames never come here.
+//! Ordinary and large allocations queue separately, and none overtakes an earlier one of its class. The head of a queue
+//! may use the reserve, which guarantees progress. Small frames bypass admission.
 
 use std::collections::VecDeque;
 
@@ -10,15 +10,15 @@ use crate::runtime::frame_memory::{FIRST_BYTES, FrameBuffer, FrameMemory, ORDINA
 /// The next buffer that a frame needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Need {
-    /// Bytes of the next step.
+    /// Size of the next buffer in bytes.
     pub(crate) step: usize,
     /// Bytes of the whole frame.
     pub(crate) whole: usize,
 }
 
 impl Need {
-    /// What a frame of `whole` bytes needs, of which `have` have arrived, on a connection that has sent frames of up to
-    /// `trusted` bytes before. Steps double, so what is reserved follows what really came.
+    /// Sizes the next buffer for a frame of `whole` bytes, of which `have` were received. `trusted` is the connection's
+    /// largest earlier frame. Buffers double, so memory follows received bytes and not the declared length.
     pub(crate) fn new(whole: usize, have: usize, trusted: usize) -> Self {
         let first = trusted.clamp(FIRST_BYTES, TRUSTED_BYTES);
         Self { step: (2 * have).max(first).min(whole), whole }
@@ -29,16 +29,16 @@ impl Need {
     }
 }
 
-/// The budget and those who wait for it.
+/// One reactor's view of the frame budget, with its wait queues.
 pub(crate) struct Admission {
     memory: FrameMemory,
-    /// Connections, by their places, that wait for an ordinary step.
+    /// Keys of the connections waiting for an ordinary buffer.
     ordinary: VecDeque<u32>,
-    /// Those that wait for a large one.
+    /// Keys of the connections waiting for a large buffer.
     large: VecDeque<u32>,
-    /// Somebody came since the last time that the lines were served, or they are to be served for another reason.
+    /// The queues should be retried even if no memory was freed.
     joined: bool,
-    /// The memory knows that somebody waits.
+    /// This reactor is registered with the pool as waiting.
     said: bool,
 }
 
@@ -52,17 +52,17 @@ impl Admission {
         self.memory.frame_bytes_max()
     }
 
-    /// Bytes lent out, to all hosts.
+    /// Bytes in use by all reactors.
     pub(crate) fn lent(&self) -> usize {
         self.memory.lent()
     }
 
-    /// How many connections wait.
+    /// Number of waiting connections.
     pub(crate) fn waiting(&self) -> usize {
         self.ordinary.len() + self.large.len()
     }
 
-    /// A buffer for the connection in this place, or a place in the line for it.
+    /// Allocates a buffer, or queues the connection.
     pub(crate) fn ask(&mut self, place: u32, need: Need) -> Option<FrameBuffer> {
         let line = if need.is_ordinary() { &mut self.ordinary } else { &mut self.large };
         if line.is_empty()
@@ -76,14 +76,14 @@ impl Admission {
         None
     }
 
-    /// Takes a connection out of the line.
+    /// Removes a connection from the queues.
     pub(crate) fn leave(&mut self, place: u32) {
         self.ordinary.retain(|&waiting| waiting != place);
         self.large.retain(|&waiting| waiting != place);
         self.say();
     }
 
-    /// Lets the memory know whether somebody waits.
+    /// Tells the pool whether this reactor has waiters.
     fn say(&mut self) {
         let waits = self.waiting() > 0;
         if std::mem::replace(&mut self.said, waits) != waits {
@@ -91,19 +91,18 @@ impl Admission {
         }
     }
 
-    /// Has the lines served once more although nobody said that something was given back.
+    /// Forces a retry of the queues.
     pub(crate) fn look_again(&mut self) {
         self.joined = true;
     }
 
-    /// Whether serving may succeed: somebody came, or waits while something was given back, since this was last asked.
+    /// Whether a retry was scheduled or memory was freed since the last call.
     pub(crate) fn may_serve(&mut self) -> bool {
         let joined = std::mem::take(&mut self.joined);
         self.waiting() > 0 && (self.memory.freed() || joined)
     }
 
-    /// The next connection in line and its buffer. `need` says what a connection asked for. Call it until it returns
-    /// nothing.
+    /// Allocates for the next waiting connection, if possible. Call until it returns `None`.
     pub(crate) fn serve(&mut self, need: impl Fn(u32) -> Need) -> Option<(u32, FrameBuffer)> {
         let served = self.serve_first(need);
         self.say();
@@ -119,7 +118,7 @@ impl Admission {
                 return Some((place, buffer));
             }
         }
-        // The lane goes to the large ones first: the shared part serves the others sooner.
+        // Large frames get the reserve first, because ordinary ones fit the general budget sooner.
         for line in [&mut self.large, &mut self.ordinary] {
             if let Some(&place) = line.front()
                 && let Some(buffer) = self.memory.lend_lane(need(place).whole)
@@ -139,7 +138,7 @@ mod tests {
     const MIB: usize = 1024 * 1024;
 
     #[test]
-    fn steps_follow_what_arrived() {
+    fn buffers_double_with_received_bytes() {
         let mut have = 10;
         let mut steps = Vec::new();
         while have < 10 * MIB {
@@ -154,23 +153,23 @@ mod tests {
     }
 
     #[test]
-    fn whoever_came_first_is_served_first() {
+    fn waiters_are_served_in_order() {
         let mut admission = Admission::new(FrameMemory::new(4 * MIB, 2 * MIB));
         let need = Need { step: MIB, whole: MIB };
         let held = [admission.ask(0, need).unwrap(), admission.ask(1, need).unwrap()];
         assert!(
             admission.ask(2, need).is_none() && admission.ask(3, need).is_none() && admission.ask(4, need).is_none()
         );
-        assert_eq!(admission.serve(|_| need).map(|(place, _)| place), Some(2), "on the lane, given back at once");
+        assert_eq!(admission.serve(|_| need).map(|(place, _)| place), Some(2), "served from the reserve");
         drop(held);
-        assert!(admission.ask(5, need).is_none(), "others wait before it");
+        assert!(admission.ask(5, need).is_none(), "must queue after earlier waiters");
         admission.leave(4);
         let order: Vec<_> = std::iter::from_fn(|| admission.serve(|_| need).map(|(place, _)| place)).collect();
         assert_eq!((order, admission.waiting()), (vec![3, 5], 0));
     }
 
     #[test]
-    fn announcements_do_not_keep_ordinary_frames_out() {
+    fn declared_lengths_do_not_exhaust_the_budget() {
         let mut admission = Admission::new(FrameMemory::new(256 * MIB, 100 * MIB));
         let announced: Vec<_> =
             (0..40).map(|place| admission.ask(place, Need::new(100 * MIB, 0, 0)).unwrap()).collect();
@@ -179,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn large_frames_that_hold_half_of_what_they_need_get_on_one_after_the_other() {
+    fn partially_received_frames_do_not_deadlock() {
         let mut admission = Admission::new(FrameMemory::new(64 * MIB, 20 * MIB));
         let whole = 20 * MIB;
         let mut held: Vec<Option<FrameBuffer>> = Vec::new();

@@ -1,15 +1,14 @@
-//! One client connection: what it is receiving, what it still has to send, and how it ends.
+//! State machine of one client connection: framing, sending, timeouts and closing.
 //!
-//! Receiving goes through three modes. *Chunk*: a provided buffer is taken when bytes come, and the frames in it are
-//! copied out; an idle connection waits like this and holds no memory. *Large*: a frame above 16 KiB is received
-//! straight into a buffer of its own, which grows as bytes arrive. *Length*: behind a large frame the next length is
-//! received by itself, so that the next large frame needs no copy at all.
+//! There are three receive modes:
+//! - Chunk: frames are copied out of a provided buffer. An idle connection waits in this mode and holds no memory.
+//! - Large: a frame above 16 KiB is received directly into its own buffer, which grows as data arrives.
+//! - Length: after a large frame, the next length prefix is read alone, so that another large frame needs no copy.
 //!
-//! Invariants: at most one receive and one send are in flight; no new receive starts while frames wait for delivery or
-//! input is paused; after the end no frame is delivered.
+//! At most one receive and one send are in flight. No receive for a new frame starts while frames await delivery or
+//! input is paused. No frame is delivered after closing begins.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::net::{SocketAddr, TcpStream};
 
 use bytes::Bytes;
@@ -21,23 +20,23 @@ use corelog_wire::limits::FRAME_PREFIX_BYTES;
 use nix::errno::Errno;
 
 use super::admission::{Admission, Need};
-use super::intake::{Intake, SMALL_BYTES};
-use super::quota::Pass;
+use super::frame_decoder::{Intake, SMALL_BYTES};
+use super::limiter::Pass;
 use crate::runtime::frame_memory::{FrameBuffer, ORDINARY_BYTES};
 use crate::runtime::ring::{Completion, Quiet, Ring};
 use crate::runtime::socket::{Outgoing, Received, SendBatches, SendError, Socket};
 use crate::runtime::splice::Pipes;
 
-/// What a client must move between two looks at a stalled operation.
+/// Minimum transfer per stall timeout.
 const PROGRESS_BYTES: usize = 4096;
-/// The same for requests above [`ORDINARY_BYTES`], of which few have room at a time.
+/// The same for frames above [`ORDINARY_BYTES`], which occupy scarcer memory.
 const LARGE_PROGRESS_BYTES: usize = 64 * 1024;
-/// How much of a closing connection's input is thrown away, so that the client can read the last answer.
+/// Input discarded while closing. Unread input would reset the connection before the client gets the last response.
 const LINGER_BYTES: usize = 1024 * 1024;
-/// Entries that an empty queue of frames may keep.
+/// Capacity that an empty frame queue may retain.
 const FRAMES_KEPT: usize = 16;
 
-/// What a connection works with.
+/// Per-reactor resources borrowed by a connection.
 pub(crate) struct Io<'a> {
     pub(crate) ring: &'a mut Ring,
     pub(crate) admission: &'a mut Admission,
@@ -46,28 +45,28 @@ pub(crate) struct Io<'a> {
     pub(crate) now_us: u64,
 }
 
-/// Why a connection ended.
-#[derive(Debug)]
+/// The reason a connection was closed.
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum End {
-    /// The client closed it.
+    #[error("closed by the client")]
     ByClient,
-    /// The shard did.
+    #[error("closed by the broker")]
     ByShard,
-    /// The client sent a length that cannot be.
+    #[error("{0}")]
     BadLength(FrameError),
-    /// The client stopped in the middle of a frame.
+    #[error("timed out in the middle of a request")]
     StalledInput,
-    /// The client does not read.
+    #[error("timed out waiting for the client to read a response")]
     StalledOutput,
-    /// Too much is queued for the client.
+    #[error("too many unread response bytes ({0})")]
     TooMuchUnsent(usize),
-    /// Unfinished requests take too much memory, and this one is the slowest.
+    #[error("evicted to free memory held by incomplete requests")]
     Pressed,
-    /// There is no pipe for parts of files.
+    #[error("cannot create a pipe for splice: {}", .0.desc())]
     NoPipe(Errno),
-    /// A file cannot be sent to its end.
+    #[error("response aborted: {what}")]
     BadFile { file: FileId, what: String },
-    /// The socket failed.
+    #[error("{}", .0.desc())]
     Failed(Errno),
 }
 
@@ -81,53 +80,35 @@ impl From<SendError> for End {
 }
 
 impl End {
-    /// Whether a person may want to know.
+    /// Whether the close is abnormal and should be logged.
     pub(crate) fn is_fault(&self) -> bool {
         !matches!(self, Self::ByClient | Self::ByShard | Self::Failed(Errno::ECONNRESET | Errno::EPIPE))
     }
 }
 
-impl fmt::Display for End {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::ByClient => write!(f, "the client closed it"),
-            Self::ByShard => write!(f, "the broker closed it"),
-            Self::BadLength(bad) => bad.fmt(f),
-            Self::StalledInput => write!(f, "it stopped in the middle of a request"),
-            Self::StalledOutput => write!(f, "it does not read what it asked for"),
-            Self::TooMuchUnsent(bytes) => write!(f, "it left {bytes} bytes of answers unread"),
-            Self::Pressed => write!(f, "memory for unfinished requests is short, and its was the slowest"),
-            Self::NoPipe(errno) => write!(f, "no pipe to send a segment through: {}", errno.desc()),
-            Self::BadFile { what, .. } => write!(f, "in the middle of an answer, {what}"),
-            Self::Failed(errno) => write!(f, "{}", errno.desc()),
-        }
-    }
-}
-
-/// How far the connection has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Open,
-    /// What is queued goes out, nothing comes in.
+    /// Sending the remaining responses. Input is ignored.
     Flushing,
-    /// Everything is sent and the client was told; its last bytes are thrown away until it closes too.
+    /// The write side is shut down. Input is discarded until the client closes.
     Lingering {
         discarded: usize,
     },
-    /// The socket is shut down; the last completions are on their way.
+    /// The socket is shut down. Completions may still be outstanding.
     Ended,
 }
 
-/// The unfinished large frame.
+/// A partially received large frame.
 struct LargeFrame {
     length: usize,
-    /// What came in front of its own buffer.
+    /// Bytes received before the frame had its own buffer.
     head: Bytes,
-    /// Its buffer, while no receive has it.
+    /// `None` while a receive owns the buffer.
     buffer: Option<FrameBuffer>,
-    /// It stands in line for memory.
+    /// Queued for memory.
     waiting: bool,
-    /// It asks for memory when input is resumed: others can use it until then.
+    /// Allocation is deferred until input resumes.
     held_back: bool,
 }
 
@@ -139,31 +120,31 @@ pub(crate) struct Connection {
     phase: Phase,
     intake: Intake,
     large: Option<LargeFrame>,
-    /// Frames for the shard.
+    /// Complete frames awaiting delivery.
     frames: VecDeque<Bytes>,
     paused: bool,
     /// The last frame was a large one.
     bulk: bool,
     /// The largest frame so far.
     trusted: usize,
-    /// The socket had more bytes when last received from.
+    /// The last receive left data in the socket.
     more_expected: bool,
-    /// When the current receive of an unfinished frame began, or last got on.
+    /// Time of the last progress on the incomplete frame.
     input_us: u64,
-    /// When the current send began, or the phase did.
+    /// Time of the last send progress or phase change.
     output_us: u64,
-    /// The receive (the send) was cancelled to see how far it got.
+    /// The operation was cancelled to measure its progress.
     looking_at_input: bool,
     looking_at_output: bool,
-    /// The shard was told that it is gone.
+    /// The close event was emitted.
     pub(crate) reported_closed: bool,
-    /// It is in the list of those that have something to send.
+    /// Already scheduled for the next flush.
     pub(crate) listed: bool,
-    /// What lets it count as open.
+    /// Counts this connection against the connection limits.
     pub(crate) pass: Option<Pass>,
 }
 
-/// What the client of a large frame must send between two looks at it.
+/// Minimum transfer per stall timeout for a frame of `length` bytes.
 fn progress_bytes(length: usize) -> usize {
     if length > ORDINARY_BYTES { LARGE_PROGRESS_BYTES } else { PROGRESS_BYTES }
 }
@@ -193,7 +174,7 @@ impl Connection {
         }
     }
 
-    /// Whether it ended and nothing of it is with the kernel: it can be dropped.
+    /// Whether the connection has ended and has no I/O in flight.
     pub(crate) fn is_gone(&self) -> bool {
         self.phase == Phase::Ended && !self.socket.is_busy()
     }
@@ -202,17 +183,17 @@ impl Connection {
         self.phase == Phase::Ended
     }
 
-    /// Bytes kept of an unfinished frame that has no buffer of its own.
+    /// Bytes of an incomplete frame held outside the frame budget.
     pub(crate) fn kept(&self) -> usize {
         self.intake.kept() + self.large.as_ref().map_or(0, |large| large.head.len())
     }
 
-    /// Whether it is in the middle of something that has a deadline.
+    /// Whether a stall or linger timeout applies.
     pub(crate) fn is_watched(&self) -> bool {
         self.phase != Phase::Ended && (self.phase != Phase::Open || self.is_mid_frame() || self.socket.is_sending())
     }
 
-    /// When its unfinished frame last got on, if it has one and the client is to blame.
+    /// Time of the last progress, if the broker is waiting for the rest of a frame.
     pub(crate) fn mid_frame_since(&self) -> Option<u64> {
         (self.phase == Phase::Open && self.is_mid_frame()).then_some(self.input_us)
     }
@@ -253,7 +234,7 @@ impl Connection {
         self.receive(io);
     }
 
-    /// Starts the next receive, unless one is in flight or it is not the time.
+    /// Starts a receive if none is in flight and the state permits it.
     pub(crate) fn receive(&mut self, io: &mut Io<'_>) {
         if self.socket.is_receiving() {
             return;
@@ -270,7 +251,7 @@ impl Connection {
         }
     }
 
-    /// Takes the completion of a receive. Frames that are whole now wait in [`Connection::take_frame`].
+    /// Handles a receive completion. Complete frames become available from [`Connection::take_frame`].
     pub(crate) fn received(&mut self, completion: &Completion, io: &mut Io<'_>) -> Result<(), End> {
         let looked = std::mem::take(&mut self.looking_at_input);
         self.more_expected = completion.socket_nonempty();
@@ -302,7 +283,7 @@ impl Connection {
                 }
             }
             Received::Filled { buffer, came } => {
-                let large = self.large.as_mut().expect("a buffer is received into for a large frame");
+                let large = self.large.as_mut().expect("a large frame is in progress");
                 if buffer.len() == large.length {
                     self.large = None;
                     self.bulk = true;
@@ -325,14 +306,14 @@ impl Connection {
                     self.go_on_with_large(io);
                 }
             }
-            // There are bytes, so it does not wait for them again, which would put it behind all others.
+            // Data is queued. Retry without polling, which would put this connection after all others.
             Received::NoBuffer => self.more_expected = true,
             Received::End => return Err(End::ByClient),
         }
         Ok(())
     }
 
-    /// Throws away what a closing connection still receives.
+    /// Discards input on a closing connection.
     fn discard(&mut self, received: Received, io: &mut Io<'_>) -> Result<(), End> {
         self.large = None;
         let came = match received {
@@ -361,18 +342,18 @@ impl Connection {
     }
 
     fn begin_large(&mut self, length: usize, head: Bytes, io: &mut Io<'_>) {
-        assert!(self.large.is_none() && head.len() < length, "a large frame begins in the middle of another");
+        assert!(self.large.is_none() && head.len() < length, "overlapping large frames");
         self.large = Some(LargeFrame { length, head, buffer: None, waiting: false, held_back: false });
         self.go_on_with_large(io);
     }
 
-    /// What the large frame needs next.
+    /// Returns the next allocation of the large frame.
     pub(crate) fn need(&self) -> Need {
-        let large = self.large.as_ref().expect("who stands in line has a large frame");
+        let large = self.large.as_ref().expect("a large frame is in progress");
         Need::new(large.length, large.buffer.as_ref().map_or(large.head.len(), |buffer| buffer.len()), self.trusted)
     }
 
-    /// Receives more of the large frame, or stands in line for memory.
+    /// Receives more of the large frame, or queues for memory.
     fn go_on_with_large(&mut self, io: &mut Io<'_>) {
         let need = self.need();
         let large = self.large.as_mut().expect("a large frame is unfinished");
@@ -390,15 +371,15 @@ impl Connection {
         }
     }
 
-    /// Goes on with the buffer that it stood in line for.
+    /// Resumes with the buffer that the connection was queued for.
     pub(crate) fn served(&mut self, buffer: FrameBuffer, io: &mut Io<'_>) {
-        let large = self.large.as_mut().expect("who stands in line has a large frame");
-        assert!(std::mem::take(&mut large.waiting), "it was not in line");
+        let large = self.large.as_mut().expect("a large frame is in progress");
+        assert!(std::mem::take(&mut large.waiting), "connection was not waiting for memory");
         self.input_us = io.now_us;
         self.fill(buffer, io);
     }
 
-    /// Moves what came to a new buffer and receives more into it.
+    /// Copies the received bytes into a larger buffer and continues there.
     fn fill(&mut self, mut buffer: FrameBuffer, io: &mut Io<'_>) {
         let large = self.large.as_mut().expect("a large frame is unfinished");
         buffer.extend_from_slice(&std::mem::take(&mut large.head));
@@ -414,12 +395,12 @@ impl Connection {
         self.socket.unsent()
     }
 
-    /// Bytes of memory that are queued and not yet sent.
+    /// Unsent bytes held in memory, excluding file ranges.
     pub(crate) fn unsent_memory(&self) -> usize {
         self.socket.unsent_memory()
     }
 
-    /// Queues an answer. Call [`Connection::send`] at the end of the turn.
+    /// Queues a response for the next [`Connection::send`].
     pub(crate) fn queue(
         &mut self,
         segments: Segments<Outgoing>,
@@ -434,7 +415,7 @@ impl Connection {
         if unsent > unsent_max { Err(End::TooMuchUnsent(unsent)) } else { Ok(()) }
     }
 
-    /// Sends what is queued; goes on with closing when nothing is.
+    /// Sends queued data, or advances a graceful close if there is none.
     pub(crate) fn send(&mut self, io: &mut Io<'_>) {
         if self.phase == Phase::Ended {
             return;
@@ -451,7 +432,7 @@ impl Connection {
         }
     }
 
-    /// Takes the completion of a send.
+    /// Handles a send completion.
     pub(crate) fn sent(&mut self, completion: &Completion, io: &mut Io<'_>) -> Result<(), End> {
         let looked = std::mem::take(&mut self.looking_at_output);
         if self.phase == Phase::Ended {
@@ -469,7 +450,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Takes no more input, sends what is queued, then closes.
+    /// Closes gracefully: stops input and flushes the queued responses.
     pub(crate) fn close(&mut self, io: &mut Io<'_>) {
         if self.phase != Phase::Open {
             return;
@@ -480,7 +461,7 @@ impl Connection {
         self.send(io);
     }
 
-    /// Closes at once. What is with the kernel completes soon; see [`Connection::is_gone`].
+    /// Closes immediately. In-flight operations still complete afterwards.
     pub(crate) fn end(&mut self, io: &mut Io<'_>) {
         if self.phase == Phase::Ended {
             return;
@@ -503,8 +484,7 @@ impl Connection {
         }
     }
 
-    /// Looks at what has taken longer than it may. Reads and writes with the kernel are cancelled to see how far they
-    /// got; their completions decide.
+    /// Enforces timeouts. An overdue operation is cancelled, and its completion shows whether it made enough progress.
     pub(crate) fn check(
         &mut self,
         input_max_us: u64,
@@ -535,7 +515,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Frees what operations held that were in flight when the ring became quiet.
+    /// Frees the buffers of operations whose completions were discarded.
     pub(crate) fn release(&mut self, quiet: &Quiet) {
         self.socket.release(quiet);
     }

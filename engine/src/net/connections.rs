@@ -1,55 +1,56 @@
-//! All connections of a host: who they are, what happened on them, and who is too slow.
+//! The connection table of a reactor, with its event queue, memory limits and timeouts.
 //!
-//! What happened is collected as [`Happened`] in order, and the host tells the shard one thing at a time, because each
-//! answer may pause, resume or close any connection. Invariant: a [`ConnectionId`] names its shard, and comes again only
-//! after 2^28 later connections, when nobody speaks of the first any more; a late action for one that is gone does
-//! nothing.
+//! Events are delivered one at a time, because handling one may pause, resume or close any connection. A
+//! [`ConnectionId`] consists of shard, serial number and slab key. It repeats only after 2^28 connections, so a late
+//! action for a closed connection is ignored.
 
 use std::collections::btree_map::OccupiedEntry;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{SocketAddr, TcpStream};
+use std::os::fd::AsRawFd;
 
 use bytes::Bytes;
 use corelog_shard::io::FileId;
 use corelog_shard::types::{ConnectionId, ShardId};
 use corelog_wire::encoder::Segments;
+use slab::Slab;
 
 use super::admission::Admission;
 use super::connection::{Connection, End, Io};
-use super::quota::{Gate, Pass, Refusal};
+use super::limiter::{Gate, Pass, Refusal};
 use crate::runtime::frame_memory::FrameMemory;
 use crate::runtime::ring::{Completion, Quiet, Ring};
-use crate::runtime::slab::Slab;
 use crate::runtime::socket::{Outgoing, SendBatches};
 use crate::runtime::splice::Pipes;
+use crate::stats::ConnectionCounts;
 
-/// Low bits of a [`ConnectionId`]: the place.
+/// Low bits of a [`ConnectionId`]: the slab key.
 const PLACE_BITS: u32 = 20;
-/// Connections at the same time, at most.
+/// Maximum number of concurrent connections.
 pub(crate) const PLACES: usize = 1 << PLACE_BITS;
-/// The bits above: which of those that had the place, modulo.
+/// Middle bits of a [`ConnectionId`]: a wrapping serial number.
 const SERIAL_BITS: u32 = 28;
-/// How often slow connections are looked for, while there are any that could be.
+/// Interval between timeout checks while any connection has a timeout.
 const SWEEP_US: u64 = 500_000;
-/// How many ends are logged within a second; the others are counted.
+/// Limit on connection warnings. The excess is only counted.
 const LOGGED_PER_SECOND: u32 = 20;
 
-/// Bounds for connections.
+/// Connection memory limits and timeouts of one reactor.
 #[derive(Clone, Copy, Debug)]
 pub struct ConnectionLimits {
-    /// Bytes queued for one client; a client that lets more pile up is closed.
+    /// Unsent bytes above which a connection is closed.
     pub unsent_bytes_max: usize,
-    /// Bytes queued for all clients together; beyond it those that do not read are closed sooner.
+    /// Total unsent bytes above which the shorter stall timeout applies to responses.
     pub unsent_pressed_bytes: usize,
-    /// Bytes of unfinished small requests of all connections together; beyond it the slowest are closed.
+    /// Total bytes of incomplete small requests above which the slowest senders are closed.
     pub unfinished_bytes_max: usize,
-    /// How long an unfinished request may make no progress, in microseconds.
+    /// Stall timeout for an incomplete request.
     pub input_stall_us: u64,
-    /// The same while others wait for memory; it holds for answers too, while too much is unsent.
+    /// Stall timeout under memory pressure, for both directions.
     pub input_stall_pressed_us: u64,
-    /// How long an answer may wait for its reader without progress, in microseconds.
+    /// Stall timeout for a response.
     pub output_stall_us: u64,
-    /// How long a closed connection waits for the client to close it too, in microseconds.
+    /// How long a graceful close waits for the client to close.
     pub linger_us: u64,
 }
 
@@ -67,17 +68,17 @@ impl Default for ConnectionLimits {
     }
 }
 
-/// Somebody who has connected.
+/// An accepted connection with the limiter's decision.
 pub(crate) struct Arrival {
     peer: SocketAddr,
-    /// The connection, its pass, and the time from which on it is served if that is not at once; or why it was closed.
+    /// The socket, its permit and, if rate-limited, the time to start serving it.
     admitted: Result<(TcpStream, Pass, Option<u64>), Refusal>,
 }
 
 impl Arrival {
-    /// Asks at the gate.
+    /// Applies the connection limits.
     pub(crate) fn at(gate: &mut Gate, (stream, peer): (TcpStream, SocketAddr), now_us: u64) -> Self {
-        // One of IPv4 may come through a socket of IPv6.
+        // A dual-stack socket reports IPv4 clients as mapped addresses.
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         let admitted = gate.admit(peer.ip(), now_us);
         let admitted = admitted.map(|(pass, at_us)| (stream, pass, (at_us > now_us).then_some(at_us)));
@@ -85,34 +86,21 @@ impl Arrival {
     }
 }
 
-/// What the shard has to be told.
+/// A connection event awaiting delivery to the shard.
 pub(crate) enum Happened {
     Opened(ConnectionId, SocketAddr),
-    /// Frames wait; see [`Connections::take_frame`].
+    /// Frames are available from [`Connections::take_frame`].
     Frames(ConnectionId),
-    /// Everything queued for it has been sent.
+    /// All queued responses were sent.
     Drained(ConnectionId),
-    /// What was queued for it cannot be sent, because of this file. It is closed.
+    /// A file range in a response could not be read. The connection is closed.
     ReplyFailed(ConnectionId, FileId),
     Closed(ConnectionId),
 }
 
-/// Counts since the start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ConnectionCounts {
-    /// Connections accepted.
-    pub accepted: u64,
-    /// Closed as they came because there were too many.
-    pub refused: u64,
-    /// Closed for a fault of the client: an impossible length, a stall, answers left unread.
-    pub faulty: u64,
-    /// Whole frames received.
-    pub frames: u64,
-}
-
-/// What has to wait until a time of its own.
+/// Items ordered by due time.
 struct PutOff<T> {
-    /// By time, and by number where that is the same.
+    /// Keyed by due time, then insertion order.
     waiting: BTreeMap<(u64, u64), T>,
     number: u64,
 }
@@ -127,24 +115,13 @@ impl<T> PutOff<T> {
         self.waiting.insert((at_us, self.number), what);
     }
 
-    /// The next time that something has waited for.
     fn next_us(&self) -> Option<u64> {
         self.waiting.first_key_value().map(|((at_us, _), _)| *at_us)
     }
 
-    /// The first whose time has come.
+    /// Removes the earliest item if it is due.
     fn take(&mut self, now_us: u64) -> Option<T> {
         self.waiting.first_entry().filter(|first| first.key().0 <= now_us).map(OccupiedEntry::remove)
-    }
-}
-
-impl ConnectionCounts {
-    /// Adds what another host counted.
-    pub(crate) fn add(&mut self, other: &Self) {
-        self.accepted += other.accepted;
-        self.refused += other.refused;
-        self.faulty += other.faulty;
-        self.frames += other.frames;
     }
 }
 
@@ -155,16 +132,16 @@ pub(crate) struct Connections {
     batches: SendBatches,
     pipes: Pipes,
     happened: VecDeque<Happened>,
-    /// Those with something queued, by place.
+    /// Keys of the connections to flush in this iteration.
     to_send: Vec<u32>,
     /// Bytes of unfinished small frames.
     kept: usize,
-    /// Those that came faster than the quota's rates.
+    /// Connections delayed by a creation rate limit.
     put_off: PutOff<(TcpStream, SocketAddr, Pass)>,
     shard: ShardId,
     serial: u64,
     sweep_at_us: Option<u64>,
-    /// The last sweep that was due was put off.
+    /// The last timeout check was postponed.
     is_sweep_put_off: bool,
     counts: ConnectionCounts,
     log: LogLimit,
@@ -199,7 +176,7 @@ impl Connections {
         self.counts
     }
 
-    /// How many wait for memory for a large frame.
+    /// Number of connections waiting for frame memory.
     pub(crate) fn frames_waiting(&self) -> usize {
         self.admission.waiting()
     }
@@ -209,19 +186,19 @@ impl Connections {
         self.kept
     }
 
-    /// Bytes lent for large frames, by all hosts.
+    /// Frame memory in use by all reactors.
     pub(crate) fn frame_bytes(&self) -> usize {
         self.admission.lent()
     }
 
-    /// Takes in who was admitted, and counts the others.
+    /// Registers, delays or counts as rejected a new connection.
     pub(crate) fn open(&mut self, ring: &mut Ring, arrival: Arrival, now_us: u64) {
         let Arrival { peer, admitted } = arrival;
         let (stream, pass, put_off_until_us) = match admitted {
             Ok(admitted) => admitted,
             Err(refusal) => {
                 self.counts.refused += 1;
-                self.log.warn(now_us, || format!("connection from {peer} refused: {refusal}"));
+                self.log.warn(now_us, || format!("connection from {peer} rejected: {refusal}"));
                 return;
             }
         };
@@ -232,17 +209,17 @@ impl Connections {
         }
     }
 
-    /// Serves a connection from now on.
+    /// Assigns an id and starts receiving.
     fn enter(&mut self, ring: &mut Ring, stream: TcpStream, peer: SocketAddr, pass: Pass, now_us: u64) {
         self.serial = (self.serial + 1) % (1 << SERIAL_BITS);
-        let place = self.slab.next_key();
+        let place = self.slab.vacant_key() as u32;
+        ring.attach(stream.as_raw_fd());
         let shard = u64::from(self.shard.0) << (PLACE_BITS + SERIAL_BITS);
         let id = ConnectionId(shard | self.serial << PLACE_BITS | u64::from(place));
         assert_eq!(id.shard(), self.shard);
         let mut connection = Box::new(Connection::new(id, peer, stream, place));
         connection.pass = Some(pass);
-        let inserted = self.slab.insert(connection);
-        assert_eq!(inserted, place);
+        self.slab.insert(connection);
         self.happened.push_back(Happened::Opened(id, peer));
         self.with(ring, place, now_us, |connection, io| {
             connection.receive(io);
@@ -250,10 +227,10 @@ impl Connections {
         });
     }
 
-    /// Takes the completion of a receive.
+    /// Handles a receive completion.
     pub(crate) fn received(&mut self, ring: &mut Ring, place: u32, completion: &Completion, now_us: u64) {
         self.with(ring, place, now_us, |connection, io| connection.received(completion, io));
-        let Some(connection) = self.slab.get(place) else { return };
+        let Some(connection) = self.slab.get(place as usize) else { return };
         let (id, has_frames, watched) = (connection.id, connection.has_frames(), connection.is_watched());
         if has_frames {
             self.happened.push_back(Happened::Frames(id));
@@ -271,10 +248,10 @@ impl Connections {
         }
     }
 
-    /// Takes the completion of a send.
+    /// Handles a send completion.
     pub(crate) fn sent(&mut self, ring: &mut Ring, place: u32, completion: &Completion, now_us: u64) {
         self.with(ring, place, now_us, |connection, io| connection.sent(completion, io));
-        if let Some(connection) = self.slab.get(place)
+        if let Some(connection) = self.slab.get(place as usize)
             && !connection.is_ended()
             && connection.unsent() == 0
         {
@@ -282,11 +259,10 @@ impl Connections {
         }
     }
 
-    /// What happened next.
     pub(crate) fn take_happened(&mut self) -> Option<Happened> {
         loop {
             match self.happened.pop_front()? {
-                // More was queued meanwhile: it is told when that has been sent, too.
+                // Stale: more was queued since, so another event will follow.
                 Happened::Drained(id) if self.find(id).is_some_and(|connection| connection.unsent() > 0) => {}
                 happened => return Some(happened),
             }
@@ -297,7 +273,7 @@ impl Connections {
         !self.happened.is_empty()
     }
 
-    /// The next frame of a connection, until there is none or its input is paused.
+    /// Returns the next frame, unless input is paused.
     pub(crate) fn take_frame(&mut self, id: ConnectionId) -> Option<Bytes> {
         let frame = self.find(id)?.take_frame()?;
         self.counts.frames += 1;
@@ -329,7 +305,7 @@ impl Connections {
         }
     }
 
-    /// Queues an answer; it leaves at the end of the turn.
+    /// Queues a response, to be sent at the end of the iteration.
     pub(crate) fn reply(&mut self, ring: &mut Ring, id: ConnectionId, segments: Segments<Outgoing>, now_us: u64) {
         let max = self.limits.unsent_bytes_max;
         self.with_id(ring, id, now_us, |connection, io| connection.queue(segments, max, io));
@@ -340,7 +316,7 @@ impl Connections {
         }
     }
 
-    /// Closes a connection after what is queued for it.
+    /// Closes a connection after flushing its responses.
     pub(crate) fn close(&mut self, ring: &mut Ring, id: ConnectionId, now_us: u64) {
         self.watch(now_us);
         self.with_id(ring, id, now_us, |connection, io| {
@@ -349,10 +325,10 @@ impl Connections {
         });
     }
 
-    /// Closes all of them after what is queued for each; those with nothing queued at once.
+    /// Closes all connections, flushing those with queued responses.
     pub(crate) fn close_all(&mut self, ring: &mut Ring, now_us: u64) {
         self.put_off.waiting.clear();
-        for place in 0..self.slab.end() {
+        for place in 0..self.slab.capacity() as u32 {
             self.with(ring, place, now_us, |connection, io| {
                 if connection.unsent() == 0 {
                     return Err(End::ByShard);
@@ -364,7 +340,7 @@ impl Connections {
         self.watch(now_us);
     }
 
-    /// Submits what the turn queued: sends, frames that waited for memory.
+    /// Starts the queued sends and resumes frames that were waiting for memory.
     pub(crate) fn end_turn(&mut self, ring: &mut Ring, now_us: u64) {
         let mut to_send = std::mem::take(&mut self.to_send);
         for place in to_send.drain(..) {
@@ -384,7 +360,7 @@ impl Connections {
     fn serve_waiting(&mut self, ring: &mut Ring, now_us: u64) {
         loop {
             let slab = &self.slab;
-            let need = |place| slab.get(place).expect("who stands in line is there").need();
+            let need = |place| slab.get(place as usize).expect("a waiting connection exists").need();
             let Some((place, buffer)) = self.admission.serve(need) else { break };
             self.with(ring, place, now_us, |connection, io| {
                 connection.served(buffer, io);
@@ -394,18 +370,18 @@ impl Connections {
         self.watch(now_us);
     }
 
-    /// When [`Connections::sweep`] is due.
+    /// Time of the next timeout check or delayed connection.
     pub(crate) fn next_deadline_us(&self) -> Option<u64> {
         [self.sweep_at_us, self.put_off.next_us()].into_iter().flatten().min()
     }
 
-    /// Serves those that were put off until now, and looks for connections that are too slow, if it is time.
+    /// Registers the delayed connections that are due and enforces timeouts.
     pub(crate) fn sweep(&mut self, ring: &mut Ring, now_us: u64) {
         while let Some((stream, peer, pass)) = self.put_off.take(now_us) {
             self.enter(ring, stream, peer, pass, now_us);
         }
-        let Some(at_us) = self.sweep_at_us.filter(|at| now_us >= *at) else { return };
-        // Where this process stood still, clients did not: first it takes what they have sent meanwhile.
+        let Some(at_us) = self.sweep_at_us.filter(|due| now_us >= *due) else { return };
+        // If this process was paused, read what the clients sent in the meantime before timing them out.
         let stood_still = now_us > at_us + SWEEP_US;
         if stood_still && !std::mem::replace(&mut self.is_sweep_put_off, true) {
             self.sweep_at_us = Some(now_us + SWEEP_US);
@@ -421,8 +397,8 @@ impl Connections {
             false => limits.output_stall_us,
         };
         self.sweep_at_us = None;
-        for place in 0..self.slab.end() {
-            let Some(connection) = self.slab.get(place) else { continue };
+        for place in 0..self.slab.capacity() as u32 {
+            let Some(connection) = self.slab.get(place as usize) else { continue };
             if !connection.is_watched() {
                 continue;
             }
@@ -432,13 +408,13 @@ impl Connections {
             });
         }
         if self.admission.waiting() > 0 {
-            // A thread that gave memory back may have been stopped before it said so.
+            // A thread that freed memory may have been preempted before notifying.
             self.admission.look_again();
             self.watch(now_us);
         }
     }
 
-    /// Makes sure that slow connections are looked for.
+    /// Schedules a timeout check unless one is pending.
     fn watch(&mut self, now_us: u64) {
         if self.sweep_at_us.is_none() {
             let soonest =
@@ -447,18 +423,18 @@ impl Connections {
         }
     }
 
-    /// Closes those whose unfinished small frame has waited longest, until the others fit.
+    /// Closes the connections with the oldest incomplete frames until the rest fit the limit.
     fn close_slowest_unfinished(&mut self, ring: &mut Ring, now_us: u64) {
         while self.kept > self.limits.unfinished_bytes_max {
             let unfinished = self.slab.iter_mut().filter(|(_, connection)| connection.kept() > 0);
-            // Who waits for the broker goes last.
+            // Connections that are waiting for the broker are closed last.
             let slowest = unfinished.min_by_key(|(_, connection)| connection.mid_frame_since().unwrap_or(u64::MAX));
-            let (place, _) = slowest.expect("what is kept is kept by somebody");
-            self.with(ring, place, now_us, |_, _| Err(End::Pressed));
+            let (place, _) = slowest.expect("a connection holds the counted bytes");
+            self.with(ring, place as u32, now_us, |_, _| Err(End::Pressed));
         }
     }
 
-    /// Frees what operations held that were in flight when the ring became quiet.
+    /// Frees the buffers of operations whose completions were discarded.
     pub(crate) fn release(&mut self, quiet: &Quiet) {
         for (_, connection) in self.slab.iter_mut() {
             connection.release(quiet);
@@ -466,7 +442,7 @@ impl Connections {
     }
 
     fn find(&mut self, id: ConnectionId) -> Option<&mut Connection> {
-        self.slab.get_mut(place_of(id)).filter(|connection| connection.id == id).map(Box::as_mut)
+        self.slab.get_mut(place_of(id) as usize).filter(|connection| connection.id == id).map(Box::as_mut)
     }
 
     fn with_id(
@@ -481,7 +457,7 @@ impl Connections {
         }
     }
 
-    /// Does something with a connection, ends it when that fails, and drops it when it is gone.
+    /// Runs `act` on a connection, closes it on error, and removes it once its I/O has completed.
     fn with(
         &mut self,
         ring: &mut Ring,
@@ -489,7 +465,7 @@ impl Connections {
         now_us: u64,
         act: impl FnOnce(&mut Connection, &mut Io<'_>) -> Result<(), End>,
     ) {
-        let Some(connection) = self.slab.get_mut(place) else { return };
+        let Some(connection) = self.slab.get_mut(place as usize) else { return };
         let (admission, batches, pipes) = (&mut self.admission, &mut self.batches, &mut self.pipes);
         let mut io = Io { ring, admission, batches, pipes, now_us };
         let kept = connection.kept();
@@ -505,7 +481,8 @@ impl Connections {
                 self.happened.push_back(Happened::ReplyFailed(connection.id, file));
             }
             if matches!(end, End::ByClient) && connection.unsent() > 0 {
-                // It may still read. Until it has, or was too slow, its answers take memory, and the shard has to know.
+                // A half-closed client may still read. Delay the close event, so that the shard keeps accounting for
+                // the response memory.
                 connection.close(&mut io);
             } else {
                 connection.end(&mut io);
@@ -516,7 +493,7 @@ impl Connections {
         }
         self.kept = self.kept - kept + connection.kept();
         if connection.is_gone() {
-            self.slab.remove(place);
+            self.slab.remove(place as usize);
         }
     }
 }
@@ -525,7 +502,7 @@ fn place_of(id: ConnectionId) -> u32 {
     (id.0 & ((1 << PLACE_BITS) - 1)) as u32
 }
 
-/// Keeps a flood of faulty clients from becoming a flood of lines.
+/// Rate limiter for connection warnings.
 #[derive(Default)]
 pub(crate) struct LogLimit {
     second: u64,
@@ -537,7 +514,7 @@ impl LogLimit {
     pub(crate) fn warn(&mut self, now_us: u64, line: impl FnOnce() -> String) {
         if now_us / 1_000_000 != self.second {
             if self.silent > 0 {
-                tracing::warn!("{} more connections closed or refused within a second", self.silent);
+                tracing::warn!("suppressed {} more warnings about closed or rejected connections", self.silent);
             }
             *self = Self { second: now_us / 1_000_000, logged: 0, silent: 0 };
         }
@@ -555,7 +532,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_waits_behind_those_who_have_to_wait_longer() {
+    fn delay_queue_orders_by_time_then_insertion() {
         let mut put_off = PutOff::new();
         for (at_us, what) in [(30, 'c'), (10, 'a'), (20, 'b'), (10, 'A')] {
             put_off.add(at_us, what);

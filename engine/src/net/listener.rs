@@ -1,78 +1,64 @@
-//! The listening socket.
+//! The listening socket and the single-shard acceptor.
 //!
-//! One socket without `SO_REUSEPORT`: a second broker on the port fails, and few connections do not pile up on one
-//! core. Running out of descriptors stops accepting for a moment instead of spinning; clients wait in the backlog.
+//! `SO_REUSEPORT` is not used: it would let a second broker bind the port, and it balances few connections poorly. When
+//! descriptors run out, accepting backs off and clients wait in the backlog.
 
-use std::fmt;
 use std::io;
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsRawFd;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::sys::socket::{Backlog, listen, setsockopt, sockopt};
 
-use crate::runtime::ring::{Completion, Ring};
+use crate::runtime::ring::{Completion, Ring, Token};
 use crate::runtime::socket;
 
-/// How long accepting rests when the process or the system is out of descriptors or memory.
+/// Back-off after an accept error such as `EMFILE`.
 pub(crate) const REST_US: u64 = 200_000;
 
-/// How long a start waits for a port that is in use.
+/// How long startup retries a port that is in use.
 const IN_USE_MAX: Duration = Duration::from_secs(2);
 
-/// The pause before it is asked for again.
+/// Delay between these retries.
 const IN_USE_PAUSE: Duration = Duration::from_millis(20);
 
-/// A port that this process listens on. Clients that connect before the host runs wait.
+/// A bound listening socket. Clients wait in the backlog until the reactors run.
 #[derive(Debug)]
 pub struct Listener {
     socket: TcpListener,
     address: SocketAddr,
 }
 
-/// Why a port cannot be listened on.
-#[derive(Debug)]
+/// Failure to bind a listener.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot listen on {address}: {error}{}", hint(.error))]
 pub struct ListenError {
     address: SocketAddr,
     error: io::Error,
 }
 
-impl fmt::Display for ListenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { address, error } = self;
-        match error.kind() {
-            io::ErrorKind::AddrInUse => {
-                write!(
-                    f,
-                    "cannot listen on {address}: another process does (is another broker running?); stop it or use another port"
-                )
-            }
-            io::ErrorKind::AddrNotAvailable => {
-                write!(f, "cannot listen on {address}: this machine does not have that address")
-            }
-            io::ErrorKind::PermissionDenied => {
-                write!(f, "cannot listen on {address}: {error}; ports below 1024 need a privilege")
-            }
-            _ => write!(f, "cannot listen on {address}: {error}"),
-        }
+fn hint(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::AddrInUse => "; is another broker running? Stop it or use another port",
+        io::ErrorKind::AddrNotAvailable => "; this machine does not have that address",
+        io::ErrorKind::PermissionDenied => "; ports below 1024 require CAP_NET_BIND_SERVICE",
+        _ => "",
     }
 }
 
-impl std::error::Error for ListenError {}
-
 impl Listener {
-    /// Takes the port; 0 picks a free one.
+    /// Binds `address`. Port 0 picks a free port.
     ///
-    /// A port that is in use is asked for again during [`IN_USE_MAX`]: the rings of a process that was killed, and with them
-    /// its sockets, outlive it by a moment.
+    /// Retries briefly if the port is in use, because the rings of a killed process, and their sockets, outlive it.
     pub fn bind(address: SocketAddr) -> Result<Self, ListenError> {
         let bind = || -> io::Result<Self> {
             let socket = TcpListener::bind(address)?;
             listen(&socket, Backlog::MAXCONN)?;
             // Accepted sockets inherit it.
             setsockopt(&socket, sockopt::TcpNoDelay, &true)?;
-            // Clients may vanish without a word, and some brokers keep idle connections for ever.
+            // Detects dead clients even if the idle timeout is disabled.
             setsockopt(&socket, sockopt::KeepAlive, &true)?;
             let address = socket.local_addr()?;
             Ok(Self { socket, address })
@@ -88,24 +74,23 @@ impl Listener {
         }
     }
 
-    /// The socket, for whoever accepts without a ring: it does not block any more.
     pub(crate) fn into_nonblocking(self) -> io::Result<TcpListener> {
         self.socket.set_nonblocking(true)?;
         Ok(self.socket)
     }
 
-    /// The address with the port that was given.
+    /// Returns the bound address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 }
 
-/// What an accept brought.
+/// Result of an accept operation.
 pub(crate) enum Accepted {
     Connection(TcpStream, SocketAddr),
-    /// The client is gone already, or accepting was cancelled.
+    /// The client already disconnected, or the operation was cancelled.
     Nobody,
-    /// Accepting rests; the reason.
+    /// The accept failed and will be retried after a delay.
     Rests(Errno),
 }
 
@@ -114,7 +99,7 @@ pub(crate) struct Acceptor {
     socket: Option<TcpListener>,
     multishot: bool,
     accepting: bool,
-    /// When to accept again, while it rests.
+    /// End of the back-off after an accept error.
     again_at_us: Option<u64>,
 }
 
@@ -123,7 +108,7 @@ impl Acceptor {
         Self { socket: Some(listener.socket), multishot: true, accepting: false, again_at_us: None }
     }
 
-    /// Accepts, unless it does already, rests, or was closed.
+    /// Submits an accept unless one is in flight, or the acceptor is backing off or closed.
     pub(crate) fn start(&mut self, ring: &mut Ring, now_us: u64) {
         if self.accepting || self.again_at_us.is_some_and(|at| now_us < at) {
             return;
@@ -136,12 +121,12 @@ impl Acceptor {
         }
     }
 
-    /// When [`Acceptor::start`] has something to do.
+    /// End of the current back-off.
     pub(crate) fn next_deadline_us(&self) -> Option<u64> {
         self.again_at_us
     }
 
-    /// Takes the completion of an accept. Call [`Acceptor::start`] afterwards.
+    /// Handles an accept completion. Call [`Acceptor::start`] afterwards.
     pub(crate) fn accepted(&mut self, completion: &Completion, now_us: u64) -> Accepted {
         self.accepting = completion.more();
         match socket::accepted(completion) {
@@ -161,11 +146,13 @@ impl Acceptor {
         }
     }
 
-    /// Gives the port back.
+    /// Closes the listening socket.
     pub(crate) fn close(&mut self, ring: &mut Ring) {
         self.again_at_us = None;
-        if self.socket.take().is_some() && self.accepting {
-            ring.cancel(crate::runtime::ring::Token::Accept);
+        if let Some(socket) = self.socket.take()
+            && self.accepting
+        {
+            ring.cancel(socket.as_raw_fd(), Token::Accept);
         }
     }
 }
@@ -175,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_taken_once() {
+    fn bind_errors_include_a_hint() {
         let first = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         assert_ne!(first.address().port(), 0);
         let error = Listener::bind(first.address()).unwrap_err().to_string();

@@ -1,11 +1,11 @@
-//! Clients: who may connect, how their bytes become frames, and what happens to those who do not keep up.
+//! Client connections: accepting, limits, framing and timeouts.
 //!
-//! Nothing here is unsafe and nothing here decides about Kafka: a frame is a length and that many bytes.
+//! This module knows nothing of the Kafka protocol beyond the length prefix of a frame.
 
 pub(crate) mod admission;
 pub(crate) mod connection;
 pub(crate) mod connections;
-pub(crate) mod door;
-pub(crate) mod intake;
+pub(crate) mod distributor;
+pub(crate) mod frame_decoder;
+pub mod limiter;
 pub mod listener;
-pub mod quota;

@@ -1,106 +1,97 @@
-//! A ring with nothing around it: one file or socket, a few buffers, an operation on each. With it is measured what the
-//! machine itself gives, which is what the broker's figures are held against.
+//! Minimal I/O loop over one file or socket. Benchmarks use it to measure the machine's limits on the broker's backend.
 //!
-//! Invariant: a buffer is the kernel's from the start of its operation until [`BareRing::wait`] has named it; if the ring is
-//! dropped before that, the buffers are leaked and not freed.
+//! A buffer is busy from the start of its operation until [`BareRing::wait`] returns it.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use corelog_wire::buffer::AlignedBuf;
-use io_uring::types::Fd;
-use io_uring::{IoUring, opcode, squeue};
-use nix::errno::Errno;
 use nix::libc;
 
-use super::ring::set_up;
+use super::backend::IoBackend;
+use super::ring::{Completion, Features, FileOp, Op, Ring, Token};
 
-/// A ring for the thread that made it.
+/// A ring with fixed buffers, on the backend chosen by [`IoBackend::detect`].
+///
+/// On a socket, at most one receive and one send may be in flight.
 pub struct BareRing {
-    uring: IoUring,
+    ring: Ring,
     target: OwnedFd,
     buffers: Vec<AlignedBuf>,
-    /// Which buffers the kernel has.
+    /// A send header for each buffer.
+    messages: Vec<(libc::msghdr, libc::iovec)>,
     busy: Vec<bool>,
+    completions: Vec<Completion>,
 }
 
 impl BareRing {
-    /// A ring for operations on `target` with so many buffers of `bytes` each, aligned as direct files need it.
+    /// Creates a ring for `target` with `buffers` buffers of `bytes` each, aligned for direct I/O.
     ///
     /// # Panics
-    /// When there are no buffers, or more than 64.
+    /// If `bytes` is zero or `buffers` is not in `1..=64`.
     pub fn new(target: OwnedFd, buffers: usize, bytes: usize) -> io::Result<Self> {
         assert!((1..=64).contains(&buffers) && bytes > 0, "{buffers} buffers of {bytes} bytes");
-        let (uring, _) = set_up(true)?;
+        let ring = Ring::new(Features { backend: IoBackend::detect(), ..Features::NEWEST }, 1)?;
+        // SAFETY: All zeros is a valid `msghdr` and `iovec`.
+        let messages = vec![unsafe { std::mem::zeroed() }; buffers];
         let busy = vec![false; buffers];
         let buffers = (0..buffers).map(|_| AlignedBuf::zeroed(bytes)).collect();
-        Ok(Self { uring, target, buffers, busy })
+        Ok(Self { ring, target, buffers, messages, busy, completions: Vec::new() })
     }
 
-    /// Writes a buffer to the file at `position`; it is on stable storage when it completes.
-    pub fn write_durably(&mut self, buffer: usize, position: u64) {
-        let (memory, len) = self.memory(buffer);
-        let write = opcode::Write::new(Fd(self.target.as_raw_fd()), memory, len);
-        self.start(buffer, write.offset(position).rw_flags(libc::RWF_DSYNC).build());
+    /// Starts writing a buffer at `offset` with `RWF_DSYNC`.
+    pub fn write_durably(&mut self, buffer: usize, offset: u64) {
+        let (fd, buf, len) = self.acquire(buffer);
+        self.start(buffer, Op::File(FileOp::Write { fd, buf, len, offset, flags: libc::RWF_DSYNC }));
     }
 
-    /// Fills a buffer from the socket; completes with less only where the stream ends.
+    /// Starts filling a buffer from the socket. The result is short only at the end of the stream.
     pub fn receive(&mut self, buffer: usize) {
-        let (memory, len) = self.memory(buffer);
-        let receive = opcode::Recv::new(Fd(self.target.as_raw_fd()), memory, len);
-        self.start(buffer, receive.flags(libc::MSG_WAITALL).build());
+        let (fd, buf, len) = self.acquire(buffer);
+        self.start(buffer, Op::RecvExact { fd, buf, len, expected: true });
     }
 
-    /// Sends a buffer to the socket, all of it unless the stream ends.
+    /// Starts sending a whole buffer.
     pub fn send(&mut self, buffer: usize) {
-        let (memory, len) = self.memory(buffer);
-        let send = opcode::Send::new(Fd(self.target.as_raw_fd()), memory, len);
-        self.start(buffer, send.flags(libc::MSG_WAITALL | libc::MSG_NOSIGNAL).build());
+        let (fd, buf, len) = self.acquire(buffer);
+        let (header, vector) = &mut self.messages[buffer];
+        *vector = libc::iovec { iov_base: buf.cast(), iov_len: len as usize };
+        header.msg_iov = vector;
+        header.msg_iovlen = 1;
+        let op = Op::SendAll { fd, header, flags: libc::MSG_NOSIGNAL };
+        self.start(buffer, op);
     }
 
-    /// Waits for an operation; says whose buffer is free again and how many bytes it moved.
+    /// Waits for an operation and returns its buffer index and byte count.
     ///
     /// # Panics
-    /// When none was started.
+    /// If no operation is in flight.
     pub fn wait(&mut self) -> io::Result<(usize, usize)> {
-        assert!(self.busy.contains(&true), "nothing to wait for");
-        loop {
-            if let Some(completion) = self.uring.completion().next() {
-                let buffer = completion.user_data() as usize;
-                assert!(std::mem::replace(&mut self.busy[buffer], false), "buffer {buffer} was free");
-                let moved = usize::try_from(completion.result());
-                return match moved {
-                    Ok(bytes) => Ok((buffer, bytes)),
-                    Err(_) => Err(Errno::from_raw(-completion.result()).into()),
-                };
-            }
-            match self.uring.submit_and_wait(1) {
-                Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
-                _ => {}
-            }
-        }
+        assert!(self.busy.contains(&true), "no operation in flight");
+        self.ring.wait(&mut self.completions)?;
+        let completion = self.completions.remove(0);
+        let Token::File(buffer) = completion.token else { unreachable!("`start` uses file tokens") };
+        self.busy[buffer as usize] = false;
+        Ok((buffer as usize, completion.outcome()? as usize))
     }
 
-    /// Where a free buffer lies and how long it is.
-    fn memory(&mut self, buffer: usize) -> (*mut u8, u32) {
-        assert!(!self.busy[buffer], "buffer {buffer} is the kernel's");
+    /// Marks a buffer busy and returns the descriptor, address and length for its operation.
+    fn acquire(&mut self, buffer: usize) -> (i32, *mut u8, u32) {
+        assert!(!std::mem::replace(&mut self.busy[buffer], true), "buffer {buffer} is busy");
         let buffer = &mut self.buffers[buffer];
-        (buffer.as_mut_ptr(), u32::try_from(buffer.len()).expect("buffers are small"))
+        (self.target.as_raw_fd(), buffer.as_mut_ptr(), u32::try_from(buffer.len()).expect("buffer is below 4 GiB"))
     }
 
-    fn start(&mut self, buffer: usize, entry: squeue::Entry) {
-        self.busy[buffer] = true;
-        // SAFETY: The entry's address is that of a buffer that this ring owns, that nobody else uses while it is busy, and
-        // that is freed only when no operation is in flight.
-        let pushed = unsafe { self.uring.submission().push(&entry.user_data(buffer as u64)) };
-        pushed.expect("the queue has more places than there are buffers");
+    fn start(&mut self, buffer: usize, op: Op) {
+        // SAFETY: The operation points to a busy buffer and its header, which are not used or freed until it completes.
+        unsafe { self.ring.push(op, Token::File(buffer as u32)) };
     }
 }
 
 impl Drop for BareRing {
     fn drop(&mut self) {
-        if self.busy.contains(&true) {
-            std::mem::forget(std::mem::take(&mut self.buffers));
+        if self.ring.quiesce().is_none() {
+            std::mem::forget((std::mem::take(&mut self.buffers), std::mem::take(&mut self.messages)));
         }
     }
 }
@@ -112,7 +103,7 @@ mod tests {
     use std::os::unix::net::UnixStream;
 
     #[test]
-    fn whole_buffers_go_both_ways() {
+    fn receives_and_sends_whole_buffers() {
         let (near, mut far) = UnixStream::pair().unwrap();
         let mut ring = BareRing::new(near.into(), 2, 8192).unwrap();
         ring.receive(0);
@@ -131,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_lie_where_they_were_asked_for() {
+    fn writes_land_at_their_offsets() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let mut ring = BareRing::new(file.reopen().unwrap().into(), 2, 4096).unwrap();
         ring.buffers[1].fill(9);

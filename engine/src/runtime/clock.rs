@@ -1,9 +1,9 @@
-//! The two clocks that the shard is told.
+//! Monotonic, wall and thread CPU clocks.
 
 use corelog_shard::types::Now;
 use nix::time::{ClockId, clock_gettime};
 
-/// Reads both clocks. Monotonic time is the kernel's `CLOCK_MONOTONIC`, on which the ring's timer runs too.
+/// Reads the monotonic clock and the wall clock.
 pub fn now() -> Now {
     let wall = clock_gettime(ClockId::CLOCK_REALTIME).expect("every kernel has this clock");
     let wall_ms = wall.tv_sec() * 1_000 + wall.tv_nsec() / 1_000_000;
@@ -15,11 +15,11 @@ pub fn now() -> Now {
 /// Microseconds of `CLOCK_MONOTONIC`.
 pub fn monotonic_us() -> u64 {
     let time = clock_gettime(ClockId::CLOCK_MONOTONIC).expect("every kernel has this clock");
-    // Both parts are positive: the clock counts from the machine's start.
+    // The clock counts from boot, so both fields are non-negative.
     time.tv_sec() as u64 * 1_000_000 + time.tv_nsec() as u64 / 1_000
 }
 
-/// Microseconds that the calling thread has run.
+/// CPU time of the calling thread in microseconds.
 pub fn thread_cpu_us() -> u64 {
     let time = clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("every kernel has this clock");
     time.tv_sec() as u64 * 1_000_000 + time.tv_nsec() as u64 / 1_000
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn monotonic_time_never_goes_back_and_wall_time_is_of_this_century() {
+    fn clocks_are_plausible() {
         let first = now();
         let second = now();
         assert!(second.monotonic_us >= first.monotonic_us);

@@ -1,11 +1,8 @@
-//! Instants at which a test has the process kill itself, and a wall clock that a test sets. Compiled with the feature
-//! `crash-points` only, which nothing but the tests asks for.
+//! Crash injection and a wall clock offset for tests (feature `crash-points`).
 //!
-//! Owns the names. A point is a step of the disk: what is done to which kind of file, and whether the kill comes before it,
-//! after it (and before anybody hears of it) or amid it. So every effect has its points without being asked. The tests
-//! have the list of them, and hold it against what was really passed.
-//!
-//! Invariants: without the environment variables below nothing happens; a pass is counted once, over all threads.
+//! Every modifying disk step defines crash points, named after the moment, the operation and the kind of file. The
+//! crash tests compare their list of names with the points actually reached. Hits are counted across all threads.
+//! Nothing happens unless the environment variables below are set.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -19,34 +16,31 @@ use nix::unistd::Pid;
 
 use super::file::DiskFiles;
 
-/// Names the point at which the process kills itself, and the how-many-eth pass: `after write journal durably:3`.
+/// `NAME:N` kills the process at the Nth hit of a point, for example `after write journal durably:3`.
 pub const POINT_VARIABLE: &str = "CORELOG_CRASH_POINT";
-/// Names a file to which the name of each point is appended when it is first passed.
+/// Path of a file to which each point's name is appended on its first hit.
 pub const PASSED_VARIABLE: &str = "CORELOG_CRASH_POINTS_PASSED";
-/// Names a file that begins with the milliseconds, an `i64` in the machine's own order, by which the wall clock is off.
+/// Path of a file that starts with the wall clock offset: milliseconds as a native-endian `i64`.
 pub const CLOCK_VARIABLE: &str = "CORELOG_CLOCK_OFFSET";
 
-/// When the kill comes.
+/// Position of a crash point within its step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Moment {
-    /// The step has not begun.
     Before,
-    /// It is done in part.
+    /// The step is partly done.
     Amid,
-    /// It is done, and nobody has heard of it.
+    /// The step is done, but its completion has not been delivered.
     After,
 }
 
-/// Counts passes, and knows where to end.
 struct Watch {
-    /// The name of the point and the pass.
+    /// The point and hit count at which to crash.
     end: Option<(String, usize)>,
     told: Option<File>,
     passes: Mutex<HashMap<String, usize>>,
 }
 
 impl Watch {
-    /// What the environment asks for.
     fn from_environment() -> Option<Self> {
         let end = std::env::var(POINT_VARIABLE).ok().map(|text| {
             let parts = text.split_once(':').and_then(|(name, pass)| Some((name.to_owned(), pass.parse().ok()?)));
@@ -58,7 +52,6 @@ impl Watch {
     }
 
     fn pass(&self, name: String) {
-        // Who panicked while counting has counted.
         let mut passes = self.passes.lock().unwrap_or_else(PoisonError::into_inner);
         let is_end = |pass| self.end.as_ref().is_some_and(|(at, which)| *at == name && *which == pass);
         let pass = passes.get(&name).map_or(1, |passes| passes + 1);
@@ -68,7 +61,7 @@ impl Watch {
             told.write_all(format!("{name}\n").as_bytes()).expect("the file for the points passed can be written");
         }
         if is_end(pass) {
-            // Nobody passes another point meanwhile, since the lock is held.
+            // The held lock keeps other threads from passing a point.
             kill(Pid::this(), Signal::SIGKILL).expect("a process may end itself");
             loop {
                 std::thread::park();
@@ -78,7 +71,7 @@ impl Watch {
     }
 }
 
-/// Tells that a step is about to begin, is done in part, or is done.
+/// Records a hit, and kills the process if it is the configured one.
 pub(crate) fn pass(moment: Moment, step: &Step, files: &DiskFiles) {
     static WATCH: OnceLock<Option<Watch>> = OnceLock::new();
     if let Some(watch) = WATCH.get_or_init(Watch::from_environment)
@@ -88,7 +81,6 @@ pub(crate) fn pass(moment: Moment, step: &Step, files: &DiskFiles) {
     }
 }
 
-/// By how many milliseconds the wall clock is off.
 pub(crate) fn clock_offset_ms() -> i64 {
     static OFFSET: OnceLock<Option<File>> = OnceLock::new();
     let open = || std::env::var_os(CLOCK_VARIABLE).map(|path| File::open(path).expect("the clock's offset"));
@@ -98,7 +90,7 @@ pub(crate) fn clock_offset_ms() -> i64 {
     i64::from_ne_bytes(offset)
 }
 
-/// The name of a point; none for steps that change nothing.
+/// Returns the point's name, or `None` if the step modifies nothing.
 fn name(moment: Moment, step: &Step, files: &DiskFiles) -> Option<String> {
     if moment == Moment::Amid && !matches!(step, Step::Write { .. } | Step::RemoveDir { .. }) {
         return None;
@@ -115,7 +107,7 @@ fn name(moment: Moment, step: &Step, files: &DiskFiles) -> Option<String> {
         Step::Allocate { file, .. } => format!("allocate {}", of(*file)?),
         Step::SetLen { file, .. } => format!("cut {}", of(*file)?),
         Step::CreateDir { path, .. } => format!("create {}", folder(path)),
-        // Files lie in a partition's folder.
+        // Only files have the depth of `topics/PARTITION/FILE`.
         Step::Rename { from, .. } if from.matches('/').count() == 2 => format!("rename {}", object(from)),
         Step::Rename { from, .. } => format!("rename {}", folder(from)),
         Step::RemoveFile { path } => format!("remove {}", object(path)),
@@ -129,7 +121,7 @@ fn name(moment: Moment, step: &Step, files: &DiskFiles) -> Option<String> {
     Some(format!("{moment} {deed}"))
 }
 
-/// What a file is for.
+/// Classifies a file by its path.
 fn object(path: &str) -> &'static str {
     let name = path.rsplit('/').next().unwrap_or(path);
     let is_metadata = path.starts_with("metadata/");
@@ -152,7 +144,7 @@ fn object(path: &str) -> &'static str {
     }
 }
 
-/// What a folder is for.
+/// Classifies a directory by its path.
 fn folder(path: &str) -> &'static str {
     match path.split_once('/') {
         None if path.is_empty() => "data directory",

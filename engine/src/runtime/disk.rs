@@ -1,7 +1,6 @@
-//! The data directory through plain system calls, for the start and for offline tools.
+//! Blocking [`Disk`] implementation for recovery and offline tools.
 //!
-//! The same steps with the same meaning as on the ring. Files that are open at the end go on under their names there:
-//! see [`DirectDisk::into_files`].
+//! Steps behave as they do on the ring. [`DirectDisk::into_files`] hands the open files over to the reactors.
 
 use std::collections::HashMap;
 use std::ffi::{CStr, CString};
@@ -21,18 +20,18 @@ use nix::unistd::UnlinkatFlags;
 
 #[cfg(feature = "crash-points")]
 use super::crash_points::{self, Moment};
-use super::file::{DIRECTORY_MODE, DiskFiles, FILE_MODE, counted, io_error, open_flags, signed, sync_all};
+use super::file::{DIRECTORY_MODE, DiskFiles, FILE_MODE, counted, extend, io_error, signed, sync_all};
 use super::path::{inside, inside_or_root, names};
 
 /// The smallest block, whatever the file system reports.
 const BLOCK_BYTES_MIN: usize = 4096;
 
-/// A data directory that is used step by step while the caller waits.
+/// A data directory accessed through blocking system calls.
 pub struct DirectDisk {
     files: DiskFiles,
 }
 
-/// What a file system says about direct I/O.
+/// Direct I/O alignment requirements of a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DirectIo {
     /// The alignment of addresses, in bytes; 0 when there is no direct I/O.
@@ -42,27 +41,22 @@ pub(crate) struct DirectIo {
 }
 
 impl DirectDisk {
-    /// Opens an existing data directory. Asks the file system for its unit of direct I/O; fails with `EOPNOTSUPP`
-    /// where it has none.
+    /// Opens an existing data directory. Falls back to buffered I/O if its file system lacks `O_DIRECT`.
     pub fn open(path: &Path) -> io::Result<Self> {
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let directory = nix::fcntl::open(path, flags, Mode::empty())?;
         let direct = direct_io(&directory)?;
-        if direct.offset == 0 {
-            let message = format!("{}: the file system has no direct I/O", path.display());
-            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
-        }
         let block = direct.offset.max(direct.memory).max(BLOCK_BYTES_MIN).next_power_of_two();
-        Ok(Self { files: DiskFiles { directory, open: HashMap::new(), block } })
+        Ok(Self { files: DiskFiles { directory, open: HashMap::new(), block, direct_io: direct.offset > 0 } })
     }
 
-    /// As [`DirectDisk::open`]; creates the directory, and those above it, when they are missing.
+    /// Like [`DirectDisk::open`], but first creates the directory and its parents.
     pub fn create(path: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(path)?;
         Self::open(path)
     }
 
-    /// Hands the directory and its open files to the host.
+    /// Releases the directory and its open files for use by reactors.
     pub fn into_files(self) -> DiskFiles {
         self.files
     }
@@ -71,7 +65,7 @@ impl DirectDisk {
         let directory = self.files.directory.as_fd();
         match step {
             Step::Open { file, path, mode } => {
-                let flags = OFlag::from_bits_retain(open_flags(*mode));
+                let flags = OFlag::from_bits_retain(self.files.open_flags(*mode));
                 let name = inside(path)?;
                 let descriptor =
                     nix::fcntl::openat(directory, name.as_c_str(), flags, Mode::from_bits_retain(FILE_MODE))?;
@@ -98,7 +92,10 @@ impl DirectDisk {
             }
             Step::Allocate { file, len } => {
                 let descriptor = &self.files.get(*file)?.descriptor;
-                nix::fcntl::fallocate(descriptor, FallocateFlags::empty(), 0, signed(*len)?)?;
+                match nix::fcntl::fallocate(descriptor, FallocateFlags::empty(), 0, signed(*len)?) {
+                    Err(Errno::EOPNOTSUPP) => extend(descriptor, *len)?,
+                    allocated => allocated?,
+                }
             }
             Step::SetLen { file, len } => {
                 nix::unistd::ftruncate(&self.files.get(*file)?.descriptor, signed(*len)?)?;
@@ -153,21 +150,29 @@ impl Disk for DirectDisk {
     }
 }
 
-/// What the file system of a directory says about direct I/O: `statx` of a nameless file in it; before Linux 6.1, and
-/// on file systems that do not answer, whether a file can be opened for it at all.
+/// Queries direct I/O support with `statx` on a temporary file. Without `STATX_DIOALIGN`, tries `O_DIRECT` instead.
 pub(crate) fn direct_io(directory: &OwnedFd) -> Result<DirectIo, Errno> {
     let open = |more| {
         let (flags, mode) = (OFlag::O_RDWR | OFlag::O_CLOEXEC | more, Mode::from_bits_retain(FILE_MODE));
-        match nix::fcntl::openat(directory, c".", flags | OFlag::O_TMPFILE, mode) {
-            // A full disk may have no room for it, and the broker has to start so that topics can be deleted.
+        let temporary = match nix::fcntl::openat(directory, c".", flags | OFlag::O_TMPFILE, mode) {
+            // Many FUSE and network file systems lack `O_TMPFILE`.
+            Err(Errno::EOPNOTSUPP) => {
+                let name = c".direct-io-probe";
+                let opened = nix::fcntl::openat(directory, name, flags | OFlag::O_CREAT, mode);
+                unlink(directory, name).and(opened)
+            }
+            opened => opened,
+        };
+        match temporary {
+            // The broker must start on a full disk, so that topics can be deleted.
             Err(Errno::ENOSPC | Errno::EDQUOT) => nix::fcntl::openat(directory, c"superblock-a", flags, mode),
             opened => opened,
         }
     };
     let file = open(OFlag::empty())?;
-    // SAFETY: `statx` is plain numbers, for which all zeros is a value.
+    // SAFETY: All zeros is a valid `statx`.
     let mut answer: libc::statx = unsafe { std::mem::zeroed() };
-    // SAFETY: The descriptor is open, the path is an empty C string, and the answer is a local that the call fills.
+    // SAFETY: The descriptor is open, the path is a C string, and the output is a valid local.
     let asked = Errno::result(unsafe {
         libc::statx(file.as_raw_fd(), c"".as_ptr(), libc::AT_EMPTY_PATH, libc::STATX_DIOALIGN, &raw mut answer)
     });
@@ -182,8 +187,8 @@ pub(crate) fn direct_io(directory: &OwnedFd) -> Result<DirectIo, Errno> {
     }
 }
 
-/// Syncs the topics, or partitions, for which the operator has mounted or linked another file system. While the broker serves,
-/// their segments are synced one by one.
+/// Syncs partition directories that are mounted or linked from other file systems. Needed only at startup: afterwards
+/// their segments are synced individually.
 fn sync_elsewhere(root: &OwnedFd) -> Result<(), Errno> {
     let is_partition = |path: &CString| path.to_str().is_ok_and(is_folder);
     let folders = match names(root, c"topics") {
@@ -192,7 +197,7 @@ fn sync_elsewhere(root: &OwnedFd) -> Result<(), Errno> {
         Err(errno) => return Err(errno),
     };
     let here = fstatat(root, c".", AtFlags::empty())?.st_dev;
-    // By device, whether a file was synced, too: see `sync_all`.
+    // Per device: whether a regular file was synced as well (see `sync_all`).
     let mut synced = HashMap::new();
     for folder in [c"topics".to_owned()].into_iter().chain(folders) {
         let device = match fstatat(root, folder.as_c_str(), AtFlags::empty()) {
@@ -257,7 +262,7 @@ fn unless(forgiven: Errno, outcome: Result<(), Errno>) -> Result<(), Errno> {
     if outcome == Err(forgiven) { Ok(()) } else { outcome }
 }
 
-/// Writes the pieces one call each; short writes are continued.
+/// Writes each buffer in turn, continuing after short writes.
 fn write(file: &OwnedFd, offset: u64, data: &[Bytes], durable: bool, direct: bool, block: usize) -> Result<(), Errno> {
     let flags = if durable { libc::RWF_DSYNC } else { 0 };
     let mut at = offset;
@@ -295,7 +300,7 @@ fn read(file: &OwnedFd, offset: u64, len: usize, direct: bool, block: usize) -> 
             Errno::result(unsafe { libc::pread(file.as_raw_fd(), into.cast(), rest, signed(offset + done as u64)?) });
         match got {
             Ok(got) => {
-                // SAFETY: The kernel has written `got` bytes behind those that were there.
+                // SAFETY: The kernel initialized `got` more bytes.
                 unsafe { buffer.set_len(done + got as usize) };
                 if got == 0 || (direct && !buffer.len().is_multiple_of(block)) {
                     break;

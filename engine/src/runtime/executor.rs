@@ -1,24 +1,34 @@
-//! glommio: one executor on one core. Nothing else in the workspace knows it.
+//! Pins a reactor to its core: on a glommio executor with io_uring, as a plain thread with epoll.
 //!
-//! The host's task is all that runs on it, and never gives way: it sleeps in its own ring. glommio's rings carry nothing, so
-//! they are kept small.
+//! The reactor is the executor's only task and never yields; it sleeps in its own ring. glommio's rings carry no I/O
+//! and are kept small.
 
 use std::time::Duration;
 
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
 
+use super::backend::IoBackend;
+
 /// Entries of each of glommio's three rings.
 const RING_DEPTH: usize = 16;
-/// Memory that glommio registers for storage; 64 KiB is the least it takes. It counts against the limit of locked
-/// memory where the process has no `CAP_IPC_LOCK`.
+/// glommio's minimum registered buffer size. Counts against `RLIMIT_MEMLOCK` without `CAP_IPC_LOCK`.
 const IO_MEMORY_BYTES: usize = 64 * 1024;
 
-/// How long a task may run before glommio asks it to give way. When that time is over before the task has begun, because the
-/// thread was held up, glommio 0.9.0 takes it that there is nothing to run, and sleeps for ever.
+/// Effectively disables preemption, which the only task does not need. With a short timer, glommio 0.9.0 has been seen
+/// to hang at startup.
 const GIVES_WAY_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Runs a task to its end on the calling thread, bound to `cpu` if that is given and possible.
-pub(crate) fn run<T>(cpu: Option<usize>, task: impl FnOnce() -> T) -> std::io::Result<T> {
+/// Runs `task` on the calling thread, pinned to `cpu` if possible.
+pub(crate) fn run<T>(backend: IoBackend, cpu: Option<usize>, task: impl FnOnce() -> T) -> std::io::Result<T> {
+    if backend == IoBackend::Epoll {
+        let pin = |id| id < nix::sched::CpuSet::count() && core_affinity::set_for_current(core_affinity::CoreId { id });
+        if let Some(cpu) = cpu
+            && !pin(cpu)
+        {
+            tracing::warn!("cannot pin to core {cpu}, running unpinned");
+        }
+        return Ok(task());
+    }
     let make = |placement| -> glommio::Result<LocalExecutor, ()> {
         LocalExecutorBuilder::new(placement)
             .ring_depth(RING_DEPTH)
@@ -30,7 +40,7 @@ pub(crate) fn run<T>(cpu: Option<usize>, task: impl FnOnce() -> T) -> std::io::R
     let pinned = cpu.and_then(|cpu| match make(Placement::Fixed(cpu)) {
         Ok(executor) => Some(executor),
         Err(error) => {
-            tracing::warn!("cannot stay on core {cpu}, going on without: {error}");
+            tracing::warn!("cannot pin to core {cpu}, running unpinned: {error}");
             None
         }
     });

@@ -1,12 +1,11 @@
-//! File steps on the ring: a chain runs step after step and stops at the first error.
+//! Asynchronous file I/O: runs chains of [`Step`]s on the ring, stopping each at its first error.
 //!
-//! Owns the table of open files and every chain in flight. Invariants:
-//! - What a step gives to the kernel (paths, pieces, the read buffer) is on the heap and owned by its chain, which
-//!   stays in its place until the completion has arrived.
-//! - Who closes a file has no other chain under way on it: what goes to one of the kernel's workers looks the descriptor up
-//!   only when the worker begins.
+//! Invariants:
+//! - Paths and buffers passed to the backend are on the heap and owned by their chain until the completion.
+//! - A file is closed only when no other chain uses it, because a worker resolves the descriptor only when it starts.
 //!
-//! Plain system calls, all short: `flock`, the listing of a directory that is removed, `ftruncate` before Linux 6.9.
+//! A few short calls block the reactor: `flock`, `fstatvfs`, listing a directory before removing it, and `ftruncate` on
+//! io_uring before Linux 6.9.
 
 use std::collections::{HashMap, VecDeque};
 use std::ffi::CString;
@@ -18,27 +17,25 @@ use bytes::Bytes;
 use corelog_shard::io::{FileId, FileRange, IoError, OpId, OpenMode, Piece, Pieces, Step, Steps, WRITE_PIECE_BYTES};
 use corelog_wire::buffer::AlignedBuf;
 use corelog_wire::encoder::Segments;
-use io_uring::types::{Fd, FsyncFlags};
-use io_uring::{opcode, squeue};
 use nix::errno::Errno;
-use nix::fcntl::OFlag;
+use nix::fcntl::{OFlag, PosixFadviseAdvice, posix_fadvise};
 use nix::libc;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::stat::Mode;
+use slab::Slab;
 
 #[cfg(feature = "crash-points")]
 use super::crash_points::{self, Moment};
 use super::path::{inside, inside_or_root};
-use super::ring::{Quiet, Ring, Token};
-use super::slab::Slab;
+use super::ring::{FileOp, Op, Quiet, Ring, Token};
 use super::socket::Outgoing;
 use super::splice::FileSegment;
 
-/// Pieces of one write call; Linux's own limit (`UIO_MAXIOV`).
+/// Vectors per write (`UIO_MAXIOV`).
 const PIECES_MAX: usize = 1024;
 /// Bytes of one durable write call; below Linux's limit of 2 GiB less a page, and a multiple of every block size.
 const DURABLE_BYTES_MAX: usize = 1 << 30;
-/// Files and directories are readable by everybody and writable by their owner, as far as the umask lets them.
+/// Permissions of new files, before the umask.
 pub(crate) const FILE_MODE: u32 = 0o644;
 /// As [`FILE_MODE`], for directories.
 pub(crate) const DIRECTORY_MODE: u32 = 0o755;
@@ -50,14 +47,17 @@ pub(crate) struct OpenFile {
     pub(crate) direct: bool,
 }
 
-/// A data directory with the files that are open in it, on the way from recovery to the host.
+/// A data directory and its table of open files.
 pub struct DiskFiles {
     pub(crate) directory: OwnedFd,
     pub(crate) open: HashMap<FileId, OpenFile>,
     pub(crate) block: usize,
+    /// Whether the file system supports `O_DIRECT`. If not, direct files use the page cache, and `RWF_DSYNC` acts as a
+    /// write followed by `fdatasync`.
+    pub(crate) direct_io: bool,
 }
 
-/// The chains of one host.
+/// The file operations of one reactor.
 pub(crate) struct FileOps {
     files: DiskFiles,
     chains: Slab<Chain>,
@@ -65,7 +65,7 @@ pub(crate) struct FileOps {
     truncate_on_ring: bool,
 }
 
-/// A chain that has ended.
+/// The result of a chain.
 #[derive(Debug)]
 pub(crate) struct Finished {
     pub(crate) op: OpId,
@@ -81,12 +81,12 @@ struct Chain {
     call: Call,
 }
 
-/// What of the current step is with the kernel.
+/// State of the current step's in-flight operation.
 enum Call {
-    /// The entry holds no address, or none but of the step's own bytes.
+    /// The operation needs no extra memory.
     Plain,
     Open(CString),
-    /// `done` bytes are written, the pieces describe (a part of) the rest.
+    /// `done` bytes are written, and `pieces` describes the next part.
     Write {
         done: usize,
         pieces: Vec<libc::iovec>,
@@ -94,21 +94,21 @@ enum Call {
     Read(AlignedBuf),
     OpenDirectory(CString),
     SyncDirectory(OwnedFd),
-    /// A thread writes its outcome to the event: 1 and the `errno`, if there is one.
+    /// A helper thread writes `1 + errno` to the eventfd.
     SyncAll {
         event: Arc<EventFd>,
         outcome: Box<[u8; 8]>,
     },
     Path(CString),
     Rename(CString, CString),
-    /// The files that are left in the directory, then the directory itself.
+    /// Unlinks the remaining files, then the directory.
     RemoveDirectory {
         path: CString,
         files: Vec<CString>,
     },
 }
 
-/// What a completion means for its step.
+/// Whether a step needs another operation.
 enum Progress {
     Done(Option<Bytes>),
     Again(Call),
@@ -120,26 +120,26 @@ impl FileOps {
         Self { files, chains: Slab::new(), finished: VecDeque::new(), truncate_on_ring }
     }
 
-    /// How many chains have not ended.
+    /// Number of running chains.
     pub(crate) fn in_flight(&self) -> usize {
         self.chains.len()
     }
 
-    /// A chain that has ended since the last call, in the order of ending.
+    /// Returns the next finished chain, in completion order.
     pub(crate) fn take_finished(&mut self) -> Option<Finished> {
         self.finished.pop_front()
     }
 
-    /// Takes the files that a reply names out of the table: they go with it.
+    /// Converts a response for sending, moving the files it refers to out of the table.
     ///
     /// # Panics
-    /// When one is not open; the shard opens a file before it names it.
+    /// If such a file is not open.
     pub(crate) fn take(&mut self, pieces: Pieces) -> Segments<Outgoing> {
         let outgoing = |piece| match piece {
             Piece::Memory(bytes) => Outgoing::Memory(bytes),
             Piece::File(FileRange { file, position, len }) => {
-                let open = self.files.open.remove(&file).expect("a reply names open files");
-                assert!(!open.direct && len > 0, "a reply takes bytes from the page cache");
+                let open = self.files.open.remove(&file).expect("a response refers only to open files");
+                assert!(!open.direct && len > 0, "a file range must be buffered and non-empty");
                 let OpenFile { descriptor, path, .. } = open;
                 Outgoing::File(Box::new(FileSegment { descriptor, file, path, position, left: len }))
             }
@@ -147,29 +147,29 @@ impl FileOps {
         pieces.into_iter().map(outgoing).collect()
     }
 
-    /// Bytes that the file system has left for this user, and all that it has.
+    /// Returns the available and the total bytes of the file system.
     pub(crate) fn free_bytes(&self) -> Result<(u64, u64), Errno> {
         let space = nix::sys::statvfs::fstatvfs(&self.files.directory)?;
         let bytes = |blocks| blocks * space.fragment_size() as u64;
         Ok((bytes(space.blocks_available() as u64), bytes(space.blocks() as u64)))
     }
 
-    /// How many chains have ended and were not taken.
+    /// Number of results waiting in [`FileOps::take_finished`].
     pub(crate) fn finished(&self) -> usize {
         self.finished.len()
     }
 
-    /// Starts a chain. It may end at once; see [`FileOps::take_finished`].
+    /// Starts a chain, which may finish synchronously.
     pub(crate) fn start(&mut self, ring: &mut Ring, op: OpId, steps: Steps) {
         let mut steps = steps.into_iter();
         let step = steps.next().expect("a chain is never empty");
         let place = self.chains.insert(Chain { op, steps, step, index: 0, reads: Vec::new(), call: Call::Plain });
-        self.run(ring, place);
+        self.run(ring, place as u32);
     }
 
-    /// Takes the completion of a chain's current call.
+    /// Handles the completion of a chain's current operation.
     pub(crate) fn completed(&mut self, ring: &mut Ring, place: u32, outcome: Result<u32, Errno>) {
-        let chain = self.chains.get_mut(place).expect("a chain stays until its completion has arrived");
+        let chain = self.chains.get_mut(place as usize).expect("a chain stays until its completion has arrived");
         let call = std::mem::replace(&mut chain.call, Call::Plain);
         match finish_call(&mut self.files, &chain.step, call, outcome) {
             Err(errno) => self.end(place, Err(errno)),
@@ -188,15 +188,15 @@ impl FileOps {
         }
     }
 
-    /// Frees what operations held that were in flight when the ring became quiet.
+    /// Frees the buffers of operations whose completions were discarded.
     pub(crate) fn release(&mut self, _quiet: &Quiet) {
         self.chains = Slab::new();
     }
 
-    /// Starts steps until one is with the kernel or the chain has ended.
+    /// Runs steps until one is asynchronous or the chain ends.
     fn run(&mut self, ring: &mut Ring, place: u32) {
         loop {
-            let chain = self.chains.get_mut(place).expect("the chain is running");
+            let chain = self.chains.get_mut(place as usize).expect("the chain is running");
             #[cfg(feature = "crash-points")]
             crash_points::pass(Moment::Before, &chain.step, &self.files);
             match begin(&self.files, &chain.step, self.truncate_on_ring) {
@@ -211,9 +211,9 @@ impl FileOps {
         }
     }
 
-    /// Goes on to the next step; ends the chain when there is none.
+    /// Advances to the next step, or finishes the chain and returns `false`.
     fn next_step(&mut self, place: u32) -> bool {
-        let chain = self.chains.get_mut(place).expect("the chain is running");
+        let chain = self.chains.get_mut(place as usize).expect("the chain is running");
         #[cfg(feature = "crash-points")]
         crash_points::pass(Moment::After, &chain.step, &self.files);
         match chain.steps.next() {
@@ -230,7 +230,7 @@ impl FileOps {
     }
 
     fn end(&mut self, place: u32, outcome: Result<(), Errno>) {
-        let chain = self.chains.remove(place).expect("the chain is running");
+        let chain = self.chains.remove(place as usize);
         let result = match outcome {
             Ok(()) => Ok(chain.reads),
             Err(errno) => Err(io_error(chain.index, errno, &chain.step, &self.files)),
@@ -239,11 +239,11 @@ impl FileOps {
     }
 
     fn submit(&mut self, ring: &mut Ring, place: u32) {
-        let chain = self.chains.get_mut(place).expect("the chain is running");
-        match entry(&mut self.files, &chain.step, &mut chain.call) {
-            // SAFETY: The addresses in the entry are those of heap memory owned by the chain's step and call, which
-            // stay unchanged in the slab until the completion has arrived (or are leaked with it).
-            Ok(entry) => unsafe { ring.push(entry, Token::File(place)) },
+        let chain = self.chains.get_mut(place as usize).expect("the chain is running");
+        match file_op(&mut self.files, &chain.step, &mut chain.call) {
+            // SAFETY: The operation points to heap memory owned by the chain's step and call, which stay unchanged in the
+            // slab until the completion, or are leaked.
+            Ok(op) => unsafe { ring.push(Op::File(op), Token::File(place)) },
             Err(errno) => self.end(place, Err(errno)),
         }
     }
@@ -253,21 +253,22 @@ impl Drop for FileOps {
     fn drop(&mut self) {
         if !self.chains.is_empty() {
             // The kernel may still read or write the chains' buffers: never free them.
-            std::mem::forget(std::mem::replace(&mut self.chains, Slab::new()));
+            std::mem::forget(std::mem::take(&mut self.chains));
         }
     }
 }
 
 impl DiskFiles {
-    /// Gives each of so many hosts the files whose names belong to its shard, and a descriptor of the directory.
+    /// Splits the table by owning shard. Each part gets its own directory descriptor.
     ///
     /// # Panics
-    /// When a file belongs to none of them.
+    /// If a file belongs to a shard outside `0..shards`.
     pub fn split(self, shards: usize) -> std::io::Result<Vec<Self>> {
-        assert!(shards > 0, "somebody has to have the directory");
-        let block = self.block;
-        let part = |directory| Self { directory, open: HashMap::new(), block };
-        // Opened anew: a failure to write back is told once to each open file, and all have to hear of it (`syncfs`).
+        assert!(shards > 0, "at least one shard is required");
+        let (block, direct_io) = (self.block, self.direct_io);
+        let part = |directory| Self { directory, open: HashMap::new(), block, direct_io };
+        // Reopened, not duplicated: `syncfs` reports an error once per open file description, and every shard must see
+        // it.
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let open = |_| nix::fcntl::openat(&self.directory, ".", flags, Mode::empty()).map(part);
         let copies = (1..shards).map(open).collect::<Result<Vec<_>, _>>()?;
@@ -275,9 +276,16 @@ impl DiskFiles {
         parts.extend(copies);
         for (file, open) in self.open {
             let known = parts[usize::from(file.shard().0)].open.insert(file, open);
-            assert!(known.is_none(), "each name is there once");
+            assert!(known.is_none(), "duplicate file id");
         }
         Ok(parts)
+    }
+
+    /// Returns the `open` flags for `mode`.
+    pub(crate) fn open_flags(&self, mode: OpenMode) -> i32 {
+        let access = if mode.write { libc::O_RDWR } else { libc::O_RDONLY };
+        let direct = if mode.direct && self.direct_io { libc::O_DIRECT } else { 0 };
+        libc::O_CLOEXEC | access | direct | if mode.create { libc::O_CREAT } else { 0 }
     }
 
     pub(crate) fn get(&self, file: FileId) -> Result<&OpenFile, Errno> {
@@ -289,7 +297,7 @@ impl DiskFiles {
         self.open.values().find(|open| open.direct).map(|open| &open.descriptor)
     }
 
-    /// Enters a file that was opened, after taking the lock that its mode asks for.
+    /// Registers an opened file, locking it if `mode` says so.
     pub(crate) fn opened(
         &mut self,
         file: FileId,
@@ -299,6 +307,10 @@ impl DiskFiles {
     ) -> Result<(), Errno> {
         if mode.lock {
             lock(&descriptor)?;
+            if !self.direct_io {
+                // After a failed sync, clean cached pages may differ from the disk. Journal recovery must not see them.
+                let _ = posix_fadvise(&descriptor, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+            }
         }
         let known = self.open.insert(file, OpenFile { descriptor, path: path.to_owned(), direct: mode.direct });
         assert!(known.is_none(), "{file:?} was opened twice");
@@ -312,24 +324,18 @@ fn lock(descriptor: &OwnedFd) -> Result<(), Errno> {
     Errno::result(unsafe { libc::flock(descriptor.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) }).map(drop)
 }
 
-/// The flags of `open` for a mode.
-pub(crate) fn open_flags(mode: OpenMode) -> i32 {
-    let mut flags = libc::O_CLOEXEC | if mode.write { libc::O_RDWR } else { libc::O_RDONLY };
-    if mode.direct {
-        flags |= libc::O_DIRECT;
-    }
-    if mode.create {
-        flags |= libc::O_CREAT;
-    }
-    flags
+/// Grows a file to at least `len` bytes without reserving space, for file systems that lack `fallocate`.
+pub(crate) fn extend(descriptor: &OwnedFd, len: u64) -> Result<(), Errno> {
+    let len = signed(len)?;
+    if nix::sys::stat::fstat(descriptor)?.st_size < len { nix::unistd::ftruncate(descriptor, len) } else { Ok(()) }
 }
 
-/// How much of a write counts after a short one: on a direct file whole blocks, because the rest must start at one.
+/// Returns where to resume after a short write. Direct I/O must resume at a block boundary.
 pub(crate) fn counted(done: usize, direct: bool, block: usize) -> usize {
     if direct { done - done % block } else { done }
 }
 
-/// Prepares a step's first call. `None`: the step is done already.
+/// Prepares a step's first operation. Returns `None` if the step completed synchronously.
 fn begin(files: &DiskFiles, step: &Step, truncate_on_ring: bool) -> Result<Option<Call>, Errno> {
     let call = match step {
         Step::Open { path, .. } => Call::Open(inside(path)?),
@@ -359,65 +365,56 @@ fn begin(files: &DiskFiles, step: &Step, truncate_on_ring: bool) -> Result<Optio
     Ok(Some(call))
 }
 
-/// The submission entry for a call.
-fn entry(files: &mut DiskFiles, step: &Step, call: &mut Call) -> Result<squeue::Entry, Errno> {
-    let directory = Fd(files.directory.as_raw_fd());
-    let descriptor = |file: &FileId| files.get(*file).map(|open| Fd(open.descriptor.as_raw_fd()));
+/// Builds the ring operation for a call.
+fn file_op(files: &mut DiskFiles, step: &Step, call: &mut Call) -> Result<FileOp, Errno> {
+    let dir = files.directory.as_raw_fd();
+    let descriptor = |file: &FileId| files.get(*file).map(|open| open.descriptor.as_raw_fd());
     Ok(match (step, call) {
         (Step::Open { mode, .. }, Call::Open(path)) => {
-            opcode::OpenAt::new(directory, path.as_ptr()).flags(open_flags(*mode)).mode(FILE_MODE).build()
+            FileOp::Open { dir, path: path.as_ptr(), flags: files.open_flags(*mode), mode: FILE_MODE }
         }
         (Step::Close { file }, _) => {
             let open = files.open.remove(file).ok_or(Errno::EBADF)?;
-            opcode::Close::new(Fd(open.descriptor.into_raw_fd())).build()
+            FileOp::Close { fd: open.descriptor.into_raw_fd(), slow: false }
         }
         (Step::Write { file, offset, data, durable }, Call::Write { done, pieces }) => {
             let max = if *durable { DURABLE_BYTES_MAX } else { WRITE_PIECE_BYTES as usize };
             describe_pieces(data, *done, max, pieces);
             let flags = if *durable { libc::RWF_DSYNC } else { 0 };
-            let (at, descriptor) = (offset + *done as u64, descriptor(file)?);
-            if let [piece] = pieces[..] {
-                let write = opcode::Write::new(descriptor, piece.iov_base.cast_const().cast(), piece.iov_len as u32);
-                write.offset(at).rw_flags(flags).build()
-            } else {
-                let write = opcode::Writev::new(descriptor, pieces.as_ptr(), pieces.len() as u32);
-                write.offset(at).rw_flags(flags).build()
+            let (offset, fd) = (offset + *done as u64, descriptor(file)?);
+            match pieces[..] {
+                [piece] => FileOp::Write { fd, buf: piece.iov_base.cast(), len: piece.iov_len as u32, offset, flags },
+                _ => FileOp::Writev { fd, vectors: pieces.as_ptr(), count: pieces.len() as u32, offset, flags },
             }
         }
         (Step::Read { file, offset, len }, Call::Read(buffer)) => {
-            let (done, rest) = (buffer.len(), len - buffer.len());
-            let rest = u32::try_from(rest).map_err(|_| Errno::EINVAL)?;
-            // The spare part of the buffer starts where its bytes end.
-            let into = buffer.spare_mut().as_mut_ptr().cast();
-            opcode::Read::new(descriptor(file)?, into, rest).offset(offset + done as u64).build()
+            let offset = offset + buffer.len() as u64;
+            let len = u32::try_from(len - buffer.len()).map_err(|_| Errno::EINVAL)?;
+            FileOp::Read { fd: descriptor(file)?, buf: buffer.spare_mut().as_mut_ptr().cast(), len, offset }
         }
-        (Step::Sync { file }, _) => opcode::Fsync::new(descriptor(file)?).flags(FsyncFlags::DATASYNC).build(),
+        (Step::Sync { file }, _) => FileOp::Fdatasync { fd: descriptor(file)? },
         (Step::SyncAll, Call::SyncAll { event, outcome }) => {
-            opcode::Read::new(Fd(event.as_raw_fd()), outcome.as_mut_ptr(), outcome.len() as u32).build()
+            FileOp::Read { fd: event.as_raw_fd(), buf: outcome.as_mut_ptr(), len: 8, offset: u64::MAX }
         }
         (Step::SyncDir { .. }, Call::OpenDirectory(path)) => {
             let flags = libc::O_RDONLY | libc::O_DIRECTORY | libc::O_CLOEXEC;
-            opcode::OpenAt::new(directory, path.as_ptr()).flags(flags).build()
+            FileOp::Open { dir, path: path.as_ptr(), flags, mode: 0 }
         }
-        (Step::SyncDir { .. }, Call::SyncDirectory(opened)) => opcode::Fsync::new(Fd(opened.as_raw_fd())).build(),
-        (Step::Allocate { file, len }, _) => opcode::Fallocate::new(descriptor(file)?, *len).build(),
-        (Step::SetLen { file, len }, _) => opcode::Ftruncate::new(descriptor(file)?, *len).build(),
-        (Step::CreateDir { .. }, Call::Path(path)) => {
-            opcode::MkDirAt::new(directory, path.as_ptr()).mode(DIRECTORY_MODE).build()
-        }
-        (Step::RemoveFile { .. }, Call::Path(path)) => opcode::UnlinkAt::new(directory, path.as_ptr()).build(),
-        (Step::Rename { .. }, Call::Rename(from, to)) => {
-            opcode::RenameAt::new(directory, from.as_ptr(), directory, to.as_ptr()).build()
-        }
+        (Step::SyncDir { .. }, Call::SyncDirectory(opened)) => FileOp::Fsync { fd: opened.as_raw_fd() },
+        (Step::Allocate { file, len }, _) => FileOp::Allocate { fd: descriptor(file)?, len: *len },
+        (Step::SetLen { file, len }, _) => FileOp::Truncate { fd: descriptor(file)?, len: *len },
+        (Step::CreateDir { .. }, Call::Path(path)) => FileOp::Mkdir { dir, path: path.as_ptr(), mode: DIRECTORY_MODE },
+        (Step::RemoveFile { .. }, Call::Path(path)) => FileOp::Unlink { dir, path: path.as_ptr(), flags: 0 },
+        (Step::Rename { .. }, Call::Rename(from, to)) => FileOp::Rename { dir, from: from.as_ptr(), to: to.as_ptr() },
         (Step::RemoveDir { .. }, Call::RemoveDirectory { path, files }) => match files.last() {
-            Some(file) => opcode::UnlinkAt::new(directory, file.as_ptr()).build(),
-            None => opcode::UnlinkAt::new(directory, path.as_ptr()).flags(libc::AT_REMOVEDIR).build(),
+            Some(file) => FileOp::Unlink { dir, path: file.as_ptr(), flags: 0 },
+            None => FileOp::Unlink { dir, path: path.as_ptr(), flags: libc::AT_REMOVEDIR },
         },
-        (step, _) => unreachable!("no call of its own kind: {step:?}"),
+        (step, _) => unreachable!("call state does not match {step:?}"),
     })
 }
 
-/// Takes the outcome of a call.
+/// Applies the result of an operation to its step.
 fn finish_call(files: &mut DiskFiles, step: &Step, call: Call, outcome: Result<u32, Errno>) -> Result<Progress, Errno> {
     if outcome == Err(Errno::EINTR) {
         return Ok(Progress::Again(call));
@@ -446,9 +443,9 @@ fn finish_call(files: &mut DiskFiles, step: &Step, call: Call, outcome: Result<u
             let read = outcome? as usize;
             let reached = buffer.len() + read;
             assert!(reached <= *len, "more was read than asked for");
-            // SAFETY: The kernel has written `read` bytes behind those that were there.
+            // SAFETY: The kernel initialized `read` more bytes.
             unsafe { buffer.set_len(reached) };
-            // On a direct file a part of a block is the file's end, and no other read could start there.
+            // With direct I/O, a partial block means end of file.
             let at_end = read == 0 || (files.get(*file)?.direct && !reached.is_multiple_of(files.block));
             if reached < *len && !at_end {
                 return Ok(Progress::Again(Call::Read(buffer)));
@@ -464,6 +461,9 @@ fn finish_call(files: &mut DiskFiles, step: &Step, call: Call, outcome: Result<u
         }
         (Step::SyncDir { .. }, Call::OpenDirectory(_)) => {
             return Ok(Progress::Again(Call::SyncDirectory(own(outcome?))));
+        }
+        (Step::Allocate { file, len }, _) if outcome == Err(Errno::EOPNOTSUPP) => {
+            extend(&files.get(*file)?.descriptor, *len)?
         }
         (Step::CreateDir { is_new: false, .. }, _) if outcome == Err(Errno::EEXIST) => {}
         (Step::RemoveFile { .. }, _) if outcome == Err(Errno::ENOENT) => {}
@@ -485,13 +485,13 @@ fn finish_call(files: &mut DiskFiles, step: &Step, call: Call, outcome: Result<u
 /// Syncs the file system of the data directory.
 pub(crate) fn sync_all(directory: &OwnedFd, file: Option<&OwnedFd>) -> Result<(), Errno> {
     nix::unistd::syncfs(directory)?;
-    // XFS has the device flush its cache only if it had to write something itself, but for the sync of any file.
+    // On XFS, `syncfs` flushes the device cache only if it wrote something. `fdatasync` always does.
     file.map_or(Ok(()), nix::unistd::fdatasync)
 }
 
-/// Does the same on a thread of its own, as the ring has no call for it.
+/// Runs [`sync_all`] on a new thread, because io_uring has no `syncfs`.
 fn sync_all_beside(files: &DiskFiles) -> Result<Arc<EventFd>, Errno> {
-    // What there is too little of may be there later.
+    // Report resource exhaustion with an errno that the shard retries.
     let lacking = |error: std::io::Error| error.raw_os_error().map_or(Errno::ENOMEM, Errno::from_raw);
     let event = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
     let directory = files.directory.try_clone().map_err(lacking)?;
@@ -499,14 +499,14 @@ fn sync_all_beside(files: &DiskFiles) -> Result<Arc<EventFd>, Errno> {
     let told = Arc::clone(&event);
     let sync = move || {
         let errno = sync_all(&directory, file.as_ref()).err().map_or(0, |errno| errno as u64);
-        // It fails only where somebody has closed the descriptor.
+        // A single write cannot overflow the counter.
         let _ = told.write(1 + errno);
     };
     thread::Builder::new().name("syncfs".to_owned()).spawn(sync).map_err(|_| Errno::ENOMEM)?;
     Ok(event)
 }
 
-/// Describes up to `max` bytes of `data` behind the first `done`, as much as one call takes.
+/// Fills `pieces` with vectors for up to `max` bytes of `data`, skipping the first `done`.
 fn describe_pieces(data: &[Bytes], done: usize, max: usize, pieces: &mut Vec<libc::iovec>) {
     pieces.clear();
     let (mut skip, mut bytes) = (done, 0);
@@ -527,7 +527,7 @@ fn describe_pieces(data: &[Bytes], done: usize, max: usize, pieces: &mut Vec<lib
 
 /// Owns a descriptor that the kernel has just returned.
 fn own(descriptor: u32) -> OwnedFd {
-    // SAFETY: The completion of an open names a new descriptor, which nobody else knows.
+    // SAFETY: A successful open returns a new descriptor with no other owner.
     unsafe { OwnedFd::from_raw_fd(descriptor as i32) }
 }
 
@@ -535,7 +535,7 @@ pub(crate) fn signed(len: u64) -> Result<i64, Errno> {
     i64::try_from(len).map_err(|_| Errno::EFBIG)
 }
 
-/// The error of a step, in words.
+/// Builds an error that describes the failed step.
 pub(crate) fn io_error(step: usize, errno: Errno, what: &Step, files: &DiskFiles) -> IoError {
     let name = |file: &FileId| files.get(*file).map_or_else(|_| format!("{file:?}"), |open| open.path.clone());
     let what = match what {

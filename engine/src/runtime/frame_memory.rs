@@ -1,16 +1,11 @@
-//! The memory of large request frames: a budget, buffers that are used again, and who waits for them.
+//! Lock-free buffer pool and node-wide memory budget for request frames above 16 KiB.
 //!
-//! A frame that does not fit one provided buffer gets a buffer of its own, in steps that follow what really arrived.
 //! Invariants:
-//! - Buffers lent out and buffers kept for reuse together never exceed the budget, however many connections announce
-//!   however much. A buffer counts until the last reference to its frame is gone.
-//! - Buffers above [`ORDINARY_BYTES`] take at most half of the shared part, so that large frames cannot keep ordinary
-//!   ones out.
-//! - One frame of the largest size always has a place of its own, the *lane*. It is lent to one waiting frame at a
-//!   time, so that frames which hold half of what they need each cannot block one another for ever.
-//! - The hosts of a node share one budget. A frame's last reference may go away on any thread; hosts where frames wait
-//!   are told and woken.
-//! - There is no lock: a thread that the system has stopped at any instruction keeps nobody from lending.
+//! - Buffers in use plus cached buffers never exceed the budget. A buffer counts until its last reference is dropped.
+//! - Large buffers take at most half of the general budget, so they cannot starve ordinary requests.
+//! - A *reserve* for one maximum-size frame is granted to one waiter at a time, so that partially received frames
+//!   cannot deadlock.
+//! - A buffer may be dropped on any thread. Reactors with waiters are then notified.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -19,27 +14,27 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use bytes::Bytes;
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 
-use super::bell::Bell;
+use super::notifier::Bell;
 use super::provided::CHUNK_BYTES;
 use super::slot::Slot;
 
 /// The first buffer of a frame on a connection that has not sent a large one before.
 pub(crate) const FIRST_BYTES: usize = 64 * 1024;
-/// The largest buffer of an ordinary client's frame.
+/// Largest frame of a client with default settings.
 pub(crate) const ORDINARY_BYTES: usize = 1024 * 1024 + FIRST_BYTES;
-/// The largest first buffer, however large the frames were that a connection sent before.
+/// Upper limit on the initial buffer, regardless of the connection's history.
 pub(crate) const TRUSTED_BYTES: usize = 4 * ORDINARY_BYTES;
-/// The smallest class of buffers that are kept for reuse.
+/// Smallest size class.
 const CLASS_BYTES_MIN: usize = 32 * 1024;
-/// Classes: two for each doubling, up to the first that holds [`ORDINARY_BYTES`].
+/// Number of size classes: two per doubling, up to [`ORDINARY_BYTES`].
 const CLASSES: usize = 12;
-/// Buffers of a class that are kept, at most.
+/// Cached buffers per size class.
 const KEPT_MAX: usize = 64;
 
 const _: () = assert!(CHUNK_BYTES <= CLASS_BYTES_MIN && FIRST_BYTES >= CLASS_BYTES_MIN);
 const _: () = assert!(ORDINARY_BYTES <= class_bytes(CLASSES - 1) && ORDINARY_BYTES > class_bytes(CLASSES - 2));
 
-/// From which part of the budget a buffer is.
+/// The part of the budget that a buffer is charged to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Share {
     Ordinary,
@@ -47,41 +42,40 @@ enum Share {
     Lane,
 }
 
-/// The budget and the buffers, as one host has them.
+/// One reactor's handle to the pool.
 pub(crate) struct FrameMemory {
     shelf: Arc<Shelf>,
-    /// The host, among those of the shelf.
+    /// This reactor's index in the pool.
     host: usize,
     lane_bytes: usize,
 }
 
 struct Shelf {
-    /// Bytes for everything but the lane.
+    /// The general budget in bytes, excluding the reserve.
     limit: usize,
     reserved: Reserved,
-    /// Bytes of the buffers below.
+    /// Bytes cached in `classes`.
     kept: AtomicUsize,
     classes: [[Slot<AlignedBuf>; KEPT_MAX]; CLASSES],
     lane_lent: AtomicBool,
     hosts: Vec<Borrower>,
 }
 
-/// Memory that is lent or kept, and how much of it is lent for large frames: both in units of [`ALIGN`], in the halves
-/// of one number, so that they change together.
+/// Total and large-buffer usage in units of [`ALIGN`], packed into one atomic so that they change together.
 #[derive(Default)]
 struct Reserved(AtomicU64);
 
-/// A host that borrows from the shelf.
+/// Wait state of one reactor.
 struct Borrower {
-    /// Something was given back while it waited, since it last looked.
+    /// Memory was freed while it had waiters.
     freed: AtomicBool,
-    /// Frames wait for memory there.
+    /// It has connections waiting for memory.
     waits: AtomicBool,
-    /// How it is woken by other hosts, if there are any.
+    /// `None` on a single-shard node.
     bell: Option<Arc<Bell>>,
 }
 
-/// A lent buffer. Counts against the budget until it is dropped.
+/// A frame buffer, charged to the budget until dropped.
 pub(crate) struct FrameBuffer {
     memory: Option<Box<AlignedBuf>>,
     share: Share,
@@ -89,14 +83,14 @@ pub(crate) struct FrameBuffer {
 }
 
 impl FrameMemory {
-    /// A budget of `budget` bytes for frames of up to `frame_bytes_max`, which is cut to what half of the budget can
-    /// hold (see [`FrameMemory::frame_bytes_max`]).
+    /// Creates a pool for one reactor. `frame_bytes_max` is capped at half of `budget`.
     pub(crate) fn new(budget: usize, frame_bytes_max: usize) -> Self {
-        let [alone] = Self::shared(budget, frame_bytes_max, vec![None]).try_into().ok().expect("one for each host");
+        let [alone] =
+            Self::shared(budget, frame_bytes_max, vec![None]).try_into().ok().expect("one handle per reactor");
         alone
     }
 
-    /// As [`FrameMemory::new`], shared by the hosts with these bells.
+    /// Like [`FrameMemory::new`], with one handle per notifier.
     pub(crate) fn shared(budget: usize, frame_bytes_max: usize, bells: Vec<Option<Arc<Bell>>>) -> Vec<Self> {
         let lane_bytes = frame_bytes_max.min(budget / 2).max(CHUNK_BYTES);
         let borrower = |bell| Borrower { freed: AtomicBool::new(false), waits: AtomicBool::new(false), bell };
@@ -116,25 +110,24 @@ impl FrameMemory {
         self.lane_bytes
     }
 
-    /// Whether something was given back while frames of this host waited, since this was last asked.
+    /// Whether memory was freed since the last call while this reactor had waiters.
     pub(crate) fn freed(&self) -> bool {
         self.shelf.hosts[self.host].freed.swap(false, Ordering::Acquire)
     }
 
-    /// Says whether frames of this host wait for memory. Try once more to lend before sleeping: what was given back
-    /// before is not told.
+    /// Sets whether this reactor has waiters. Retry the allocation afterwards, because earlier frees are not reported.
     pub(crate) fn wait(&self, waits: bool) {
         self.shelf.hosts[self.host].waits.store(waits, Ordering::Relaxed);
-        // Either this host finds what is given back, or who gives it back finds that it waits.
+        // Either the retry sees the freed memory, or the freeing thread sees the flag.
         fence(Ordering::SeqCst);
     }
 
-    /// Bytes lent out, to all hosts, but for the lane.
+    /// Bytes in use by all reactors, excluding the reserve.
     pub(crate) fn lent(&self) -> usize {
         self.shelf.reserved.all().saturating_sub(self.shelf.kept.load(Ordering::Relaxed))
     }
 
-    /// A buffer for at least `capacity` bytes, if the budget has room for it.
+    /// Allocates at least `capacity` bytes if the budget allows.
     pub(crate) fn lend(&self, capacity: usize) -> Option<FrameBuffer> {
         let shelf = &self.shelf;
         let lent = |memory, share| FrameBuffer { memory: Some(memory), share, shelf: Arc::clone(shelf) };
@@ -152,13 +145,9 @@ impl FrameMemory {
         Some(lent(Box::new(memory), share))
     }
 
-    /// As [`FrameMemory::lend`], from the lane, if nobody has it. For the frame that has waited longest.
+    /// Allocates from the reserve if it is free.
     pub(crate) fn lend_lane(&self, capacity: usize) -> Option<FrameBuffer> {
-        assert!(
-            capacity <= self.lane_bytes,
-            "a frame of {capacity} bytes was let in, the lane has {}",
-            self.lane_bytes
-        );
+        assert!(capacity <= self.lane_bytes, "a frame of {capacity} bytes exceeds the reserve of {}", self.lane_bytes);
         if self.shelf.lane_lent.swap(true, Ordering::Acquire) {
             return None;
         }
@@ -172,7 +161,7 @@ impl Reserved {
         Self::halves(self.0.load(Ordering::Relaxed)).0
     }
 
-    /// Bytes of all, and of those for large frames.
+    /// Unpacks total and large-buffer bytes.
     fn halves(units: u64) -> (usize, usize) {
         ((units >> 32) as usize * ALIGN, (units & u64::from(u32::MAX)) as usize * ALIGN)
     }
@@ -182,13 +171,13 @@ impl Reserved {
         units << 32 | if share == Share::Large { units } else { 0 }
     }
 
-    /// Whether large frames may have so much more, if it is for one.
+    /// Whether `bytes` more would respect the cap on large buffers.
     fn is_within_share(&self, bytes: usize, share: Share, limit: usize) -> bool {
         let (_, large) = Self::halves(self.0.load(Ordering::Relaxed));
         share != Share::Large || large + bytes <= limit / 2
     }
 
-    /// Reserves so much, if the limit allows it.
+    /// Charges `bytes` if the limits allow.
     fn add(&self, bytes: usize, share: Share, limit: usize) -> bool {
         let add = |units| {
             let (all, large) = Self::halves(units + Self::units(bytes, share));
@@ -203,7 +192,7 @@ impl Reserved {
 }
 
 impl Shelf {
-    /// Reserves so much, if the budget has room for it; what is kept makes room, the largest first.
+    /// Charges `size` bytes, evicting cached buffers as needed, largest first.
     fn reserve(&self, size: usize, share: Share) -> bool {
         let mut has_freed = false;
         let is_reserved = loop {
@@ -219,20 +208,20 @@ impl Shelf {
             has_freed = true;
         };
         if has_freed {
-            // It may be more than was needed, and others found nothing meanwhile.
+            // Eviction may have freed a surplus that another reactor is waiting for.
             self.tell();
         }
         is_reserved
     }
 
-    /// A buffer of this class that is kept. What it takes stays reserved.
+    /// Takes a cached buffer, which remains charged.
     fn take(&self, class: usize) -> Option<Box<AlignedBuf>> {
         let memory = self.classes[class].iter().filter(|slot| !slot.is_empty()).find_map(Slot::take)?;
         self.kept.fetch_sub(memory.capacity(), Ordering::Relaxed);
         Some(memory)
     }
 
-    /// Keeps a buffer of this class, or returns one for which there is no place.
+    /// Caches a buffer. Returns a buffer if the cache is full.
     fn keep(&self, class: usize, memory: Box<AlignedBuf>) -> Option<Box<AlignedBuf>> {
         let size = memory.capacity();
         self.kept.fetch_add(size, Ordering::Relaxed);
@@ -241,7 +230,7 @@ impl Shelf {
         while left.is_some()
             && let Some(slot) = free.next()
         {
-            // Somebody else may have been faster.
+            // If another thread filled the slot first, continue with its buffer.
             left = slot.replace(left);
         }
         if left.is_some() {
@@ -250,21 +239,21 @@ impl Shelf {
         left
     }
 
-    /// Tells the hosts where frames wait that something was given back.
+    /// Notifies the reactors that have waiters.
     fn tell(&self) {
-        // See [`FrameMemory::wait`].
+        // Pairs with the fence in `set_waiting`.
         fence(Ordering::SeqCst);
         for host in self.hosts.iter().filter(|host| host.waits.load(Ordering::Relaxed)) {
             host.freed.swap(true, Ordering::Release);
             if let Some(bell) = &host.bell {
-                bell.ring();
+                bell.notify();
             }
         }
     }
 }
 
 impl FrameBuffer {
-    /// Shares the received bytes. The buffer goes back when the last reference is gone.
+    /// Converts to [`Bytes`]. The buffer is released with the last reference.
     pub(crate) fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }
@@ -299,9 +288,9 @@ impl Drop for FrameBuffer {
     fn drop(&mut self) {
         let Some(mut memory) = self.memory.take() else { return };
         let size = memory.capacity();
-        // Memory goes before others may take as much.
+        // Free the memory before releasing its budget.
         match self.share {
-            // The lane's is not the shared part's: it cannot be kept there.
+            // Not cached, because the cache is charged to the general budget.
             Share::Lane => {
                 drop(memory);
                 self.shelf.lane_lent.store(false, Ordering::Release);
@@ -322,7 +311,7 @@ impl Drop for FrameBuffer {
     }
 }
 
-/// The smallest class whose buffers hold `capacity` bytes; `None` for a large frame's.
+/// Returns the smallest size class that holds `capacity` bytes, or `None` for a large buffer.
 fn class_of(capacity: usize) -> Option<usize> {
     (0..CLASSES).find(|&class| class_bytes(class) >= capacity)
 }
@@ -350,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_is_used_again_and_counts_until_its_last_reference_is_gone() {
+    fn buffer_is_reused_after_last_reference() {
         let memory = FrameMemory::new(64 * MIB, 8 * MIB);
         memory.wait(true);
         let mut buffer = memory.lend(40_000).unwrap();
@@ -369,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_share_the_budget_and_those_who_wait_are_woken() {
+    fn free_notifies_waiting_reactors() {
         let bells: Vec<_> = (0..3).map(|_| Arc::new(Bell::new().unwrap())).collect();
         let hosts = FrameMemory::shared(8 * MIB, 2 * MIB, bells.iter().cloned().map(Some).collect());
         let lent: Vec<_> = std::iter::from_fn(|| hosts[0].lend(MIB)).collect();
@@ -386,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn lent_and_kept_stay_within_the_budget() {
+    fn cached_buffers_count_against_the_budget() {
         let memory = FrameMemory::new(12 * MIB, 4 * MIB);
         let small: Vec<_> = std::iter::from_fn(|| memory.lend(FIRST_BYTES)).collect();
         assert_eq!(small.len(), 8 * MIB / FIRST_BYTES);
@@ -397,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn threads_that_lend_at_once_neither_exceed_the_budget_nor_lose_any_of_it() {
+    fn concurrent_use_preserves_the_budget() {
         let hosts = FrameMemory::shared(8 * MIB, 2 * MIB, vec![None, None, None]);
         std::thread::scope(|scope| {
             for (host, seed) in hosts.iter().zip(1_usize..) {
@@ -415,11 +404,11 @@ mod tests {
         });
         assert_eq!(hosts[0].lent(), 0);
         let all: Vec<_> = std::iter::from_fn(|| hosts[0].lend(MIB)).collect();
-        assert_eq!(all.len(), 6, "what is kept makes room");
+        assert_eq!(all.len(), 6, "cached buffers are evicted");
     }
 
     #[test]
-    fn large_frames_leave_room_for_ordinary_ones() {
+    fn large_frames_do_not_starve_ordinary_ones() {
         let memory = FrameMemory::new(40 * MIB, 20 * MIB);
         let large: Vec<_> = std::iter::from_fn(|| memory.lend(5 * MIB)).collect();
         assert_eq!(large.len(), 2, "half of 20 MiB");
@@ -428,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn one_frame_of_any_size_always_finds_the_lane_free_or_busy() {
+    fn reserve_serves_one_frame_at_a_time() {
         let memory = FrameMemory::new(8 * MIB, 100 * MIB);
         assert_eq!(memory.frame_bytes_max(), 4 * MIB);
         let lane = memory.lend_lane(4 * MIB).unwrap();

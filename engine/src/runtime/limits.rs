@@ -1,8 +1,8 @@
-//! The process's own limits.
+//! Process resource limits.
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// Raises the soft limit of open files to the hard one and returns what is in force. A refusal leaves it as it was.
+/// Tries to raise the soft `RLIMIT_NOFILE` to the hard limit and returns the effective value.
 pub fn raise_open_files() -> u64 {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return 1024 };
     if soft < hard && setrlimit(Resource::RLIMIT_NOFILE, hard, hard).is_ok() {
@@ -11,7 +11,7 @@ pub fn raise_open_files() -> u64 {
     soft
 }
 
-/// Raises the soft limit of locked memory to the hard one and returns what is in force, in bytes.
+/// Tries to raise the soft `RLIMIT_MEMLOCK` to the hard limit and returns the effective value in bytes.
 pub fn raise_locked_memory() -> u64 {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_MEMLOCK) else { return 0 };
     if soft < hard && setrlimit(Resource::RLIMIT_MEMLOCK, hard, hard).is_ok() {
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_soft_limit_becomes_the_hard_one() {
+    fn soft_limits_are_raised() {
         let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
         assert_eq!(raise_open_files(), hard);
         assert_eq!(getrlimit(Resource::RLIMIT_NOFILE).unwrap(), (hard, hard));

@@ -1,17 +1,11 @@
-//! What shards send to one another: a mailbox for each pair of hosts, and batches in it.
+//! Lock-free cross-shard messaging: one single-producer, single-consumer mailbox per ordered pair of reactors.
 //!
-//! A sender collects a turn's messages by destination and hands each batch over with two atomic exchanges; a receiver
-//! takes whole batches with one. There is no lock, so a thread that the system has stopped at any instruction keeps
-//! nobody waiting but those who wait for its own messages. Emptied batches go back the same way: nothing is allocated
-//! for a message once the batches have grown to what is usual.
-//!
-//! Invariants:
-//! - A message arrives once, and after those that the same shard sent before. Only the sender puts batches into the
-//!   mailbox of a pair, and it takes back what was not fetched yet and appends to it; a batch that was taken has one
-//!   owner. Between taking back and putting again the mailbox is empty: the receiver then finds the batch when the bell
-//!   rings, which is after it was put.
-//! - The receiver's bell is rung after every batch. See [`super::bell`] for why it does not sleep through it.
-//! - Nothing here bounds how much is on the way: shards bound what they ask of one another.
+//! A sender batches an iteration's messages by destination. Empty batches are returned for reuse, so the steady state
+//! does not allocate. Invariants:
+//! - Messages from one shard to another arrive exactly once and in order. To append to an unread batch, the sender
+//!   takes it out and puts it back.
+//! - The receiver is notified after every put, so a temporarily empty mailbox loses nothing.
+//! - Mailboxes are unbounded. Shards limit their outstanding requests.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,16 +13,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use corelog_shard::types::ShardId;
 
-use super::bell::Bell;
+use super::notifier::Bell;
 use super::slot::Slot;
 
-/// Messages that an emptied batch may keep room for.
+/// Largest batch capacity that is recycled.
 const BATCH_KEPT: usize = 4096;
 
-/// Some things in their order.
 pub(crate) struct Batch<T>(pub(crate) VecDeque<T>);
 
-/// From one thread to one other.
+/// Single-producer, single-consumer queue of batches.
 #[repr(align(64))]
 pub(crate) struct Mailbox<T> {
     batch: Slot<Batch<T>>,
@@ -41,7 +34,7 @@ impl<T> Mailbox<T> {
         Self { batch: Slot::default(), spare: Slot::default() }
     }
 
-    /// Moves everything in `things` there. For the one sender; ring the receiver's bell afterwards.
+    /// Moves all items into the mailbox. The caller must notify the receiver afterwards.
     pub(crate) fn put(&self, things: &mut VecDeque<T>) {
         let batch = self.batch.take().or_else(|| self.spare.take());
         let mut batch = batch.unwrap_or_else(|| Box::new(Batch(VecDeque::new())));
@@ -54,50 +47,50 @@ impl<T> Mailbox<T> {
         assert!(other.is_none(), "a mailbox has one sender");
     }
 
-    /// What is there. For the one receiver.
+    /// Takes the pending batch, if any.
     pub(crate) fn take(&self) -> Option<Box<Batch<T>>> {
         self.batch.take()
     }
 
-    /// Gives an emptied batch back to be used again.
+    /// Returns an empty batch for reuse.
     pub(crate) fn give_back(&self, batch: Box<Batch<T>>) {
-        assert!(batch.0.is_empty(), "what is given back was read");
+        assert!(batch.0.is_empty(), "a recycled batch must be empty");
         if batch.0.capacity() <= BATCH_KEPT {
             drop(self.spare.replace(Some(batch)));
         }
     }
 }
 
-/// What the hosts of a node share: all mailboxes.
+/// The mailboxes of a node, indexed by receiver.
 struct Mesh<M> {
     desks: Box<[Desk<M>]>,
 }
 
-/// Where one host's messages arrive.
+/// The mailboxes of one receiver.
 struct Desk<M> {
     bell: Arc<Bell>,
     /// By sender.
     from: Box<[Mailbox<M>]>,
-    /// A bit for each sender that has put something there since the receiver has looked.
+    /// Bitmap of the senders with new batches.
     senders: Box<[AtomicU64]>,
 }
 
-/// One host's end of the mesh.
+/// One reactor's endpoint of the mesh.
 pub(crate) struct Post<M> {
     me: ShardId,
     mesh: Arc<Mesh<M>>,
-    /// Messages of this turn, by receiver.
+    /// Unflushed messages, indexed by receiver.
     outgoing: Box<[VecDeque<M>]>,
-    /// Whom they are for.
+    /// Receivers with unflushed messages.
     addressed: Vec<ShardId>,
-    /// Batches that were taken and are not read to their end, at most one of each sender.
+    /// Batches being read, at most one per sender.
     arrived: VecDeque<(ShardId, Box<Batch<M>>)>,
-    /// The bell was rung, and the mailboxes were not looked at since.
+    /// A notification arrived since the mailboxes were last checked.
     due: bool,
 }
 
 impl<M> Post<M> {
-    /// The ends for the hosts with these bells, in the order of their shards.
+    /// Creates one endpoint per notifier, in shard order.
     pub(crate) fn all(bells: &[Arc<Bell>]) -> Vec<Self> {
         let desk = |bell: &Arc<Bell>| Desk {
             bell: Arc::clone(bell),
@@ -116,7 +109,7 @@ impl<M> Post<M> {
         (0..bells.len() as u16).map(post).collect()
     }
 
-    /// Takes a message to another shard. It leaves with [`Post::hand_over`].
+    /// Queues a message until the next flush.
     pub(crate) fn send(&mut self, to: ShardId, message: M) {
         assert!(to != self.me, "a shard sends nothing to itself");
         let outgoing = &mut self.outgoing[usize::from(to.0)];
@@ -126,20 +119,19 @@ impl<M> Post<M> {
         outgoing.push_back(message);
     }
 
-    /// Hands over what was sent since the last time.
+    /// Publishes the queued messages and notifies their receivers.
     pub(crate) fn hand_over(&mut self) {
         let me = usize::from(self.me.0);
         for to in self.addressed.drain(..) {
             let desk = &self.mesh.desks[usize::from(to.0)];
             desk.from[me].put(&mut self.outgoing[usize::from(to.0)]);
-            // Release: who sees the bit finds the batch.
+            // Release: a receiver that sees the bit also sees the batch.
             desk.senders[me / 64].fetch_or(1 << (me % 64), Ordering::Release);
-            desk.bell.ring();
+            desk.bell.notify();
         }
     }
 
-    /// Call it once a turn, with whether the bell was rung: takes what has arrived, unless there is something left of
-    /// the last time.
+    /// Collects new batches once the previous ones are consumed. Call once per iteration.
     pub(crate) fn receive(&mut self, rung: bool) {
         self.due |= rung;
         if !self.due || !self.arrived.is_empty() {
@@ -155,7 +147,7 @@ impl<M> Post<M> {
             while bits != 0 {
                 let sender = 64 * word + bits.trailing_zeros() as usize;
                 bits &= bits - 1;
-                // Its sender may have taken it back, to put it there with more.
+                // The sender may have taken it out to append. It will notify again.
                 if let Some(batch) = desk.from[sender].take() {
                     self.arrived.push_back((ShardId(sender as u16), batch));
                 }
@@ -163,7 +155,7 @@ impl<M> Post<M> {
         }
     }
 
-    /// The next message of those that were received, and who sent it; the senders take turns.
+    /// Returns the next message and its sender, round-robin across senders.
     pub(crate) fn next(&mut self) -> Option<(ShardId, M)> {
         let (from, mut batch) = self.arrived.pop_front()?;
         let message = batch.0.pop_front().expect("a batch is not empty");
@@ -175,7 +167,7 @@ impl<M> Post<M> {
         Some((from, message))
     }
 
-    /// Whether there is more to receive: the host may not sleep.
+    /// Whether messages may be pending, in which case the reactor must not sleep.
     pub(crate) fn has_more(&self) -> bool {
         self.due || !self.arrived.is_empty()
     }
@@ -190,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_are_joined_in_order_until_they_are_taken() {
+    fn unread_batches_are_merged_in_order() {
         let bells = bells(2);
         let [mut first, mut second] = Post::all(&bells).try_into().ok().unwrap();
         for number in 0..10 {
@@ -208,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_turn_keeps_the_host_awake_and_senders_take_turns() {
+    fn senders_are_read_round_robin() {
         let bells = bells(3);
         let [mut first, mut second, mut third] = Post::all(&bells).try_into().ok().unwrap();
         (0..3).for_each(|number| first.send(ShardId(2), number));
@@ -222,14 +214,14 @@ mod tests {
         third.receive(bells[2].answer());
         assert!(third.has_more());
         let mut got: Vec<_> = std::iter::from_fn(|| third.next()).map(|(_, number)| number).collect();
-        assert!(third.has_more(), "the mailbox was not looked at since the bell rang");
+        assert!(third.has_more(), "a notification is still pending");
         third.receive(false);
         got.extend(std::iter::from_fn(|| third.next()).map(|(_, number)| number));
         assert_eq!((got, third.has_more()), (vec![1, 11, 2, 3], false));
     }
 
     #[test]
-    fn nothing_is_allocated_once_the_batches_have_grown() {
+    fn batches_are_recycled() {
         let bells = bells(2);
         let [mut first, mut second] = Post::all(&bells).try_into().ok().unwrap();
         let mut batches = std::collections::BTreeSet::new();
@@ -241,12 +233,12 @@ mod tests {
             batches.insert((&raw const **batch, batch.0.capacity()));
             while second.next().is_some() {}
         }
-        assert_eq!(batches.len(), 1, "the same batch travels to and fro");
-        assert!(first.outgoing[1].capacity() >= 50, "and the sender has room for the next");
+        assert_eq!(batches.len(), 1, "one batch is reused");
+        assert!(first.outgoing[1].capacity() >= 50, "the sender keeps its capacity");
     }
 
     #[test]
-    fn what_nobody_fetched_is_dropped_with_the_mesh() {
+    fn unread_messages_are_dropped() {
         let counted = Arc::new(());
         let bells = bells(2);
         let [mut first, second] = Post::all(&bells).try_into().ok().unwrap();
@@ -258,9 +250,9 @@ mod tests {
         assert_eq!(Arc::strong_count(&counted), 1);
     }
 
-    /// Every shard sends to every other, in bursts of all sizes, and sleeps on its bell where it has nothing to do.
+    /// All shards send to each other in random bursts and sleep when idle.
     #[test]
-    fn threads_lose_nothing_double_nothing_and_keep_the_order() {
+    fn concurrent_delivery_is_exactly_once_and_ordered() {
         const SHARDS: u16 = 4;
         const EACH: u64 = 30_000;
         let bells = bells(usize::from(SHARDS));
@@ -291,10 +283,10 @@ mod tests {
                         }
                         if sent == EACH && !post.has_more() && !all(&expected) && bell.may_sleep() {
                             let descriptor = bell.descriptor();
-                            // SAFETY: The bell lives longer than this thread.
+                            // SAFETY: The notifier outlives this thread.
                             let event = unsafe { std::os::fd::BorrowedFd::borrow_raw(descriptor) };
                             let mut poll = [nix::poll::PollFd::new(event, nix::poll::PollFlags::POLLIN)];
-                            assert_eq!(nix::poll::poll(&mut poll, 20_000u16).unwrap(), 1, "slept through a ring");
+                            assert_eq!(nix::poll::poll(&mut poll, 20_000u16).unwrap(), 1, "lost wake-up");
                             bell.awake();
                             nix::unistd::read(event, &mut [0; 8]).unwrap();
                         }

@@ -1,4 +1,4 @@
-//! Paths of steps: relative to the data directory and never out of it, and the names in a directory.
+//! Path validation and directory listing, relative to the data directory.
 
 use std::ffi::{CStr, CString};
 use std::os::fd::OwnedFd;
@@ -8,7 +8,7 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
 
-/// The path for a system call. Refuses what could leave the data directory, with `EINVAL`.
+/// Converts a relative path to a C string. Fails with `EINVAL` if it could escape the data directory.
 pub(crate) fn inside(path: &str) -> Result<CString, Errno> {
     let stays = path.split('/').all(|name| !name.is_empty() && name != "." && name != "..");
     if !stays {
@@ -17,7 +17,7 @@ pub(crate) fn inside(path: &str) -> Result<CString, Errno> {
     CString::new(path).map_err(|_| Errno::EINVAL)
 }
 
-/// As [`inside`], where the empty path is the data directory itself.
+/// Also accepts the empty path, which denotes the data directory.
 pub(crate) fn inside_or_root(path: &str) -> Result<CString, Errno> {
     if path.is_empty() { Ok(c".".to_owned()) } else { inside(path) }
 }
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_below_the_data_directory_are_taken() {
+    fn escaping_paths_are_rejected() {
         for path in ["a", "a/b", "topics/x-0/00.log", "..a", "a."] {
             assert_eq!(inside(path).unwrap().to_str().unwrap(), path);
         }

@@ -1,15 +1,15 @@
-//! How threads leave one another a thing without a lock: whoever stands still in the middle of it holds up nobody.
+//! Lock-free single-value slot. A preempted thread never blocks another.
 
 use std::fmt;
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, Ordering};
 
-/// A place for one thing, which threads put and take without waiting.
+/// An atomic `Option<Box<T>>`.
 pub(crate) struct Slot<T>(AtomicPtr<T>);
 
-// SAFETY: A slot hands its thing from one thread to another, and never lets two have it.
+// SAFETY: The slot owns its value, which is `Send`.
 unsafe impl<T: Send> Send for Slot<T> {}
-// SAFETY: As above; nothing is reached through a shared slot but by taking it out.
+// SAFETY: A shared reference only allows moving the value in or out, never borrowing it.
 unsafe impl<T: Send> Sync for Slot<T> {}
 
 impl<T> Default for Slot<T> {
@@ -25,16 +25,16 @@ impl<T> fmt::Debug for Slot<T> {
 }
 
 impl<T> Slot<T> {
-    /// Puts it there, and returns what was there.
+    /// Stores a value and returns the previous one.
     pub(crate) fn replace(&self, thing: Option<Box<T>>) -> Option<Box<T>> {
         let new = thing.map_or(ptr::null_mut(), Box::into_raw);
-        // Release: whoever takes it sees all of it. Acquire: the same for what is taken.
+        // Release publishes the new value, and acquire makes the old one visible.
         let old = self.0.swap(new, Ordering::AcqRel);
         // SAFETY: Every pointer in the slot came from `Box::into_raw`, and the exchange gives it to one thread alone.
         (!old.is_null()).then(|| unsafe { Box::from_raw(old) })
     }
 
-    /// Whether nothing was there just now.
+    /// The result may be stale immediately.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.load(Ordering::Relaxed).is_null()
     }

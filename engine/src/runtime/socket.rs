@@ -1,57 +1,43 @@
-//! Sockets on the ring: accept, receive, send.
+//! Socket operations on the ring, and ownership of their buffers.
 //!
-//! Owns what the kernel touches for a connection: the buffer that a frame is received into, the four bytes of a length,
-//! the message header and pieces of a send, and the queued segments that the pieces describe. Parts of files go through
-//! a pipe, which the socket has while such a part is queued; see `splice`. Invariants:
-//! - At most one receive and one send of a socket are in flight. A wait for room while a pipe is emptied is a send, too.
-//! - None of this memory is freed or moved while its operation is in flight; a socket that is dropped too early leaks it.
+//! File ranges are sent through a pipe; see `splice`. Invariants:
+//! - At most one receive and one send are in flight per socket. Filling the pipe and polling for space count as sends.
+//! - Memory is not freed or moved while its operation is in flight. A socket dropped earlier leaks it.
 
 use std::collections::VecDeque;
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
 use bytes::Bytes;
 use corelog_shard::io::FileId;
 use corelog_wire::encoder::Segments;
-use io_uring::types::Fd;
-use io_uring::{opcode, squeue};
 use nix::errno::Errno;
 use nix::libc;
 
 use super::frame_memory::FrameBuffer;
-use super::provided::{CHUNK_BYTES, GROUP};
-use super::ring::{Completion, Quiet, Ring, Token};
+use super::ring::{Completion, Op, Quiet, Ring, Token};
 use super::splice::{FileSegment, Pipe, Pipes};
 
-/// Pieces of one send; Linux's own limit (`UIO_MAXIOV`).
+/// Vectors per send (`UIO_MAXIOV`).
 const PIECES_MAX: usize = 1024;
-/// Bytes of one send, so that a slow reader's progress can be seen.
+/// Bytes per send, so that the progress of a slow reader is visible.
 const SEND_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Bytes of one receive into a buffer. When the kernel has been woken for one 128 times, it keeps a thread for it: that
-/// must not happen where packets are as full as they can be.
+/// Bytes per receive. io_uring moves an operation to a worker thread after 128 wake-ups; with full-size packets, this
+/// limit stays below that.
 const RECEIVE_BYTES_MAX: usize = 128 * 1024;
-/// `IORING_RECVSEND_POLL_FIRST`: wait for bytes before trying to receive. Right where none are expected.
-const POLL_FIRST: u16 = 1;
-/// Entries that an empty queue of segments may keep.
+/// Capacity that an empty outbox may retain.
 const OUTBOX_KEPT: usize = 32;
 
-/// Starts accepting: for good where `multishot`, else one connection.
+/// Submits an accept operation.
 pub(crate) fn accept(ring: &mut Ring, listener: &TcpListener, multishot: bool) {
-    let descriptor = Fd(listener.as_raw_fd());
-    let entry = if multishot {
-        opcode::AcceptMulti::new(descriptor).flags(libc::SOCK_CLOEXEC).build()
-    } else {
-        let (none, no_length) = (std::ptr::null_mut(), std::ptr::null_mut());
-        opcode::Accept::new(descriptor, none, no_length).flags(libc::SOCK_CLOEXEC).build()
-    };
-    // SAFETY: The entry holds no address.
-    unsafe { ring.push(entry, Token::Accept) };
+    // SAFETY: The operation holds no pointer.
+    unsafe { ring.push(Op::Accept { fd: listener.as_raw_fd(), multishot }, Token::Accept) };
 }
 
 /// The connection that an accept returned.
 pub(crate) fn accepted(completion: &Completion) -> Result<TcpStream, Errno> {
     let descriptor = completion.outcome()?;
-    // SAFETY: The completion of an accept names a new descriptor, which nobody else knows.
+    // SAFETY: A successful accept returns a new descriptor with no other owner.
     Ok(TcpStream::from(unsafe { OwnedFd::from_raw_fd(descriptor as i32) }))
 }
 
@@ -63,22 +49,22 @@ pub(crate) struct Socket {
     length: Box<[u8; 4]>,
     outbox: VecDeque<Outgoing>,
     outbox_bytes: usize,
-    /// Of these, the bytes that take memory.
+    /// The part of `outbox_bytes` that is in memory.
     outbox_memory: usize,
-    /// How many parts of files are queued.
+    /// Number of queued file ranges.
     outbox_files: usize,
     sending: Sending,
     pipe: Option<Pipe>,
 }
 
-/// What is queued for a socket.
+/// One segment of a queued response.
 pub(crate) enum Outgoing {
     Memory(Bytes),
     File(Box<FileSegment>),
 }
 
 impl Outgoing {
-    /// Bytes that it is still to bring, without those in the pipe.
+    /// Remaining bytes, excluding any already in the pipe.
     fn len(&self) -> usize {
         match self {
             Self::Memory(bytes) => bytes.len(),
@@ -92,22 +78,21 @@ enum Sending {
     Nothing,
     /// Segments from memory.
     Message(Box<SendBatch>),
-    /// A part of a file, on its way into the pipe.
+    /// A splice from a file into the pipe.
     Filling,
-    /// A wait until the socket has room for what the pipe holds.
+    /// A poll for socket space while the pipe holds data.
     Waiting,
 }
 
-/// Why nothing more can be sent.
+/// A send failure, which ends the connection.
 #[derive(Debug)]
 pub(crate) enum SendError {
     /// The connection failed.
     Socket(Errno),
     /// A file failed in the middle of a frame.
     File {
-        /// What the shard calls it.
         file: FileId,
-        /// Which file, and what is wrong with it, for people.
+        /// Description for the log.
         what: String,
     },
 }
@@ -116,47 +101,46 @@ pub(crate) enum SendError {
 enum Receiving {
     Nothing,
     Chunk,
-    /// The length of a frame, of which so many bytes are there.
+    /// A length prefix, with the number of bytes already received.
     Length(usize),
     Fill(FrameBuffer),
 }
 
-/// What a receive brought.
+/// Result of a receive.
 pub(crate) enum Received {
-    /// So many bytes in this provided buffer, which the caller gives back.
+    /// Data in a provided buffer, which the caller must return.
     Chunk { buffer: u16, len: usize },
     /// A frame's length.
     Length([u8; 4]),
-    /// A part of a frame's length; receive the length again.
+    /// Part of a length prefix. Continue with [`Socket::receive_rest_of_length`].
     PartOfLength,
-    /// The buffer with what came, perhaps less than was asked for.
+    /// The frame buffer and the number of bytes added, possibly fewer than requested.
     Filled { buffer: FrameBuffer, came: usize },
-    /// There was no provided buffer left; receive again when some were given back.
+    /// No provided buffer was free. Retry.
     NoBuffer,
-    /// It was cancelled before anything came.
+    /// Cancelled before any data arrived.
     Cancelled { buffer: Option<FrameBuffer> },
-    /// The client will send nothing more.
+    /// End of stream.
     End,
 }
 
-/// What the kernel reads of a send.
+/// The arguments of one `sendmsg`.
 pub(crate) struct SendBatch {
     header: libc::msghdr,
     pieces: Vec<libc::iovec>,
 }
 
-/// Batches that no socket uses at the moment.
+/// Free list of send batches.
 #[derive(Default)]
-#[expect(clippy::vec_box, reason = "the kernel reads a header where it is: it may not move")]
+#[expect(clippy::vec_box, reason = "an in-flight header needs a stable address")]
 pub(crate) struct SendBatches(Vec<Box<SendBatch>>);
 
 impl SendBatches {
-    /// How many unused ones are kept.
     const KEPT: usize = 32;
 
     fn take(&mut self) -> Box<SendBatch> {
         self.0.pop().unwrap_or_else(|| {
-            // SAFETY: A message header is plain numbers and null pointers, for which all zeros is a value.
+            // SAFETY: All zeros is a valid `msghdr`.
             let header = unsafe { std::mem::zeroed() };
             Box::new(SendBatch { header, pieces: Vec::new() })
         })
@@ -170,7 +154,7 @@ impl SendBatches {
 }
 
 impl Socket {
-    /// A socket whose operations complete with this place.
+    /// Wraps a stream. Its completions carry the given slab key.
     pub(crate) fn new(stream: TcpStream, place: u32) -> Self {
         Self {
             stream,
@@ -194,12 +178,12 @@ impl Socket {
         !matches!(self.sending, Sending::Nothing)
     }
 
-    /// Whether it is the client's turn to let the send in flight get on, not a disk's.
+    /// Whether the in-flight send is waiting for the client and not for the disk.
     pub(crate) fn waits_for_client(&self) -> bool {
         matches!(self.sending, Sending::Message(_) | Sending::Waiting)
     }
 
-    /// Whether the kernel has an operation of this socket.
+    /// Whether any operation is in flight.
     pub(crate) fn is_busy(&self) -> bool {
         self.is_receiving() || self.is_sending()
     }
@@ -209,60 +193,53 @@ impl Socket {
         self.outbox_bytes
     }
 
-    /// Bytes of memory that are queued and not yet sent.
+    /// Unsent bytes held in memory, excluding file ranges.
     pub(crate) fn unsent_memory(&self) -> usize {
         self.outbox_memory
     }
 
-    /// Ends both directions: what is in flight completes soon.
+    /// Shuts down both directions, which completes the in-flight operations.
     pub(crate) fn shut_down(&self) {
-        // It fails when the client is gone already.
+        // Fails if the client has already disconnected.
         let _ = self.stream.shutdown(Shutdown::Both);
     }
 
-    /// Tells the client that nothing more comes.
+    /// Shuts down the write side.
     pub(crate) fn shut_down_sending(&self) {
         let _ = self.stream.shutdown(Shutdown::Write);
     }
 
-    /// Receives into a provided buffer, which is taken when bytes are there.
+    /// Receives into a provided buffer. `expected` hints that data is already queued.
     pub(crate) fn receive_chunk(&mut self, ring: &mut Ring, expected: bool) {
-        let entry = opcode::Recv::new(self.descriptor(), std::ptr::null_mut(), CHUNK_BYTES as u32)
-            .buf_group(GROUP)
-            .ioprio(poll_first(expected))
-            .build()
-            .flags(squeue::Flags::BUFFER_SELECT);
-        self.start_receive(ring, entry, Receiving::Chunk);
+        self.start_receive(ring, Op::RecvProvided { fd: self.descriptor(), expected }, Receiving::Chunk);
     }
 
     /// Receives the four bytes of a frame's length and nothing else.
     pub(crate) fn receive_length(&mut self, ring: &mut Ring, have: usize, expected: bool) {
-        let into = self.length[have..].as_mut_ptr();
-        let entry = opcode::Recv::new(self.descriptor(), into, (4 - have) as u32)
-            .flags(libc::MSG_WAITALL)
-            .ioprio(poll_first(expected))
-            .build();
-        self.start_receive(ring, entry, Receiving::Length(have));
+        let buf = self.length[have..].as_mut_ptr();
+        let op = Op::RecvExact { fd: self.descriptor(), buf, len: (4 - have) as u32, expected };
+        self.start_receive(ring, op, Receiving::Length(have));
     }
 
-    /// Receives into `buffer` until it holds `want` bytes, or a part of that.
+    /// Receives into `buffer`, up to a total length of `want`.
     pub(crate) fn receive_into(&mut self, ring: &mut Ring, mut buffer: FrameBuffer, want: usize) {
         assert!(buffer.len() < want && want <= buffer.capacity(), "cannot receive {want} bytes into {:?}", &*buffer);
         let len = (want - buffer.len()).min(RECEIVE_BYTES_MAX) as u32;
-        let into = buffer.spare_mut().as_mut_ptr().cast();
-        let entry = opcode::Recv::new(self.descriptor(), into, len).flags(libc::MSG_WAITALL).build();
-        self.start_receive(ring, entry, Receiving::Fill(buffer));
+        let buf = buffer.spare_mut().as_mut_ptr().cast();
+        let op = Op::RecvExact { fd: self.descriptor(), buf, len, expected: true };
+        self.start_receive(ring, op, Receiving::Fill(buffer));
     }
 
-    fn start_receive(&mut self, ring: &mut Ring, entry: squeue::Entry, receiving: Receiving) {
-        assert!(!self.is_receiving(), "a socket receives one thing at a time");
+    #[inline(always)]
+    fn start_receive(&mut self, ring: &mut Ring, op: Op, receiving: Receiving) {
+        assert!(!self.is_receiving(), "a receive is already in flight");
         self.receiving = receiving;
-        // SAFETY: The entry points into a provided buffer, the boxed length, or the frame buffer in `receiving`. None of
-        // them is touched or freed before the completion (or ever, if the socket is dropped before it).
-        unsafe { ring.push(entry, Token::Receive(self.place)) };
+        // SAFETY: The operation points into the boxed length or the frame buffer in `receiving`. Neither is accessed or
+        // freed before the completion; `Drop` leaks them.
+        unsafe { ring.push(op, Token::Receive(self.place)) };
     }
 
-    /// Takes the completion of the receive.
+    /// Handles a receive completion.
     pub(crate) fn received(&mut self, completion: &Completion) -> Result<Received, Errno> {
         let receiving = std::mem::replace(&mut self.receiving, Receiving::Nothing);
         let count = match completion.outcome() {
@@ -278,43 +255,42 @@ impl Socket {
         Ok(match receiving {
             Receiving::Nothing => unreachable!("a completion without a receive"),
             Receiving::Chunk => {
-                let buffer = completion.buffer().expect("bytes came, so the kernel chose a buffer");
+                let buffer = completion.buffer().expect("a successful receive selects a buffer");
                 Received::Chunk { buffer, len: count }
             }
             Receiving::Length(have) if have + count < 4 => {
-                // Too little came only where the receive was cancelled in between: keep what is there.
+                // Cut short by cancellation or end of stream.
                 self.receiving = Receiving::Length(have + count);
                 Received::PartOfLength
             }
             Receiving::Length(_) => Received::Length(*self.length),
             Receiving::Fill(mut buffer) => {
                 let len = buffer.len() + count;
-                // SAFETY: The kernel has written `count` bytes behind those that were there.
+                // SAFETY: The kernel initialized `count` more bytes.
                 unsafe { buffer.set_len(len) };
                 Received::Filled { buffer, came: count }
             }
         })
     }
 
-    /// Goes on with a length of which only a part came.
+    /// Continues a partially received length prefix.
     pub(crate) fn receive_rest_of_length(&mut self, ring: &mut Ring) {
         let Receiving::Length(have) = self.receiving else { unreachable!("a part of a length was received") };
         self.receiving = Receiving::Nothing;
         self.receive_length(ring, have, true);
     }
 
-    /// Makes the receive complete with what it has.
+    /// Cancels the receive, which completes with the bytes received so far.
     pub(crate) fn cancel_receive(&self, ring: &mut Ring) {
-        ring.cancel(Token::Receive(self.place));
+        ring.cancel(self.descriptor(), Token::Receive(self.place));
     }
 
-    /// Makes the send complete with what it has sent.
+    /// Cancels the send, which completes with the bytes sent so far.
     pub(crate) fn cancel_send(&self, ring: &mut Ring) {
-        ring.cancel(Token::Send(self.place));
+        ring.cancel(self.descriptor(), Token::Send(self.place));
     }
 
-    /// Queues segments behind those that are there. Where there are parts of files among them it takes a pipe; without
-    /// one they cannot be sent.
+    /// Appends segments to the outbox. Fails if a file range needs a pipe and none can be created.
     pub(crate) fn queue(&mut self, segments: Segments<Outgoing>, pipes: &mut Pipes) -> Result<(), Errno> {
         for segment in segments {
             let len = segment.len();
@@ -334,7 +310,7 @@ impl Socket {
         Ok(())
     }
 
-    /// Sends what is queued, unless a send is in flight.
+    /// Starts sending the outbox, unless a send is in flight.
     pub(crate) fn send(&mut self, ring: &mut Ring, batches: &mut SendBatches) {
         if self.is_sending() {
             return;
@@ -350,15 +326,15 @@ impl Socket {
         }
     }
 
-    /// Sends segments from memory, up to the next part of a file.
+    /// Sends the in-memory segments before the next file range.
     fn send_message(&mut self, ring: &mut Ring, batches: &mut SendBatches) {
         let mut batch = batches.take();
         batch.pieces.clear();
         let mut bytes = 0;
-        let mut flags = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
+        let mut flags = libc::MSG_NOSIGNAL;
         for segment in self.outbox.iter().take(PIECES_MAX) {
             let Outgoing::Memory(segment) = segment else {
-                // The beginning of a frame does not need a packet of its own.
+                // Let the header share a packet with the file data.
                 flags |= libc::MSG_MORE;
                 break;
             };
@@ -370,16 +346,15 @@ impl Socket {
         }
         batch.header.msg_iov = batch.pieces.as_mut_ptr();
         batch.header.msg_iovlen = batch.pieces.len() as _;
-        let header = &raw const batch.header;
+        let header = &raw mut batch.header;
         self.sending = Sending::Message(batch);
-        let entry = opcode::SendMsg::new(Fd(self.stream.as_raw_fd()), header).flags(flags as u32).build();
-        // SAFETY: Header and pieces are boxed in `sending`, which stays until the completion; the pieces describe the
-        // first segments of the outbox, whose memory is shared by count and which leave it only when they are sent.
-        unsafe { ring.push(entry, Token::Send(self.place)) };
+        // SAFETY: `sending` owns the boxed header and vectors until the completion. The vectors point to reference-counted
+        // segments that stay in the outbox until they are sent.
+        unsafe { ring.push(Op::SendAll { fd: self.descriptor(), header, flags }, Token::Send(self.place)) };
     }
 
-    /// Takes the completion of the send: how many bytes left. `ECANCELED` and the like count as none. Where the socket
-    /// is full in the middle of a pipe, the next send is in flight already.
+    /// Handles a send completion and returns the bytes sent. Submits a poll if the socket fills up while the pipe holds
+    /// data.
     pub(crate) fn sent(
         &mut self,
         completion: &Completion,
@@ -406,7 +381,7 @@ impl Socket {
             (Sending::Filling, Err(None)) => Ok(0),
             (Sending::Filling, count) => {
                 let Some(Outgoing::File(segment)) = self.outbox.front_mut() else {
-                    unreachable!("what fills the pipe is at the head of the queue")
+                    unreachable!("a file range is at the head of the outbox")
                 };
                 let failed = |what| SendError::File { file: segment.file, what };
                 match count {
@@ -425,12 +400,12 @@ impl Socket {
                     }
                 }
             }
-            // Also a wait that was cancelled, to see how far the client got.
+            // Includes a poll that was cancelled to measure progress.
             (Sending::Waiting, _) => self.drain_pipe(ring, pipes, true),
         }
     }
 
-    /// So many bytes from memory have left.
+    /// Removes `count` sent bytes from the outbox.
     fn message_sent(&mut self, count: usize) {
         let mut left = count;
         while left > 0 {
@@ -449,19 +424,17 @@ impl Socket {
         self.shrink_outbox();
     }
 
-    /// Moves what the pipe holds to the socket. Where that is full, waits for it; `has_waited` says that it did so just now.
+    /// Splices the pipe to the socket and polls if the socket is full. `has_waited` is set after such a poll.
     fn drain_pipe(&mut self, ring: &mut Ring, pipes: &mut Pipes, has_waited: bool) -> Result<usize, SendError> {
         let more = self.outbox.len() > 1 || self.outbox.front().is_some_and(|segment| segment.len() > 0);
         let pipe = self.pipe.as_mut().expect("a part of a file has a pipe");
         let moved = pipe.drain(&self.stream, more).map_err(SendError::Socket)?;
         self.outbox_bytes -= moved;
         if pipe.held() > 0 {
-            let token = Token::Send(self.place);
-            match has_waited && moved == 0 {
-                // The client has closed its side: to many kernels that is worth an end of the wait, again and again.
-                true => ring.rest(token),
-                false => ring.poll_writable(self.stream.as_raw_fd(), token),
-            }
+            // An io_uring poll may complete immediately on a half-closed socket: back off instead of spinning.
+            let op = if has_waited && moved == 0 { Op::Backoff } else { Op::PollWritable { fd: self.descriptor() } };
+            // SAFETY: The operation holds no pointer.
+            unsafe { ring.push(op, Token::Send(self.place)) };
             self.sending = Sending::Waiting;
             return Ok(moved);
         }
@@ -484,7 +457,7 @@ impl Socket {
         }
     }
 
-    /// Takes the completion of a send whose outcome does not matter any more, and forgets what is queued.
+    /// Handles a send completion on a closed connection and discards the outbox.
     pub(crate) fn sent_at_the_end(&mut self, ring: &mut Ring, batches: &mut SendBatches) {
         if let Sending::Message(batch) = std::mem::replace(&mut self.sending, Sending::Nothing) {
             batches.give_back(batch);
@@ -492,9 +465,9 @@ impl Socket {
         self.discard_unsent(ring);
     }
 
-    /// Forgets what is queued. Call it when no send is in flight.
+    /// Discards the outbox. No send may be in flight.
     pub(crate) fn discard_unsent(&mut self, ring: &mut Ring) {
-        assert!(!self.is_sending(), "the kernel reads what is queued");
+        assert!(!self.is_sending(), "a send still references the outbox");
         for segment in std::mem::take(&mut self.outbox) {
             if let Outgoing::File(segment) = segment {
                 segment.close(ring);
@@ -504,14 +477,14 @@ impl Socket {
         (self.outbox_bytes, self.outbox_memory, self.outbox_files) = (0, 0, 0);
     }
 
-    /// Frees what operations held that were in flight when the ring became quiet.
+    /// Frees the buffers of operations whose completions were discarded.
     pub(crate) fn release(&mut self, _quiet: &Quiet) {
         self.receiving = Receiving::Nothing;
         self.sending = Sending::Nothing;
     }
 
-    fn descriptor(&self) -> Fd {
-        Fd(self.stream.as_raw_fd())
+    fn descriptor(&self) -> RawFd {
+        self.stream.as_raw_fd()
     }
 }
 
@@ -530,8 +503,4 @@ impl Drop for Socket {
             std::mem::forget(self.pipe.take());
         }
     }
-}
-
-fn poll_first(expected: bool) -> u16 {
-    if expected { 0 } else { POLL_FIRST }
 }

@@ -1,7 +1,7 @@
-//! How a running host learns that it shall stop: from a handle, or from SIGTERM, SIGINT and SIGHUP.
+//! Shutdown requests, from a [`StopHandle`] or from SIGTERM, SIGINT and SIGHUP.
 //!
-//! One thread waits for the signals and nobody else gets them: the first process of a container has no default action that would
-//! end it.
+//! The signals are blocked in all threads and received by a dedicated one. This also works as PID 1 of a container,
+//! where default signal actions do not apply.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
@@ -12,71 +12,70 @@ use std::time::{Duration, Instant};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::signal::{SigSet, Signal, raise};
 
-/// Signals that come so close together are one: `timeout` sends its signal to the process, and to its group as well.
+/// Signals within this interval count as one. `timeout`, for example, signals both the process and its group.
 pub const ONE_SIGNAL_MAX: Duration = Duration::from_millis(100);
 
-/// The request to stop, as the host waits for it.
+/// The receiving end of shutdown requests.
 pub struct Stop {
     event: Arc<EventFd>,
     signals: Arc<Mutex<Signals>>,
 }
 
-/// What the host and the thread that waits for signals tell each other.
+/// State shared with the signal thread.
 #[derive(Default)]
 struct Signals {
-    /// What is under way can be done again: a signal ends the process at once.
+    /// A signal terminates the process immediately.
     end_at_once: bool,
-    /// The first one that asked for a stop.
+    /// The signal that requested shutdown.
     first: Option<Signal>,
 }
 
-/// The signals that ask for it. A signal that somebody waits for comes even if it is ignored, which `nohup` wants of SIGHUP, and
-/// a script of SIGINT for what it starts with `&`.
+/// Returns the shutdown signals. SIGINT and SIGHUP are omitted if inherited as ignored (`nohup`, background jobs),
+/// because `sigwait` would still receive them.
 pub fn signals() -> SigSet {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let others = [Signal::SIGINT, Signal::SIGHUP].into_iter().filter(|signal| !is_ignored(&status, *signal));
     SigSet::from_iter(others.chain([Signal::SIGTERM]))
 }
 
-/// Whether a process ignores a signal, by what the kernel says of it in `/proc/PID/status`.
+/// Whether `/proc/PID/status` lists `signal` as ignored.
 fn is_ignored(status: &str, signal: Signal) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     mask.is_some_and(|mask| mask >> (signal as i32 - 1) & 1 == 1)
 }
 
-/// Threads that are started in `work` never get the signals that stop a broker: one that did would end the process. For those
-/// that begin before [`Stop::on_signals`].
+/// Runs `work` with the shutdown signals blocked, so that threads it spawns inherit the mask. Needed for threads
+/// started before [`Stop::on_signals`].
 pub fn without_signals<T>(work: impl FnOnce() -> T) -> T {
     let set = signals();
-    // They fail for impossible arguments only.
+    // These calls fail only for invalid arguments.
     let _ = set.thread_block();
     let done = work();
     let _ = set.thread_unblock();
     done
 }
 
-/// Asks a host to stop, from any thread, any number of times.
+/// Requests shutdown from any thread.
 #[derive(Clone)]
 pub struct StopHandle(Arc<EventFd>);
 
 impl StopHandle {
-    /// Asks. The host stops accepting, the shard answers what is in flight and writes back, then the host returns.
+    /// Requests a graceful shutdown. Idempotent.
     pub fn stop(&self) {
-        // It fails only when the counter is full: the request is there already.
+        // Fails only if the counter is full, in which case a request is already pending.
         let _ = self.0.write(1);
     }
 }
 
 impl Stop {
-    /// A request that only [`Stop::handle`] can make.
+    /// Creates a receiver that ignores signals.
     pub fn new() -> io::Result<Self> {
         let event = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
         Ok(Self { event: Arc::new(event), signals: Arc::default() })
     }
 
-    /// As [`Stop::new`], and signals make it too. Call it before the process starts any thread: they are blocked in the calling
-    /// thread and in those that it starts.
+    /// Creates a receiver that also reacts to signals. Call before spawning threads, so that they inherit the mask.
     pub fn on_signals() -> io::Result<Self> {
         let (stop, set) = (Self::new()?, signals());
         set.thread_block()?;
@@ -85,7 +84,7 @@ impl Stop {
         Ok(stop)
     }
 
-    /// Does what can be done again, such as a start: meanwhile signals end the process at once, also one that has come before.
+    /// Runs restartable work, such as recovery. A signal before or during it terminates the process immediately.
     pub(crate) fn unless_signalled<T>(&self, work: impl FnOnce() -> T) -> T {
         let came_before = {
             let mut signals = lock(&self.signals);
@@ -100,7 +99,7 @@ impl Stop {
         done
     }
 
-    /// A handle that makes the request.
+    /// Returns a handle for requesting shutdown.
     pub fn handle(&self) -> StopHandle {
         StopHandle(Arc::clone(&self.event))
     }
@@ -110,7 +109,7 @@ impl Stop {
         self.event.as_fd()
     }
 
-    /// Takes the request: who made it, or `None` when nobody did.
+    /// Consumes a pending request and returns its cause.
     pub(crate) fn take(&mut self) -> Option<&'static str> {
         self.event.read().ok()?;
         Some(lock(&self.signals).first.map_or("a request", Signal::as_str))
@@ -121,7 +120,7 @@ fn lock(signals: &Mutex<Signals>) -> MutexGuard<'_, Signals> {
     signals.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Passes the first signal on. Whoever presses Ctrl-C again does not want to wait.
+/// Requests shutdown on the first signal and terminates the process on a second SIGINT.
 fn wait_for(set: &SigSet, stop: &StopHandle, shared: &Mutex<Signals>) {
     let mut interrupted: Option<Instant> = None;
     while let Ok(signal) = set.wait() {
@@ -144,7 +143,7 @@ fn wait_for(set: &SigSet, stop: &StopHandle, shared: &Mutex<Signals>) {
 fn end_by(signal: Signal) -> ! {
     let _ = SigSet::from(signal).thread_unblock();
     let _ = raise(signal);
-    // Nothing happens to the first process of a container.
+    // PID 1 survives the signal.
     std::process::exit(128 + signal as i32)
 }
 
@@ -153,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_seen_once_however_often_it_was_made() {
+    fn requests_coalesce() {
         let mut stop = Stop::new().unwrap();
         assert_eq!(stop.take(), None);
         let handle = stop.handle();
@@ -164,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nohup_ignores_is_seen() {
+    fn parses_ignored_signals() {
         let status = |mask: &str| format!("Name:\tcorelog\nSigBlk:\t0000000000000001\nSigIgn:\t{mask}\nSigCgt:\t0\n");
         assert!(is_ignored(&status("0000000000001001"), Signal::SIGHUP));
         assert!(!is_ignored(&status("0000000000001000"), Signal::SIGHUP));

@@ -13,8 +13,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog_engine::host::{self, Counts, Decide, Exit, HostConfig};
 use corelog_engine::net::listener::Listener;
+use corelog_engine::reactor::{self, Counts, Decide, Exit, HostConfig};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
 use corelog_shard::io::{Action, Event, FileId, FileRange, OpId, OpenMode, Piece, Pieces, Step};
@@ -219,7 +219,7 @@ impl Host {
             let mut disk = DirectDisk::open(&path).unwrap();
             let open = Step::Open { file: FILE, path: "f".into(), mode: OpenMode::WRITE };
             corelog_shard::io::Disk::run(&mut disk, open).unwrap();
-            host::run(config, listener, disk.into_files(), Echo::default(), stop, |address| {
+            reactor::run(config, listener, disk.into_files(), Echo::default(), stop, |address| {
                 ready.send((address, handle)).unwrap();
             })
             .unwrap()

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use corelog_engine::host::{Decide, Exit, HostConfig, run};
 use corelog_engine::net::listener::Listener;
+use corelog_engine::reactor::{Decide, Exit, HostConfig, run};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
 use corelog_shard::io::{Action, DirEntry, Disk, Event, FileId, IoError, OpId, OpenMode, Step};

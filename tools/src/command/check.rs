@@ -5,7 +5,8 @@ use crate::exit::{Failure, HELP};
 use crate::size;
 use clap::Args;
 use corelog_engine::config;
-use corelog_engine::runtime::probe::{Finding, findings};
+use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
+use corelog_engine::runtime::preflight::{Finding, findings};
 use corelog_shard::config::BrokerConfig;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -25,6 +26,9 @@ pub(crate) struct Check {
     /// Number of cores to check for [default: all, limited to one per 64 MiB of memory]
     #[arg(long, value_name = "N", value_parser = cores)]
     cores: Option<u32>,
+    /// I/O backend: auto, io-uring or epoll. `auto` falls back to epoll where io_uring is unavailable
+    #[arg(long, value_name = "BACKEND", env = BACKEND_VARIABLE, default_value = "auto")]
+    io_backend: BackendChoice,
 }
 
 impl Check {
@@ -32,7 +36,7 @@ impl Check {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let mut config = config::load(None, &[], &[]).map_err(|error| Failure::new(error.to_string()))?;
         config.data_dir = self.data_dir.to_string_lossy().into_owned();
-        let findings = look(&config, self.cores);
+        let findings = look(&config, self.cores, self.io_backend);
         let mut out = std::io::stdout().lock();
         for finding in &findings {
             let Finding { name, ok, seen, cure } = finding;
@@ -53,8 +57,8 @@ impl Check {
 /// Fails if a system requirement is not met.
 ///
 /// Low disk space is tolerated once the journals exist, so that the broker can serve reads and apply retention.
-pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>) -> Result<(), Failure> {
-    let missing: Vec<String> = look(config, cores)
+pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice) -> Result<(), Failure> {
+    let missing: Vec<String> = look(config, cores, backend)
         .into_iter()
         .filter(|finding| !(finding.ok || finding.name == FREE_SPACE && has_journals(config, cores)))
         .map(|Finding { name, seen, cure, .. }| format!("{name}: {seen} (fix: {cure})"))
@@ -65,9 +69,9 @@ pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>) -> Result<(), F
     }
 }
 
-fn look(config: &BrokerConfig, cores: Option<u32>) -> Vec<Finding> {
+fn look(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice) -> Vec<Finding> {
     let data_dir = Path::new(&config.data_dir);
-    let mut findings = findings(data_dir);
+    let mut findings = findings(data_dir, backend, shards(config, cores));
     findings.push(free_space(&with_own_files(config, data_dir), shards(config, cores), data_dir));
     findings.extend(config::machine_memory().map(|machine| memory(config.memory.total, machine)));
     findings
@@ -184,7 +188,7 @@ mod tests {
         config.journal.file_bytes = 1 << 60;
         let found = free_space(&config, 1, folder.path());
         assert!(!found.ok && found.cure.contains("free up disk space"), "{found:?}");
-        assert!(require(&config, Some(1)).is_err());
+        assert!(require(&config, Some(1), BackendChoice::Auto).is_err());
     }
 
     #[test]
@@ -194,7 +198,7 @@ mod tests {
         config.data_dir = folder.path().to_str().unwrap().to_owned();
         // Larger than the disk.
         config.journal.file_bytes = 1 << 42;
-        assert!(require(&config, Some(1)).is_err());
+        assert!(require(&config, Some(1), BackendChoice::Auto).is_err());
         for (folder, len) in [("shard-0", config.journal.file_bytes), ("metadata", config.journal.metadata_file_bytes)]
         {
             let folder = Path::new(&config.data_dir).join(folder);
@@ -204,10 +208,11 @@ mod tests {
             }
         }
         assert!(!free_space(&config, 1, folder.path()).ok, "`corelog check` should still fail");
-        require(&config, Some(1)).unwrap_or_else(|failure| panic!("{failure}"));
+        require(&config, Some(1), BackendChoice::Auto).unwrap_or_else(|failure| panic!("{failure}"));
         config.journal.file_bytes = 1 << 43;
-        require(&config, Some(1)).unwrap_or_else(|failure| panic!("the files keep their length: {failure}"));
-        let refused = require(&config, Some(2)).unwrap_err().to_string();
+        require(&config, Some(1), BackendChoice::Auto)
+            .unwrap_or_else(|failure| panic!("the files keep their length: {failure}"));
+        let refused = require(&config, Some(2), BackendChoice::Auto).unwrap_err().to_string();
         assert!(refused.contains("for the journals of 2 cores") && refused.contains("--cores"), "{refused}");
     }
 

@@ -7,7 +7,8 @@ use clap::Args;
 use corelog_engine::admin::METRICS_ADDRESS;
 use corelog_engine::broker::{self, BrokerError, BrokerOptions, Ready};
 use corelog_engine::config::{self, MEMORY_KEY};
-use corelog_engine::host::{EXIT_FATAL, Exit};
+use corelog_engine::reactor::{EXIT_FATAL, Exit};
+use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
 use corelog_engine::runtime::stop::Stop;
 use corelog_shard::config::{BrokerConfig, Endpoint};
 use corelog_shard::shard::StartErrorKind;
@@ -40,6 +41,9 @@ pub(crate) struct Start {
     /// Number of cores, each running one shard [default: all, limited to one per 64 MiB of memory]
     #[arg(long, value_name = "N", value_parser = cores)]
     cores: Option<u32>,
+    /// I/O backend: auto, io-uring or epoll. `auto` falls back to epoll where io_uring is unavailable
+    #[arg(long, value_name = "BACKEND", env = BACKEND_VARIABLE, default_value = "auto")]
+    io_backend: BackendChoice,
     /// Memory budget, such as 512MiB or 2G [default: a quarter of system memory, at most 4G]
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     memory: Option<u64>,
@@ -76,7 +80,7 @@ impl Metrics {
 
 /// Prints the ready line. Scripts depend on its `ready HOST:PORT` prefix.
 fn announce(ready: &Ready, where_and_how: &str) {
-    let Ready { address, metrics, cores, report, recovery } = ready;
+    let Ready { address, metrics, cores, io_backend, report, recovery } = ready;
     let found = match (report.is_new, report.was_clean) {
         (true, _) => "new".to_owned(),
         (false, true) => format!("recovered in {recovery:.1?} after a clean stop"),
@@ -88,7 +92,7 @@ fn announce(ready: &Ready, where_and_how: &str) {
     // A closed stdout must not stop the broker.
     let _ = writeln!(
         std::io::stdout(),
-        "ready {address} cluster {cluster}, {where_and_how} on {cores}; {found}{metrics}; stop with Ctrl-C"
+        "ready {address} cluster {cluster}, {where_and_how} on {cores}; {found}; I/O backend {io_backend}{metrics}; stop with Ctrl-C"
     );
 }
 
@@ -112,7 +116,7 @@ fn key_and_value(text: &str) -> Result<(String, String), String> {
 impl Start {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let config = self.configuration()?;
-        check::require(&config, self.cores)?;
+        check::require(&config, self.cores, self.io_backend)?;
         if config.advertised.is_none() && config.listen.is_wildcard() {
             tracing::warn!(
                 "listening on all interfaces but advertising localhost; set --advertise HOST:PORT for \
@@ -150,7 +154,13 @@ impl Start {
             Metrics::Off => None,
             Metrics::At(endpoint) => Some(endpoint),
         };
-        let options = BrokerOptions { config, accept_loss: self.accept_loss, cores: self.cores, metrics };
+        let options = BrokerOptions {
+            config,
+            accept_loss: self.accept_loss,
+            cores: self.cores,
+            metrics,
+            io_backend: self.io_backend,
+        };
         match broker::run(options, stop, |ready| announce(ready, &where_and_how)) {
             Ok(Exit::Stopped(_)) => Ok(()),
             Ok(Exit::Fatal { message }) => Err(Failure::with_status(EXIT_FATAL as u8, message)),

@@ -221,7 +221,7 @@ fn check_lists_results() {
     let output = corelog(&["check", "--data-dir", folder.path().to_str().unwrap()]);
     let said = text(&output.stdout);
     assert_eq!(output.status.code(), Some(0), "{said}");
-    for name in ["kernel", "io_uring", "open files", "direct I/O", "free space"] {
+    for name in ["kernel", "I/O backend", "open files", "direct I/O", "free space"] {
         assert!(said.contains(&format!("ok       {name}: ")), "{said}");
     }
     let output = corelog(&["check", "--data-dir", "/proc/self/nowhere"]);

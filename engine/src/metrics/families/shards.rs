@@ -104,6 +104,10 @@ const MEMORY: [(&str, Number); 6] = [
 ];
 
 pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
+    if let Some((_, first)) = page.known().next() {
+        let mut family = out.gauge("corelog_io_backend", "I/O backend in use: io_uring or epoll. Always 1.")?;
+        family.sample(&[("backend", &first.io_backend.to_string())], 1)?;
+    }
     let mut family =
         out.gauge("corelog_shard_responding", "1 if the shard responded to this scrape within a second.")?;
     for (shard, (_, responds)) in page.hosts.iter().enumerate() {

@@ -1,12 +1,10 @@
-//! How connections and orders come to the hosts of a node with several: through one door.
+//! Accepts connections for a multi-shard node and distributes them to the reactors.
 //!
-//! The door is a thread of its own, which sleeps until somebody connects. Hosts could accept on their rings instead, but
-//! there an accept waits for the socket exclusively: the kernel would hand connection after connection to a host that
-//! does not run, and if one host accepted for all, nobody could connect while it does not. An accept costs one wake-up
-//! of this thread more; a connection that stays makes up for it.
+//! Accepting runs on its own thread. If the reactors accepted on their rings, the kernel's exclusive wake-up would keep
+//! handing connections to a stalled one.
 //!
-//! Invariants: the door asks the gate, for all hosts; a new connection goes to the host with the fewest among those that
-//! take what they are given; the door waits for no host.
+//! The distributor applies the node-wide limits, picks the responsive reactor with the fewest connections, and never
+//! blocks on a reactor.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -18,34 +16,33 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use nix::errno::Errno;
 
 use super::connections::Arrival;
+use super::limiter::Gate;
 use super::listener::REST_US;
-use super::quota::Gate;
-use crate::runtime::bell::Bell;
 use crate::runtime::mesh::Mailbox;
+use crate::runtime::notifier::Bell;
 
-/// How many connections are accepted before the door looks at anything else.
+/// Accepts per call, so that shutdown requests are not starved.
 const ACCEPTS_PER_LOOK: usize = 64;
-/// A host that leaves a new connection for so long gets no more until it takes it, in microseconds.
+/// A reactor that leaves a connection in its inbox for this long is skipped until it catches up.
 const STALLED_US: u64 = 50_000;
 
-/// What a host of several is told by the node.
+/// A command from the node to a reactor, in increasing severity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum Order {
-    /// Nothing.
     None,
-    /// Answer what is in flight, write back, end.
+    /// Shut down gracefully.
     Stop,
-    /// Another shard cannot go on: do nothing more.
+    /// Stop immediately because another shard failed.
     Halt,
 }
 
-/// Where arrivals and orders wait for one host. Ring its bell after either.
+/// New connections and commands for one reactor.
 pub(crate) struct Reception {
     bell: Arc<Bell>,
     arrivals: Mailbox<Arrival>,
     order: AtomicU8,
-    /// How many arrivals the host has taken, and how many of these have gone.
+    /// Totals reported by the reactor: connections received and connections closed.
     taken: AtomicU64,
     gone: AtomicU64,
 }
@@ -60,13 +57,12 @@ impl Reception {
         &self.bell
     }
 
-    /// Tells the host. An order is never taken back.
+    /// Sends a command and wakes the reactor. The most severe command so far stays in effect.
     pub(crate) fn order(&self, order: Order) {
         self.order.fetch_max(order as u8, Ordering::Release);
-        self.bell.ring();
+        self.bell.notify();
     }
 
-    /// What the host was told.
     pub(crate) fn ordered(&self) -> Order {
         match self.order.load(Ordering::Acquire) {
             order if order == Order::Halt as u8 => Order::Halt,
@@ -75,7 +71,7 @@ impl Reception {
         }
     }
 
-    /// Who has arrived since the last call. For the host.
+    /// Drains the new connections. Called by the reactor.
     pub(crate) fn take(&self, each: impl FnMut(Arrival)) {
         if let Some(mut arrivals) = self.arrivals.take() {
             arrivals.0.drain(..).for_each(each);
@@ -83,7 +79,7 @@ impl Reception {
         }
     }
 
-    /// Lets the door know how many arrivals were taken in all, and how many of them have gone. For the host.
+    /// Publishes the totals of received and closed connections. Called by the reactor.
     pub(crate) fn report(&self, taken: u64, gone: u64) {
         if self.gone.load(Ordering::Relaxed) != gone {
             self.gone.store(gone, Ordering::Relaxed);
@@ -94,12 +90,12 @@ impl Reception {
     }
 }
 
-/// A host, as the door sees it.
+/// The distributor's state for one reactor.
 struct Host {
     reception: Arc<Reception>,
     arriving: VecDeque<Arrival>,
     given: u64,
-    /// What it had taken when that last changed, or when it was given something after it had taken everything.
+    /// The reactor's received count when it last made progress or had an empty inbox.
     taken: u64,
     taken_at_us: u64,
 }
@@ -109,7 +105,7 @@ impl Host {
         self.given - self.reception.gone.load(Ordering::Relaxed)
     }
 
-    /// Whether it leaves what it is given.
+    /// Whether the reactor has stopped draining its inbox.
     fn is_stalled(&mut self, now_us: u64) -> bool {
         let taken = self.reception.taken.load(Ordering::Relaxed);
         if taken == self.given || taken != self.taken {
@@ -122,21 +118,21 @@ impl Host {
         self.given += 1;
         self.arriving.push_back(arrival);
         self.reception.arrivals.put(&mut self.arriving);
-        self.reception.bell.ring();
+        self.reception.bell.notify();
     }
 }
 
-/// The listening socket of a node with several hosts.
+/// The listening socket of a multi-shard node.
 pub(crate) struct Door {
     socket: Option<TcpListener>,
     hosts: Vec<Host>,
     gate: Gate,
-    /// When to accept again, while it rests.
+    /// End of the back-off after an accept error.
     again_at_us: Option<u64>,
 }
 
 impl Door {
-    /// A door with this gate, for the hosts with these receptions. The socket does not block.
+    /// `socket` must be non-blocking.
     pub(crate) fn new(socket: TcpListener, receptions: &[Arc<Reception>], gate: Gate) -> Self {
         let host = |reception: &Arc<Reception>| Host {
             reception: Arc::clone(reception),
@@ -148,17 +144,17 @@ impl Door {
         Self { socket: Some(socket), hosts: receptions.iter().map(host).collect(), gate, again_at_us: None }
     }
 
-    /// What to wait for, unless the door rests or was closed.
+    /// Returns the socket to poll, unless backing off or closed.
     pub(crate) fn socket(&self) -> Option<BorrowedFd<'_>> {
         self.socket.as_ref().filter(|_| self.again_at_us.is_none()).map(AsFd::as_fd)
     }
 
-    /// When to call [`Door::accept`] although nobody has connected.
+    /// End of the current back-off.
     pub(crate) fn next_deadline_us(&self) -> Option<u64> {
         self.again_at_us
     }
 
-    /// Lets in some of those who wait. Never blocks.
+    /// Accepts a batch of pending connections without blocking.
     pub(crate) fn accept(&mut self, now_us: u64) {
         if self.again_at_us.is_some_and(|at| now_us < at) {
             return;
@@ -177,7 +173,7 @@ impl Door {
                     _ => {
                         self.again_at_us = Some(now_us + REST_US);
                         let reason = Errno::from_raw(error.raw_os_error().unwrap_or_default()).desc();
-                        tracing::warn!("cannot accept connections for a moment, {} are open: {reason}", self.open());
+                        tracing::warn!("cannot accept connections, retrying shortly ({} open): {reason}", self.open());
                         return;
                     }
                 },
@@ -185,7 +181,7 @@ impl Door {
         }
     }
 
-    /// Gives the port back.
+    /// Closes the listening socket.
     pub(crate) fn close(&mut self) {
         self.socket = None;
         self.again_at_us = None;
@@ -197,7 +193,7 @@ impl Door {
 
     fn give(&mut self, arrival: Arrival, now_us: u64) {
         let ranked = self.hosts.iter_mut().map(|host| ((host.is_stalled(now_us), host.open()), host));
-        let (_, fewest) = ranked.min_by_key(|(rank, _)| *rank).expect("a node has hosts");
+        let (_, fewest) = ranked.min_by_key(|(rank, _)| *rank).expect("a node has at least one reactor");
         fewest.give(arrival);
     }
 }
@@ -205,7 +201,7 @@ impl Door {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::quota::ConnectionQuota;
+    use crate::net::limiter::ConnectionQuota;
     use std::net::{SocketAddr, TcpStream};
 
     struct Node {
@@ -228,13 +224,12 @@ mod tests {
             Self { door, receptions, address, clients: Vec::new(), taken: vec![0; hosts], gone: vec![0; hosts] }
         }
 
-        /// Somebody connects at this time; the hosts that run take what they are given.
+        /// Connects a client, then lets the reactors in `run` drain their inboxes.
         fn connect(&mut self, now_us: u64, run: &[usize]) {
             self.clients.push(TcpStream::connect(self.address).unwrap());
-            let open = self.door.open();
-            while self.door.open() == open {
-                self.door.accept(now_us);
-            }
+            let socket = nix::poll::PollFd::new(self.door.socket().unwrap(), nix::poll::PollFlags::POLLIN);
+            assert_eq!(nix::poll::poll(&mut [socket], 20_000u16), Ok(1));
+            self.door.accept(now_us);
             for &host in run {
                 if self.receptions[host].bell().answer() {
                     self.run(host);
@@ -242,7 +237,7 @@ mod tests {
             }
         }
 
-        /// The host takes what it was given, and says what it has.
+        /// Drains one inbox and reports its totals.
         fn run(&mut self, host: usize) {
             let reception = &self.receptions[host];
             reception.take(|_| self.taken[host] += 1);
@@ -251,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_are_spread_and_go_where_others_went() {
+    fn least_loaded_reactor_is_chosen() {
         let mut node = Node::new(3);
         (0..30).for_each(|_| node.connect(1, &[0, 1, 2]));
         assert_eq!(node.taken, [10, 10, 10]);
@@ -262,22 +257,22 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_takes_nothing_gets_no_more_until_it_does() {
+    fn stalled_reactor_is_skipped() {
         let mut node = Node::new(2);
         node.connect(1_000, &[1]);
         node.connect(2_000, &[1]);
         node.connect(3_000, &[1]);
-        assert_eq!((node.door.hosts[0].given, node.taken[1]), (2, 1), "nobody knows yet");
+        assert_eq!((node.door.hosts[0].given, node.taken[1]), (2, 1), "stall not detected yet");
         (0..10).for_each(|at| node.connect(1_001 + STALLED_US + at, &[1]));
         assert_eq!((node.door.hosts[0].given, node.taken[1]), (2, 11));
-        // It runs again, and takes its share.
+        // The reactor recovers and gets the next connections.
         node.run(0);
         (0..5).for_each(|at| node.connect(9_000_000 + at, &[0, 1]));
         assert_eq!(node.taken, [7, 11]);
     }
 
     #[test]
-    fn an_order_stands_until_a_graver_one() {
+    fn most_severe_command_wins() {
         let reception = Reception::new(Arc::new(Bell::new().unwrap()));
         assert_eq!((reception.ordered(), reception.bell().answer()), (Order::None, false));
         for (order, stands) in [(Order::Stop, Order::Stop), (Order::Halt, Order::Halt), (Order::Stop, Order::Halt)] {

@@ -1,12 +1,10 @@
-//! How many connections the process takes: at a time, from one address, and within a second.
+//! Connection limits: total count, count per address, and creation rate (KIP-402, KIP-612).
 //!
-//! One [`Gate`] admits for all hosts of a process. Invariants: whoever is let in holds a [`Pass`] and counts until it is
-//! dropped; new bounds hold for those that come from then on, nobody is thrown out; nobody waits for its turn for longer
-//! than [`PUT_OFF_US_MAX`], however many came before, and who is refused takes no turn. Hosts set bounds and drop passes
-//! without a lock: one that stands still holds up no other.
+//! One limiter serves the whole node. A connection counts until its permit is dropped, and changed limits affect only
+//! new connections. A rate limit delays a connection by a bounded time or rejects it; rejected connections consume no
+//! rate. Reactors update limits and drop permits without locking.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,24 +14,22 @@ use corelog_shard::config::ConnectionBounds;
 
 use crate::runtime::slot::Slot;
 
-/// So much may come at once of what a second's rate allows, in microseconds.
+/// Burst allowance, as a time span at the configured rate.
 const BURST_US: u64 = 1_000_000;
 
-/// The longest that a connection is put off, in microseconds; who would have to wait longer is refused. Clients give up
-/// a connection that is silent for some ten seconds.
+/// Longest delay before a connection is rejected instead. Below the usual client timeout of ten seconds.
 const PUT_OFF_US_MAX: u64 = 5_000_000;
 
-/// Addresses whose turns are remembered. Those that may come at once again are forgotten when there are more; of what is
-/// still too many only the rate of all holds.
+/// Addresses with tracked rates. When the table is full of active entries, others are subject only to the total rate.
 const ADDRESSES_MAX: usize = 10_000;
 
-/// How often addresses are looked at for those that can be forgotten, in microseconds.
+/// Minimum interval between prunings of the rate table.
 const FORGET_US: u64 = 1_000_000;
 
-/// Addresses that are counted before those are looked for that have no connection any more.
+/// Minimum size of the count table before addresses without connections are pruned.
 const COUNTED_MIN: usize = 1024;
 
-/// The bounds, on their way from whoever sets them to the [`Gate`]. Clones are the same way; one thread at a time sets.
+/// Handle for passing new limits to the limiter. Clones refer to the same limiter; only one thread may set at a time.
 #[derive(Clone, Debug, Default)]
 pub struct ConnectionQuota(Arc<Slot<Bounds>>);
 
@@ -42,38 +38,31 @@ struct Bounds {
     total_max: usize,
     per_ip_max: usize,
     by_address: HashMap<IpAddr, usize>,
-    /// The same for the hosts that were named, as far as their addresses are known by now.
+    /// Overrides given by host name, as resolved so far.
     looked_up: Arc<Slot<Vec<(IpAddr, usize)>>>,
     rate_max: usize,
     ip_rate_max: Option<u32>,
     ip_rates: HashMap<IpAddr, u32>,
 }
 
-/// Why somebody is not let in.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The limit that a new connection exceeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Refusal {
-    /// `max.connections`.
+    /// `max.connections`, or the open file limit.
+    #[error("the limit of {0} connections is reached")]
     Total(usize),
-    /// `max.connections.per.ip`, or its override for this address.
+    /// `max.connections.per.ip` or its override.
+    #[error("the limit of {0} connections from this address is reached")]
     Address(usize),
-    /// `max.connection.creation.rate`, or the quota `connection_creation_rate` of this address.
+    /// `max.connection.creation.rate`, or the address's `connection_creation_rate` quota.
+    #[error("the connection creation rate is exceeded")]
     Rate,
 }
 
-impl fmt::Display for Refusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Total(max) => write!(f, "there are {max} already"),
-            Self::Address(max) => write!(f, "there are {max} from this address already"),
-            Self::Rate => write!(f, "more came than the rate allows"),
-        }
-    }
-}
-
-/// Somebody who was let in.
+/// Counts one connection against the limits until dropped.
 #[derive(Debug)]
 pub(crate) struct Pass {
-    /// Those that are open, of all and of this address.
+    /// The total and the per-address counter.
     counted: [Arc<AtomicUsize>; 2],
 }
 
@@ -97,7 +86,7 @@ impl Drop for Pass {
 }
 
 impl ConnectionQuota {
-    /// Sets the bounds. Hosts that are named are looked up in the background; until then only addresses count.
+    /// Replaces the limits. Overrides given by host name apply once a background thread has resolved them.
     pub fn set(&self, bounds: &ConnectionBounds) {
         let addresses = |text: &str| text.parse::<IpAddr>().ok();
         let (numbers, names): (Vec<_>, Vec<_>) =
@@ -116,15 +105,15 @@ impl ConnectionQuota {
                 .collect(),
         })));
         if !names.is_empty() {
-            let thread = thread::Builder::new().name("names".to_owned()).spawn(move || look_up(&names, &looked_up));
+            let thread = thread::Builder::new().name("resolver".to_owned()).spawn(move || look_up(&names, &looked_up));
             if let Err(error) = thread {
-                tracing::warn!("hosts in max.connections.per.ip.overrides are not looked up: no thread ({error})");
+                tracing::warn!("max.connections.per.ip.overrides: cannot start the resolver thread: {error}");
             }
         }
     }
 }
 
-/// Leaves the addresses of hosts there, after each one all that are known.
+/// Resolves host names, publishing the accumulated result after each.
 fn look_up(names: &[(String, usize)], looked_up: &Slot<Vec<(IpAddr, usize)>>) {
     let mut known = Vec::new();
     for (name, max) in names {
@@ -133,32 +122,31 @@ fn look_up(names: &[(String, usize)], looked_up: &Slot<Vec<(IpAddr, usize)>>) {
                 known.extend(found.map(|address| (address.ip().to_canonical(), *max)));
                 looked_up.replace(Some(Box::new(known.clone())));
             }
-            Err(error) => tracing::warn!("max.connections.per.ip.overrides: {name} has no address: {error}"),
+            Err(error) => tracing::warn!("max.connections.per.ip.overrides: cannot resolve {name}: {error}"),
         }
     }
 }
 
-/// Who lets connections in, and counts them.
+/// Admits and counts the connections of a node.
 pub(crate) struct Gate {
     quota: ConnectionQuota,
-    /// For how many there is room, whatever the bounds allow.
+    /// Hard limit, independent of the configured ones.
     room: usize,
-    /// `None`: as many as there is room for.
+    /// `None` until limits are first set.
     bounds: Option<Box<Bounds>>,
     open: Arc<AtomicUsize>,
     by_address: HashMap<IpAddr, Arc<AtomicUsize>>,
-    /// With how many addresses to look for those that have no connection any more.
+    /// Size of `by_address` that triggers pruning.
     forget_at: usize,
-    /// When the rate allows the next connection, on the monotonic clock; those before it were let in or put off.
+    /// Theoretical arrival time of the next connection (generic cell rate algorithm).
     next_us: u64,
-    /// The same by address, of those with a rate of their own.
+    /// The same for each rate-limited address.
     next_by_address_us: HashMap<IpAddr, u64>,
-    /// When addresses may be looked at again for those that can be forgotten.
+    /// Earliest time of the next pruning of `next_by_address_us`.
     forget_at_us: u64,
 }
 
 impl Gate {
-    /// A gate for as many as the quota allows, and `room` at most.
     pub(crate) fn new(quota: ConnectionQuota, room: usize) -> Self {
         Self {
             quota,
@@ -173,7 +161,7 @@ impl Gate {
         }
     }
 
-    /// Lets somebody in from `address`, or says why not. With the pass comes the time from which on it may be served.
+    /// Admits a connection from `address`, returning its permit and the time at which to start serving it.
     pub(crate) fn admit(&mut self, address: IpAddr, now_us: u64) -> Result<(Pass, u64), Refusal> {
         let address = address.to_canonical();
         self.take_bounds();
@@ -199,7 +187,7 @@ impl Gate {
         Ok((Pass::new([&self.open, self.by_address.entry(address).or_default()]), serve_at_us))
     }
 
-    /// Takes over what was set since the last time.
+    /// Applies pending limit updates.
     fn take_bounds(&mut self) {
         if let Some(bounds) = self.quota.0.take() {
             self.bounds = Some(bounds);
@@ -212,8 +200,7 @@ impl Gate {
         }
     }
 
-    /// Takes the next turn that the rate of all and that of the address allow, and says when it is. None if that is too
-    /// late.
+    /// Reserves the earliest time that both rates allow. Returns `None` if the delay would be too long.
     fn take_turns(&mut self, address: IpAddr, rate: u64, ip_rate: Option<u64>, now_us: u64) -> Option<u64> {
         if self.next_by_address_us.len() >= ADDRESSES_MAX && now_us >= self.forget_at_us {
             self.forget_at_us = now_us + FORGET_US;
@@ -235,16 +222,16 @@ impl Gate {
     }
 }
 
-/// A turn that a rate allows.
+/// A reservation under a rate limit.
 struct Turn {
-    /// When it is.
+    /// When the connection may be served.
     at_us: u64,
-    /// When the rate allows the one behind it.
+    /// The updated theoretical arrival time.
     next_us: u64,
 }
 
 impl Turn {
-    /// The next one, where the rate allows a connection at `next_us`; a second's worth may come at once.
+    /// Computes the next reservation from the theoretical arrival time `next_us`.
     fn next(next_us: u64, rate: u64, now_us: u64) -> Self {
         let rate_us = 1_000_000 / rate.max(1);
         let turn_us = next_us.max(now_us);
@@ -279,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn room_is_used_again() {
+    fn dropped_permit_frees_capacity() {
         for mut gate in [gate(2, NONE, &[], NONE), Gate::new(ConnectionQuota::default(), 2)] {
             let first = gate.admit(ip("10.0.0.1"), 0).unwrap();
             let _second = gate.admit(ip("10.0.0.2"), 0).unwrap();
@@ -291,11 +278,11 @@ mod tests {
     }
 
     #[test]
-    fn addresses_count_on_their_own() {
+    fn limits_apply_per_address() {
         let mut gate = gate(NONE, 1, &[("10.0.0.9", 2), ("10.0.0.8", 0)], NONE);
         let mut passes = vec![gate.admit(ip("10.0.0.1"), 0).unwrap(), gate.admit(ip("10.0.0.2"), 0).unwrap()];
         assert_eq!(gate.admit(ip("10.0.0.1"), 0).unwrap_err(), Refusal::Address(1));
-        assert_eq!(gate.admit(ip("::ffff:10.0.0.1"), 0).unwrap_err(), Refusal::Address(1), "it is the same one");
+        assert_eq!(gate.admit(ip("::ffff:10.0.0.1"), 0).unwrap_err(), Refusal::Address(1), "IPv4-mapped address");
         assert_eq!(gate.admit(ip("10.0.0.8"), 0).unwrap_err(), Refusal::Address(0));
         passes.extend([gate.admit(ip("10.0.0.9"), 0).unwrap(), gate.admit(ip("10.0.0.9"), 0).unwrap()]);
         assert_eq!(gate.admit(ip("10.0.0.9"), 0).unwrap_err(), Refusal::Address(2));
@@ -305,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_without_a_connection_are_forgotten() {
+    fn idle_addresses_are_pruned() {
         let mut gate = gate(NONE, NONE, &[], NONE);
         let kept = gate.admit(ip("10.0.0.1"), 0).unwrap();
         for number in 0..10 * COUNTED_MIN as u32 {
@@ -317,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn named_hosts_are_looked_up() {
+    fn host_names_are_resolved() {
         let mut gate = gate(NONE, NONE, &[], NONE);
         assert!(gate.admit(ip("127.0.0.1"), 0).is_ok());
         let looked_up = Arc::clone(&gate.bounds.as_ref().unwrap().looked_up);
@@ -327,11 +314,11 @@ mod tests {
         assert!(local.contains(&Some(Refusal::Address(0))), "{local:?}");
         gate.quota.set(&bounds(NONE, NONE, &[], NONE));
         look_up(&names, &looked_up);
-        assert!(gate.admit(ip("127.0.0.1"), 0).is_ok(), "the bounds are others by now");
+        assert!(gate.admit(ip("127.0.0.1"), 0).is_ok(), "stale lookup must be ignored");
     }
 
     #[test]
-    fn more_than_a_seconds_worth_waits_for_its_turn() {
+    fn connections_beyond_the_burst_are_delayed() {
         let mut gate = gate(NONE, NONE, &[], 10);
         let mut passes = Vec::new();
         let mut admit = |now_us| {
@@ -342,11 +329,11 @@ mod tests {
         let start = 5_000_000;
         let times: Vec<u64> = (0..13).map(|_| admit(start) - start).collect();
         assert_eq!(times, [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 100_000, 200_000, 300_000]);
-        assert_eq!(admit(start + 60_000_000), start + 60_000_000, "what was not used up is not saved either");
+        assert_eq!(admit(start + 60_000_000), start + 60_000_000, "no delay after an idle period");
     }
 
     #[test]
-    fn an_address_has_a_rate_of_its_own() {
+    fn rates_apply_per_address() {
         let ip_rates = vec![(Some(ip("10.0.0.1")), 2), (None, 5)];
         let mut gate = with_bounds(&ConnectionBounds { ip_rates, ..bounds(NONE, NONE, &[], NONE) });
         let start = 5_000_000;
@@ -363,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_leaves_no_debt_behind() {
+    fn rejected_connections_consume_no_rate() {
         for of_address in [false, true] {
             let rate_max = if of_address { NONE } else { 2 };
             let ip_rates = if of_address { vec![(None, 2)] } else { Vec::new() };
@@ -379,21 +366,21 @@ mod tests {
                     }
                 }
             }
-            assert_eq!((late_us, refused), (PUT_OFF_US_MAX, 10_000 - 12), "two a second, and two at once");
+            assert_eq!((late_us, refused), (PUT_OFF_US_MAX, 10_000 - 12), "two per second plus a burst of two");
             let (_, serve_at_us) = gate.admit(ip("10.0.0.1"), 1_000_007).unwrap();
-            assert_eq!(serve_at_us, PUT_OFF_US_MAX + 500_007, "who comes later waits for those that were let in alone");
+            assert_eq!(serve_at_us, PUT_OFF_US_MAX + 500_007, "only admitted connections add delay");
         }
     }
 
     #[test]
-    fn turns_of_addresses_are_bounded() {
+    fn rate_table_is_bounded() {
         let mut gate = with_bounds(&ConnectionBounds { ip_rates: vec![(None, 1)], ..bounds(NONE, NONE, &[], NONE) });
         let address = |number: u32| IpAddr::from(number.to_be_bytes());
         for number in 0..ADDRESSES_MAX as u32 + 50 {
             assert_eq!(gate.admit(address(number), 1).unwrap().1, 1);
         }
         assert_eq!(gate.next_by_address_us.len(), ADDRESSES_MAX);
-        assert_eq!(gate.admit(address(0), 1).unwrap().1, 1_000_001, "those that are known have their rate");
+        assert_eq!(gate.admit(address(0), 1).unwrap().1, 1_000_001, "tracked addresses stay limited");
         gate.admit(address(u32::MAX), 1_000_001).unwrap();
         assert_eq!(gate.next_by_address_us.len(), 2);
     }

@@ -1,14 +1,12 @@
-//! The host of one shard: hands it events, does what it decided, and sleeps when there is nothing to do.
+//! The reactor: the event loop of one shard.
 //!
-//! One task on one core. A turn drains completions, tells the shard what happened, lets it end the turn, and submits
-//! everything with one system call, in which it sleeps when there is nothing to do. Invariants:
-//! - Events are told one at a time, and the actions of one are taken before the next is told.
-//! - Nothing is told after [`Action::Stopped`] or [`Action::Fatal`].
-//! - The host sleeps only when no completion, event, message or due deadline is left.
-//! - A host that is alone accepts by itself and has no bell: what other threads could bring is looked at only among
-//!   several (see [`crate::node`]).
+//! Each iteration drains I/O completions, passes them to the shard as events, executes the resulting actions, and
+//! submits the new I/O. Invariants:
+//! - The actions of one event are executed before the next event is delivered.
+//! - No event is delivered after [`Action::Stopped`] or [`Action::Fatal`].
+//! - The reactor sleeps only when no completion, event, message or expired deadline is pending.
+//! - A single-shard reactor accepts connections itself. With several shards, [`crate::node`] does.
 
-use std::fmt;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
@@ -19,12 +17,12 @@ use corelog_shard::metrics::Figures;
 use corelog_shard::types::{Now, ShardTopology};
 
 use crate::metrics::{HostFigures, Panel, Phase, Scrape};
+pub use crate::net::connections::ConnectionLimits;
 use crate::net::connections::{Arrival, Connections, Happened, PLACES};
-pub use crate::net::connections::{ConnectionCounts, ConnectionLimits};
-use crate::net::door::{Order, Reception};
+use crate::net::distributor::{Order, Reception};
+pub use crate::net::limiter::ConnectionQuota;
+use crate::net::limiter::Gate;
 use crate::net::listener::{Accepted, Acceptor, Listener};
-pub use crate::net::quota::ConnectionQuota;
-use crate::net::quota::Gate;
 use crate::runtime::file::{DiskFiles, FileOps};
 use crate::runtime::frame_memory::FrameMemory;
 use crate::runtime::mesh::Post;
@@ -32,66 +30,68 @@ use crate::runtime::provided::CHUNK_BYTES;
 use crate::runtime::ring::{Completion, Features, Ring, Token};
 use crate::runtime::stop::Stop;
 use crate::runtime::{clock, executor, limits};
+pub use crate::stats::{ConnectionCounts, Counts};
 
-/// The exit status of a process whose shard could not go on: [`Exit::Fatal`].
+/// Process exit status after [`Exit::Fatal`].
 pub const EXIT_FATAL: i32 = 70;
-/// A turn that takes longer counts as slow, in microseconds.
+/// Iterations longer than this are counted as slow.
 const SLOW_TURN_US: u64 = 1_000;
-/// How long the last answers may take when the shard has stopped, in microseconds.
+/// Time allowed for flushing responses after the shard has stopped.
 const LAST_ANSWERS_US: u64 = 5_000_000;
-/// How often the shard is told how much space is free, in microseconds.
+/// Interval between [`Event::FreeSpace`] events.
 const FREE_SPACE_US: u64 = 1_000_000;
-/// How many messages of other shards are told in a turn at most, so that its work is bounded.
+/// Cross-shard messages delivered per iteration, which bounds its work.
 const MESSAGES_PER_TURN: usize = 256;
-/// Descriptors that connections leave to files, at least; a quarter of all where that is less.
+/// Descriptors reserved for files, capped at a quarter of the open file limit.
 const DESCRIPTORS_FOR_FILES: u64 = 2048;
 
-/// What decides: the shard, or something that stands in for it.
+/// The sans-I/O logic that a reactor drives: a shard or a test double.
 pub trait Decide {
-    /// What those of one node send to one another.
+    /// Message type exchanged between the shards of a node.
     type Message: Send + 'static;
-    /// Takes one event and appends what has to be done.
+    /// Handles one event and appends the resulting actions.
     fn handle(&mut self, now: Now, event: Event<Self::Message>, actions: &mut Vec<Action<Self::Message>>);
-    /// Called when all events that were there have been told.
+    /// Called once per iteration, after all pending events.
     fn end_of_turn(&mut self, now: Now, actions: &mut Vec<Action<Self::Message>>);
-    /// When [`Event::Tick`] shall come, in microseconds of the monotonic clock.
+    /// Monotonic time at which the next [`Event::Tick`] is due.
     fn next_deadline_us(&self) -> Option<u64>;
-    /// Whether it wants to know how long each of the calls above took.
+    /// Whether the reactor should time each call, for request quotas.
     fn measures_time(&self) -> bool {
         false
     }
-    /// The call before took so many microseconds.
+    /// Reports the duration of the preceding call.
     fn time_passed(&mut self, _now: Now, _took_us: u64) {}
-    /// What was counted, all but partitions. Called when an operator wants to see it.
+    /// Returns a metrics snapshot without per-partition metrics.
     fn figures(&self) -> Figures {
         Figures::default()
     }
-    /// Adds partitions from a place on, so many one by one at most in all calls. Returns where to go on in the next turn.
+    /// Adds the next slice of partition metrics and returns the position to resume from, if any. The limit applies to
+    /// the individually listed partitions of the whole snapshot.
     fn figures_of_partitions(&self, _from: usize, _partitions_max: usize, _figures: &mut Figures) -> Option<usize> {
         None
     }
 }
 
-/// How a host runs, and each one of several; what is said to be the node's they share.
+/// Reactor settings. Limits apply per reactor unless they are described as node-wide.
 #[derive(Clone, Debug)]
 pub struct HostConfig {
-    /// The core to stay on; `None` leaves it to the kernel.
+    /// Core to pin the thread to.
     pub cpu: Option<usize>,
-    /// The longest request (`socket.request.max.bytes`). Cut to half of `frame_memory_bytes`.
+    /// `socket.request.max.bytes`, capped at half of `frame_memory_bytes`.
     pub request_bytes_max: usize,
-    /// Memory of the node for requests above 16 KiB, from when they are announced until the shard lets go of them.
+    /// Node-wide budget for requests above 16 KiB, charged until the shard drops them.
     pub frame_memory_bytes: usize,
-    /// Shared receive buffers of 16 KiB each, a power of two.
+    /// Number of 16 KiB receive buffers. Must be a power of two.
     pub receive_buffers: u16,
-    /// Bounds for connections.
+    /// Connection memory limits and timeouts.
     pub connections: ConnectionLimits,
-    /// Connections of the node at the same time, whatever the quota allows. More are closed as they come.
+    /// Node-wide connection limit, applied in addition to `quota`.
     pub connections_max: usize,
-    /// How many connections the node takes.
+    /// Node-wide connection quotas, which can change at run time.
     pub quota: ConnectionQuota,
-    /// What to use of the kernel, where it has it.
+    /// The backend and kernel features to use where available.
     pub features: Features,
-    /// Through which the numbers of this host are looked at, and those of the others.
+    /// Collector to report metrics to.
     pub metrics: Option<Panel>,
 }
 
@@ -112,8 +112,7 @@ impl Default for HostConfig {
 }
 
 impl HostConfig {
-    /// The memory of a host that is alone, at most, in bytes, without what the shard holds: receive buffers, requests
-    /// above 16 KiB, and unfinished smaller ones.
+    /// Upper bound on the receive memory of a single reactor.
     pub fn memory_bytes_max(&self) -> usize {
         usize::from(self.receive_buffers) * CHUNK_BYTES
             + self.frame_memory_bytes
@@ -121,48 +120,25 @@ impl HostConfig {
     }
 }
 
-/// How a host ended.
+/// Outcome of running a reactor.
 #[derive(Debug)]
 pub enum Exit {
-    /// Asked to stop, and everything is answered and written back.
+    /// Clean shutdown.
     Stopped(Counts),
-    /// The shard cannot go on. End the process with [`EXIT_FATAL`] at once: operations may still be in flight, and what
-    /// they use was left behind.
+    /// Unrecoverable error. Exit with [`EXIT_FATAL`] at once: I/O may still be in flight, and its buffers were leaked.
     Fatal {
-        /// What happened, where, and what to do.
+        /// Description of the error, for the operator.
         message: String,
     },
 }
 
-/// What a host counted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
-    /// Turns.
-    pub turns: u64,
-    /// Turns above a millisecond.
-    pub slow_turns: u64,
-    /// How often it slept.
-    pub sleeps: u64,
-    /// Completions drained.
-    pub completions: u64,
-    /// What happened to connections.
-    pub connections: ConnectionCounts,
-}
-
-/// Why a host could not run or go on running.
-#[derive(Debug)]
+/// A system call needed by a reactor failed.
+#[derive(Debug, thiserror::Error)]
+#[error("{what}: {error}")]
 pub struct HostError {
     what: &'static str,
     error: io::Error,
 }
-
-impl fmt::Display for HostError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.what, self.error)
-    }
-}
-
-impl std::error::Error for HostError {}
 
 impl HostError {
     pub(crate) fn new(what: &'static str, error: io::Error) -> Self {
@@ -170,19 +146,9 @@ impl HostError {
     }
 }
 
-impl Counts {
-    /// Adds what another host counted.
-    pub(crate) fn add(&mut self, other: &Self) {
-        self.turns += other.turns;
-        self.slow_turns += other.slow_turns;
-        self.sleeps += other.sleeps;
-        self.completions += other.completions;
-        self.connections.add(&other.connections);
-    }
-}
-
-/// Runs the host of one shard on the calling thread until it stops. `ready` is called with the address when clients
-/// are served. Raises the process's soft limit of open files.
+/// Runs a single-shard reactor on the calling thread until it stops. Calls `ready` once it accepts clients.
+///
+/// Raises the soft open file limit.
 pub fn run<D: Decide>(
     config: HostConfig,
     listener: Listener,
@@ -191,7 +157,6 @@ pub fn run<D: Decide>(
     stop: Stop,
     ready: impl FnOnce(SocketAddr),
 ) -> Result<Exit, HostError> {
-    limits::raise_locked_memory();
     let memory = FrameMemory::new(config.frame_memory_bytes, config.request_bytes_max);
     warn_of_short_memory(&config, &memory);
     let address = listener.address();
@@ -199,7 +164,7 @@ pub fn run<D: Decide>(
     run_among(&config, ShardTopology::ALONE, company, memory, files, decide, || ready(address))
 }
 
-/// Runs a host on the calling thread until it stops; among others, or alone.
+/// Runs a reactor in either mode on the calling thread until it stops.
 pub(crate) fn run_among<D: Decide>(
     config: &HostConfig,
     seat: ShardTopology,
@@ -209,14 +174,14 @@ pub(crate) fn run_among<D: Decide>(
     decide: D,
     ready: impl FnOnce(),
 ) -> Result<Exit, HostError> {
-    match executor::run(config.cpu, || Host::new(config, seat, company, memory, files, decide)?.run(ready)) {
+    let task = || Host::new(config, seat, company, memory, files, decide)?.run(ready);
+    match executor::run(config.features.usable_backend(), config.cpu, task) {
         Ok(ended) => ended,
         Err(error) => Err(HostError { what: "cannot start the executor", error }),
     }
 }
 
-/// Lets in as many connections as were asked for, as far as the limit of open files allows it, which is raised as far as
-/// it goes.
+/// Raises the open file limit and builds a connection limiter that stays within it.
 pub(crate) fn gate(config: &HostConfig) -> Gate {
     let descriptors = limits::raise_open_files();
     let room = descriptors - DESCRIPTORS_FOR_FILES.min(descriptors / 4);
@@ -226,38 +191,37 @@ pub(crate) fn gate(config: &HostConfig) -> Gate {
 pub(crate) fn warn_of_short_memory(config: &HostConfig, memory: &FrameMemory) {
     if memory.frame_bytes_max() < config.request_bytes_max {
         tracing::warn!(
-            "requests are limited to {} bytes, half of the memory for them, instead of {}",
+            "requests are limited to {} bytes (half of the request memory) instead of {}",
             memory.frame_bytes_max(),
             config.request_bytes_max
         );
     }
 }
 
-/// What goes on.
 enum State {
     Running,
-    /// The shard was told to stop.
+    /// [`Event::Stop`] was delivered.
     Stopping,
-    /// It has; the last answers leave until then.
+    /// The shard has stopped. Queued responses are flushed until the deadline.
     LastAnswers {
         until_us: u64,
     },
     Fatal(String),
-    /// Another shard of the node cannot go on.
+    /// Another shard failed.
     Halted,
 }
 
-/// Where connections, messages and the request to stop come from.
+/// Source of connections, cross-shard messages and shutdown requests.
 pub(crate) enum Company<M> {
-    /// From its own ring.
+    /// The reactor's own ring.
     Alone { acceptor: Acceptor, gate: Gate, stop: Stop },
-    /// From other threads, which ring the bell of the reception.
+    /// Other threads, which signal the inbox's notifier.
     Node { reception: Arc<Reception>, post: Post<M> },
 }
 
 struct Host<D: Decide> {
     decide: D,
-    // The ring is dropped after what its operations use, so that nothing is freed under them.
+    // `files` and `connections` leak the buffers of in-flight operations when dropped.
     files: FileOps,
     connections: Connections,
     company: Company<D::Message>,
@@ -266,16 +230,16 @@ struct Host<D: Decide> {
     completions: Vec<Completion>,
     now: Now,
     state: State,
-    /// When the shard is told again how much space is free.
+    /// Time of the next [`Event::FreeSpace`].
     free_space_at_us: u64,
     quota: ConnectionQuota,
-    /// How many connections other threads have brought.
+    /// Connections received from the distributor.
     arrived: u64,
     counts: Counts,
-    /// Its place on the panel.
+    /// This reactor's index in the metrics collector.
     place: usize,
     metrics: Option<Panel>,
-    /// An answer to whoever looks at the panel, which takes some turns.
+    /// A metrics snapshot being built over several iterations.
     scrape: Option<Scrape>,
 }
 
@@ -289,7 +253,8 @@ impl<D: Decide> Host<D> {
         decide: D,
     ) -> Result<Self, HostError> {
         let setting_up = |what| move |error| HostError { what, error };
-        let ring = Ring::new(config.features, config.receive_buffers).map_err(setting_up("cannot set up io_uring"))?;
+        let ring =
+            Ring::new(config.features, config.receive_buffers).map_err(setting_up("cannot set up the I/O backend"))?;
         Ok(Self {
             decide,
             files: FileOps::new(files, &ring),
@@ -328,7 +293,7 @@ impl<D: Decide> Host<D> {
                     let message = message.clone();
                     self.enter(Phase::Stopping);
                     tracing::error!("{message}");
-                    // What is in flight goes on until the process ends; nothing that it uses may be freed.
+                    // In-flight I/O continues until the process exits, so its buffers must not be freed.
                     std::mem::forget(self);
                     return Ok(Exit::Fatal { message });
                 }
@@ -339,7 +304,7 @@ impl<D: Decide> Host<D> {
                 }
                 State::Halted => {
                     std::mem::forget(self);
-                    return Ok(Exit::Fatal { message: "another shard cannot go on".to_owned() });
+                    return Ok(Exit::Fatal { message: "another shard failed".to_owned() });
                 }
                 State::Running | State::Stopping => {}
             }
@@ -349,7 +314,7 @@ impl<D: Decide> Host<D> {
         }
     }
 
-    /// One turn: what has completed, what follows from it, and what is due.
+    /// Handles completions, messages and expired deadlines.
     fn turn(&mut self) {
         self.counts.turns += 1;
         self.now = clock::now();
@@ -392,7 +357,7 @@ impl<D: Decide> Host<D> {
             Token::Send(place) => self.connections.sent(&mut self.ring, place, completion, now_us),
             Token::Accept => self.accepted(completion),
             Token::Stop => self.asked_to_stop(),
-            // What it was rung for is looked at in every turn.
+            // Only a wake-up: the inbox is polled in every iteration.
             Token::Bell => {
                 if let Company::Node { reception, .. } = &self.company
                     && !completion.more()
@@ -413,7 +378,9 @@ impl<D: Decide> Host<D> {
     }
 
     fn accepted(&mut self, completion: &Completion) {
-        let Company::Alone { acceptor, gate, .. } = &mut self.company else { unreachable!("the door accepts") };
+        let Company::Alone { acceptor, gate, .. } = &mut self.company else {
+            unreachable!("only a single-shard reactor accepts")
+        };
         let now_us = self.now.monotonic_us;
         match acceptor.accepted(completion, now_us) {
             Accepted::Connection(stream, peer) if matches!(self.state, State::Running) => {
@@ -422,14 +389,14 @@ impl<D: Decide> Host<D> {
             Accepted::Connection(..) | Accepted::Nobody => {}
             Accepted::Rests(errno) => {
                 let open = self.connections.len();
-                tracing::warn!("cannot accept connections for a moment, {open} are open: {}", errno.desc());
+                tracing::warn!("cannot accept connections, retrying shortly ({open} open): {}", errno.desc());
             }
         }
     }
 
     fn asked_to_stop(&mut self) {
         let Company::Alone { acceptor, stop, .. } = &mut self.company else {
-            unreachable!("the door is asked to stop")
+            unreachable!("only a single-shard reactor watches the shutdown signal")
         };
         if let Some(who) = stop.take()
             && matches!(self.state, State::Running)
@@ -442,7 +409,7 @@ impl<D: Decide> Host<D> {
         }
     }
 
-    /// Goes on accepting, or looks at what other threads have brought.
+    /// Rearms the acceptor, or collects connections, messages and commands from other threads.
     fn look_around(&mut self) {
         let now_us = self.now.monotonic_us;
         let (reception, post) = match &mut self.company {
@@ -471,26 +438,27 @@ impl<D: Decide> Host<D> {
         }
     }
 
-    /// Has the ring say when somebody looks at the panel.
+    /// Watches for metrics requests.
     fn watch_panel(&mut self) {
         if let Some(panel) = &self.metrics {
             self.ring.watch(panel.wanted(self.place), Token::Scrape);
         }
     }
 
-    /// The node has come so far.
+    /// Publishes the node's lifecycle phase.
     fn enter(&self, phase: Phase) {
         if let Some(panel) = &self.metrics {
             panel.enter(phase);
         }
     }
 
-    /// What this host and its shard have counted, all but partitions.
+    /// Returns the reactor's and the shard's metrics, without partitions.
     fn figures(&self) -> HostFigures {
         HostFigures {
             counts: Counts { connections: self.connections.counts(), ..self.counts },
             cpu_us: clock::thread_cpu_us(),
             ring_enters: self.ring.enters(),
+            io_backend: self.ring.features().backend,
             ring_in_flight: self.ring.in_flight() as u64,
             ring_backlog: self.ring.backlog() as u64,
             connections: self.connections.len() as u64,
@@ -501,7 +469,7 @@ impl<D: Decide> Host<D> {
         }
     }
 
-    /// This turn's part of the answer to whoever looks at the panel.
+    /// Advances the metrics snapshot in progress.
     fn scrape_turn(&mut self) {
         if let (Some(scrape), Some(panel)) = (self.scrape.take(), &self.metrics) {
             self.scrape = scrape.go_on(panel, self.place, |from, partitions_max, figures| {
@@ -510,7 +478,7 @@ impl<D: Decide> Host<D> {
         }
     }
 
-    /// Tells the shard what others have sent.
+    /// Delivers messages from other shards.
     fn tell_messages(&mut self) {
         for _ in 0..MESSAGES_PER_TURN {
             let Company::Node { post, .. } = &mut self.company else { return };
@@ -519,17 +487,17 @@ impl<D: Decide> Host<D> {
         }
     }
 
-    /// Hands over what the shard has sent to others.
+    /// Publishes the messages queued for other shards.
     fn hand_over(&mut self) {
         if let Company::Node { post, .. } = &mut self.company {
             post.hand_over();
         }
     }
 
-    /// Tells the shard what the completions of this turn brought, and what follows from its answers at once.
+    /// Delivers file completions and connection events.
     fn tell_what_happened(&mut self) {
         let now_us = self.now.monotonic_us;
-        // Chains that end without the kernel are told in the next turn, so that no turn lasts for ever.
+        // Chains that finish synchronously during this loop wait for the next iteration, which bounds its length.
         for _ in 0..self.files.finished() {
             let Some(finished) = self.files.take_finished() else { break };
             self.tell(Event::Completed { op: finished.op, result: finished.result });
@@ -554,7 +522,7 @@ impl<D: Decide> Host<D> {
         self.free_space_at_us = self.now.monotonic_us + FREE_SPACE_US;
         match self.files.free_bytes() {
             Ok((bytes, total_bytes)) => self.tell(Event::FreeSpace { bytes, total_bytes }),
-            Err(errno) => tracing::warn!("cannot ask for the free space of the data directory: {}", errno.desc()),
+            Err(errno) => tracing::warn!("cannot read the free space of the data directory: {}", errno.desc()),
         }
     }
 
@@ -569,7 +537,7 @@ impl<D: Decide> Host<D> {
         }
     }
 
-    /// Lets it decide, and tells it how long that took if it wants to know.
+    /// Calls the state machine and, if it asks for it, reports the elapsed time.
     fn timed(&mut self, call: impl FnOnce(&mut D, Now, &mut Vec<Action<D::Message>>)) {
         if !self.decide.measures_time() {
             return call(&mut self.decide, self.now, &mut self.actions);
@@ -580,7 +548,7 @@ impl<D: Decide> Host<D> {
         self.decide.time_passed(self.now, took_us);
     }
 
-    /// Does what was decided.
+    /// Executes the pending actions.
     fn act(&mut self) {
         let now_us = self.now.monotonic_us;
         let mut actions = std::mem::take(&mut self.actions);
@@ -616,11 +584,10 @@ impl<D: Decide> Host<D> {
     }
 
     fn submit(&mut self) -> Result<(), HostError> {
-        self.ring.submit().map_err(|error| HostError { what: "the ring failed", error })
+        self.ring.submit().map_err(|error| HostError { what: "the I/O backend failed", error })
     }
 
-    /// Hands over what the turn pushed, lets the kernel post what is complete, and sleeps where nothing else is left to
-    /// do: one system call.
+    /// Submits the queued I/O and sleeps unless work is pending.
     fn end_turn(&mut self) -> Result<(), HostError> {
         if self.files.finished() > 0 || self.connections.has_happened() || self.scrape.is_some() {
             return self.submit();
@@ -638,11 +605,11 @@ impl<D: Decide> Host<D> {
         if let Company::Node { reception, .. } = &self.company {
             reception.bell().awake();
         }
-        self.counts.sleeps += u64::from(slept.map_err(|error| HostError { what: "the ring failed", error })?);
+        self.counts.sleeps += u64::from(slept.map_err(|error| HostError { what: "the I/O backend failed", error })?);
         Ok(())
     }
 
-    /// When there is something to do although nothing has completed.
+    /// Returns the earliest timer deadline.
     fn next_deadline_us(&self) -> Option<u64> {
         let last = if let State::LastAnswers { until_us } = self.state { Some(until_us) } else { None };
         let (decided, space) = match self.is_deciding() {
@@ -657,7 +624,7 @@ impl<D: Decide> Host<D> {
         deadlines.into_iter().flatten().min()
     }
 
-    /// Ends what is in flight and returns what was counted.
+    /// Waits for in-flight I/O, frees its buffers and returns the counters.
     fn finish(mut self) -> Exit {
         self.counts.connections = self.connections.counts();
         if self.files.in_flight() > 0 {
@@ -668,13 +635,13 @@ impl<D: Decide> Host<D> {
                 self.connections.release(&quiet);
                 self.files.release(&quiet);
             }
-            None => tracing::warn!("operations did not end in time"),
+            None => tracing::warn!("timed out waiting for in-flight I/O"),
         }
         Exit::Stopped(self.counts)
     }
 }
 
-fn log(level: LogLevel, message: &str) {
+pub(crate) fn log(level: LogLevel, message: &str) {
     match level {
         LogLevel::Error => tracing::error!("{message}"),
         LogLevel::Warn => tracing::warn!("{message}"),

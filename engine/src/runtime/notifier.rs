@@ -1,13 +1,11 @@
-//! How other threads get a host's attention: it looks at what they left for it, and is woken where it sleeps.
+//! Cross-thread wake-up that makes a system call only if the reactor is asleep.
 //!
-//! Whoever leaves something for a host rings its bell afterwards. Invariants:
-//! - What was left before a ring is looked at after it: [`Bell::answer`] takes the ring before the host looks, so a ring
-//!   that comes while it looks stays for the next time.
-//! - No ring is slept through. The ringer says that it rang and then asks whether the host sleeps; the host says that it
-//!   sleeps and then asks whether somebody rang. All four are sequentially consistent, so that at least one of the two
-//!   sees the other: the host stays awake, or the ringer writes the eventfd. That eventfd is watched by the host's
-//!   ring as long as it lives, so that a write between the host's last look and its wait ends the wait at once.
-//! - The eventfd is written only for a host that sleeps, once for each sleep however many ring.
+//! A sender publishes its data and then notifies. Invariants:
+//! - The reactor clears the flag before reading the data, so a concurrent notification stays pending.
+//! - No wake-up is lost. The sender sets `pending` and then reads `asleep`; the reactor sets `asleep` and then reads
+//!   `pending`. These accesses are sequentially consistent, so either the reactor stays awake or the sender writes the
+//!   eventfd, which the reactor always watches.
+//! - The eventfd is written at most once per sleep.
 
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -15,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-/// The bell of one host. A cache line of its own: other cores write to it.
+/// Wakes one reactor. Aligned to avoid false sharing.
 #[repr(align(128))]
 pub(crate) struct Bell {
     rung: AtomicBool,
@@ -29,21 +27,21 @@ impl Bell {
         Ok(Self { rung: AtomicBool::new(false), asleep: AtomicBool::new(false), event })
     }
 
-    /// Tells the host that something was left for it.
-    pub(crate) fn ring(&self) {
+    /// Marks work as pending and wakes the reactor if it is asleep.
+    pub(crate) fn notify(&self) {
         self.rung.store(true, Ordering::SeqCst);
         if self.asleep.load(Ordering::SeqCst) && self.asleep.swap(false, Ordering::SeqCst) {
-            // It fails only when nobody has read it 2^64 times.
+            // Fails only if the 64-bit counter overflows.
             let _ = self.event.write(1);
         }
     }
 
-    /// Whether somebody rang since the last answer. The host's own; look at everything afterwards.
+    /// Clears and returns the pending flag. The reactor must check its inputs afterwards.
     pub(crate) fn answer(&self) -> bool {
         self.rung.load(Ordering::Relaxed) && self.rung.swap(false, Ordering::SeqCst)
     }
 
-    /// The host's last word before it sleeps. `false`: somebody rang, it may not.
+    /// Announces that the reactor is about to sleep. Returns `false` if it must not.
     pub(crate) fn may_sleep(&self) -> bool {
         self.asleep.store(true, Ordering::SeqCst);
         let quiet = !self.rung.load(Ordering::SeqCst);
@@ -53,12 +51,12 @@ impl Bell {
         quiet
     }
 
-    /// The host's first word after it has slept.
+    /// Announces that the reactor has woken up.
     pub(crate) fn awake(&self) {
         self.asleep.store(false, Ordering::Relaxed);
     }
 
-    /// What becomes readable with each ring that finds the host asleep, and stays so: watch it for the edge.
+    /// Returns the eventfd. It is never reset, so it must be watched edge-triggered.
     pub(crate) fn descriptor(&self) -> RawFd {
         self.event.as_raw_fd()
     }
@@ -72,23 +70,23 @@ mod tests {
     use std::sync::atomic::AtomicU64;
 
     #[test]
-    fn a_ring_is_answered_once_and_keeps_from_sleeping() {
+    fn notifications_coalesce_and_prevent_sleep() {
         let bell = Bell::new().unwrap();
         assert!(!bell.answer());
-        bell.ring();
-        bell.ring();
-        assert!(!bell.may_sleep(), "somebody rang");
+        bell.notify();
+        bell.notify();
+        assert!(!bell.may_sleep(), "notification is pending");
         assert_eq!((bell.answer(), bell.answer()), (true, false));
-        assert_eq!(bell.event.read().map_err(|_| ()), Err(()), "nobody slept, nothing was written");
+        assert_eq!(bell.event.read().map_err(|_| ()), Err(()), "no write while awake");
         assert!(bell.may_sleep());
-        bell.ring();
-        bell.ring();
+        bell.notify();
+        bell.notify();
         assert_eq!(bell.event.read().unwrap(), 1, "written once for one sleep");
     }
 
     #[test]
-    fn a_sleeper_in_its_ring_misses_no_ring() {
-        for wanted in [Features::NEWEST, Features::OLDEST] {
+    fn no_wakeup_is_lost() {
+        for wanted in Features::ALL {
             let bell = Arc::new(Bell::new().unwrap());
             let (left, seen) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
             const RINGS: u64 = 20_000;
@@ -97,11 +95,10 @@ mod tests {
                 std::thread::spawn(move || {
                     for count in 1..=RINGS {
                         left.store(count, Ordering::Release);
-                        bell.ring();
-                        // Mostly the next ring waits until this one was seen, so that each must wake the sleeper.
+                        bell.notify();
+                        // Usually wait for the acknowledgement, so that each notification races with the next sleep.
                         while count % 8 != 0 && seen.load(Ordering::Acquire) < count {
-                            std::hint::spin_loop();
-                            std::thread::yield_now();
+                            std::thread::park();
                         }
                     }
                 })
@@ -118,10 +115,11 @@ mod tests {
                 }
                 if bell.answer() {
                     seen.store(left.load(Ordering::Acquire), Ordering::Release);
+                    ringer.thread().unpark();
                 } else if bell.may_sleep() {
                     let until = crate::runtime::clock::monotonic_us() + 20_000_000;
                     ring.submit_and_wait_until(Some(until)).unwrap();
-                    assert!(crate::runtime::clock::monotonic_us() < until, "slept through a ring");
+                    assert!(crate::runtime::clock::monotonic_us() < until, "lost wake-up");
                     bell.awake();
                     sleeps += 1;
                 }

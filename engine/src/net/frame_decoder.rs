@@ -1,7 +1,7 @@
-//! Cuts the bytes of a connection into frames.
+//! Splits a byte stream into length-prefixed frames.
 //!
-//! Invariant: a length is checked before anything is allocated for it, and what is kept of an unfinished frame is only
-//! what arrived.
+//! A length is validated before any allocation, and memory for an incomplete frame is proportional to the bytes
+//! received.
 
 use std::collections::VecDeque;
 
@@ -14,30 +14,30 @@ use crate::runtime::provided::CHUNK_BYTES;
 /// A frame above this gets a buffer of its own.
 pub(crate) const SMALL_BYTES: usize = CHUNK_BYTES;
 
-/// An unfinished small frame gets room for all of it when this part of it is there.
+/// An incomplete small frame is allocated in full once 1/N of it has arrived.
 const ROOM_PART: usize = 8;
 
-/// The unfinished small frame of a connection.
+/// Decoder state of one connection.
 #[derive(Default)]
 pub(crate) struct Intake {
-    /// Its length and what came behind it; empty between frames.
+    /// The incomplete frame, including its length prefix. Empty between frames.
     partial: Vec<u8>,
 }
 
 impl Intake {
-    /// Bytes kept of an unfinished frame.
+    /// Bytes buffered for the incomplete frame.
     pub(crate) fn kept(&self) -> usize {
         self.partial.len()
     }
 
-    /// Begins with a length that was received by itself, of a small frame.
+    /// Starts a small frame whose length prefix was received separately.
     pub(crate) fn begin(&mut self, length: [u8; FRAME_PREFIX_BYTES]) {
         assert!(self.partial.is_empty(), "a frame is unfinished");
         self.partial = length.to_vec();
     }
 
-    /// Appends the frames that `bytes` complete. Returns the length of a large frame that began, and then the bytes of
-    /// it that came are to be had from [`Intake::take_large`]: they are the last ones of `bytes`.
+    /// Appends the frames that `bytes` completes. If a large frame begins, returns its length; its first bytes are then
+    /// available from [`Self::take_large`].
     pub(crate) fn feed(
         &mut self,
         mut bytes: &[u8],
@@ -63,7 +63,7 @@ impl Intake {
         while let Some((&length, rest)) = bytes.split_first_chunk() {
             let length = frame_length(length, limit)?;
             if rest.len() < length {
-                // Room for all of it where much of it came: an announcement alone is worth no memory.
+                // A declared length alone must not cause an allocation.
                 let whole = length <= SMALL_BYTES && rest.len() >= length / ROOM_PART;
                 self.partial = Vec::with_capacity(if whole { FRAME_PREFIX_BYTES + length } else { bytes.len() });
                 self.partial.extend_from_slice(bytes);
@@ -76,7 +76,7 @@ impl Intake {
         Ok(None)
     }
 
-    /// The bytes of the large frame that began.
+    /// Takes the first bytes of a large frame, without the length prefix.
     pub(crate) fn take_large(&mut self) -> Bytes {
         Bytes::from(std::mem::take(&mut self.partial)).slice(FRAME_PREFIX_BYTES..)
     }
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_out_whole_however_the_stream_is_cut() {
+    fn frames_survive_any_chunking() {
         let lengths = [8, 9, 100, SMALL_BYTES - 4, SMALL_BYTES, SMALL_BYTES + 1, 40_000, 8, 12, 300_000, 1000];
         let mut stream = Vec::new();
         for (index, &len) in lengths.iter().enumerate() {
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn impossible_lengths_are_refused_before_anything_is_kept() {
+    fn invalid_lengths_are_rejected_before_buffering() {
         for (length, word) in [(-1i32, "-1 bytes"), (i32::MIN, "Kafka"), (7, "shortest"), (LIMIT as i32 + 1, "limit")] {
             let mut intake = Intake::default();
             let error = intake.feed(&length.to_be_bytes(), LIMIT, &mut VecDeque::new()).unwrap_err();
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_in_front_of_a_bad_length_are_kept() {
+    fn frames_before_an_invalid_length_are_kept() {
         let mut stream = frame(8, 1);
         stream.extend([0xff; 4]);
         let mut frames = VecDeque::new();

@@ -1,4 +1,4 @@
-//! The same steps on the ring, through plain system calls, and on a naive model: all must agree.
+//! Differential tests of file steps: both ring backends, blocking I/O and an in-memory model must agree.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -47,8 +47,12 @@ struct OnRing {
 
 impl OnRing {
     fn new(path: &Path, features: Features) -> Self {
+        Self::with_files(DirectDisk::open(path).unwrap().into_files(), features)
+    }
+
+    fn with_files(files: DiskFiles, features: Features) -> Self {
         let ring = Ring::new(features, 4).unwrap();
-        let files = FileOps::new(DirectDisk::open(path).unwrap().into_files(), &ring);
+        let files = FileOps::new(files, &ring);
         Self { files, ring, op: 0 }
     }
 
@@ -56,7 +60,7 @@ impl OnRing {
     fn finish(&mut self) -> Vec<(OpId, Outcome)> {
         let mut completions = Vec::new();
         while self.files.in_flight() > 0 {
-            self.ring.wait(&mut completions);
+            self.ring.wait(&mut completions).unwrap();
             for completion in completions.drain(..) {
                 let Token::File(place) = completion.token else { panic!("{completion:?}") };
                 self.files.completed(&mut self.ring, place, completion.outcome());
@@ -177,7 +181,7 @@ impl Runs for Model {
     }
 }
 
-/// A directory beside the test's program: on a real file system, unlike perhaps the system's own.
+/// Creates a directory next to the test binary, because `/tmp` may be a tmpfs.
 fn scratch() -> tempfile::TempDir {
     let program = std::env::current_exe().unwrap();
     tempfile::tempdir_in(program.parent().unwrap()).unwrap()
@@ -267,23 +271,27 @@ impl Script {
 fn ring_system_calls_and_model_agree() {
     for seed in 0..8 {
         let folder = scratch();
-        let paths: Vec<_> = ["calls", "newest", "oldest"].iter().map(|name| folder.path().join(name)).collect();
+        let names = ["calls", "newest", "oldest", "epoll", "buffered"];
+        let paths = names.map(|name| folder.path().join(name));
         let mut calls = DirectDisk::create(&paths[0]).unwrap();
         paths[1..].iter().for_each(|path| std::fs::create_dir(path).unwrap());
         let block = calls.block_size();
         let mut newest = OnRing::new(&paths[1], Features::NEWEST);
         let mut oldest = OnRing::new(&paths[2], Features::OLDEST);
+        let mut epoll = OnRing::new(&paths[3], Features::EPOLL);
+        let files = DiskFiles { direct_io: false, ..DirectDisk::open(&paths[4]).unwrap().into_files() };
+        let mut buffered = OnRing::with_files(files, Features::ALL[seed as usize % 3]);
         let mut model = Model::default();
         let mut script = Script { random: Random(seed), block, next_file: 0, open: Vec::new() };
         for round in 0..100 {
             let steps: Vec<_> = (0..=script.random.below(3)).map(|_| script.step()).collect();
             let expected = model.chain(steps.clone());
-            let rivals: [&mut dyn Runs; 3] = [&mut calls, &mut newest, &mut oldest];
-            for (name, rival) in ["calls", "newest", "oldest"].iter().zip(rivals) {
-                let got = rival.chain(steps.clone());
+            let runners: [&mut dyn Runs; 5] = [&mut calls, &mut newest, &mut oldest, &mut epoll, &mut buffered];
+            for (name, runner) in names.iter().zip(runners) {
+                let got = runner.chain(steps.clone());
                 assert!(got == expected, "seed {seed} round {round} {name}: {steps:?}\n{got:?}\nmodel {expected:?}");
             }
-            // What a failed chain was to open is not open.
+            // Forget files whose open step failed or did not run.
             script.open.retain(|(file, _)| model.open.contains_key(file));
         }
         for path in &paths {
@@ -305,9 +313,13 @@ fn ring_system_calls_and_model_agree() {
 }
 
 #[test]
-fn many_chains_at_once_complete_each_with_its_own_bytes() {
+fn concurrent_chains_keep_their_own_buffers() {
+    Features::ALL.into_iter().for_each(run_concurrent_chains);
+}
+
+fn run_concurrent_chains(features: Features) {
     let folder = scratch();
-    let mut on_ring = OnRing::new(folder.path(), Features::NEWEST);
+    let mut on_ring = OnRing::new(folder.path(), features);
     let file = FileId(1);
     on_ring.chain(vec![Step::Open { file, path: "f".into(), mode: OpenMode::WRITE }]).unwrap();
     let writes: Vec<_> = (0..600u64)
@@ -331,9 +343,9 @@ fn many_chains_at_once_complete_each_with_its_own_bytes() {
 }
 
 #[test]
-fn a_locked_file_is_refused_to_another_process_and_free_when_closed() {
+fn lock_is_exclusive_until_close() {
     let folder = scratch();
-    // Locks belong to open files, not to processes: two disks are as good as two processes.
+    // `flock` belongs to the open file description, so two disks behave like two processes.
     let mut first = OnRing::new(folder.path(), Features::NEWEST);
     let mut second = DirectDisk::open(folder.path()).unwrap();
     let open = |file| Step::Open { file: FileId(file), path: "journal".into(), mode: OpenMode::JOURNAL };
@@ -347,7 +359,7 @@ fn a_locked_file_is_refused_to_another_process_and_free_when_closed() {
 }
 
 #[test]
-fn files_opened_at_the_start_go_on_on_the_ring() {
+fn open_files_carry_over_to_the_ring() {
     let folder = scratch();
     let mut disk = DirectDisk::create(&folder.path().join("deep/data")).unwrap();
     let (file, path) = (FileId(7), "f".to_owned());
@@ -356,8 +368,7 @@ fn files_opened_at_the_start_go_on_on_the_ring() {
         Step::Write { file, offset: 0, data: vec![aligned(4096, 9)].into(), durable: true },
     ])
     .unwrap();
-    let ring = Ring::new(Features::NEWEST, 4).unwrap();
-    let mut on_ring = OnRing { files: FileOps::new(disk.into_files(), &ring), ring, op: 0 };
+    let mut on_ring = OnRing::with_files(disk.into_files(), Features::NEWEST);
     let read = on_ring.chain(vec![Step::Read { file, offset: 0, len: 8192 }]).unwrap();
     assert_eq!(read, [aligned(4096, 9)]);
 }
@@ -377,13 +388,13 @@ fn errors_name_the_step_and_the_file() {
         Step::Write { file: FileId(1), offset: 1, data: vec![aligned(4096, 1)].into(), durable: false },
         Step::RemoveDir { path: "d".into() },
     ]);
-    assert_eq!(result, Err((2, Errno::EINVAL as i32)), "a direct write starts at a block");
+    assert_eq!(result, Err((2, Errno::EINVAL as i32)), "unaligned direct write");
     assert!(folder.path().join("d/f").exists(), "no step runs after an error");
 }
 
 #[test]
-fn a_full_device_is_an_error_of_the_step() {
-    // /dev/full refuses every write as a full disk does.
+fn full_device_fails_the_step() {
+    // Every write to /dev/full fails with ENOSPC.
     let mut disk = DirectDisk::open(Path::new("/tmp")).unwrap();
     let folder = tempfile::tempdir_in("/tmp").unwrap();
     std::os::unix::fs::symlink("/dev/full", folder.path().join("full")).unwrap();
@@ -394,12 +405,13 @@ fn a_full_device_is_an_error_of_the_step() {
         Step::Write { file: FileId(1), offset: 0, data: vec![Bytes::from_static(b"x")].into(), durable: false },
     ];
     assert_eq!(disk.chain(steps.clone()), Err((1, corelog_shard::io::ENOSPC)));
-    let mut on_ring = OnRing::new(Path::new("/tmp"), Features::NEWEST);
-    assert_eq!(on_ring.chain(steps), Err((1, corelog_shard::io::ENOSPC)));
+    for features in Features::ALL {
+        assert_eq!(OnRing::new(Path::new("/tmp"), features).chain(steps.clone()), Err((1, corelog_shard::io::ENOSPC)));
+    }
 }
 
 #[test]
-fn each_host_gets_the_open_files_of_its_shard() {
+fn split_assigns_files_by_shard() {
     let directory = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
     let mut disk = DirectDisk::open(directory.path()).unwrap();
     let file = |shard: u64, number: u64| FileId(shard << 48 | number);
@@ -413,7 +425,7 @@ fn each_host_gets_the_open_files_of_its_shard() {
         parts.iter().map(has).collect::<Vec<_>>(),
         [[true, true, false], [false, false, false], [false, false, true]]
     );
-    // Each works in the directory by itself, and holds its locks.
+    // Each part keeps its own directory descriptor and locks.
     let mut other = DirectDisk::open(directory.path()).unwrap();
     let mut open = |number| {
         let step = Step::Open { file: FileId(number), path: "2-1".into(), mode: OpenMode::JOURNAL };

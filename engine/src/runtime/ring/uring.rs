@@ -1,0 +1,215 @@
+//! The io_uring backend: one `io_uring_enter` per reactor iteration submits, reaps and sleeps.
+
+use std::collections::VecDeque;
+use std::io;
+use std::ptr::null_mut;
+
+use io_uring::types::{CancelBuilder, Fd, FsyncFlags, SubmitArgs, Timespec};
+use io_uring::{EnterFlags, IoUring, Probe, opcode, squeue};
+use nix::libc;
+
+use super::op::{BACKOFF_US, FileOp, Op};
+use super::{Completion, Features, Token};
+use crate::runtime::backend::IoBackend;
+use crate::runtime::clock;
+use crate::runtime::provided::{CHUNK_BYTES, GROUP, ProvidedBuffers};
+
+/// Submission queue size. Further entries wait in the backlog.
+pub(super) const SUBMISSIONS: u32 = 512;
+/// Completion queue size. The kernel buffers any overflow.
+const COMPLETIONS: u32 = 4096;
+/// Limits on kernel worker threads for files and for sockets.
+const WORKERS_MAX: [u32; 2] = [8, 64];
+/// `IORING_RECVSEND_POLL_FIRST`: skip the initial receive attempt.
+const POLL_FIRST: u16 = 1;
+
+/// Operations without a fallback. Linux 6.1 has all of them, but a sandbox may not.
+const REQUIRED: [u8; 18] = {
+    use opcode::*;
+    [
+        Accept::CODE,
+        AsyncCancel::CODE,
+        Close::CODE,
+        Fallocate::CODE,
+        Fsync::CODE,
+        MkDirAt::CODE,
+        OpenAt::CODE,
+        PollAdd::CODE,
+        Read::CODE,
+        Recv::CODE,
+        RenameAt::CODE,
+        SendMsg::CODE,
+        Statx::CODE,
+        Timeout::CODE,
+        TimeoutRemove::CODE,
+        UnlinkAt::CODE,
+        Write::CODE,
+        Writev::CODE,
+    ]
+};
+
+pub(super) struct Uring {
+    uring: IoUring,
+    /// Entries that did not fit the submission queue, in order.
+    pub(super) backlog: VecDeque<squeue::Entry>,
+    /// Calls of `io_uring_enter`.
+    pub(super) enters: u64,
+}
+
+impl Uring {
+    /// Creates a ring and its receive buffers, and returns the supported subset of `wanted`.
+    pub(super) fn new(wanted: Features, buffers: u16) -> io::Result<(Self, ProvidedBuffers, Features)> {
+        let (uring, deferred_work) = set_up(wanted.deferred_work)?;
+        let mut probe = Probe::new();
+        uring.submitter().register_probe(&mut probe)?;
+        if !REQUIRED.iter().all(|code| probe.is_supported(*code)) {
+            return Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP));
+        }
+        let features = Features {
+            backend: IoBackend::IoUring,
+            deferred_work,
+            multishot_accept: wanted.multishot_accept && probe.is_supported(opcode::SendZc::CODE),
+            truncate: wanted.truncate && probe.is_supported(opcode::Ftruncate::CODE),
+            splice: wanted.splice && probe.is_supported(opcode::Splice::CODE),
+        };
+        // Otherwise a burst of file operations starts one thread each. On error the kernel's default applies.
+        let _ = uring.submitter().register_iowq_max_workers(&mut { WORKERS_MAX });
+        let provided = ProvidedBuffers::new(Some(&uring), buffers)?;
+        Ok((Self { uring, backlog: VecDeque::new(), enters: 0 }, provided, features))
+    }
+
+    /// # Safety
+    /// As for [`super::Ring::push`].
+    pub(super) unsafe fn push(&mut self, entry: squeue::Entry) {
+        // SAFETY: Guaranteed by the caller.
+        if !self.backlog.is_empty() || unsafe { self.uring.submission().push(&entry) }.is_err() {
+            self.backlog.push_back(entry);
+        }
+    }
+
+    pub(super) fn submit(&mut self) -> io::Result<()> {
+        loop {
+            let mut queue = self.uring.submission();
+            // SAFETY: Guaranteed by the caller of `push`.
+            while self.backlog.front().is_some_and(|entry| unsafe { queue.push(entry) }.is_ok()) {
+                self.backlog.pop_front();
+            }
+            queue.sync();
+            let queued = queue.len() as u32;
+            drop(queue);
+            self.enters += 1;
+            // SAFETY: No argument is a pointer, and the callers of `push` guarantee that the entries are valid.
+            let entered = unsafe {
+                self.uring.submitter().enter::<libc::sigset_t>(queued, 0, EnterFlags::GETEVENTS.bits(), None)
+            };
+            match entered {
+                Ok(taken) if taken as u32 >= queued && self.backlog.is_empty() => return Ok(()),
+                Ok(_) => {}
+                Err(error) => match error.raw_os_error() {
+                    Some(libc::EINTR) => {}
+                    // Completion queue overflow: the next iteration drains it and submits the rest.
+                    Some(libc::EBUSY | libc::EAGAIN) => return Ok(()),
+                    _ => return Err(error),
+                },
+            }
+        }
+    }
+
+    pub(super) fn submit_and_wait_until(&mut self, until_us: Option<u64>) -> io::Result<bool> {
+        if !self.backlog.is_empty() || !self.uring.completion().is_empty() {
+            self.submit()?;
+            return Ok(false);
+        }
+        let left_us = until_us.map(|until| until.saturating_sub(clock::monotonic_us()));
+        let time = left_us.map(|us| Timespec::new().sec(us / 1_000_000).nsec((us % 1_000_000) as u32 * 1_000));
+        let arguments = time.as_ref().map_or(SubmitArgs::new(), |time| SubmitArgs::new().timespec(time));
+        self.enters += 1;
+        match self.uring.submitter().submit_with_args(1, &arguments) {
+            Ok(_) => Ok(true),
+            Err(error) => match error.raw_os_error() {
+                Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN) => Ok(true),
+                _ => Err(error),
+            },
+        }
+    }
+
+    pub(super) fn completions(&mut self) -> impl Iterator<Item = Completion> {
+        self.uring.completion().map(|entry| Completion {
+            token: Token::decode(entry.user_data()),
+            result: entry.result(),
+            flags: entry.flags(),
+        })
+    }
+
+    pub(super) fn cancel_all(&mut self) {
+        // Fails if there is nothing to cancel.
+        let _ = self.uring.submitter().register_sync_cancel(Some(Timespec::new()), CancelBuilder::any().all());
+    }
+}
+
+/// Builds a submission queue entry. Inlined so that the match disappears where the operation is known.
+#[inline(always)]
+pub(super) fn entry(op: Op) -> squeue::Entry {
+    static BACKOFF: Timespec = Timespec::new().nsec(BACKOFF_US * 1_000);
+    let poll_first = |expected| if expected { 0 } else { POLL_FIRST };
+    match op {
+        Op::Accept { fd, multishot: true } => opcode::AcceptMulti::new(Fd(fd)).flags(libc::SOCK_CLOEXEC).build(),
+        Op::Accept { fd, .. } => opcode::Accept::new(Fd(fd), null_mut(), null_mut()).flags(libc::SOCK_CLOEXEC).build(),
+        Op::RecvProvided { fd, expected } => {
+            let recv = opcode::Recv::new(Fd(fd), null_mut(), CHUNK_BYTES as u32).buf_group(GROUP);
+            recv.ioprio(poll_first(expected)).build().flags(squeue::Flags::BUFFER_SELECT)
+        }
+        Op::RecvExact { fd, buf, len, expected } => {
+            opcode::Recv::new(Fd(fd), buf, len).flags(libc::MSG_WAITALL).ioprio(poll_first(expected)).build()
+        }
+        Op::SendAll { fd, header, flags } => {
+            opcode::SendMsg::new(Fd(fd), header).flags((flags | libc::MSG_WAITALL) as u32).build()
+        }
+        Op::PollReadable { fd, multishot } => {
+            opcode::PollAdd::new(Fd(fd), libc::POLLIN as u32).multi(multishot).build()
+        }
+        Op::PollWritable { fd } => opcode::PollAdd::new(Fd(fd), libc::POLLOUT as u32).build(),
+        Op::Backoff => opcode::Timeout::new(&raw const BACKOFF).build(),
+        Op::Cancel { target, .. } => opcode::AsyncCancel::new(target.encode()).build(),
+        Op::File(op) => file_entry(op),
+    }
+}
+
+#[inline]
+fn file_entry(op: FileOp) -> squeue::Entry {
+    match op {
+        FileOp::Open { dir, path, flags, mode } => opcode::OpenAt::new(Fd(dir), path).flags(flags).mode(mode).build(),
+        FileOp::Close { fd, slow: false } => opcode::Close::new(Fd(fd)).build(),
+        FileOp::Close { fd, slow: true } => opcode::Close::new(Fd(fd)).build().flags(squeue::Flags::ASYNC),
+        FileOp::Read { fd, buf, len, offset } => opcode::Read::new(Fd(fd), buf, len).offset(offset).build(),
+        FileOp::Write { fd, buf, len, offset, flags } => {
+            opcode::Write::new(Fd(fd), buf, len).offset(offset).rw_flags(flags).build()
+        }
+        FileOp::Writev { fd, vectors, count, offset, flags } => {
+            opcode::Writev::new(Fd(fd), vectors, count).offset(offset).rw_flags(flags).build()
+        }
+        FileOp::Fsync { fd } => opcode::Fsync::new(Fd(fd)).build(),
+        FileOp::Fdatasync { fd } => opcode::Fsync::new(Fd(fd)).flags(FsyncFlags::DATASYNC).build(),
+        FileOp::Allocate { fd, len } => opcode::Fallocate::new(Fd(fd), len).build(),
+        FileOp::Truncate { fd, len } => opcode::Ftruncate::new(Fd(fd), len).build(),
+        FileOp::Mkdir { dir, path, mode } => opcode::MkDirAt::new(Fd(dir), path).mode(mode).build(),
+        FileOp::Unlink { dir, path, flags } => opcode::UnlinkAt::new(Fd(dir), path).flags(flags).build(),
+        FileOp::Rename { dir, from, to } => opcode::RenameAt::new(Fd(dir), from, Fd(dir), to).build(),
+        FileOp::Splice { fd, offset, pipe, len } => {
+            opcode::Splice::new(Fd(fd), offset, Fd(pipe), -1, len).flags(libc::SPLICE_F_NONBLOCK).build()
+        }
+    }
+}
+
+/// Creates the ring and returns whether it uses `IORING_SETUP_DEFER_TASKRUN`.
+fn set_up(deferred_work: bool) -> io::Result<(IoUring, bool)> {
+    let mut builder = IoUring::builder();
+    builder.dontfork().setup_cqsize(COMPLETIONS).setup_submit_all();
+    if deferred_work {
+        match builder.clone().setup_single_issuer().setup_defer_taskrun().build(SUBMISSIONS) {
+            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {}
+            built => return Ok((built?, true)),
+        }
+    }
+    Ok((builder.setup_coop_taskrun().build(SUBMISSIONS)?, false))
+}
