@@ -42,7 +42,7 @@ fn print(comparison: &Comparison, is_json: bool) -> Result<(), Failure> {
         show(|output| output.line(&text))
     } else {
         show(|output| {
-            let mut table = Table::new(&["METRIC", "BASE", "NEW", "CHANGE", "BY CHANCE", "VERDICT"]);
+            let mut table = Table::new(&["METRIC", "BASE", "NEW", "CHANGE", "P-VALUE", "VERDICT"]);
             comparison.rows().into_iter().for_each(|row| table.row(row));
             output.table(&table)
         })?;
