@@ -60,6 +60,10 @@ fn timestamp(text: &str) -> Option<i64> {
     }
     let text = text.strip_suffix('Z').unwrap_or(text);
     let (date, time) = text.split_once(['T', ' ']).unwrap_or((text, "00:00"));
+    // humantime can silently ignore a zone offset that follows a fraction.
+    if time.contains('+') {
+        return None;
+    }
     // humantime requires the seconds.
     let (time, fraction) = time.split_once('.').unwrap_or((time, "0"));
     let seconds = if time.len() == "HH:MM".len() { ":00" } else { "" };
@@ -109,7 +113,7 @@ mod tests {
             "@2023-01-01T24:00",
             "@2023-01-01T1:00",
             "@2023-01-01T01:00:00+02:00",
-            "@2023-01-01T01:00:00.5+02:00",
+            "@2023-01-01T01:00:00.5+0200",
             "@1969-12-31",
             "@5",
             "99999999999999999999",
