@@ -60,8 +60,6 @@ pub(crate) enum StorageTask {
 
 impl OpOwner {
     pub(crate) const BY_TAG: [Self; 9] = [
-        Self::Metadata,
-        Self::Superblock,
         Self::Storage(StorageTask::Journal),
         Self::Storage(StorageTask::WriteBack),
         Self::Storage(StorageTask::Read),
@@ -69,13 +67,15 @@ impl OpOwner {
         Self::Storage(StorageTask::IndexRepair),
         Self::Storage(StorageTask::Removal),
         Self::Storage(StorageTask::Close),
+        Self::Metadata,
+        Self::Superblock,
     ];
 
     pub(crate) const fn tag(self) -> u64 {
         match self {
-            Self::Metadata => 0,
-            Self::Superblock => 1,
-            Self::Storage(task) => 2 + task as u64,
+            Self::Metadata => 7,
+            Self::Superblock => 8,
+            Self::Storage(task) => task as u64,
         }
     }
 }

@@ -446,7 +446,7 @@ impl Reads {
 
     /// Continues a fetch at offset `at` of another segment, which may be in the tail cache.
     fn fetch_on(&mut self, p: &Partition, mut job: Job, at: i64, cx: &mut ReadContext<'_>) {
-        let Purpose::Fetch { max_bytes, whole_first, .. } = job.purpose else { unreachable!("the caller saw it") };
+        let Purpose::Fetch { max_bytes, whole_first, .. } = job.purpose else { unreachable!("the job is a fetch") };
         if let Some((pieces, _)) = p.read_tail(at, job.end, max_bytes, whole_first) {
             return finish(&job, Ok(Found::Batches(pieces)), cx.progress);
         }

@@ -286,7 +286,7 @@ impl Job {
 
     /// Journals the replacement once the output is durable, or discards an output identical to its source.
     fn announce(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> Turn {
-        let Stage::Written(output) = &self.stage else { unreachable!("the caller saw it") };
+        let Stage::Written(output) = &self.stage else { unreachable!("`step` dispatches by stage") };
         let group = self.groups.front().expect("its segments were copied");
         let p = &cx.partitions[self.id];
         let bases: Vec<i64> = p.segments.iter().map(|s| s.base_offset).collect();
@@ -331,7 +331,7 @@ impl Job {
     /// Starts the file swap once the journal entry is durable.
     fn switch_segments(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> Turn {
         let Stage::Announced { sequence, replacement, gone, done } = &self.stage else {
-            unreachable!("the caller saw it")
+            unreachable!("`step` dispatches by stage")
         };
         let Some(p) = cx.partitions.get_mut(self.id) else {
             // The topic was deleted. Unblock the removal of its directory.

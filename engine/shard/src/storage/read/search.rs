@@ -424,7 +424,7 @@ mod tests {
         let mut job = job(&p, Purpose::Time { at_ms: 1_002 }, Stage::Index);
         job.claimed = Some((1, 1_001));
         job.stage = Stage::Data { position: 0, len: 1 << 16, trusted: false };
-        let Next::Found(found) = advance(&p, &mut job, &Bytes::from(file), BLOCK) else { panic!("it was there") };
+        let Next::Found(found) = advance(&p, &mut job, &Bytes::from(file), BLOCK) else { panic!("expected an offset") };
         assert_eq!(found.offset, 2);
     }
 
@@ -486,7 +486,7 @@ mod tests {
         // If the preceding batch is corrupt, it may have contained that offset.
         bytes[2 * batch - 1] ^= 1;
         let Next::Damaged(message) = run(&p, purpose, (0, true), &bytes) else { panic!("it may have held offset 2") };
-        assert!(message.contains(&format!("at byte {batch} ")), "{message}");
+        assert!(message.contains(&format!("at byte {batch}:")), "{message}");
         // Other offsets remain readable.
         let purpose = Purpose::Fetch { from: 3, max_bytes: 1, whole_first: true };
         assert!(matches!(run(&p, purpose, (0, true), &bytes), Next::Batches(..)));
