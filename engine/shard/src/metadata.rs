@@ -31,7 +31,7 @@ pub const SNAPSHOT: Kind = Kind { magic: *b"CLMS", version: 1, oldest: 1, name: 
 pub const SNAPSHOT_BYTES_KEPT: u64 = 1 << 20;
 
 /// Directory of the metadata log.
-pub const FOLDER: &str = "metadata";
+pub const FOLDER: &str = crate::storage::paths::METADATA;
 
 /// A fatal error while recovering or writing the metadata log.
 #[derive(Debug, thiserror::Error)]

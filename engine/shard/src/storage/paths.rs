@@ -6,6 +6,9 @@ use alloc::string::String;
 /// The parent of all partition directories.
 pub const TOPICS: &str = "topics";
 
+/// The directory of the metadata log.
+pub const METADATA: &str = "metadata";
+
 /// Suffix of a partition directory that is scheduled for removal.
 pub const DOOMED: &str = "-delete";
 

@@ -14,7 +14,6 @@ use smallvec::smallvec;
 
 use crate::ids::Ids;
 use crate::io::{Disk, ENOENT, IoError, OpenMode, Step};
-use crate::metadata;
 use crate::storage::journal::format::COUNT_MAX;
 use crate::storage::paths::TOPICS;
 
@@ -149,7 +148,7 @@ impl Superblock {
                 let has_topics = disk.list(TOPICS)?.iter().any(|entry| paths::is_folder(&entry.name));
                 let used = |name: &String| match name.as_str() {
                     TOPICS => has_topics,
-                    name => name.starts_with("shard-") || name == metadata::FOLDER,
+                    name => name.starts_with("shard-") || name == paths::METADATA,
                 };
                 return match names.into_iter().find(used) {
                     Some(beside) => Err(SuperblockError::Missing { beside }),
