@@ -1,7 +1,7 @@
-//! A broker under load that dies and comes back, and all that it has promised.
+//! Crash test driver: a broker process, its load and the expected state.
 //!
-//! Whoever tests a fault writes with [`World::load`] until it strikes, takes in the answers that had left with
-//! [`World::died`], starts the broker again, and asks [`World::check`] whether every promise is kept.
+//! A cycle runs [`World::load`], injects a fault, collects the remaining responses, restarts the broker and calls
+//! [`World::check`].
 
 use std::io::Result;
 use std::time::Duration;
@@ -15,17 +15,17 @@ use crate::harness::broker::{Broker, Options};
 use crate::harness::client::Client;
 use crate::sim::random::Random;
 
-/// The most cores that a broker comes back on.
+/// Maximum core count after a restart.
 const CORES_MAX: usize = 3;
 const CHECKS_PER_FULL_READ: usize = 20;
 
-/// A broker with a journal and segments so small that they roll all the time.
+/// Returns options with a journal and segments small enough to roll constantly.
 #[must_use]
 pub fn tiny() -> Options {
     sized(65_536, 4, 16_384, 16_384)
 }
 
-/// A broker with a somewhat larger journal.
+/// Like [`tiny`], with larger files.
 #[must_use]
 pub fn small() -> Options {
     sized(1 << 20, 3, 65_536, 65_536)
@@ -50,11 +50,11 @@ fn sized(journal_bytes: u32, files: u32, message_bytes: u32, segment_bytes: u32)
 /// One connection for each producer.
 pub type Clients = [Client; 2];
 
-/// A broker and what it has promised.
+/// A broker and the state it has acknowledged.
 pub struct World {
     /// The broker.
     pub broker: Broker,
-    /// Draws what happens.
+    /// The test's random stream.
     pub random: Random,
     logs: Vec<Log>,
     producers: [Producer; 2],
@@ -63,10 +63,10 @@ pub struct World {
 }
 
 impl World {
-    /// Makes the topics.
+    /// Creates the test topics.
     ///
     /// # Panics
-    /// If the broker does not do as it is asked to.
+    /// If a request fails.
     #[must_use]
     pub fn new(broker: Broker, seed: u64) -> Self {
         let mut client = Client::connect(broker.address()).expect("a connection");
@@ -82,7 +82,7 @@ impl World {
         }
     }
 
-    /// How many records were acknowledged.
+    /// Returns the number of acknowledged records.
     #[must_use]
     pub fn acknowledged(&self) -> u64 {
         self.producers.iter().map(Producer::acknowledged).sum()
@@ -95,18 +95,18 @@ impl World {
     /// Connections for [`Self::load`].
     ///
     /// # Errors
-    /// The broker is gone already.
+    /// If the broker is down.
     pub fn clients(&self) -> Result<Clients> {
         Ok([Client::connect(self.broker.address())?, Client::connect(self.broker.address())?])
     }
 
-    /// Writes until `acks` batches were acknowledged, and leaves what is in flight; has the broker promise a few other
-    /// things before.
+    /// Runs a few random admin operations, then produces until `acks` batches are acknowledged. Leaves requests in
+    /// flight.
     ///
     /// # Errors
-    /// The broker is gone.
+    /// If a connection fails.
     pub fn load(&mut self, clients: &mut Clients, acks: usize) -> Result<()> {
-        // The same connection brings the answers of both.
+        // The admin operations use the plain producer's connection, so drain it first.
         while self.producers[PLAIN].in_flight() > 0 {
             self.producers[PLAIN].answer(&mut clients[PLAIN], &mut self.logs)?;
         }
@@ -131,7 +131,7 @@ impl World {
         }
     }
 
-    /// How many acknowledgements to wait for before the next fault: mostly few, sometimes none or many.
+    /// Picks the number of acknowledgements to wait for before the next fault.
     pub fn some_acks(&mut self) -> usize {
         match self.random.below(8) {
             0 => 0,
@@ -140,17 +140,17 @@ impl World {
         }
     }
 
-    /// Takes in the answers that had left before the broker died: they count.
+    /// Records the acknowledgements that the broker sent before it died.
     pub fn died(&mut self, clients: &mut Clients) {
         for (producer, client) in self.producers.iter_mut().zip(clients) {
             while producer.in_flight() > 0 && producer.answer(client, &mut self.logs).is_ok() {}
         }
     }
 
-    /// Waits for the answers to all that is in flight.
+    /// Waits for all outstanding responses.
     ///
     /// # Panics
-    /// If one does not come.
+    /// If a request fails.
     pub fn settle(&mut self, clients: &mut Clients) {
         for (producer, client) in self.producers.iter_mut().zip(clients) {
             while producer.in_flight() > 0 {
@@ -159,11 +159,10 @@ impl World {
         }
     }
 
-    /// Takes the answers of a broker that stood still: what took too long is answered so, and sent again by
-    /// [`Self::check`].
+    /// Collects responses after a pause. [`Self::check`] retries idempotent batches that timed out.
     ///
     /// # Panics
-    /// If something else went wrong, or the connections are gone.
+    /// On any error other than `REQUEST_TIMED_OUT`.
     pub fn take_late_answers(&mut self, clients: &mut Clients) {
         for (producer, client) in self.producers.iter_mut().zip(clients) {
             while producer.in_flight() > 0 {
@@ -173,10 +172,10 @@ impl World {
         }
     }
 
-    /// Each producer writes a batch, which the broker takes or refuses for want of space.
+    /// Sends one batch from each producer.
     ///
     /// # Panics
-    /// If it refuses for another reason.
+    /// On any error other than `KAFKA_STORAGE_ERROR`.
     pub fn write_into_a_full_disk(&mut self, clients: &mut Clients) {
         for (producer, client) in self.producers.iter_mut().zip(clients) {
             let partition = self.random.below(PARTITIONS);
@@ -186,7 +185,7 @@ impl World {
         }
     }
 
-    /// Compares what can be read with what was promised, and writes nothing.
+    /// Checks the broker's state without writing.
     ///
     /// # Panics
     /// If a promise is broken.
@@ -195,10 +194,10 @@ impl World {
         self.promises.check(client);
     }
 
-    /// Has the broker come back, on as many cores as chance has it; some starts do not come to their end.
+    /// Restarts the broker, sometimes changing the core count or killing it during recovery first.
     ///
     /// # Panics
-    /// If it does not come back.
+    /// If the broker fails to start.
     pub fn start_again(&mut self) {
         if !self.random.chance(40) {
             return self.broker.start_again();
@@ -212,10 +211,10 @@ impl World {
         self.broker.start_again_on(cores);
     }
 
-    /// Load, `kill -9`, restart, and the check that all promises are kept.
+    /// Runs one cycle of load, `SIGKILL`, restart and check.
     ///
     /// # Panics
-    /// If one is broken.
+    /// If an invariant is violated.
     pub fn kill_and_check(&mut self) {
         let acks = self.some_acks();
         let mut clients = self.clients().expect("the broker listens");
@@ -226,13 +225,12 @@ impl World {
         self.check();
     }
 
-    /// One, two or three.
+    /// Picks a core count.
     pub fn some_cores(&mut self) -> u32 {
         1 + self.random.below(CORES_MAX) as u32
     }
 
-    /// Compares everything with what was promised, also after the producers have sent again what they were told nothing
-    /// about. The records from their beginning are compared every so often.
+    /// Checks the broker's state before and after retrying unacknowledged batches. Periodically rereads the whole log.
     ///
     /// # Panics
     /// If a promise is broken.
@@ -250,10 +248,10 @@ impl World {
         }
     }
 
-    /// Stops the broker, starts it once more, compares everything, and returns how many records there are.
+    /// Restarts the broker cleanly, checks everything and returns the record count.
     ///
     /// # Panics
-    /// If a promise is broken, or the broker has ever panicked.
+    /// If an invariant is violated or the broker has panicked.
     pub fn finish(&mut self) -> usize {
         assert!(self.broker.stop().success());
         self.broker.start_again();

@@ -1,10 +1,8 @@
-//! What a file holds: as the process sees it, as the platter has it, and the changes in between.
+//! Simulated file contents with visible, durable and pending state.
 //!
-//! Fault model: each changed block that was not synced may be lost, kept, or be any of its last versions since the last
-//! sync, whatever happens to the others. Changes of the length survive in order, some first part of them. A durable
-//! write survives, with the length it needs, and takes nothing else with it.
-//!
-//! Only blocks that differ from the platter are held twice, so a durable write costs one copy of its bytes.
+//! Fault model: after a power cut, each unsynced block independently holds its old contents or any recent version. A
+//! prefix of the length changes survives. A durable write persists its data and the length it needs, but no other
+//! blocks.
 
 mod files;
 mod pages;
@@ -16,37 +14,37 @@ pub(super) use self::files::Files;
 use self::pages::{Image, Pages};
 use super::random::Random;
 
-/// How many versions of a block may land that were not synced. The kernel writes back the older ones by then.
+/// Maximum number of unsynced versions kept per block.
 const VERSIONS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug)]
 enum Length {
-    /// The file is at least so long.
+    /// Extends the file to at least this length.
     Grow(u64),
     Set(u64),
 }
 
-/// A block as a write left it.
+/// The contents of a block after one write.
 #[derive(Clone, Debug)]
 struct Version {
     time: u64,
     image: Image,
-    /// Whether it can get to the platter: not what only the page cache has left of it.
+    /// False if this version exists only in the page cache and can never reach the disk.
     lands: bool,
 }
 
-/// What a power cut did to files and names.
+/// The effects of a power cut.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Cut {
-    /// Writes of which nothing is left.
+    /// Writes lost entirely.
     pub(super) lost: u64,
-    /// Writes of which some blocks are left.
+    /// Writes lost in part.
     pub(super) torn: u64,
-    /// Writes that were lost, wholly or in part, while a later one has landed.
+    /// Lost or torn writes that precede a surviving write.
     pub(super) overtaken: u64,
-    /// Blocks that hold what they held before they were used again.
+    /// Overwritten blocks that reverted to their old contents.
     pub(super) stale: u64,
-    /// Changes of names that were undone.
+    /// Directory changes lost.
     pub(super) names: u64,
 }
 
@@ -60,12 +58,12 @@ impl Cut {
     }
 }
 
-/// A block that the process sees otherwise than the platter has it.
+/// A block with unsynced changes.
 #[derive(Clone, Debug)]
 struct Dirty {
-    /// What the process sees.
+    /// The visible version.
     latest: Version,
-    /// What was there before and might land too, in order.
+    /// Earlier unsynced versions, oldest first.
     older: Vec<Version>,
 }
 
@@ -73,20 +71,20 @@ struct Dirty {
 #[derive(Clone, Debug)]
 pub(super) struct File {
     block: usize,
-    /// As the process sees it.
+    /// The visible length.
     len: u64,
     platter_len: u64,
     platter: Pages,
     dirty: BTreeMap<u64, Dirty>,
-    /// Changes of the length that are not on the platter, in order, with the time of each.
+    /// Unsynced length changes with their times, oldest first.
     lengths: Vec<(u64, Length)>,
-    /// From this block on the process does not see what the platter has, because the file was cut in between.
+    /// First durable block hidden by an unsynced truncation.
     hidden_from: u64,
-    /// So many blocks from the beginning have their place on the disk, written or not.
+    /// Number of leading blocks that are preallocated.
     reserved: u64,
-    /// How many blocks take space, the reserved ones among them.
+    /// Blocks in use, including preallocated ones.
     allocated: u64,
-    /// A bit may have changed behind the file's end.
+    /// A bit may have been flipped past the end of the file.
     is_spoilt: bool,
 }
 
@@ -106,7 +104,7 @@ impl File {
         }
     }
 
-    /// A file whose bytes are on the platter.
+    /// Creates a file with durable contents.
     pub(super) fn holding(block: usize, bytes: &[u8]) -> Self {
         let mut this = Self::new(block);
         this.write(0, 0, bytes, true);
@@ -117,12 +115,12 @@ impl File {
         self.len
     }
 
-    /// How many blocks it takes on the disk.
+    /// Returns the number of blocks in use.
     pub(super) fn allocated(&self) -> u64 {
         self.allocated
     }
 
-    /// How much of a write fits when so many blocks are free, in bytes.
+    /// Returns how many bytes of a write fit, given `free` blocks.
     pub(super) fn fits(&self, offset: u64, len: usize, mut free: u64) -> usize {
         let (mut at, end) = (offset, offset + len as u64);
         while at < end {
@@ -138,7 +136,7 @@ impl File {
         len
     }
 
-    /// How many blocks more it takes to reserve `len` bytes.
+    /// Returns the additional blocks needed to preallocate `len` bytes.
     pub(super) fn missing(&self, len: u64) -> u64 {
         let blocks = len.div_ceil(self.block as u64);
         let written = (self.reserved..blocks).filter(|index| !self.visible(*index).is_hole()).count();
@@ -158,7 +156,7 @@ impl File {
         bytes
     }
 
-    /// A completed write.
+    /// Applies a completed write.
     pub(super) fn write(&mut self, now: u64, offset: u64, bytes: &[u8], durable: bool) {
         let end = offset + bytes.len() as u64;
         if end > self.len && !bytes.is_empty() {
@@ -166,7 +164,7 @@ impl File {
             self.lengths.push((now, Length::Grow(end)));
         }
         if durable && !self.lengths.is_empty() && end > self.len_after_any_cut() {
-            // The length is durable with the data, and so is every change of it before.
+            // Persisting this length also persists all earlier length changes.
             self.settle_lengths(u64::MAX);
         }
         let (mut at, mut rest) = (offset, bytes);
@@ -183,7 +181,7 @@ impl File {
         }
     }
 
-    /// A write that was reported as done and did not arrive. Whoever reads through the page cache sees it until a restart.
+    /// Applies a write that never reaches the disk. If `cached`, it stays visible until a power cut.
     pub(super) fn lose(&mut self, now: u64, offset: u64, bytes: &[u8], cached: bool) {
         let end = offset + bytes.len() as u64;
         if end > self.len {
@@ -196,7 +194,7 @@ impl File {
         self.recount();
     }
 
-    /// Reserves space for `len` bytes, and is at least so long.
+    /// Preallocates `len` bytes, extending the file if needed.
     pub(super) fn allocate(&mut self, now: u64, len: u64) {
         if self.len < len {
             self.set_len(now, len);
@@ -205,7 +203,7 @@ impl File {
         self.recount();
     }
 
-    /// Truncated or extended.
+    /// Truncates or extends the file.
     pub(super) fn set_len(&mut self, now: u64, len: u64) {
         if len < self.len {
             let (last, within) = self.place(len);
@@ -224,7 +222,7 @@ impl File {
         self.lengths.push((now, Length::Set(len)));
     }
 
-    /// A sync that began at `began` has completed.
+    /// Persists the changes made up to time `began`.
     pub(super) fn sync(&mut self, began: u64) {
         self.settle_lengths(began);
         let platter = &mut self.platter;
@@ -244,7 +242,7 @@ impl File {
         });
     }
 
-    /// A sync that began at `began` has failed. The kernel takes for clean what it should have covered.
+    /// Applies a failed sync. As on Linux, the affected pages are marked clean whether or not they were written.
     pub(super) fn forget(&mut self, began: u64, random: &mut Random) {
         let platter = &mut self.platter;
         for (index, dirty) in &mut self.dirty {
@@ -259,7 +257,7 @@ impl File {
         }
     }
 
-    /// Changes a bit of what is on the platter. False when there is nothing.
+    /// Flips a random durable bit. Returns false if there is no suitable block.
     pub(super) fn rot(&mut self, random: &mut Random) -> bool {
         let blocks = self.platter_len.div_ceil(self.block as u64).min(self.hidden_from);
         let first = random.below(blocks.max(1) as usize) as u64;
@@ -271,7 +269,7 @@ impl File {
         true
     }
 
-    /// Whether a power cut would change nothing, not even what cannot be seen.
+    /// Returns true if a power cut would have no effect, even on internal state.
     fn is_at_rest(&self) -> bool {
         let blocks = self.len.div_ceil(self.block as u64);
         let is_settled = self.dirty.is_empty() && self.lengths.is_empty() && self.hidden_from == u64::MAX;
@@ -279,12 +277,12 @@ impl File {
             && self.len == self.platter_len
             && self.reserved <= blocks
             && !(self.is_spoilt && self.has_more_in_last_block(self.len));
-        debug_assert!(!is_at_rest || self.platter.written_from(blocks).next().is_none(), "blocks behind the end");
-        debug_assert!(!is_at_rest || !self.has_more_in_last_block(self.len), "bytes behind the end");
+        debug_assert!(!is_at_rest || self.platter.written_from(blocks).next().is_none(), "blocks past the end");
+        debug_assert!(!is_at_rest || !self.has_more_in_last_block(self.len), "bytes past the end");
         is_at_rest
     }
 
-    /// The power went: what is left of the changes that were not synced is drawn.
+    /// Discards a random part of the unsynced changes.
     fn power_cut(this: &mut Arc<Self>, random: &mut Random) -> Cut {
         let lands = [0, 25, 50, 75, 100][random.below(5)];
         let changes = this.lengths.len();
@@ -295,13 +293,13 @@ impl File {
         }
     }
 
-    /// Of the changes of the length the first `survive` are left, and of the blocks `lands` in a hundred.
+    /// Keeps the first `survive` length changes, and each dirty block with probability `persists` percent.
     fn cut(&mut self, lands: u32, survive: usize, random: &mut Random) -> Cut {
         let mut cut = Cut::default();
         for (_, length) in std::mem::take(&mut self.lengths).into_iter().take(survive) {
             self.settle_length(length);
         }
-        // The blocks of each write that have landed, and those that have not.
+        // Counts of surviving and lost blocks, by write time.
         let mut writes: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         for (index, dirty) in std::mem::take(&mut self.dirty) {
             let latest = dirty.latest.time;
@@ -326,7 +324,7 @@ impl File {
             cut.torn += u64::from(landed > 0 && lost > 0);
             cut.overtaken += u64::from(lost > 0 && time < last);
         }
-        // What a block holds behind the file's end is not seen again.
+        // Discard data past the end of the file.
         self.cut_platter(self.platter_len);
         self.len = self.platter_len;
         self.hidden_from = u64::MAX;
@@ -335,7 +333,7 @@ impl File {
         cut
     }
 
-    /// The block of a position, and the place in it.
+    /// Returns the block index and the offset within the block.
     fn place(&self, at: u64) -> (u64, usize) {
         (at / self.block as u64, (at % self.block as u64) as usize)
     }
@@ -349,7 +347,7 @@ impl File {
         if index < self.hidden_from { self.platter.get(index) } else { &Image::Hole }
     }
 
-    /// The length that is left whichever changes of it survive.
+    /// Returns the smallest length possible after a power cut.
     fn len_after_any_cut(&self) -> u64 {
         let cuts = self.lengths.iter().map(|(_, length)| match length {
             Length::Set(len) => *len,
@@ -383,7 +381,7 @@ impl File {
         self.change(Version { time: now, image, lands: true }, index);
     }
 
-    /// Counts again what takes space.
+    /// Recomputes `allocated`.
     fn recount(&mut self) {
         let on_platter = self.platter.written_from(self.reserved).take_while(|index| *index < self.hidden_from);
         let beside = self.dirty.range(self.reserved..).map(|(index, _)| *index);
@@ -406,7 +404,7 @@ impl File {
         }
     }
 
-    /// The changes of the length up to a time are on the platter.
+    /// Persists the length changes made up to time `until`.
     fn settle_lengths(&mut self, until: u64) {
         if self.lengths.is_empty() {
             return;
@@ -443,7 +441,7 @@ impl File {
         }
     }
 
-    /// Whether the platter has more than zeros behind `len` in the block that this is in.
+    /// Returns true if the durable block that contains `len` has non-zero bytes after it.
     fn has_more_in_last_block(&self, len: u64) -> bool {
         let (last, within) = self.place(len);
         within > 0 && self.platter.get(last).has_bytes_from(within)
@@ -463,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn a_durable_write_survives_and_takes_nothing_with_it() {
+    fn durable_write_persists_only_itself() {
         let mut file = File::holding(BLOCK, &[0; 4 * BLOCK]);
         file.write(1, 0, &[1; BLOCK], false);
         file.write(2, BLOCK as u64, &[2; BLOCK], true);
@@ -473,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_is_torn_at_blocks() {
+    fn writes_tear_at_block_boundaries() {
         let mut file = File::holding(BLOCK, &[0; 4 * BLOCK]);
         file.write(1, 0, &[1; 4 * BLOCK], false);
         let cuts: Vec<Vec<u8>> = (0..50).map(|seed| after_cut(&file, seed)).collect();
@@ -482,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_covers_what_was_complete_when_it_began() {
+    fn sync_covers_only_earlier_writes() {
         let mut file = File::holding(BLOCK, &[0; 2 * BLOCK]);
         file.write(1, 0, &[1; BLOCK], false);
         file.write(3, BLOCK as u64, &[2; BLOCK], false);
@@ -493,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn the_length_is_volatile_until_it_is_synced_or_needed() {
+    fn length_is_volatile_until_synced() {
         let mut file = File::new(BLOCK);
         file.write(1, 0, &[1; 2 * BLOCK], false);
         assert!((0..50).any(|seed| after_cut(&file, seed).is_empty()));
@@ -508,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn a_durable_write_behind_a_cut_takes_the_cut_with_it() {
+    fn durable_write_persists_earlier_truncation() {
         let mut file = File::holding(BLOCK, &[1; 4 * BLOCK]);
         file.set_len(1, 700);
         file.write(2, 2 * BLOCK as u64, &[2; BLOCK], true);
@@ -519,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_do_not_see_what_the_other_writes() {
+    fn clones_are_isolated() {
         let mut file = File::holding(BLOCK, &[1; 3 * BLOCK]);
         let copy = file.clone();
         file.write(1, 0, &[2; BLOCK], true);

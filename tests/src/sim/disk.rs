@@ -1,39 +1,30 @@
-//! The disk that lies: an in-memory [`Disk`] that loses, tears and reorders everything that was not synced, and does
-//! worse when it is told to.
+//! Fault-injecting in-memory [`Disk`] that loses, tears and reorders unsynced writes.
 //!
-//! Owns open files, locks, chains in flight, virtual time, and the moment of the power cut. What may happen to bytes and
-//! names is in `content` and `namespace`, what a step does in `steps`. Invariants:
-//! - What a step promises when it completes, and nothing more, survives [`FaultDisk::restart`].
-//! - A step that was begun and has not completed may leave any part of itself behind.
-//! - Misuse by the shard (an unaligned direct write, an unknown file, a file id used twice) is a panic: it is our bug,
-//!   whatever a real disk would make of it.
+//! Invariants:
+//! - Only the durability that a completed step guarantees is sure to survive [`FaultDisk::restart`].
+//! - An incomplete step may take partial effect.
+//! - Misuse by the shard (unaligned direct I/O, an unknown or reused file id) panics.
 //!
-//! Steps run at once through [`Disk`], or as chains: [`FaultDisk::submit_at`] begins the first step of one, and
-//! [`FaultDisk::advance_to`] completes what is due, in the order of virtual time, which is any order between chains. Where
-//! a test has no time, [`FaultDisk::submit`] and [`FaultDisk::advance`] complete the step of a chain drawn at random. The
-//! completion of a step is a *boundary*; [`FaultDisk::cut_at`] cuts the power just before one.
+//! Steps run synchronously through [`Disk`], or as asynchronous chains. [`FaultDisk::advance_to`] completes steps in
+//! virtual time order, [`FaultDisk::advance`] in random order. Each completion is a *boundary* at which
+//! [`FaultDisk::cut_at`] can cut the power.
 //!
 //! # Fault model
 //!
-//! Always: at a power cut, of what was not synced each block is lost, kept, or an older version, and a recycled file shows
-//! there what it held in its earlier use; of the names in a directory, the changes up to some point are kept. With
-//! [`FaultDisk::inject`] certain steps fail, with [`FaultDisk::set_capacity`] there is no space, and with
-//! [`FaultDisk::expose`] a [`Mishap`] strikes by chance. [`FaultDisk::counts`] says what has really happened.
+//! The `content` and `namespace` modules define the effects of a power cut. [`FaultDisk::inject`] fails specific steps,
+//! [`FaultDisk::set_capacity`] limits space, and [`FaultDisk::add_fault_rate`] enables a random [`FaultKind`].
 //!
-//! What a broker alone on this disk can be held to:
-//!
-//! | fault | it must |
+//! | Fault | A single broker must |
 //! |---|---|
-//! | power cut; stall; no space; an error or a short write that is reported | lose nothing that was acknowledged |
-//! | failed sync | acknowledge nothing that it was to cover, end, and start again from what a power cut leaves: until then the process sees bytes that are not there |
-//! | flipped or short read, which the next read does not show | never serve it; lose nothing |
-//! | rot, lost write, misdirected write (it spoils two places) | notice each before it serves the bytes or drops the other copy of them |
+//! | power cut, stall, disk full, reported error or short write | lose no acknowledged data |
+//! | failed sync | acknowledge none of the affected writes, exit, and recover after a power cut |
+//! | transient bit flip or short read | serve no bad data and lose nothing |
+//! | bit rot, lost or misdirected write | detect it before serving the data or dropping its other copy |
 //!
-//! The last kind cannot be survived where it strikes the only copy of acknowledged data: a sealed segment, or the journal
-//! before write-back. There the broker names what is damaged and serves none of it; other nodes have it. Where there is
-//! another copy (superblocks, checkpoints, segments that the journal still covers) or the file can be derived (indexes,
-//! snapshots), nothing may be lost. Two such faults at once may take both copies, and the newest commit of a journal that
-//! was lost whole looks as if it had never been written: a run that demands more exposes one kind of path at a time.
+//! The last class loses data if it hits the only copy: a sealed segment, or the journal before write-back. The broker
+//! must then report the corruption. Redundant data (superblocks, checkpoints, segments still in the journal) and
+//! derived data (indexes, snapshots) must be recovered. Two faults can destroy both copies, and the loss of the entire
+//! last journal commit is undetectable, so tests should corrupt one class of files at a time.
 
 mod faults;
 mod latency;
@@ -56,12 +47,12 @@ use super::content::{Cut, File, Files};
 use super::namespace::{Names, Namespace, Node, parent};
 use super::random::Random;
 
-/// The error of every step after the power went: `ESHUTDOWN`.
+/// `ESHUTDOWN`, returned by every step after a power cut.
 pub const POWER_IS_OFF: i32 = 108;
 
-/// How many of the newest file ids are remembered, to see that none is used twice.
+/// Number of recent file ids tracked to detect reuse.
 const USED_IDS_MAX: usize = 4096;
-/// Unused files that are kept before somebody looks for them.
+/// Number of unlinked files that triggers garbage collection.
 const UNUSED_MAX: usize = 64;
 
 /// The kinds of steps that can be made to fail.
@@ -91,12 +82,12 @@ pub enum StepKind {
     Remove,
 }
 
-/// What [`FaultDisk::advance`] did.
+/// The result of [`FaultDisk::advance`].
 #[derive(Debug)]
 pub enum Advance {
-    /// Nothing is in flight, or nothing of it is due.
+    /// No step is due.
     Idle,
-    /// A step completed; its chain goes on.
+    /// A step completed and its chain has more.
     Stepped,
     /// A chain ended.
     Done(OpId, Result<Vec<Bytes>, IoError>),
@@ -114,7 +105,7 @@ struct Opened {
 #[derive(Clone, Debug)]
 struct Chain {
     op: OpId,
-    /// The current one is the first.
+    /// Remaining steps, starting with the one in progress.
     steps: std::vec::IntoIter<Step>,
     done: usize,
     began: u64,
@@ -129,15 +120,15 @@ impl Chain {
     }
 }
 
-/// The disk.
+/// A simulated disk and file system. Clones are copy-on-write.
 #[derive(Clone, Debug)]
 pub struct FaultDisk {
     block: usize,
     random: Random,
     files: Files,
-    /// Places in `files` that no name stands for, nor can after a power cut.
+    /// Free inodes.
     unused: Vec<usize>,
-    /// How many files lost their name since somebody looked for those that are not used.
+    /// Files unlinked since the last garbage collection.
     nameless: usize,
     names: Namespace,
     open: BTreeMap<FileId, Opened>,
@@ -149,9 +140,9 @@ pub struct FaultDisk {
     trouble: Trouble,
     space: Space,
     pace: Pace,
-    /// Virtual time: never earlier than what was completed last.
+    /// Virtual time.
     now_us: u64,
-    /// Counts steps; a sync covers what was complete when it began.
+    /// Logical clock that orders writes and syncs; ticks once per step.
     clock: u64,
     boundaries: u64,
     cut_at: Option<u64>,
@@ -161,7 +152,7 @@ pub struct FaultDisk {
 impl FaultDisk {
     /// An empty disk with blocks of `block` bytes.
     pub fn new(block: usize, seed: u64) -> Self {
-        assert!(block.is_power_of_two() && block >= 512, "a disk has no blocks of {block} bytes");
+        assert!(block.is_power_of_two() && block >= 512, "invalid block size {block}");
         Self {
             block,
             random: Random::new(seed),
@@ -185,12 +176,12 @@ impl FaultDisk {
         }
     }
 
-    /// Cuts the power just before the step that would be the `boundary`th to complete, counted from 0.
+    /// Cuts the power once `boundary` steps have completed, just before the next would.
     pub fn cut_at(&mut self, boundary: u64) {
         self.cut_at = Some(boundary);
     }
 
-    /// How many steps have completed.
+    /// Returns the number of completed steps.
     pub fn boundaries(&self) -> u64 {
         self.boundaries
     }
@@ -200,22 +191,22 @@ impl FaultDisk {
         self.is_off
     }
 
-    /// How many chains are in flight.
+    /// Returns the number of chains in flight.
     pub fn in_flight(&self) -> usize {
         self.chains.len()
     }
 
-    /// The kinds of the steps in flight: what a power cut now interrupts.
+    /// Returns the kinds of the steps in progress.
     pub fn kinds_in_flight(&self) -> Vec<StepKind> {
         self.chains.iter().map(|chain| kind(chain.current())).collect()
     }
 
-    /// Takes the chain of an [`corelog_shard::io::Action::Io`] and begins its first step.
+    /// Starts the chain of an [`corelog_shard::io::Action::Io`].
     pub fn submit(&mut self, op: OpId, steps: impl IntoIterator<Item = Step>) {
         self.submit_at(self.now_us, op, steps);
     }
 
-    /// As [`FaultDisk::submit`] at a virtual time, which never goes back.
+    /// Like [`FaultDisk::submit`], but first advances the clock to `now_us`.
     pub fn submit_at(&mut self, now_us: u64, op: OpId, steps: impl IntoIterator<Item = Step>) {
         let steps: Vec<Step> = steps.into_iter().collect();
         assert!(!steps.is_empty(), "a chain is never empty");
@@ -231,7 +222,7 @@ impl FaultDisk {
         if self.is_off { None } else { self.chains.iter().map(|chain| chain.due_us).min() }
     }
 
-    /// Completes in order what is due by then, until a chain has ended: call it again until it is [`Advance::Idle`].
+    /// Completes the steps due by `now_us`, stopping when a chain ends. Call it until it returns [`Advance::Idle`].
     pub fn advance_to(&mut self, now_us: u64) -> Advance {
         loop {
             let due = self.chains.iter().enumerate().map(|(index, chain)| (chain.due_us, index));
@@ -250,7 +241,7 @@ impl FaultDisk {
         }
     }
 
-    /// The virtual time: what [`Disk::run`] takes passes here too, so a start has taken what this has moved by.
+    /// Returns the virtual time, which [`Disk::run`] also advances.
     pub fn now_us(&self) -> u64 {
         self.now_us
     }
@@ -295,14 +286,14 @@ impl FaultDisk {
         Advance::Stepped
     }
 
-    /// The disk after a power cut now, with what the platter has; `seed` draws what becomes of the rest.
+    /// Returns the disk as it would be after a power cut. `seed` decides which unsynced changes survive.
     pub fn restart(&self, seed: u64) -> Self {
         let mut disk = self.clone();
         disk.random = Random::new(seed);
         disk.trouble.restart(seed);
         for step in self.chains.iter().map(Chain::current).chain(&self.interrupted) {
             disk.clock += 1;
-            // Whatever part of it may have happened, nothing of it was promised.
+            // Apply steps in progress as unsynced changes.
             match step {
                 Step::Write { file, offset, data, .. } => drop(disk.write(*file, *offset, data, false)),
                 Step::Sync { .. } | Step::SyncAll | Step::SyncDir { .. } => {}
@@ -317,8 +308,8 @@ impl FaultDisk {
         disk
     }
 
-    /// The disk after the process was killed now: what completed stays, what is in flight completes or does not, and
-    /// nothing becomes durable that was not.
+    /// Returns the disk as it would be after `SIGKILL`. Unsynced changes stay visible and volatile, and each step in
+    /// progress may complete.
     pub fn kill(&self, seed: u64) -> Self {
         let mut disk = self.clone();
         disk.random = Random::new(seed);
@@ -355,15 +346,15 @@ impl FaultDisk {
         Some(file.read(0, file.len() as usize))
     }
 
-    /// Sends a part of an open file and closes it, as a reply that names it does; `None` where the file is shorter.
+    /// Reads a range for a zero-copy response and closes its file. Returns `None` if the file is too short.
     pub fn send(&mut self, range: FileRange) -> Option<Vec<u8>> {
         let opened = self.open.remove(&range.file).unwrap_or_else(|| panic!("{:?} is not open", range.file));
-        assert!(!opened.mode.direct && !opened.mode.write, "{} is not open for that", opened.path);
+        assert!(!opened.mode.direct && !opened.mode.write, "{} is not open for buffered reading", opened.path);
         let bytes = self.files[opened.inode].read(range.position, range.len);
         (bytes.len() == range.len).then_some(bytes)
     }
 
-    /// Replaces a file, as an operator or rot would: on the platter at once.
+    /// Durably creates or replaces a file, bypassing the fault model.
     pub fn replace(&mut self, path: &str, bytes: &[u8]) {
         let file = File::holding(self.block, bytes);
         if let Some(inode) = self.inode(path) {
@@ -381,14 +372,14 @@ impl FaultDisk {
         self.names = Namespace::settled(names);
     }
 
-    /// Changes bytes of a file on the platter.
+    /// Durably modifies a file.
     pub fn damage(&mut self, path: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = self.bytes(path).unwrap_or_else(|| panic!("there is no {path}"));
         change(&mut bytes);
         self.replace(path, &bytes);
     }
 
-    /// Removes a file, as an operator would: from the platter at once.
+    /// Durably removes a file.
     pub fn erase(&mut self, path: &str) {
         let mut names: Names = (*self.names.visible).clone();
         assert!(names.remove(path).is_some(), "there is no {path}");
@@ -401,7 +392,7 @@ impl FaultDisk {
         self.locks.insert(inode);
     }
 
-    /// Gives the lock back.
+    /// Releases a lock taken by [`Self::lock`].
     pub fn unlock(&mut self, path: &str) {
         let inode = self.inode(path).unwrap_or_else(|| panic!("there is no {path}"));
         self.locks.remove(&inode);
@@ -420,7 +411,7 @@ impl FaultDisk {
         self.is_off
     }
 
-    /// Does a step that began at `began`, or fails it.
+    /// Completes a step that started at `began`, applying any fault.
     fn complete(&mut self, step: &Step, began: u64) -> Result<Bytes, IoError> {
         self.boundaries += 1;
         self.clock += 1;
@@ -436,7 +427,7 @@ impl FaultDisk {
     }
 }
 
-/// The path that a step is about.
+/// Returns the path that a step operates on.
 fn path<'a>(step: &'a Step, open: &'a BTreeMap<FileId, Opened>) -> Cow<'a, str> {
     match step {
         Step::Open { path, .. }

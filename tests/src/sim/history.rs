@@ -1,17 +1,16 @@
-//! What clients were promised and what they saw, held against each other as it comes in.
+//! Online checker for the history of client observations.
 //!
-//! Every record has a number, from which its value follows, so that whoever reads one knows who sent it and whether it is
-//! whole. What is acknowledged or read once is promised; the rules for it are:
+//! Each record has a unique number that determines its value. Once a record has been acknowledged or read:
 //!
-//! - An offset has one record for ever, in every answer and after every end of a process that the topic's durability
-//!   level survives. So nothing is ever shown that a power cut at that instant could take back.
-//! - What is lost where that may happen is not mistaken for what takes its place: that has a higher leader epoch.
-//! - A log has no gap between its start and its end, unless it is compacted; then the newest record of each key is there.
-//! - What an idempotent producer sent is there once at the most, and in its order.
-//! - A log begins where it was told to, and nowhere above; a start that was told never goes back.
-//! - A group reads on from where it was or before, never behind it; what it has committed never goes back.
+//! - Its offset holds the same record in every response, and after every shutdown that the topic's durability level
+//!   tolerates.
+//! - If the durability level allows it to be lost, its replacement has a higher leader epoch.
+//! - The log has no gaps. A compacted log keeps the latest record of each key.
+//! - An idempotent producer's records appear at most once and in order.
+//! - The log start offset never decreases, and advances only by DeleteRecords or retention.
+//! - A group never skips records, and its committed offsets never decrease.
 //!
-//! The first violation stays; the simulation ends with it.
+//! The first violation ends the simulation.
 
 mod known_batches;
 
@@ -27,14 +26,14 @@ use known_batches::KnownBatches;
 /// No record is known at an offset.
 const UNKNOWN: u32 = u32::MAX;
 
-/// How a process ended; what comes later loses more.
+/// How a process ended, in order of increasing data loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
-    /// It was asked to stop, and did.
+    /// Clean shutdown.
     Stopped,
-    /// It was killed: what the kernel had stays.
+    /// `SIGKILL`: the page cache survives.
     Killed,
-    /// The power went.
+    /// Power loss: only synced data is sure to survive.
     PowerCut,
 }
 
@@ -48,45 +47,43 @@ impl End {
     }
 }
 
-/// What a topic promises.
+/// The topic settings that determine which invariants apply.
 #[derive(Clone, Debug)]
 pub struct TopicRules {
-    /// Its name.
+    /// Topic name.
     pub name: String,
-    /// When a record counts as written.
+    /// Durability level.
     pub level: Durability,
-    /// Whether only the newest record of each key has to stay.
+    /// Whether the topic is compacted.
     pub is_compacted: bool,
-    /// Whether old records go by themselves.
+    /// Whether retention may delete records.
     pub is_limited: bool,
 }
 
-/// Who sent a record.
+/// A produced record.
 #[derive(Clone, Copy, Debug)]
 struct Sent {
     sender: u32,
     key: u32,
     is_idempotent: bool,
     timestamp_ms: i64,
-    /// Where it was first seen.
+    /// The observed offset, or -1.
     offset: i64,
 }
 
-/// What is known of a partition.
+/// The observed state of a partition.
 #[derive(Clone, Debug, Default)]
 struct Partition {
-    /// The records by offset, as far as they are known.
+    /// Record numbers by offset.
     records: Vec<u32>,
     batches: KnownBatches,
-    /// What is below may be gone, since somebody asked for it.
+    /// The highest offset requested by DeleteRecords.
     may_begin_at: i64,
-    /// The highest log start that a client was told.
+    /// The highest observed log start offset.
     begins_at: i64,
-    /// The highest high watermark that a client was told.
+    /// The highest observed high watermark.
     visible: i64,
-    /// The epoch in which the broker leads it.
     leader_epoch: i32,
-    /// How far groups are.
     groups: BTreeMap<String, Progress>,
 }
 
@@ -95,66 +92,65 @@ impl Partition {
         if !self.groups.contains_key(group) {
             self.groups.insert(group.to_owned(), Progress::default());
         }
-        self.groups.get_mut(group).expect("it was just looked for")
+        self.groups.get_mut(group).expect("inserted above")
     }
 }
 
-/// A topic and what is known of it.
+/// The observed state of a topic.
 #[derive(Clone, Debug)]
 struct Topic {
     rules: TopicRules,
     partitions: Vec<Partition>,
-    /// Deletion was asked for: it may be gone.
+    /// Deletion was requested.
     is_doomed: bool,
 }
 
-/// How far a group is in a partition.
+/// A group's position in a partition.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
-    /// The next offset behind what some member has dealt with.
+    /// The offset after the last record that any member consumed.
     reached: i64,
     committed: i64,
 }
 
-/// See the module's description.
+/// Records client observations and checks them against each other.
 #[derive(Debug, Default)]
 pub struct History {
     topics: BTreeMap<String, Topic>,
     sent: Vec<Sent>,
-    /// Changes of topics that were answered and not looked at yet, with the partitions that each has; none if it is gone.
+    /// Acknowledged topic changes not yet checked: name and partition count, 0 if deleted.
     answered: Vec<(String, usize)>,
-    /// Topics whose creation was asked for and is not answered.
+    /// Topics with a CreateTopics request in flight.
     creating: BTreeSet<String>,
-    /// There is another one among them since somebody looked.
+    /// `creating` has grown since it was last polled.
     has_announced: bool,
-    /// Where acknowledged records end, by topic and partition; not looked at yet.
+    /// Acknowledgements not yet checked: topic, partition and end offset.
     acknowledged_to: Vec<(String, i32, i64)>,
     violation: Option<String>,
-    /// The disk lies: what it held may be lost, and what follows from that is nobody's fault. Nothing that is read may be
-    /// anything else than what was sent.
+    /// The disk corrupts data silently, so only integrity violations count.
     pub may_lose: bool,
     /// The broker sends segments without a look at them: what is damaged there is its clients' to see.
     pub sends_unseen: bool,
     /// Records that were acknowledged.
     pub acknowledged: u64,
-    /// Records that were read, as often as they were.
+    /// Records read, including repeats.
     pub read: u64,
 }
 
 impl History {
-    /// What went wrong first.
+    /// Returns the first violation.
     pub fn violation(&self) -> Option<&str> {
         self.violation.as_deref()
     }
 
-    /// Notes a violation, if it is the first, and no consequence of a disk that lies.
+    /// Records a violation, unless data loss is allowed.
     pub fn fail(&mut self, what: String) {
         if !self.may_lose {
             self.violation.get_or_insert(what);
         }
     }
 
-    /// Notes that something was served that nobody has sent.
+    /// Records that the broker served wrong data, which is never allowed.
     fn fail_wrong(&mut self, what: String) {
         self.violation.get_or_insert(what);
     }
@@ -165,18 +161,18 @@ impl History {
         }
     }
 
-    /// Somebody asks for a topic that nobody has asked for before.
+    /// Records that CreateTopics was sent.
     pub fn announce(&mut self, topic: &str) {
         self.creating.insert(topic.to_owned());
         self.has_announced = true;
     }
 
-    /// Whether somebody has asked for a topic since the last call.
+    /// Returns true if a topic creation began since the last call.
     pub fn take_announced(&mut self) -> bool {
         std::mem::take(&mut self.has_announced)
     }
 
-    /// Nobody will ever know whether a topic was created.
+    /// Stops tracking a creation that failed or has an unknown outcome.
     pub fn abandon(&mut self, topic: &str) {
         self.creating.remove(topic);
     }
@@ -186,12 +182,12 @@ impl History {
         self.creating.iter()
     }
 
-    /// Whether somebody may have deleted a topic that was there.
+    /// Returns true if the topic may have been deleted and is not being created.
     pub fn may_be_gone(&self, topic: &str) -> bool {
         self.is_doomed(topic) && !self.creating.contains(topic)
     }
 
-    /// A topic was created.
+    /// Records an acknowledged topic creation.
     pub fn create(&mut self, rules: TopicRules, partitions: i32) {
         self.creating.remove(&rules.name);
         self.answered.push((rules.name.clone(), partitions as usize));
@@ -199,7 +195,7 @@ impl History {
         self.topics.insert(rules.name.clone(), Topic { rules, partitions, is_doomed: false });
     }
 
-    /// A topic has so many partitions now.
+    /// Records an acknowledged increase of the partition count.
     pub fn extend(&mut self, topic: &str, partitions: i32) {
         self.answered.push((topic.to_owned(), partitions as usize));
         let partitions = partitions as usize;
@@ -208,29 +204,29 @@ impl History {
         }
     }
 
-    /// A topic is to be deleted.
+    /// Records that the topic may be deleted from now on.
     pub fn doom(&mut self, topic: &str) {
         if let Some(topic) = self.topics.get_mut(topic) {
             topic.is_doomed = true;
         }
     }
 
-    /// A topic was deleted.
+    /// Records an acknowledged topic deletion.
     pub fn deleted(&mut self, topic: &str) {
         self.answered.push((topic.to_owned(), 0));
     }
 
-    /// Takes what clients have been told of topics since the last call: each, and how many partitions it has.
+    /// Drains the acknowledged topic changes: name and partition count.
     pub fn take_answered(&mut self) -> Vec<(String, usize)> {
         std::mem::take(&mut self.answered)
     }
 
-    /// Whether a topic may be gone.
+    /// Returns true if the topic is not required to exist.
     pub fn is_doomed(&self, topic: &str) -> bool {
         self.topics.get(topic).is_none_or(|topic| topic.is_doomed)
     }
 
-    /// The topics that must be there, and how many partitions each has.
+    /// Returns the topics that must exist, with their partition counts.
     pub fn topics(&self) -> impl Iterator<Item = (&TopicRules, i32)> {
         let there = self.topics.values().filter(|topic| !topic.is_doomed);
         there.map(|topic| (&topic.rules, topic.partitions.len() as i32))
@@ -241,12 +237,12 @@ impl History {
         self.sent.len() as u32
     }
 
-    /// The record with that number was sent.
+    /// Registers the record numbered [`Self::next_record`].
     pub fn sent(&mut self, sender: u32, key: u32, is_idempotent: bool, timestamp_ms: i64) {
         self.sent.push(Sent { sender, key, is_idempotent, timestamp_ms, offset: -1 });
     }
 
-    /// Records were acknowledged: they are at `first` and behind it.
+    /// Records an acknowledgement of `records` at base offset `first`.
     pub fn acknowledged(&mut self, topic: &str, partition: i32, first: i64, records: &[u64]) {
         self.acknowledged += records.len() as u64;
         let seen = (first..).zip(records.iter().map(|record| *record as u32));
@@ -258,7 +254,7 @@ impl History {
         }
     }
 
-    /// Takes where records end that were acknowledged since the last call.
+    /// Drains the acknowledged end offsets.
     pub fn take_acknowledged(&mut self) -> Vec<(String, i32, i64)> {
         std::mem::take(&mut self.acknowledged_to)
     }
@@ -267,13 +263,12 @@ impl History {
         self.topics.get_mut(topic)?.partitions.get_mut(partition as usize)
     }
 
-    /// Records were seen, each at its offset.
+    /// Checks and stores observed pairs of offset and record number.
     fn place(&mut self, topic: &str, partition: i32, mut seen: impl Iterator<Item = (i64, u32)>, how: &str) {
         let known = self.topics.get_mut(topic).and_then(|topic| topic.partitions.get_mut(partition as usize));
         let Some(known) = known else {
             let is_any = seen.next().is_some();
-            return self
-                .check(!is_any, || format!("{topic}-{partition}: records were {how}, and there is no such partition"));
+            return self.check(!is_any, || format!("{topic}-{partition}: records {how} in an unknown partition"));
         };
         let mut fault = None;
         for (offset, record) in seen {
@@ -285,13 +280,14 @@ impl History {
             let sent = &mut self.sent[record as usize];
             if before != UNKNOWN && before != record {
                 fault.get_or_insert_with(|| {
-                    format!("record {record} was {how} at offset {offset}, where record {before} was before")
+                    format!("record {record} was {how} at offset {offset}, which held record {before}")
                 });
             } else if sent.is_idempotent && sent.offset >= 0 && sent.offset != offset {
                 let first = sent.offset;
                 fault.get_or_insert_with(|| {
                     format!(
-                        "record {record} of an idempotent producer was {how} at offset {offset}, and was at {first}"
+                        "duplicate: idempotent record {record} was {how} at offset {offset}, first seen \
+                         at {first}"
                     )
                 });
             } else {
@@ -303,11 +299,11 @@ impl History {
         }
     }
 
-    /// Records of a partition were read. Returns the keys and offsets, where keys matter.
+    /// Checks a fetch result. Returns its keys and offsets if the topic is compacted.
     pub fn fetched(&mut self, fetched: &Fetched) -> Vec<(u32, i64)> {
         let (topic, partition) = (&*fetched.topic, fetched.partition);
         let Some(Topic { rules, partitions, .. }) = self.topics.get(topic) else {
-            self.fail(format!("{topic}-{partition} was read, and there is no such topic"));
+            self.fail(format!("{topic}-{partition}: read from an unknown topic"));
             return Vec::new();
         };
         let is_compacted = rules.is_compacted;
@@ -321,15 +317,15 @@ impl History {
             };
         self.check(expected <= fetched.high_watermark.max(fetched.from), || {
             let high_watermark = fetched.high_watermark;
-            format!("{topic}-{partition}: read up to {expected}, and the high watermark is {high_watermark}")
+            format!("{topic}-{partition}: read up to {expected}, beyond high watermark {high_watermark}")
         });
         let ends = expected <= fetched.next && (is_compacted || expected == fetched.next);
-        self.check(ends, || format!("{topic}-{partition}: read up to {expected}, told to go on at {}", fetched.next));
+        self.check(ends, || format!("{topic}-{partition}: read up to {expected}, but next offset is {}", fetched.next));
         self.told(topic, partition, fetched.log_start, fetched.high_watermark);
         keyed
     }
 
-    /// The offset behind what was read, if it is nothing but whole batches whose records were looked at before.
+    /// Fast path: returns the next offset if the result consists only of batches that were already verified.
     fn read_again(&self, known: &Partition, fetched: &Fetched) -> Option<i64> {
         let mut next = fetched.from;
         // The last record of each idempotent producer.
@@ -350,7 +346,7 @@ impl History {
         Some(next)
     }
 
-    /// Looks at every record that was read. Returns the offset behind them, and the keys and offsets, where keys matter.
+    /// Verifies each record. Returns the next offset and, for compacted topics, the keys and offsets.
     fn read_records(&mut self, fetched: &Fetched, is_compacted: bool) -> (i64, Vec<(u32, i64)>) {
         let (topic, partition) = (&*fetched.topic, fetched.partition);
         let mut expected = fetched.from;
@@ -361,7 +357,7 @@ impl History {
             self.read += 1;
             let (offset, what) = (record.offset, || format!("{topic}-{partition} at offset {}", record.offset));
             self.check(offset == expected || is_compacted && offset > expected, || {
-                format!("{}: read where {expected} should follow", what())
+                format!("{}: expected offset {expected}", what())
             });
             expected = offset + 1;
             match self.identify(record) {
@@ -374,7 +370,7 @@ impl History {
                     if sent.is_idempotent {
                         let before = last.insert(sent.sender, number);
                         self.check(before.is_none_or(|before| before < number), || {
-                            format!("{}: record {number} stands behind {before:?} of the same producer", what())
+                            format!("{}: record {number} follows {before:?} of the same producer", what())
                         });
                     }
                 }
@@ -387,7 +383,7 @@ impl History {
             let what = format!("{topic}-{partition}: {fault}");
             if self.sends_unseen { self.fail(what) } else { self.fail_wrong(what) }
         }
-        // The records of a compacted topic may go one by one, and so the same batch be another.
+        // Compaction rewrites batches, so they cannot be cached.
         if !is_compacted
             && self.violation.is_none()
             && !self.may_lose
@@ -399,21 +395,21 @@ impl History {
         (expected, keyed)
     }
 
-    /// The number of a record, if it is as it was sent.
+    /// Verifies a record's key and value and returns its number.
     fn identify(&self, record: &Record<'_>) -> Result<u32, String> {
-        let value = record.value.ok_or("it has no value, and nobody sent such a record")?;
-        let number = values::number(value).ok_or("nobody sent this")?;
-        let sent = self.sent.get(number as usize).ok_or("nobody has sent this yet")?;
+        let value = record.value.ok_or("unexpected null value")?;
+        let number = values::number(value).ok_or("value is too short")?;
+        let sent = self.sent.get(number as usize).ok_or("record was never sent")?;
         if !values::is_value(number, value) {
-            return Err(format!("record {number} is not as it was sent"));
+            return Err(format!("record {number} has the wrong value"));
         }
         if values::key_number(record.key) != Some(sent.key) {
-            return Err(format!("record {number} has another key than it was sent with"));
+            return Err(format!("record {number} has the wrong key"));
         }
         Ok(number)
     }
 
-    /// A client was told where a log begins and up to where it can be read.
+    /// Checks and stores an observed log start offset and high watermark.
     pub fn told(&mut self, topic: &str, partition: i32, log_start: i64, high_watermark: i64) {
         let Some(Topic { rules, partitions, .. }) = self.topics.get_mut(topic) else { return };
         let (is_limited, Some(known)) = (rules.is_limited, partitions.get_mut(partition as usize)) else { return };
@@ -422,24 +418,24 @@ impl History {
         if log_start >= 0 {
             known.begins_at = begins_at.max(log_start);
             self.check(is_limited || log_start <= may_begin_at, || {
-                format!("{topic}-{partition}: it begins at {log_start}; nobody removed more than what is below {may_begin_at}")
+                format!("{topic}-{partition}: log start offset {log_start} exceeds the requested {may_begin_at}")
             });
         }
     }
 
-    /// Somebody asks for the removal of what is below an offset.
+    /// Records that DeleteRecords was sent for `offset`.
     pub fn remove_below(&mut self, topic: &str, partition: i32, offset: i64) {
         if let Some(partition) = self.partition(topic, partition) {
             partition.may_begin_at = partition.may_begin_at.max(offset);
         }
     }
 
-    /// Where a partition begins, as far as a client was told.
+    /// Returns the highest observed log start offset.
     pub fn begins_at(&self, topic: &str, partition: i32) -> i64 {
         self.topics.get(topic).and_then(|topic| topic.partitions.get(partition as usize)).map_or(0, |it| it.begins_at)
     }
 
-    /// Up to where a partition is known to be visible.
+    /// Returns the highest observed high watermark.
     pub fn visible(&self, topic: &str, partition: i32) -> i64 {
         self.topics.get(topic).and_then(|topic| topic.partitions.get(partition as usize)).map_or(0, |it| it.visible)
     }
@@ -451,8 +447,10 @@ impl History {
         (record != UNKNOWN).then(|| self.sent[record as usize].timestamp_ms)
     }
 
-    /// The broker has named the first record of a time or later, with its offset and timestamp, or, without a time, the first of
-    /// the latest ones. Those below `visible` were there when it was asked. For topics of which nothing goes.
+    /// Checks a ListOffsets result for a topic that never deletes records.
+    ///
+    /// `at_ms` is the target, or `None` for `MAX_TIMESTAMP`. `visible` is the high watermark at request time, and
+    /// `found` the returned offset and timestamp.
     pub fn found_by_time(
         &mut self,
         topic: &str,
@@ -461,13 +459,13 @@ impl History {
         visible: i64,
         found: Option<(i64, i64)>,
     ) {
-        let name = || at_ms.map_or("the latest record".to_owned(), |at_ms| format!("the first record from {at_ms} on"));
+        let name = || at_ms.map_or("max timestamp lookup".to_owned(), |at_ms| format!("lookup of timestamp {at_ms}"));
         if let Some((offset, timestamp_ms)) = found {
             let known = self.timestamp_ms(topic, partition, offset);
             let fits = known.is_none_or(|known| known == timestamp_ms && at_ms.is_none_or(|at_ms| at_ms <= known));
             self.check(fits, || {
                 let name = name();
-                format!("{topic}-{partition}: {name} is said to be at {offset}, with {timestamp_ms}; it has {known:?}")
+                format!("{topic}-{partition}: {name} returned offset {offset} at {timestamp_ms}; record has {known:?}")
             });
         }
         let is_missed = |offset: i64, timestamp_ms: i64| match (at_ms, found) {
@@ -482,32 +480,31 @@ impl History {
         let missed = sent.find(|(offset, record)| is_missed(*offset, self.sent[**record as usize].timestamp_ms));
         let missed = missed.map(|(offset, _)| offset);
         self.check(missed.is_none(), || {
-            format!("{topic}-{partition}: {} is said to be at {found:?}; there is {missed:?}", name())
+            format!("{topic}-{partition}: {} returned {found:?} and missed offset {missed:?}", name())
         });
     }
 
-    /// A reader was refused an offset. It must have been removed, or lost where that may happen.
+    /// Checks that deletion or permitted data loss explains an `OFFSET_OUT_OF_RANGE` error.
     pub fn out_of_range(&mut self, topic: &str, partition: i32, offset: i64) {
         let Some(Topic { rules, partitions, .. }) = self.topics.get(topic) else { return };
         let may_begin_at = partitions.get(partition as usize).map_or(0, |partition| partition.may_begin_at);
         let may_be = rules.is_limited || rules.level != Durability::Fsync || offset < may_begin_at;
-        self.check(may_be, || format!("{topic}-{partition}: offset {offset} is said not to be there"));
+        self.check(may_be, || format!("{topic}-{partition}: offset {offset} is unexpectedly out of range"));
     }
 
-    /// Records were refused. None of those that are sent here are wrong, so their topic must be gone; or what an idempotent
-    /// producer sent before them is, where that may happen.
+    /// Checks that topic deletion or permitted loss of producer state explains a produce error.
     pub fn refused(&mut self, topic: &str, partition: i32, why: &str) {
         let may_lose =
             self.topics.get(topic).is_none_or(|topic| topic.is_doomed || topic.rules.level != Durability::Fsync);
-        self.check(may_lose, || format!("{topic}-{partition}: records were refused: {why}"));
+        self.check(may_lose, || format!("{topic}-{partition}: produce failed: {why}"));
     }
 
-    /// A partition cannot be read. It must be gone.
+    /// Checks that topic deletion explains a fetch error.
     pub fn unreadable(&mut self, topic: &str, partition: i32, why: &str) {
         self.check(self.is_doomed(topic), || format!("{topic}-{partition} cannot be read: {why}"));
     }
 
-    /// A member of a group begins to read a partition at an offset, or has dealt with what is below `next`.
+    /// Records that a group consumed `from..next`, and checks that it skipped nothing.
     pub fn group_read(&mut self, group: &str, topic: &str, partition: i32, from: i64, next: i64) {
         let Some(Topic { rules, partitions, .. }) = self.topics.get_mut(topic) else { return };
         let (may_skip, Some(known)) =
@@ -520,19 +517,19 @@ impl History {
         let reached = progress.reached.max(begins_at);
         progress.reached = progress.reached.max(next);
         self.check(may_skip || from <= reached, || {
-            format!("group {group} reads {topic}-{partition} at {from}, and nobody has read it from {reached} on")
+            format!("group {group} skipped offsets {reached}..{from} of {topic}-{partition}")
         });
     }
 
-    /// How far the members of a group have read a partition.
+    /// Returns the offset after the last record that the group consumed.
     pub fn group_reached(&self, group: &str, topic: &str, partition: i32) -> i64 {
         let known = self.topics.get(topic).and_then(|topic| topic.partitions.get(partition as usize));
         known.and_then(|known| known.groups.get(group)).map_or(0, |progress| progress.reached)
     }
 
-    /// The broker shows what a group has committed.
+    /// Checks a committed offset reported by the broker.
     pub fn committed(&mut self, group: &str, topic: &str, partition: i32, offset: i64) {
-        // Where the end of a log can be lost, a group may have to begin again.
+        // A group may have to rewind if the end of the log can be lost.
         if self.topics.get(topic).is_none_or(|topic| topic.is_doomed || topic.rules.level != Durability::Fsync) {
             return;
         }
@@ -541,15 +538,14 @@ impl History {
         let Progress { reached, committed } = *progress;
         progress.committed = offset;
         self.check(offset >= committed, || {
-            format!("group {group} had committed {committed} of {topic}-{partition}, and now {offset}")
+            format!("group {group}: committed offset of {topic}-{partition} regressed from {committed} to {offset}")
         });
         self.check(offset <= reached, || {
-            format!("group {group} has committed {offset} of {topic}-{partition} and dealt with {reached} only")
+            format!("group {group} committed offset {offset} of {topic}-{partition} but consumed only {reached}")
         });
     }
 
-    /// A process that had ended in this way is there again. It has a partition from `log_start` to `high_watermark`, and leads
-    /// it in `leader_epoch`.
+    /// Checks a partition recovered after a shutdown of kind `end`, and forgets records whose loss is permitted.
     pub fn recovered(
         &mut self,
         topic: &str,
@@ -566,10 +562,16 @@ impl History {
         let level = rules.level;
         if end.keeps(level) {
             self.check(high_watermark >= visible, || {
-                format!("{topic}-{partition} ends at {high_watermark} after {end:?}; clients know it up to {visible}")
+                format!(
+                    "{topic}-{partition}: high watermark regressed from {visible} to {high_watermark} after \
+                 {end:?}"
+                )
             });
             self.check(log_start >= begins_at, || {
-                format!("{topic}-{partition} begins at {log_start} after {end:?}; clients were told {begins_at}")
+                format!(
+                    "{topic}-{partition}: log start offset regressed from {begins_at} to {log_start} after \
+                 {end:?}"
+                )
             });
             return;
         }
@@ -585,11 +587,11 @@ impl History {
             progress.reached = progress.reached.min(high_watermark);
         }
         self.check(!is_lost || leader_epoch > epoch_before, || {
-            format!("{topic}-{partition} has lost what is behind {high_watermark} and goes on in leader epoch {leader_epoch}")
+            format!("{topic}-{partition} was truncated to {high_watermark} but kept leader epoch {leader_epoch}")
         });
     }
 
-    /// The newest record that is known of each key in a partition, by key, if the topic is compacted.
+    /// Returns the latest known offset of each key. Empty unless the topic is compacted.
     pub fn newest_by_key(&self, topic: &str, partition: i32) -> BTreeMap<u32, i64> {
         let compacted = self.topics.get(topic).filter(|topic| topic.rules.is_compacted);
         let known = compacted.and_then(|topic| topic.partitions.get(partition as usize));

@@ -1,4 +1,4 @@
-//! Index files held against their segments, once a broker has stopped.
+//! Checks index files against their segments after a clean shutdown.
 
 use std::collections::BTreeMap;
 
@@ -7,34 +7,34 @@ use corelog_shard::storage::log::index::{SegmentIndex, encode_offsets, encode_ti
 use super::disk::FaultDisk;
 use super::snapshots::batches_of;
 
-/// Holds every index file of a stopped broker's disk against its segment. Returns how many entries there are.
+/// Checks all offset and time indexes, and returns the total number of entries.
 pub fn check(disk: &FaultDisk) -> usize {
     let logs = disk.paths().into_iter().filter(|path| path.starts_with("topics/") && path.ends_with(".log"));
     logs.map(|path| check_segment(disk, &path)).sum()
 }
 
 fn check_segment(disk: &FaultDisk, path: &str) -> usize {
-    let log = disk.bytes(path).expect("it is listed");
+    let log = disk.bytes(path).expect("listed file exists");
     let read = |extension| disk.bytes(&path.replace(".log", extension)).unwrap_or_default();
     let (offsets, times) = (read(".index"), read(".timeindex"));
     let index = SegmentIndex::decode(&offsets, &times, log.len() as u64);
-    assert_eq!(encode_offsets(index.offsets_from(0)), offsets, "{path}: its offset index is not in order");
-    assert_eq!(encode_times(index.times_from(0)), times, "{path}: its time index is not in order");
+    assert_eq!(encode_offsets(index.offsets_from(0)), offsets, "{path}: invalid offset index");
+    assert_eq!(encode_times(index.times_from(0)), times, "{path}: invalid time index");
     let base =
-        path.rsplit('/').next().and_then(|name| name[..20].parse::<i64>().ok()).expect("it is named after its offset");
+        path.rsplit('/').next().and_then(|name| name[..20].parse::<i64>().ok()).expect("file name is the base offset");
     let mut by_position = BTreeMap::new();
     let mut by_time = BTreeMap::new();
     let (mut position, mut largest) = (0, -1);
     for batch in batches_of(&log) {
         by_position.insert(position, batch.last_offset() - base);
-        // What compaction emptied has a timestamp of records that are gone.
+        // A batch emptied by compaction keeps the timestamp of its removed records.
         if batch.record_count() > 0 && batch.max_timestamp() > largest {
             largest = batch.max_timestamp();
             by_time.insert(largest, batch.last_offset() - base);
         }
         position += batch.size() as u64;
     }
-    assert_eq!(position, log.len() as u64, "{path}: something else stands behind its last batch");
+    assert_eq!(position, log.len() as u64, "{path}: trailing bytes after the last batch");
     for entry in index.offsets_from(0) {
         let last = by_position.get(&entry.position.into());
         assert_eq!(last, Some(&entry.relative_offset.into()), "{path}: {entry:?}");

@@ -1,7 +1,7 @@
-//! Simulated surroundings: what the pure crates run against when a test decides what goes wrong.
+//! Deterministic simulation of the broker's environment.
 //!
-//! Everything here is driven by a seed; the same seed and the same calls give the same run. [`world`] is a whole broker with
-//! its disk, its network and its clients; [`node`] a broker that a test drives step by step.
+//! The same seed and calls produce the same run. [`world`] simulates a broker with its disk, network and clients;
+//! [`node`] is a broker that a test drives step by step.
 
 mod alarm;
 mod content;

@@ -1,8 +1,8 @@
-//! Names: the directories as the process sees them, as the platter has them, and the changes in between.
+//! Simulated directory tree with visible, durable and pending state.
 //!
-//! Fault model: a change survives for sure once every directory that it touches was synced after it. Of the other
-//! changes to one directory some first part survives; a rename across two of them is all or nothing. The oldest of many
-//! changes are on the platter even if nobody synced them: a file system writes its own journal now and then.
+//! Fault model: a change is durable once every directory that it touches has been synced. A power cut keeps a prefix of
+//! each directory's other changes. Renames across directories are atomic. Old changes eventually become durable without
+//! a sync, as with a file system's periodic journal commit.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Range;
@@ -11,18 +11,18 @@ use std::sync::Arc;
 
 use super::random::Random;
 
-/// How many changes may be missing on the platter.
+/// Maximum number of changes that are not durable.
 const PENDING_MAX: usize = 512;
 
-/// What a name stands for.
+/// The target of a directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Node {
     Dir,
-    /// The index of the file.
+    /// Holds the inode number.
     File(usize),
 }
 
-/// By full path; the data directory itself is the empty path and always there.
+/// Entries by full path. The root is the empty path and is implicit.
 pub(super) type Names = BTreeMap<Arc<str>, Node>;
 
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ struct Pending {
     unsynced: Vec<String>,
 }
 
-/// The names of a disk. A copy shares them until one of the two changes.
+/// A copy-on-write directory tree.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Namespace {
     pub(super) visible: Arc<Names>,
@@ -48,26 +48,26 @@ pub(super) struct Namespace {
     pending: Vec<Pending>,
 }
 
-/// The directory in which a path's last name stands.
+/// Returns the parent directory of `path`.
 pub(super) fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
 }
 
 impl Namespace {
-    /// Names that are all on the platter.
+    /// Creates a tree in which all `names` are durable.
     pub(super) fn settled(names: Names) -> Self {
         let names = Arc::new(names);
         Self { visible: Arc::clone(&names), platter: names, pending: Vec::new() }
     }
 
-    /// What stands in a directory.
+    /// Returns the direct children of `dir`.
     pub(super) fn inside<'a>(&'a self, dir: &'a str) -> impl Iterator<Item = (&'a str, Node)> {
         let below = if dir.is_empty() { self.visible.range::<str, _>(..) } else { below(&self.visible, dir) };
         let prefix = if dir.is_empty() { 0 } else { dir.len() + 1 };
         below.filter(move |(path, _)| !path.as_bytes()[prefix..].contains(&b'/')).map(|(path, node)| (&**path, *node))
     }
 
-    /// The files that names stand for, or may stand for after a power cut; some more than once.
+    /// Returns the inodes that are linked now or could be after a power cut, with duplicates.
     pub(super) fn files(&self) -> impl Iterator<Item = usize> {
         let created = self.pending.iter().filter_map(|pending| match &pending.change {
             Change::Create(_, node) => Some(node),
@@ -129,7 +129,7 @@ impl Namespace {
         }
     }
 
-    /// The power went: what is left of the changes that were not synced is drawn. Returns how many are not.
+    /// Discards a random part of the unsynced changes and returns how many were lost.
     pub(super) fn power_cut(&mut self, random: &mut Random) -> u64 {
         let mut lost = 0;
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
@@ -163,7 +163,7 @@ fn below<'a>(names: &'a Names, dir: &str) -> Range<'a, Arc<str>, Node> {
     names.range::<str, _>((Bound::Included(&*first), Bound::Excluded(&*behind)))
 }
 
-/// What follows `dir` in a path that is `dir` or below it.
+/// Strips `dir` from a path that is equal to or below it.
 fn within<'a>(path: &'a str, dir: &str) -> Option<&'a str> {
     path.strip_prefix(dir).filter(|rest| rest.is_empty() || rest.starts_with('/'))
 }
@@ -183,14 +183,14 @@ fn apply(names: &mut Names, change: &Change) {
             }
             names.remove(to);
             for (name, node) in take(names, from) {
-                let rest = within(&name, from).expect("it was taken from there");
+                let rest = within(&name, from).expect("path is below the source");
                 names.insert(format!("{to}{rest}").into(), node);
             }
         }
     }
 }
 
-/// Takes a name and everything below it.
+/// Removes and returns a subtree.
 fn take(names: &mut Names, path: &str) -> Vec<(Arc<str>, Node)> {
     let Some((name, node)) = names.remove_entry(path) else { return Vec::new() };
     let mut taken = vec![(name, node)];
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rename_across_directories_is_all_or_nothing() {
+    fn cross_directory_rename_is_atomic() {
         let mut names = Namespace::default();
         for dir in ["x", "y"] {
             names.create(1, dir, Node::Dir);

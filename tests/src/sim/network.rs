@@ -1,7 +1,6 @@
-//! Connections between the simulated clients and brokers: bytes under way, in both directions.
+//! Simulated TCP connections.
 //!
-//! Invariants: what one side sends arrives in order, or the connection breaks; different connections know no order. A frame
-//! that was cut off by the end of its connection never arrives. What a broker has paused waits here.
+//! Invariants: frames arrive whole and in order, or the connection breaks. There is no ordering across connections.
 
 use std::collections::VecDeque;
 
@@ -9,33 +8,30 @@ use bytes::{Bytes, BytesMut};
 use corelog_client::cluster;
 use corelog_shard::types::ConnectionId;
 
-/// How a connection is.
+/// Connection state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// Both ends know each other.
     Open,
-    /// The broker has said all it will, and the rest of it is under way.
+    /// The broker has closed the connection, but responses are still in flight.
     Closing,
-    /// Nothing arrives any more, and neither end knows.
+    /// All traffic is dropped without notifying either end.
     Cut,
 }
 
 /// A connection.
 pub(super) struct Link {
-    /// The client, and what it calls the connection.
     pub(super) client: usize,
     pub(super) of_client: cluster::ConnectionId,
-    /// The node, and what its process calls the connection.
     pub(super) node: usize,
     pub(super) of_broker: ConnectionId,
     pub(super) state: State,
-    /// The broker reads no more for now.
+    /// The broker has paused reading.
     pub(super) is_paused: bool,
-    /// Frames under way to the broker, without their lengths.
+    /// Requests in flight, without their length prefixes.
     pub(super) to_broker: VecDeque<Bytes>,
-    /// Frames that have arrived while it did not read.
+    /// Requests that arrived while reading was paused.
     pub(super) unread: VecDeque<Bytes>,
-    /// Frames under way to the client.
+    /// Responses in flight.
     pub(super) to_client: VecDeque<Vec<Bytes>>,
 }
 
@@ -54,7 +50,7 @@ impl Link {
         }
     }
 
-    /// Takes what a client sends: whole frames, each in as many pieces as it likes. Returns how many frames there were.
+    /// Splits client output into frames, queues them and returns their count. Panics on a partial frame.
     pub(super) fn send(&mut self, pieces: Vec<Bytes>) -> usize {
         let mut bytes = match <[Bytes; 1]>::try_from(pieces) {
             Ok([whole]) => whole,

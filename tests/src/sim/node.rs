@@ -1,10 +1,7 @@
-//! The shards of a node on the fault disk: feeds them frames and time, carries what they send to each other, runs their
-//! chains in an order drawn at random, decodes what they answer.
+//! A broker that a test drives step by step on a simulated disk.
 //!
-//! Owns the shards, their disk and the clock; what was promised to whom is kept by the test. Invariants: one call of
-//! [`Node::advance`] completes one disk step or delivers one message, and those of one shard to another arrive in order;
-//! after every event a shard comes to rest: a turn that asks for another one without having done anything, again and again,
-//! is a panic.
+//! Each [`Node::advance`] completes one disk step or delivers one cross-shard message, chosen at random. Messages
+//! between two shards stay in order. After each event the shard is polled until it is idle; busy-looping panics.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -29,7 +26,7 @@ use corelog_wire::message::{Message, Request};
 use super::disk::{Advance, FaultDisk};
 use super::random::Random;
 
-/// How many turns in a row may ask for the next one at once and do nothing.
+/// Consecutive iterations without work after which a shard counts as busy-looping.
 const EMPTY_TURNS_MAX: usize = 20;
 
 /// The asynchronous disk operations that a [`Node`] needs.
@@ -67,25 +64,25 @@ impl NodeDisk for FaultDisk {
 /// The shards of one broker, driven step by step by a test.
 pub struct Node<D = FaultDisk> {
     shards: Vec<Shard>,
-    /// What was sent and has not arrived, by sender and receiver.
+    /// Messages in flight, by sender and receiver.
     mail: BTreeMap<(ShardId, ShardId), VecDeque<mesh::Message>>,
-    /// Draws what happens next when there is mail.
+    /// Interleaves message delivery and disk steps.
     random: Random,
-    /// What it runs on.
+    /// The broker's disk.
     pub disk: D,
-    /// The time that the next event gets.
+    /// The current virtual time.
     pub now: Now,
-    /// What was logged.
+    /// Log output.
     pub messages: Vec<(LogLevel, String)>,
-    /// Why a shard gave up, if one did. None is called again then.
+    /// The fatal error, if any. No shard runs after one.
     pub fatal: Option<String>,
     /// The connections that were closed.
     pub closed: Vec<ConnectionId>,
-    /// Runs every call of a shard; a test may count there what the call costs.
+    /// Wraps every call into a shard, so that a test can measure it.
     pub around: fn(&mut dyn FnMut()),
     stopped: BTreeSet<ShardId>,
     replies: BTreeMap<ConnectionId, VecDeque<Vec<u8>>>,
-    /// Empty between two events, as a host keeps it.
+    /// Reusable buffer for shard actions.
     actions: Vec<Action>,
     correlation_id: i32,
     connections: u64,
@@ -93,7 +90,7 @@ pub struct Node<D = FaultDisk> {
 }
 
 impl<D: NodeDisk> Node<D> {
-    /// Starts with one shard on what the disk holds. An error gives the disk back.
+    /// Recovers a single-shard broker from `disk`. On failure, returns the disk with the error.
     pub fn start(
         disk: D,
         config: &BrokerConfig,
@@ -103,7 +100,7 @@ impl<D: NodeDisk> Node<D> {
         Self::start_with(disk, config, now, accept_loss, 1)
     }
 
-    /// Starts with so many shards.
+    /// Like [`Self::start`], with the given number of shards.
     pub fn start_with(
         mut disk: D,
         config: &BrokerConfig,
@@ -150,7 +147,7 @@ impl<D: NodeDisk> Node<D> {
         &self.shards[0]
     }
 
-    /// All shards, in the order of their seats.
+    /// Returns all shards, ordered by id.
     pub fn shards(&self) -> &[Shard] {
         &self.shards
     }
@@ -161,18 +158,17 @@ impl<D: NodeDisk> Node<D> {
         self.shards[usize::from(owner.0)].logs()
     }
 
-    /// The most chains that were in flight at once.
+    /// Returns the peak number of disk chains in flight.
     pub fn deepest(&self) -> usize {
         self.deepest
     }
 
-    /// Whether all shards said that they have stopped.
+    /// Returns true once all shards have stopped.
     pub fn has_stopped(&self) -> bool {
         self.stopped.len() == self.shards.len()
     }
 
-    /// A turn of the shard whom an event concerns, and those that it asks for. What concerns none in particular goes to the
-    /// first.
+    /// Delivers an event to the shard that owns it, by default the metadata shard, and polls that shard until idle.
     pub fn event(&mut self, event: Event) {
         let to = match &event {
             Event::ConnectionOpened { connection, .. }
@@ -186,7 +182,7 @@ impl<D: NodeDisk> Node<D> {
         self.event_of(to, event);
     }
 
-    /// The same event for every shard.
+    /// Delivers an event to every shard.
     fn everywhere(&mut self, event: impl Fn() -> Event) {
         for shard in 0..self.shards.len() as u16 {
             self.event_of(ShardId(shard), event());
@@ -206,7 +202,7 @@ impl<D: NodeDisk> Node<D> {
                 shard.end_of_turn(now, &mut actions);
             });
             empty = if actions.is_empty() { empty + 1 } else { 0 };
-            assert!(empty < EMPTY_TURNS_MAX, "the shard asks for turn after turn and does nothing in them");
+            assert!(empty < EMPTY_TURNS_MAX, "shard is busy-looping");
             self.act(to, &mut actions);
             self.actions = actions;
             let deadline = self.shards[usize::from(to.0)].next_deadline_us();
@@ -223,7 +219,7 @@ impl<D: NodeDisk> Node<D> {
                 Action::Reply { connection, pieces } => {
                     let bytes = |piece| match piece {
                         Piece::Memory(bytes) => bytes.to_vec(),
-                        Piece::File(range) => self.disk.send(range).expect("the file is as long as was written to it"),
+                        Piece::File(range) => self.disk.send(range).expect("range is within the file"),
                     };
                     let frame = pieces.into_iter().map(bytes).collect::<Vec<_>>().concat();
                     let length = i32::from_be_bytes(*frame.first_chunk().expect("a frame begins with its length"));
@@ -234,7 +230,7 @@ impl<D: NodeDisk> Node<D> {
                 Action::Log { level, message } => self.messages.push((level, message)),
                 Action::Io { op, steps } => self.disk.submit(op, steps),
                 Action::Fatal { message } => {
-                    // The host runs no further action.
+                    // Like the reactor, drop the remaining actions.
                     self.fatal = Some(message);
                     return;
                 }
@@ -247,7 +243,7 @@ impl<D: NodeDisk> Node<D> {
                 Action::Close(connection) => self.closed.push(connection),
             }
         }
-        // Every answer leaves at once.
+        // Responses are sent instantly.
         for connection in answered {
             let mut more = Vec::new();
             self.shards[usize::from(from.0)].handle(self.now, Event::Drained { connection }, &mut more);
@@ -256,7 +252,7 @@ impl<D: NodeDisk> Node<D> {
         self.deepest = self.deepest.max(self.disk.in_flight());
     }
 
-    /// Completes one disk step or delivers one message. False when nothing is in flight, or nothing more can be.
+    /// Completes one disk step or delivers one message. Returns false if no progress is possible.
     pub fn advance(&mut self) -> bool {
         if self.fatal.is_some() {
             return false;
@@ -276,32 +272,32 @@ impl<D: NodeDisk> Node<D> {
     /// Delivers the oldest message of a pair of shards drawn at random.
     fn deliver(&mut self) {
         let at = self.random.below(self.mail.len());
-        let entry = self.mail.iter_mut().nth(at).expect("there is mail");
+        let entry = self.mail.iter_mut().nth(at).expect("a message is queued");
         let (from, to) = *entry.0;
-        let message = entry.1.pop_front().expect("nobody is kept here without mail");
+        let message = entry.1.pop_front().expect("empty queues are removed");
         if entry.1.is_empty() {
             self.mail.remove(&(from, to));
         }
         self.event_of(to, Event::Message { from, message });
     }
 
-    /// Completes everything that is in flight and what follows from it.
+    /// Advances until no progress is possible.
     pub fn settle(&mut self) {
         let mut steps = 0;
         while self.advance() {
             steps += 1;
-            assert!(steps < 200_000, "the shard does not come to rest");
+            assert!(steps < 200_000, "shard never becomes idle");
         }
     }
 
-    /// Time passes.
+    /// Advances the clock and ticks every shard.
     pub fn pass_us(&mut self, us: u64) {
         self.now.monotonic_us += us;
         self.now.wall_ms += (us / 1_000) as i64;
         self.everywhere(|| Event::Tick);
     }
 
-    /// A new connection, to each shard in turn.
+    /// Opens a connection, assigning shards round-robin.
     pub fn connect(&mut self) -> ConnectionId {
         let shard = self.connections % self.shards.len() as u64;
         self.connections += 1;
@@ -310,7 +306,7 @@ impl<D: NodeDisk> Node<D> {
         connection
     }
 
-    /// Sends a request; the answers of one connection come in the order of its requests.
+    /// Sends a request.
     pub fn send<'a, R: Request<'a>>(&mut self, connection: ConnectionId, version: i16, request: &R) {
         self.correlation_id += 1;
         let header = RequestHeader {
@@ -323,12 +319,12 @@ impl<D: NodeDisk> Node<D> {
         self.event(Event::Frame { connection, frame: Bytes::copy_from_slice(&frame[4..]) });
     }
 
-    /// The next answer on a connection, if there is one.
+    /// Takes the next response on `connection`.
     pub fn reply(&mut self, connection: ConnectionId) -> Option<Vec<u8>> {
         self.replies.get_mut(&connection)?.pop_front()
     }
 
-    /// Proposes metadata, when the metadata log has room for it.
+    /// Proposes metadata records, advancing while the metadata log is full.
     pub fn propose(&mut self, records: &[MetadataRecord]) {
         while let Err(error) = self.shards[0].propose(records) {
             assert_eq!(error, ProposeError::Overloaded);
@@ -336,22 +332,22 @@ impl<D: NodeDisk> Node<D> {
             if self.fatal.is_some() {
                 return;
             }
-            assert!(moves, "the metadata log is full and does nothing about it");
+            assert!(moves, "metadata log is full and makes no progress");
         }
         self.event(Event::Tick);
     }
 
-    /// Asks for a stop; [`Self::advance`] brings it about.
+    /// Requests a clean shutdown. Call [`Self::advance`] to complete it.
     pub fn stop(&mut self) {
         self.everywhere(|| Event::Stop);
     }
 }
 
-/// The body of an answer; nothing may be left over.
+/// Decodes a response body. Panics on malformed or trailing bytes.
 pub fn decode<'a, M: Message<'a>>(api: ApiKey, version: i16, reply: &'a [u8]) -> M {
     let mut decoder = Decoder::new(reply);
-    ResponseHeader::decode(&mut decoder, api, version).expect("an answer has a header");
-    let message = M::decode(&mut decoder, version).expect("an answer can be decoded");
-    decoder.finish().expect("an answer has no rest");
+    ResponseHeader::decode(&mut decoder, api, version).expect("valid response header");
+    let message = M::decode(&mut decoder, version).expect("valid response body");
+    decoder.finish().expect("no trailing bytes");
     message
 }

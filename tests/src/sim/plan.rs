@@ -1,7 +1,7 @@
-//! What a seed stands for: the node, the clients and the faults of one run.
+//! Simulation plans: the configuration, clients and faults generated from a seed.
 //!
-//! Everything is drawn once, before the run, and each client and fault has randomness of its own. So a run can be repeated
-//! without some of them ([`Plan::without`]), and the others do as before: that is how a failure is made smaller.
+//! The plan is generated before the run, so a failure can be shrunk by removing clients and faults ([`Plan::without`])
+//! while keeping the rest.
 
 mod steady;
 
@@ -21,117 +21,116 @@ use super::history::{End, TopicRules};
 use super::random::Random;
 use super::workload::{FoundedTopic, ProducerPlan};
 
-/// How long the faults last, in seconds.
+/// Duration of the fault phase in seconds.
 const SECONDS: Range<usize> = 20..90;
 
-/// How long clients wait for an answer where something may have gone wrong.
+/// The normal client request timeout.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// How long they wait who are sure that it will come: longer than any run goes on behind its faults.
+/// A timeout longer than any run.
 pub const LISTENING: Duration = Duration::from_secs(1_800);
 
-/// How many partitions a wide topic has: their tails together are more than a journal file holds.
+/// Partition count of the wide topic, whose log tails together exceed a journal file.
 const WIDE: Range<usize> = 50..250;
 
-/// Where disks are slow, and how many times.
+/// Choices of path fragment and disk latency multiplier.
 const SLOWNESS: [(&str, u64); 6] =
     [("", 1), ("", 1), ("", 50), ("/journal-", 200), ("/checkpoint-", 5_000), ("topics/", 200)];
 
-/// What a client does, and how it is set up.
+/// A client's workload and parameters.
 #[derive(Clone, Debug)]
 pub enum ClientPlan {
-    /// Writes.
+    /// Produces records.
     Producer(ProducerPlan, ProducerConfig),
     /// Reads a topic.
     Reader(String),
-    /// Reads a partition from the beginning, and waits for each record as long as it takes.
+    /// Reads a partition from the start with a fetch wait that never expires.
     Listener(String, i32),
     /// Reads as a member of a group.
     Member(GroupConfig),
-    /// Creates, changes and deletes; removes records of a topic with so many partitions.
+    /// Sends admin requests: mean interval, and the DeleteRecords topic with its partition count.
     Admin(Duration, Option<(String, i32)>),
-    /// Writes batches to a topic twice, and such before which others are missing.
+    /// Sends duplicates and sequence gaps to a topic.
     Repeater(String),
-    /// Writes to a partition without waiting for answers, about so often and with so many requests under way.
+    /// Pipelines Produce requests: topic, partition, mean interval and maximum in flight.
     Streamer(String, i32, Duration, usize),
-    /// Reads a topic with so many partitions in one fetch session.
+    /// Reads in a fetch session: topic and partition count.
     SessionReader(String, i32),
-    /// Looks at topics while they are created, and uses them at once.
+    /// Uses topics while they are being created.
     Scout,
-    /// Is the only member of a group, and commits offsets of a topic when it must not.
+    /// Commits offsets for a topic with a stale generation.
     Loner(String),
-    /// Asks for records of a topic with so many partitions by their time.
+    /// Looks up offsets by timestamp: topic and partition count.
     TimeSeeker(String, i32),
-    /// Gives everybody quotas while the faults last.
+    /// Sets client quotas during the fault phase.
     Limiter,
 }
 
-/// When a broker ends.
+/// The trigger of a restart fault.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Moment {
-    /// At once.
+    /// Immediately.
     Now,
-    /// Soon after it has begun to write a file whose path has this in it.
+    /// Shortly after the broker opens a file whose path contains this fragment.
     Writing(&'static str),
-    /// After the disk has stood still for so long: whatever was answered meanwhile must have been there before.
+    /// At the end of a disk stall, which exposes acknowledgements that did not wait for the disk.
     StandingStill(Duration),
 }
 
-/// Something that goes wrong.
+/// A scheduled fault.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Fault {
-    /// The broker ends and comes back with so many shards after some time. The power may go again while it starts, so
-    /// many times.
+    /// Restarts the broker.
     Restart {
-        /// How it ends.
+        /// The kind of shutdown.
         end: End,
-        /// With how many shards it comes back.
+        /// Shard count after the restart.
         shards: u32,
-        /// How long it is away.
+        /// Delay before the restart.
         away: Duration,
-        /// How often its start is cut.
+        /// Number of power cuts during recovery.
         cuts: u32,
-        /// When, from the fault's time on.
+        /// Armed at the fault's scheduled time.
         moment: Moment,
     },
-    /// Connections of clients break, each with this probability in percent.
+    /// Resets each connection with this probability in percent.
     Reset(u32),
-    /// The same, and neither end hears of it.
+    /// Like `Reset`, but neither end is notified.
     Cut(u32),
-    /// The network takes so much longer for some time.
+    /// Adds network latency: delay and duration.
     SlowNetwork(Duration, Duration),
-    /// A core stands still.
+    /// Stalls a core.
     StallCore(u32, Duration),
-    /// The disk completes nothing.
+    /// Stalls the disk.
     StallDisk(Duration),
-    /// The clock on the wall is off by so many milliseconds from now on.
+    /// Sets the wall clock skew in milliseconds.
     Clock(i64),
-    /// A client's process dies, and another takes its place.
+    /// Crashes and restarts a client.
     ClientDies(usize),
-    /// Others take all the space that there is on the disk, for some time.
+    /// Temporarily removes all free disk space.
     Full(Duration),
-    /// A client takes no answers for some time.
+    /// Temporarily stops a client from reading responses.
     Deaf(usize, Duration),
 }
 
 impl Fault {
-    /// The words of all kinds.
+    /// Report labels of all fault kinds.
     pub const KINDS: [&str; 12] = [
-        "the broker is stopped",
-        "the broker is killed",
-        "the power is cut",
-        "connections break",
-        "connections break silently",
-        "the network is slow",
-        "a core stands still",
-        "the disk stands still",
-        "the clock jumps",
-        "a client dies",
-        "the disk is full",
-        "a client does not read",
+        "fault: clean shutdown",
+        "fault: kill",
+        "fault: power cut",
+        "fault: connection reset",
+        "fault: connection blackholed",
+        "fault: slow network",
+        "fault: core stall",
+        "fault: disk stall",
+        "fault: clock jump",
+        "fault: client crash",
+        "fault: disk full",
+        "fault: client stall",
     ];
 
-    /// What it is, in words.
+    /// Returns the report label.
     pub fn words(&self) -> &'static str {
         Self::KINDS[match self {
             Self::Restart { end, .. } => *end as usize,
@@ -148,55 +147,53 @@ impl Fault {
     }
 }
 
-/// What the disk is like while the faults last.
+/// Disk behaviour during the fault phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskPlan {
-    /// It does what it says.
+    /// No random faults.
     Sound,
-    /// Now and then it says that something failed, or errs once when it reads, or stands still. Nothing may be lost by it.
+    /// Reported errors, transient bad reads and stalls. No data may be lost.
     Troubled,
-    /// It lies or rots in one kind of places: what it holds alone may be lost. Nothing wrong may ever be served.
+    /// Silent corruption of one class of files. Data may be lost, but wrong data must never be served.
     Lying,
 }
 
-/// See the module's description.
+/// The complete input of a simulation run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// From which all of it follows.
+    /// Seeds all randomness in the run.
     pub seed: u64,
-    /// With how many shards the broker begins.
+    /// Initial shard count.
     pub shards: u32,
     /// The broker's settings.
     pub config: BrokerConfig,
-    /// What kind of disk it has.
+    /// The class of disk faults.
     pub disk: DiskPlan,
-    /// How many times as long as a fast disk it takes for files with this in their path: with a slow one more is under way at a
-    /// time; where the journal alone is slow, everything else is there before it; where checkpoints are, journals fill up
-    /// while one is made; and where segments are, topics go and come while somebody still works on their files.
+    /// Path fragment and latency multiplier. A slow journal lets other writes overtake it, slow checkpoints let the
+    /// journal fill up, and slow segments make I/O race with topic deletion.
     pub disk_slowness: (&'static str, u64),
-    /// How long what one shard tells another is under way, in microseconds at most.
+    /// Maximum delay of a cross-shard message.
     pub mail_us: usize,
-    /// How long after an event a core takes its next turn, in microseconds at most: a busy one gathers more for it.
+    /// Maximum delay between an event and the core's next iteration. Longer delays batch more events.
     pub turn_us: usize,
-    /// What goes wrong with it by chance.
+    /// Random disk faults.
     pub hazards: Vec<Hazard>,
-    /// Whether moments are looked at as if the power went: that takes a disk which does what it says.
+    /// Enables durability probes, which require a healthy disk.
     pub is_probed: bool,
-    /// What is there from the beginning.
+    /// The initial topics.
     pub topics: Vec<FoundedTopic>,
-    /// How long clients wait for an answer. With a long time nothing that the broker has forgotten begins anew by itself: only
-    /// who lost his connection asks again.
+    /// Client request timeout. A long one keeps retries from hiding requests that the broker dropped.
     pub patience: Duration,
     /// The clients, each with its number.
     pub clients: Vec<(usize, ClientPlan)>,
     /// The faults, each with its number and its time.
     pub faults: Vec<(usize, Duration, Fault)>,
-    /// When the faults are over, and everything has to come to its end.
+    /// Duration of the fault phase.
     pub length: Duration,
 }
 
 impl Plan {
-    /// Draws a plan.
+    /// Generates a random plan.
     pub fn draw(seed: u64) -> Self {
         let mut random = Random::of(seed, 0);
         let shards = 1 + random.below(3) as u32;
@@ -231,7 +228,7 @@ impl Plan {
         }
     }
 
-    /// The same run without some clients and faults, and over earlier.
+    /// Removes the clients and faults with the given numbers, and optionally shortens the run.
     pub fn without(mut self, left_out: &BTreeSet<usize>, length: Option<Duration>) -> Self {
         self.clients.retain(|(number, _)| !left_out.contains(number));
         self.length = length.map_or(self.length, |length| length.min(self.length));
@@ -256,7 +253,7 @@ fn config(random: &mut Random, journal_file: u64) -> BrokerConfig {
     config
 }
 
-/// Everything as small as it goes with journal files of this length, so that what is rare in life is common here.
+/// Returns a configuration with minimal sizes and intervals, so that rare events become frequent.
 fn small_config(journal_file: u64, settings: &[(&str, &str)]) -> BrokerConfig {
     let mut config = BrokerConfig::default();
     let small = [
@@ -340,7 +337,7 @@ fn producer(random: &mut Random, topic: &FoundedTopic) -> ClientPlan {
         "wide" => 1_000,
         _ => *random.one_of(&[0, 0, 5]),
     };
-    // Who writes a lot at once does so seldom.
+    // Larger bursts are less frequent.
     let (burst, pause) = *random.one_of(&[(2, 1), (2, 1), (4, 1), (4, 1), (20, 2), (20, 2), (200, 20)]);
     let plan = ProducerPlan {
         topic: topic.rules.name.clone(),
@@ -386,7 +383,7 @@ fn clients(random: &mut Random, topics: &[FoundedTopic]) -> Vec<ClientPlan> {
         let trimmed = trimmed.map(|topic| (topic.rules.name.clone(), topic.partitions));
         clients.push(ClientPlan::Admin(Duration::from_millis(*random.one_of(&[100, 500, 2_000])), trimmed));
     }
-    // Of this topic nothing goes.
+    // This topic never deletes records.
     let plain = &topics[0];
     let (name, partition) = (&plain.rules.name, random.below(plain.partitions as usize) as i32);
     for client in [
@@ -458,7 +455,7 @@ fn fault(random: &mut Random, clients: usize) -> Fault {
             let end = *random.one_of(&[End::PowerCut, End::PowerCut, End::Killed, End::Killed, End::Stopped]);
             let shards = 1 + random.below(3) as u32;
             let cuts = if random.chance(30) { 1 + random.below(3) as u32 } else { 0 };
-            // What goes wrong between two writes needs an end just there.
+            // Aim crashes at the windows between dependent writes.
             let moment = match random.below(8) {
                 _ if end == End::Stopped => Moment::Now,
                 0 | 1 => Moment::Writing("/checkpoint-"),

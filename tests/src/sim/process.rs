@@ -1,10 +1,9 @@
-//! A broker's process in the simulation: its shards, each with turns of its own, and what they tell each other.
+//! Simulated broker process: shards and the message queues between them.
 //!
-//! What the real host does on a core, [`Core`] does here: events gather until the core takes its next turn, are told one by
-//! one, and the turn ends. When turns come is up to the world, so any legal interleaving of shards comes up.
+//! [`Core`] stands in for the reactor. Events queue up until the simulation schedules the core's next iteration, so any
+//! legal interleaving of shards can occur.
 //!
-//! Invariants: what one shard sends to another arrives once and in order; a core that has nothing to do sleeps. One that asks
-//! for turn after turn and does nothing in them is a failure, and so is a shard that gives up without a reason.
+//! Invariants: messages between two shards arrive once and in order. An idle core sleeps; busy-looping is a violation.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,31 +14,29 @@ use corelog_shard::types::{Now, ShardId};
 
 use super::alarm::Alarm;
 
-/// How many turns in a row may ask for the next one at once and do nothing.
+/// Consecutive iterations without work after which a shard counts as busy-looping.
 const EMPTY_TURNS_MAX: u32 = 100;
 
-/// A shard and what waits for its next turn.
+/// A shard and its event queue.
 pub(super) struct Core {
     pub(super) shard: Shard,
     inbox: VecDeque<Event>,
-    /// When the next turn comes.
     pub(super) next_turn: Alarm,
-    /// It does nothing before this.
+    /// The core does not run before this time.
     pub(super) stands_still_until: u64,
     pub(super) has_stopped: bool,
-    /// How many connections it has.
     pub(super) connections: usize,
     empty_turns: u32,
-    /// When it wanted the next turn at the end of the last one.
+    /// The shard's deadline as of the last iteration.
     deadline_us: Option<u64>,
 }
 
-/// See the module's description.
+/// A running broker.
 pub(super) struct Process {
     pub(super) cores: Vec<Core>,
-    /// What was sent and has not arrived, by sender and receiver.
+    /// Messages in flight, by sender and receiver.
     pub(super) mail: BTreeMap<(ShardId, ShardId), VecDeque<Message>>,
-    /// Tells a process from those before it on the same node.
+    /// Distinguishes successive processes on a node.
     pub(super) life: u32,
 }
 
@@ -65,12 +62,12 @@ impl Process {
 }
 
 impl Core {
-    /// An event for the next turn.
+    /// Queues an event for the next iteration.
     pub(super) fn tell(&mut self, event: Event) {
         self.inbox.push_back(event);
     }
 
-    /// One turn. Returns when it wants the next one, or what is wrong.
+    /// Runs one iteration and returns the next deadline. Fails if the shard is busy-looping.
     pub(super) fn turn(&mut self, now: Now, actions: &mut Vec<Action>) -> Result<Option<u64>, String> {
         let had_events = !self.inbox.is_empty();
         let before = actions.len();
@@ -87,7 +84,7 @@ impl Core {
         self.empty_turns = if is_empty { self.empty_turns + 1 } else { 0 };
         match self.empty_turns < EMPTY_TURNS_MAX {
             true => Ok(next),
-            false => Err("a shard asks for turn after turn and does nothing in them".to_owned()),
+            false => Err("shard is busy-looping".to_owned()),
         }
     }
 }

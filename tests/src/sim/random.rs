@@ -1,19 +1,19 @@
-//! A small seeded generator (SplitMix64), so that a failing run can be had again from its seed.
+//! Seeded random numbers (SplitMix64) for reproducible runs.
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
-/// A seeded source of numbers.
+/// A deterministic random number generator.
 #[derive(Clone, Debug)]
 pub struct Random(SplitMix64);
 
 impl Random {
-    /// A generator; equal seeds give equal sequences.
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> Self {
         Self(SplitMix64::seed_from_u64(seed))
     }
 
-    /// A generator of its own for one of many things that share a seed: what one of them draws changes nothing for the others.
+    /// Derives an independent generator, so that one component's draws do not affect another's.
     pub fn of(seed: u64, what: u64) -> Self {
         let mut mixed = Self::new(seed ^ what.wrapping_mul(0xd6e8_feb8_6659_fd93));
         Self::new(mixed.next_u64())
@@ -26,21 +26,21 @@ impl Random {
 
     /// A number below `bound`, which must not be 0.
     pub fn below(&mut self, bound: usize) -> usize {
-        assert!(bound > 0, "there is no number below 0");
+        assert!(bound > 0, "bound must be positive");
         (self.next_u64() % bound as u64) as usize
     }
 
-    /// A number within a range that is not empty.
+    /// Returns a number in `range`, which must not be empty.
     pub fn within(&mut self, range: &std::ops::Range<usize>) -> usize {
         range.start + self.below(range.len())
     }
 
-    /// One of several, which must not be none.
+    /// Picks an element of a non-empty slice.
     pub fn one_of<'a, T>(&mut self, several: &'a [T]) -> &'a T {
         &several[self.below(several.len())]
     }
 
-    /// True in `percent` of 100 cases.
+    /// Returns true with probability `percent`.
     pub fn chance(&mut self, percent: u32) -> bool {
         self.below(100) < percent as usize
     }

@@ -1,4 +1,4 @@
-//! What happened in one or many runs: counts, and one number over all of it.
+//! Simulation statistics: coverage counters and the run hash.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,61 +9,60 @@ use serde_json::{Value, json};
 
 use super::plan::Fault;
 
-/// A fault that is no more than a part of another.
-pub(super) const CUT_START: &str = "the power is cut during a start";
+/// Counter label for an interrupted recovery.
+pub(super) const CUT_START: &str = "fault: power cut during recovery";
 
-/// The queues of a shard that are seldom used, in words, and how many wait in each.
+/// Returns the label and length of each backpressure queue.
 pub(super) fn queues(front: &FrontFigures) -> [(&'static str, u64); 3] {
     [
-        ("a producer is seen waiting for room in the log", front.produce_waiting_for_room),
-        ("a fetch is seen waiting for memory", front.fetches_waiting_for_memory),
-        ("an answer is seen waiting for its client to read", front.connections_waiting_to_be_sent),
+        ("backpressure: produce waiting for log capacity", front.produce_waiting_for_room),
+        ("backpressure: fetch waiting for memory", front.fetches_waiting_for_memory),
+        ("backpressure: response waiting for a slow client", front.connections_waiting_to_be_sent),
     ]
 }
 
-/// A quota, or too many requests under way.
-pub(super) const HELD_BACK: &str = "a connection is not read from for a while";
+/// Counter label for a connection paused by a quota or the in-flight request limit.
+pub(super) const HELD_BACK: &str = "backpressure: connection paused";
 
-/// See the module's description.
+/// Statistics of one or more runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// Simulated time in microseconds.
     pub simulated_us: u64,
-    /// Things that happened.
+    /// Events processed.
     pub events: u64,
-    /// Requests that brokers took in.
+    /// Requests received by the broker.
     pub requests: u64,
-    /// Chains of steps that disks completed.
+    /// Disk operation chains completed.
     pub disk_chains: u64,
-    /// How often something happened that is worth knowing: faults, and what brokers did about them.
+    /// Counts of faults and broker reactions, by label.
     pub seen: BTreeMap<String, u64>,
-    /// Over all that happened, in its order.
+    /// Order-sensitive hash of all events.
     pub hash: u64,
 }
 
 impl Report {
-    /// Something happened at a moment.
+    /// Counts and hashes an event.
     pub(super) fn note(&mut self, at: u64, what: u64) {
         self.events += 1;
         self.mix(at ^ what.rotate_left(32));
     }
 
-    /// The run is over.
+    /// Records the end time of the run.
     pub(super) fn end(&mut self, at: u64) {
         self.simulated_us = at;
     }
 
-    /// Makes a number count.
+    /// Mixes `number` into the hash.
     pub(super) fn mix(&mut self, number: u64) {
         self.hash = (self.hash.rotate_left(5) ^ number).wrapping_mul(0x517c_c1b7_2722_0a95);
     }
 
-    /// Counts something.
     pub(super) fn saw(&mut self, what: &str) {
         self.count(what, 1);
     }
 
-    /// Counts something that happened several times.
+    /// Adds `times` to a counter.
     pub(super) fn count(&mut self, what: &str, times: u64) {
         match self.seen.get_mut(what) {
             Some(count) => *count += times,
@@ -71,7 +70,7 @@ impl Report {
         }
     }
 
-    /// Adds another run. The order in which runs are added counts.
+    /// Merges another report. The hash depends on the merge order.
     pub fn add(&mut self, other: &Self) {
         self.simulated_us += other.simulated_us;
         self.events += other.events;
@@ -83,16 +82,15 @@ impl Report {
         self.mix(other.hash);
     }
 
-    /// What can happen and has not: kinds of faults, waits, and what starts find. Many seeds that lack something show less
-    /// than they seem to.
+    /// Returns the coverage gaps: faults, backpressure states and recovery events that never occurred.
     pub fn missing(&self) -> Vec<String> {
         let waits = queues(&FrontFigures::default()).map(|(words, _)| words);
         let faults = Fault::KINDS.into_iter().chain([CUT_START, HELD_BACK]).chain(waits).map(str::to_owned);
-        let findings = Finding::ALL.iter().map(|finding| format!("a start finds {finding}"));
+        let findings = Finding::ALL.iter().map(|finding| format!("recovery: {finding}"));
         faults.chain(findings).filter(|what| !self.seen.contains_key(what)).collect()
     }
 
-    /// For another process.
+    /// Serializes the report for the parent process.
     pub fn to_json(&self) -> Value {
         json!({
             "simulated_us": self.simulated_us,
@@ -104,7 +102,7 @@ impl Report {
         })
     }
 
-    /// From another process; what is not there is 0.
+    /// Parses the output of [`Self::to_json`]. Missing fields are zero.
     pub fn from_json(value: &Value) -> Self {
         let number = |name: &str| value[name].as_u64().unwrap_or(0);
         let seen = value["seen"].as_object().into_iter().flatten();

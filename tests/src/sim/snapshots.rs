@@ -1,4 +1,4 @@
-//! Producer snapshots held against the segments beside them, once a broker has stopped.
+//! Checks producer snapshots against their segments after a clean shutdown.
 
 use std::collections::BTreeMap;
 
@@ -7,12 +7,12 @@ use corelog_wire::record_batch::RecordBatch;
 
 use super::disk::FaultDisk;
 
-/// What was found in all partitions.
+/// Snapshot counts over all partitions.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Found {
-    /// Snapshots where a segment begins or the log ends.
+    /// Snapshots at a segment's base offset or the log end offset.
     pub snapshots: usize,
-    /// Those that a power cut left or brought back.
+    /// Orphaned snapshots left by a power cut.
     pub strays: usize,
 }
 
@@ -23,15 +23,15 @@ struct Folder {
     snapshots: BTreeMap<i64, Vec<u8>>,
 }
 
-/// Holds every snapshot of a disk against what the segments say of the producers up to there. Of compacted partitions only the
-/// last one counts: what the others speak of may have been superseded since.
+/// Checks each snapshot against the producer state rebuilt from the segments. For compacted partitions only the last
+/// snapshot is checked, because older ones may refer to removed batches.
 pub fn check(disk: &FaultDisk, is_compacted: impl Fn(&str) -> bool) -> Found {
     let mut folders: BTreeMap<String, Folder> = BTreeMap::new();
     for path in disk.paths().into_iter().filter(|path| path.starts_with("topics/")) {
-        let (folder, name) = path.rsplit_once('/').expect("it lies in a folder");
+        let (folder, name) = path.rsplit_once('/').expect("path has a directory");
         let Some((offset, extension)) = corelog_shard::storage::paths::parse_name(name) else { continue };
         let folder = folders.entry(folder.to_owned()).or_default();
-        let bytes = disk.bytes(&path).expect("it is listed");
+        let bytes = disk.bytes(&path).expect("listed file exists");
         match extension {
             "log" => drop(folder.logs.insert(offset, bytes)),
             "snapshot" => drop(folder.snapshots.insert(offset, bytes)),
@@ -48,7 +48,7 @@ pub fn check(disk: &FaultDisk, is_compacted: impl Fn(&str) -> bool) -> Found {
     found
 }
 
-/// Compaction keeps the last batch of every producer, which tells where the producer goes on.
+/// Checks that compaction kept each producer's last batch, which carries its sequence number.
 fn check_compacted(name: &str, folder: &Folder) {
     let batches: Vec<RecordBatch<'_>> = folder.logs.values().flat_map(|bytes| batches_of(bytes)).collect();
     let (Some(first), Some(last)) = (folder.logs.keys().next(), batches.last()) else { return };
@@ -58,7 +58,7 @@ fn check_compacted(name: &str, folder: &Folder) {
         let is_last = |batch: &RecordBatch<'_>| {
             batch.producer_id() == producer.producer_id && batch.last_offset() == producer.last_offset
         };
-        assert!(batches.iter().any(is_last), "{name}: the last batch of a producer is gone: {producer:?}");
+        assert!(batches.iter().any(is_last), "{name}: missing last batch of {producer:?}");
     }
 }
 
@@ -81,7 +81,7 @@ fn check_folder(name: &str, folder: &Folder, found: &mut Found) {
         let producers = match decode(bytes) {
             Ok(producers) => producers,
             Err(error) => {
-                // Retention may take a segment away before the next start has sealed it again.
+                // Retention may delete a segment before recovery has sealed it again.
                 assert!(!placed || offset == first, "{what}: {error}");
                 found.strays += 1;
                 continue;
@@ -91,15 +91,15 @@ fn check_folder(name: &str, folder: &Folder, found: &mut Found) {
             true => found.snapshots += 1,
             false => found.strays += 1,
         }
-        // What was last written by the others is no longer in the log.
+        // Producers that are absent from the log must have last written before its start.
         let (there, before): (Vec<&ProducerEntry>, Vec<&ProducerEntry>) =
             producers.iter().partition(|p| expected.contains_key(&p.producer_id));
-        assert!(before.iter().all(|p| p.last_offset < first), "{what} invents producers: {before:?}, {expected:?}");
-        assert_eq!(there, expected.values().collect::<Vec<_>>(), "{what} is of another offset");
+        assert!(before.iter().all(|p| p.last_offset < first), "{what} has unknown producers: {before:?}, {expected:?}");
+        assert_eq!(there, expected.values().collect::<Vec<_>>(), "{what} does not match the log");
     }
 }
 
-/// The batches that a segment's bytes begin with.
+/// Parses batches up to the first incomplete or malformed one.
 pub fn batches_of(bytes: &[u8]) -> Vec<RecordBatch<'_>> {
     let mut left = bytes;
     let mut found = vec![];
@@ -110,7 +110,7 @@ pub fn batches_of(bytes: &[u8]) -> Vec<RecordBatch<'_>> {
     found
 }
 
-/// Notes the producers of further batches, each as its last one says.
+/// Applies `batches` to the producer state.
 fn add_producers(producers: &mut BTreeMap<i64, ProducerEntry>, batches: &[RecordBatch<'_>]) {
     for batch in batches.iter().filter(|batch| batch.producer_id() >= 0) {
         let entry = ProducerEntry {

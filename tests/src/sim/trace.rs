@@ -1,10 +1,9 @@
-//! The last things that happened in this thread, for whoever has to find out why a run failed; a panic shows them, too.
+//! Thread-local ring buffer of recent events, printed on a violation or panic.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fmt::Write;
 
-/// How many are remembered.
 const REMEMBERED: usize = 60;
 
 thread_local! {
@@ -12,12 +11,12 @@ thread_local! {
     static IS_ON: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
 }
 
-/// Remembers from now on; until then a trace costs nothing.
+/// Enables tracing on this thread.
 pub fn switch_on() {
     IS_ON.set(true);
 }
 
-/// Something happened.
+/// Records an event. The message is built only if tracing is enabled.
 pub(super) fn note(at_us: u64, what: impl FnOnce() -> String) {
     if IS_ON.get() {
         LAST.with_borrow_mut(|last| {
@@ -29,7 +28,7 @@ pub(super) fn note(at_us: u64, what: impl FnOnce() -> String) {
     }
 }
 
-/// What happened last, a line each.
+/// Formats the recent events, one per line.
 pub fn last() -> String {
     LAST.with_borrow(|last| {
         last.iter().fold(String::new(), |mut lines, (at_us, what)| {

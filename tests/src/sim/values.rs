@@ -1,10 +1,9 @@
-//! The keys and values of simulated records: both follow from a number, so whoever reads a record can tell whether it is
-//! whole, and nobody has to remember what was sent.
+//! Record keys and values derived from a record number, so that readers can verify them without a stored copy.
 
-/// The shortest value in bytes: the number.
+/// Size of the record number that starts each value.
 const NUMBER_BYTES: usize = 4;
 
-/// Most values are short, so that a run has many of them; one of 64 is longer than a block of the disk.
+/// Returns the value size. Most values are short; one in 64 exceeds a disk block.
 fn length(number: u32) -> usize {
     let spread = number.wrapping_mul(0x9e37_79b9) >> 16;
     NUMBER_BYTES + if number % 64 == 63 { 1_000 + spread as usize % 3_000 } else { spread as usize % 200 }
@@ -26,14 +25,14 @@ pub(super) fn number(value: &[u8]) -> Option<u32> {
     value.first_chunk().map(|bytes| u32::from_be_bytes(*bytes))
 }
 
-/// Whether this is the whole value of that record.
+/// Returns true if `value` has the length and contents of record `number`.
 pub(super) fn is_value(number: u32, value: &[u8]) -> bool {
     let filling = filling(number);
-    // All of it, without a stop at the first difference: the compiler looks at many bytes at once.
+    // No early exit, so that the loop vectorizes.
     value.len() == length(number) && value[NUMBER_BYTES..].iter().fold(0, |others, byte| others | (byte ^ filling)) == 0
 }
 
-/// The key with a number.
+/// Encodes a key number.
 pub(super) fn key(number: u32) -> [u8; 4] {
     number.to_be_bytes()
 }
@@ -49,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_recognised_and_a_damaged_one_is_not() {
+    fn detects_corrupt_values() {
         let mut value = Vec::new();
         for record in [0, 1, 63, 64, 1_000_063] {
             write_value(record, &mut value);

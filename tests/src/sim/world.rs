@@ -1,11 +1,9 @@
-//! A broker, its disk, its network and its clients in one thread, on a clock that jumps from one event to the next.
+//! Discrete-event simulation of a broker, its disk, the network and clients on one thread.
 //!
-//! What is to happen stands in one queue by time; what happens at the same time comes in an order drawn from the seed. The
-//! broker's side is in `world/broker.rs`, the clients' in `world/clients.rs`, what goes wrong in `world/faults.rs`;
-//! `world/probe.rs` looks at moments at which nothing does.
+//! Events are queued by virtual time. The seed breaks ties.
 //!
-//! Invariants: nothing here reads a clock, draws from elsewhere than the seed, or depends on the order of a hash map, so a
-//! plan gives the same run, event by event, wherever it runs; [`World::hash`] is over all of them.
+//! Invariant: nothing reads a real clock, uses unseeded randomness or depends on hash map order, so a plan produces the
+//! same events on every machine. [`World::hash`] covers all of them.
 
 mod broker;
 mod clients;
@@ -30,57 +28,57 @@ use super::report::Report;
 use super::trace;
 use clients::Actor;
 
-/// When a run begins, in milliseconds since 1970.
+/// Wall-clock time at the start of a run, in Unix milliseconds.
 const BEGINNING_MS: i64 = 1_700_000_000_000;
 
 /// The block size of the disks.
 const BLOCK: usize = 512;
 
-/// How long everything may take to come to its end once the faults are over.
+/// Time that clients have to finish once faults have stopped.
 const HEALING_MAX: Duration = Duration::from_secs(600);
 
-/// How long after the last fault its consequences may last: a connection that one end only knows, a start, a request that was lost.
+/// How long the effects of the last fault may persist: half-open connections, recovery, lost requests.
 const AFTERMATH: Duration = Duration::from_secs(60);
 
-/// For how long everybody then goes on as before.
+/// How long the workload continues after the grace period.
 const CALM: Duration = Duration::from_secs(60);
 
-/// How long a broker may keep something for requests of clients that have gone.
+/// How long the broker may keep request state for disconnected clients.
 const FORGETTING: Duration = Duration::from_secs(10);
 
-/// The broker's node; the clients know it as this address.
+/// The broker's advertised host name.
 const HOST: &str = "node-0";
 
-/// What is to happen.
+/// A simulation event.
 #[derive(Clone, Copy, Debug)]
 enum Occurrence {
-    /// A core takes a turn.
+    /// A core runs one event loop iteration.
     Turn { node: usize, life: u32, core: usize },
-    /// A core's host looks how much space is free.
+    /// The periodic free space check is due.
     FreeSpace { node: usize, life: u32 },
     /// The disk completes a step.
     Disk { node: usize },
     /// A message arrives at another shard.
     Mail { node: usize, life: u32, from: u16, to: u16 },
-    /// A client's connection is open, or refused.
+    /// A connection is established.
     Opened { link: u64 },
     /// A frame arrives at the broker.
     ToBroker { link: u64 },
     /// A frame arrives at the client.
     ToClient { link: u64 },
-    /// The client hears that its connection is over.
+    /// The client learns that its connection was closed or refused.
     Over { client: usize, of_client: u64 },
-    /// A client has something to do.
+    /// A client's timer fires.
     Client { client: usize },
-    /// A connection that nothing came from for long is given up by the broker.
+    /// The broker drops a half-open connection.
     GivenUp { link: u64 },
     /// All shards have stopped.
     Stopped { node: usize, life: u32 },
-    /// There is space on a disk again.
+    /// A disk-full fault ends.
     Room { node: usize },
-    /// A process ends, as a fault of the plan says.
+    /// A delayed restart fault terminates the process.
     End { life: u32, index: usize },
-    /// A moment is looked at as if the power went.
+    /// A durability probe is due.
     Probe { node: usize },
     /// A fault of the plan.
     Fault { index: usize },
@@ -88,7 +86,7 @@ enum Occurrence {
     Start { node: usize },
 }
 
-/// An occurrence and its place in the order of all: by time, then by draw, then by their numbers. One number of all three.
+/// A queued event. The key packs time, a random tie-breaker and a sequence number, most significant first.
 struct Planned {
     place: u128,
     what: Occurrence,
@@ -101,7 +99,7 @@ impl Planned {
 }
 
 impl Ord for Planned {
-    /// The first is the greatest, as a heap wants it.
+    /// Reversed, because `BinaryHeap` is a max-heap.
     fn cmp(&self, other: &Self) -> Ordering {
         other.place.cmp(&self.place)
     }
@@ -121,61 +119,58 @@ impl PartialEq for Planned {
 
 impl Eq for Planned {}
 
-/// A machine: its disk, and the process on it while there is one.
+/// A machine: a disk and, while it is running, a broker process.
 struct Node {
     disk: Option<FaultDisk>,
     process: Option<Process>,
     lives: u32,
-    /// How the next start finds it, and with how many shards it is.
+    /// How the previous process ended.
     ended: End,
     shards: u32,
-    /// How often the next start is cut.
+    /// Number of power cuts to inject into the next recovery.
     cuts: u32,
-    /// For how long it stays away when it has ended, in microseconds.
+    /// Delay between shutdown and restart.
     away_us: u64,
-    /// It was asked to stop.
+    /// A clean shutdown was requested.
     is_stopping: bool,
-    /// When the disk completes something.
+    /// Fires at the next disk completion.
     disk_alarm: Alarm,
-    /// Others take all its space until then.
+    /// End of the current disk-full fault.
     full_until: u64,
-    /// The fault that waits for a file with this in its path to be written.
+    /// Path fragment and index of a fault that triggers when a matching file is opened.
     fuse: Option<(&'static str, usize)>,
 }
 
-/// See the module's description.
+/// The state of one simulation run.
 pub struct World {
     plan: Plan,
     now_us: u64,
-    /// How far the clock on the wall is off.
     wall_off_ms: i64,
     queue: BinaryHeap<Planned>,
-    /// How many occurrences were planned.
     planned: u32,
     random: Random,
     nodes: Vec<Node>,
     links: BTreeMap<u64, Link>,
     next_link: u64,
-    /// Empty between turns: room for what a shard asks for.
+    /// Reusable buffer for shard actions.
     actions: Vec<Action>,
     actors: Vec<Actor>,
     senders: u32,
-    /// The network takes longer until then, by so much.
+    /// End time and size of the extra network delay, in microseconds.
     slow: (u64, u64),
-    /// The faults are over.
+    /// Fault injection has stopped.
     is_healed: bool,
-    /// From then on every request has to be answered in time.
+    /// From this time on, a client timeout is a violation.
     calm_from: u64,
-    /// All clients have gone.
     is_deserted: bool,
-    /// What was promised.
+    /// Client observations and the first violation.
     pub history: History,
-    /// What happened.
+    /// Statistics of the run.
     pub report: Report,
 }
 
 impl World {
-    /// A world in which nothing has happened yet.
+    /// Creates a simulation of `plan`.
     pub fn new(plan: Plan) -> Self {
         let mut disk = FaultDisk::new(BLOCK, plan.seed);
         let (path, slowness) = plan.disk_slowness;
@@ -215,7 +210,7 @@ impl World {
         }
     }
 
-    /// Runs the plan to its end. What went wrong first is in the [history](Self::history).
+    /// Runs the plan to completion or to the first violation, which is recorded in [`Self::history`].
     pub fn run(&mut self) {
         self.start(0);
         self.found_topics();
@@ -228,25 +223,25 @@ impl World {
         self.run_until(begun + self.plan.length.as_micros() as u64, |_| false);
         self.heal();
         if self.plan.disk == DiskPlan::Lying {
-            // What is lost is lost: nobody can be held to the rest.
+            // Data may have been lost, so the liveness and completeness checks do not apply.
             return self.report.end(self.now_us);
         }
         self.calm_from = self.now_us + AFTERMATH.as_micros() as u64;
-        // It takes as long as all the rest.
+        // This phase doubles the cost of a run, so only some seeds have it.
         if self.plan.seed.is_multiple_of(4) {
             self.run_until(self.calm_from + CALM.as_micros() as u64, |_| false);
         }
         self.finish_clients();
-        self.run_to_the_end("the faults are over");
+        self.run_to_the_end("the last fault");
         self.hire_auditors();
-        self.run_to_the_end("everything is read once more");
+        self.run_to_the_end("the final read began");
         self.audit();
         self.desert();
         self.stop_and_check();
         self.report.end(self.now_us);
     }
 
-    /// A number that two runs have in common only if the same happened in both.
+    /// Returns a hash of all events so far.
     pub fn hash(&self) -> u64 {
         self.report.hash
     }
@@ -270,7 +265,7 @@ impl World {
         self.plan_at(self.now_us + us, what);
     }
 
-    /// Lets things happen until a moment, or until `done`.
+    /// Processes events until time `until`, a violation, or `done`. Returns true in the last case.
     fn run_until(&mut self, until: u64, mut done: impl FnMut(&mut Self) -> bool) -> bool {
         while self.history.violation().is_none() {
             let at = self.queue.peek().map_or(u64::MAX, Planned::at);
@@ -316,12 +311,12 @@ impl World {
         }
     }
 
-    /// Lets everything come to its end, which it has to.
+    /// Runs until all clients have finished. A timeout is a liveness violation.
     fn run_to_the_end(&mut self, since: &str) {
         let until = self.now_us + HEALING_MAX.as_micros() as u64;
         let mut next_look = 0;
         let ended = self.run_until(until, |world| {
-            // Looking costs more than most events.
+            // The check costs more than most events.
             if world.now_us < next_look {
                 return false;
             }
@@ -334,7 +329,7 @@ impl World {
         }
     }
 
-    /// All clients go, in the middle of whatever they do: the broker has to forget their requests.
+    /// Disconnects all clients mid-request and checks that the broker releases their state.
     fn desert(&mut self) {
         self.is_deserted = true;
         let links: Vec<u64> = self.links.keys().copied().collect();
@@ -343,7 +338,7 @@ impl World {
         self.check_forgotten();
     }
 
-    /// The time that something takes on the network.
+    /// Samples a one-way network latency in microseconds.
     fn latency(&mut self) -> u64 {
         let usual = 20 + self.random.below(200) as u64;
         let rare = if self.random.chance(2) { self.random.below(20_000) as u64 } else { 0 };
@@ -351,7 +346,7 @@ impl World {
     }
 }
 
-/// What tells two occurrences apart, for the hash.
+/// Returns an event's contribution to the run hash.
 fn what_number(what: Occurrence) -> u64 {
     match what {
         Occurrence::Turn { core, life, .. } => 1 | (core as u64) << 8 | u64::from(life) << 16,
@@ -373,7 +368,7 @@ fn what_number(what: Occurrence) -> u64 {
     }
 }
 
-/// Which link a broker's connection is.
+/// Returns the link id embedded in a broker connection id.
 fn link_of(connection: ConnectionId) -> u64 {
     connection.0 & 0xffff_ffff_ffff
 }

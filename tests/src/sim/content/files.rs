@@ -1,4 +1,4 @@
-//! The files of a disk, cheap to copy as a whole: a copy shares each file until one of them changes it.
+//! Copy-on-write inode table.
 
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::super::random::Random;
 use super::{Cut, File};
 
-/// By inode.
+/// Files by inode number.
 #[derive(Clone, Debug, Default)]
 pub(in super::super) struct Files(Vec<Arc<File>>);
 
@@ -19,22 +19,22 @@ impl Files {
         self.0.push(Arc::new(file));
     }
 
-    /// A sync of everything that began at `began` has completed.
+    /// Applies a `syncfs` that started at `began`.
     pub(in super::super) fn sync(&mut self, began: u64) {
         self.changed().for_each(|file| file.sync(began));
     }
 
-    /// A sync of everything that began at `began` has failed.
+    /// Applies a failed `syncfs` that started at `began`.
     pub(in super::super) fn forget(&mut self, began: u64, random: &mut Random) {
         self.changed().for_each(|file| file.forget(began, random));
     }
 
-    /// Those that a power cut may change.
+    /// Returns the files with unsynced changes.
     fn changed(&mut self) -> impl Iterator<Item = &mut File> {
         self.0.iter_mut().filter(|file| !file.is_at_rest()).map(Arc::make_mut)
     }
 
-    /// The power went.
+    /// Applies a power cut to every file.
     pub(in super::super) fn power_cut(&mut self, random: &mut Random, cut: &mut Cut) {
         self.0.iter_mut().for_each(|file| cut.add(&File::power_cut(file, random)));
     }

@@ -1,14 +1,12 @@
-//! Blocks by their place in a file, cheap to copy as a whole.
+//! Sparse copy-on-write block array.
 //!
-//! Invariants: copies share what neither has changed since; a block that nobody shares is overwritten in place; zeros take
-//! no memory, but it is known whether they were written.
+//! Zero blocks use no memory but are distinct from holes.
 
 use std::sync::Arc;
 
-/// How many blocks are shared or copied together.
+/// Blocks per copy-on-write unit.
 const CHUNK: usize = 64;
 
-/// What is compared with to find zeros.
 static ZEROS: [u8; 4096] = [0; 4096];
 
 /// A block's bytes.
@@ -25,7 +23,7 @@ static HOLE: Image = Image::Hole;
 
 type Chunk = [Image; CHUNK];
 
-/// The blocks of a file; those that are not there are holes.
+/// The blocks of a file. Absent blocks are holes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pages {
     chunks: Vec<Option<Arc<Chunk>>>,
@@ -36,7 +34,7 @@ fn is_zero(bytes: &[u8]) -> bool {
 }
 
 impl Image {
-    /// A whole block.
+    /// Copies a whole block.
     pub(super) fn of(bytes: &[u8]) -> Self {
         if is_zero(bytes) { Self::Zeros } else { Self::Bytes(Arc::from(bytes)) }
     }
@@ -45,7 +43,7 @@ impl Image {
         matches!(self, Self::Hole)
     }
 
-    /// Takes a whole block's bytes.
+    /// Replaces the whole block, in place if it is not shared.
     fn overwrite(&mut self, bytes: &[u8]) {
         if let Self::Bytes(shared) = self
             && let Some(own) = Arc::get_mut(shared)
@@ -56,7 +54,7 @@ impl Image {
         }
     }
 
-    /// Takes some bytes of a block of `block` bytes.
+    /// Writes `part` at offset `within` of a block of `block` bytes.
     pub(super) fn patch(&mut self, block: usize, within: usize, part: &[u8]) {
         if part.len() == block {
             return self.overwrite(part);
@@ -76,12 +74,12 @@ impl Image {
         }
     }
 
-    /// Whether there is something else than zeros behind the first `kept` bytes.
+    /// Returns true if any byte from offset `kept` on is non-zero.
     pub(super) fn has_bytes_from(&self, kept: usize) -> bool {
         matches!(self, Self::Bytes(own) if !is_zero(&own[kept..]))
     }
 
-    /// Zeroes what follows the first `kept` bytes.
+    /// Zeroes the block from offset `kept`.
     pub(super) fn cut(&mut self, kept: usize) {
         if self.has_bytes_from(kept)
             && let Self::Bytes(own) = self
@@ -90,7 +88,7 @@ impl Image {
         }
     }
 
-    /// Appends a part of it.
+    /// Appends `take` bytes from offset `within` to `bytes`.
     pub(super) fn append_to(&self, bytes: &mut Vec<u8>, within: usize, take: usize) {
         match self {
             Self::Bytes(own) => bytes.extend_from_slice(&own[within..within + take]),
@@ -107,7 +105,7 @@ impl Pages {
         }
     }
 
-    /// A block to be changed.
+    /// Returns a block for modification.
     pub(super) fn slot(&mut self, index: u64) -> &mut Image {
         let (chunk, within) = (index as usize / CHUNK, index as usize % CHUNK);
         if chunk >= self.chunks.len() {
@@ -117,7 +115,7 @@ impl Pages {
         &mut Arc::make_mut(chunk)[within]
     }
 
-    /// Makes holes of all blocks from one on.
+    /// Keeps only the first `blocks` blocks.
     pub(super) fn truncate(&mut self, blocks: u64) {
         let (whole, rest) = (blocks as usize / CHUNK, blocks as usize % CHUNK);
         self.chunks.truncate(if rest > 0 { whole + 1 } else { whole });
@@ -129,7 +127,7 @@ impl Pages {
         }
     }
 
-    /// The blocks from one on that are no holes, in order.
+    /// Returns the indexes of written blocks from `first` on, in order.
     pub(super) fn written_from(&self, first: u64) -> impl Iterator<Item = u64> {
         let chunks = self.chunks.iter().enumerate().skip(first as usize / CHUNK);
         let present = chunks.filter_map(|(at, chunk)| Some((at, chunk.as_ref()?)));

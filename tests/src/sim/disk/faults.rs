@@ -1,7 +1,6 @@
-//! What the device does wrong while it runs: errors, lies, rot and stalls, drawn from the seed and counted.
+//! Disk fault injection: I/O errors, silent corruption and stalls.
 //!
-//! Invariant: what is counted has happened. A draw that finds nothing to spoil (an empty file, no other place for a
-//! misdirected write) leaves the step as it is and counts nothing.
+//! Invariant: a fault is counted only if it had an effect.
 
 use std::collections::BTreeMap;
 
@@ -13,42 +12,41 @@ use crate::sim::content::Cut;
 use crate::sim::namespace::Node;
 use crate::sim::random::Random;
 
-/// Something that a device or the kernel does wrong. What a broker can make of each is in the module's description.
+/// A device or kernel fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mishap {
-    /// The step fails with this `errno`. A write that fails may have done some of its work. What a sync that fails should
-    /// have covered is taken for clean by the kernel: the process sees it, no later sync covers it, and the next power cut
-    /// takes what has not landed by chance.
+    /// The step fails with this `errno`. A failed write may be partly applied. After a failed sync the data stays
+    /// visible, but no later sync persists it.
     Error(i32),
     /// The write fails with `EIO` after its first blocks.
     ShortWrite,
-    /// The write is reported as done, and some blocks in a row of it never arrive.
+    /// The write succeeds, but a run of its blocks never reaches the disk.
     LostWrite,
-    /// The write is reported as done, and some blocks in a row of it land elsewhere in the file or in one of its kind.
+    /// The write succeeds, but a run of its blocks goes to the wrong position or another file of the same type.
     MisdirectedWrite,
-    /// The read ends at a block before the end, as if the file were shorter.
+    /// The read ends early at a block boundary.
     ShortRead,
-    /// One bit of what is read is wrong, this once.
+    /// The read returns one flipped bit. The file is unchanged.
     FlippedRead,
-    /// One bit of the step's file is wrong from now on.
+    /// One bit of the file is flipped permanently.
     Rot,
-    /// Everything on the hazard's path stands still, for so many milliseconds at most.
+    /// All I/O on the matching paths stalls.
     Stall {
         /// The longest stall.
         ms_max: u32,
     },
 }
 
-/// How likely something goes wrong.
+/// The probability and scope of a random fault.
 #[derive(Clone, Debug)]
 pub struct Hazard {
-    /// What.
+    /// The fault to inject.
     pub what: Mishap,
-    /// At which kind of step.
+    /// The affected kind of step.
     pub on: StepKind,
-    /// Only at steps on paths that contain this.
+    /// Substring that the path must contain.
     pub path: String,
-    /// At how many of a million such steps.
+    /// Faults per million matching steps.
     pub per_million: u32,
 }
 
@@ -57,22 +55,22 @@ pub struct Hazard {
 pub struct Fault {
     /// The kind of step that fails.
     pub on: StepKind,
-    /// Only steps on paths that contain this.
+    /// Substring that the path must contain.
     pub path: String,
-    /// How many such steps succeed before.
+    /// Matching steps to let through first.
     pub skip: u32,
-    /// How many fail then.
+    /// Matching steps to fail after that.
     pub times: u32,
-    /// With which error.
+    /// The error to return.
     pub errno: i32,
 }
 
-/// What goes wrong when, and what has.
+/// Configured faults and their counters.
 #[derive(Clone, Debug)]
 pub(super) struct Trouble {
     injected: Vec<Fault>,
     hazards: Vec<Hazard>,
-    /// Draws it, apart from the order of completions.
+    /// Independent of the stream that orders completions.
     luck: Random,
     counts: BTreeMap<&'static str, u64>,
 }
@@ -83,7 +81,7 @@ impl Trouble {
         Self { injected: Vec::new(), hazards: Vec::new(), luck, counts: BTreeMap::new() }
     }
 
-    /// Forgets what was injected, and draws the rest anew.
+    /// Clears one-off faults and reseeds.
     pub(super) fn restart(&mut self, seed: u64) {
         self.injected.clear();
         self.luck = Random::new(seed.rotate_left(32));
@@ -95,17 +93,16 @@ impl Trouble {
         }
     }
 
-    /// Notes what a power cut did.
     pub(super) fn note(&mut self, cut: &Cut) {
         self.count("power cut", 1);
         self.count("write lost by a power cut", cut.lost);
         self.count("write torn by a power cut", cut.torn);
-        self.count("write overtaken before a power cut", cut.overtaken);
+        self.count("write reordered before a power cut", cut.overtaken);
         self.count("stale block after a power cut", cut.stale);
         self.count("name change lost by a power cut", cut.names);
     }
 
-    /// What goes wrong with a step that is about to complete.
+    /// Returns the fault, if any, for a step that is about to complete.
     pub(super) fn strikes(&mut self, step: &Step, open: &BTreeMap<FileId, Opened>) -> Option<Mishap> {
         if !self.injected.is_empty()
             && let Some(errno) = self.injected(kind(step), &path(step, open))
@@ -115,7 +112,7 @@ impl Trouble {
         self.drawn(step, open, false).map(|hazard| hazard.what)
     }
 
-    /// What stalls, now that a step begins, and for how many microseconds.
+    /// Returns the path and duration in microseconds of any stall that a starting step triggers.
     pub(super) fn stalls(&mut self, step: &Step, open: &BTreeMap<FileId, Opened>) -> Option<(String, u64)> {
         let Hazard { what: Mishap::Stall { ms_max }, path, .. } = self.drawn(step, open, true)? else { return None };
         self.count("stall", 1);
@@ -137,7 +134,7 @@ impl Trouble {
         Some(errno)
     }
 
-    /// The hazard that strikes at a step.
+    /// Samples either the stalls or the other random faults for a step.
     fn drawn(&mut self, step: &Step, open: &BTreeMap<FileId, Opened>, stalls: bool) -> Option<Hazard> {
         if self.hazards.is_empty() {
             return None;
@@ -155,15 +152,15 @@ impl Trouble {
 }
 
 impl FaultDisk {
-    /// Makes steps fail from now on, until they have or the disk is restarted.
+    /// Injects an error. It stays armed until it is used up or the disk restarts.
     pub fn inject(&mut self, fault: Fault) {
         self.trouble.injected.push(fault);
     }
 
-    /// Lets something go wrong from now on, after restarts too, until [`FaultDisk::heal`].
+    /// Enables a random fault until [`FaultDisk::heal`], across restarts.
     ///
     /// # Panics
-    /// When it cannot happen at that kind of step.
+    /// If the fault does not apply to the step kind.
     pub fn expose(&mut self, hazard: Hazard) {
         let fits = match hazard.what {
             Mishap::Error(_) | Mishap::Stall { .. } => true,
@@ -171,22 +168,21 @@ impl FaultDisk {
             Mishap::ShortRead | Mishap::FlippedRead => hazard.on == StepKind::Read,
             Mishap::Rot => matches!(hazard.on, StepKind::Write | StepKind::Read | StepKind::Sync),
         };
-        assert!(fits, "{hazard:?}: that does not happen there");
+        assert!(fits, "fault does not apply to this step kind: {hazard:?}");
         self.trouble.hazards.push(hazard);
     }
 
-    /// Nothing goes wrong any more. What is spoiled stays so, and a stall that has begun ends in its time.
+    /// Disables all faults. Existing corruption and stalls in progress remain.
     pub fn heal(&mut self) {
         self.trouble.hazards.clear();
         self.trouble.injected.clear();
     }
 
-    /// What went wrong and how often, in this life of the disk and those before.
+    /// Returns the fault counts, accumulated across restarts.
     pub fn counts(&self) -> &BTreeMap<&'static str, u64> {
         &self.trouble.counts
     }
 
-    /// Completes a step with something wrong about it.
     pub(super) fn perform_badly(&mut self, mishap: Mishap, step: &Step, began: u64) -> Result<Bytes, i32> {
         self.space.changed();
         match (mishap, step) {
@@ -234,7 +230,6 @@ impl FaultDisk {
     pub(super) fn fail(&mut self, step: &Step, began: u64, errno: i32) -> Result<Bytes, i32> {
         self.trouble.count(error_of(kind(step)), 1);
         match step {
-            // It may have done some of its work.
             Step::Write { file, offset, data, .. } => self.write_in_part(*file, *offset, data),
             Step::Sync { file } => {
                 let inode = self.opened(*file).inode;
@@ -246,7 +241,7 @@ impl FaultDisk {
         Err(errno)
     }
 
-    /// Reports a write as done of which some blocks in a row went elsewhere, or nowhere.
+    /// Applies a write, dropping or misdirecting a random run of its blocks.
     fn write_astray(&mut self, file: FileId, offset: u64, data: &[Bytes], durable: bool, elsewhere: bool) {
         let opened = self.opened(file);
         let (inode, cached, block) = (opened.inode, !opened.mode.direct, self.block as u64);
@@ -274,7 +269,7 @@ impl FaultDisk {
         }
     }
 
-    /// Where so many bytes could land by mistake: within the same file, or one of the same kind.
+    /// Picks the inode and offset for a misdirected write among files of the same type.
     fn other_place(&mut self, inode: usize, offset: u64, len: usize) -> Option<(usize, u64)> {
         let own = self.names.visible.iter().find(|(_, node)| **node == Node::File(inode))?.0;
         let alike = self.names.visible.iter().filter_map(|(path, node)| match node {
@@ -289,7 +284,7 @@ impl FaultDisk {
     }
 }
 
-/// What files of one kind have in common: the end of their names, or their names without the number.
+/// Returns the file's extension, or else its name without trailing digits.
 fn family(path: &str) -> &str {
     let name = path.rsplit('/').next().unwrap_or(path);
     match name.rsplit_once('.') {

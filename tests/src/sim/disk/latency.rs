@@ -1,7 +1,7 @@
-//! How long steps take, in virtual microseconds.
+//! Disk latency model, in virtual microseconds.
 //!
-//! A flash device of the usual kind: tens of microseconds, a few more for a flush, now and then some milliseconds, and
-//! seconds while something stalls it. Owns its own generator, so that time and faults are drawn apart.
+//! Models an SSD: tens of microseconds per step, more for syncs, and rare outliers of milliseconds. Its random stream
+//! is independent of the faults.
 
 use bytes::Bytes;
 use corelog_shard::io::Step;
@@ -9,7 +9,7 @@ use corelog_shard::io::Step;
 use super::FaultDisk;
 use crate::sim::random::Random;
 
-/// What the device moves in a microsecond: 2 GB/s.
+/// Device throughput: 2 GB/s.
 const BYTES_PER_US: u64 = 2_000;
 
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ struct Stall {
 pub(super) struct Pace {
     random: Random,
     stalls: Vec<Stall>,
-    /// How many times as long as usual everything takes whose path contains this.
+    /// Path fragment and latency multiplier.
     slowness: (&'static str, u64),
 }
 
@@ -56,15 +56,15 @@ impl Pace {
 }
 
 impl FaultDisk {
-    /// From now on most steps on a path that contains this take so many times as long; the empty path is the whole device.
+    /// Multiplies the typical latency of paths that contain `path`. An empty string matches all.
     pub fn set_slowness(&mut self, path: &'static str, slowness: u64) {
         self.pace.slowness = (path, slowness);
     }
 
-    /// Nothing on a path that contains this completes before then; the empty path is the whole device.
+    /// Stalls I/O on paths that contain `path`. An empty string matches all.
     pub fn stall(&mut self, path: &str, until_us: u64) {
         for chain in &mut self.chains {
-            // The chain whose next step begins just now has none at the moment.
+            // A chain that is between steps has no current one.
             let current = chain.steps.as_slice().first();
             if current.is_some_and(|step| super::path(step, &self.open).contains(path)) {
                 chain.due_us = chain.due_us.max(until_us);
@@ -73,7 +73,7 @@ impl FaultDisk {
         self.pace.stalls.push(Stall { path: path.to_owned(), until_us });
     }
 
-    /// When a step ends that begins now.
+    /// Returns the completion time of a step that starts now.
     pub(super) fn end_us(&mut self, step: &Step) -> u64 {
         if let Some((path, us)) = self.trouble.stalls(step, &self.open) {
             self.stall(&path, self.now_us + us);

@@ -1,21 +1,20 @@
-//! How full the disk is.
+//! Disk space accounting.
 //!
-//! Files take what was written to them or reserved, in whole blocks; one that was removed takes it until nobody has it open.
-//! Names and directories take nothing.
+//! Written and preallocated blocks use space until their file is unlinked and closed. Directories use none.
 
 use corelog_shard::io::{ENOSPC, FileId};
 
 use super::FaultDisk;
 use crate::sim::namespace::Node;
 
-/// A disk that nobody fills.
+/// The default capacity, treated as unlimited.
 const CAPACITY: u64 = 2 << 40;
 
 #[derive(Clone, Debug)]
 pub(super) struct Space {
     /// In bytes.
     capacity: u64,
-    /// In blocks; `None` after something may have become free.
+    /// Cached number of blocks in use.
     used: Option<u64>,
 }
 
@@ -26,7 +25,7 @@ impl Default for Space {
 }
 
 impl Space {
-    /// Something may have become free.
+    /// Invalidates the cached usage.
     pub(super) fn changed(&mut self) {
         self.used = None;
     }
@@ -37,7 +36,7 @@ impl Space {
 }
 
 impl FaultDisk {
-    /// Gives the disk so many bytes, as if other users had taken or freed the rest. Less than is used: nothing more fits.
+    /// Sets the capacity, which may be below the current usage.
     pub fn set_capacity(&mut self, bytes: u64) {
         self.space = Space { capacity: bytes, used: None };
     }
@@ -53,7 +52,7 @@ impl FaultDisk {
         self.space.capacity.saturating_sub(used * self.block as u64)
     }
 
-    /// The blocks that are free, known until something becomes free.
+    /// Returns the free block count and caches the usage.
     fn free_blocks(&mut self) -> u64 {
         let used = self.space.used.unwrap_or_else(|| self.count_used());
         self.space.used = Some(used);
@@ -71,7 +70,7 @@ impl FaultDisk {
         once.map(|inode| self.files[inode].allocated()).sum()
     }
 
-    /// Writes as much as there is room for.
+    /// Writes as much as fits. Returns `ENOSPC` if that is not everything.
     pub(super) fn write_bytes(&mut self, inode: usize, at: u64, bytes: &[u8], durable: bool) -> Result<(), i32> {
         if !self.space.is_bounded() {
             self.files[inode].write(self.clock, at, bytes, durable);
@@ -86,7 +85,7 @@ impl FaultDisk {
         if fits < bytes.len() { Err(self.no_space()) } else { Ok(()) }
     }
 
-    /// Reserves space for the first `len` bytes of a file, or nothing.
+    /// Preallocates the first `len` bytes of a file, all or nothing.
     pub(super) fn reserve(&mut self, file: FileId, len: u64) -> Result<(), i32> {
         let inode = self.opened_for_writing(file).inode;
         if self.space.is_bounded() && self.files[inode].missing(len) > self.free_blocks() {

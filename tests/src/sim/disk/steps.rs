@@ -1,7 +1,6 @@
-//! What each step does to files and names, with the errors of Linux.
+//! File system semantics of each [`Step`].
 //!
-//! Invariant: a step that a shard may ask for and that Linux refuses is refused with the same `errno`; a step that no shard
-//! may ask for is a panic.
+//! Invariant: valid steps fail with the same `errno` as on Linux. Steps that a shard must never issue panic.
 
 use std::collections::BTreeSet;
 
@@ -21,11 +20,11 @@ const EINVAL: i32 = 22;
 /// Directory not empty.
 const ENOTEMPTY: i32 = 39;
 
-/// No shard reads more at a time.
+/// Larger reads indicate a bug in the shard.
 const READ_BYTES_MAX: usize = 1 << 30;
 
 impl FaultDisk {
-    /// Does a step that began at `began`; an error is an `errno`.
+    /// Executes a step that started at `began`. Errors are `errno` values.
     pub(super) fn perform(&mut self, step: &Step, began: u64) -> Result<Bytes, i32> {
         let now = self.clock;
         match step {
@@ -35,7 +34,7 @@ impl FaultDisk {
             Step::Read { file, offset, len } => {
                 let opened = self.opened(*file);
                 self.check_aligned(opened, *offset, *len);
-                assert!(*len <= READ_BYTES_MAX, "a read of {len} bytes at {offset}: there is no memory for it");
+                assert!(*len <= READ_BYTES_MAX, "oversized read of {len} bytes at {offset}");
                 return Ok(Bytes::from(self.files[opened.inode].read(*offset, *len)));
             }
             Step::Sync { file } => {
@@ -110,7 +109,7 @@ impl FaultDisk {
         self.space.changed();
     }
 
-    /// Writes the pieces back to back, as far as there is room.
+    /// Performs a vectored write.
     pub(super) fn write(&mut self, file: FileId, offset: u64, data: &[Bytes], durable: bool) -> Result<(), i32> {
         let opened = self.opened_for_writing(file);
         let (inode, direct) = (opened.inode, opened.mode.direct);
@@ -118,7 +117,7 @@ impl FaultDisk {
         for piece in data {
             self.check_aligned(self.opened(file), at, piece.len());
             let aligned = (piece.as_ptr() as usize).is_multiple_of(self.block);
-            assert!(!direct || aligned, "a direct write from memory that is not aligned");
+            assert!(!direct || aligned, "direct write from an unaligned buffer");
             self.write_bytes(inode, at, piece, durable)?;
             at += piece.len() as u64;
         }
@@ -197,7 +196,7 @@ impl FaultDisk {
         self.names.visible.get(path).copied()
     }
 
-    /// Whether something can stand at a path, with the error for what is above it if not.
+    /// Checks that `path` is valid and its parent is a directory.
     fn check_parent(&self, path: &str) -> Result<(), i32> {
         check_name(path)?;
         match parent(path) {
@@ -230,7 +229,7 @@ impl FaultDisk {
         assert!(!opened.mode.direct || aligned, "direct I/O on {} at {offset} with {len} bytes", opened.path);
     }
 
-    /// A place for a new file.
+    /// Allocates an inode for `file`.
     pub(super) fn add(&mut self, file: File) -> usize {
         if let Some(inode) = self.unused.pop() {
             self.files[inode] = file;
@@ -240,7 +239,7 @@ impl FaultDisk {
         self.files.len() - 1
     }
 
-    /// Frees the files that no name stands for, as soon as there may be many.
+    /// Frees unreferenced inodes once enough files have been unlinked.
     fn collect_unused(&mut self) {
         if self.nameless < UNUSED_MAX {
             return;
@@ -255,7 +254,7 @@ impl FaultDisk {
     }
 }
 
-/// Refuses a path that could lead out of the data directory.
+/// Rejects paths that could escape the data directory.
 fn check_name(path: &str) -> Result<(), i32> {
     let stays = path.split('/').all(|name| !name.is_empty() && name != "." && name != ".." && !name.contains('\0'));
     if stays { Ok(()) } else { Err(EINVAL) }

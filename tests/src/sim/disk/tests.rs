@@ -1,4 +1,4 @@
-//! Each mishap does what it says, once for each count; time and space pass as on a device.
+//! Tests of the simulated disk's faults, latency and space accounting.
 
 use super::*;
 use corelog_shard::io::{EIO, ENOSPC};
@@ -40,7 +40,7 @@ fn differing(left: &[u8], right: &[u8]) -> usize {
 }
 
 #[test]
-fn a_lost_write_is_reported_as_done_and_leaves_what_was_there() {
+fn lost_write_succeeds_and_keeps_old_data() {
     for seed in 0..20 {
         let (mut disk, file) = written(seed);
         disk.expose(always(Mishap::LostWrite, StepKind::Write));
@@ -53,7 +53,7 @@ fn a_lost_write_is_reported_as_done_and_leaves_what_was_there() {
 }
 
 #[test]
-fn the_page_cache_hides_a_lost_write_until_the_power_goes() {
+fn page_cache_hides_lost_write_until_power_cut() {
     let (mut disk, _) = written(1);
     let file = open(&mut disk, 2, "file-0", OpenMode::BUFFERED);
     disk.expose(always(Mishap::LostWrite, StepKind::Write));
@@ -65,7 +65,7 @@ fn the_page_cache_hides_a_lost_write_until_the_power_goes() {
 }
 
 #[test]
-fn a_misdirected_write_spoils_another_place_of_the_same_kind() {
+fn misdirected_write_hits_same_file_type() {
     let mut elsewhere = 0;
     for seed in 0..50 {
         let (mut disk, file) = written(seed);
@@ -85,7 +85,7 @@ fn a_misdirected_write_spoils_another_place_of_the_same_kind() {
 }
 
 #[test]
-fn flips_are_for_once_on_reading_and_for_ever_at_rest() {
+fn read_flip_is_transient_and_bit_rot_persists() {
     let (mut disk, file) = written(3);
     let read = Step::Read { file, offset: 0, len: 8 * BLOCK };
     disk.expose(always(Mishap::FlippedRead, StepKind::Read));
@@ -116,7 +116,7 @@ fn short_reads_and_writes_end_at_a_block() {
 }
 
 #[test]
-fn what_a_failed_sync_should_have_covered_is_covered_by_no_later_one() {
+fn sync_retry_does_not_recover_failed_writes() {
     let mut lost = 0;
     for seed in 0..20 {
         let (mut disk, file) = written(seed);
@@ -124,17 +124,17 @@ fn what_a_failed_sync_should_have_covered_is_covered_by_no_later_one() {
         disk.inject(Fault { on: StepKind::Sync, path: String::new(), skip: 0, times: 1, errno: EIO });
         assert_eq!(disk.run(Step::Sync { file }).unwrap_err().errno, EIO);
         disk.run(Step::Sync { file }).unwrap();
-        assert_eq!(disk.bytes("file-0").unwrap()[0], 2, "the process still sees it");
+        assert_eq!(disk.bytes("file-0").unwrap()[0], 2, "still in the page cache");
         lost += usize::from(disk.restart(seed).bytes("file-0").unwrap()[0] == 1);
         write(&mut disk, file, 0, bytes(1, 3), false).unwrap();
         disk.run(Step::Sync { file }).unwrap();
-        assert_eq!(disk.restart(seed).bytes("file-0").unwrap()[0], 3, "what is written again is covered");
+        assert_eq!(disk.restart(seed).bytes("file-0").unwrap()[0], 3, "rewritten data is durable");
     }
     assert!((5..=15).contains(&lost), "{lost} of 20");
 }
 
 #[test]
-fn a_disk_is_full_until_files_are_removed_and_closed() {
+fn space_is_freed_after_remove_and_close() {
     let (mut disk, file) = written(1);
     disk.set_capacity(10 * BLOCK as u64);
     assert_eq!(disk.free_bytes(), 2 * BLOCK as u64);
@@ -142,7 +142,7 @@ fn a_disk_is_full_until_files_are_removed_and_closed() {
     assert_eq!(disk.run(Step::Allocate { file: other, len: 2 * BLOCK as u64 + 1 }).unwrap_err().errno, ENOSPC);
     assert_eq!(write(&mut disk, other, 0, bytes(3, 5), false), Err(ENOSPC));
     assert_eq!((disk.bytes("other").unwrap().len(), disk.free_bytes()), (2 * BLOCK, 0));
-    write(&mut disk, file, 0, bytes(8, 2), false).expect("what has its place can be written again");
+    write(&mut disk, file, 0, bytes(8, 2), false).expect("overwriting needs no space");
     disk.run(Step::RemoveFile { path: "file-0".to_owned() }).unwrap();
     assert_eq!(disk.free_bytes(), 0, "it is still open");
     disk.run(Step::Close { file }).unwrap();
@@ -157,7 +157,7 @@ fn a_disk_is_full_until_files_are_removed_and_closed() {
 }
 
 #[test]
-fn files_that_are_gone_take_no_memory() {
+fn removed_files_are_reclaimed() {
     let mut disk = FaultDisk::new(BLOCK, 1);
     for number in 0..2_000 {
         let file = open(&mut disk, number, "file", OpenMode::WRITE);
@@ -169,10 +169,10 @@ fn files_that_are_gone_take_no_memory() {
 }
 
 #[test]
-fn steps_complete_in_the_order_of_time() {
+fn steps_complete_in_time_order() {
     let (mut disk, file) = written(1);
     let begin_us = disk.now_us();
-    assert!(begin_us > 0, "a start takes time");
+    assert!(begin_us > 0, "synchronous steps advance the clock");
     let step =
         |block: u64| Step::Write { file, offset: block * BLOCK as u64, data: vec![bytes(1, 3)].into(), durable: true };
     for op in 0..100 {
@@ -194,7 +194,7 @@ fn steps_complete_in_the_order_of_time() {
 }
 
 #[test]
-fn a_stall_holds_what_is_in_flight_and_what_comes() {
+fn stall_delays_current_and_new_steps() {
     let (mut disk, file) = written(1);
     let other = open(&mut disk, 2, "other", OpenMode::WRITE);
     let now_us = disk.now_us();
@@ -216,7 +216,7 @@ fn a_stall_holds_what_is_in_flight_and_what_comes() {
 }
 
 #[test]
-fn cuts_lose_tear_and_reorder_and_leave_what_blocks_held_before() {
+fn power_cuts_lose_tear_and_reorder_writes() {
     let (mut disk, file) = written(1);
     for block in 0..4 {
         write(&mut disk, file, block * 2, bytes(2, 2), false).unwrap();
@@ -232,7 +232,7 @@ fn cuts_lose_tear_and_reorder_and_leave_what_blocks_held_before() {
         ("power cut", 50),
         ("write lost by a power cut", 30),
         ("write torn by a power cut", 15),
-        ("write overtaken before a power cut", 15),
+        ("write reordered before a power cut", 15),
         ("stale block after a power cut", 100),
     ] {
         assert!(disk.counts()[what] >= least, "{what}: {}", disk.counts()[what]);

@@ -1,7 +1,6 @@
-//! The plan by which the simulator's speed is stated: one node, a mixed workload of some 200 requests in a second, and no faults.
+//! Fixed plan for benchmarking the simulator: a mixed workload of about 200 requests/s without faults.
 //!
-//! Invariant: it stays as it is when drawn plans learn something new, so that speeds of different commits can be compared. The
-//! seed decides when things happen, not what.
+//! Keep it unchanged, so that results are comparable across commits.
 
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use super::{ClientPlan, DiskPlan, PATIENCE, Plan, small_config};
 const JOURNAL_FILE_BYTES: u64 = 1 << 20;
 
 impl Plan {
-    /// See the module's description.
+    /// Returns the benchmark plan. The seed affects only timing.
     pub fn steady(seed: u64) -> Self {
         let mut group = GroupConfig::new("group", vec!["plain".to_owned()]);
         group.heartbeat_interval = Duration::from_secs(1);

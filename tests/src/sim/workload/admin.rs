@@ -1,5 +1,4 @@
-//! Creates topics, writes to them at once, gives them partitions and other settings, and deletes them; removes records of
-//! a topic that is everybody's.
+//! Admin workload: creates, writes to, expands, reconfigures and deletes topics, and sends DeleteRecords.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,14 +16,14 @@ use super::super::history::TopicRules;
 use super::super::values;
 use super::Scene;
 
-/// How many topics of its own it has at the most.
+/// Maximum number of topics that the workload owns.
 const TOPICS_MAX: usize = 4;
 
-/// How many digits the partition has that a long setting names: it takes more than a block of a journal.
+/// Length of a config value that exceeds a journal block.
 const LONG_SETTING: usize = 4_397;
 
-/// Settings of running brokers, with values that do and do not go with those of the start: who gets one that is taken has a
-/// broker that works, also after the next start.
+/// Dynamic broker configs, with valid and invalid values. Any accepted value must leave a broker that works and can
+/// restart.
 const TUNED: [(&str, &[&str]); 8] = [
     ("compression.type", &["producer", "lz4"]),
     ("log.cleaner.backoff.ms", &["0", "5000"]),
@@ -36,36 +35,36 @@ const TUNED: [(&str, &[&str]); 8] = [
     ("message.max.bytes", &["16384", "1000000000"]),
 ];
 
-/// What was asked for.
+/// A request in flight.
 #[derive(Clone, Debug)]
 enum Wish {
     Create(String, i32),
     Delete(String),
     Extend(String, i32),
     Configure,
-    /// All brokers.
+    /// Alters the cluster-wide default.
     Tune,
     RemoveBelow(i32, i64),
-    /// At all topics; these are there.
+    /// Holds the topics that must be listed.
     Look(Vec<String>),
 }
 
-/// See the module's description.
+/// Sends random admin requests.
 pub struct Admin {
-    /// Names its topics, and is the sender of its records.
+    /// Used in topic names and as the sender id.
     number: u32,
-    /// The topic whose records it removes, and how many partitions that has.
+    /// Name and partition count of the DeleteRecords target.
     trimmed: Option<(String, i32)>,
     interval: Duration,
     next_at: Option<Duration>,
     calls: BTreeMap<CallId, Wish>,
-    /// Its topics, and how many partitions they have.
+    /// Names and partition counts of the owned topics.
     topics: Vec<(String, i32)>,
     created: u32,
 }
 
 impl Admin {
-    /// An administrator with a number of its own, who does something about every `interval`.
+    /// Creates a workload with a unique `number` and a mean `interval` between requests.
     pub fn new(number: u32, interval: Duration, trimmed: Option<(String, i32)>) -> Self {
         let next_at = Some(interval);
         Self { number, trimmed, interval, next_at, calls: BTreeMap::new(), topics: Vec::new(), created: 0 }
@@ -80,7 +79,7 @@ impl Admin {
     }
 
     pub(super) fn waits_for(&self) -> Option<String> {
-        self.calls.values().next().map(|wish| format!("{wish:?} is not answered"))
+        self.calls.values().next().map(|wish| format!("no response to {wish:?}"))
     }
 
     pub(super) fn step(&mut self, scene: &mut Scene<'_>) {
@@ -93,13 +92,13 @@ impl Admin {
             }
         }
         if self.next_at.is_some_and(|at| at <= scene.now) {
-            self.wish(scene);
+            self.send_random_request(scene);
             let mean = 2 * self.interval.as_micros() as usize;
             self.next_at = Some(scene.now + Duration::from_micros(1 + scene.random.below(mean) as u64));
         }
     }
 
-    fn wish(&mut self, scene: &mut Scene<'_>) {
+    fn send_random_request(&mut self, scene: &mut Scene<'_>) {
         let some = self.topics.len().checked_sub(1).map(|last| scene.random.below(last + 1));
         match (scene.random.below(9), some) {
             (0 | 1, _) if self.topics.len() < TOPICS_MAX => {
@@ -148,7 +147,7 @@ impl Admin {
     }
 
     fn create(&mut self, name: String, scene: &mut Scene<'_>) {
-        // A long setting makes metadata that does not fit behind other metadata: it begins a file of its journal.
+        // A long value forces the metadata journal to roll to a new file.
         let long = if scene.random.chance(70) { format!("{:0LONG_SETTING$}:0", 0) } else { String::new() };
         let partitions = 1 + scene.random.below(3) as i32;
         let configs = [("segment.bytes", "16384"), ("leader.replication.throttled.replicas", &long)];
@@ -166,7 +165,7 @@ impl Admin {
     fn remove_records(&mut self, scene: &mut Scene<'_>) {
         let Some((topic, partitions)) = &self.trimmed else { return };
         let partition = scene.random.below(*partitions as usize) as i32;
-        // Mostly a little more than was removed before.
+        // Usually advance the log start offset only slightly.
         let (begins_at, visible) = (scene.history.begins_at(topic, partition), scene.history.visible(topic, partition));
         let first = if scene.random.chance(80) { begins_at } else { 0 };
         let left = (visible - first).max(0) as usize;
@@ -191,7 +190,7 @@ impl Admin {
     fn answered(&mut self, wish: Wish, result: Result<Answer, CallError>, scene: &mut Scene<'_>) {
         let answer = match result {
             Ok(answer) => answer,
-            // Whether it was done is not known: what may be there is never used again.
+            // The outcome is unknown, so stop using the topic.
             Err(_) => {
                 match &wish {
                     Wish::Create(name, _) => scene.history.abandon(name),
@@ -221,7 +220,7 @@ impl Admin {
                     if low < *offset {
                         scene
                             .history
-                            .fail(format!("{topic}-{partition} begins at {low}, not at {offset} as was asked"));
+                            .fail(format!("{topic}-{partition}: low watermark {low} is below the requested {offset}"));
                     }
                     scene.history.told(topic, *partition, low, 0);
                     None
@@ -245,14 +244,14 @@ impl Admin {
             (Ok(None), Wish::Extend(name, partitions)) => scene.history.extend(&name, partitions),
             (Ok(None), Wish::Delete(name)) => {
                 scene.history.deleted(&name);
-                // Another one at once, while the files of the old one are still there. With records of that under way nobody could
-                // say which of them the new one has.
+                // Recreate the topic while its old files still exist. Skip this if records are in flight, because they
+                // could end up in either topic.
                 if self.next_at.is_some() && scene.client.is_drained() {
                     self.create(name, scene);
                 }
             }
             (Ok(None), _) => {}
-            // The metadata log had no room: nothing was done.
+            // The metadata log was full; the request had no effect.
             (Ok(Some(why)), wish) if why.error == ErrorCode::THROTTLING_QUOTA_EXCEEDED => match wish {
                 Wish::Create(name, _) => scene.history.abandon(&name),
                 Wish::Extend(name, partitions) => {
@@ -261,18 +260,18 @@ impl Admin {
                 }
                 _ => {}
             },
-            // The disk is slower than anybody waits for; whatever becomes of it is allowed from the request on.
+            // The disk is slow. The history allows either outcome.
             (Ok(Some(why)), Wish::RemoveBelow(..)) if why.error == ErrorCode::REQUEST_TIMED_OUT => {}
-            // It does not go with the others.
+            // The value conflicts with other settings.
             (Ok(Some(why)), Wish::Tune)
                 if [ErrorCode::INVALID_CONFIG, ErrorCode::INVALID_REQUEST].contains(&why.error) => {}
-            (Ok(Some(why)), wish) => scene.history.fail(format!("{wish:?} was refused: {why}")),
-            (Err(error), wish) => scene.history.fail(format!("the answer to {wish:?} makes no sense: {error}")),
+            (Ok(Some(why)), wish) => scene.history.fail(format!("{wish:?} was rejected: {why}")),
+            (Err(error), wish) => scene.history.fail(format!("malformed response to {wish:?}: {error}")),
         }
     }
 }
 
-/// The first refusal.
+/// Returns the first error.
 fn refusal(results: impl Iterator<Item = Result<(), Refused>>) -> Option<Refused> {
     results.filter_map(Result::err).next()
 }

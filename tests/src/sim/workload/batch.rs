@@ -1,4 +1,4 @@
-//! Batches and produce requests by hand, for those who send what a client sends only when something has gone wrong.
+//! Raw record batches and Produce requests, for workloads that bypass the client's producer.
 
 use std::sync::Arc;
 
@@ -19,22 +19,22 @@ use super::Scene;
 /// The last version of Produce and Fetch that names topics; later ones have their ids instead.
 pub(super) const BY_NAME_MAX: i16 = 12;
 
-/// How long the replicas may take, in milliseconds.
+/// The Produce request's `timeout_ms`.
 const TIMEOUT_MS: i32 = 30_000;
 
-/// Who numbers batches, and how: id, epoch, and the first record's sequence.
+/// Producer id, producer epoch and base sequence.
 pub(super) type Numbering = (i64, i16, i32);
 
-/// Records that go together.
+/// An encoded record batch.
 #[derive(Clone, Debug)]
 pub(super) struct Batch {
     bytes: Bytes,
-    /// Their numbers.
+    /// Record numbers.
     pub(super) records: Vec<u64>,
 }
 
 impl Batch {
-    /// So many new records of a sender.
+    /// Builds a batch of `count` new records and registers them in the history.
     pub(super) fn new(scene: &mut Scene<'_>, sender: u32, count: usize, numbering: Option<Numbering>) -> Self {
         let (id, epoch, sequence) = numbering.unwrap_or((NO_PRODUCER_ID, NO_PRODUCER_EPOCH, NO_SEQUENCE));
         let mut builder = BatchBuilder::new().producer(id, epoch, sequence);
@@ -49,8 +49,7 @@ impl Batch {
         Self { bytes: builder.build().into(), records }
     }
 
-    /// The request that has this written to a partition, to be answered when it is. With `twice` it comes right behind one that
-    /// wants no answer.
+    /// Builds an `acks=all` request. With `twice`, an `acks=0` copy immediately precedes it.
     pub(super) fn produce(&self, topic: &Arc<str>, partition: i32, twice: bool) -> Call {
         let (name, bytes) = (topic.clone(), self.bytes.clone());
         let call = Call::new(ApiKey::Produce, move |header| {
@@ -73,7 +72,7 @@ impl Batch {
     }
 }
 
-/// What became of a batch: its error, and the offset of its first record.
+/// Returns the error code and base offset of a single-partition Produce response.
 pub(super) fn produced(answer: &Answer) -> Result<(ErrorCode, i64), DecodeError> {
     let response: ProduceResponse<'_> = answer.decode()?;
     let first = response.responses.iter().flat_map(|topic| topic.partition_responses).next();

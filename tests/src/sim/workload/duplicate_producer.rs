@@ -1,5 +1,4 @@
-//! An idempotent producer by hand: sends batches twice, one right behind the other, and leaves some out. There is one right
-//! answer to each.
+//! Idempotent producer workload that sends duplicates and sequence gaps.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,35 +17,35 @@ use super::batch::{Batch, produced};
 /// The mean time between two batches.
 const INTERVAL_US: usize = 150_000;
 
-/// How many records a gap stands for.
+/// Sequence numbers skipped by a gap.
 const GAP: i32 = 5;
 
-/// What was asked for last.
+/// A request in flight.
 #[derive(Clone, Debug)]
 enum Wish {
     Id,
     Write(Batch),
-    /// Others are missing in front of it.
+    /// Must be rejected.
     WriteBehindGap,
 }
 
-/// See the module's description.
+/// Checks that the broker deduplicates batches and rejects gaps.
 pub struct Repeater {
     topic: Arc<str>,
     sender: u32,
     /// The producer's id and epoch.
     id: Option<(i64, i16)>,
     sequence: i32,
-    /// Whether the broker knows the producer, and so can tell that something is missing.
+    /// The broker has state for this producer, so it can detect gaps.
     is_known: bool,
     call: Option<(CallId, Wish)>,
-    /// What may have been written, and is sent again.
+    /// A batch with an unknown outcome, to be resent.
     unanswered: Option<Batch>,
     next_at: Option<Duration>,
 }
 
 impl Repeater {
-    /// One that writes to the first partition of a topic.
+    /// Creates a producer for partition 0 of `topic`.
     pub fn new(topic: &str, sender: u32) -> Self {
         Self {
             topic: topic.into(),
@@ -74,7 +73,7 @@ impl Repeater {
                 None => return self.call = Some((id, wish)),
                 Some(Ok(answer)) => {
                     if let Err(error) = self.answered(wish, &answer, scene) {
-                        scene.history.fail(format!("the answer to a producer makes no sense: {error}"));
+                        scene.history.fail(format!("malformed response to a producer: {error}"));
                     }
                 }
                 Some(Err(_)) => {
@@ -85,13 +84,13 @@ impl Repeater {
             }
         }
         if self.next_at.is_some_and(|at| at <= scene.now) {
-            let (call, wish) = self.wish(scene);
+            let (call, wish) = self.next_request(scene);
             self.call = Some((scene.client.call(scene.now, call), wish));
             self.next_at = Some(scene.now + Duration::from_micros(1 + scene.random.below(2 * INTERVAL_US) as u64));
         }
     }
 
-    fn wish(&mut self, scene: &mut Scene<'_>) -> (Call, Wish) {
+    fn next_request(&mut self, scene: &mut Scene<'_>) -> (Call, Wish) {
         let Some((id, epoch)) = self.id else {
             let call = Call::new(ApiKey::InitProducerId, |header| {
                 encode_request(header, &InitProducerIdRequest { transaction_timeout_ms: 60_000, ..Default::default() })
@@ -126,16 +125,16 @@ impl Repeater {
                     self.unanswered = Some(batch);
                 }
                 (error, _) => {
-                    scene.history.refused(&self.topic, 0, &format!("{error}, and nothing is missing"));
-                    // Where a disk lies, the broker may have forgotten what came before.
+                    scene.history.refused(&self.topic, 0, &format!("{error} for an in-sequence batch"));
+                    // Silent disk corruption may have destroyed the producer state.
                     (self.id, self.sequence, self.is_known) = (None, 0, false);
                 }
             },
             Wish::WriteBehindGap => {
                 let (error, first) = produced(answer)?;
                 if error.is_none() {
-                    let what = format!("{}-0: a batch was taken at {first}", self.topic);
-                    scene.history.fail(format!("{what}, and {GAP} records in front of it were never sent"));
+                    let what = format!("{}-0: batch accepted at offset {first}", self.topic);
+                    scene.history.fail(format!("{what} despite a sequence gap of {GAP}"));
                 }
             }
         }
@@ -143,6 +142,6 @@ impl Repeater {
     }
 
     pub(super) fn waits_for(&self) -> Option<String> {
-        self.call.as_ref().map(|(_, wish)| format!("{wish:?} is not answered"))
+        self.call.as_ref().map(|(_, wish)| format!("no response to {wish:?}"))
     }
 }

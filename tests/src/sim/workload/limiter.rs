@@ -1,4 +1,4 @@
-//! Gives all clients quotas that hold them back, changes them, and takes them away before everything has to come to its end.
+//! Workload that changes the default client quotas and removes them before the liveness checks.
 
 use std::time::Duration;
 
@@ -12,23 +12,23 @@ use corelog_wire::frame::encode_request;
 
 use super::Scene;
 
-/// Bytes a second that all clients may write together, or read.
+/// Quota values in bytes per second.
 const RATES: [Option<f64>; 4] = [None, Some(10_000.0), Some(40_000.0), Some(200_000.0)];
 
-/// How long quotas stay as they are, in microseconds at most.
+/// Maximum interval between quota changes.
 const PAUSE_US_MAX: usize = 20_000_000;
 
-/// See the module's description.
+/// Sends AlterClientQuotas requests.
 pub struct Limiter {
-    /// From then on it wants no quotas.
+    /// When to remove the quotas.
     until: Duration,
     next_at: Option<Duration>,
-    /// The change under way, and whether it is the last one.
+    /// The request in flight, and whether it is the last.
     call: Option<(CallId, bool)>,
 }
 
 impl Limiter {
-    /// A client that sets quotas until a moment of the simulation.
+    /// Creates a workload that sets quotas until virtual time `until`.
     pub fn new(until: Duration) -> Self {
         Self { until, next_at: Some(Duration::ZERO), call: None }
     }
@@ -38,7 +38,7 @@ impl Limiter {
     }
 
     pub(super) fn waits_for(&self) -> Option<String> {
-        (self.next_at.is_some() || self.call.is_some()).then(|| "quotas are not taken away".to_owned())
+        (self.next_at.is_some() || self.call.is_some()).then(|| "quotas are still set".to_owned())
     }
 
     pub(super) fn step(&mut self, scene: &mut Scene<'_>) {
@@ -52,9 +52,9 @@ impl Limiter {
             });
             match error {
                 Some(Some(ErrorCode::NONE)) if is_last => return,
-                // The connection broke, or the metadata log had no room.
+                // Broken connections and a full metadata log are expected.
                 None | Some(Some(ErrorCode::NONE | ErrorCode::THROTTLING_QUOTA_EXCEEDED)) => {}
-                Some(error) => scene.history.fail(format!("quotas were not changed: {error:?}")),
+                Some(error) => scene.history.fail(format!("AlterClientQuotas failed: {error:?}")),
             }
             let pause = Duration::from_micros(scene.random.below(PAUSE_US_MAX) as u64);
             self.next_at = Some((scene.now + pause).min(self.until).max(scene.now + Duration::from_millis(100)));
@@ -68,7 +68,7 @@ impl Limiter {
     }
 }
 
-/// Sets or removes the quotas of clients that have none of their own.
+/// Builds a request that sets or removes the default client-id quotas.
 fn alter_quotas(rates: [(&'static str, Option<f64>); 2]) -> Call {
     Call::new(ApiKey::AlterClientQuotas, move |header| {
         let entity = [EntityData { entity_type: "client-id", entity_name: None }];

@@ -1,4 +1,4 @@
-//! A member of a consumer group: reads what it is given, deals with it, commits, leaves and comes back.
+//! Consumer group workload.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,16 +10,16 @@ use corelog_client::group_member::{GroupConfig, GroupEvent};
 use super::super::history::History;
 use super::Scene;
 
-/// See the module's description.
+/// A group member that consumes its assignment and commits offsets.
 pub struct Member {
     config: GroupConfig,
     is_in: bool,
-    /// Partitions of which it has read nothing since it got them.
+    /// Partitions not yet fetched since they were assigned.
     fresh: BTreeSet<(String, i32)>,
 }
 
 impl Member {
-    /// A member that is about to join.
+    /// Creates a member that joins on its first step.
     pub fn new(config: GroupConfig) -> Self {
         Self { config, is_in: false, fresh: BTreeSet::new() }
     }
@@ -40,7 +40,7 @@ impl Member {
                 }
                 GroupEvent::Failed(error) => {
                     let group = &self.config.group_id;
-                    scene.history.fail(format!("a member of group {group} cannot go on: {error}"));
+                    scene.history.fail(format!("member of group {group} failed: {error}"));
                 }
                 GroupEvent::OutOfRange(topic, partition, offset) => {
                     scene.history.out_of_range(&topic, partition, offset)
@@ -70,7 +70,7 @@ impl Member {
     pub(super) fn waits_for(&self, client: &Client, history: &History) -> Option<String> {
         let group = &self.config.group_id;
         if !client.is_group_settled() {
-            return Some(format!("group {group} does not settle"));
+            return Some(format!("group {group} is not stable"));
         }
         let behind = |topic: &String| {
             let (_, count) = history.topics().find(|(rules, _)| rules.name == *topic)?;

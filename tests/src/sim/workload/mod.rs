@@ -1,8 +1,7 @@
-//! What the simulated clients do: each is a whole [`Client`] with a role.
+//! Simulated workloads. Each is a [`Role`] that drives a real [`Client`].
 //!
-//! A role is stepped after every event of its client and when its own time has come; it takes what the client has for it,
-//! tells the [`History`], and gives the client more to do. It never asks the broker behind the client's back. Some write their
-//! requests themselves, since a client that does everything right never makes them.
+//! A role is stepped after each client event and at its own deadline. It reports results to the [`History`] and issues
+//! new requests, always through the client. Some roles encode requests that a correct client would never send.
 
 mod admin;
 mod batch;
@@ -38,7 +37,7 @@ pub use time_seeker::TimeSeeker;
 pub use topic_creation_racer::Scout;
 pub use topic_setup::{FoundedTopic, Founder};
 
-/// What a role has to do with.
+/// The environment of a workload step.
 pub struct Scene<'a> {
     /// The time since the simulation began.
     pub now: Duration,
@@ -46,42 +45,42 @@ pub struct Scene<'a> {
     pub wall_ms: i64,
     /// The client.
     pub client: &'a mut Client,
-    /// What was promised.
+    /// Receives and checks observations.
     pub history: &'a mut History,
-    /// The role's own randomness.
+    /// The role's random stream.
     pub random: &'a mut Random,
 }
 
-/// What a client does.
+/// A client's workload.
 pub enum Role {
-    /// Writes.
+    /// Produces records.
     Producer(Producer),
-    /// Reads partitions by itself.
+    /// Consumes manually assigned partitions.
     Reader(Reader),
     /// Reads as a member of a group.
     Member(Member),
-    /// Creates, changes and deletes.
+    /// Sends admin requests.
     Admin(Admin),
-    /// Creates what everybody needs.
+    /// Creates the initial topics.
     Founder(Founder),
-    /// Writes batches twice, or too early.
+    /// Sends duplicates and sequence gaps.
     Repeater(Repeater),
-    /// Writes without waiting for answers.
+    /// Pipelines Produce requests.
     Streamer(Streamer),
     /// Reads in one fetch session.
     SessionReader(SessionReader),
-    /// Is the only member of a group.
+    /// Tests session expiry and generation fencing.
     Loner(Loner),
-    /// Uses topics that are not there yet for everybody.
+    /// Uses topics while they are being created.
     Scout(Scout),
-    /// Asks for records by time.
+    /// Looks up offsets by timestamp.
     TimeSeeker(TimeSeeker),
     /// Sets quotas.
     Limiter(Limiter),
 }
 
 impl Role {
-    /// Does what there is to do.
+    /// Handles client events and issues the requests that are due.
     pub fn step(&mut self, scene: &mut Scene<'_>) {
         match self {
             Self::Producer(role) => role.step(scene),
@@ -99,7 +98,7 @@ impl Role {
         }
     }
 
-    /// When it wants to be stepped though nothing happened.
+    /// Returns the role's next deadline.
     pub fn next_at(&self) -> Option<Duration> {
         match self {
             Self::Producer(role) => role.next_at(),
@@ -117,7 +116,7 @@ impl Role {
         }
     }
 
-    /// Begins nothing new from now on; what is under way comes to its end.
+    /// Stops starting new work.
     pub fn finish(&mut self) {
         match self {
             Self::Producer(role) => role.finish(),
@@ -132,14 +131,14 @@ impl Role {
         }
     }
 
-    /// Looks whether it has seen all that it should, once it waits for nothing.
+    /// Runs the final checks of a finished role.
     pub fn audit(&self, history: &mut History) {
         if let Self::Reader(role) = self {
             role.audit(history);
         }
     }
 
-    /// What it still waits for, if it is not done.
+    /// Describes outstanding work, or returns `None` if the role is done.
     pub fn waits_for(&self, client: &Client, history: &History) -> Option<String> {
         match self {
             Self::Producer(_) if !client.is_drained() => Some("records are not delivered".to_owned()),

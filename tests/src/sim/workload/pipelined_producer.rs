@@ -1,5 +1,4 @@
-//! A producer by hand that waits for no answer before it sends more, and sends nothing twice: what it writes over one
-//! connection stands in the log once, and in its order.
+//! Workload that pipelines Produce requests without retries.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,23 +9,22 @@ use corelog_client::call::CallId;
 use super::Scene;
 use super::batch::{Batch, produced};
 
-/// See the module's description.
+/// Checks that batches sent on one connection are appended once and in order.
 pub struct Streamer {
     topic: Arc<str>,
     partition: i32,
-    /// What its records are known by. It counts as another sender behind everything that went wrong: nobody promises an order
-    /// between two connections.
+    /// Sender id in the history. Changes after a connection failure, because ordering is per connection.
     sender: u32,
     /// The mean time between two batches.
     interval: Duration,
-    /// How many requests may be under way.
+    /// Maximum requests in flight.
     requests_max: usize,
     calls: VecDeque<(CallId, Batch)>,
     next_at: Option<Duration>,
 }
 
 impl Streamer {
-    /// One that writes to a partition, about every `interval` and with so many requests under way.
+    /// Creates a producer for one partition.
     pub fn new(topic: &str, partition: i32, interval: Duration, requests_max: usize, sender: u32) -> Self {
         let (calls, next_at) = (VecDeque::new(), Some(Duration::ZERO));
         Self { topic: topic.into(), partition, sender, interval, requests_max, calls, next_at }
@@ -43,7 +41,7 @@ impl Streamer {
     pub(super) fn step(&mut self, scene: &mut Scene<'_>) {
         while let Some((id, _)) = self.calls.front() {
             let Some(result) = scene.client.take_answer(*id) else { break };
-            let (_, batch) = self.calls.pop_front().expect("it was looked at");
+            let (_, batch) = self.calls.pop_front().expect("checked above");
             match result.map(|answer| produced(&answer)) {
                 Ok(Ok((error, first))) if error.is_none() => {
                     scene.history.acknowledged(&self.topic, self.partition, first, &batch.records);
@@ -51,7 +49,7 @@ impl Streamer {
                 Ok(Ok((error, _))) if error.is_retriable() => {}
                 Ok(Ok((error, _))) => scene.history.refused(&self.topic, self.partition, &error.to_string()),
                 Ok(Err(error)) => {
-                    scene.history.fail(format!("the answer to a producer makes no sense: {error}"));
+                    scene.history.fail(format!("malformed Produce response: {error}"));
                 }
                 Err(_) => self.sender += NEXT_SENDER,
             }
@@ -67,9 +65,9 @@ impl Streamer {
     }
 
     pub(super) fn waits_for(&self) -> Option<String> {
-        self.calls.front().map(|(_, batch)| format!("records {:?} are not answered", batch.records))
+        self.calls.front().map(|(_, batch)| format!("no response for records {:?}", batch.records))
     }
 }
 
-/// No other sender has a number that follows from one by this.
+/// Increment that yields a sender id no other workload uses.
 const NEXT_SENDER: u32 = 1 << 16;

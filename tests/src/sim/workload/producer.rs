@@ -1,4 +1,4 @@
-//! Writes records at random moments, about so many in a second.
+//! Producer workload.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -9,32 +9,32 @@ use corelog_wire::record_batch::NewRecord;
 use super::super::values;
 use super::Scene;
 
-/// How a producer writes; how its client sends is the client's.
+/// The shape of a producer's load.
 #[derive(Clone, Debug)]
 pub struct ProducerPlan {
-    /// Where to.
+    /// Target topic.
     pub topic: String,
     /// The mean time between two bursts.
     pub interval: Duration,
-    /// How many records a burst has.
+    /// Records per burst.
     pub burst: Range<usize>,
-    /// How many keys there are; 0 for records without.
+    /// Number of distinct keys; 0 for null keys.
     pub keys: u32,
-    /// Whether the broker is to recognise what is sent twice.
+    /// Whether idempotence is enabled.
     pub is_idempotent: bool,
 }
 
-/// See the module's description.
+/// Produces bursts of records at random intervals.
 pub struct Producer {
     plan: ProducerPlan,
-    /// What its records are known by.
+    /// Sender id in the history.
     sender: u32,
     next_at: Option<Duration>,
     value: Vec<u8>,
 }
 
 impl Producer {
-    /// A producer with a number of its own.
+    /// Creates a producer with a unique `sender` id.
     pub fn new(plan: ProducerPlan, sender: u32) -> Self {
         Self { plan, sender, next_at: Some(Duration::ZERO), value: Vec::new() }
     }
@@ -69,20 +69,20 @@ impl Producer {
             value: Some(&self.value),
             headers: &[],
         };
-        // What is refused is not sent: there will be others.
+        // Drop the record if the client cannot accept it.
         if scene.client.produce(scene.now, &self.plan.topic, None, &record, number.into()).is_ok() {
             scene.history.sent(self.sender, key, self.plan.is_idempotent, scene.wall_ms);
         }
     }
 }
 
-/// Notes what became of records.
+/// Records delivery reports in the history.
 pub(super) fn take_deliveries(scene: &mut Scene<'_>) {
     while let Some(delivery) = scene.client.take_delivery() {
         let (topic, partition) = (&delivery.topic, delivery.partition);
         match delivery.result {
             Ok(first) if first >= 0 => scene.history.acknowledged(topic, partition, first, &delivery.tokens),
-            // Nobody says where they are.
+            // The offsets are unknown.
             Ok(_) | Err(DeliveryError::TimedOut(_)) => {}
             Err(error) => scene.history.refused(topic, partition, &error.to_string()),
         }

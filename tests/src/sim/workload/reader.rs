@@ -1,4 +1,4 @@
-//! Reads all partitions of a topic, each from a place of its own; every now and then one of them anew from elsewhere.
+//! Consumer workload with manual assignment and random seeks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,25 +8,25 @@ use corelog_client::consumer::{Position, ReadError, ReadEvent};
 use super::super::history::History;
 use super::Scene;
 
-/// The mean time after which a reader turns to another place.
+/// Mean interval between seeks.
 const SEEK_INTERVAL_US: usize = 20_000_000;
 
-/// See the module's description.
+/// Consumes one topic outside a group.
 pub struct Reader {
     topic: String,
     /// The next offset of each partition.
     positions: BTreeMap<i32, i64>,
-    /// The partition that it reads, if not all.
+    /// Restricts the reader to one partition.
     only: Option<i32>,
-    /// Whether it stays where it is once it has begun.
+    /// Disables random seeks.
     is_steady: bool,
-    /// The newest record of each key that it has read, by partition and key.
+    /// Latest offset read, by partition and key.
     newest: BTreeMap<(i32, u32), i64>,
     next_at: Option<Duration>,
 }
 
 impl Reader {
-    /// A reader that jumps about.
+    /// Creates a reader that seeks at random.
     pub fn new(topic: String) -> Self {
         Self {
             topic,
@@ -113,14 +113,14 @@ impl Reader {
         self.is_steady = true;
     }
 
-    /// Having read everything from the beginning, it has read the newest record of each key.
+    /// Checks that a full read returned the latest record of each key.
     pub(super) fn audit(&self, history: &mut History) {
         for partition in self.positions.keys() {
             for (key, offset) in history.newest_by_key(&self.topic, *partition) {
                 let read = self.newest.get(&(*partition, key)).copied().unwrap_or(-1);
                 if read < offset {
                     let what = format!("{}-{partition}: the newest record of key {key}", self.topic);
-                    history.fail(format!("{what} is at {offset}, and there is none behind {read}"));
+                    history.fail(format!("{what} is at offset {offset}, but the last one read was at {read}"));
                 }
             }
         }

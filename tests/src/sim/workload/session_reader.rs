@@ -1,5 +1,4 @@
-//! A reader by hand that keeps an incremental fetch session (KIP-227) as long as it can: it names only what has changed, and
-//! believes that there is nothing new where the broker says nothing.
+//! Incremental fetch session workload (KIP-227).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,23 +17,23 @@ use super::super::history::History;
 use super::Scene;
 use super::batch::BY_NAME_MAX;
 
-/// How long the broker may wait for records, in milliseconds.
+/// The Fetch request's `max_wait_ms`.
 const WAIT_MS: i32 = 500;
 
-/// What an answer may bring, in bytes: little, so that much is left for the next one.
+/// Response size limit. Small, so that partitions often have data left over.
 const BYTES_MAX: i32 = 3_000;
 
-/// How long it waits before it asks again, in microseconds, while others write.
+/// Maximum pause between fetches while producers are running.
 const PAUSE_US: usize = 100_000;
 
-/// See the module's description.
+/// Lists only changed partitions in its requests, and assumes that partitions omitted from a response have no new data.
 pub struct SessionReader {
     topic: Arc<str>,
     /// The next offset of each partition.
     positions: BTreeMap<i32, i64>,
-    /// The session and its epoch; none is 0 and 0.
+    /// Session id and epoch; `(0, 0)` requests a new session.
     session: (i32, i32),
-    /// What the session does not know yet.
+    /// Partitions whose fetch offset changed since the last request.
     changed: BTreeSet<i32>,
     call: Option<CallId>,
     next_at: Option<Duration>,
@@ -43,7 +42,7 @@ pub struct SessionReader {
 }
 
 impl SessionReader {
-    /// One that reads all partitions that a topic has.
+    /// Creates a reader for all partitions of `topic`.
     pub fn new(topic: &str, partitions: i32) -> Self {
         let positions: BTreeMap<i32, i64> = (0..partitions).map(|partition| (partition, 0)).collect();
         let changed = positions.keys().copied().collect();
@@ -66,7 +65,7 @@ impl SessionReader {
             self.next_at = Some(scene.now + Duration::from_micros(scene.random.below(self.pause_us) as u64));
             match result.map(|answer| self.answered(&answer, scene)) {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => scene.history.fail(format!("the answer to a fetch makes no sense: {error}")),
+                Ok(Err(error)) => scene.history.fail(format!("malformed Fetch response: {error}")),
                 Err(_) => self.begin_again(),
             }
         }
@@ -76,7 +75,7 @@ impl SessionReader {
         }
     }
 
-    /// The next request of the session, or the first of another one.
+    /// Builds the next full or incremental request.
     fn fetch(&mut self) -> Call {
         let (topic, (session_id, session_epoch)) = (self.topic.clone(), self.session);
         let partition = |partition: i32| FetchPartition {
@@ -100,7 +99,7 @@ impl SessionReader {
             };
             encode_request(header, &request)
         });
-        // Sent again it would be of an earlier epoch.
+        // Not retriable: a retry would carry a stale session epoch.
         let mut call = call.to(Target::Leader(self.topic.clone(), 0)).changing();
         call.version_max = BY_NAME_MAX;
         call
@@ -130,7 +129,7 @@ impl SessionReader {
     fn read(&mut self, answer: &Answer, data: &PartitionData<'_>, scene: &mut Scene<'_>) {
         let (topic, partition) = (&self.topic, data.partition_index);
         let Some(position) = self.positions.get_mut(&partition) else {
-            return scene.history.fail(format!("{topic}-{partition} is in a fetch session that does not want it"));
+            return scene.history.fail(format!("{topic}-{partition} was returned but is not in the fetch session"));
         };
         if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
             scene.history.out_of_range(topic, partition, *position);
@@ -144,7 +143,7 @@ impl SessionReader {
             *position = fetched.next;
             self.changed.insert(partition);
         } else if !fetched.records.is_empty() {
-            scene.history.fail(format!("{topic}-{partition}: read from {position}, and was sent only what is before"));
+            scene.history.fail(format!("{topic}-{partition}: fetch at {position} returned only earlier records"));
         }
     }
 

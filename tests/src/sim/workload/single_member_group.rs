@@ -1,5 +1,4 @@
-//! The only member of a group, by hand: gives no other sign of life than heartbeats for longer than a session lasts, then joins
-//! anew, and commits as who it was before.
+//! Workload that tests session expiry and generation fencing with raw group requests.
 
 use std::time::Duration;
 
@@ -20,13 +19,12 @@ use corelog_wire::frame::encode_request;
 use super::super::trace;
 use super::Scene;
 
-/// After so long without a sign of life it may be given up.
 const SESSION: Duration = Duration::from_secs(6);
 
 /// The time between two requests.
 const INTERVAL: Duration = Duration::from_millis(1_500);
 
-/// How many heartbeats there are in one generation.
+/// Heartbeats per generation.
 const HEARTBEATS: u32 = 7;
 
 /// The last version of FindCoordinator that asks for one group.
@@ -35,42 +33,41 @@ const FIND_ONE_MAX: i16 = 3;
 /// The last version of OffsetCommit that names topics.
 const COMMIT_BY_NAME_MAX: i16 = 9;
 
-/// What kind of protocol it speaks, and the protocol.
+/// Protocol type and protocol name.
 const PROTOCOL: &str = "alone";
 
-/// What it does next, or has just asked for.
+/// The next request, or the one in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Asks where its group is: only that brings the topic into being that groups are kept in.
+    /// FindCoordinator, which triggers creation of the offsets topic.
     Find,
     Join,
     Sync,
-    /// Commits as a member of the generation before.
+    /// Commits with the previous generation id.
     CommitLate,
-    /// So many more, then it joins anew.
+    /// Holds the number of heartbeats left before rejoining.
     Heartbeat(u32),
 }
 
-/// See the module's description.
+/// Sends only heartbeats for longer than the session timeout, rejoins, then commits with the stale generation.
 pub struct Loner {
     group: String,
-    /// The topic of which it commits offsets.
+    /// The topic to commit offsets for.
     topic: String,
     member: String,
     generation: i32,
-    /// The generation before, if it was in one.
     late: Option<i32>,
-    /// The broker has said so, and has to remember as long as there are signs of life.
+    /// The broker confirmed the membership, and the session cannot have expired since.
     is_member: bool,
     stage: Stage,
-    /// When the last sign of life was sent that was answered.
+    /// Send time of the last successful request that renews the session.
     alive_at: Duration,
     call: Option<(CallId, Duration)>,
     next_at: Option<Duration>,
 }
 
 impl Loner {
-    /// One with a number, and so a group, of its own.
+    /// Creates the only member of a group named after `number`.
     pub fn new(number: u32, topic: &str) -> Self {
         Self {
             group: format!("lone-{number}"),
@@ -100,7 +97,7 @@ impl Loner {
             self.call = None;
             match result.map(|answer| self.answered(&answer, sent_at, scene)) {
                 Ok(Ok(())) | Err(_) => {}
-                Ok(Err(error)) => scene.history.fail(format!("the answer to a member makes no sense: {error}")),
+                Ok(Err(error)) => scene.history.fail(format!("malformed group response: {error}")),
             }
         }
         if self.next_at.is_some_and(|at| at <= scene.now) {
@@ -152,7 +149,7 @@ impl Loner {
                 encode_request(header, &request)
             }),
             Stage::CommitLate => {
-                let late = self.late.expect("it was in a generation before");
+                let late = self.late.expect("member has rejoined");
                 let mut call = Call::new(ApiKey::OffsetCommit, move |header| {
                     let partitions = [OffsetCommitRequestPartition { partition_index: 0, ..Default::default() }];
                     let topics = [OffsetCommitRequestTopic {
@@ -213,7 +210,7 @@ impl Loner {
                 if error == Some(ErrorCode::NONE) {
                     let (group, late, generation) = (&self.group, self.late, self.generation);
                     let what = format!("group {group} is in generation {generation}");
-                    scene.history.fail(format!("{what}, and took a commit of a member of {late:?}"));
+                    scene.history.fail(format!("{what}, but accepted a commit from generation {late:?}"));
                 }
                 self.stage = Stage::Heartbeat(HEARTBEATS);
                 return Ok(());
@@ -221,12 +218,10 @@ impl Loner {
             Stage::Heartbeat(left) => {
                 let error = answer.decode::<HeartbeatResponse>()?.error_code;
                 if error.is_none() {
-                    // A broker that still reads its groups says so to everybody, also to whom it has given up before.
+                    // A loading coordinator accepts all heartbeats, so success does not revive an expired session.
                     self.is_member &= scene.now - self.alive_at < SESSION;
                     self.stage = left.checked_sub(1).map_or(Stage::Join, Stage::Heartbeat);
                     self.late = Some(self.generation);
-                    // It prolongs a session and brings none back: as long as a broker reads its groups, it says yes to everybody.
-                    self.is_member &= scene.now - self.alive_at < SESSION;
                 }
                 error
             }
@@ -239,14 +234,14 @@ impl Loner {
             ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION => {
                 let silent = scene.now - self.alive_at;
                 if self.is_member && silent < SESSION && self.stage != Stage::Sync {
-                    let what = format!("the only member of group {} was thrown out", self.group);
-                    scene.history.fail(format!("{what} with {error}, {silent:?} after a sign of life"));
+                    let what = format!("the only member of group {} was evicted", self.group);
+                    scene.history.fail(format!("{what} with {error}, {silent:?} after a heartbeat"));
                 }
                 (self.member, self.is_member) = (String::new(), false);
                 (self.late, self.stage) = (None, Stage::Join);
             }
             ErrorCode::REBALANCE_IN_PROGRESS => self.stage = Stage::Join,
-            // It is asked again, or joins with the id that it was given.
+            // Retry, with the assigned member id if there is one.
             _ => {}
         }
         Ok(())

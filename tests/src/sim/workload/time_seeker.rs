@@ -1,4 +1,4 @@
-//! Asks from which record on a partition has those of a time, above all of the newest, which are on the disk in part.
+//! ListOffsets-by-timestamp workload.
 
 use std::time::Duration;
 
@@ -9,22 +9,22 @@ use corelog_wire::api::list_offsets::{ListOffsetsResponse, MAX_TIMESTAMP};
 
 use super::Scene;
 
-/// The mean time between two questions.
+/// Mean interval between lookups.
 const INTERVAL_US: usize = 500_000;
-/// Half of the questions are about one of so many records at the end.
+/// Half of the lookups target this many records at the log end.
 const NEWEST: usize = 100;
 
-/// What was asked.
+/// A request in flight.
 struct Question {
     id: CallId,
     partition: i32,
-    /// None: for the latest of all records.
+    /// Target timestamp; `None` for `MAX_TIMESTAMP`.
     at_ms: Option<i64>,
-    /// Up to where records were visible by then.
+    /// The known high watermark when the request was sent.
     visible: i64,
 }
 
-/// See the module's description.
+/// Looks up timestamps, favouring recent records that are only partly written back.
 pub struct TimeSeeker {
     topic: String,
     partitions: i32,
@@ -33,7 +33,7 @@ pub struct TimeSeeker {
 }
 
 impl TimeSeeker {
-    /// For a topic with so many partitions.
+    /// Creates a workload for `topic`.
     pub fn new(topic: String, partitions: i32) -> Self {
         Self { topic, partitions, question: None, next_at: Some(Duration::ZERO) }
     }
@@ -76,10 +76,10 @@ impl TimeSeeker {
 
     fn answered(&self, question: &Question, answer: &Answer, scene: &mut Scene<'_>) {
         let Ok(response) = answer.decode::<ListOffsetsResponse<'_>>() else {
-            return scene.history.fail(format!("an answer about times in {} makes no sense", self.topic));
+            return scene.history.fail(format!("malformed ListOffsets response for {}", self.topic));
         };
         let found = response.topics.first().and_then(|topic| topic.partitions.first());
-        // Those who are refused may ask again.
+        // An error response is not a violation.
         let Some(found) = found.filter(|found| found.error_code.is_none()) else { return };
         let record = (found.offset >= 0).then_some((found.offset, found.timestamp));
         let Question { partition, at_ms, visible, .. } = *question;

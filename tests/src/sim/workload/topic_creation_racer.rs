@@ -1,5 +1,4 @@
-//! Looks at topics while they are being created, and uses them as soon as it is shown them: before whoever creates them has an
-//! answer.
+//! Workload that uses topics as soon as they appear in Metadata, possibly before CreateTopics returns.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,15 +13,14 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::Scene;
 
-/// How long it waits before it looks again.
+/// Interval between Metadata requests.
 const PAUSE: Duration = Duration::from_micros(300);
 
-/// See the module's description.
+/// Checks that a topic listed in Metadata is usable on all shards.
 #[derive(Default)]
 pub struct Scout {
-    /// What it has asked for; with a topic, where that ends.
+    /// The request in flight: ListOffsets if it has a topic, otherwise Metadata.
     call: Option<(CallId, Option<String>)>,
-    /// The topics that it was shown.
     shown: BTreeSet<String>,
     next_at: Option<Duration>,
 }
@@ -40,7 +38,7 @@ impl Scout {
                 None => self.looked(&answer, scene),
             });
             if let Ok(Err(error)) = taken {
-                scene.history.fail(format!("an answer about new topics makes no sense: {error}"));
+                scene.history.fail(format!("malformed response for a new topic: {error}"));
             }
             self.next_at = Some(scene.now + PAUSE);
         }
@@ -53,13 +51,13 @@ impl Scout {
         }
     }
 
-    /// Uses a topic that is there.
+    /// Sends ListOffsets for the first topic that exists.
     fn looked(&mut self, answer: &Answer, scene: &mut Scene<'_>) -> Result<(), DecodeError> {
         let topics = admin::topics_described(answer)?;
         if let Some(topic) = topics.into_iter().find(|topic| topic.error.is_none()) {
             let partitions = topic.partitions.iter().map(|partition| partition.index).collect();
             let call = list_offsets(0, &topic.name.as_str().into(), partitions, LATEST_TIMESTAMP, false);
-            // Over another connection it may be news again.
+            // Not retriable: another connection's shard may not know the topic yet.
             let call = call.to(Target::Any).changing();
             self.shown.insert(topic.name.clone());
             self.call = Some((scene.client.call(scene.now, call), Some(topic.name)));
@@ -72,7 +70,7 @@ impl Scout {
         let mut partitions = response.topics.iter().flat_map(|topic| topic.partitions);
         let is_unknown = partitions.any(|partition| partition.error_code == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         if is_unknown && !scene.history.may_be_gone(topic) {
-            scene.history.fail(format!("{topic} was shown to a client, and is unknown when it is used"));
+            scene.history.fail(format!("{topic} is listed in Metadata but unknown to ListOffsets"));
         }
         Ok(())
     }

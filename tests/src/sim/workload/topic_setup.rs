@@ -1,4 +1,4 @@
-//! Creates the topics that everybody uses, before anybody does.
+//! Workload that creates the plan's topics before the other clients start.
 
 use corelog_client::admin::{self, NewTopic};
 use corelog_client::call::CallId;
@@ -7,26 +7,26 @@ use corelog_wire::error_code::ErrorCode;
 use super::super::history::TopicRules;
 use super::Scene;
 
-/// A topic to be created: its rules, how many partitions it has, and its settings.
+/// A topic to create.
 #[derive(Clone, Debug)]
 pub struct FoundedTopic {
-    /// What it promises.
+    /// The guarantees to check.
     pub rules: TopicRules,
-    /// How many partitions.
+    /// Partition count.
     pub partitions: i32,
-    /// Its settings.
+    /// Topic configuration.
     pub configs: Vec<(String, String)>,
 }
 
-/// See the module's description.
+/// Creates topics one at a time.
 pub struct Founder {
-    /// What is still to be created, the next one last.
+    /// Remaining topics, created from the back.
     topics: Vec<FoundedTopic>,
     call: Option<CallId>,
 }
 
 impl Founder {
-    /// A client that is to create these, one after the other.
+    /// Returns a workload that creates `topics`.
     pub fn new(topics: Vec<FoundedTopic>) -> Self {
         Self { topics, call: None }
     }
@@ -38,12 +38,12 @@ impl Founder {
             let created = created.and_then(|answer| admin::topics_created(&answer).map_err(|error| error.to_string()));
             match created.map(|all| all.into_iter().find_map(|one| one.result.err())) {
                 Ok(None) => {
-                    let topic = self.topics.pop().expect("it was asked for");
+                    let topic = self.topics.pop().expect("a request was in flight");
                     scene.history.create(topic.rules, topic.partitions);
                 }
-                // The metadata log has no room for the moment.
+                // The metadata log is full; retry.
                 Ok(Some(refused)) if refused.error == ErrorCode::THROTTLING_QUOTA_EXCEEDED => {}
-                failed => return scene.history.fail(format!("a topic was not created: {failed:?}")),
+                failed => return scene.history.fail(format!("topic creation failed: {failed:?}")),
             }
         }
         if self.call.is_none()

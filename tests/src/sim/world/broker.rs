@@ -1,4 +1,4 @@
-//! The broker's side of the simulation: starts, turns, its disk, what its shards send to each other and to clients.
+//! Broker side of the simulation: recovery, event loop iterations, disk I/O and message delivery.
 
 use bytes::Bytes;
 use corelog_shard::io::{Action, Event, FileId, Piece, Pieces};
@@ -16,32 +16,31 @@ use super::super::report::{CUT_START, HELD_BACK, queues};
 use super::super::trace;
 use super::{HOST, Occurrence, World};
 
-/// The port on which brokers are.
+/// The broker's advertised port.
 pub(super) const PORT: u16 = 9092;
 
-/// Something that no client waits for is told within this.
+/// Maximum delay of an event that no client is waiting for.
 const BY_THE_WAY_US: u64 = 2_000;
 
-/// After how long a start that was refused is tried again, in microseconds.
+/// Delay before a restart after a failure.
 const START_AGAIN_US: u64 = 1_000_000;
 
-/// For how long a broker may not know that there is space again, in microseconds: it waits a second before it tries again to
-/// write, and a slow disk takes as long for it.
+/// How long disk-full errors may persist after space is freed: the one-second retry backoff plus slow I/O.
 const TRY_AGAIN_US: u64 = 3_000_000;
 
-/// How often the host looks how much space is free, in microseconds.
+/// Interval between free space checks.
 const FREE_SPACE_US: u64 = 1_000_000;
 
-/// The shard that asked for something.
+/// Returns the index of the core that runs `shard`.
 fn core_of(shard: ShardId) -> usize {
     usize::from(shard.0)
 }
 
 impl World {
-    /// Starts a node on what its disk holds; the power may go again meanwhile.
+    /// Recovers a node from its disk, injecting the planned power cuts.
     pub(super) fn start(&mut self, node: usize) {
-        let mut disk = self.nodes[node].disk.take().expect("a node that starts has its disk to itself");
-        // Its time goes on with the start; nothing is in flight.
+        let mut disk = self.nodes[node].disk.take().expect("node has a disk");
+        // Nothing is in flight; this only advances the disk's clock.
         let _ = disk.advance_to(self.now_us);
         let seed = self.random.next_u64();
         let mut options = self.start_options(node, seed);
@@ -50,7 +49,7 @@ impl World {
         if self.plan.disk == DiskPlan::Lying
             && result.as_ref().is_err_and(|error| error.kind == StartErrorKind::Damaged)
         {
-            self.report.saw("a start names what is lost, and goes on without it");
+            self.report.saw("recovery: data loss accepted");
             options.accept_loss = true;
             disk = disk.kill(options.seed);
             result = start(&mut disk, self.plan.config.clone(), &options);
@@ -73,7 +72,7 @@ impl World {
         }
     }
 
-    /// A process that has started goes to work, once the start has taken its time.
+    /// Installs a recovered process. Its cores start once the time that recovery took has passed.
     fn begin(&mut self, node: usize, disk: FaultDisk, shards: Vec<Shard>, report: StartReport) {
         let ready_at = disk.now_us().max(self.now_us);
         let place = &mut self.nodes[node];
@@ -84,21 +83,21 @@ impl World {
         process.cores.iter_mut().for_each(|core| core.stands_still_until = ready_at);
         let cores = process.cores.len();
         place.process = Some(process);
-        // Where the disk fails, the stop may not have been noted; the log says so then.
+        // A faulty disk may have failed the write of the clean shutdown marker.
         if !report.was_clean && ended == End::Stopped && self.plan.disk == DiskPlan::Sound {
-            self.history.fail("a start behind a clean stop did not find it clean".to_owned());
+            self.history.fail("recovery did not detect a clean shutdown".to_owned());
         }
         for (level, line) in report.lines {
             trace::note(self.now_us, || format!("{level:?}: {line}"));
         }
         for finding in report.findings {
-            self.report.saw(&format!("a start finds {finding}"));
+            self.report.saw(&format!("recovery: {finding}"));
         }
         if let Err(what) = self.check_what_was_recovered(node, ended) {
             self.history.fail(format!("{what} after {ended:?}"));
         }
         if ended == End::Killed {
-            // What the process before had written, and not synced, is shown from now on.
+            // Recovery exposes the killed process's unsynced writes, so they must be durable now.
             self.probe_anyway(node);
         }
         self.plan_at(ready_at, Occurrence::FreeSpace { node, life });
@@ -107,53 +106,45 @@ impl World {
         }
     }
 
-    /// A start may be refused where the disk is full or in trouble; it is tried again.
+    /// Retries a failed start if the disk is full or faulty. Any other failure is a violation.
     fn start_is_refused(&mut self, node: usize, disk: FaultDisk, error: &StartError) {
         let is_full = self.now_us < self.nodes[node].full_until;
         if !is_full && !self.is_in_trouble() {
-            return self.history.fail(format!("the start was refused: {}", error.message));
+            return self.history.fail(format!("recovery failed: {}", error.message));
         }
-        self.report.saw(if is_full {
-            "a start is refused for want of space"
-        } else {
-            "a start is refused by a bad disk"
-        });
+        self.report.saw(if is_full { "recovery failed: disk full" } else { "recovery failed: disk fault" });
         trace::note(self.now_us, || error.message.clone());
         let seed = self.random.next_u64();
-        // It had begun to write: the next one finds no clean stop.
+        // The attempt may have cleared the clean shutdown marker.
         self.nodes[node].ended = End::Killed.max(self.nodes[node].ended);
         self.nodes[node].disk = Some(disk.kill(seed));
         self.plan_in(START_AGAIN_US, Occurrence::Start { node });
     }
 
-    /// A shard cannot go on: with a full disk, or one in trouble, that may be. What a failed sync has left behind is only seen
-    /// after the power was off.
+    /// Handles a fatal shard error, which only a full or faulty disk justifies. After a disk fault the power is cut,
+    /// because the page cache hides the effects of a failed sync.
     fn gives_up(&mut self, node: usize, message: String) {
         let full_until = self.nodes[node].full_until;
         let is_full = full_until > 0 && self.now_us < full_until + TRY_AGAIN_US;
         if !is_full && !self.is_in_trouble() {
-            return self.history.fail(format!("the broker gave up: {message}"));
+            return self.history.fail(format!("fatal broker error: {message}"));
         }
         trace::note(self.now_us, || message);
-        self.report.saw(if is_full {
-            "the broker gives up for want of space"
-        } else {
-            "the broker gives up on a bad disk"
-        });
+        self.report.saw(if is_full { "fatal error: disk full" } else { "fatal error: disk fault" });
         self.nodes[node].away_us = START_AGAIN_US;
         self.end(node, if is_full { End::Killed } else { End::PowerCut });
     }
 
-    /// Starts that the power cuts, as many as are planned, each at any of its steps.
+    /// Runs the planned number of recoveries, cutting the power at a random step of each.
     fn cut_starts(&mut self, node: usize, mut disk: FaultDisk, options: &StartOptions) -> FaultDisk {
         for _ in 0..std::mem::take(&mut self.nodes[node].cuts) {
             let mut whole = disk.clone();
-            // How it ends is of no interest here.
+            // A dry run counts the steps.
             let _ = start(&mut whole, self.plan.config.clone(), options);
             disk.cut_at(self.random.below(whole.boundaries() as usize + 1) as u64);
             let seed = self.random.next_u64();
             if start(&mut disk, self.plan.config.clone(), options).is_ok() {
-                // It was faster.
+                // Recovery finished before the cut.
                 disk = disk.kill(seed);
                 self.nodes[node].ended = End::Killed.max(self.nodes[node].ended);
             } else {
@@ -165,18 +156,19 @@ impl World {
         disk
     }
 
-    /// Holds a node that has just started against what clients know.
+    /// Checks a recovered node against the history.
     fn check_what_was_recovered(&mut self, node: usize, ended: End) -> Result<(), String> {
-        let process = self.nodes[node].process.as_ref().expect("it has just started");
+        let process = self.nodes[node].process.as_ref().expect("process is running");
         let first = &process.cores[0].shard;
         let mut found = Vec::new();
         for (rules, partitions) in self.history.topics() {
             let name = &rules.name;
-            let topic = first.metadata().image().topic_by_name(name).ok_or_else(|| format!("topic {name} is gone"))?;
+            let topic =
+                first.metadata().image().topic_by_name(name).ok_or_else(|| format!("topic {name} is missing"))?;
             for partition in 0..partitions {
                 let owner = first.seat().owner(topic.id(), partition);
                 let logs = process.cores[core_of(owner)].shard.logs();
-                let id = logs.find(topic.id(), partition).ok_or_else(|| format!("{name}-{partition} is gone"))?;
+                let id = logs.find(topic.id(), partition).ok_or_else(|| format!("{name}-{partition} is missing"))?;
                 let offsets = (logs.log_start_offset(id), logs.durable_end_offset(id));
                 found.push((name.clone(), partition, offsets, logs.leader_epoch(id)));
             }
@@ -187,21 +179,20 @@ impl World {
         Ok(())
     }
 
-    /// A client was told that a topic has so many partitions now, none if it is gone: whoever asks any shard hears the same.
+    /// Checks that every shard reflects an acknowledged topic change. Zero `partitions` means deleted.
     pub(super) fn check_metadata(&mut self, topic: &str, partitions: usize) {
         let may_be_gone = self.history.is_doomed(topic);
         for core in self.nodes.iter().filter_map(|node| node.process.as_ref()).flat_map(|process| &process.cores) {
             let there = core.shard.metadata().image().topic_by_name(topic).map_or(0, |topic| topic.partitions().len());
             if (partitions == 0 && there > 0) || (there < partitions && !may_be_gone) {
                 let shard = core.shard.seat().me.0;
-                let what =
-                    format!("{topic} has {partitions} partitions, a client was told, and shard {shard} knows {there}");
+                let what = format!("{topic}: {partitions} partitions were acknowledged, but shard {shard} has {there}");
                 return self.history.fail(what);
             }
         }
     }
 
-    /// A client was told that records up to an offset are written: from now on everybody sees them.
+    /// Checks that the high watermark covers the records acknowledged below `end`.
     pub(super) fn check_acknowledged(&mut self, topic: &str, partition: i32, end: i64) {
         let Some(process) = &self.nodes[0].process else { return };
         let first = &process.cores[0].shard;
@@ -210,21 +201,21 @@ impl World {
         let high_watermark = logs.find(id, partition).map_or(i64::MAX, |found| logs.durable_end_offset(found));
         if high_watermark < end {
             let what = format!("{topic}-{partition}: records up to {end} are acknowledged");
-            self.history.fail(format!("{what}, and readers are shown those up to {high_watermark}"));
+            self.history.fail(format!("{what}, but the high watermark is {high_watermark}"));
         }
     }
 
-    /// The process of that life, if it is still there.
+    /// Returns the process if that incarnation is still running.
     pub(super) fn process(&mut self, node: usize, life: u32) -> Option<&mut Process> {
         self.nodes[node].process.as_mut().filter(|process| process.life == life)
     }
 
-    /// A core shall take a turn at a moment, or before.
+    /// Schedules an iteration of `core` for time `at` or earlier.
     pub(super) fn wake(&mut self, node: usize, core: usize, at: u64) {
         let (at, soon_us) = (at.max(self.now_us), self.now_us + self.plan.turn_us as u64);
         let Some(process) = &mut self.nodes[node].process else { return };
         let (life, this) = (process.life, &mut process.cores[core]);
-        // A turn that comes soon anyway is soon enough.
+        // Coalesce with an iteration that is already due soon.
         if this.next_turn.wanted().is_none_or(|wanted| wanted > soon_us)
             && let Some(at) = this.next_turn.wake_at(at.max(this.stands_still_until))
         {
@@ -232,7 +223,7 @@ impl World {
         }
     }
 
-    /// Tells a core something in its next turn, which is soon.
+    /// Queues an event for `core` and wakes it after a random delay.
     pub(super) fn tell(&mut self, node: usize, core: usize, event: Event) {
         let soon = self.now_us + self.random.below(self.plan.turn_us) as u64;
         if let Some(process) = &mut self.nodes[node].process {
@@ -241,7 +232,7 @@ impl World {
         }
     }
 
-    /// Tells a core something in whatever turn comes next.
+    /// Queues a non-urgent event for the next iteration of `core`.
     pub(super) fn tell_by_the_way(&mut self, node: usize, core: usize, event: Event) {
         if let Some(process) = &mut self.nodes[node].process {
             process.cores[core].tell(event);
@@ -266,7 +257,7 @@ impl World {
         self.actions = actions;
         self.probe_sometimes(node);
         match next {
-            // The next turn comes a little later, as on a real core.
+            // An iteration takes some time, as on a real core.
             Ok(next) => next.into_iter().for_each(|at| self.wake(node, core, at.max(now_us + 5))),
             Err(what) => self.history.fail(what),
         }
@@ -312,7 +303,7 @@ impl World {
         }
     }
 
-    /// Plans when the disk completes something.
+    /// Schedules the next disk completion.
     fn plan_disk(&mut self, node: usize) {
         let place = &mut self.nodes[node];
         let next = place.disk.as_ref().and_then(FaultDisk::next_completion_us);
@@ -336,7 +327,7 @@ impl World {
         {
             Advance::Done(op, result) => Some((op, result)),
             Advance::Idle => None,
-            Advance::Stepped | Advance::PowerOff => unreachable!("the power goes between events"),
+            Advance::Stepped | Advance::PowerOff => unreachable!("power cuts happen between events"),
         };
         while let Some((op, result)) = disk(self) {
             self.report.disk_chains += 1;
@@ -348,7 +339,7 @@ impl World {
     pub(super) fn mail_arrives(&mut self, node: usize, life: u32, from: ShardId, to: ShardId) {
         let Some(process) = self.process(node, life) else { return };
         let message = process.mail.get_mut(&(from, to)).and_then(|mail| mail.pop_front());
-        let message = message.expect("every message was planned to arrive");
+        let message = message.expect("one event per queued message");
         self.tell(node, core_of(to), Event::Message { from, message });
     }
 
@@ -364,11 +355,11 @@ impl World {
         self.plan_in(FREE_SPACE_US, Occurrence::FreeSpace { node, life });
     }
 
-    /// Looks at what any client could be told now, and at the memory that the logs take.
+    /// Checks the offsets that clients could observe now, and the memory bound of the log tails.
     pub(super) fn look_around(&mut self, node: usize) {
         let Some(process) = &self.nodes[node].process else { return };
         let config = self.plan.config.clone().for_shard(process.cores.len() as u32);
-        // A start brings in what the journal holds. Batches of one turn, and the chunks that they are in, may reach over the bound.
+        // Recovery loads the whole journal, and one iteration's batches and chunks may overshoot the budget.
         let journal = &config.journal;
         let at_start = journal.files_max as u64 * journal.file_bytes;
         let tail_bytes_max = (config.memory.tail.max(at_start) + 2 * journal.file_bytes) as usize;
@@ -378,7 +369,7 @@ impl World {
             let logs = core.shard.logs();
             if logs.tail_memory() > tail_bytes_max {
                 let bytes = logs.tail_memory();
-                self.history.fail(format!("{bytes} bytes of records are in memory, of {tail_bytes_max}"));
+                self.history.fail(format!("log tails use {bytes} bytes, limit is {tail_bytes_max}"));
             }
             for partition in logs.iter() {
                 let (log_start, high_watermark) = (partition.log_start, partition.durable_end);
@@ -392,12 +383,12 @@ impl World {
         }
     }
 
-    /// Nobody is there any more: nothing may wait, nor take memory for an answer.
+    /// Checks that no delayed operations or response memory remain after all clients have disconnected.
     pub(super) fn check_forgotten(&mut self) {
         for core in self.nodes.iter().filter_map(|node| node.process.as_ref()).flat_map(|process| &process.cores) {
             let front = core.shard.front_figures();
             if front != FrontFigures::default() {
-                return self.history.fail(format!("all clients have gone, and a shard still has {front:?}"));
+                return self.history.fail(format!("request state leaked after all clients disconnected: {front:?}"));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The clients' side of the simulation: who there is, when they act, and their connections.
+//! Client side of the simulation: client lifecycle, scheduling and connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -25,26 +25,26 @@ use super::super::workload::{
 use super::broker::PORT;
 use super::{HOST, Occurrence, World};
 
-/// How long a connection that only one end knows is kept by the broker, in microseconds.
+/// How long the broker keeps a half-open connection.
 const HALF_OPEN_US: u64 = 30_000_000;
 
-/// How often a client may act on one event before something is wrong with it.
+/// Maximum polls of a client per event. More indicates a livelock.
 const ROUNDS_MAX: usize = 1_000;
 
 /// A client and its role.
 pub(super) struct Actor {
-    /// Its number in the plan; none for those that come at the end.
+    /// Number in the plan; `None` for the setup and audit clients.
     pub(super) number: Option<usize>,
     pub(super) plan: Option<ClientPlan>,
     client: Client,
     role: Role,
     random: Random,
     next_step: Alarm,
-    /// Empty between events: room for what the client asks for.
+    /// Reusable buffer for client actions.
     actions: Vec<cluster::Action>,
-    /// Its connections, by what it calls them.
+    /// Link ids by client connection id.
     links: BTreeMap<cluster::ConnectionId, u64>,
-    /// It takes no answers until then.
+    /// The client reads no responses before this time.
     pub(super) deaf_until: u64,
 }
 
@@ -68,10 +68,10 @@ impl World {
     pub(super) fn found_topics(&mut self) {
         let role = Role::Founder(Founder::new(self.plan.topics.clone()));
         self.hire(None, None, self.client_config(), role);
-        self.run_to_the_end("the beginning");
+        self.run_to_the_end("topic setup began");
     }
 
-    /// Brings in the clients of the plan.
+    /// Starts the plan's clients.
     pub(super) fn hire_clients(&mut self) {
         for (number, plan) in self.plan.clients.clone() {
             let (config, role) = self.role(&plan);
@@ -107,7 +107,7 @@ impl World {
         (config, role)
     }
 
-    /// Brings in readers of everything that must be there.
+    /// Starts a reader for each topic that must exist.
     pub(super) fn hire_auditors(&mut self) {
         let topics: Vec<String> = self.history.topics().map(|(rules, _)| rules.name.clone()).collect();
         for topic in topics {
@@ -115,14 +115,14 @@ impl World {
         }
     }
 
-    /// Lets those who have read everything say what they missed.
+    /// Runs the final checks of the audit readers.
     pub(super) fn audit(&mut self) {
         for actor in self.actors.iter().filter(|actor| actor.number.is_none()) {
             actor.role.audit(&mut self.history);
         }
     }
 
-    /// Nobody begins anything new.
+    /// Tells all clients to complete outstanding work and start no more.
     pub(super) fn finish_clients(&mut self) {
         for client in 0..self.actors.len() {
             self.actors[client].role.finish();
@@ -131,18 +131,18 @@ impl World {
         }
     }
 
-    /// What somebody still waits for.
+    /// Describes the outstanding work of the first unfinished client.
     pub(super) fn waits_for(&self) -> Option<String> {
         self.actors.iter().find_map(|actor| actor.role.waits_for(&actor.client, &self.history))
     }
 
-    /// A client's process dies, and another one begins anew.
+    /// Replaces a client with a fresh instance, which starts after a random delay.
     pub(super) fn client_dies(&mut self, client: usize) {
         let links: Vec<u64> = self.actors[client].links.values().copied().collect();
         for link in links {
             self.hang_up(link);
         }
-        let plan = self.actors[client].plan.clone().expect("clients of the plan die");
+        let plan = self.actors[client].plan.clone().expect("only planned clients crash");
         let (config, role) = self.role(&plan);
         let actor = &mut self.actors[client];
         actor.client = Client::new(config);
@@ -160,19 +160,19 @@ impl World {
         }
     }
 
-    /// A client shall look at what there is to do at a moment, or before.
+    /// Schedules a poll of `client` no later than `at`.
     fn wake_client(&mut self, client: usize, at: u64) {
         if let Some(at) = self.actors[client].next_step.wake_at(at) {
             self.plan_at(at, Occurrence::Client { client });
         }
     }
 
-    /// Lets a client and its role do what there is to do, and plans when they want to be asked again.
+    /// Polls a client and its role until both are idle, then schedules the next poll.
     pub(super) fn tend(&mut self, client: usize) {
         let (now, wall_ms) = (Duration::from_micros(self.now_us), self.wall_ms());
         let mut actions = std::mem::take(&mut self.actors[client].actions);
         for round in 0.. {
-            assert!(round < ROUNDS_MAX, "a client does not come to rest");
+            assert!(round < ROUNDS_MAX, "client livelock");
             let actor = &mut self.actors[client];
             let mut scene = Scene {
                 now,
@@ -236,7 +236,7 @@ impl World {
         }
     }
 
-    /// A client closes a connection: in calm times not because it was not answered.
+    /// Checks that a client is not closing `link` because of a timeout in the fault-free period.
     fn check_patience(&mut self, client: usize, link: u64) {
         let is_open = self.links.get(&link).is_some_and(|link| link.state == State::Open);
         let mut failures = self.actors[client].client.failures().map(|(_, error)| error);
@@ -244,7 +244,7 @@ impl World {
             && is_open
             && let Some(error) = failures.find(|error| matches!(error, ConnectionError::TimedOut(_)))
         {
-            let what = format!("client {client} gives the broker up, and nothing is wrong with it: {error}");
+            let what = format!("client {client} timed out on a healthy broker: {error}");
             self.history.fail(what);
         }
     }
@@ -252,7 +252,7 @@ impl World {
     fn connect(&mut self, client: usize, of_client: cluster::ConnectionId, node: usize) {
         let us = 2 * self.latency();
         let cores = self.nodes[node].process.as_ref().filter(|process| !process.has_stopped()).map(|it| &it.cores);
-        // The one with the fewest connections.
+        // Pick the core with the fewest connections.
         let Some(core) = cores.and_then(|cores| (0..cores.len()).min_by_key(|core| cores[*core].connections)) else {
             return self.plan_in(us, Occurrence::Over { client, of_client: of_client.0 });
         };
@@ -262,7 +262,7 @@ impl World {
         self.links.insert(link, Link::new(client, of_client, node, of_broker));
         self.actors[client].links.insert(of_client, link);
         let peer = SocketAddr::from(([10, 0, 0, client as u8], 40_000));
-        self.nodes[node].process.as_mut().expect("it is there").cores[core].connections += 1;
+        self.nodes[node].process.as_mut().expect("process is running").cores[core].connections += 1;
         self.tell(node, core, Event::ConnectionOpened { connection: of_broker, peer });
         self.plan_in(us, Occurrence::Opened { link });
     }
@@ -276,7 +276,7 @@ impl World {
 
     pub(super) fn frame_arrives(&mut self, link: u64) {
         let Some(there) = self.links.get_mut(&link).filter(|link| link.state == State::Open) else { return };
-        let frame = there.to_broker.pop_front().expect("every frame was planned to arrive");
+        let frame = there.to_broker.pop_front().expect("one event per queued request");
         if there.is_paused {
             return there.unread.push_back(frame);
         }
@@ -295,7 +295,7 @@ impl World {
         if self.now_us < deaf_until {
             return self.plan_at(deaf_until, Occurrence::ToClient { link });
         }
-        let pieces = there.to_client.pop_front().expect("every answer was planned to arrive");
+        let pieces = there.to_client.pop_front().expect("one event per queued response");
         let (client, of_client, is_last) = (there.client, there.of_client, there.to_client.is_empty());
         let (node, connection, state) = (there.node, there.of_broker, there.state);
         self.client_receives(client, of_client, &pieces);
@@ -308,7 +308,7 @@ impl World {
         self.tend(client);
     }
 
-    /// Gives a client an answer, sometimes in two parts.
+    /// Feeds a response to a client, occasionally splitting it to simulate a short read.
     fn client_receives(&mut self, client: usize, of_client: cluster::ConnectionId, pieces: &[Bytes]) {
         let now = Duration::from_micros(self.now_us);
         let mut part = if self.random.chance(5) { 1 + self.random.below(200) } else { usize::MAX };
@@ -333,7 +333,7 @@ impl World {
         self.tend(client);
     }
 
-    /// A connection ends; both ends hear of it, as far as they are still there.
+    /// Closes a connection and notifies the ends that still exist.
     pub(super) fn hang_up(&mut self, link: u64) {
         let Some(there) = self.links.remove(&link) else { return };
         let core = usize::from(there.of_broker.shard().0);
@@ -347,7 +347,7 @@ impl World {
         }
     }
 
-    /// Breaks connections, each with a probability in percent; silently, if nobody is to hear of it.
+    /// Breaks each connection with probability `percent`. If `silently`, neither end is notified.
     pub(super) fn break_links(&mut self, percent: u32, silently: bool) {
         let links: Vec<u64> = self.links.keys().copied().collect();
         for link in links {
@@ -363,7 +363,7 @@ impl World {
         }
     }
 
-    /// The clients that have a number in the plan, with their places.
+    /// Returns the index of the actor with the given plan number.
     pub(super) fn place_of(&self, number: usize) -> Option<usize> {
         self.actors.iter().position(|actor| actor.number == Some(number))
     }

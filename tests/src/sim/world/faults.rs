@@ -1,4 +1,4 @@
-//! What goes wrong, and how it is made good.
+//! Injection and removal of the plan's faults.
 
 use std::time::Duration;
 
@@ -12,18 +12,18 @@ use super::super::process::Process;
 use super::super::{indexes, snapshots};
 use super::{Occurrence, World};
 
-/// How long after it has begun to write a file a process ends at the latest, if it is to end meanwhile, in microseconds.
+/// Maximum delay between opening a trigger file and the crash.
 const FUSE_US_MAX: usize = 3_000;
 
-/// The space of a disk that nobody fills, in bytes.
+/// Disk capacity in bytes outside disk-full faults.
 const CAPACITY: u64 = 2 << 40;
 
 impl World {
-    /// A fault of the plan comes to pass.
+    /// Injects the plan's fault at `index`.
     pub(super) fn fault(&mut self, index: usize) {
         let fault = self.plan.faults[index].2.clone();
         if self.nodes[0].is_stopping || self.nodes[0].process.as_ref().is_none_or(Process::has_stopped) {
-            return; // What goes wrong goes wrong with a broker that runs.
+            return; // Faults apply only to a running broker.
         }
         if let Fault::Restart { moment, .. } = fault {
             return self.end_at(moment, index);
@@ -31,13 +31,13 @@ impl World {
         self.report.saw(fault.words());
         let until = |duration: Duration| self.now_us + duration.as_micros() as u64;
         match fault {
-            Fault::Restart { .. } => unreachable!("it was looked at"),
+            Fault::Restart { .. } => unreachable!("handled above"),
             Fault::Reset(percent) => self.break_links(percent, false),
             Fault::Cut(percent) => self.break_links(percent, true),
             Fault::SlowNetwork(by, duration) => self.slow = (until(duration), by.as_micros() as u64),
             Fault::StallCore(core, duration) => {
                 let until = until(duration);
-                let process = self.nodes[0].process.as_mut().expect("looked at");
+                let process = self.nodes[0].process.as_mut().expect("checked above");
                 let core = core as usize % process.cores.len();
                 process.cores[core].stands_still_until = until;
                 process.cores[core].next_turn.silence();
@@ -69,7 +69,7 @@ impl World {
         }
     }
 
-    /// The broker is to end at a moment.
+    /// Arms the trigger of a restart fault.
     fn end_at(&mut self, moment: Moment, index: usize) {
         match moment {
             Moment::Now => self.restart(index),
@@ -82,10 +82,10 @@ impl World {
         }
     }
 
-    /// Ends the broker as the plan says.
+    /// Executes the restart fault at `index`.
     fn restart(&mut self, index: usize) {
         let Fault::Restart { end, shards, away, cuts, .. } = self.plan.faults[index].2 else {
-            unreachable!("the others do not end it")
+            unreachable!("not a restart fault")
         };
         self.report.saw(self.plan.faults[index].2.words());
         (self.nodes[0].shards, self.nodes[0].cuts) = (shards, cuts);
@@ -96,7 +96,7 @@ impl World {
         }
     }
 
-    /// The broker writes these files: one of them may be what a fault waits for.
+    /// Schedules the armed crash if `steps` open its trigger file.
     pub(super) fn light_fuse(&mut self, steps: &[Step]) {
         let Some((path, index)) = self.nodes[0].fuse else { return };
         if steps.iter().any(|step| opens(step, path)) {
@@ -107,14 +107,14 @@ impl World {
         }
     }
 
-    /// The time of a fault has come that waited for a file.
+    /// Executes a delayed restart fault if its target process is still running.
     pub(super) fn fuse_has_burnt(&mut self, life: u32, index: usize) {
         if !self.nodes[0].is_stopping && self.process(0, life).is_some_and(|process| !process.has_stopped()) {
             self.restart(index);
         }
     }
 
-    /// Asks the broker to stop; it ends when all shards have.
+    /// Requests a clean shutdown of all shards.
     pub(super) fn ask_to_stop(&mut self, node: usize) {
         self.nodes[node].is_stopping = true;
         let cores = self.nodes[node].process.as_ref().map_or(0, |process| process.cores.len());
@@ -123,13 +123,13 @@ impl World {
         }
     }
 
-    /// The process of a node ends, and a start is planned.
+    /// Terminates the node's process and schedules its restart.
     pub(super) fn end(&mut self, node: usize, end: End) {
-        // What anybody could have been told at the last moment holds for the next start.
+        // Recovery must preserve the state that was visible at the last moment.
         self.look_around(node);
         let seed = self.random.next_u64();
         let place = &mut self.nodes[node];
-        assert!(place.process.take().is_some(), "only what runs can end");
+        assert!(place.process.take().is_some(), "process is not running");
         (place.is_stopping, place.fuse) = (false, None);
         place.ended = end;
         let disk = place.disk.take().expect("a process has a disk");
@@ -144,7 +144,7 @@ impl World {
         self.plan_in(away_us, Occurrence::Start { node });
     }
 
-    /// All shards have stopped: the process ends, and the node starts again.
+    /// Completes a clean shutdown once all shards have stopped.
     pub(super) fn has_stopped(&mut self, node: usize, life: u32) {
         if self.process(node, life).is_some() {
             self.check_files(node);
@@ -152,14 +152,14 @@ impl World {
         }
     }
 
-    /// Holds what a process that has stopped leaves behind against itself.
+    /// Checks the consistency of the files after a clean shutdown.
     fn check_files(&mut self, node: usize) {
         let disk = self.nodes[node].disk.as_ref().expect("a process has a disk");
-        // What is only closed has been read.
+        // Closes left over from reads are harmless.
         let changing: Vec<StepKind> =
             disk.kinds_in_flight().into_iter().filter(|kind| *kind != StepKind::Close).collect();
         if !changing.is_empty() {
-            self.history.fail(format!("in flight behind a stop: {changing:?}"));
+            self.history.fail(format!("disk operations in flight after shutdown: {changing:?}"));
         }
         if self.plan.disk != DiskPlan::Lying {
             indexes::check(disk);
@@ -167,18 +167,18 @@ impl World {
         }
     }
 
-    /// Stops the broker and starts it once more.
+    /// Restarts the broker cleanly, which runs the file and recovery checks.
     pub(super) fn stop_and_check(&mut self) {
         self.ask_to_stop(0);
         let lives = self.nodes[0].lives;
         let until = self.now_us + 60_000_000;
         let is_back = self.run_until(until, |world| world.nodes[0].lives > lives);
         if !is_back && self.history.violation().is_none() {
-            self.history.fail("a stop does not come to its end within a minute".to_owned());
+            self.history.fail("clean restart did not complete within 60 s".to_owned());
         }
     }
 
-    /// From now on the disk is as the plan has it.
+    /// Enables the plan's random disk faults.
     pub(super) fn make_trouble(&mut self) {
         self.history.may_lose = self.plan.disk == DiskPlan::Lying;
         self.history.sends_unseen = self.plan.config.segment_reads == SegmentReads::Splice;
@@ -187,12 +187,12 @@ impl World {
         }
     }
 
-    /// Whether the disk may fail at something.
+    /// Returns true while random disk faults are enabled.
     pub(super) fn is_in_trouble(&self) -> bool {
         self.plan.disk != DiskPlan::Sound && !self.is_healed
     }
 
-    /// The others have made room on the disk.
+    /// Ends an expired disk-full fault.
     pub(super) fn make_room(&mut self, node: usize) {
         if self.now_us >= self.nodes[node].full_until
             && let Some(disk) = &mut self.nodes[node].disk
@@ -201,7 +201,7 @@ impl World {
         }
     }
 
-    /// From now on nothing goes wrong any more.
+    /// Stops all fault injection.
     pub(super) fn heal(&mut self) {
         self.is_healed = true;
         self.slow = (0, 0);
@@ -210,14 +210,14 @@ impl World {
         if let Some(disk) = &mut self.nodes[0].disk {
             disk.heal();
             for (what, times) in disk.counts() {
-                self.report.count(&format!("the disk: {what}"), *times);
+                self.report.count(&format!("disk: {what}"), *times);
             }
         }
         self.make_room(0);
     }
 }
 
-/// Whether a step opens a file with this in its path.
+/// Returns true if `step` opens a file whose path contains `path`.
 pub(super) fn opens(step: &Step, path: &str) -> bool {
     matches!(step, Step::Open { path: opened, .. } if opened.contains(path))
 }
