@@ -37,18 +37,22 @@ struct Ball([u64; 12]);
 impl Decide for Player {
     type Message = Ball;
 
-    fn handle(&mut self, _now: Now, event: Event<Ball>, actions: &mut Vec<Action<Ball>>) {
+    fn take_message(&mut self) -> Ball {
+        Ball([self.hops; 12])
+    }
+
+    fn handle(&mut self, _now: Now, event: Event<Ball>, actions: &mut Vec<Action>) {
         let other = self.seat.others().next().expect("two shards");
         match event {
             Event::FreeSpace { .. } if self.seat.is_first() => {
                 for _ in 0..std::mem::take(&mut self.balls) {
-                    actions.push(Action::Send { to: other, message: Ball([0; 12]) });
+                    actions.push(Action::Send { to: other });
                 }
             }
-            Event::Message { message: Ball(mut numbers), .. } if !self.stopping => {
+            Event::Message { message: Ball(numbers), .. } if !self.stopping => {
                 self.hops += 1;
-                numbers[0] += 1;
-                actions.push(Action::Send { to: other, message: Ball(numbers) });
+                std::hint::black_box(numbers);
+                actions.push(Action::Send { to: other });
             }
             Event::Stop => {
                 self.stopping = true;
@@ -59,7 +63,7 @@ impl Decide for Player {
         }
     }
 
-    fn end_of_turn(&mut self, _now: Now, _actions: &mut Vec<Action<Ball>>) {}
+    fn end_of_turn(&mut self, _now: Now, _actions: &mut Vec<Action>) {}
 
     fn next_deadline_us(&self) -> Option<u64> {
         None

@@ -12,11 +12,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, MEMORY_BYTES_MIN, SegmentReads};
-use corelog_shard::io::{Action, Event};
-use corelog_shard::mesh::Message;
+use corelog_shard::io::Action;
 use corelog_shard::metrics::Figures;
 use corelog_shard::recovery::{self, StartOptions, StartReport};
-use corelog_shard::shard::{Shard, StartError, StartErrorKind};
+use corelog_shard::shard::{Event, Message, Shard, StartError, StartErrorKind};
 use corelog_shard::storage::paths::TOPICS;
 use corelog_shard::types::{Now, SHARDS_MAX};
 
@@ -340,6 +339,10 @@ const _: () = {
 
 impl Decide for Shard {
     type Message = Message;
+
+    fn take_message(&mut self) -> Message {
+        Shard::take_message(self)
+    }
 
     fn handle(&mut self, now: Now, event: Event, actions: &mut Vec<Action>) {
         Shard::handle(self, now, event, actions);

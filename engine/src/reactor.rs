@@ -49,10 +49,14 @@ const DESCRIPTORS_FOR_FILES: u64 = 2048;
 pub trait Decide {
     /// Message type exchanged between the shards of a node.
     type Message: Send + 'static;
+    /// Removes the payload of the next [`Action::Send`]. Required only if that action is emitted.
+    fn take_message(&mut self) -> Self::Message {
+        panic!("Action::Send without an outbox")
+    }
     /// Handles one event and appends the resulting actions.
-    fn handle(&mut self, now: Now, event: Event<Self::Message>, actions: &mut Vec<Action<Self::Message>>);
+    fn handle(&mut self, now: Now, event: Event<Self::Message>, actions: &mut Vec<Action>);
     /// Called once per iteration, after all pending events.
-    fn end_of_turn(&mut self, now: Now, actions: &mut Vec<Action<Self::Message>>);
+    fn end_of_turn(&mut self, now: Now, actions: &mut Vec<Action>);
     /// Monotonic time at which the next [`Event::Tick`] is due.
     fn next_deadline_us(&self) -> Option<u64>;
     /// Whether the reactor should time each call, for request quotas.
@@ -226,7 +230,7 @@ struct Host<D: Decide> {
     connections: Connections,
     company: Company<D::Message>,
     ring: Ring,
-    actions: Vec<Action<D::Message>>,
+    actions: Vec<Action>,
     completions: Vec<Completion>,
     now: Now,
     state: State,
@@ -538,7 +542,7 @@ impl<D: Decide> Host<D> {
     }
 
     /// Calls the state machine and, if it asks for it, reports the elapsed time.
-    fn timed(&mut self, call: impl FnOnce(&mut D, Now, &mut Vec<Action<D::Message>>)) {
+    fn timed(&mut self, call: impl FnOnce(&mut D, Now, &mut Vec<Action>)) {
         if !self.decide.measures_time() {
             return call(&mut self.decide, self.now, &mut self.actions);
         }
@@ -559,8 +563,8 @@ impl<D: Decide> Host<D> {
                     let segments = self.files.take(pieces);
                     self.connections.reply(&mut self.ring, connection, segments, now_us);
                 }
-                Action::Send { to, message } => match &mut self.company {
-                    Company::Node { post, .. } => post.send(to, message),
+                Action::Send { to } => match &mut self.company {
+                    Company::Node { post, .. } => post.send(to, self.decide.take_message()),
                     Company::Alone { .. } => panic!("a shard that is alone has nobody to send to"),
                 },
                 Action::PauseInput(connection) => self.connections.pause(connection),

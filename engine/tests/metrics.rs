@@ -38,7 +38,7 @@ struct Stand {
 impl Decide for Stand {
     type Message = Infallible;
 
-    fn handle(&mut self, _now: Now, event: Event<Infallible>, _actions: &mut Vec<Action<Infallible>>) {
+    fn handle(&mut self, _now: Now, event: Event<Infallible>, _actions: &mut Vec<Action>) {
         match event {
             Event::Frame { .. } => {
                 self.reached.send(self.shard).unwrap();
@@ -49,7 +49,7 @@ impl Decide for Stand {
         }
     }
 
-    fn end_of_turn(&mut self, _now: Now, actions: &mut Vec<Action<Infallible>>) {
+    fn end_of_turn(&mut self, _now: Now, actions: &mut Vec<Action>) {
         if self.stopping {
             actions.push(Action::Stopped);
         }

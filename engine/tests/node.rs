@@ -4,7 +4,7 @@
 
 mod echo;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, mpsc};
@@ -83,9 +83,10 @@ struct Relay {
     stopping: bool,
     said_done: bool,
     done: u32,
+    outbox: VecDeque<Message>,
 }
 
-type Actions = Vec<Action<Message>>;
+type Actions = Vec<Action>;
 
 impl Relay {
     fn new(seat: ShardTopology, gate: &Arc<Gate>) -> Self {
@@ -103,6 +104,7 @@ impl Relay {
             stopping: false,
             said_done: false,
             done: 0,
+            outbox: VecDeque::new(),
         }
     }
 
@@ -122,7 +124,8 @@ impl Relay {
                     return Self::reply(actions, connection, frame);
                 }
                 let number = &mut self.next[usize::from(to.0)];
-                actions.push(Action::Send { to, message: Message::Ask { number: *number, connection, frame } });
+                actions.push(Action::Send { to });
+                self.outbox.push_back(Message::Ask { number: *number, connection, frame });
                 *number += 1;
                 self.asked += 1;
             }
@@ -153,7 +156,8 @@ impl Relay {
                 assert_eq!((connection.shard(), number), (from, self.expected[index]), "once and in order");
                 self.expected[index] += 1;
                 let message = Message::Answer { number, connection, frame };
-                actions.push(Action::Send { to: from, message });
+                actions.push(Action::Send { to: from });
+                self.outbox.push_back(message);
             }
             Message::Answer { number, connection, frame } => {
                 assert_eq!((connection.shard(), number), (self.seat.me, self.answers[index]), "once and in order");
@@ -168,6 +172,10 @@ impl Relay {
 
 impl Decide for Relay {
     type Message = Message;
+
+    fn take_message(&mut self) -> Message {
+        self.outbox.pop_front().expect("one message per Action::Send")
+    }
 
     fn handle(&mut self, _now: Now, event: Event<Message>, actions: &mut Actions) {
         match event {
@@ -195,8 +203,10 @@ impl Decide for Relay {
     fn end_of_turn(&mut self, _now: Now, actions: &mut Actions) {
         if self.stopping && self.asked == 0 && !self.said_done {
             self.said_done = true;
-            let done = |to| Action::Send { to, message: Message::Done };
-            actions.extend(self.seat.others().map(done));
+            for to in self.seat.others() {
+                actions.push(Action::Send { to });
+                self.outbox.push_back(Message::Done);
+            }
         }
         if self.said_done && self.done == self.seat.shards - 1 {
             actions.push(Action::Stopped);

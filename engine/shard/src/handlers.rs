@@ -1,296 +1,295 @@
-//! One handler per Kafka API, each in the file that `wire` has for the API's messages.
+//! Kafka API handlers, one file per API, and the tables that dispatch to them.
 //!
-//! A handler decodes a request, does what can be done at once, and says what became of it: an [`Outcome`]. What has to
-//! wait comes back to the same file when its time has come. Handlers know nothing of connections and their order; that
-//! is the front's.
+//! A [`Handler`] decodes its request, does the work that needs no waiting, and returns a [`HandlerResult`]. The rest
+//! continues as a [delayed operation](delayed). Connections and response order are the server's responsibility.
+//!
+//! # Adding an API
+//!
+//! 1. `wire/src/api/NAME.rs`: define the request and the response.
+//! 2. `wire/src/api/mod.rs`: declare the module and add it to the API table, which the round-trip tests and the fuzzer
+//!    also use.
+//! 3. `handlers/GROUP/NAME.rs`: write `handle`, its tests and, if the request can wait, its delayed operation.
+//! 4. This file: declare the module and add it to `handlers!`, `EXPECTED_VERSIONS` and, if needed, `delayed_operations!`.
+//! 5. The differential test of the codec in `tests/compat`: list the fields of the messages.
 
-pub(crate) mod cluster;
-pub(crate) mod configs;
-pub(crate) mod groups;
-pub(crate) mod records;
-pub(crate) mod response;
-pub(crate) mod security;
-pub(crate) mod subrequest;
-pub(crate) mod telemetry;
-pub(crate) mod topics;
+pub(crate) mod delayed;
+pub(crate) mod messages;
+mod request;
+mod response;
+mod services;
+mod subrequest;
 pub(crate) mod write_permit;
 
-use alloc::format;
+pub(crate) mod cluster {
+    pub(crate) mod alter_replica_log_dirs;
+    pub(crate) mod api_versions;
+    pub(crate) mod describe_cluster;
+    pub(crate) mod describe_log_dirs;
+    pub(crate) mod describe_quorum;
+    pub(crate) mod unregister_broker;
+    pub(crate) mod update_features;
+}
+
+pub(crate) mod configs {
+    pub(crate) mod alter_client_quotas;
+    pub(crate) mod alter_configs;
+    pub(crate) mod config_changes;
+    pub(crate) mod describe_client_quotas;
+    pub(crate) mod describe_configs;
+    pub(crate) mod incremental_alter_configs;
+    pub(crate) mod list_config_resources;
+}
+
+pub(crate) mod groups {
+    pub(crate) mod delete_groups;
+    pub(crate) mod describe_groups;
+    pub(crate) mod find_coordinator;
+    pub(crate) mod heartbeat;
+    pub(crate) mod join_group;
+    pub(crate) mod leave_group;
+    pub(crate) mod list_groups;
+    pub(crate) mod offset_commit;
+    pub(crate) mod offset_delete;
+    pub(crate) mod offset_fetch;
+    mod routing;
+    pub(crate) mod sync_group;
+}
+
+pub(crate) mod records {
+    pub(crate) mod delete_records;
+    pub(crate) mod describe_producers;
+    pub(crate) mod fetch;
+    pub(crate) mod init_producer_id;
+    pub(crate) mod list_offsets;
+    pub(crate) mod list_transactions;
+    pub(crate) mod offset_for_leader_epoch;
+    pub(crate) mod produce;
+}
+
+pub(crate) mod security {
+    pub(crate) mod create_acls;
+    pub(crate) mod delete_acls;
+    pub(crate) mod describe_acls;
+    pub(crate) mod describe_user_scram_credentials;
+}
+
+pub(crate) mod telemetry {
+    pub(crate) mod get_telemetry_subscriptions;
+    pub(crate) mod push_telemetry;
+}
+
+pub(crate) mod topics {
+    pub(crate) mod alter_partition_reassignments;
+    pub(crate) mod create_partitions;
+    pub(crate) mod create_topics;
+    pub(crate) mod delete_topics;
+    pub(crate) mod describe_topic_partitions;
+    pub(crate) mod elect_leaders;
+    pub(crate) mod list_partition_reassignments;
+    pub(crate) mod metadata;
+}
+
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::net::{IpAddr, Ipv4Addr};
 
-use corelog_replication::quorum::ProposalId;
+use corelog_wire::api;
 use corelog_wire::api_key::ApiKey;
-use corelog_wire::decoder::{DecodeError, Decoder};
-use corelog_wire::encoder::{EncodeError, Segment};
-use corelog_wire::frame::{FrameMemory, encode_response, encode_response_in, encode_response_with_gaps};
-use corelog_wire::header::RequestHeader;
-use corelog_wire::message::Message;
+use corelog_wire::error_code::ErrorCode;
 
-use crate::handlers::records::init_producer_id::ProducerIds;
-use crate::handlers::topics::metadata::TopicCreation;
-use crate::io::{FileRange, Piece, Pieces};
+use crate::context::Context;
+use crate::coordinator::requests::Listed;
 use crate::limits;
-use crate::partition::fetch_session::FetchSessions;
-use crate::quota::Client;
-use crate::storage::{AckPoint, PartitionId, ReadId};
 use crate::types::ShardId;
-use response::Frame;
-use write_permit::{Turn, Unstarted};
+use delayed::{
+    DelayedOperation, Gather, Gathered, ReadBudget, ReadStatus, Registrations, Routed, Status, Trigger, TryComplete,
+    delayed_operations,
+};
+pub(crate) use request::{Attempt, Request, RequestContext, RequestError};
+use response::{Frame, ReplyTo};
+pub(crate) use services::{Env, Identity, Services};
 
-/// No address.
-pub(crate) const NOBODY: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+/// The signature of every API handler. An error closes the connection.
+pub(crate) type Handler =
+    fn(&mut Services, &mut Context<'_>, &RequestContext<'_>) -> Result<HandlerResult, RequestError>;
 
-/// A request on its way to its handler.
+/// The result of a handler or of a completed delayed operation.
 #[derive(Debug)]
-pub(crate) struct Call<'a> {
-    /// How to answer it.
-    pub(crate) to: ReplyTo,
-    /// What the client calls itself.
-    pub(crate) client_id: Option<&'a str>,
-    /// The request behind its header.
-    pub(crate) body: Decoder<'a>,
-    /// Where the client is.
-    pub(crate) peer: IpAddr,
-    /// What had to become durable before it is answered is so by now.
-    pub(crate) has_waited: bool,
-    /// Whether it may change metadata.
-    pub(crate) turn: Turn,
-    /// When it was taken up, on the monotonic clock.
-    pub(crate) since_us: u64,
-    /// The request is another shard's: only the partitions that this shard owns are meant, and the results go there.
-    pub(crate) is_share: bool,
+#[expect(clippy::large_enum_variant, reason = "boxing would allocate for every request")]
+pub(crate) enum HandlerResult {
+    /// Send this response.
+    Respond(Frame),
+    /// Send nothing (Produce with `acks=0`).
+    NoResponse,
+    /// Return these results to the origin shard.
+    SubResponse(SubResponse),
+    /// Pass the whole request to another shard.
+    Forward(ShardId),
+    /// Close the connection.
+    Close(RequestError),
+    /// Put the operation in the purgatory. Built by [`delayed::Wait`].
+    Delay(Delayed, Registrations),
+    /// Wait for earlier metadata writes, at most until the monotonic deadline.
+    QueuedForMetadata(write_permit::QueuedWrite, Option<u64>),
+    /// Invoke the handler again.
+    Retry(Request, Attempt),
+    /// Resume when the log has capacity, ahead of later Produce requests.
+    Backpressured(records::produce::SuspendedProduce),
 }
 
-impl<'a> Call<'a> {
-    /// Reads a request's header; otherwise why the connection is to be closed.
-    pub(crate) fn decode_header(frame: &'a [u8]) -> Result<Self, String> {
-        let mut body = Decoder::new(frame);
-        let header = RequestHeader::decode(&mut body).map_err(|error| format!("request header: {error}"))?;
-        let (key, version) = (header.request_api_key, header.request_api_version);
-        let api = header.api().ok_or_else(|| format!("API {key} version {version} is not known"))?;
-        // A client that is newer than the broker is told so by the API that is there for it.
-        if !api.serves(version) && api != ApiKey::ApiVersions {
-            return Err(format!("{api} version {version} is not supported"));
-        }
-        let to = ReplyTo { api, version, correlation_id: header.correlation_id, client: Client::NOBODY };
-        Ok(Self {
-            to,
-            client_id: header.client_id,
-            body,
-            peer: NOBODY,
-            has_waited: false,
-            turn: Turn::Later,
-            since_us: 0,
-            is_share: false,
-        })
-    }
-
-    /// The request's message, all of it; otherwise why the connection is to be closed.
-    pub(crate) fn decode<M: Message<'a>>(&self) -> Result<M, String> {
-        let mut body = self.body.clone();
-        // Bytes behind the message are ignored, as Kafka does: librdkafka 2.12 and 2.16 send three too many when they ask for
-        // the metadata of all topics.
-        let decoded = M::decode(&mut body, self.to.version);
-        decoded.map_err(|error: DecodeError| format!("{} version {}: {error}", self.to.api, self.to.version))
-    }
-
-    /// Refuses a request that names more things than any honest one.
-    pub(crate) fn check_entries(&self, entries: usize) -> Result<(), String> {
-        if entries <= limits::REQUEST_ENTRIES_MAX {
-            return Ok(());
-        }
-        let max = limits::REQUEST_ENTRIES_MAX;
-        Err(format!("{} names {entries} topics and partitions, more than {max}", self.to.api))
-    }
+/// The shard on which a handler is first invoked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Routing {
+    /// The connection's shard. The handler may then forward or scatter the request.
+    Origin,
+    MetadataShard,
 }
 
-/// What is needed to answer a request.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ReplyTo {
-    /// The API.
-    pub(crate) api: ApiKey,
-    /// The version that the client speaks.
-    pub(crate) version: i16,
-    /// The client's mark on the request.
-    pub(crate) correlation_id: i32,
-    /// Whose limits it counts towards.
-    pub(crate) client: Client,
+/// An entry of the handler table. All per-API policy that the server applies belongs here.
+#[derive(Debug)]
+pub(crate) struct ApiSpec {
+    pub(crate) handler: Handler,
+    pub(crate) routing: Routing,
+    /// The request waits while unsent responses exceed the hard memory limit.
+    pub(crate) has_large_response: bool,
+    /// Consecutive requests on a connection may be in flight together.
+    pub(crate) is_pipelined: bool,
+    /// The request needs log capacity and counts towards the produce quota.
+    pub(crate) appends_records: bool,
+    /// The request may wait for minutes without holding its frame, so it does not count as forwarded bytes.
+    pub(crate) awaits_rebalance: bool,
 }
 
-impl ReplyTo {
-    /// Answers with a message.
-    pub(crate) fn answer<'a>(&self, response: &impl Message<'a>) -> Outcome {
-        self.answer_throttled(response, 0)
-    }
-
-    /// Answers with a message that tells the client that it is held back for so long.
-    pub(crate) fn answer_throttled<'a>(&self, response: &impl Message<'a>, throttle_ms: u32) -> Outcome {
-        let pieces = encode_response(self.correlation_id, self.api, self.version, response);
-        self.answer_with(response, pieces.map(|pieces| pieces.into_iter().map(Piece::Memory).collect()), throttle_ms)
-    }
-
-    /// As [`Self::answer_throttled`], for what is answered all the time: in memory that such answers share.
-    pub(crate) fn answer_in<'a>(
-        &self,
-        memory: &mut FrameMemory,
-        response: &impl Message<'a>,
-        throttle_ms: u32,
-    ) -> Outcome {
-        let pieces = encode_response_in(memory, self.correlation_id, self.api, self.version, response);
-        self.answer_with(response, pieces, throttle_ms)
-    }
-
-    fn answer_with<'a>(
-        &self,
-        response: &impl Message<'a>,
-        pieces: Result<Pieces, EncodeError>,
-        throttle_ms: u32,
-    ) -> Outcome {
-        match pieces {
-            Ok(pieces) => Outcome::Answer(Frame::new(self, response, pieces, throttle_ms)),
-            Err(error) => Outcome::Close(format!("no answer to {} version {}: {error}", self.api, self.version)),
+impl ApiSpec {
+    const fn new(handler: Handler) -> Self {
+        Self {
+            handler,
+            routing: Routing::Origin,
+            has_large_response: false,
+            is_pipelined: false,
+            appends_records: false,
+            awaits_rebalance: false,
         }
     }
 
-    /// As [`Self::answer`], with these ranges in the gaps of the message, in order.
-    pub(crate) fn answer_from_files<'a>(&self, response: &impl Message<'a>, ranges: &[FileRange]) -> Outcome {
-        let mut ranges = ranges.iter();
-        let piece = |segment| match segment {
-            Segment::Bytes(bytes) => Piece::Memory(bytes),
-            Segment::Gap(len) => {
-                let range = ranges.next().expect("a range for each gap");
-                assert_eq!(range.len, len, "ranges fill their gaps");
-                Piece::File(*range)
+    /// Looks up the API key at the start of a request frame.
+    pub(crate) fn of_frame(frame: &[u8]) -> Option<&'static Self> {
+        ApiKey::from_key(i16::from_be_bytes(*frame.first_chunk()?)).map(Self::of)
+    }
+}
+
+/// Generates [`ApiSpec::of`] from entries of the form `Key => module, non-default fields;`.
+macro_rules! handlers {
+    ($($key:ident => $($module:ident)::+ $(, $field:ident: $value:expr)*;)*) => {
+        impl ApiSpec {
+            pub(crate) fn of(api: ApiKey) -> &'static Self {
+                match api {
+                    $(ApiKey::$key => const { &Self { $($field: $value,)* ..Self::new($($module)::+::handle) } },)*
+                }
             }
-        };
-        let segments = encode_response_with_gaps(self.correlation_id, self.api, self.version, response);
-        let pieces = segments.map(|segments| segments.into_iter().map(piece).collect());
-        assert!(pieces.is_err() || ranges.next().is_none(), "a gap for each range");
-        self.answer_with(response, pieces, 0)
-    }
+        }
+    };
 }
 
-/// What became of a request, or of one that had waited.
-#[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "it lives for one call; a box would be an allocation for each request")]
-pub(crate) enum Outcome {
-    /// The whole frame to send.
-    Answer(Frame),
-    /// The client expects no answer.
-    Silent,
-    /// Results for the shard whose request it is.
-    Share(subrequest::ShareAnswer),
-    /// This shard has to handle it: the one with the metadata log, or the one that coordinates the group.
-    Elsewhere(ShardId),
-    /// The connection is to be closed, for this reason.
-    Close(String),
-    /// It goes on when one of these things has happened.
-    Wait(Parked, Wait),
-    /// It wants to change metadata, and it is not its turn: its handler is called again when it is, or when this time on the
-    /// monotonic clock has come.
-    NotYet(Option<u64>),
-    /// It goes on when the log has room, before anything that came later.
-    NoRoom(records::produce::Unfinished),
+handlers! {
+    AlterReplicaLogDirs => cluster::alter_replica_log_dirs;
+    ApiVersions => cluster::api_versions;
+    DescribeCluster => cluster::describe_cluster;
+    DescribeLogDirs => cluster::describe_log_dirs;
+    DescribeQuorum => cluster::describe_quorum, routing: Routing::MetadataShard;
+    UnregisterBroker => cluster::unregister_broker;
+    UpdateFeatures => cluster::update_features;
+    AlterClientQuotas => configs::alter_client_quotas, routing: Routing::MetadataShard;
+    AlterConfigs => configs::alter_configs, routing: Routing::MetadataShard;
+    DescribeClientQuotas => configs::describe_client_quotas, has_large_response: true;
+    DescribeConfigs => configs::describe_configs, has_large_response: true;
+    IncrementalAlterConfigs => configs::incremental_alter_configs, routing: Routing::MetadataShard;
+    ListConfigResources => configs::list_config_resources, has_large_response: true;
+    DeleteGroups => groups::delete_groups;
+    DescribeGroups => groups::describe_groups, has_large_response: true;
+    FindCoordinator => groups::find_coordinator;
+    Heartbeat => groups::heartbeat;
+    JoinGroup => groups::join_group, awaits_rebalance: true;
+    LeaveGroup => groups::leave_group;
+    ListGroups => groups::list_groups, has_large_response: true;
+    OffsetCommit => groups::offset_commit, is_pipelined: true;
+    OffsetDelete => groups::offset_delete;
+    OffsetFetch => groups::offset_fetch, has_large_response: true;
+    SyncGroup => groups::sync_group, awaits_rebalance: true;
+    DeleteRecords => records::delete_records;
+    DescribeProducers => records::describe_producers, has_large_response: true;
+    Fetch => records::fetch;
+    InitProducerId => records::init_producer_id, routing: Routing::MetadataShard;
+    ListOffsets => records::list_offsets;
+    ListTransactions => records::list_transactions;
+    OffsetForLeaderEpoch => records::offset_for_leader_epoch;
+    Produce => records::produce, is_pipelined: true, appends_records: true;
+    CreateAcls => security::create_acls;
+    DeleteAcls => security::delete_acls;
+    DescribeAcls => security::describe_acls;
+    DescribeUserScramCredentials => security::describe_user_scram_credentials, has_large_response: true;
+    GetTelemetrySubscriptions => telemetry::get_telemetry_subscriptions;
+    PushTelemetry => telemetry::push_telemetry;
+    AlterPartitionReassignments => topics::alter_partition_reassignments;
+    CreatePartitions => topics::create_partitions, routing: Routing::MetadataShard;
+    CreateTopics => topics::create_topics, routing: Routing::MetadataShard;
+    DeleteTopics => topics::delete_topics, routing: Routing::MetadataShard;
+    DescribeTopicPartitions => topics::describe_topic_partitions;
+    ElectLeaders => topics::elect_leaders;
+    ListPartitionReassignments => topics::list_partition_reassignments;
+    Metadata => topics::metadata, has_large_response: true;
 }
 
-/// What a request waits for. Its handler is called for each of these as it comes.
-#[derive(Debug, Default)]
-pub(crate) struct Wait {
-    /// A time on the monotonic clock.
-    pub(crate) deadline_us: Option<u64>,
-    /// Commits.
-    pub(crate) ack: Option<AckPoint>,
-    /// Records of partitions; with the entry of the request that wants them.
-    pub(crate) partitions: Vec<(PartitionId, usize)>,
-    /// Lookups of timestamps; with the entry of the request that wants them.
-    pub(crate) lookups: Vec<(ReadId, usize)>,
-    /// Changes of the metadata.
-    pub(crate) proposals: Vec<ProposalId>,
-    /// Other shards, for their share of the request's frame.
-    pub(crate) shares: Vec<ShardId>,
-    /// About how many bytes the request holds meanwhile.
-    pub(crate) weight: usize,
+delayed_operations! {
+    Forwarded(delayed::Forwarded): [] gathers Frame;
+    QueuedWrite(write_permit::QueuedWrite): [Expired];
+    StableOffsets(groups::offset_fetch::DelayedStableOffsets): [Expired, GroupWritten];
+    DescribeLogDirs(cluster::describe_log_dirs::DelayedDescribeLogDirs): [] gathers cluster::describe_log_dirs::Found;
+    AlterClientQuotas(configs::alter_client_quotas::DelayedAlterClientQuotas): [Decided];
+    ConfigChanges(configs::config_changes::DelayedConfigChanges): [Decided];
+    DeleteGroups(groups::delete_groups::DelayedDeleteGroups): [Expired, GroupWritten]
+        gathers Vec<(usize, (String, ErrorCode))>;
+    DescribeGroups(groups::describe_groups::DelayedDescribeGroups): []
+        gathers Vec<(usize, groups::describe_groups::Found)>;
+    FindCoordinator(groups::find_coordinator::DelayedFindCoordinator): [Decided];
+    JoinGroup(groups::join_group::DelayedJoinGroup): [GroupJoined];
+    ListGroups(groups::list_groups::DelayedListGroups): [] gathers Result<Vec<Listed>, ErrorCode>;
+    OffsetCommit(groups::offset_commit::DelayedOffsetCommit): [Expired, GroupWritten];
+    OffsetDelete(groups::offset_delete::DelayedOffsetDelete): [Expired, GroupWritten];
+    OffsetFetch(groups::offset_fetch::DelayedOffsetFetch): [] gathers Vec<(usize, groups::offset_fetch::Found)>;
+    SyncGroup(groups::sync_group::DelayedSyncGroup): [GroupSynced];
+    DeleteRecords(records::delete_records::DelayedDeleteRecords): [Acknowledged, Expired]
+        gathers Vec<(usize, api::delete_records::DeleteRecordsPartitionResult)>;
+    DescribeProducers(records::describe_producers::DelayedDescribeProducers): []
+        gathers Vec<(usize, records::describe_producers::Described)>;
+    Fetch(records::fetch::DelayedFetch):
+        [Expired, Interrupted, NewRecords, ReadDone, RemoteBytes, RemoteReading]
+        gathers Vec<(usize, records::fetch::Found)>;
+    InitProducerId(records::init_producer_id::DelayedInitProducerId): [Decided];
+    ListOffsets(records::list_offsets::DelayedListOffsets): [LookupDone]
+        gathers Vec<(usize, api::list_offsets::ListOffsetsPartitionResponse)>;
+    OffsetForLeaderEpoch(records::offset_for_leader_epoch::DelayedOffsetForLeaderEpoch): []
+        gathers Vec<(usize, api::offset_for_leader_epoch::EpochEndOffset)>;
+    Produce(records::produce::DelayedProduce): [Acknowledged, Expired]
+        gathers Vec<(usize, records::produce::PartitionResult)>;
+    CreatePartitions(topics::create_partitions::DelayedCreatePartitions): [Decided, Expired];
+    CreateTopics(topics::create_topics::DelayedCreateTopics): [Decided, Expired];
+    DeleteTopics(topics::delete_topics::DelayedDeleteTopics): [Decided, Expired];
+    Metadata(topics::metadata::DelayedMetadata): [Decided];
 }
 
-/// A request that waits, as its handler remembers it.
-#[derive(Debug)]
-pub(crate) enum Parked {
-    /// For its records to be durable.
-    Produce(records::produce::Pending),
-    /// For records, for its turn, or for the disk.
-    Fetch(records::fetch::Pending),
-    /// For the disk.
-    ListOffsets(records::list_offsets::Pending),
-    /// For topics that it created.
-    Metadata(topics::metadata::Pending),
-    /// For topics to be created.
-    CreateTopics(topics::create_topics::Pending),
-    /// For partitions to be created.
-    CreatePartitions(topics::create_partitions::Pending),
-    /// For topics to be deleted.
-    DeleteTopics(topics::delete_topics::Pending),
-    /// For its log starts to be durable.
-    DeleteRecords(records::delete_records::Pending),
-    /// For other shards.
-    OffsetForLeaderEpoch(records::offset_for_leader_epoch::Pending),
-    /// For other shards.
-    DescribeLogDirs(cluster::describe_log_dirs::Pending),
-    /// For the topic of the coordinators.
-    FindCoordinator(groups::find_coordinator::Pending),
-    /// For other shards.
-    DescribeProducers(records::describe_producers::Pending),
-    /// For a block of producer ids.
-    InitProducerId(records::init_producer_id::Pending),
-    /// For settings to be changed.
-    ConfigChanges(configs::config_changes::Pending),
-    /// For its group to be complete.
-    JoinGroup(groups::join_group::Pending),
-    /// For its assignment.
-    SyncGroup(groups::sync_group::Pending),
-    /// For its offsets to be durable.
-    OffsetCommit(groups::offset_commit::Pending),
-    /// For other shards.
-    OffsetFetch(groups::offset_fetch::Pending),
-    /// For the commits before it to be durable.
-    UnstableOffsets(groups::offset_fetch::Unstable),
-    /// For its tombstones to be durable.
-    OffsetDelete(groups::offset_delete::Pending),
-    /// For other shards.
-    DescribeGroups(groups::describe_groups::Pending),
-    /// For other shards.
-    ListGroups(groups::list_groups::Pending),
-    /// For its tombstones to be durable, and for other shards.
-    DeleteGroups(groups::delete_groups::Pending),
-    /// For limits to be changed.
-    AlterClientQuotas(configs::alter_client_quotas::Pending),
-    /// For its turn to change metadata.
-    Change(Unstarted),
-    /// For another shard, which handles all of it.
-    Elsewhere,
-}
-
-/// The deadline of a request that is willing to wait so long; nonsense is read as zero or cut.
+/// Converts a client's timeout into a monotonic deadline, clamping it to `0..=WAIT_MS_MAX`.
 pub(crate) fn deadline_us(now_us: u64, wait_ms: i64) -> u64 {
     let wait_ms = u64::try_from(wait_ms).unwrap_or(0).min(limits::WAIT_MS_MAX);
     now_us.saturating_add(wait_ms * 1_000)
 }
 
-/// Who this broker is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
-    /// The cluster's id, as clients see it.
-    pub cluster_id: String,
-    /// This node's id.
-    pub node_id: i32,
-}
-
-/// What handlers share and keep from one request to the next.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) identity: Identity,
-    pub(crate) sessions: FetchSessions,
-    pub(crate) producer_ids: ProducerIds,
-    pub(crate) creation: TopicCreation,
-}
+/// The key, minimum version and maximum version that tests expect ApiVersions to advertise by default.
+#[cfg(test)]
+#[rustfmt::skip]
+pub(crate) const EXPECTED_VERSIONS: &[(i16, i16, i16)] = &[
+    (0, 0, 13), (1, 4, 18), (2, 1, 11), (3, 0, 13), (8, 2, 10), (9, 1, 10), (10, 0, 6), (11, 0, 9), (12, 0, 4),
+    (13, 0, 5), (14, 0, 5), (15, 0, 6), (16, 0, 5), (18, 0, 5), (19, 2, 7), (20, 1, 6), (21, 0, 2), (22, 0, 5),
+    (23, 2, 4), (29, 1, 3), (30, 1, 3), (31, 1, 3), (32, 1, 4), (33, 0, 2), (34, 1, 2), (35, 1, 5), (37, 0, 3),
+    (42, 0, 3), (43, 0, 2), (44, 0, 1), (45, 0, 1), (46, 0, 0), (47, 0, 0), (48, 0, 1), (49, 0, 1), (50, 0, 0),
+    (55, 0, 2), (57, 0, 2), (60, 0, 2), (61, 0, 0), (64, 0, 0), (66, 0, 2), (74, 0, 1), (75, 0, 0),
+];

@@ -4,7 +4,6 @@
 //! semantics are specified here. Operations complete in any order, so the shard sequences dependent ones itself.
 
 use crate::config::ConnectionBounds;
-use crate::mesh::Message;
 use crate::types::{ConnectionId, ShardId};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -96,7 +95,7 @@ impl FileId {
 
 /// An input to the shard.
 #[derive(Debug)]
-pub enum Event<M = Message> {
+pub enum Event<M> {
     /// A client connected.
     ConnectionOpened {
         /// The new connection.
@@ -157,7 +156,7 @@ pub enum Event<M = Message> {
 
 /// An output of the shard, executed by the reactor.
 #[derive(Debug)]
-pub enum Action<M = Message> {
+pub enum Action {
     /// Runs the steps in order until the first error, then reports [`Event::Completed`]. Operations run concurrently.
     Io {
         /// Echoed in the completion.
@@ -172,12 +171,10 @@ pub enum Action<M = Message> {
         /// The frame in pieces.
         pieces: Pieces,
     },
-    /// Hand this to another shard of the node. What one shard sends to another arrives, once and in order.
+    /// Take the next message from the sender's outbox and deliver it to another shard, exactly once and in order.
     Send {
-        /// To whom.
+        /// The receiving shard.
         to: ShardId,
-        /// What.
-        message: M,
     },
     /// Stops reading from the connection.
     PauseInput(ConnectionId),

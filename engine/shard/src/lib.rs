@@ -15,7 +15,6 @@ mod handlers;
 pub mod ids;
 pub mod io;
 pub mod limits;
-pub mod mesh;
 pub mod metadata;
 pub mod metrics;
 mod partition;

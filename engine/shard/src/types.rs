@@ -1,5 +1,9 @@
 //! Identifiers, time and other value types used by every layer.
 
+use alloc::sync::Arc;
+use core::fmt;
+use core::net::SocketAddr;
+
 use corelog_wire::ids::TopicId;
 
 /// The shard that hosts the node's metadata log.
@@ -87,6 +91,46 @@ impl ConnectionId {
     /// Returns the shard that serves the connection.
     pub fn shard(self) -> ShardId {
         ShardId((self.0 >> 48) as u16)
+    }
+}
+
+/// Index of a listener in the broker's configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListenerId(pub u8);
+
+/// The identity of a client. Displayed in Kafka's form, such as `User:alice`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Principal {
+    /// An unauthenticated client.
+    Anonymous,
+    /// An authenticated user.
+    User(Arc<str>),
+}
+
+impl fmt::Display for Principal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Anonymous => f.write_str("User:ANONYMOUS"),
+            Self::User(name) => write!(f, "User:{name}"),
+        }
+    }
+}
+
+/// The attributes of a connection that accompany each of its requests. Cloning does not allocate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Session {
+    /// The client's address.
+    pub address: SocketAddr,
+    /// The listener that accepted the connection.
+    pub listener: ListenerId,
+    /// The client's identity.
+    pub principal: Principal,
+}
+
+impl Session {
+    /// Returns the session of an unauthenticated client on the first listener.
+    pub fn anonymous(address: SocketAddr) -> Self {
+        Self { address, listener: ListenerId(0), principal: Principal::Anonymous }
     }
 }
 

@@ -10,7 +10,7 @@ use corelog_regression::broker::{Broker, START, frame, logs, request_event};
 use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::TopicConfig;
-use corelog_shard::io::Event;
+use corelog_shard::shard::Event;
 use corelog_shard::storage::{Logs, PartitionId};
 use corelog_shard::types::ConnectionId;
 use corelog_wire::api::fetch::{

@@ -1,7 +1,7 @@
 //! Runs the simulator's shard driver on the fuzzing disk.
 
 use corelog_shard::config::{BrokerConfig, MemoryBudget};
-use corelog_shard::io::Event;
+use corelog_shard::shard::Event;
 use corelog_shard::types::Now;
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use corelog_wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use corelog_shard::io::Event;
+use corelog_shard::shard::Event;
 
 use crate::corruption::Files;
 use crate::disk::MemoryDisk;

@@ -10,10 +10,9 @@ use bytes::Bytes;
 use corelog_replication::metadata::MetadataRecord;
 use corelog_replication::quorum::ProposeError;
 use corelog_shard::config::BrokerConfig;
-use corelog_shard::io::{Action, Disk, Event, FileRange, LogLevel, OpId, Piece, Step};
-use corelog_shard::mesh;
+use corelog_shard::io::{Action, Disk, FileRange, LogLevel, OpId, Piece, Step};
 use corelog_shard::recovery::{StartOptions, StartReport, start};
-use corelog_shard::shard::{Shard, StartError};
+use corelog_shard::shard::{Event, Shard, StartError};
 use corelog_shard::storage::Logs;
 use corelog_shard::types::{ConnectionId, METADATA_SHARD, Now, ShardId};
 use corelog_wire::api_key::ApiKey;
@@ -65,7 +64,7 @@ impl NodeDisk for FaultDisk {
 pub struct Node<D = FaultDisk> {
     shards: Vec<Shard>,
     /// Messages in flight, by sender and receiver.
-    mail: BTreeMap<(ShardId, ShardId), VecDeque<mesh::Message>>,
+    mail: BTreeMap<(ShardId, ShardId), VecDeque<corelog_shard::shard::Message>>,
     /// Interleaves message delivery and disk steps.
     random: Random,
     /// The broker's disk.
@@ -238,7 +237,10 @@ impl<D: NodeDisk> Node<D> {
                 Action::Stopped => {
                     self.stopped.insert(from);
                 }
-                Action::Send { to, message } => self.mail.entry((from, to)).or_default().push_back(message),
+                Action::Send { to } => {
+                    let message = self.shards[usize::from(from.0)].take_message();
+                    self.mail.entry((from, to)).or_default().push_back(message);
+                }
                 Action::PauseInput(_) | Action::ResumeInput(_) => {}
                 Action::Close(connection) => self.closed.push(connection),
             }

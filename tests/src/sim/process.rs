@@ -7,9 +7,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corelog_shard::io::{Action, Event};
-use corelog_shard::mesh::Message;
-use corelog_shard::shard::Shard;
+use corelog_shard::io::Action;
+use corelog_shard::shard::{Event, Message, Shard};
 use corelog_shard::types::{Now, ShardId};
 
 use super::alarm::Alarm;

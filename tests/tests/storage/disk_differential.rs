@@ -253,7 +253,7 @@ struct Player {
 }
 
 impl Player {
-    fn next(&mut self, actions: &mut Vec<Action<()>>) {
+    fn next(&mut self, actions: &mut Vec<Action>) {
         self.expected = self.script.next();
         match &self.expected {
             None => self.stop.stop(),
@@ -268,7 +268,7 @@ impl Player {
 impl Decide for Player {
     type Message = ();
 
-    fn handle(&mut self, _now: Now, event: Event<()>, actions: &mut Vec<Action<()>>) {
+    fn handle(&mut self, _now: Now, event: Event<()>, actions: &mut Vec<Action>) {
         match event {
             Event::FreeSpace { .. } if self.op == 0 => self.next(actions),
             Event::Completed { op, result } => {
@@ -283,7 +283,7 @@ impl Decide for Player {
         }
     }
 
-    fn end_of_turn(&mut self, _now: Now, _actions: &mut Vec<Action<()>>) {}
+    fn end_of_turn(&mut self, _now: Now, _actions: &mut Vec<Action>) {}
 
     fn next_deadline_us(&self) -> Option<u64> {
         None

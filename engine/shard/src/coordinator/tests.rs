@@ -32,8 +32,8 @@ use corelog_wire::ids::TopicId;
 
 use super::OFFSETS_TOPIC;
 use crate::config::BrokerConfig;
-use crate::io::Event;
 use crate::server::testing::{Host, batch, decode, on_shard};
+use crate::shard::Event;
 use crate::types::ConnectionId;
 
 mod helpers;
@@ -547,7 +547,7 @@ fn disconnect_releases_delayed_requests() {
         let id = open(&mut host, shards);
         assert_eq!(offsets(&mut host, id, "g"), [(0, 10)], "the commit still completes");
         for shard in 0..shards as u16 {
-            assert_eq!(host.front_of(shard).size().1, 0, "no delayed requests remain");
+            assert_eq!(host.server_of(shard).size().1, 0, "no delayed requests remain");
         }
     }
 }

@@ -1,57 +1,126 @@
-//! A whole answer on its way to the client, and where it says for how long the client is held back.
+//! Encoded response frames, with late patching of `throttle_time_ms`.
 
+use alloc::vec::Vec;
 use bytes::Bytes;
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::encoder::{EncodeError, Segment};
+use corelog_wire::frame::{FrameMemory, encode_response, encode_response_in, encode_response_with_gaps};
 use corelog_wire::message::{FieldType, Message};
 
-use super::ReplyTo;
-use crate::io::{Piece, Pieces};
+use crate::handlers::{HandlerResult, RequestError};
+use crate::io::{FileRange, Piece, Pieces};
+use crate::quota::Client;
+use crate::storage::SegmentRange;
 
-/// Kafka's name of the field, which stands first in nearly every response. Schemas put the struct's name in front.
+/// Suffix of the field's qualified name in response schemas.
 const THROTTLE_TIME: &str = ".throttle_time_ms";
 
-/// Length and correlation id.
+/// Size of the frame prefix in bytes.
 const LENGTH_AND_CORRELATION_ID: usize = 8;
 
-/// See the module's description.
+/// The request header fields needed to encode a response.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReplyTo {
+    pub(crate) api: ApiKey,
+    pub(crate) version: i16,
+    pub(crate) correlation_id: i32,
+    /// The quota entity that the request is charged to.
+    pub(crate) client: Client,
+}
+
+impl ReplyTo {
+    /// Encodes a response.
+    pub(crate) fn respond<'a>(&self, response: &impl Message<'a>) -> HandlerResult {
+        self.respond_throttled(response, 0)
+    }
+
+    /// Encodes a response that reports `throttle_ms`, and throttles the connection.
+    pub(crate) fn respond_throttled<'a>(&self, response: &impl Message<'a>, throttle_ms: u32) -> HandlerResult {
+        let pieces = encode_response(self.correlation_id, self.api, self.version, response);
+        self.respond_with(response, pieces.map(|pieces| pieces.into_iter().map(Piece::Memory).collect()), throttle_ms)
+    }
+
+    /// Like [`Self::respond_throttled`], but reuses `memory` to avoid an allocation.
+    pub(crate) fn respond_in<'a>(
+        &self,
+        memory: &mut FrameMemory,
+        response: &impl Message<'a>,
+        throttle_ms: u32,
+    ) -> HandlerResult {
+        let pieces = encode_response_in(memory, self.correlation_id, self.api, self.version, response);
+        self.respond_with(response, pieces, throttle_ms)
+    }
+
+    fn respond_with<'a>(
+        &self,
+        response: &impl Message<'a>,
+        pieces: Result<Pieces, EncodeError>,
+        throttle_ms: u32,
+    ) -> HandlerResult {
+        match pieces {
+            Ok(pieces) => HandlerResult::Respond(Frame::new(self, response, pieces, throttle_ms)),
+            Err(error) => HandlerResult::Close(RequestError::Encode { api: self.api, version: self.version, error }),
+        }
+    }
+
+    /// Encodes a zero-copy response whose gaps are filled with `ranges`, in order.
+    pub(crate) fn respond_from_files<'a>(&self, response: &impl Message<'a>, ranges: &[FileRange]) -> HandlerResult {
+        let mut ranges = ranges.iter();
+        let piece = |segment| match segment {
+            Segment::Bytes(bytes) => Piece::Memory(bytes),
+            Segment::Gap(len) => {
+                let range = ranges.next().expect("a range for each gap");
+                assert_eq!(range.len, len, "ranges fill their gaps");
+                Piece::File(*range)
+            }
+        };
+        let segments = encode_response_with_gaps(self.correlation_id, self.api, self.version, response);
+        let pieces = segments.map(|segments| segments.into_iter().map(piece).collect());
+        assert!(pieces.is_err() || ranges.next().is_none(), "a gap for each range");
+        self.respond_with(response, pieces, 0)
+    }
+}
+
+/// An encoded response.
 #[derive(Debug)]
 pub(crate) struct Frame {
-    /// What is sent.
     pub(crate) pieces: Pieces,
-    /// Where in the first piece the time stands, if the answer has it at its beginning.
-    place: Option<usize>,
+    /// The segment ranges that the file pieces refer to.
+    pub(crate) spliced: Vec<SegmentRange>,
+    /// Position of `throttle_time_ms` in the first piece, if it is the first field of the response.
+    position: Option<usize>,
     throttle_ms: u32,
 }
 
 impl Frame {
-    /// An answer with this message, which says how long the client is held back if that is known already.
+    /// Wraps the encoding of a message that already contains `throttle_ms`.
     pub(crate) fn new<'a, M: Message<'a>>(to: &ReplyTo, _: &M, pieces: Pieces, throttle_ms: u32) -> Self {
         let header = usize::try_from(to.api.response_header_version(to.version)).expect("0 or 1");
-        let place = is_first::<M>(to.version).then_some(LENGTH_AND_CORRELATION_ID + header);
-        Self { pieces, place, throttle_ms }
+        let position = starts_with_throttle_time::<M>(to.version).then_some(LENGTH_AND_CORRELATION_ID + header);
+        Self { pieces, spliced: Vec::new(), position, throttle_ms }
     }
 
-    /// How long the client is held back, in milliseconds.
     pub(crate) fn throttle_ms(&self) -> u32 {
         self.throttle_ms
     }
 
-    /// The client is held back at least so long. It is told so where the answer has a place for it at its beginning; where
-    /// it does not, the client notices only that it is not listened to.
-    pub(crate) fn hold_back(&mut self, throttle_ms: u32) {
+    /// Raises the throttle time to `throttle_ms`. The encoding is updated only if it starts with that field; the
+    /// connection is throttled either way.
+    pub(crate) fn throttle(&mut self, throttle_ms: u32) {
         if throttle_ms <= self.throttle_ms {
             return;
         }
         self.throttle_ms = throttle_ms;
-        if let (Some(place), Some(Piece::Memory(first))) = (self.place, self.pieces.first_mut()) {
+        if let (Some(position), Some(Piece::Memory(first))) = (self.position, self.pieces.first_mut()) {
             let mut bytes = first.to_vec();
-            bytes[place..place + 4].copy_from_slice(&throttle_ms.to_be_bytes());
+            bytes[position..position + 4].copy_from_slice(&throttle_ms.to_be_bytes());
             *first = Bytes::from(bytes);
         }
     }
 }
 
-/// Whether the time is the first field of a response in this version.
-fn is_first<'a, M: Message<'a>>(version: i16) -> bool {
+/// Whether `throttle_time_ms` is the first field of `M` in `version`.
+fn starts_with_throttle_time<'a, M: Message<'a>>(version: i16) -> bool {
     let FieldType::Struct { fields, .. } = M::TYPE else { return false };
     let mut plain = fields.iter().filter(|field| field.tag.is_none() && field.versions.contains(version));
     plain.next().is_some_and(|first| first.name.ends_with(THROTTLE_TIME))

@@ -1,47 +1,65 @@
-//! The order of changes: requests that change metadata are decided one after the other.
+//! The handler side of serialized metadata writes.
 //!
-//! A handler that is about to change metadata looks at [`super::Call::turn`], and answers [`super::Outcome::NotYet`] while
-//! changes are under way on which its own might have to build. Who is next is the front's to say.
+//! Before proposing a metadata change, a handler checks its [`WritePermit`]. If that is deferred, the handler returns
+//! [`RequestContext::queue_for_metadata`] without side effects and is invoked again later.
 
 use alloc::string::ToString;
-use core::net::IpAddr;
 
-use bytes::Bytes;
 use corelog_replication::controller::Rejection;
 use corelog_wire::error_code::ErrorCode;
 
-use super::{Call, deadline_us};
+use super::delayed::{DelayedOperation, Expired, Status, TryComplete};
+use super::{Attempt, Env, HandlerResult, Request, RequestContext, Services, deadline_us};
+use crate::context::Context;
 use crate::limits;
 
-/// Whether a request may change metadata.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Turn {
-    /// It may: everything before it is decided and in force.
-    Now,
-    /// Others are before it.
-    Later,
-    /// It may not any more: its time is up, and the client is told so.
-    Missed,
+/// Whether a request may propose metadata changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum WritePermit {
+    /// All earlier changes are committed and applied.
+    Granted,
+    /// Earlier changes are in flight or queued.
+    #[default]
+    Deferred,
+    /// The request timed out in the queue and must fail.
+    TimedOut,
 }
 
-/// A request that waits for its turn. Nothing of it is done.
+/// A request that waits for its permit.
 #[derive(Debug)]
-pub(crate) struct Unstarted {
-    pub(crate) frame: Bytes,
-    pub(crate) peer: IpAddr,
-    /// When it was taken up.
-    pub(crate) since_us: u64,
+pub(crate) struct QueuedWrite {
+    pub(crate) request: Request,
+    attempt: Attempt,
 }
 
-impl Call<'_> {
-    /// Until when a client waits that is willing to wait so long for topics to be changed.
-    pub(super) fn deadline_of_change_us(&self, timeout_ms: i32) -> u64 {
-        deadline_us(self.since_us, i64::from(timeout_ms).max(limits::CREATION_WAIT_MS_MIN as i64))
+impl DelayedOperation for QueuedWrite {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
+        HandlerResult::Retry(self.request, self.attempt)
     }
 }
 
-/// Why nothing was done for a request that missed its turn.
-pub(super) fn missed_turn() -> Rejection {
-    let message = "earlier changes are still under way, and nothing was done".to_string();
+impl TryComplete<Expired> for QueuedWrite {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
+        self.attempt.permit = WritePermit::TimedOut;
+        Status::Complete
+    }
+}
+
+impl RequestContext<'_> {
+    /// Queues the request until its permit is granted or the monotonic deadline passes.
+    pub(super) fn queue_for_metadata(&self, deadline_us: Option<u64>) -> HandlerResult {
+        let attempt = Attempt { permit: WritePermit::Granted, ..self.attempt };
+        HandlerResult::QueuedForMetadata(QueuedWrite { request: self.request.clone(), attempt }, deadline_us)
+    }
+
+    /// Returns the deadline of a metadata write. Time spent in the queue counts towards `timeout_ms`.
+    pub(super) fn write_deadline_us(&self, timeout_ms: i32) -> u64 {
+        deadline_us(self.attempt.since_us, i64::from(timeout_ms).max(limits::CREATION_WAIT_MS_MIN as i64))
+    }
+}
+
+/// Returns the error for [`WritePermit::TimedOut`].
+pub(super) fn permit_timed_out() -> Rejection {
+    let message = "request timed out waiting for earlier metadata changes; nothing was changed".to_string();
     Rejection { code: ErrorCode::REQUEST_TIMED_OUT, message }
 }

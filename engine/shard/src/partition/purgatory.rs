@@ -52,9 +52,8 @@ struct Entry<T> {
     watched: Vec<PartitionId>,
 }
 
-impl<T> Purgatory<T> {
-    /// Empty.
-    pub(crate) fn new() -> Self {
+impl<T> Default for Purgatory<T> {
+    fn default() -> Self {
         Self {
             parked: BTreeMap::new(),
             entries: Slab::new(),
@@ -65,7 +64,9 @@ impl<T> Purgatory<T> {
             proposals: BTreeMap::new(),
         }
     }
+}
 
+impl<T> Purgatory<T> {
     /// Whether nothing is parked.
     pub(crate) fn is_empty(&self) -> bool {
         self.parked.is_empty()
@@ -236,7 +237,7 @@ mod tests {
 
     #[test]
     fn deadlines_pass_in_order_and_once() {
-        let mut purgatory = Purgatory::new();
+        let mut purgatory = Purgatory::default();
         purgatory.park(id(1, 0), "late", Some(20));
         purgatory.park(id(1, 1), "early", Some(10));
         purgatory.park(id(1, 2), "never", None);
@@ -253,7 +254,7 @@ mod tests {
 
     #[test]
     fn acknowledgements_come_in_order_per_level() {
-        let (mut purgatory, fsync) = (Purgatory::new(), Durability::Fsync);
+        let (mut purgatory, fsync) = (Purgatory::default(), Durability::Fsync);
         for (number, point) in
             [AckPoint::of(5, fsync), AckPoint::of(6, fsync), AckPoint::of(5, Durability::Write)].into_iter().enumerate()
         {
@@ -270,7 +271,7 @@ mod tests {
 
     #[test]
     fn watches_go_with_the_request() {
-        let mut purgatory = Purgatory::new();
+        let mut purgatory = Purgatory::default();
         let (hot, cold) = (PartitionId(7), PartitionId(8));
         for number in 0..3 {
             purgatory.park(id(number, 0), number, Some(100));
@@ -292,7 +293,7 @@ mod tests {
 
     #[test]
     fn reads_and_proposals_lead_to_who_waits() {
-        let mut purgatory = Purgatory::new();
+        let mut purgatory = Purgatory::default();
         purgatory.park(id(1, 0), (), None);
         let awaited = AwaitedRead { id: id(1, 0), index: 2, bytes: 7 };
         purgatory.wait_for_read(ReadId(3), awaited);
@@ -307,7 +308,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "parked once")]
     fn parking_twice_is_a_bug() {
-        let mut purgatory = Purgatory::new();
+        let mut purgatory = Purgatory::default();
         purgatory.park(id(1, 0), (), None);
         purgatory.park(id(1, 0), (), None);
     }

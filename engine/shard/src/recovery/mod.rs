@@ -20,20 +20,19 @@ mod shard_files;
 mod tests;
 
 use crate::config::BrokerConfig;
-use crate::handlers::Identity;
+use crate::handlers::{Identity, Services};
 use crate::ids::Ids;
 use crate::io::{Action, Disk, IoError, LogLevel, Step};
 use crate::metadata::{self, Metadata};
-use crate::server::Front;
-use crate::shard::{Shard, StartError, StartErrorKind, create_partitions, set_dynamic, topic_config};
+use crate::shard::apply_metadata::{create_partitions, set_dynamic, topic_config};
+use crate::shard::{Shard, StartError, StartErrorKind};
 use crate::storage::compaction::replacement;
 use crate::storage::journal::{Files, Journal, JournalKind, OpenError};
 use crate::storage::log::producer_snapshot;
-use crate::storage::paths;
 use crate::storage::paths::TOPICS;
 use crate::storage::superblock::{NewDirectory, Superblock};
 use crate::storage::writeback::WriteBack;
-use crate::storage::{LogLimits, Logs};
+use crate::storage::{LogLimits, Logs, paths};
 use crate::types::{METADATA_SHARD, Now, SHARDS_MAX, ShardId, ShardTopology};
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -127,12 +126,12 @@ fn assemble(parts: Parts, options: &StartOptions) -> Vec<Shard> {
         let identity = Identity { cluster_id: cluster_id.clone(), node_id: config.node_id };
         // Clients see values derived from this seed, such as topic ids. Hashing keeps the log store's seed secret.
         let seed = SipHasher24::new_with_keys(options.seed, SEED_STEP).hash(&seat.me.0.to_le_bytes());
-        let front = Front::new(&config, seed, identity);
+        let services = Services::new(&config, seed, identity);
         let (metadata, superblock) = match first.take() {
             Some((metadata, superblock)) => (metadata, Some(superblock)),
             None => (Metadata::follower(image.clone()), None),
         };
-        Shard::new(seat, config.clone(), logs, metadata, front, superblock)
+        Shard::new(seat, config.clone(), logs, metadata, services, superblock)
     };
     logs.into_iter().map(shard).collect()
 }

@@ -14,7 +14,7 @@ use super::shard_files::{ShardFiles, geometry};
 use super::{Run, StartError, refuse, run_chain};
 use crate::config::BrokerConfig;
 use crate::io::{IoError, LogLevel, OpenMode, Step, is_full};
-use crate::shard::topic_config;
+use crate::shard::apply_metadata::topic_config;
 use crate::storage::PartitionId;
 use crate::storage::ab_file::Copy;
 use crate::storage::checkpoint::{self, Checkpoint, PartitionCheckpoint};

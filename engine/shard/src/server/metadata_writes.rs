@@ -1,97 +1,49 @@
-//! Who may change metadata: one request after the other.
+//! The queue that serializes metadata writes.
 //!
 //! Invariants:
-//! - A change is decided while no other is under way, on metadata that is durable and in force on every shard. So each builds
-//!   on what the one before it left, and no answer tells of what might still be lost.
-//! - Who finds others under way, or waiting, waits behind them: one request of each connection in turn, those of a connection
-//!   in their order.
-//! - Who waits has its place in the purgatory, and the bounds of its connection hold.
+//! - A write is validated only while no other is in flight, against metadata that is durable and applied on every shard.
+//!   No response therefore depends on state that could still be lost.
+//! - Queued writes are served round-robin across connections, and in order within one.
+//! - Every queued write is also in the purgatory and counts towards its connection's limits.
 
 use alloc::collections::BTreeSet;
 use core::ops::Bound;
 
-use super::{Context, Front};
-use crate::handlers::write_permit::{Turn, Unstarted};
-use crate::handlers::{Outcome, Parked, Wait};
 use crate::types::{ConnectionId, RequestId};
 
-/// Requests that wait for their turn to change metadata.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct MetadataWriteQueue {
     waiting: BTreeSet<RequestId>,
-    /// Whose turn it was last, of those that had to wait.
-    last: Option<ConnectionId>,
+    last_served: Option<ConnectionId>,
 }
 
-impl Changes {
-    /// Whether nobody waits.
+impl MetadataWriteQueue {
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    /// A request waits for its turn, at the longest until this time on the monotonic clock.
-    pub(super) fn wait(&mut self, id: RequestId, request: Unstarted, deadline_us: Option<u64>) -> Outcome {
-        let is_new = self.waiting.insert(id);
-        assert!(is_new, "a request waits once");
-        let weight = request.frame.len();
-        Outcome::Wait(Parked::Change(request), Wait { deadline_us, weight, ..Wait::default() })
+    pub(super) fn push(&mut self, id: RequestId) {
+        assert!(self.waiting.insert(id), "request queued twice");
     }
 
-    /// A connection is gone.
-    pub(super) fn forget(&mut self, connection: ConnectionId) {
-        self.waiting.retain(|request| request.connection != connection);
+    pub(super) fn remove(&mut self, id: RequestId) {
+        self.waiting.remove(&id);
     }
 
-    /// The first request of the connection behind the one whose turn it was last.
-    fn take_next(&mut self) -> Option<RequestId> {
-        let behind = self
-            .last
-            .map_or(Bound::Unbounded, |connection| Bound::Excluded(RequestId { connection, number: u64::MAX }));
-        let next = *self.waiting.range((behind, Bound::Unbounded)).next().or_else(|| self.waiting.first())?;
+    /// Removes the oldest request of the next connection in round-robin order.
+    pub(super) fn pop(&mut self) -> Option<RequestId> {
+        let first = self.waiting.first()?;
+        let after = |connection| Bound::Excluded(RequestId { connection, number: u64::MAX });
+        let start = self.last_served.map_or(Bound::Unbounded, after);
+        let next = *self.waiting.range((start, Bound::Unbounded)).next().unwrap_or(first);
         self.waiting.remove(&next);
-        self.last = Some(next.connection);
+        self.last_served = Some(next.connection);
         Some(next)
     }
 
-    /// How many wait.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.waiting.len()
-    }
-}
-
-impl Front {
-    /// Whether no change of the metadata is under way.
-    pub(super) fn may_change(&self) -> bool {
-        !self.purgatory.awaits_proposals()
-    }
-
-    /// Takes up the next request that waits for its turn. False if it is nobody's.
-    pub(super) fn change_next(&mut self, cx: &mut Context<'_>) -> bool {
-        if !self.may_change() {
-            return false;
-        }
-        let Some(id) = self.changes.take_next() else { return false };
-        let Some(Parked::Change(request)) = self.purgatory.take(id) else { unreachable!("it waits in the purgatory") };
-        self.start_change(cx, id, &request, Turn::Now);
-        true
-    }
-
-    /// The time of a request is up, and its turn has not come.
-    pub(super) fn miss_turn(&mut self, cx: &mut Context<'_>, id: RequestId, request: &Unstarted) {
-        self.changes.waiting.remove(&id);
-        self.start_change(cx, id, request, Turn::Missed);
-    }
-
-    fn start_change(&mut self, cx: &mut Context<'_>, id: RequestId, request: &Unstarted, turn: Turn) {
-        let Unstarted { frame, peer, since_us } = request;
-        self.call_handler(cx, id, *peer, frame, |call| (call.turn, call.since_us) = (turn, *since_us));
-        self.flush(cx, id.connection);
-    }
-
-    /// Nothing is changed any more: who still waits has been given up.
-    pub(crate) fn end_changes(&mut self) {
-        self.changes = Changes::default();
     }
 }
 

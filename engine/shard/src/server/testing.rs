@@ -21,13 +21,15 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::message::{Message, Request};
 use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
-use super::Front;
+use super::KafkaServer;
 use crate::config::{BrokerConfig, ConnectionBounds};
 use crate::io::{
-    Action, DirEntry, Disk, EIO, ENOENT, Event, FileId, FileRange, IoError, LogLevel, OpId, OpenMode, Piece, Pieces,
-    Step, Steps,
+    Action, DirEntry, Disk, EIO, ENOENT, FileId, FileRange, IoError, LogLevel, OpId, OpenMode, Piece, Pieces, Step,
+    Steps,
 };
-use crate::mesh;
+use crate::shard::Event;
+use crate::types::Session;
+
 use crate::metadata::Metadata;
 use crate::recovery::{StartOptions, run_chain, start};
 use crate::shard::Shard;
@@ -51,7 +53,7 @@ const PRODUCER: u64 = 1_000_000;
 pub(crate) struct Host {
     shards: Vec<Shard>,
     /// What they said to each other and was not told yet; nothing is told to or by these.
-    mail: VecDeque<(ShardId, ShardId, mesh::Message)>,
+    mail: VecDeque<(ShardId, ShardId, crate::shard::Message)>,
     pub(crate) stalled: BTreeSet<ShardId>,
     /// What the first shard says to this one is held up.
     slow_from_first: Option<ShardId>,
@@ -184,15 +186,19 @@ impl Host {
         running.filter_map(Shard::next_deadline_us).min()
     }
 
+    pub(crate) fn open_session(&mut self, id: ConnectionId, session: Session) {
+        self.shards[usize::from(id.shard().0)].open_session(self.now, id, session);
+    }
+
     pub(crate) fn shard(&self) -> &Shard {
         &self.shards[0]
     }
 
-    pub(crate) fn front(&mut self) -> &mut Front {
+    pub(crate) fn server(&mut self) -> &mut KafkaServer {
         self.shards[0].parts().0
     }
 
-    pub(crate) fn front_of(&mut self, shard: u16) -> &mut Front {
+    pub(crate) fn server_of(&mut self, shard: u16) -> &mut KafkaServer {
         self.shards[usize::from(shard)].parts().0
     }
 
@@ -304,7 +310,9 @@ impl Host {
                     self.replies.entry(connection).or_default().push_back(frame[4..].to_vec());
                 }
                 Action::PauseInput(connection) => assert!(self.paused.insert(connection), "it was not paused"),
-                Action::Send { to, message } => self.mail.push_back((shard, to, message)),
+                Action::Send { to } => {
+                    self.mail.push_back((shard, to, self.shards[usize::from(shard.0)].take_message()))
+                }
                 Action::ResumeInput(connection) => assert!(self.paused.remove(&connection), "it was paused"),
                 Action::Close(connection) => assert!(self.closed.insert(connection), "it was open"),
                 Action::LimitConnections(bounds) => self.bounds = bounds,

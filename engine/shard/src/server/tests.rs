@@ -11,8 +11,9 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 
 use super::testing::{CLUSTER_ID, Host, NODE_ID, SMALL_SEGMENTS, batch, decode, filler};
-use crate::io::{Event, LogLevel};
+use crate::io::LogLevel;
 use crate::limits;
+use crate::shard::Event;
 use crate::types::ConnectionId;
 
 mod quotas;
@@ -50,7 +51,7 @@ fn correlation_id(reply: &[u8]) -> i32 {
 
 /// Whether input flows and nothing is kept for anybody.
 fn is_at_rest(host: &mut Host) -> bool {
-    let (_, parked, queued, read_bytes) = host.front().size();
+    let (_, parked, queued, read_bytes) = host.server().size();
     parked == 0 && queued == 0 && read_bytes == 0 && host.paused.is_empty()
 }
 
@@ -68,12 +69,12 @@ fn answers_leave_in_the_order_of_the_requests() {
     let third = fetch(&mut host, id, "t", 0, 1, 60_000);
     let fourth = produce(&mut host, id, "t", &["b"]);
     assert_eq!(host.try_reply(id), None, "nothing is durable");
-    assert!(host.front().next_deadline_us().is_some_and(|at_us| at_us > 0));
+    assert!(host.server().next_deadline_us().is_some_and(|at_us| at_us > 0));
     host.commit();
     let order: Vec<i32> = core::iter::from_fn(|| host.try_reply(id)).map(|reply| correlation_id(&reply)).collect();
     assert_eq!(order, [first, second, third, fourth]);
     assert!(is_at_rest(&mut host));
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }
 
 #[test]
@@ -89,14 +90,14 @@ fn a_fetch_behind_a_long_poll_holds_no_records() {
     let id = host.open(1);
     fetch(&mut host, id, "empty", 0, 1, 1_000);
     fetch(&mut host, id, "full", 0, 1, 1_000);
-    assert_eq!(host.front().size(), (1, 1, 0, 0), "the first one waits, nothing is being read");
+    assert_eq!(host.server().size(), (1, 1, 0, 0), "the first one waits, nothing is being read");
     host.advance_ms(1_000);
     let reply = host.reply(id);
     assert_eq!(
         decode::<FetchResponse<'_>>(ApiKey::Fetch, FETCH, &reply).responses.first().unwrap().partitions.len(),
         1
     );
-    let (_, parked, _, read_bytes) = host.front().size();
+    let (_, parked, _, read_bytes) = host.server().size();
     assert_eq!(parked, 1, "now it is the second one's turn");
     assert!(read_bytes > 0);
     host.commit();
@@ -119,7 +120,7 @@ fn ten_thousand_pipelined_requests_are_taken_up_as_answers_leave() {
         for _ in sent.len()..10_000.min(sent.len() + 3) {
             sent.push(produce(&mut host, id, "t", &["x"]));
         }
-        let (_, parked, ..) = host.front().size();
+        let (_, parked, ..) = host.server().size();
         assert!(parked <= limits::PIPELINED_REQUESTS_MAX);
         assert!(parked == limits::PIPELINED_REQUESTS_MAX || sent.len() == 10_000);
         host.commit();
@@ -144,10 +145,10 @@ fn a_flood_after_the_pause_closes_the_connection() {
         frames += 1;
         assert!(frames <= limits::PIPELINED_REQUESTS_MAX + limits::BACKLOG_FRAMES_MAX + 1);
     }
-    assert_eq!(host.front().size(), (1, 0, 0, 0), "all is forgotten");
-    assert!(host.messages.iter().any(|(level, text)| *level == LogLevel::Warn && text.contains("after the pause")));
+    assert_eq!(host.server().size(), (1, 0, 0, 0), "all is forgotten");
+    assert!(host.messages.iter().any(|(level, text)| *level == LogLevel::Warn && text.contains("while paused")));
     host.disconnect(id);
-    assert_eq!(host.front().size(), (0, 0, 0, 0));
+    assert_eq!(host.server().size(), (0, 0, 0, 0));
 }
 
 #[test]
@@ -160,7 +161,7 @@ fn produce_waits_for_room_and_nobody_else_does() {
     let two = produce(&mut host, second, "t", &["2"]);
     let three = produce(&mut host, first, "t", &["3"]);
     assert_eq!(host.paused, [first, second].into());
-    assert_eq!(host.front().size().1, 0, "nothing is taken up");
+    assert_eq!(host.server().size().1, 0, "nothing is taken up");
     fetch(&mut host, reader, "t", 0, 0, 0);
     host.reply(reader);
     host.commit();
@@ -233,7 +234,7 @@ fn reads_wait_for_memory_in_turn() {
         fetch(&mut host, *reader, "t", 0, 1, 0);
         assert_eq!(host.try_reply(*reader), None);
     }
-    let (_, parked, waiting, read_bytes) = host.front().size();
+    let (_, parked, waiting, read_bytes) = host.server().size();
     assert_eq!((parked, waiting), (4, 3), "one reads, three wait for memory");
     assert!(read_bytes > 0);
     host.commit();
@@ -306,11 +307,11 @@ fn reads_of_a_client_that_left_count_until_they_end() {
     let id = host.open(1);
     fetch(&mut host, id, "t", 0, 1, 0);
     host.disconnect(id);
-    let (connections, parked, _, read_bytes) = host.front().size();
+    let (connections, parked, _, read_bytes) = host.server().size();
     assert_eq!((connections, parked), (0, 0));
     assert!(read_bytes > 0);
     host.commit();
-    assert_eq!(host.front().size(), (0, 0, 0, 0));
+    assert_eq!(host.server().size(), (0, 0, 0, 0));
 }
 
 #[test]
@@ -331,7 +332,7 @@ fn idle_connections_are_closed() {
     assert_eq!(host.closed, [idle, polling].into());
     host.disconnect(idle);
     host.disconnect(polling);
-    assert_eq!(host.front().next_deadline_us(), None);
+    assert_eq!(host.server().next_deadline_us(), None);
 }
 
 #[test]
@@ -375,7 +376,7 @@ fn frames_that_are_no_requests_close_the_connection() {
         assert_eq!(host.try_reply(id), None, "{what}");
         host.disconnect(id);
     }
-    assert_eq!(host.front().size(), (0, 0, 0, 0));
+    assert_eq!(host.server().size(), (0, 0, 0, 0));
 }
 
 #[test]
@@ -440,53 +441,7 @@ fn api_versions() {
         assert_eq!(response.error_code, ErrorCode::NONE);
         let ranges: Vec<_> =
             response.api_keys.iter().map(|api| (api.api_key, api.min_version, api.max_version)).collect();
-        let expected = [
-            (0, 0, 13),
-            (1, 4, 18),
-            (2, 1, 11),
-            (3, 0, 13),
-            (8, 2, 10),
-            (9, 1, 10),
-            (10, 0, 6),
-            (11, 0, 9),
-            (12, 0, 4),
-            (13, 0, 5),
-            (14, 0, 5),
-            (15, 0, 6),
-            (16, 0, 5),
-            (18, 0, 5),
-            (19, 2, 7),
-            (20, 1, 6),
-            (21, 0, 2),
-            (22, 0, 5),
-            (23, 2, 4),
-            (29, 1, 3),
-            (30, 1, 3),
-            (31, 1, 3),
-            (32, 1, 4),
-            (33, 0, 2),
-            (34, 1, 2),
-            (35, 1, 5),
-            (37, 0, 3),
-            (42, 0, 3),
-            (43, 0, 2),
-            (44, 0, 1),
-            (45, 0, 1),
-            (46, 0, 0),
-            (47, 0, 0),
-            (48, 0, 1),
-            (49, 0, 1),
-            (50, 0, 0),
-            (55, 0, 2),
-            (57, 0, 2),
-            (60, 0, 2),
-            (61, 0, 0),
-            (64, 0, 0),
-            (66, 0, 2),
-            (74, 0, 1),
-            (75, 0, 0),
-        ];
-        assert_eq!(ranges, expected, "version {version}");
+        assert_eq!(ranges, crate::handlers::EXPECTED_VERSIONS, "version {version}");
         let supported = response.supported_features.iter().map(|it| (it.name, it.min_version, it.max_version));
         let finalized = response.finalized_features.iter();
         let finalized = finalized.map(|it| (it.name, it.min_version_level, it.max_version_level));
@@ -551,12 +506,12 @@ fn stopping_answers_long_polls_and_what_is_in_flight() {
     host.event(Event::Stop);
     host.reply(reader);
     assert_eq!(host.closed, [reader, idle].into());
-    assert!(!host.front().is_idle());
+    assert!(!host.server().is_idle());
     fetch(&mut host, writer, "t", 0, 1, 60_000);
     host.commit();
     host.reply(writer);
     assert_eq!(host.try_reply(writer), None, "nothing new is taken up");
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
     assert_eq!(host.closed, [writer, reader, idle].into());
 }
 
@@ -593,7 +548,7 @@ fn a_request_larger_than_the_free_journal_is_served() {
         host.send(id, PRODUCE, &request);
     }
     assert_eq!(host.paused, [id].into());
-    assert!(!host.front().is_idle());
+    assert!(!host.server().is_idle());
     let small = produce(&mut host, other, "t", &["small"]);
     assert_eq!(host.try_reply(other), None, "it waits behind the large one");
     let mut offsets = vec![];
@@ -624,7 +579,7 @@ fn a_client_may_leave_in_the_middle_of_a_request() {
     let topics = [TopicProduceData { name: "t", partition_data: (&partitions).into(), ..Default::default() }];
     host.logs().set_room(1_500);
     host.send(id, PRODUCE, &ProduceRequest { acks: 1, topic_data: (&topics).into(), ..Default::default() });
-    assert!(!host.front().is_idle());
+    assert!(!host.server().is_idle());
     assert_eq!(host.paused, [id].into());
     // More of the same connection waits, and nothing is taken up twice.
     produce(&mut host, id, "t", &["behind"]);

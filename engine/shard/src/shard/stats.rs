@@ -6,10 +6,10 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Shard;
-use crate::partition::replica;
 use crate::metrics::{
     Figures, FrontFigures, GroupFigures, NodeFigures, PartitionCounts, PartitionFigures, TopicFigures,
 };
+use crate::partition::replica;
 
 const PARTITIONS_PER_CALL: usize = 1_024;
 const GROUPS_MAX: usize = 1_000;
@@ -22,7 +22,7 @@ impl Shard {
     /// Takes a snapshot without topic and partition metrics; [`Self::collect_partition_stats`] adds those.
     pub fn figures(&self) -> Figures {
         let mut figures = Figures {
-            requests: self.front().requests().clone(),
+            requests: self.server.requests().clone(),
             front: self.front_figures(),
             logs: self.logs().figures(),
             commits: self.logs().commits().clone(),
@@ -45,7 +45,7 @@ impl Shard {
 
     /// Returns the connection and request gauges.
     pub fn front_figures(&self) -> FrontFigures {
-        self.front().figures()
+        self.server.figures()
     }
 
     fn collect_group_stats(&self, figures: &mut Figures) {

@@ -1,10 +1,10 @@
 //! Broker side of the simulation: recovery, event loop iterations, disk I/O and message delivery.
 
 use bytes::Bytes;
-use corelog_shard::io::{Action, Event, FileId, Piece, Pieces};
+use corelog_shard::io::{Action, FileId, Piece, Pieces};
 use corelog_shard::metrics::FrontFigures;
 use corelog_shard::recovery::{StartOptions, StartReport, start};
-use corelog_shard::shard::{Shard, StartError, StartErrorKind};
+use corelog_shard::shard::{Event, Shard, StartError, StartErrorKind};
 use corelog_shard::types::{ConnectionId, ShardId};
 
 use super::super::disk::{Advance, FaultDisk};
@@ -274,10 +274,10 @@ impl World {
                     self.plan_disk(node);
                 }
                 Action::Reply { connection, pieces } => self.reply(node, connection, pieces),
-                Action::Send { to, message } => {
+                Action::Send { to } => {
                     let from = ShardId(core as u16);
                     let Some(process) = self.process(node, life) else { return };
-                    process.mail.entry((from, to)).or_default().push_back(message);
+                    process.mail.entry((from, to)).or_default().push_back(process.cores[core].shard.take_message());
                     let us = self.random.below(self.plan.mail_us) as u64;
                     self.plan_in(us, Occurrence::Mail { node, life, from: from.0, to: to.0 });
                 }

@@ -10,7 +10,7 @@ use corelog_client::client::{Client, ClientConfig};
 use corelog_client::cluster;
 use corelog_client::connection::ConnectionError;
 use corelog_client::producer::ProducerConfig;
-use corelog_shard::io::Event;
+use corelog_shard::shard::Event;
 use corelog_shard::types::ConnectionId;
 use corelog_wire::api_key::ApiKey;
 

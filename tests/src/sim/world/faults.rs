@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use corelog_shard::config::SegmentReads;
-use corelog_shard::io::{Event, Step};
+use corelog_shard::io::Step;
+use corelog_shard::shard::Event;
 
 use super::super::disk::StepKind;
 use super::super::history::End;

@@ -1,8 +1,8 @@
 //! Disks that fail and bytes that rot, under a whole shard: what is acknowledged is there, or its loss is named.
 
 use corelog_replication::metadata::MetadataRecord;
-use corelog_shard::io::{EIO, ENOSPC, Event, LogLevel};
-use corelog_shard::shard::StartErrorKind;
+use corelog_shard::io::{EIO, ENOSPC, LogLevel};
+use corelog_shard::shard::{Event, StartErrorKind};
 use corelog_shard::types::{Durability, Now};
 use corelog_tests::harness::env_number;
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};

@@ -12,19 +12,18 @@ use corelog_wire::api::alter_replica_log_dirs::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::subrequest::{Place, place};
-use crate::handlers::{Call, Outcome};
+use crate::handlers::subrequest::{Location, place};
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 /// Answers at once. A partition that is named for several directories has one result, that of the last.
-pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<AlterReplicaLogDirsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    _: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: AlterReplicaLogDirsRequest<'_> = call.decode()?;
     let topics = || request.dirs.iter().flat_map(|dir| dir.topics.iter().map(move |topic| (dir.path, topic)));
-    if let Err(reason) = call.check_entries(topics().map(|(_, topic)| 1 + topic.partitions.len()).sum()) {
-        return Outcome::Close(reason);
-    }
+    call.check_entries(topics().map(|(_, topic)| 1 + topic.partitions.len()).sum())?;
     let mut found: BTreeMap<&str, BTreeMap<i32, ErrorCode>> = BTreeMap::new();
     for (path, topic) in topics() {
         let partitions = found.entry(topic.name).or_default();
@@ -44,7 +43,7 @@ pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
         .iter()
         .map(|(topic_name, partitions)| AlterReplicaLogDirTopicResult { topic_name, partitions: partitions.into() })
         .collect();
-    call.to.answer(&AlterReplicaLogDirsResponse { results: (&results).into(), ..Default::default() })
+    Ok(call.to.respond(&AlterReplicaLogDirsResponse { results: (&results).into(), ..Default::default() }))
 }
 
 fn check_path(cx: &Context<'_>, path: &str) -> Result<(), ErrorCode> {
@@ -56,8 +55,8 @@ fn check_replica(cx: &Context<'_>, topic: &str, index: i32) -> Result<(), ErrorC
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let assignment = topic.partition(PartitionIndex(index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     match place(cx, topic, assignment) {
-        Place::Nowhere => Err(ErrorCode::REPLICA_NOT_AVAILABLE),
-        Place::Here(_) | Place::There(_) => Ok(()),
+        Location::NotLeader => Err(ErrorCode::REPLICA_NOT_AVAILABLE),
+        Location::Local(_) | Location::Remote(_) => Ok(()),
     }
 }
 

@@ -7,6 +7,8 @@
 //! What clients push metrics with is advertised while somebody subscribes to any, as Kafka does it where something takes
 //! them: librdkafka would otherwise ask for it on every connection, and write a line about it.
 
+use crate::context::Context;
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
 
@@ -16,8 +18,6 @@ use corelog_wire::api::api_versions::{
 };
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
-
-use crate::handlers::{Call, Identity, Outcome, ReplyTo};
 
 /// A client that does not say whom it believes to talk to.
 const NO_NODE: i32 = -1;
@@ -30,46 +30,51 @@ pub(super) const METADATA_LEVELS: RangeInclusive<i16> = 7..=30;
 const FEATURES_EPOCH: i64 = 1;
 
 /// Answers at once.
-pub(crate) fn handle(identity: &Identity, image: &MetadataImage, call: &Call<'_>) -> Outcome {
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let image = cx.metadata.image();
+    let identity = &services.identity;
     if !ApiKey::ApiVersions.serves(call.to.version) {
         // The client is newer than the broker and tries again with a version that it finds here (KIP-511).
-        return refuse(&ReplyTo { version: 0, ..call.to }, ErrorCode::UNSUPPORTED_VERSION, &ranges(image));
+        return Ok(refuse(&ReplyTo { version: 0, ..call.to }, ErrorCode::UNSUPPORTED_VERSION, &ranges(image)));
     }
-    let request = match call.decode::<ApiVersionsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+    let request: ApiVersionsRequest<'_> = call.decode()?;
+    let client = services.clients.entry(call.request.id.connection).or_default();
+    client.set_software(request.client_software_name, request.client_software_version);
     let version = call.to.version;
     let is_named = is_software_name(request.client_software_name) && is_software_name(request.client_software_version);
     if version >= 3 && !is_named {
-        return refuse(&call.to, ErrorCode::INVALID_REQUEST, &[]);
+        return Ok(refuse(&call.to, ErrorCode::INVALID_REQUEST, &[]));
     }
     match (request.cluster_id, request.node_id) {
         (None, NO_NODE) => {}
         // A client that believes to talk to somebody else has outdated addresses (KIP-1242).
         (Some(cluster_id), node_id) if node_id != NO_NODE => {
             if cluster_id != identity.cluster_id || node_id != identity.node_id {
-                return refuse(&call.to, ErrorCode::REBOOTSTRAP_REQUIRED, &[]);
+                return Ok(refuse(&call.to, ErrorCode::REBOOTSTRAP_REQUIRED, &[]));
             }
         }
         // One without the other says nothing.
-        _ => return refuse(&call.to, ErrorCode::INVALID_REQUEST, &[]),
+        _ => return Ok(refuse(&call.to, ErrorCode::INVALID_REQUEST, &[])),
     }
     let (lowest, highest) = METADATA_LEVELS.into_inner();
     let supported = [SupportedFeatureKey { name: METADATA_VERSION, min_version: lowest, max_version: highest }];
     let finalized =
         [FinalizedFeatureKey { name: METADATA_VERSION, max_version_level: highest, min_version_level: highest }];
-    call.to.answer(&ApiVersionsResponse {
+    Ok(call.to.respond(&ApiVersionsResponse {
         api_keys: (&ranges(image)).into(),
         supported_features: (&supported).into(),
         finalized_features_epoch: FEATURES_EPOCH,
         finalized_features: (&finalized).into(),
         ..Default::default()
-    })
+    }))
 }
 
-fn refuse(to: &ReplyTo, error_code: ErrorCode, ranges: &[ApiVersion]) -> Outcome {
-    to.answer(&ApiVersionsResponse { error_code, api_keys: ranges.into(), ..Default::default() })
+fn refuse(to: &ReplyTo, error_code: ErrorCode, ranges: &[ApiVersion]) -> HandlerResult {
+    to.respond(&ApiVersionsResponse { error_code, api_keys: ranges.into(), ..Default::default() })
 }
 
 fn ranges(image: &MetadataImage) -> Vec<ApiVersion> {

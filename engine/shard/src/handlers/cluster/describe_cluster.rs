@@ -15,20 +15,22 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::topics::metadata::CLUSTER_OPERATIONS;
-use crate::handlers::{Call, Identity, Outcome};
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 /// The controller, where none of those that are named is it.
 const NO_CONTROLLER: i32 = -1;
 
 /// Answers at once.
-pub(crate) fn handle(identity: &Identity, cx: &Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<DescribeClusterRequest>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let identity = &services.identity;
+    let request: DescribeClusterRequest = call.decode()?;
     if let Err((error_code, message)) = check_endpoint_type(request.endpoint_type) {
         let error_message = Some(&*message);
-        return call.to.answer(&DescribeClusterResponse { error_code, error_message, ..Default::default() });
+        return Ok(call.to.respond(&DescribeClusterResponse { error_code, error_message, ..Default::default() }));
     }
     let brokers: Vec<_> = cx
         .metadata
@@ -44,7 +46,7 @@ pub(crate) fn handle(identity: &Identity, cx: &Context<'_>, call: &Call<'_>) -> 
         })
         .collect();
     let is_controller = |broker: &DescribeClusterBroker<'_>| broker.broker_id == identity.node_id;
-    call.to.answer(&DescribeClusterResponse {
+    Ok(call.to.respond(&DescribeClusterResponse {
         endpoint_type: BROKER_ENDPOINTS,
         cluster_id: &identity.cluster_id,
         controller_id: brokers.iter().find(|broker| is_controller(broker)).map_or(NO_CONTROLLER, |it| it.broker_id),
@@ -54,7 +56,7 @@ pub(crate) fn handle(identity: &Identity, cx: &Context<'_>, call: &Call<'_>) -> 
             false => OPERATIONS_NOT_ASKED_FOR,
         },
         ..DescribeClusterResponse::default()
-    })
+    }))
 }
 
 /// Whether a client that wants such endpoints is at the right place.

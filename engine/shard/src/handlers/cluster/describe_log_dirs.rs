@@ -15,43 +15,42 @@ use corelog_wire::api::describe_log_dirs::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::subrequest::ShareAnswer;
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait};
+use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::storage::Volume;
 use crate::types::ShardId;
 
 /// The partitions of the topics that are wanted.
-type Found = BTreeMap<String, Vec<DescribeLogDirsPartition>>;
+pub(crate) type Found = BTreeMap<String, Vec<DescribeLogDirsPartition>>;
 
 /// A request that waits for other shards.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedDescribeLogDirs {
     to: ReplyTo,
     found: Found,
     awaits: Vec<ShardId>,
 }
 
 /// Answers at once what this shard knows.
-pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<DescribeLogDirsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: DescribeLogDirsRequest<'_> = call.decode()?;
     let named = request.topics.iter().flatten().map(|topic| 1 + topic.partitions.len()).sum();
-    if let Err(reason) = call.check_entries(named) {
-        return Outcome::Close(reason);
-    }
+    call.check_entries(named)?;
     let found = find(cx, &request);
-    if call.is_share {
-        return Outcome::Share(ShareAnswer::DescribeLogDirs(found));
+    if call.is_subrequest {
+        return Ok(HandlerResult::SubResponse(SubResponse::DescribeLogDirs(found)));
     }
     let awaits: Vec<ShardId> = cx.seat.others().collect();
-    let pending = Pending { to: call.to, found, awaits: awaits.clone() };
+    let pending = DelayedDescribeLogDirs { to: call.to, found, awaits: awaits.clone() };
     if awaits.is_empty() {
-        return pending.answer(cx);
+        return Ok(pending.on_complete(services, cx));
     }
     let weight = call.body.remaining() * 2;
-    Outcome::Wait(Parked::DescribeLogDirs(pending), Wait { shares: awaits, weight, ..Wait::default() })
+    Ok(Wait::new(weight).shards(awaits).delay(pending))
 }
 
 fn find(cx: &Context<'_>, request: &DescribeLogDirsRequest<'_>) -> Found {
@@ -74,18 +73,8 @@ fn find(cx: &Context<'_>, request: &DescribeLogDirsRequest<'_>) -> Found {
     found
 }
 
-impl Pending {
-    /// Another shard has done its share. Returns whether nothing is missing any more.
-    pub(crate) fn joined(&mut self, from: ShardId, found: Found) -> bool {
-        self.awaits.retain(|shard| *shard != from);
-        for (topic, partitions) in found {
-            self.found.entry(topic).or_default().extend(partitions);
-        }
-        self.awaits.is_empty()
-    }
-
-    /// Answers with what was found.
-    pub(crate) fn answer(mut self, cx: &Context<'_>) -> Outcome {
+impl DelayedOperation for DelayedDescribeLogDirs {
+    fn on_complete(mut self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         for partitions in self.found.values_mut() {
             partitions.sort_unstable_by_key(|partition| partition.partition_index);
         }
@@ -103,7 +92,17 @@ impl Pending {
             usable_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { free_bytes, .. }| bytes(free_bytes)),
             is_cordoned: false,
         }];
-        self.to.answer(&DescribeLogDirsResponse { results: (&results).into(), ..DescribeLogDirsResponse::default() })
+        self.to.respond(&DescribeLogDirsResponse { results: (&results).into(), ..DescribeLogDirsResponse::default() })
+    }
+}
+
+impl TryComplete<Gathered<Self>> for DelayedDescribeLogDirs {
+    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, found): Gathered<Self>) -> Status {
+        self.awaits.retain(|shard| *shard != from);
+        for (topic, partitions) in found {
+            self.found.entry(topic).or_default().extend(partitions);
+        }
+        Status::complete_if(self.awaits.is_empty())
     }
 }
 

@@ -1,6 +1,8 @@
 //! DescribeQuorum: the quorum that keeps the metadata (KIP-595, KIP-836, KIP-853). This node is all of it. Handled where the
 //! metadata log is.
 
+use crate::context::Context;
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use alloc::vec::Vec;
 
 use corelog_replication::ids::BrokerId;
@@ -9,9 +11,6 @@ use corelog_wire::api::describe_quorum::{
     TopicData, TopicResult,
 };
 use corelog_wire::error_code::ErrorCode;
-
-use crate::context::Context;
-use crate::handlers::{Call, Outcome};
 
 /// The topic that stands for the metadata log, with one partition.
 const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -23,17 +22,16 @@ const LISTENER: &str = "PLAINTEXT";
 const NO_QUORUM: &str = "only partition 0 of __cluster_metadata is kept by a quorum";
 
 /// Answers at once. Offsets are those of the metadata log, each the first behind what it is about.
-pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<DescribeQuorumRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    _: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: DescribeQuorumRequest<'_> = call.decode()?;
     let named = request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum();
-    if let Err(reason) = call.check_entries(named) {
-        return Outcome::Close(reason);
-    }
+    call.check_entries(named)?;
     if !is_about_the_metadata(&request) {
-        return refuse(call, &request);
+        return Ok(refuse(call, &request));
     }
     let image = cx.metadata.image();
     let node = cx.config.node_id;
@@ -64,13 +62,13 @@ pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
     let listeners: Vec<_> =
         broker.iter().map(|broker| Listener { name: LISTENER, host: &broker.host, port: broker.port }).collect();
     let nodes = [Node { node_id: node, listeners: (&listeners).into() }];
-    call.to.answer(&DescribeQuorumResponse {
+    Ok(call.to.respond(&DescribeQuorumResponse {
         error_code: ErrorCode::NONE,
         error_message: None,
         topics: (&topics).into(),
         // Only newer versions have a place for them.
         nodes: if call.to.version >= 2 { (&nodes).into() } else { Default::default() },
-    })
+    }))
 }
 
 fn is_about_the_metadata(request: &DescribeQuorumRequest<'_>) -> bool {
@@ -81,7 +79,7 @@ fn is_about_the_metadata(request: &DescribeQuorumRequest<'_>) -> bool {
     })
 }
 
-fn refuse(call: &Call<'_>, request: &DescribeQuorumRequest<'_>) -> Outcome {
+fn refuse(call: &RequestContext<'_>, request: &DescribeQuorumRequest<'_>) -> HandlerResult {
     let refused = |partition: PartitionData| PartitionResult {
         partition_index: partition.partition_index,
         error_code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
@@ -96,7 +94,7 @@ fn refuse(call: &Call<'_>, request: &DescribeQuorumRequest<'_>) -> Outcome {
         .zip(&rows)
         .map(|(topic, partitions)| TopicResult { topic_name: topic.topic_name, partitions: partitions.into() })
         .collect();
-    call.to.answer(&DescribeQuorumResponse { error_message: None, topics: (&topics).into(), ..Default::default() })
+    call.to.respond(&DescribeQuorumResponse { error_message: None, topics: (&topics).into(), ..Default::default() })
 }
 
 #[cfg(test)]

@@ -1,27 +1,27 @@
 //! UnregisterBroker: a broker that is gone leaves the metadata (KIP-631). The only broker there is runs, or nobody would
 //! answer, so it is refused.
 
+use crate::context::Context;
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use alloc::format;
 
 use corelog_replication::ids::BrokerId;
 use corelog_wire::api::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use corelog_wire::error_code::ErrorCode;
 
-use crate::context::Context;
-use crate::handlers::{Call, Outcome};
-
 /// Answers at once.
-pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<UnregisterBrokerRequest>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    _: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: UnregisterBrokerRequest = call.decode()?;
     let id = request.broker_id;
     let (error_code, message) = match cx.metadata.image().brokers().contains_key(&BrokerId(id)) {
         true => (ErrorCode::INVALID_REQUEST, format!("broker {id} is part of this cluster and stays in it")),
         false => (ErrorCode::BROKER_ID_NOT_REGISTERED, format!("there is no broker {id}")),
     };
-    call.to.answer(&UnregisterBrokerResponse { error_code, error_message: Some(&message), ..Default::default() })
+    Ok(call.to.respond(&UnregisterBrokerResponse { error_code, error_message: Some(&message), ..Default::default() }))
 }
 
 #[cfg(test)]

@@ -13,18 +13,18 @@ use corelog_wire::api::update_features::{
 };
 use corelog_wire::error_code::ErrorCode;
 
+use crate::context::Context;
 use crate::handlers::cluster::api_versions::{METADATA_LEVELS, METADATA_VERSION};
-use crate::handlers::{Call, Outcome};
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 /// Answers at once.
-pub(crate) fn handle(call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<UpdateFeaturesRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
-    if let Err(reason) = call.check_entries(request.feature_updates.len()) {
-        return Outcome::Close(reason);
-    }
+pub(crate) fn handle(
+    _: &mut Services,
+    _: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: UpdateFeaturesRequest<'_> = call.decode()?;
+    call.check_entries(request.feature_updates.len())?;
     let mut names = BTreeSet::new();
     let twice = request.feature_updates.iter().find(|update| !names.insert(update.feature));
     let refused = match twice {
@@ -42,12 +42,12 @@ pub(crate) fn handle(call: &Call<'_>) -> Outcome {
     let updates = request.feature_updates.iter().filter(|_| refused.is_none());
     let results: Vec<_> =
         updates.map(|update| UpdatableFeatureResult { feature: update.feature, ..Default::default() }).collect();
-    call.to.answer(&UpdateFeaturesResponse {
+    Ok(call.to.respond(&UpdateFeaturesResponse {
         error_code: refused.as_ref().map_or(ErrorCode::NONE, |(code, _)| *code),
         error_message: refused.as_ref().map(|(_, message)| message.as_str()),
         results: (&results).into(),
         ..Default::default()
-    })
+    }))
 }
 
 /// What is wrong with a level, if anything is.

@@ -17,12 +17,13 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::configs::describe_configs::invalid_request;
-use crate::handlers::write_permit::Turn;
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait};
+use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::write_permit::WritePermit;
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 /// A request whose changes are proposed.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedAlterClientQuotas {
     to: ReplyTo,
     entries: Vec<Altered>,
     waiting: BTreeMap<ProposalId, usize>,
@@ -36,20 +37,22 @@ struct Altered {
 }
 
 /// Proposes what is right, and answers when it is decided.
-pub(crate) fn handle(cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<AlterClientQuotasRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: AlterClientQuotasRequest<'_> = call.decode()?;
     let entries = |entry: EntryData<'_>| 1 + entry.entity.len() + entry.ops.len();
-    if let Err(reason) = call.check_entries(request.entries.iter().map(entries).sum()) {
-        return Outcome::Close(reason);
+    call.check_entries(request.entries.iter().map(entries).sum())?;
+    if call.attempt.permit == WritePermit::Deferred {
+        return Ok(call.queue_for_metadata(None));
     }
-    if call.turn == Turn::Later {
-        return Outcome::NotYet(None);
-    }
-    let mut pending =
-        Pending { to: call.to, entries: Vec::with_capacity(request.entries.len()), waiting: BTreeMap::new() };
+    let mut pending = DelayedAlterClientQuotas {
+        to: call.to,
+        entries: Vec::with_capacity(request.entries.len()),
+        waiting: BTreeMap::new(),
+    };
     let mut times: BTreeMap<QuotaEntity, usize> = BTreeMap::new();
     for entry in request.entries {
         if let Ok(entity) = quota_entity(&parts(&entry)) {
@@ -68,11 +71,11 @@ pub(crate) fn handle(cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
         pending.entries.push(Altered { parts, outcome: outcome.map(|_| ()) });
     }
     if pending.waiting.is_empty() {
-        return pending.answer();
+        return Ok(pending.on_complete(services, cx));
     }
     let proposals = pending.waiting.keys().copied().collect();
     let weight = call.body.remaining() * 2;
-    Outcome::Wait(Parked::AlterClientQuotas(pending), Wait { proposals, weight, ..Wait::default() })
+    Ok(Wait::new(weight).proposals(proposals).delay(pending))
 }
 
 fn parts<'a>(entry: &EntryData<'a>) -> Vec<(&'a str, Option<&'a str>)> {
@@ -112,19 +115,8 @@ impl Altered {
     }
 }
 
-impl Pending {
-    /// A proposal was decided. Returns whether it was the last one.
-    pub(crate) fn decided(&mut self, proposal: ProposalId, outcome: &Result<(), Rejection>) -> bool {
-        if let Some(index) = self.waiting.remove(&proposal)
-            && let Err(rejection) = outcome
-        {
-            self.entries[index].outcome = Err(rejection.clone());
-        }
-        self.waiting.is_empty()
-    }
-
-    /// Answers with what became of every entity.
-    pub(crate) fn answer(self) -> Outcome {
+impl DelayedOperation for DelayedAlterClientQuotas {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
         let entities: Vec<Vec<EntityResult<'_>>> = self.entries.iter().map(Altered::entity).collect();
         let entries: Vec<_> = (self.entries.iter().zip(&entities))
             .map(|(altered, entity)| {
@@ -136,7 +128,18 @@ impl Pending {
                 }
             })
             .collect();
-        self.to.answer(&AlterClientQuotasResponse { entries: (&entries).into(), ..Default::default() })
+        self.to.respond(&AlterClientQuotasResponse { entries: (&entries).into(), ..Default::default() })
+    }
+}
+
+impl TryComplete<Decided> for DelayedAlterClientQuotas {
+    fn try_complete(&mut self, _: &mut Env<'_>, Decided(proposal, outcome): Decided) -> Status {
+        if let Some(index) = self.waiting.remove(&proposal)
+            && let Err(rejection) = outcome
+        {
+            self.entries[index].outcome = Err(rejection);
+        }
+        Status::complete_if(self.waiting.is_empty())
     }
 }
 

@@ -10,24 +10,23 @@ use corelog_wire::api::alter_configs::{
 
 use crate::context::Context;
 use crate::handlers::configs::config_changes::{self, Altered, Resource};
-use crate::handlers::write_permit::Turn;
-use crate::handlers::{Call, Outcome, ReplyTo};
+use crate::handlers::write_permit::WritePermit;
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 /// Proposes what is right, and answers when it is decided.
-pub(crate) fn handle(cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<AlterConfigsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    _: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: AlterConfigsRequest<'_> = call.decode()?;
     let entries = |resource: AlterConfigsResource<'_>| 1 + resource.configs.len();
-    if let Err(reason) = call.check_entries(request.resources.iter().map(entries).sum()) {
-        return Outcome::Close(reason);
-    }
-    if call.turn == Turn::Later {
-        return Outcome::NotYet(None);
+    call.check_entries(request.resources.iter().map(entries).sum())?;
+    if call.attempt.permit == WritePermit::Deferred {
+        return Ok(call.queue_for_metadata(None));
     }
     let resources = request.resources.iter().map(resource).collect();
-    config_changes::alter(cx, call.to, resources, request.validate_only)
+    Ok(config_changes::alter(cx, call.to, respond, resources, request.validate_only))
 }
 
 fn resource<'a>(resource: AlterConfigsResource<'a>) -> Resource<'a> {
@@ -42,7 +41,7 @@ fn change<'a>(resource: &AlterConfigsResource<'a>) -> Result<ConfigChange<'a>, R
 }
 
 /// What became of every resource.
-pub(super) fn answer(to: &ReplyTo, resources: &[Altered]) -> Outcome {
+fn respond(to: &ReplyTo, resources: &[Altered]) -> HandlerResult {
     let responses: Vec<_> = resources
         .iter()
         .map(|resource| AlterConfigsResourceResponse {
@@ -52,7 +51,7 @@ pub(super) fn answer(to: &ReplyTo, resources: &[Altered]) -> Outcome {
             resource_name: &resource.name,
         })
         .collect();
-    to.answer(&AlterConfigsResponse { responses: (&responses).into(), ..Default::default() })
+    to.respond(&AlterConfigsResponse { responses: (&responses).into(), ..Default::default() })
 }
 
 #[cfg(test)]

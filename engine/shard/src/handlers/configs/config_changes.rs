@@ -15,7 +15,6 @@ use corelog_replication::quorum::ProposalId;
 use corelog_wire::api::describe_configs::{
     BROKER_LOGGER_RESOURCE, BROKER_RESOURCE, CLIENT_METRICS_RESOURCE, GROUP_RESOURCE, TOPIC_RESOURCE,
 };
-use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 
 use crate::config::{
@@ -24,8 +23,8 @@ use crate::config::{
 };
 use crate::context::Context;
 use crate::handlers::configs::describe_configs::{check_broker_id, invalid_request, unknown_resource};
-use crate::handlers::configs::{alter_configs, incremental_alter_configs};
-use crate::handlers::{Outcome, Parked, ReplyTo, Wait};
+use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, Services};
 use crate::limits;
 
 /// A resource of a request, and what is to become of it.
@@ -37,8 +36,9 @@ pub(super) struct Resource<'a> {
 
 /// A request whose changes are proposed.
 #[derive(Debug)]
-pub(crate) struct Pending {
-    pub(super) to: ReplyTo,
+pub(crate) struct DelayedConfigChanges {
+    to: ReplyTo,
+    encode: Encode,
     pub(super) resources: Vec<Altered>,
     waiting: BTreeMap<ProposalId, usize>,
 }
@@ -74,12 +74,19 @@ impl Altered {
 }
 
 /// Proposes the changes that are right, unless they are only to be checked, and answers when they are decided.
-pub(super) fn alter(cx: &mut Context<'_>, to: ReplyTo, resources: Vec<Resource<'_>>, validate_only: bool) -> Outcome {
+pub(super) fn alter(
+    cx: &mut Context<'_>,
+    to: ReplyTo,
+    encode: Encode,
+    resources: Vec<Resource<'_>>,
+    validate_only: bool,
+) -> HandlerResult {
     let mut times: BTreeMap<(i8, &str), usize> = BTreeMap::new();
     for resource in &resources {
         *times.entry((resource.kind, resource.name)).or_insert(0) += 1;
     }
-    let mut pending = Pending { to, resources: Vec::with_capacity(resources.len()), waiting: BTreeMap::new() };
+    let mut pending =
+        DelayedConfigChanges { to, encode, resources: Vec::with_capacity(resources.len()), waiting: BTreeMap::new() };
     let mut earlier = Earlier::default();
     for (index, resource) in resources.iter().enumerate() {
         let outcome = match times.get(&(resource.kind, resource.name)) {
@@ -94,12 +101,12 @@ pub(super) fn alter(cx: &mut Context<'_>, to: ReplyTo, resources: Vec<Resource<'
         pending.resources.push(Altered { kind, name, outcome: outcome.map(|_| ()) });
     }
     if pending.waiting.is_empty() {
-        return pending.answer();
+        return pending.respond();
     }
     let proposals = pending.waiting.keys().copied().collect();
     let weight = pending.resources.iter().map(|resource| resource.name.len() + size_of::<Altered>()).sum();
-    let wait = Wait { proposals, weight, ..Wait::default() };
-    Outcome::Wait(Parked::ConfigChanges(pending), wait)
+    let wait = Wait::new(weight).proposals(proposals);
+    wait.delay(pending)
 }
 
 /// What to wait for, if for anything.
@@ -200,7 +207,9 @@ fn alter_other(
     if is_subscription(&resource)
         && !ClientMetricsConfig::read(&altered.configs).is_ok_and(|config| config.has_sound_interval())
     {
-        return Err(invalid_request("Invalid value for configuration interval.ms: must be between 100 and 3600000".to_string()));
+        return Err(invalid_request(
+            "Invalid value for configuration interval.ms: must be between 100 and 3600000".to_string(),
+        ));
     }
     propose(cx, &altered.records, validate_only)
 }
@@ -297,28 +306,33 @@ pub(super) fn null_values<'a>(keys: impl Iterator<Item = &'a str>) -> Result<(),
     }
 }
 
-impl Pending {
-    /// A proposal was decided. Returns whether it was the last one.
-    pub(crate) fn decided(&mut self, proposal: ProposalId, outcome: &Result<(), Rejection>) -> bool {
+impl DelayedConfigChanges {
+    /// Answers with what became of every resource.
+    pub(crate) fn respond(self) -> HandlerResult {
+        (self.encode)(&self.to, &self.resources)
+    }
+}
+
+impl DelayedOperation for DelayedConfigChanges {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
+        self.respond()
+    }
+}
+
+impl TryComplete<Decided> for DelayedConfigChanges {
+    fn try_complete(&mut self, _: &mut Env<'_>, Decided(proposal, outcome): Decided) -> Status {
         if let Some(index) = self.waiting.remove(&proposal)
-            && let Err(rejection) = outcome
+            && let Err(mut rejection) = outcome
         {
-            let mut rejection = rejection.clone();
             if rejection.code == ErrorCode::UNKNOWN_TOPIC_ID {
                 // It was named, and deleted meanwhile.
                 rejection.code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
             }
             self.resources[index].outcome = Err(rejection);
         }
-        self.waiting.is_empty()
-    }
-
-    /// Answers with what became of every resource.
-    pub(crate) fn answer(self) -> Outcome {
-        match self.to.api {
-            ApiKey::AlterConfigs => alter_configs::answer(&self.to, &self.resources),
-            ApiKey::IncrementalAlterConfigs => incremental_alter_configs::answer(&self.to, &self.resources),
-            other => unreachable!("{other} changes no settings"),
-        }
+        Status::complete_if(self.waiting.is_empty())
     }
 }
+
+/// Encodes the response of AlterConfigs or IncrementalAlterConfigs.
+type Encode = fn(&ReplyTo, &[Altered]) -> HandlerResult;

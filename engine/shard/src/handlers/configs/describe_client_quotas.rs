@@ -12,26 +12,25 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::configs::describe_configs::invalid_request;
-use crate::handlers::{Call, Outcome};
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 /// Answers at once.
-pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<DescribeClientQuotasRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
-    if let Err(reason) = call.check_entries(request.components.len()) {
-        return Outcome::Close(reason);
-    }
+pub(crate) fn handle(
+    _: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: DescribeClientQuotasRequest<'_> = call.decode()?;
+    call.check_entries(request.components.len())?;
     let filter = match filter(&request) {
         Ok(filter) => filter,
         Err(rejection) => {
-            return call.to.answer(&DescribeClientQuotasResponse {
+            return Ok(call.to.respond(&DescribeClientQuotasResponse {
                 error_code: rejection.code,
                 error_message: Some(&rejection.message),
                 entries: None,
                 ..Default::default()
-            });
+            }));
         }
     };
     let found = cx.metadata.image().quotas().iter().filter(|(entity, _)| filter.matches(entity));
@@ -44,12 +43,12 @@ pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
         .collect();
     let entries: Vec<_> =
         rows.iter().map(|(entity, values)| EntryData { entity: entity.into(), values: values.into() }).collect();
-    call.to.answer(&DescribeClientQuotasResponse {
+    Ok(call.to.respond(&DescribeClientQuotasResponse {
         error_code: ErrorCode::NONE,
         error_message: None,
         entries: Some((&entries).into()),
         ..Default::default()
-    })
+    }))
 }
 
 fn filter<'a>(request: &DescribeClientQuotasRequest<'a>) -> Result<QuotaFilter<'a>, Rejection> {

@@ -29,19 +29,18 @@ use crate::config::{
     describe_topic,
 };
 use crate::context::Context;
-use crate::handlers::{Call, Outcome};
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use crate::limits;
 
 /// Answers at once.
-pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<DescribeConfigsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    _: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: DescribeConfigsRequest<'_> = call.decode()?;
     let entries = |resource: DescribeConfigsResource<'_>| 1 + resource.configuration_keys.map_or(0, |keys| keys.len());
-    if let Err(reason) = call.check_entries(request.resources.iter().map(entries).sum()) {
-        return Outcome::Close(reason);
-    }
+    call.check_entries(request.resources.iter().map(entries).sum())?;
     // A tool may ask for all topics at once. So each resource becomes an answer of its own: what describes it takes many times
     // as much memory, and is gone before the next one is described.
     let version = call.to.version;
@@ -65,7 +64,7 @@ pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
         }
         match answer {
             Ok(answer) => answers.push(answer),
-            Err(error) => return Outcome::Close(format!("no answer to {} version {version}: {error}", call.to.api)),
+            Err(error) => return Err(RequestError::Encode { api: call.to.api, version, error }),
         }
         if is_usual {
             usual = described.ok();
@@ -76,7 +75,7 @@ pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
         answer.results.first().expect("it has one result")
     };
     let results: Vec<DescribeConfigsResult<'_>> = answers.iter().map(|answer| result(answer)).collect();
-    call.to.answer(&DescribeConfigsResponse { results: (&results).into(), ..Default::default() })
+    Ok(call.to.respond(&DescribeConfigsResponse { results: (&results).into(), ..Default::default() }))
 }
 
 /// Whether it is a topic without settings of its own, and all of them are asked for.

@@ -1,6 +1,8 @@
 //! ListConfigResources: what has settings (KIP-1142): every topic and broker, and of groups and subscriptions to metrics
 //! those for which something was set. Version 0 is ListClientMetricsResources (KIP-714).
 
+use crate::context::Context;
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
@@ -13,19 +15,17 @@ use corelog_wire::api::list_config_resources::{
 };
 use corelog_wire::error_code::ErrorCode;
 
-use crate::context::Context;
-use crate::handlers::{Call, Outcome};
-
 /// The kinds that there are.
 const KINDS: [i8; 5] =
     [TOPIC_RESOURCE, BROKER_RESOURCE, BROKER_LOGGER_RESOURCE, CLIENT_METRICS_RESOURCE, GROUP_RESOURCE];
 
 /// Answers at once.
-pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<ListConfigResourcesRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    _: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: ListConfigResourcesRequest<'_> = call.decode()?;
     let wanted: Vec<i8> = match (call.to.version, request.resource_types.is_empty()) {
         (0, _) => [CLIENT_METRICS_RESOURCE].into(),
         (_, true) => KINDS.into(),
@@ -33,7 +33,7 @@ pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
     };
     if wanted.iter().any(|kind| !KINDS.contains(kind)) {
         let error_code = ErrorCode::UNSUPPORTED_VERSION;
-        return call.to.answer(&ListConfigResourcesResponse { error_code, ..Default::default() });
+        return Ok(call.to.respond(&ListConfigResourcesResponse { error_code, ..Default::default() }));
     }
     let image = cx.metadata.image();
     let brokers: Vec<String> = image.brokers().keys().map(ToString::to_string).collect();
@@ -53,7 +53,7 @@ pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
             }
         }
     }
-    call.to.answer(&ListConfigResourcesResponse { config_resources: (&found).into(), ..Default::default() })
+    Ok(call.to.respond(&ListConfigResourcesResponse { config_resources: (&found).into(), ..Default::default() }))
 }
 
 #[cfg(test)]

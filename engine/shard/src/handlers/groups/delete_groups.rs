@@ -7,16 +7,15 @@ use alloc::vec::Vec;
 use corelog_wire::api::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
 use corelog_wire::error_code::ErrorCode;
 
+use super::routing::PerGroup;
 use crate::context::Context;
-use crate::coordinator::{Coordinator, Waiter};
-use crate::handlers::groups::{Handled, PerGroup};
-use crate::handlers::subrequest::ShareAnswer;
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait, deadline_us};
-use crate::types::{RequestId, ShardId};
+use crate::coordinator::Waiter;
+use crate::handlers::delayed::{DelayedOperation, Expired, Gathered, GroupWritten, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline_us};
 
 /// A request whose tombstones are being written.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedDeleteGroups {
     to: ReplyTo,
     groups: PerGroup<(String, ErrorCode)>,
     /// Entries whose tombstones are not durable.
@@ -25,16 +24,16 @@ pub(crate) struct Pending {
 
 /// Has the tombstones written.
 pub(crate) fn handle(
-    coordinator: &mut Coordinator,
+    services: &mut Services,
     cx: &mut Context<'_>,
-    waiter: RequestId,
-    call: &Call<'_>,
-) -> Handled {
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let coordinator = &mut services.coordinator;
     let request: DeleteGroupsRequest<'_> = call.decode()?;
     call.check_entries(request.groups_names.len())?;
-    let mut pending = Pending {
+    let mut pending = DelayedDeleteGroups {
         to: call.to,
-        groups: PerGroup::new(call.is_share, request.groups_names.len()),
+        groups: PerGroup::new(call.is_subrequest, request.groups_names.len()),
         unwritten: BTreeSet::new(),
     };
     for group in request.groups_names {
@@ -42,7 +41,7 @@ pub(crate) fn handle(
         let found = coordinator.locate(cx, group);
         let mut is_later = false;
         pending.groups.push(found, |place| {
-            let waiter = Waiter { request: waiter, entry };
+            let waiter = Waiter { request: call.request.id, entry };
             let result = place.and_then(|index| coordinator.delete_group(cx, index, group, waiter));
             is_later = result.is_ok();
             (group.to_string(), result.err().unwrap_or(ErrorCode::NONE))
@@ -51,55 +50,27 @@ pub(crate) fn handle(
             pending.unwritten.insert(entry);
         }
     }
-    let shares = match call.is_share {
-        true => Vec::new(),
-        false => pending.groups.awaits().to_vec(),
-    };
-    if shares.is_empty() && pending.unwritten.is_empty() {
-        return Ok(pending.answer());
+    let shards = pending.groups.awaits().to_vec();
+    if shards.is_empty() && pending.unwritten.is_empty() {
+        return Ok(pending.on_complete(services, cx));
     }
-    let wait = Wait {
-        deadline_us: Some(deadline_us(cx.now.monotonic_us, cx.config.groups.commit_timeout_ms)),
-        shares,
-        weight: call.body.remaining() * 2,
-        ..Wait::default()
-    };
-    Ok(Outcome::Wait(Parked::DeleteGroups(pending), wait))
+    let wait = Wait::new(call.body.remaining() * 2)
+        .deadline_us(Some(deadline_us(cx.now.monotonic_us, cx.config.groups.commit_timeout_ms)))
+        .shards(shards);
+    Ok(wait.delay(pending))
 }
 
-impl Pending {
+impl DelayedDeleteGroups {
     fn is_complete(&self) -> bool {
         self.unwritten.is_empty() && self.groups.awaits().is_empty()
     }
+}
 
-    /// The tombstones of a group are durable, or will not be. Returns whether the answer is complete.
-    pub(crate) fn written(&mut self, entry: usize, result: Result<(), ErrorCode>) -> bool {
-        self.unwritten.remove(&entry);
-        if let Err(error) = result {
-            self.groups.result_mut(entry).1 = error;
-        }
-        self.is_complete()
-    }
-
-    /// Another shard has told of its groups. Returns whether the answer is complete.
-    pub(crate) fn joined(&mut self, from: ShardId, groups: Vec<(usize, (String, ErrorCode))>) -> bool {
-        self.groups.joined(from, groups);
-        self.is_complete()
-    }
-
-    /// It takes too long. The tombstones may become durable later.
-    pub(crate) fn expired(mut self) -> Outcome {
-        for entry in core::mem::take(&mut self.unwritten) {
-            self.groups.result_mut(entry).1 = ErrorCode::COORDINATOR_NOT_AVAILABLE;
-        }
-        self.answer()
-    }
-
-    /// Answers the client, or the shard whose request it is.
-    pub(crate) fn answer(self) -> Outcome {
+impl DelayedOperation for DelayedDeleteGroups {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
         let groups = match self.groups.finish() {
             Ok(groups) => groups,
-            Err(ours) => return Outcome::Share(ShareAnswer::DeleteGroups(ours)),
+            Err(ours) => return HandlerResult::SubResponse(SubResponse::DeleteGroups(ours)),
         };
         let results: Vec<_> = groups
             .iter()
@@ -109,6 +80,33 @@ impl Pending {
                 error_message: None,
             })
             .collect();
-        self.to.answer(&DeleteGroupsResponse { results: (&results).into(), ..DeleteGroupsResponse::default() })
+        self.to.respond(&DeleteGroupsResponse { results: (&results).into(), ..DeleteGroupsResponse::default() })
+    }
+}
+
+impl TryComplete<GroupWritten> for DelayedDeleteGroups {
+    fn try_complete(&mut self, _: &mut Env<'_>, GroupWritten(entry, result): GroupWritten) -> Status {
+        self.unwritten.remove(&entry);
+        if let Err(error) = result {
+            self.groups.result_mut(entry).1 = error;
+        }
+        Status::complete_if(self.is_complete())
+    }
+}
+
+impl TryComplete<Gathered<Self>> for DelayedDeleteGroups {
+    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, groups): Gathered<Self>) -> Status {
+        self.groups.merge(from, groups);
+        Status::complete_if(self.is_complete())
+    }
+}
+
+impl TryComplete<Expired> for DelayedDeleteGroups {
+    /// It takes too long. The tombstones may become durable later.
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
+        for entry in core::mem::take(&mut self.unwritten) {
+            self.groups.result_mut(entry).1 = ErrorCode::COORDINATOR_NOT_AVAILABLE;
+        }
+        Status::Complete
     }
 }

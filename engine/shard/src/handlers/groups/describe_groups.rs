@@ -11,14 +11,12 @@ use corelog_wire::api::describe_groups::{
 use corelog_wire::api::metadata::OPERATIONS_NOT_ASKED_FOR;
 use corelog_wire::error_code::ErrorCode;
 
+use super::routing::PerGroup;
 use crate::context::Context;
-use crate::coordinator::Coordinator;
 use crate::coordinator::group::classic::{Described, DescribedMember, GroupState};
-use crate::handlers::groups::{Handled, PerGroup};
-use crate::handlers::subrequest::ShareAnswer;
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait};
+use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::limits;
-use crate::types::ShardId;
 
 /// The first version in which clients know that a group may not exist (KIP-1043).
 const FIRST_WITH_GROUP_ID_NOT_FOUND: i16 = 6;
@@ -28,7 +26,7 @@ const GROUP_OPERATIONS: i32 = 0b1101_0100_1000;
 
 /// A request while other shards have not told of their groups.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedDescribeGroups {
     to: ReplyTo,
     with_operations: bool,
     groups: PerGroup<Found>,
@@ -57,14 +55,19 @@ struct Member {
 }
 
 /// Answers at once, unless other shards have some of the groups.
-pub(crate) fn handle(coordinator: &mut Coordinator, cx: &mut Context<'_>, call: &Call<'_>) -> Handled {
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let coordinator = &mut services.coordinator;
     let request: DescribeGroupsRequest<'_> = call.decode()?;
     call.check_entries(request.groups.len())?;
     let mut left = limits::DESCRIBED_BYTES_MAX;
-    let mut pending = Pending {
+    let mut pending = DelayedDescribeGroups {
         to: call.to,
         with_operations: request.include_authorized_operations,
-        groups: PerGroup::new(call.is_share, request.groups.len()),
+        groups: PerGroup::new(call.is_subrequest, request.groups.len()),
     };
     for group in request.groups {
         let found = coordinator.locate(cx, group);
@@ -87,15 +90,12 @@ pub(crate) fn handle(coordinator: &mut Coordinator, cx: &mut Context<'_>, call: 
             },
         });
     }
-    let shares = match call.is_share {
-        true => Vec::new(),
-        false => pending.groups.awaits().to_vec(),
-    };
-    if shares.is_empty() {
-        return Ok(pending.answer());
+    let shards = pending.groups.awaits().to_vec();
+    if shards.is_empty() {
+        return Ok(pending.on_complete(services, cx));
     }
-    let wait = Wait { shares, weight: call.body.remaining() * 2, ..Wait::default() };
-    Ok(Outcome::Wait(Parked::DescribeGroups(pending), wait))
+    let wait = Wait::new(call.body.remaining() * 2).shards(shards);
+    Ok(wait.delay(pending))
 }
 
 /// What the members of a group take in an answer, about.
@@ -181,21 +181,21 @@ impl Member {
     }
 }
 
-impl Pending {
-    /// Another shard has told of its groups. Returns whether the answer is complete.
-    pub(crate) fn joined(&mut self, from: ShardId, groups: Vec<(usize, Found)>) -> bool {
-        self.groups.joined(from, groups)
-    }
-
-    /// Answers the client, or the shard whose request it is.
-    pub(crate) fn answer(self) -> Outcome {
+impl DelayedOperation for DelayedDescribeGroups {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
         let groups = match self.groups.finish() {
             Ok(groups) => groups,
-            Err(ours) => return Outcome::Share(ShareAnswer::DescribeGroups(ours)),
+            Err(ours) => return HandlerResult::SubResponse(SubResponse::DescribeGroups(ours)),
         };
         let members: Vec<Vec<_>> = groups.iter().map(|it| it.members.iter().map(Member::response).collect()).collect();
         let described = groups.iter().zip(&members);
         let groups: Vec<_> = described.map(|(it, members)| it.response(members, self.with_operations)).collect();
-        self.to.answer(&DescribeGroupsResponse { groups: (&groups).into(), ..DescribeGroupsResponse::default() })
+        self.to.respond(&DescribeGroupsResponse { groups: (&groups).into(), ..DescribeGroupsResponse::default() })
+    }
+}
+
+impl TryComplete<Gathered<Self>> for DelayedDescribeGroups {
+    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, groups): Gathered<Self>) -> Status {
+        Status::complete_if(self.groups.merge(from, groups))
     }
 }

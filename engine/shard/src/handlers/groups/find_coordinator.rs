@@ -16,8 +16,9 @@ use corelog_wire::ids::TopicId;
 
 use crate::context::Context;
 use crate::coordinator::OFFSETS_TOPIC;
-use crate::handlers::write_permit::Turn;
-use crate::handlers::{Call, Identity, Outcome, Parked, ReplyTo, Shared, Wait};
+use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::write_permit::WritePermit;
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::types::METADATA_SHARD;
 
 /// The first version that asks for several keys at once.
@@ -30,62 +31,60 @@ const NO_ERROR_MESSAGE: &str = "NONE";
 
 /// A request, which may wait for the topic of the coordinators.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedFindCoordinator {
     to: ReplyTo,
     key_type: i8,
     keys: Vec<String>,
 }
 
 /// Answers at once, unless the topic of the group coordinators has to be created.
-pub(crate) fn handle(shared: &mut Shared, cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<FindCoordinatorRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
-    if let Err(reason) = call.check_entries(request.coordinator_keys.len()) {
-        return Outcome::Close(reason);
-    }
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: FindCoordinatorRequest<'_> = call.decode()?;
+    call.check_entries(request.coordinator_keys.len())?;
     let keys = match call.to.version >= FIRST_WITH_KEYS {
         true => request.coordinator_keys.iter().map(ToString::to_string).collect(),
         false => [request.key.to_string()].into(),
     };
-    let pending = Pending { to: call.to, key_type: request.key_type, keys };
+    let pending = DelayedFindCoordinator { to: call.to, key_type: request.key_type, keys };
     let wants_topic = pending.key_type == GROUP_KEY && !pending.keys.is_empty();
     if !wants_topic || cx.metadata.image().topic_by_name(OFFSETS_TOPIC).is_some() {
-        return pending.answer(&shared.identity, cx);
+        return Ok(pending.on_complete(services, cx));
     }
     if !cx.seat.is_first() {
-        return Outcome::Elsewhere(METADATA_SHARD);
+        return Ok(HandlerResult::Forward(METADATA_SHARD));
     }
-    if call.turn == Turn::Later {
-        return Outcome::NotYet(None);
+    if call.attempt.permit == WritePermit::Deferred {
+        return Ok(call.queue_for_metadata(None));
     }
-    match shared.creation.create_offsets_topic(cx) {
+    Ok(match services.creation.create_offsets_topic(cx) {
         Ok(proposal) => {
-            let wait = Wait { proposals: [proposal].into(), weight: call.body.remaining() * 2, ..Wait::default() };
-            Outcome::Wait(Parked::FindCoordinator(pending), wait)
+            let wait = Wait::new(call.body.remaining() * 2).proposals([proposal].into());
+            wait.delay(pending)
         }
-        Err(_) => pending.answer(&shared.identity, cx),
-    }
+        Err(_) => pending.on_complete(services, cx),
+    })
 }
 
-impl Pending {
-    /// Answers with what there is now.
-    pub(crate) fn answer(self, identity: &Identity, cx: &Context<'_>) -> Outcome {
+impl DelayedOperation for DelayedFindCoordinator {
+    fn on_complete(self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let version = self.to.version;
         let image = cx.metadata.image();
-        let here = image.brokers().get(&BrokerId(identity.node_id));
+        let here = image.brokers().get(&BrokerId(services.identity.node_id));
         let has_topic = image.topic_by_name(OFFSETS_TOPIC).is_some();
         let find = |key| coordinator(here, has_topic, version, self.key_type, key);
         if version >= FIRST_WITH_KEYS {
             let coordinators: Vec<_> = self.keys.iter().map(|key| find(key)).collect();
             return self
                 .to
-                .answer(&FindCoordinatorResponse { coordinators: (&coordinators).into(), ..Default::default() });
+                .respond(&FindCoordinatorResponse { coordinators: (&coordinators).into(), ..Default::default() });
         }
         let Coordinator { node_id, host, port, error_code, error_message, .. } = find(&self.keys[0]);
         let error_message = if error_code.is_none() { Some(NO_ERROR_MESSAGE) } else { error_message };
-        self.to.answer(&FindCoordinatorResponse {
+        self.to.respond(&FindCoordinatorResponse {
             error_code,
             error_message,
             node_id,
@@ -93,6 +92,12 @@ impl Pending {
             port,
             ..FindCoordinatorResponse::default()
         })
+    }
+}
+
+impl TryComplete<Decided> for DelayedFindCoordinator {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Decided) -> Status {
+        Status::Complete
     }
 }
 

@@ -1,17 +1,21 @@
 //! Heartbeat: a member is alive, and hears whether its group rebalances.
 
+use crate::context::Context;
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use corelog_wire::api::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use corelog_wire::error_code::ErrorCode;
 
-use crate::context::Context;
-use crate::coordinator::Coordinator;
-use crate::handlers::Call;
-use crate::handlers::groups::{Handled, locate_named, not_here};
+use super::routing::{locate_named, not_here};
 
 /// Answers at once.
-pub(crate) fn handle(coordinator: &mut Coordinator, cx: &mut Context<'_>, call: &Call<'_>) -> Handled {
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let coordinator = &mut services.coordinator;
     let request: HeartbeatRequest<'_> = call.decode()?;
-    let answer = |error_code| call.to.answer(&HeartbeatResponse { error_code, ..HeartbeatResponse::default() });
+    let answer = |error_code| call.to.respond(&HeartbeatResponse { error_code, ..HeartbeatResponse::default() });
     let index = match locate_named(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
         Err(reason) => {

@@ -6,12 +6,11 @@ use alloc::vec::Vec;
 use corelog_wire::api::join_group::{JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember};
 use corelog_wire::error_code::ErrorCode;
 
+use super::routing::{locate_named, not_here};
 use crate::context::Context;
-use crate::coordinator::Coordinator;
 use crate::coordinator::group::classic::{JoinAnswer, Joining};
-use crate::handlers::groups::{Handled, locate_named, not_here};
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait};
-use crate::types::RequestId;
+use crate::handlers::delayed::{DelayedOperation, GroupJoined, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 /// The first version in which dynamic members are told their id before they join (KIP-394).
 const FIRST_WITH_KNOWN_IDS: i16 = 4;
@@ -22,20 +21,21 @@ const FIRST_WITH_SKIPPED_ASSIGNMENT: i16 = 9;
 
 /// A member that waits for its group.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedJoinGroup {
     to: ReplyTo,
+    result: Option<JoinAnswer>,
 }
 
 /// Joins.
 pub(crate) fn handle(
-    coordinator: &mut Coordinator,
+    services: &mut Services,
     cx: &mut Context<'_>,
-    waiter: RequestId,
-    call: &Call<'_>,
-) -> Handled {
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let coordinator = &mut services.coordinator;
     let request: JoinGroupRequest<'_> = call.decode()?;
     call.check_entries(request.protocols.len())?;
-    let pending = Pending { to: call.to };
+    let pending = DelayedJoinGroup { to: call.to, result: None };
     let refuse = |error| pending.refuse(error, request.member_id);
     let index = match locate_named(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
@@ -46,7 +46,7 @@ pub(crate) fn handle(
         return Ok(refuse(ErrorCode::INVALID_SESSION_TIMEOUT));
     }
     let version = call.to.version;
-    let client_host = format!("/{}", call.peer);
+    let client_host = format!("/{}", call.session().address.ip());
     let joining = Joining {
         member_id: request.member_id,
         instance_id: request.group_instance_id,
@@ -64,15 +64,15 @@ pub(crate) fn handle(
         reason: request.reason.filter(|reason| !reason.is_empty()),
         new_member_id: coordinator.draw_member_id(),
     };
-    match coordinator.join(cx, index, request.group_id, joining, waiter) {
-        Ok(()) => Ok(Outcome::Wait(Parked::JoinGroup(pending), Wait::default())),
+    match coordinator.join(cx, index, request.group_id, joining, call.request.id) {
+        Ok(()) => Ok(Wait::new(0).delay(pending)),
         Err(error) => Ok(refuse(error)),
     }
 }
 
-impl Pending {
-    fn refuse(&self, error_code: ErrorCode, member_id: &str) -> Outcome {
-        self.to.answer(&JoinGroupResponse {
+impl DelayedJoinGroup {
+    fn refuse(&self, error_code: ErrorCode, member_id: &str) -> HandlerResult {
+        self.to.respond(&JoinGroupResponse {
             error_code,
             member_id,
             protocol_name: self.name(None),
@@ -83,10 +83,12 @@ impl Pending {
     fn name<'a>(&self, name: Option<&'a str>) -> Option<&'a str> {
         name.or((self.to.version < FIRST_WITHOUT_PROTOCOL).then_some(""))
     }
+}
 
-    /// The group has decided.
-    pub(crate) fn answer(self, answer: &JoinAnswer) -> Outcome {
-        let members: Vec<_> = answer
+impl DelayedOperation for DelayedJoinGroup {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
+        let result = self.result.as_ref().expect("set before completion");
+        let members: Vec<_> = result
             .members
             .iter()
             .map(|member| JoinGroupResponseMember {
@@ -95,17 +97,24 @@ impl Pending {
                 metadata: &member.metadata,
             })
             .collect();
-        self.to.answer(&JoinGroupResponse {
-            error_code: answer.error,
-            generation_id: answer.generation,
-            protocol_type: answer.protocol_type.as_deref(),
-            protocol_name: self.name(answer.protocol_name.as_deref()),
-            leader: &answer.leader,
+        self.to.respond(&JoinGroupResponse {
+            error_code: result.error,
+            generation_id: result.generation,
+            protocol_type: result.protocol_type.as_deref(),
+            protocol_name: self.name(result.protocol_name.as_deref()),
+            leader: &result.leader,
             // Earlier versions have no room for it, and it is never set for them.
-            skip_assignment: answer.skip_assignment,
-            member_id: &answer.member_id,
+            skip_assignment: result.skip_assignment,
+            member_id: &result.member_id,
             members: (&members).into(),
             ..JoinGroupResponse::default()
         })
+    }
+}
+
+impl TryComplete<GroupJoined> for DelayedJoinGroup {
+    fn try_complete(&mut self, _: &mut Env<'_>, GroupJoined(result): GroupJoined) -> Status {
+        self.result = Some(result);
+        Status::Complete
     }
 }

@@ -6,20 +6,24 @@ use alloc::vec::Vec;
 use corelog_wire::api::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberResponse};
 use corelog_wire::error_code::ErrorCode;
 
+use super::routing::{locate_named, not_here};
 use crate::context::Context;
-use crate::coordinator::Coordinator;
 use crate::coordinator::group::classic::Leaving;
-use crate::handlers::Call;
-use crate::handlers::groups::{Handled, locate_named, not_here};
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 /// The first version in which several members leave at once.
 const FIRST_WITH_MEMBERS: i16 = 3;
 
 /// Answers at once.
-pub(crate) fn handle(coordinator: &mut Coordinator, cx: &mut Context<'_>, call: &Call<'_>) -> Handled {
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let coordinator = &mut services.coordinator;
     let request: LeaveGroupRequest<'_> = call.decode()?;
     call.check_entries(request.members.len())?;
-    let refuse = |error_code| call.to.answer(&LeaveGroupResponse { error_code, ..LeaveGroupResponse::default() });
+    let refuse = |error_code| call.to.respond(&LeaveGroupResponse { error_code, ..LeaveGroupResponse::default() });
     let index = match locate_named(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
         Err(reason) => return Ok(not_here(reason, refuse)),
@@ -49,7 +53,7 @@ pub(crate) fn handle(coordinator: &mut Coordinator, cx: &mut Context<'_>, call: 
                     error_code,
                 })
                 .collect();
-            Ok(call.to.answer(&LeaveGroupResponse { members: (&members).into(), ..LeaveGroupResponse::default() }))
+            Ok(call.to.respond(&LeaveGroupResponse { members: (&members).into(), ..LeaveGroupResponse::default() }))
         }
     }
 }

@@ -6,11 +6,9 @@ use corelog_wire::api::list_groups::{ListGroupsRequest, ListGroupsResponse, List
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::coordinator::Coordinator;
 use crate::coordinator::requests::Listed;
-use crate::handlers::groups::Handled;
-use crate::handlers::subrequest::ShareAnswer;
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait};
+use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::types::ShardId;
 
 /// The only type of groups that there is here.
@@ -18,14 +16,19 @@ const TYPE: &str = "classic";
 
 /// A request while other shards have not told of their groups.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedListGroups {
     to: ReplyTo,
     awaits: Vec<ShardId>,
     found: Result<Vec<Listed>, ErrorCode>,
 }
 
 /// Answers at once where there are no other shards.
-pub(crate) fn handle(coordinator: &mut Coordinator, cx: &mut Context<'_>, call: &Call<'_>) -> Handled {
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let coordinator = &mut services.coordinator;
     let request: ListGroupsRequest<'_> = call.decode()?;
     call.check_entries(request.states_filter.len() + request.types_filter.len())?;
     let has = |filter: &corelog_wire::array::Array<'_, &str>, name: &str| {
@@ -37,37 +40,25 @@ pub(crate) fn handle(coordinator: &mut Coordinator, cx: &mut Context<'_>, call: 
         groups.retain(|listed| has_type && has(&request.states_filter, listed.state.name()));
         groups
     });
-    if call.is_share {
-        return Ok(Outcome::Share(ShareAnswer::ListGroups(found)));
+    if call.is_subrequest {
+        return Ok(HandlerResult::SubResponse(SubResponse::ListGroups(found)));
     }
-    let pending = Pending { to: call.to, awaits: cx.seat.others().collect(), found };
+    let pending = DelayedListGroups { to: call.to, awaits: cx.seat.others().collect(), found };
     if pending.awaits.is_empty() {
-        return Ok(pending.answer());
+        return Ok(pending.on_complete(services, cx));
     }
-    let wait = Wait { shares: pending.awaits.clone(), weight: call.body.remaining() * 2, ..Wait::default() };
-    Ok(Outcome::Wait(Parked::ListGroups(pending), wait))
+    let wait = Wait::new(call.body.remaining() * 2).shards(pending.awaits.clone());
+    Ok(wait.delay(pending))
 }
 
-impl Pending {
-    /// Another shard has told of its groups. Returns whether the answer is complete.
-    pub(crate) fn joined(&mut self, from: ShardId, found: Result<Vec<Listed>, ErrorCode>) -> bool {
-        self.awaits.retain(|shard| *shard != from);
-        match (&mut self.found, found) {
-            (Ok(groups), Ok(more)) => groups.extend(more),
-            (found @ Ok(_), Err(error)) => *found = Err(error),
-            (Err(_), _) => {}
-        }
-        self.awaits.is_empty()
-    }
-
-    /// Answers.
-    pub(crate) fn answer(self) -> Outcome {
+impl DelayedOperation for DelayedListGroups {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
         let groups = match &self.found {
             Ok(groups) => groups,
             Err(error_code) => {
                 return self
                     .to
-                    .answer(&ListGroupsResponse { error_code: *error_code, ..ListGroupsResponse::default() });
+                    .respond(&ListGroupsResponse { error_code: *error_code, ..ListGroupsResponse::default() });
             }
         };
         let rows: Vec<_> = groups
@@ -79,6 +70,18 @@ impl Pending {
                 group_type: TYPE,
             })
             .collect();
-        self.to.answer(&ListGroupsResponse { groups: (&rows).into(), ..ListGroupsResponse::default() })
+        self.to.respond(&ListGroupsResponse { groups: (&rows).into(), ..ListGroupsResponse::default() })
+    }
+}
+
+impl TryComplete<Gathered<Self>> for DelayedListGroups {
+    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, found): Gathered<Self>) -> Status {
+        self.awaits.retain(|shard| *shard != from);
+        match (&mut self.found, found) {
+            (Ok(groups), Ok(more)) => groups.extend(more),
+            (found @ Ok(_), Err(error)) => *found = Err(error),
+            (Err(_), _) => {}
+        }
+        Status::complete_if(self.awaits.is_empty())
     }
 }

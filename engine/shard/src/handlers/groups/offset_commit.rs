@@ -17,13 +17,13 @@ use corelog_wire::api::offset_commit::{
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
+use super::routing::{locate, not_here};
 use crate::context::Context;
+use crate::coordinator::Waiter;
 use crate::coordinator::offsets::Committed;
 use crate::coordinator::requests::{Committer, Written};
-use crate::coordinator::{Coordinator, Waiter};
-use crate::handlers::groups::{Handled, locate, not_here};
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait, deadline_us};
-use crate::types::RequestId;
+use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline_us};
 
 /// The first version in which clients know that a group may not exist (KIP-848).
 const FIRST_WITH_GROUP_ID_NOT_FOUND: i16 = 9;
@@ -34,8 +34,10 @@ const RETENTION_OF_BROKER: i64 = -1;
 
 /// A request whose offsets are being written.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedOffsetCommit {
     to: ReplyTo,
+    /// The result of the write; a retriable error until it finishes.
+    written: Result<(), ErrorCode>,
     topics: Vec<Topic>,
     partitions: Vec<OffsetCommitResponsePartition>,
 }
@@ -55,17 +57,18 @@ enum Name {
 
 /// Has the offsets written.
 pub(crate) fn handle(
-    coordinator: &mut Coordinator,
+    services: &mut Services,
     cx: &mut Context<'_>,
-    waiter: RequestId,
-    call: &Call<'_>,
-) -> Handled {
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let coordinator = &mut services.coordinator;
     let request: OffsetCommitRequest<'_> = call.decode()?;
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
     call.check_entries(request.topics.len() + count)?;
     let by_id = call.to.version >= FIRST_WITH_IDS;
-    let mut pending = Pending {
+    let mut pending = DelayedOffsetCommit {
         to: call.to,
+        written: Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         topics: Vec::with_capacity(request.topics.len()),
         partitions: Vec::with_capacity(count),
     };
@@ -109,11 +112,11 @@ pub(crate) fn handle(
     }
     if !is_about_any {
         // As in Kafka, the group is not looked at then.
-        return Ok(pending.answer(Ok(())));
+        return Ok(pending.respond(Ok(())));
     }
     let index = match locate(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
-        Err(reason) => return Ok(not_here(reason, |error| pending.answer(Err(error)))),
+        Err(reason) => return Ok(not_here(reason, |error| pending.respond(Err(error)))),
     };
     let by = Committer {
         member_id: request.member_id,
@@ -124,18 +127,15 @@ pub(crate) fn handle(
             false => ErrorCode::ILLEGAL_GENERATION,
         },
     };
-    let waiter = Waiter { request: waiter, entry: 0 };
+    let waiter = Waiter { request: call.request.id, entry: 0 };
     match coordinator.commit(cx, index, request.group_id, by, offsets, waiter) {
-        Ok(Written::Nothing) => Ok(pending.answer(Ok(()))),
+        Ok(Written::Nothing) => Ok(pending.respond(Ok(()))),
         Ok(Written::Later) => {
-            let wait = Wait {
-                deadline_us: Some(deadline_us(cx.now.monotonic_us, cx.config.groups.commit_timeout_ms)),
-                weight: call.body.remaining() * 2,
-                ..Wait::default()
-            };
-            Ok(Outcome::Wait(Parked::OffsetCommit(pending), wait))
+            let wait = Wait::new(call.body.remaining() * 2)
+                .deadline_us(Some(deadline_us(cx.now.monotonic_us, cx.config.groups.commit_timeout_ms)));
+            Ok(wait.delay(pending))
         }
-        Err(error) => Ok(pending.answer(Err(error))),
+        Err(error) => Ok(pending.respond(Err(error))),
     }
 }
 
@@ -161,9 +161,9 @@ fn expire_ms(now_ms: i64, retention_ms: i64) -> i64 {
     }
 }
 
-impl Pending {
+impl DelayedOffsetCommit {
     /// The offsets are durable, or will not be.
-    pub(crate) fn answer(mut self, result: Result<(), ErrorCode>) -> Outcome {
+    pub(crate) fn respond(mut self, result: Result<(), ErrorCode>) -> HandlerResult {
         if let Err(error) = result {
             let concerned = self.partitions.iter_mut().filter(|partition| {
                 partition.error_code.is_none() || partition.error_code == ErrorCode::OFFSET_METADATA_TOO_LARGE
@@ -182,11 +182,26 @@ impl Pending {
                 OffsetCommitResponseTopic { name, topic_id, partitions }
             })
             .collect();
-        self.to.answer(&OffsetCommitResponse { topics: (&topics).into(), ..OffsetCommitResponse::default() })
+        self.to.respond(&OffsetCommitResponse { topics: (&topics).into(), ..OffsetCommitResponse::default() })
     }
+}
 
-    /// It takes too long. The offsets may become durable later.
-    pub(crate) fn expired(self) -> Outcome {
-        self.answer(Err(ErrorCode::COORDINATOR_NOT_AVAILABLE))
+impl DelayedOperation for DelayedOffsetCommit {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
+        let written = self.written;
+        self.respond(written)
+    }
+}
+
+impl TryComplete<GroupWritten> for DelayedOffsetCommit {
+    fn try_complete(&mut self, _: &mut Env<'_>, GroupWritten(_, result): GroupWritten) -> Status {
+        self.written = result;
+        Status::Complete
+    }
+}
+
+impl TryComplete<Expired> for DelayedOffsetCommit {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
+        Status::Complete
     }
 }

@@ -10,33 +10,36 @@ use corelog_wire::api::offset_delete::{
 };
 use corelog_wire::error_code::ErrorCode;
 
+use super::routing::{locate_named, not_here};
 use crate::context::Context;
+use crate::coordinator::Waiter;
 use crate::coordinator::requests::Written;
-use crate::coordinator::{Coordinator, Waiter};
-use crate::handlers::groups::{Handled, locate_named, not_here};
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait, deadline_us};
-use crate::types::RequestId;
+use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline_us};
 
 /// A request whose tombstones are being written.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedOffsetDelete {
     to: ReplyTo,
+    /// The result of the write; a retriable error until it finishes.
+    written: Result<(), ErrorCode>,
     topics: Vec<(String, Range<usize>)>,
     partitions: Vec<OffsetDeleteResponsePartition>,
 }
 
 /// Has the tombstones written.
 pub(crate) fn handle(
-    coordinator: &mut Coordinator,
+    services: &mut Services,
     cx: &mut Context<'_>,
-    waiter: RequestId,
-    call: &Call<'_>,
-) -> Handled {
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let coordinator = &mut services.coordinator;
     let request: OffsetDeleteRequest<'_> = call.decode()?;
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
     call.check_entries(request.topics.len() + count)?;
-    let mut pending = Pending {
+    let mut pending = DelayedOffsetDelete {
         to: call.to,
+        written: Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
         topics: Vec::with_capacity(request.topics.len()),
         partitions: Vec::with_capacity(count),
     };
@@ -59,44 +62,56 @@ pub(crate) fn handle(
     }
     let index = match locate_named(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
-        Err(reason) => return Ok(not_here(reason, |error| pending.answer(Err(error)))),
+        Err(reason) => return Ok(not_here(reason, |error| pending.respond(Err(error)))),
     };
-    let waiter = Waiter { request: waiter, entry: 0 };
+    let waiter = Waiter { request: call.request.id, entry: 0 };
     match coordinator.delete_offsets(cx, index, request.group_id, &wanted, waiter) {
         Ok((errors, written)) => {
             for (entry, error) in entries.into_iter().zip(errors) {
                 pending.partitions[entry].error_code = error;
             }
             if written == Written::Nothing {
-                return Ok(pending.answer(Ok(())));
+                return Ok(pending.respond(Ok(())));
             }
-            let wait = Wait {
-                deadline_us: Some(deadline_us(cx.now.monotonic_us, cx.config.groups.commit_timeout_ms)),
-                weight: call.body.remaining() * 2,
-                ..Wait::default()
-            };
-            Ok(Outcome::Wait(Parked::OffsetDelete(pending), wait))
+            let wait = Wait::new(call.body.remaining() * 2)
+                .deadline_us(Some(deadline_us(cx.now.monotonic_us, cx.config.groups.commit_timeout_ms)));
+            Ok(wait.delay(pending))
         }
-        Err(error) => Ok(pending.answer(Err(error))),
+        Err(error) => Ok(pending.respond(Err(error))),
     }
 }
 
-impl Pending {
+impl DelayedOffsetDelete {
     /// The tombstones are durable, or will not be.
-    pub(crate) fn answer(self, result: Result<(), ErrorCode>) -> Outcome {
+    pub(crate) fn respond(self, result: Result<(), ErrorCode>) -> HandlerResult {
         if let Err(error_code) = result {
-            return self.to.answer(&OffsetDeleteResponse { error_code, ..OffsetDeleteResponse::default() });
+            return self.to.respond(&OffsetDeleteResponse { error_code, ..OffsetDeleteResponse::default() });
         }
         let topics: Vec<_> = self
             .topics
             .iter()
             .map(|(name, range)| OffsetDeleteResponseTopic { name, partitions: self.partitions[range.clone()].into() })
             .collect();
-        self.to.answer(&OffsetDeleteResponse { topics: (&topics).into(), ..OffsetDeleteResponse::default() })
+        self.to.respond(&OffsetDeleteResponse { topics: (&topics).into(), ..OffsetDeleteResponse::default() })
     }
+}
 
-    /// It takes too long. The tombstones may become durable later.
-    pub(crate) fn expired(self) -> Outcome {
-        self.answer(Err(ErrorCode::COORDINATOR_NOT_AVAILABLE))
+impl DelayedOperation for DelayedOffsetDelete {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
+        let written = self.written;
+        self.respond(written)
+    }
+}
+
+impl TryComplete<GroupWritten> for DelayedOffsetDelete {
+    fn try_complete(&mut self, _: &mut Env<'_>, GroupWritten(_, result): GroupWritten) -> Status {
+        self.written = result;
+        Status::Complete
+    }
+}
+
+impl TryComplete<Expired> for DelayedOffsetDelete {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
+        Status::Complete
     }
 }

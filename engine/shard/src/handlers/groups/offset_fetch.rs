@@ -7,9 +7,7 @@
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::net::IpAddr;
 
-use bytes::Bytes;
 use corelog_wire::api::offset_fetch::{
     OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponseGroup, OffsetFetchResponsePartition,
     OffsetFetchResponsePartitions, OffsetFetchResponseTopic, OffsetFetchResponseTopics,
@@ -17,15 +15,16 @@ use corelog_wire::api::offset_fetch::{
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
+use super::routing::PerGroup;
 use crate::context::Context;
 use crate::coordinator::offsets::{Committed, Offsets};
 use crate::coordinator::requests::NotHere;
 use crate::coordinator::{Coordinator, Waiter};
-use crate::handlers::groups::PerGroup;
-use crate::handlers::subrequest::ShareAnswer;
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait, deadline_us};
+use crate::handlers::delayed::{DelayedOperation, Expired, Gathered, GroupWritten, Status, TryComplete, Wait};
+use crate::handlers::{
+    Attempt, Env, HandlerResult, ReplyTo, Request, RequestContext, RequestError, Services, SubResponse, deadline_us,
+};
 use crate::limits;
-use crate::types::{RequestId, ShardId};
 
 /// The first version with an error for the whole answer.
 const FIRST_WITH_ERROR: i16 = 2;
@@ -38,17 +37,15 @@ const NONE: i64 = -1;
 
 /// A request while other shards have not told of their groups.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedOffsetFetch {
     to: ReplyTo,
     groups: PerGroup<Found>,
 }
 
 /// A request that is answered when commits are durable: it is taken up again then.
 #[derive(Debug)]
-pub(crate) struct Unstable {
-    pub(crate) frame: Bytes,
-    pub(crate) peer: IpAddr,
-    is_share: bool,
+pub(crate) struct DelayedStableOffsets {
+    request: Request,
     /// Writes that are not durable.
     left: usize,
 }
@@ -87,13 +84,12 @@ struct Wanted<'a, P> {
 
 /// Answers at once, unless other shards have some of the groups, or commits are to become durable before.
 pub(crate) fn handle(
-    coordinator: &mut Coordinator,
+    services: &mut Services,
     cx: &mut Context<'_>,
-    waiter: RequestId,
-    frame: &Bytes,
-    call: &Call<'_>,
-) -> Outcome {
-    if !call.has_waited
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let coordinator = &mut services.coordinator;
+    if !call.attempt.has_waited
         && let Ok(request) = call.decode::<OffsetFetchRequest<'_>>()
         && request.require_stable
         && request.groups.len() <= limits::REQUEST_ENTRIES_MAX
@@ -101,54 +97,36 @@ pub(crate) fn handle(
         let mut left = 0;
         let single = (call.to.version < FIRST_WITH_GROUPS).then_some(request.group_id);
         for group in single.into_iter().chain(request.groups.iter().map(|group| group.group_id)) {
-            let waiter = Waiter { request: waiter, entry: left };
+            let waiter = Waiter { request: call.request.id, entry: left };
             let found = coordinator.locate(cx, group);
             left += usize::from(found.is_ok_and(|index| coordinator.wait_for_commits(index, waiter)));
         }
         if left > 0 {
-            let unstable = Unstable { frame: frame.clone(), peer: call.peer, is_share: call.is_share, left };
-            let wait = Wait {
-                deadline_us: Some(deadline_us(cx.now.monotonic_us, cx.config.groups.commit_timeout_ms)),
-                weight: frame.len(),
-                ..Wait::default()
-            };
-            return Outcome::Wait(Parked::UnstableOffsets(unstable), wait);
+            let unstable = DelayedStableOffsets { request: call.request.clone(), left };
+            let wait = Wait::new(call.request.frame.len())
+                .deadline_us(Some(deadline_us(cx.now.monotonic_us, cx.config.groups.commit_timeout_ms)));
+            return Ok(wait.delay(unstable));
         }
     }
     look(Some(coordinator), cx, call)
 }
 
-impl Unstable {
-    /// One of the writes is durable, or will not be. Returns whether it was the last one.
-    pub(crate) fn written(&mut self) -> bool {
-        self.left -= 1;
-        self.left == 0
-    }
-
-    /// It takes too long: clients look for the coordinator again, as Kafka has them do.
-    pub(crate) fn expired(self, cx: &mut Context<'_>) -> Outcome {
-        let mut call = Call::decode_header(&self.frame).expect("it was decoded before");
-        call.is_share = self.is_share;
-        look(None, cx, &call)
-    }
-}
-
 /// Tells what is known, or that nobody coordinates any group.
-fn look(mut coordinator: Option<&mut Coordinator>, cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<OffsetFetchRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+fn look(
+    mut coordinator: Option<&mut Coordinator>,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: OffsetFetchRequest<'_> = call.decode()?;
     let version = call.to.version;
     let of_one = request.topics.into_iter().flatten().map(|topic| 1 + topic.partition_indexes.len()).sum::<usize>();
     let of_groups = request.groups.iter().map(|group| {
         1 + group.topics.into_iter().flatten().map(|topic| 1 + topic.partition_indexes.len()).sum::<usize>()
     });
-    if let Err(reason) = call.check_entries(of_one + of_groups.sum::<usize>()) {
-        return Outcome::Close(reason);
-    }
+    call.check_entries(of_one + of_groups.sum::<usize>())?;
     let mut left = limits::FETCHED_OFFSETS_BYTES_MAX;
-    let mut pending = Pending { to: call.to, groups: PerGroup::new(call.is_share, request.groups.len().max(1)) };
+    let mut pending =
+        DelayedOffsetFetch { to: call.to, groups: PerGroup::new(call.is_subrequest, request.groups.len().max(1)) };
     if version < FIRST_WITH_GROUPS {
         let topics = request.topics.map(|topics| {
             topics.iter().map(|it| Wanted { name: it.name, id: TopicId::ZERO, partitions: it.partition_indexes })
@@ -161,18 +139,15 @@ fn look(mut coordinator: Option<&mut Coordinator>, cx: &mut Context<'_>, call: &
         });
         pending.find(&mut coordinator, cx, group.group_id, topics, &mut left);
     }
-    let shares = match call.is_share {
-        true => Vec::new(),
-        false => pending.groups.awaits().to_vec(),
-    };
-    if shares.is_empty() {
-        return pending.answer();
+    let shards = pending.groups.awaits().to_vec();
+    if shards.is_empty() {
+        return Ok(pending.respond());
     }
-    let wait = Wait { shares, weight: call.body.remaining() * 2, ..Wait::default() };
-    Outcome::Wait(Parked::OffsetFetch(pending), wait)
+    let wait = Wait::new(call.body.remaining() * 2).shards(shards);
+    Ok(wait.delay(pending))
 }
 
-impl Pending {
+impl DelayedOffsetFetch {
     /// Adds what is known here of a group: of these topics, or of all.
     fn find<'a, P>(
         &mut self,
@@ -217,16 +192,11 @@ impl Pending {
         });
     }
 
-    /// Another shard has told of its groups. Returns whether the answer is complete.
-    pub(crate) fn joined(&mut self, from: ShardId, groups: Vec<(usize, Found)>) -> bool {
-        self.groups.joined(from, groups)
-    }
-
     /// Answers the client, or the shard whose request it is.
-    pub(crate) fn answer(self) -> Outcome {
+    pub(crate) fn respond(self) -> HandlerResult {
         let groups = match self.groups.finish() {
             Ok(groups) => groups,
-            Err(ours) => return Outcome::Share(ShareAnswer::OffsetFetch(ours)),
+            Err(ours) => return HandlerResult::SubResponse(SubResponse::OffsetFetch(ours)),
         };
         if self.to.version < FIRST_WITH_GROUPS {
             let group = groups.first().expect("one group is asked for");
@@ -239,7 +209,7 @@ impl Pending {
                     partitions: partitions.into(),
                 })
                 .collect();
-            return self.to.answer(&OffsetFetchResponse {
+            return self.to.respond(&OffsetFetchResponse {
                 topics: (&topics).into(),
                 error_code: group.error,
                 ..OffsetFetchResponse::default()
@@ -267,7 +237,45 @@ impl Pending {
                 error_code: group.error,
             })
             .collect();
-        self.to.answer(&OffsetFetchResponse { groups: (&groups).into(), ..OffsetFetchResponse::default() })
+        self.to.respond(&OffsetFetchResponse { groups: (&groups).into(), ..OffsetFetchResponse::default() })
+    }
+}
+
+impl DelayedOperation for DelayedOffsetFetch {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
+        self.respond()
+    }
+}
+
+impl TryComplete<Gathered<Self>> for DelayedOffsetFetch {
+    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, groups): Gathered<Self>) -> Status {
+        Status::complete_if(self.groups.merge(from, groups))
+    }
+}
+
+impl DelayedOperation for DelayedStableOffsets {
+    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
+        let attempt = Attempt { has_waited: true, ..Attempt::default() };
+        if self.left == 0 {
+            return HandlerResult::Retry(self.request, attempt);
+        }
+        // Timed out: fail every group.
+        RequestContext::new(cx, &self.request, attempt)
+            .and_then(|call| look(None, cx, &call))
+            .unwrap_or_else(HandlerResult::Close)
+    }
+}
+
+impl TryComplete<GroupWritten> for DelayedStableOffsets {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: GroupWritten) -> Status {
+        self.left -= 1;
+        Status::complete_if(self.left == 0)
+    }
+}
+
+impl TryComplete<Expired> for DelayedStableOffsets {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
+        Status::Complete
     }
 }
 

@@ -3,33 +3,33 @@
 use corelog_wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use corelog_wire::error_code::ErrorCode;
 
+use super::routing::{locate_named, not_here};
 use crate::context::Context;
-use crate::coordinator::Coordinator;
 use crate::coordinator::group::classic::{SyncAnswer, Syncing};
-use crate::handlers::groups::{Handled, locate_named, not_here};
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait};
-use crate::types::RequestId;
+use crate::handlers::delayed::{DelayedOperation, GroupSynced, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 /// The first version that names the protocol's type and name, and has to (KIP-559).
 const FIRST_WITH_PROTOCOL: i16 = 5;
 
 /// A member that waits for its assignment.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedSyncGroup {
     to: ReplyTo,
+    result: Option<SyncAnswer>,
 }
 
 /// Brings the leader's assignment, or asks for one's own.
 pub(crate) fn handle(
-    coordinator: &mut Coordinator,
+    services: &mut Services,
     cx: &mut Context<'_>,
-    waiter: RequestId,
-    call: &Call<'_>,
-) -> Handled {
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let coordinator = &mut services.coordinator;
     let request: SyncGroupRequest<'_> = call.decode()?;
     call.check_entries(request.assignments.len())?;
-    let pending = Pending { to: call.to };
-    let refuse = |error_code| pending.to.answer(&SyncGroupResponse { error_code, ..SyncGroupResponse::default() });
+    let pending = DelayedSyncGroup { to: call.to, result: None };
+    let refuse = |error_code| pending.to.respond(&SyncGroupResponse { error_code, ..SyncGroupResponse::default() });
     let lacks_protocol = request.protocol_type.is_none() || request.protocol_name.is_none();
     if call.to.version >= FIRST_WITH_PROTOCOL && lacks_protocol {
         return Ok(refuse(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
@@ -52,21 +52,28 @@ pub(crate) fn handle(
         protocol_name: request.protocol_name,
         assignments: request.assignments.iter().map(|it| (it.member_id, it.assignment)).collect(),
     };
-    match coordinator.sync(cx, index, request.group_id, syncing, waiter) {
-        Ok(()) => Ok(Outcome::Wait(Parked::SyncGroup(pending), Wait::default())),
+    match coordinator.sync(cx, index, request.group_id, syncing, call.request.id) {
+        Ok(()) => Ok(Wait::new(0).delay(pending)),
         Err(error) => Ok(refuse(error)),
     }
 }
 
-impl Pending {
-    /// The group has decided.
-    pub(crate) fn answer(self, answer: &SyncAnswer) -> Outcome {
-        self.to.answer(&SyncGroupResponse {
-            error_code: answer.error,
-            protocol_type: answer.protocol_type.as_deref(),
-            protocol_name: answer.protocol_name.as_deref(),
-            assignment: &answer.assignment,
+impl DelayedOperation for DelayedSyncGroup {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
+        let result = self.result.as_ref().expect("set before completion");
+        self.to.respond(&SyncGroupResponse {
+            error_code: result.error,
+            protocol_type: result.protocol_type.as_deref(),
+            protocol_name: result.protocol_name.as_deref(),
+            assignment: &result.assignment,
             ..SyncGroupResponse::default()
         })
+    }
+}
+
+impl TryComplete<GroupSynced> for DelayedSyncGroup {
+    fn try_complete(&mut self, _: &mut Env<'_>, GroupSynced(result): GroupSynced) -> Status {
+        self.result = Some(result);
+        Status::Complete
     }
 }

@@ -13,17 +13,17 @@ use corelog_wire::api::delete_records::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::subrequest::{PerPartition, Place, ShareAnswer, place};
+use crate::handlers::delayed::{Acknowledged, DelayedOperation, Expired, Gathered, Status, TryComplete, Wait};
+use crate::handlers::subrequest::{Location, PerPartition, place};
 use crate::handlers::topics::metadata;
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait, deadline_us};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline_us};
 use crate::limits;
 use crate::partition::replica;
 use crate::storage::{AckPoint, PartitionId};
-use crate::types::ShardId;
 
 /// A request whose log starts are in the journal.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedDeleteRecords {
     to: ReplyTo,
     partitions: PerPartition<Deletion>,
     /// What this shard has to delete counts as deleted.
@@ -40,16 +40,15 @@ enum Deletion {
 }
 
 /// Writes the new log starts into the journal.
-pub(crate) fn handle(cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<DeleteRecordsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: DeleteRecordsRequest<'_> = call.decode()?;
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-    if let Err(reason) = call.check_entries(request.topics.len() + count) {
-        return Outcome::Close(reason);
-    }
-    let mut partitions = PerPartition::new(call.is_share, request.topics.len(), count);
+    call.check_entries(request.topics.len() + count)?;
+    let mut partitions = PerPartition::new(call.is_subrequest, request.topics.len(), count);
     let mut last = AckPoint::NOW;
     for topic in request.topics {
         for wanted in topic.partitions {
@@ -58,8 +57,10 @@ pub(crate) fn handle(cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
             let deletion = match found {
                 Err(error) => Deletion::ended(index, Err(error)),
                 // So it stays if the other shard does not say anything in time.
-                Ok(Place::There(_) | Place::Nowhere) => Deletion::ended(index, Err(ErrorCode::REQUEST_TIMED_OUT)),
-                Ok(Place::Here(id)) => match delete(cx, id, wanted.offset) {
+                Ok(Location::Remote(_) | Location::NotLeader) => {
+                    Deletion::ended(index, Err(ErrorCode::REQUEST_TIMED_OUT))
+                }
+                Ok(Location::Local(id)) => match delete(cx, id, wanted.offset) {
                     Ok(ack) => {
                         last = last.and(ack);
                         Deletion::Begun { index, id, ack }
@@ -71,29 +72,26 @@ pub(crate) fn handle(cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
         }
         partitions.end_topic(topic.name);
     }
-    let pending = Pending { to: call.to, partitions, is_acknowledged: cx.logs.reached(last) };
+    let pending = DelayedDeleteRecords { to: call.to, partitions, is_acknowledged: cx.logs.reached(last) };
     if pending.is_complete() {
-        return pending.answer(cx);
+        return Ok(pending.on_complete(services, cx));
     }
     let wait_ms = i64::from(request.timeout_ms).max(limits::CREATION_WAIT_MS_MIN as i64);
-    let wait = Wait {
-        deadline_us: Some(deadline_us(cx.now.monotonic_us, wait_ms)),
-        ack: (!pending.is_acknowledged).then_some(last),
-        shares: pending.partitions.awaits().to_vec(),
-        weight: call.body.remaining() * 2,
-        ..Wait::default()
-    };
-    Outcome::Wait(Parked::DeleteRecords(pending), wait)
+    let wait = Wait::new(call.body.remaining() * 2)
+        .deadline_us(Some(deadline_us(cx.now.monotonic_us, wait_ms)))
+        .ack((!pending.is_acknowledged).then_some(last))
+        .shards(pending.partitions.awaits().to_vec());
+    Ok(wait.delay(pending))
 }
 
-fn find(cx: &Context<'_>, topic: &str, index: i32) -> Result<Place, ErrorCode> {
+fn find(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCode> {
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let assignment = topic.partition(PartitionIndex(index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     if metadata::is_internal(topic.name()) {
         return Err(ErrorCode::INVALID_TOPIC_EXCEPTION);
     }
     match place(cx, topic, assignment) {
-        Place::Nowhere => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+        Location::NotLeader => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
         found => Ok(found),
     }
 }
@@ -112,43 +110,51 @@ fn delete(cx: &mut Context<'_>, id: PartitionId, offset: i64) -> Result<AckPoint
     cx.logs.try_begin_log_start(id, offset).ok_or(ErrorCode::REQUEST_TIMED_OUT)
 }
 
-impl Pending {
+impl DelayedDeleteRecords {
     fn is_complete(&self) -> bool {
         self.is_acknowledged && self.partitions.awaits().is_empty()
     }
+}
 
-    /// Everything of this shard is durable. Returns whether the answer is complete.
-    pub(crate) fn acknowledged(&mut self) -> bool {
-        self.is_acknowledged = true;
-        self.is_complete()
-    }
-
-    /// Another shard has done its share. Returns whether the answer is complete.
-    pub(crate) fn joined(&mut self, from: ShardId, results: Vec<(usize, DeleteRecordsPartitionResult)>) -> bool {
-        let results = results.into_iter().map(|(entry, result)| (entry, Deletion::Ended(result))).collect();
-        self.partitions.joined(from, results, |gone| {
-            if let Deletion::Ended(result) = gone {
-                result.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-            }
-        });
-        self.is_complete()
-    }
-
-    /// Answers with what became of every partition: the client, or the shard whose request it is. What is not durable by
-    /// now has timed out, and may be deleted later.
-    pub(crate) fn answer(self, cx: &Context<'_>) -> Outcome {
+impl DelayedOperation for DelayedDeleteRecords {
+    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let results = match self.partitions.finish() {
             Ok(results) => results,
             Err(ours) => {
                 let ours = ours.into_iter().map(|(entry, deletion)| (entry, deletion.result(cx))).collect();
-                return Outcome::Share(ShareAnswer::DeleteRecords(ours));
+                return HandlerResult::SubResponse(SubResponse::DeleteRecords(ours));
             }
         };
         let rows: Vec<(&str, Vec<DeleteRecordsPartitionResult>)> =
             results.iter().map(|(name, of)| (name, of.iter().map(|deletion| deletion.result(cx)).collect())).collect();
         let topics: Vec<_> =
             rows.iter().map(|(name, results)| DeleteRecordsTopicResult { name, partitions: results.into() }).collect();
-        self.to.answer(&DeleteRecordsResponse { topics: (&topics).into(), ..Default::default() })
+        self.to.respond(&DeleteRecordsResponse { topics: (&topics).into(), ..Default::default() })
+    }
+}
+
+impl TryComplete<Acknowledged> for DelayedDeleteRecords {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Acknowledged) -> Status {
+        self.is_acknowledged = true;
+        Status::complete_if(self.is_complete())
+    }
+}
+
+impl TryComplete<Gathered<Self>> for DelayedDeleteRecords {
+    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
+        let results = results.into_iter().map(|(entry, result)| (entry, Deletion::Ended(result))).collect();
+        self.partitions.merge(from, results, |gone| {
+            if let Deletion::Ended(result) = gone {
+                result.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+            }
+        });
+        Status::complete_if(self.is_complete())
+    }
+}
+
+impl TryComplete<Expired> for DelayedDeleteRecords {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
+        Status::Complete
     }
 }
 

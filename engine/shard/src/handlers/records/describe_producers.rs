@@ -11,11 +11,11 @@ use corelog_wire::api::describe_producers::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::subrequest::{PerPartition, Place, ShareAnswer, place};
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait};
+use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
+use crate::handlers::subrequest::{Location, PerPartition, place};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::limits;
 use crate::storage::PartitionId;
-use crate::types::ShardId;
 
 /// What there is in those fields where nothing is.
 const NONE: i32 = -1;
@@ -29,56 +29,55 @@ pub(crate) struct Described {
 
 /// A request that waits for other shards.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedDescribeProducers {
     to: ReplyTo,
     partitions: PerPartition<Described>,
 }
 
 /// Answers at once what this shard knows.
-pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<DescribeProducersRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: DescribeProducersRequest<'_> = call.decode()?;
     let count = request.topics.iter().map(|topic| topic.partition_indexes.len()).sum::<usize>();
-    if let Err(reason) = call.check_entries(request.topics.len() + count) {
-        return Outcome::Close(reason);
-    }
-    let mut partitions = PerPartition::new(call.is_share, request.topics.len(), count);
+    call.check_entries(request.topics.len() + count)?;
+    let mut partitions = PerPartition::new(call.is_subrequest, request.topics.len(), count);
     let mut left = limits::DESCRIBED_BYTES_MAX / size_of::<ProducerState>();
     for topic in request.topics {
         for index in topic.partition_indexes {
             let found = find(cx, topic.name, index);
             let outcome = match found {
-                Ok(Place::Here(id)) => match left.checked_sub(cx.logs.partition(id).producers.len()) {
+                Ok(Location::Local(id)) => match left.checked_sub(cx.logs.partition(id).producers.len()) {
                     Some(rest) => {
                         left = rest;
                         Ok(producers(cx, id))
                     }
                     None => Err(ErrorCode::UNKNOWN_SERVER_ERROR),
                 },
-                Ok(Place::There(_) | Place::Nowhere) => Ok(Vec::new()),
+                Ok(Location::Remote(_) | Location::NotLeader) => Ok(Vec::new()),
                 Err(error) => Err(error),
             };
             partitions.push(found.ok(), Described { index, outcome });
         }
         partitions.end_topic(topic.name);
     }
-    let pending = Pending { to: call.to, partitions };
+    let pending = DelayedDescribeProducers { to: call.to, partitions };
     if pending.partitions.awaits().is_empty() {
-        return pending.answer();
+        return Ok(pending.on_complete(services, cx));
     }
-    let shares = pending.partitions.awaits().to_vec();
+    let shards = pending.partitions.awaits().to_vec();
     let weight = size_of::<Described>() * count;
-    Outcome::Wait(Parked::DescribeProducers(pending), Wait { shares, weight, ..Wait::default() })
+    Ok(Wait::new(weight).shards(shards).delay(pending))
 }
 
-fn find(cx: &Context<'_>, topic: &str, index: i32) -> Result<Place, ErrorCode> {
+fn find(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCode> {
     topic_name::validate(topic).map_err(|_| ErrorCode::INVALID_TOPIC_EXCEPTION)?;
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let assignment = topic.partition(PartitionIndex(index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     match place(cx, topic, assignment) {
-        Place::Nowhere => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+        Location::NotLeader => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
         found => Ok(found),
     }
 }
@@ -107,18 +106,11 @@ impl Described {
     }
 }
 
-impl Pending {
-    /// Another shard has done its share. Returns whether nothing is missing any more.
-    pub(crate) fn joined(&mut self, from: ShardId, results: Vec<(usize, Described)>) -> bool {
-        self.partitions.joined(from, results, |gone| gone.outcome = Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
-        self.partitions.awaits().is_empty()
-    }
-
-    /// Answers the client, or the shard whose request it is.
-    pub(crate) fn answer(self) -> Outcome {
+impl DelayedOperation for DelayedDescribeProducers {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
         let results = match self.partitions.finish() {
             Ok(results) => results,
-            Err(ours) => return Outcome::Share(ShareAnswer::DescribeProducers(ours)),
+            Err(ours) => return HandlerResult::SubResponse(SubResponse::DescribeProducers(ours)),
         };
         let rows: Vec<(&str, Vec<PartitionResponse<'_>>)> = results
             .iter()
@@ -126,7 +118,14 @@ impl Pending {
             .collect();
         let topics: Vec<_> =
             rows.iter().map(|(name, partitions)| TopicResponse { name, partitions: partitions.into() }).collect();
-        self.to.answer(&DescribeProducersResponse { topics: (&topics).into(), ..Default::default() })
+        self.to.respond(&DescribeProducersResponse { topics: (&topics).into(), ..Default::default() })
+    }
+}
+
+impl TryComplete<Gathered<Self>> for DelayedDescribeProducers {
+    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
+        self.partitions.merge(from, results, |gone| gone.outcome = Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
+        Status::complete_if(self.partitions.awaits().is_empty())
     }
 }
 

@@ -11,8 +11,6 @@
 
 pub(crate) mod sub_fetch;
 
-use alloc::format;
-use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -29,19 +27,24 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::primitives::Records;
 
 use crate::context::Context;
+use crate::handlers::delayed::{
+    DelayedOperation, Interrupted, NewRecords, ReadBudget, ReadDone, ReadStatus, Status, TryComplete, Wait,
+};
+use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::records::list_offsets::check_leader_epoch;
-use crate::handlers::subrequest::{Place, place};
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Shared, Wait, deadline_us};
-use crate::io::FileRange;
+use crate::handlers::subrequest::{Location, place};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline_us};
+use crate::io::{FileRange, Piece};
+use crate::limits;
 use crate::partition::fetch_session::{
     FetchContext, FetchPartition, FetchPartitions, NO_SESSION, News, SessionRequest, TopicKey,
 };
 use crate::partition::replica;
-use crate::quota::Client;
+use crate::quota::Fetching;
 use crate::storage::{Fetched, Logs, PartitionId, Read, ReadId, SegmentRange};
-use crate::types::ShardId;
+use crate::types::{RequestId, ShardId};
 use smallvec::{SmallVec, smallvec};
-use sub_fetch::{Ours, Theirs};
+use sub_fetch::{InboundSubFetch, OutboundSubFetch};
 
 /// The first version that names topics by id.
 const FIRST_WITH_IDS: i16 = 13;
@@ -58,7 +61,8 @@ const UNKNOWN_EPOCH: i32 = -1;
 
 /// A fetch on its way through its stages.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedFetch {
+    id: RequestId,
     to: ReplyTo,
     context: FetchContext,
     partitions: FetchPartitions,
@@ -71,11 +75,11 @@ pub(crate) struct Pending {
     available: u64,
     stage: Stage,
     /// What other shards have to bring.
-    theirs: Vec<Theirs>,
+    outbound: Vec<OutboundSubFetch>,
     /// Bytes of records that they brought.
-    joined_bytes: usize,
+    gathered_bytes: usize,
     /// It is a share of another shard's fetch.
-    ours: Option<Ours>,
+    inbound: Option<InboundSubFetch>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,44 +157,44 @@ impl Found {
 }
 
 /// Finds the partitions and decides whether to wait.
-pub(crate) fn handle(shared: &mut Shared, cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<FetchRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: FetchRequest<'_> = call.decode()?;
     let forgotten = request.forgotten_topics_data.iter().map(|topic| 1 + topic.partitions.len()).sum::<usize>();
     let wanted = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-    if let Err(reason) = call.check_entries(request.topics.len() + wanted + forgotten) {
-        return Outcome::Close(reason);
-    }
+    call.check_entries(request.topics.len() + wanted + forgotten)?;
     let names = request.topics.iter().map(|topic| topic.topic);
     if names
         .chain(request.forgotten_topics_data.iter().map(|topic| topic.topic))
         .any(|name| name.len() > TOPIC_NAME_BYTES_MAX)
     {
         // Nobody was ever told of one, and a session would keep it.
-        return Outcome::Close(format!("a topic's name has at most {TOPIC_NAME_BYTES_MAX} bytes"));
+        return Err(RequestError::TopicNameTooLong);
     }
     let to = call.to;
     let replica_id = if to.version >= 15 { request.replica_state.replica_id } else { request.replica_id };
     if replica_id >= 0 {
-        return match to.version >= FIRST_WITH_ERROR {
+        return Ok(match to.version >= FIRST_WITH_ERROR {
             true => refuse(&to, ErrorCode::CLUSTER_AUTHORIZATION_FAILED, NO_SESSION),
-            false => Outcome::Close(String::from("followers do not fetch on this listener")),
-        };
+            false => HandlerResult::Close(RequestError::FollowerFetch),
+        });
     }
     let uses_topic_ids = to.version >= FIRST_WITH_IDS;
     let mut partitions = wanted_partitions(&request, wanted, uses_topic_ids);
     let session = SessionRequest { id: request.session_id, epoch: request.session_epoch, uses_topic_ids };
     let forgotten = forgotten_partitions(request.forgotten_topics_data, uses_topic_ids);
-    let context = match shared.sessions.begin(now_ms(cx), session, &mut partitions, forgotten) {
+    let context = match services.sessions.begin(now_ms(cx), session, &mut partitions, forgotten) {
         Ok(context) => context,
-        Err(error) => return refuse(&to, error, NO_SESSION),
+        Err(error) => return Ok(refuse(&to, error, NO_SESSION)),
     };
     // More than the client's quota allows in all windows but one could never be sent.
     let quota_bytes_max = cx.quotas.fetch_bytes_max(to.client).unwrap_or(usize::MAX);
     let max_bytes = usize::try_from(request.max_bytes).unwrap_or(0).min(cx.config.fetch_bytes_max).min(quota_bytes_max);
-    let pending = Pending {
+    let pending = DelayedFetch {
+        id: call.request.id,
         to,
         context,
         found: SmallVec::with_capacity(partitions.len()),
@@ -200,12 +204,12 @@ pub(crate) fn handle(shared: &mut Shared, cx: &mut Context<'_>, call: &Call<'_>)
         is_read_committed: request.isolation_level == READ_COMMITTED,
         available: 0,
         stage: Stage::Waiting,
-        theirs: Vec::new(),
-        joined_bytes: 0,
-        ours: None,
+        outbound: Vec::new(),
+        gathered_bytes: 0,
+        inbound: None,
     };
     let deadline_us = deadline_us(cx.now.monotonic_us, request.max_wait_ms.into());
-    pending.begin(cx, request.max_wait_ms <= 0, Some(deadline_us))
+    Ok(pending.begin(cx, request.max_wait_ms <= 0, Some(deadline_us)))
 }
 
 fn now_ms(cx: &Context<'_>) -> u64 {
@@ -243,8 +247,8 @@ fn topic_key(name: &str, id: TopicId, uses_topic_ids: bool) -> TopicKey {
 }
 
 /// An answer without partitions.
-fn refuse(to: &ReplyTo, error_code: ErrorCode, session_id: i32) -> Outcome {
-    to.answer(&FetchResponse { error_code, session_id, ..FetchResponse::default() })
+fn refuse(to: &ReplyTo, error_code: ErrorCode, session_id: i32) -> HandlerResult {
+    to.respond(&FetchResponse { error_code, session_id, ..FetchResponse::default() })
 }
 
 /// What the broker knows of a partition that a client wants, before any record is read.
@@ -259,9 +263,9 @@ fn find(cx: &Context<'_>, wanted: &FetchPartition) -> Found {
     };
     let leader = Some((assignment.leader.0, assignment.leader_epoch.0));
     let id = match place(cx, topic, assignment) {
-        Place::Here(id) => id,
-        Place::There(shard) => return Found { there: Some(shard), ..Found::refused(ErrorCode::NONE) },
-        Place::Nowhere => return Found { leader, ..Found::refused(ErrorCode::NOT_LEADER_OR_FOLLOWER) },
+        Location::Local(id) => id,
+        Location::Remote(shard) => return Found { there: Some(shard), ..Found::refused(ErrorCode::NONE) },
+        Location::NotLeader => return Found { leader, ..Found::refused(ErrorCode::NOT_LEADER_OR_FOLLOWER) },
     };
     // Every negative epoch says nothing here; in ListOffsets only -1 does.
     if let Err(error) = check_leader_epoch(cx, id, wanted.current_leader_epoch.max(UNKNOWN_EPOCH)) {
@@ -336,30 +340,28 @@ fn count(logs: &Logs, found: &Found, wanted: &FetchPartition, min_bytes: u64) ->
     replica::available_bytes(logs, id, wanted.fetch_offset).min(limit)
 }
 
-impl Pending {
+impl DelayedFetch {
     /// Waits, at most until the deadline, or is due at once.
-    fn begin(mut self, cx: &Context<'_>, is_due: bool, deadline_us: Option<u64>) -> Outcome {
+    fn begin(mut self, cx: &Context<'_>, is_due: bool, deadline_us: Option<u64>) -> HandlerResult {
         self.find_all(cx);
-        self.note_shares();
+        self.plan_subrequests();
         let has_anything = self.found.iter().any(|found| !found.is_unknown());
         let is_pressing = |found: &Found| !found.error.is_none() && !found.is_unknown() || found.diverging.is_some();
         let is_due = is_due || self.available >= self.min_bytes || !has_anything || self.found.iter().any(is_pressing);
-        let mut wait = Wait { weight: self.weight(), ..Wait::default() };
+        let wait = Wait::new(self.weight());
         if is_due {
             self.stage = Stage::Due { is_fresh: true };
-        } else {
-            wait.deadline_us = deadline_us;
-            let watched = self.found.iter().enumerate().filter_map(|(index, found)| Some((found.id?, index)));
-            wait.partitions = watched.collect();
+            return wait.delay(self);
         }
-        Outcome::Wait(Parked::Fetch(self), wait)
+        let watched = self.found.iter().enumerate().filter_map(|(index, found)| Some((found.id?, index)));
+        wait.deadline_us(deadline_us).partitions(watched.collect()).delay(self)
     }
 
     fn find_all(&mut self, cx: &Context<'_>) {
         let before = core::mem::replace(&mut self.found, SmallVec::with_capacity(self.partitions.len()));
         let is_first = before.is_empty();
         let mut before = before.into_iter();
-        self.available = self.available_there();
+        self.available = self.available_remotely();
         for wanted in &self.partitions {
             let mut found = match before.next() {
                 Some(known) if known.there.is_some() => {
@@ -368,7 +370,7 @@ impl Pending {
                 }
                 _ => find(cx, wanted),
             };
-            if found.there.is_some() && (self.ours.is_some() || !is_first) {
+            if found.there.is_some() && (self.inbound.is_some() || !is_first) {
                 // Another topic has taken the name: the client learns of it.
                 found = Found::refused(ErrorCode::NOT_LEADER_OR_FOLLOWER);
             }
@@ -378,68 +380,39 @@ impl Pending {
         }
     }
 
+    fn session_id(&self) -> i32 {
+        match self.context {
+            FetchContext::Incremental { id, .. } => id,
+            FetchContext::Sessionless | FetchContext::Full { .. } => NO_SESSION,
+        }
+    }
+
     fn weight(&self) -> usize {
         (core::mem::size_of::<FetchPartition>() + core::mem::size_of::<Found>()) * self.partitions.len()
     }
 
-    /// A partition has more records. Returns whether there are enough now.
-    pub(crate) fn advanced(&mut self, logs: &Logs, index: usize) -> bool {
-        let counted = count(logs, &self.found[index], &self.partitions[index], self.min_bytes);
-        self.available = self.available - self.found[index].counted + counted;
-        self.found[index].counted = counted;
-        self.available >= self.min_bytes
-    }
-
-    /// It waits for nothing but its turn any more.
-    pub(crate) fn set_due(&mut self) {
-        if self.stage == Stage::Waiting {
-            self.stage = Stage::Due { is_fresh: false };
+    /// Ends the long poll, unless reading has already started.
+    fn set_due(&mut self) -> Status {
+        match self.stage {
+            Stage::Waiting => self.stage = Stage::Due { is_fresh: false },
+            Stage::Due { .. } => {}
+            Stage::Reading { .. } => return Status::Pending,
         }
-    }
-
-    /// It may be some time until it reads: what was found must be looked at again.
-    pub(crate) fn outdate(&mut self) {
-        if let Stage::Due { is_fresh } = &mut self.stage {
-            *is_fresh = false;
-        }
-    }
-
-    /// Whether it is to read when its turn comes.
-    pub(crate) fn is_due(&self) -> bool {
-        matches!(self.stage, Stage::Due { .. })
-    }
-
-    /// Bytes that reads have brought and that were not sent yet.
-    pub(crate) fn held_bytes(&self) -> usize {
-        let read = match self.stage {
-            Stage::Reading { held_bytes, .. } => held_bytes,
-            Stage::Waiting | Stage::Due { .. } => 0,
-        };
-        read + self.joined_bytes
+        Status::ReadyToRead
     }
 
     /// Whether everything is read that it was to read.
-    pub(crate) fn has_read_all(&self) -> bool {
+    fn has_read_all(&self) -> bool {
         matches!(self.stage, Stage::Reading { outstanding: 0, .. })
-    }
-
-    /// Whether it reads.
-    pub(crate) fn is_reading(&self) -> bool {
-        matches!(self.stage, Stage::Reading { .. })
     }
 
     /// Reads what is in memory and asks the disk for the rest: reads, with the entry and the most bytes of each. So many
     /// of them may leave their batches in place.
-    pub(crate) fn read(
-        &mut self,
-        cx: &mut Context<'_>,
-        bytes_max: usize,
-        mut in_place_max: usize,
-    ) -> Vec<(ReadId, usize, usize)> {
+    fn read(&mut self, cx: &mut Context<'_>, bytes_max: usize, mut in_place_max: usize) -> Vec<(ReadId, usize, usize)> {
         if self.stage != (Stage::Due { is_fresh: true }) {
             self.find_all(cx);
         }
-        let mut left = self.part_of(self.max_bytes.min(bytes_max));
+        let mut left = self.per_shard_bytes(self.max_bytes.min(bytes_max));
         // One batch is read, however long, unless there is no memory at all: then others have brought something.
         let mut whole_first = bytes_max > 0;
         let mut reads = Vec::new();
@@ -468,65 +441,36 @@ impl Pending {
                 Read::Failed(error) => found.fail(error),
             }
         }
-        self.stage = Stage::Reading { outstanding: reads.len() + self.open_shares(), held_bytes: 0 };
+        self.stage = Stage::Reading { outstanding: reads.len() + self.open_sub_fetches(), held_bytes: 0 };
         reads
     }
 
-    /// A read came to an end. Returns whether it was the last one.
-    pub(crate) fn read_ended(&mut self, index: usize, bytes: usize, result: &Result<Fetched, ErrorCode>) -> bool {
-        let Stage::Reading { outstanding, held_bytes } = &mut self.stage else {
-            panic!("only a fetch that reads has reads")
-        };
-        *outstanding -= 1;
-        *held_bytes += bytes;
-        let is_last = *outstanding == 0;
-        match result {
-            Ok(fetched) => self.found[index].records = fetched.clone(),
-            Err(error) => self.found[index].fail(*error),
-        }
-        is_last
-    }
-
     /// What was read and is in files that are open for it. They belong to the answer if that names them.
-    pub(crate) fn in_place(&self) -> Vec<SegmentRange> {
+    fn in_place(&self) -> Vec<SegmentRange> {
         self.found.iter().filter_map(Found::in_place).collect()
     }
 
-    /// Whose quota it counts towards.
-    pub(crate) fn client(&self) -> Client {
-        self.to.client
-    }
-
     /// How many bytes of records it has found.
-    pub(crate) fn record_bytes(&self) -> usize {
+    fn record_bytes(&self) -> usize {
         self.found.iter().map(|found| found.records.len()).sum()
     }
 
     /// Answers a client that has fetched more than it may: with nothing but how long it is held back. Its session stays as it
     /// is (KIP-219).
-    pub(crate) fn hold_back(self, throttle_ms: u32) -> Outcome {
-        let session_id = match self.context {
-            FetchContext::Incremental { id, .. } => id,
-            FetchContext::Sessionless | FetchContext::Full { .. } => NO_SESSION,
-        };
+    fn throttle(self, throttle_ms: u32) -> HandlerResult {
+        let session_id = self.session_id();
         let throttle_time_ms = i32::try_from(throttle_ms).unwrap_or(i32::MAX);
-        self.to.answer_throttled(&FetchResponse { session_id, throttle_time_ms, ..Default::default() }, throttle_ms)
+        self.to.respond_throttled(&FetchResponse { session_id, throttle_time_ms, ..Default::default() }, throttle_ms)
     }
 
     /// Answers with what was read: the client, or the shard whose fetch it is.
-    pub(crate) fn answer(mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Outcome {
-        if let Some(ours) = self.ours.take() {
-            return self.answer_home(ours);
-        }
+    fn respond(mut self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         self.keep_within_limit();
         let news: SmallVec<[News; 1]> = self.found.iter().map(Found::news).collect();
         let mut send: SmallVec<[bool; 8]> = smallvec![true; news.len()];
-        let session_id = match shared.sessions.finish(now_ms(cx), &self.context, &self.partitions, &news, &mut send) {
+        let session_id = match services.sessions.finish(now_ms(cx), &self.context, &self.partitions, &news, &mut send) {
             Ok(session_id) => session_id,
-            Err(error) => {
-                let FetchContext::Incremental { id, .. } = self.context else { unreachable!("only these expire") };
-                return refuse(&self.to, error, id);
-            }
+            Err(error) => return refuse(&self.to, error, self.session_id()),
         };
         let sent =
             || self.partitions.iter().zip(&self.found).zip(&send).filter(|(_, send)| **send).map(|(sent, _)| sent);
@@ -556,8 +500,8 @@ impl Pending {
         let ranges: Vec<FileRange> =
             sent().filter_map(|(_, found)| found.in_place()).map(|found| found.range).collect();
         match ranges.is_empty() {
-            true => self.to.answer_in(cx.answers, &response, 0),
-            false => self.to.answer_from_files(&response, &ranges),
+            true => self.to.respond_in(cx.answers, &response, 0),
+            false => self.to.respond_from_files(&response, &ranges),
         }
     }
 
@@ -618,6 +562,107 @@ impl Pending {
             rack: None,
         };
         brokers.map(endpoint).collect()
+    }
+}
+
+impl DelayedOperation for DelayedFetch {
+    fn on_complete(mut self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
+        if let Some(inbound) = self.inbound.take() {
+            return self.sub_response(inbound);
+        }
+        let mut ranges = self.in_place();
+        let Fetching { is_sent, throttle_ms } =
+            cx.quotas.take_fetch(self.to.client, self.record_bytes(), cx.now.monotonic_us);
+        let mut result = if is_sent { self.respond(services, cx) } else { self.throttle(throttle_ms) };
+        // The reactor closes the files that the response refers to. Close the others here.
+        let pieces = if let HandlerResult::Respond(response) = &result { &response.pieces[..] } else { &[] };
+        for unused in ranges.extract_if(.., |found| !pieces.contains(&Piece::File(found.range))) {
+            cx.logs.close_file(unused.range.file, cx.actions);
+        }
+        if let HandlerResult::Respond(response) = &mut result {
+            response.throttle(throttle_ms);
+            response.spliced = ranges;
+        }
+        result
+    }
+
+    fn on_cancel(self, env: &mut Env<'_>) {
+        for owner in self.awaited() {
+            env.send_request(owner, ShardRequest::Cancel(self.id));
+        }
+        for found in self.in_place() {
+            env.cx.logs.close_file(found.range.file, env.cx.actions);
+        }
+    }
+
+    fn poll_read(&mut self, env: &mut Env<'_>, budget: ReadBudget) -> ReadStatus {
+        match self.stage {
+            Stage::Waiting => {
+                self.scatter(env, budget.fair_bytes());
+                self.report_available(env);
+                return ReadStatus::Idle;
+            }
+            Stage::Due { .. } => {}
+            Stage::Reading { .. } => return ReadStatus::Idle,
+        }
+        let Some(bytes_max) = budget.grant(self.held_bytes()).filter(|_| !budget.is_splicing) else {
+            self.stage = Stage::Due { is_fresh: false };
+            // A splicing connection polls again when it has drained.
+            return if budget.is_splicing { ReadStatus::Idle } else { ReadStatus::NeedsMemory };
+        };
+        let files_max = if budget.may_splice { limits::LENT_FILES_PER_ANSWER_MAX } else { 0 };
+        let reads = self.read(&mut env.cx, bytes_max, files_max);
+        if self.has_read_all() {
+            return ReadStatus::Complete;
+        }
+        self.scatter(env, bytes_max.max(limits::SMALL_READ_BYTES));
+        if self.inbound.is_some() {
+            // Disables the origin's timeout. Not sent while waiting for memory, which the origin itself may be holding up.
+            env.send_response(self.id, ShardResponse::Reading);
+        }
+        let deadline_us = self.awaited().next().map(|_| env.cx.now.monotonic_us.saturating_add(limits::SHARE_WAIT_US));
+        ReadStatus::Started { reads, deadline_us }
+    }
+
+    fn held_bytes(&self) -> usize {
+        match self.stage {
+            Stage::Reading { held_bytes, .. } => held_bytes + self.gathered_bytes,
+            Stage::Waiting | Stage::Due { .. } => self.gathered_bytes,
+        }
+    }
+}
+
+impl TryComplete<NewRecords> for DelayedFetch {
+    fn try_complete(&mut self, env: &mut Env<'_>, NewRecords(index): NewRecords) -> Status {
+        let counted = count(env.cx.logs, &self.found[index], &self.partitions[index], self.min_bytes);
+        self.available = self.available - self.found[index].counted + counted;
+        self.found[index].counted = counted;
+        if self.available >= self.min_bytes {
+            return self.set_due();
+        }
+        self.report_available(env);
+        Status::Pending
+    }
+}
+
+impl TryComplete<Interrupted> for DelayedFetch {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Interrupted) -> Status {
+        self.set_due()
+    }
+}
+
+impl TryComplete<ReadDone> for DelayedFetch {
+    fn try_complete(&mut self, _: &mut Env<'_>, ReadDone { index, bytes, result }: ReadDone) -> Status {
+        let Stage::Reading { outstanding, held_bytes } = &mut self.stage else {
+            panic!("fetch has not started reading")
+        };
+        *outstanding -= 1;
+        *held_bytes += bytes;
+        match result {
+            Ok(fetched) => self.found[index].records = fetched,
+            Err(error) => self.found[index].fail(error),
+        }
+        Status::complete_if(self.has_read_all())
     }
 }
 

@@ -11,7 +11,8 @@ use corelog_wire::api::init_producer_id::{InitProducerIdRequest, InitProducerIdR
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Shared, Wait};
+use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::limits;
 
 /// "None", for an id and for an epoch.
@@ -20,7 +21,7 @@ const NO_PRODUCER_EPOCH: i16 = -1;
 
 /// A request that waits for a block of ids.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedInitProducerId {
     to: ReplyTo,
 }
 
@@ -40,48 +41,56 @@ struct Block {
 }
 
 /// Answers at once if there are ids.
-pub(crate) fn handle(shared: &mut Shared, cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<InitProducerIdRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
-    let pending = Pending { to: call.to };
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: InitProducerIdRequest<'_> = call.decode()?;
+    let pending = DelayedInitProducerId { to: call.to };
     let has_half = (request.producer_id == NO_PRODUCER_ID) != (request.producer_epoch == NO_PRODUCER_EPOCH);
-    match request.transactional_id {
+    Ok(match request.transactional_id {
         _ if has_half => pending.refuse(ErrorCode::INVALID_REQUEST),
         Some("") => pending.refuse(ErrorCode::INVALID_REQUEST),
         // What Kafka answers where a feature that a request needs is not there.
         Some(_) => pending.refuse(ErrorCode::UNSUPPORTED_VERSION),
         // An idempotent producer always gets a new id, whatever it had.
-        None => pending.go_on(shared, cx),
+        None => pending.on_complete(services, cx),
+    })
+}
+
+impl DelayedInitProducerId {
+    fn refuse(&self, error_code: ErrorCode) -> HandlerResult {
+        self.to.respond(&InitProducerIdResponse {
+            error_code,
+            producer_id: NO_PRODUCER_ID,
+            producer_epoch: NO_PRODUCER_EPOCH,
+            ..Default::default()
+        })
     }
 }
 
-impl Pending {
-    /// Ids may be there now.
-    pub(crate) fn go_on(self, shared: &mut Shared, cx: &mut Context<'_>) -> Outcome {
-        let node = BrokerId(shared.identity.node_id);
-        match shared.producer_ids.take(cx, node) {
+impl DelayedOperation for DelayedInitProducerId {
+    fn on_complete(self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
+        let node = BrokerId(services.identity.node_id);
+        match services.producer_ids.take(cx, node) {
             Ok(Ok(producer_id)) => {
-                self.to.answer(&InitProducerIdResponse { producer_id, producer_epoch: 0, ..Default::default() })
+                self.to.respond(&InitProducerIdResponse { producer_id, producer_epoch: 0, ..Default::default() })
             }
             Ok(Err(proposal)) => {
-                let wait = Wait { proposals: [proposal].into(), ..Wait::default() };
-                Outcome::Wait(Parked::InitProducerId(self), wait)
+                let wait = Wait::new(0).proposals([proposal].into());
+                wait.delay(self)
             }
             // Java's producers before 3.3 take other errors for their end, also such as pass.
             Err(rejection) if rejection.code.is_retriable() => self.refuse(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
             Err(rejection) => self.refuse(rejection.code),
         }
     }
+}
 
-    fn refuse(&self, error_code: ErrorCode) -> Outcome {
-        self.to.answer(&InitProducerIdResponse {
-            error_code,
-            producer_id: NO_PRODUCER_ID,
-            producer_epoch: NO_PRODUCER_EPOCH,
-            ..Default::default()
-        })
+impl TryComplete<Decided> for DelayedInitProducerId {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Decided) -> Status {
+        Status::Complete
     }
 }
 

@@ -12,11 +12,11 @@ use corelog_wire::api::list_offsets::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::subrequest::{PerPartition, Place, ShareAnswer, place};
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait};
+use crate::handlers::delayed::{DelayedOperation, Gathered, LookupDone, Status, TryComplete, Wait};
+use crate::handlers::subrequest::{Location, PerPartition, place};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::partition::replica;
 use crate::storage::{FoundOffset, Lookup, PartitionId, ReadId, TimestampTarget};
-use crate::types::ShardId;
 
 /// The first version that speaks of leader epochs (KIP-320).
 const FIRST_WITH_EPOCHS: i16 = 4;
@@ -26,7 +26,7 @@ const UNKNOWN_EPOCH: i32 = -1;
 
 /// A request of which some lookups wait for the disk, or for other shards.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedListOffsets {
     to: ReplyTo,
     partitions: PerPartition<ListOffsetsPartitionResponse>,
     /// Lookups that have not ended.
@@ -34,17 +34,16 @@ pub(crate) struct Pending {
 }
 
 /// Looks up what the request asks for.
-pub(crate) fn handle(cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<ListOffsetsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: ListOffsetsRequest<'_> = call.decode()?;
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-    if let Err(reason) = call.check_entries(request.topics.len() + count) {
-        return Outcome::Close(reason);
-    }
-    let partitions = PerPartition::new(call.is_share, request.topics.len(), count);
-    let mut pending = Pending { to: call.to, partitions, waiting: 0 };
+    call.check_entries(request.topics.len() + count)?;
+    let partitions = PerPartition::new(call.is_subrequest, request.topics.len(), count);
+    let mut pending = DelayedListOffsets { to: call.to, partitions, waiting: 0 };
     let repeated = repeated(&request);
     let mut lookups = Vec::new();
     for topic in request.topics {
@@ -65,7 +64,7 @@ pub(crate) fn handle(cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
                 match find(cx, topic.name, &partition) {
                     Ok(found) => {
                         place = Some(found);
-                        if let Place::Here(id) = found
+                        if let Location::Local(id) = found
                             && let Some(read) = look_up(cx, id, &partition, &mut answer)
                         {
                             lookups.push((read, pending.partitions.len()));
@@ -80,11 +79,11 @@ pub(crate) fn handle(cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
     }
     pending.waiting = lookups.len();
     if pending.is_complete() {
-        return pending.answer();
+        return Ok(pending.on_complete(services, cx));
     }
-    let shares = pending.partitions.awaits().to_vec();
+    let shards = pending.partitions.awaits().to_vec();
     let weight = core::mem::size_of::<ListOffsetsPartitionResponse>() * pending.partitions.len();
-    Outcome::Wait(Parked::ListOffsets(pending), Wait { lookups, shares, weight, ..Wait::default() })
+    Ok(Wait::new(weight).lookups(lookups).shards(shards).delay(pending))
 }
 
 /// Partitions that the request names more than once.
@@ -114,13 +113,13 @@ fn is_supported(timestamp: i64, version: i16) -> bool {
     version >= since
 }
 
-fn find(cx: &Context<'_>, topic: &str, wanted: &ListOffsetsPartition) -> Result<Place, ErrorCode> {
+fn find(cx: &Context<'_>, topic: &str, wanted: &ListOffsetsPartition) -> Result<Location, ErrorCode> {
     let image = cx.metadata.image();
     let topic = image.topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let index = PartitionIndex(wanted.partition_index);
     let assignment = topic.partition(index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     match place(cx, topic, assignment) {
-        Place::Nowhere => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+        Location::NotLeader => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
         found => Ok(found),
     }
 }
@@ -192,41 +191,44 @@ fn fill_in(answer: &mut ListOffsetsPartitionResponse, found: Option<FoundOffset>
     }
 }
 
-impl Pending {
-    /// A lookup came to an end. Returns whether it was the last one.
-    pub(crate) fn lookup_ended(&mut self, index: usize, result: &Result<Option<FoundOffset>, ErrorCode>) -> bool {
-        match result {
-            Ok(found) => fill_in(self.partitions.result_mut(index), *found),
-            Err(error) => self.partitions.result_mut(index).error_code = *error,
-        }
-        self.waiting -= 1;
-        self.is_complete()
-    }
-
+impl DelayedListOffsets {
     fn is_complete(&self) -> bool {
         self.waiting == 0 && self.partitions.awaits().is_empty()
     }
+}
 
-    /// Another shard has done its share. Returns whether nothing is missing any more.
-    pub(crate) fn joined(&mut self, from: ShardId, results: Vec<(usize, ListOffsetsPartitionResponse)>) -> bool {
-        self.partitions.joined(from, results, |gone| gone.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-        self.is_complete()
-    }
-
-    /// Answers with what was found: the client, or the shard whose request it is.
-    pub(crate) fn answer(mut self) -> Outcome {
+impl DelayedOperation for DelayedListOffsets {
+    fn on_complete(mut self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
         if self.to.version < FIRST_WITH_EPOCHS {
             self.partitions.results_mut().iter_mut().for_each(|result| result.leader_epoch = UNKNOWN_EPOCH);
         }
         let results = match self.partitions.finish() {
             Ok(results) => results,
-            Err(ours) => return Outcome::Share(ShareAnswer::ListOffsets(ours)),
+            Err(ours) => return HandlerResult::SubResponse(SubResponse::ListOffsets(ours)),
         };
         let topics: Vec<_> = results
             .iter()
             .map(|(name, partitions)| ListOffsetsTopicResponse { name, partitions: partitions.into() })
             .collect();
-        self.to.answer(&ListOffsetsResponse { topics: (&topics).into(), ..ListOffsetsResponse::default() })
+        self.to.respond(&ListOffsetsResponse { topics: (&topics).into(), ..ListOffsetsResponse::default() })
+    }
+}
+
+impl TryComplete<LookupDone> for DelayedListOffsets {
+    fn try_complete(&mut self, _: &mut Env<'_>, LookupDone(index, result): LookupDone) -> Status {
+        match result {
+            Ok(found) => fill_in(self.partitions.result_mut(index), found),
+            Err(error) => self.partitions.result_mut(index).error_code = error,
+        }
+        self.waiting -= 1;
+        Status::complete_if(self.is_complete())
+    }
+}
+
+impl TryComplete<Gathered<Self>> for DelayedListOffsets {
+    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
+        self.partitions.merge(from, results, |gone| gone.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        Status::complete_if(self.is_complete())
     }
 }
 

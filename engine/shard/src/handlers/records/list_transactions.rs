@@ -9,7 +9,8 @@ use alloc::vec::Vec;
 use corelog_wire::api::list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
 use corelog_wire::error_code::ErrorCode;
 
-use crate::handlers::{Call, Outcome};
+use crate::context::Context;
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use crate::pattern::Pattern;
 
 /// Kafka's states of a transactional id.
@@ -25,23 +26,22 @@ const STATES: [&str; 8] = [
 ];
 
 /// Answers at once.
-pub(crate) fn handle(call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<ListTransactionsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
-    if let Err(reason) = call.check_entries(request.state_filters.len() + request.producer_id_filters.len()) {
-        return Outcome::Close(reason);
-    }
+pub(crate) fn handle(
+    _: &mut Services,
+    _: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: ListTransactionsRequest<'_> = call.decode()?;
+    call.check_entries(request.state_filters.len() + request.producer_id_filters.len())?;
     let pattern = request.transactional_id_pattern.filter(|pattern| !pattern.is_empty());
     if pattern.is_some_and(|pattern| Pattern::new(pattern).is_err()) {
         let error_code = ErrorCode::INVALID_REGULAR_EXPRESSION;
-        return call.to.answer(&ListTransactionsResponse { error_code, ..Default::default() });
+        return Ok(call.to.respond(&ListTransactionsResponse { error_code, ..Default::default() }));
     }
     let mut unknown: Vec<&str> = request.state_filters.iter().filter(|state| !STATES.contains(state)).collect();
     unknown.sort_unstable();
     unknown.dedup();
-    call.to.answer(&ListTransactionsResponse { unknown_state_filters: (&unknown).into(), ..Default::default() })
+    Ok(call.to.respond(&ListTransactionsResponse { unknown_state_filters: (&unknown).into(), ..Default::default() }))
 }
 
 #[cfg(test)]

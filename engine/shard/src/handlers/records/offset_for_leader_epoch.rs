@@ -13,30 +13,29 @@ use corelog_wire::api::offset_for_leader_epoch::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::records::list_offsets;
-use crate::handlers::subrequest::{PerPartition, Place, ShareAnswer, place};
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait};
+use crate::handlers::subrequest::{Location, PerPartition, place};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::partition::replica;
-use crate::types::ShardId;
 
 /// A request that waits for other shards.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedOffsetForLeaderEpoch {
     to: ReplyTo,
     partitions: PerPartition<EpochEndOffset>,
 }
 
 /// Answers at once what this shard knows.
-pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<OffsetForLeaderEpochRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: OffsetForLeaderEpochRequest<'_> = call.decode()?;
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-    if let Err(reason) = call.check_entries(request.topics.len() + count) {
-        return Outcome::Close(reason);
-    }
-    let mut partitions = PerPartition::new(call.is_share, request.topics.len(), count);
+    call.check_entries(request.topics.len() + count)?;
+    let mut partitions = PerPartition::new(call.is_subrequest, request.topics.len(), count);
     for topic in request.topics {
         for wanted in topic.partitions {
             let found = find(cx, topic.topic, &wanted);
@@ -44,37 +43,37 @@ pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
         }
         partitions.end_topic(topic.topic);
     }
-    let pending = Pending { to: call.to, partitions };
+    let pending = DelayedOffsetForLeaderEpoch { to: call.to, partitions };
     if pending.partitions.awaits().is_empty() {
-        return pending.answer();
+        return Ok(pending.on_complete(services, cx));
     }
-    let shares = pending.partitions.awaits().to_vec();
+    let shards = pending.partitions.awaits().to_vec();
     let weight = core::mem::size_of::<EpochEndOffset>() * count;
-    Outcome::Wait(Parked::OffsetForLeaderEpoch(pending), Wait { shares, weight, ..Wait::default() })
+    Ok(Wait::new(weight).shards(shards).delay(pending))
 }
 
-impl Pending {
-    /// Another shard has done its share. Returns whether nothing is missing any more.
-    pub(crate) fn joined(&mut self, from: ShardId, results: Vec<(usize, EpochEndOffset)>) -> bool {
-        self.partitions.joined(from, results, |gone| gone.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-        self.partitions.awaits().is_empty()
-    }
-
-    /// Answers the client, or the shard whose request it is.
-    pub(crate) fn answer(self) -> Outcome {
+impl DelayedOperation for DelayedOffsetForLeaderEpoch {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
         let results = match self.partitions.finish() {
             Ok(results) => results,
-            Err(ours) => return Outcome::Share(ShareAnswer::OffsetForLeaderEpoch(ours)),
+            Err(ours) => return HandlerResult::SubResponse(SubResponse::OffsetForLeaderEpoch(ours)),
         };
         let topics: Vec<_> = results
             .iter()
             .map(|(topic, partitions)| OffsetForLeaderTopicResult { topic, partitions: partitions.into() })
             .collect();
-        self.to.answer(&OffsetForLeaderEpochResponse { topics: (&topics).into(), ..Default::default() })
+        self.to.respond(&OffsetForLeaderEpochResponse { topics: (&topics).into(), ..Default::default() })
     }
 }
 
-fn look_up(cx: &Context<'_>, found: Result<Place, ErrorCode>, wanted: &OffsetForLeaderPartition) -> EpochEndOffset {
+impl TryComplete<Gathered<Self>> for DelayedOffsetForLeaderEpoch {
+    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
+        self.partitions.merge(from, results, |gone| gone.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        Status::complete_if(self.partitions.awaits().is_empty())
+    }
+}
+
+fn look_up(cx: &Context<'_>, found: Result<Location, ErrorCode>, wanted: &OffsetForLeaderPartition) -> EpochEndOffset {
     let nothing = EpochEndOffset {
         error_code: ErrorCode::NONE,
         partition: wanted.partition,
@@ -82,8 +81,8 @@ fn look_up(cx: &Context<'_>, found: Result<Place, ErrorCode>, wanted: &OffsetFor
         end_offset: END_OFFSET_UNDEFINED,
     };
     let id = match found {
-        Ok(Place::Here(id)) => id,
-        Ok(Place::There(_) | Place::Nowhere) => return nothing,
+        Ok(Location::Local(id)) => id,
+        Ok(Location::Remote(_) | Location::NotLeader) => return nothing,
         Err(error_code) => return EpochEndOffset { error_code, ..nothing },
     };
     if let Err(error_code) = list_offsets::check_leader_epoch(cx, id, wanted.current_leader_epoch) {
@@ -98,12 +97,12 @@ fn look_up(cx: &Context<'_>, found: Result<Place, ErrorCode>, wanted: &OffsetFor
     }
 }
 
-fn find(cx: &Context<'_>, topic: &str, wanted: &OffsetForLeaderPartition) -> Result<Place, ErrorCode> {
+fn find(cx: &Context<'_>, topic: &str, wanted: &OffsetForLeaderPartition) -> Result<Location, ErrorCode> {
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let index = PartitionIndex(wanted.partition);
     let assignment = topic.partition(index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     match place(cx, topic, assignment) {
-        Place::Nowhere => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
+        Location::NotLeader => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
         found => Ok(found),
     }
 }

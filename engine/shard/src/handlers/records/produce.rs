@@ -29,9 +29,10 @@ use smallvec::SmallVec;
 
 use crate::config::TopicConfig;
 use crate::context::Context;
-use crate::handlers::subrequest::{Place, ShareAnswer, place};
+use crate::handlers::delayed::{Acknowledged, DelayedOperation, Expired, Gathered, Status, TryComplete, Wait};
+use crate::handlers::subrequest::{Location, place};
 use crate::handlers::topics::metadata;
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait, deadline_us};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline_us};
 use crate::limits;
 use crate::quota::Kind;
 use crate::storage::{AckPoint, PartitionId};
@@ -48,9 +49,9 @@ const NONE: i64 = -1;
 
 /// A request whose records are in the log, as far as it got, and not durable yet.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedProduce {
     to: ReplyTo,
-    is_share: bool,
+    is_subrequest: bool,
     acks: i16,
     topics: SmallVec<[TopicResult; 1]>,
     /// The partitions of all topics.
@@ -103,8 +104,8 @@ struct Refusal {
 
 /// A request for whose next partition the log has no room, or the turn no time.
 #[derive(Debug)]
-pub(crate) struct Unfinished {
-    pending: Pending,
+pub(crate) struct SuspendedProduce {
+    pending: DelayedProduce,
     /// Bytes that the log must have room for.
     pub(crate) next_bytes: usize,
     /// What is begun of that partition.
@@ -152,18 +153,17 @@ struct Terms<'a> {
 }
 
 /// Appends what the request brings.
-pub(crate) fn handle(cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<ProduceRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    _: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: ProduceRequest<'_> = call.decode()?;
     let count = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum::<usize>();
-    if let Err(reason) = call.check_entries(request.topic_data.len() + count) {
-        return Outcome::Close(reason);
-    }
-    let pending = Pending {
+    call.check_entries(request.topic_data.len() + count)?;
+    let pending = DelayedProduce {
         to: call.to,
-        is_share: call.is_share,
+        is_subrequest: call.is_subrequest,
         acks: request.acks,
         topics: SmallVec::with_capacity(request.topic_data.len()),
         partitions: SmallVec::with_capacity(count),
@@ -171,16 +171,13 @@ pub(crate) fn handle(cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
         is_acknowledged: false,
         record_errors_left: limits::RECORD_ERRORS_MAX,
     };
-    pending.append(cx, call, &request, None)
+    Ok(pending.append(cx, call, &request, None))
 }
 
-impl Unfinished {
+impl SuspendedProduce {
     /// There may be room now. `call` is the same request again.
-    pub(crate) fn go_on(self, cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
-        match call.decode::<ProduceRequest<'_>>() {
-            Ok(request) => self.pending.append(cx, call, &request, self.work),
-            Err(reason) => Outcome::Close(reason),
-        }
+    pub(crate) fn resume(self, cx: &mut Context<'_>, call: &RequestContext<'_>) -> Result<HandlerResult, RequestError> {
+        Ok(self.pending.append(cx, call, &call.decode()?, self.work))
     }
 }
 
@@ -280,12 +277,12 @@ fn admit<'r>(
         return Err(Box::new(result.refused(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)));
     };
     let id = match place(cx, topic, assignment) {
-        Place::Here(id) => {
+        Location::Local(id) => {
             result.is_ours = true;
             id
         }
-        Place::There(shard) => return Err(Box::new(PartitionResult { there: Some(shard), ..result })),
-        Place::Nowhere => {
+        Location::Remote(shard) => return Err(Box::new(PartitionResult { there: Some(shard), ..result })),
+        Location::NotLeader => {
             let leader = (assignment.leader.0, assignment.leader_epoch.0);
             return Err(Box::new(PartitionResult {
                 leader: Some(leader),
@@ -394,15 +391,15 @@ fn rules(produce_version: i16, config: &TopicConfig, now_ms: i64) -> ProduceRule
     }
 }
 
-impl Pending {
+impl DelayedProduce {
     /// Appends what is not appended yet.
     fn append(
         mut self,
         cx: &mut Context<'_>,
-        call: &Call<'_>,
+        call: &RequestContext<'_>,
         request: &ProduceRequest<'_>,
         mut work: Option<Box<Work>>,
-    ) -> Outcome {
+    ) -> HandlerResult {
         let terms = Terms {
             version: call.to.version,
             client_id: call.client_id,
@@ -437,7 +434,7 @@ impl Pending {
                 };
                 let is_ours = known.as_ref().is_some_and(|topic| cx.seat.owns(topic.id(), partition.index));
                 if is_ours && !cx.logs.can_accept(next_bytes) {
-                    return Outcome::NoRoom(Unfinished { pending: self, next_bytes, work });
+                    return HandlerResult::Backpressured(SuspendedProduce { pending: self, next_bytes, work });
                 }
                 match append(cx, &terms, known.as_deref(), partition.index, partition.records, work.take()) {
                     Step::Done(mut result) => {
@@ -449,7 +446,11 @@ impl Pending {
                     }
                     Step::Later(work) => {
                         let next_bytes = work.bytes(len);
-                        return Outcome::NoRoom(Unfinished { pending: self, next_bytes, work: Some(work) });
+                        return HandlerResult::Backpressured(SuspendedProduce {
+                            pending: self,
+                            next_bytes,
+                            work: Some(work),
+                        });
                     }
                 }
             }
@@ -459,29 +460,26 @@ impl Pending {
     }
 
     /// Everything of this shard is appended: answers at once where nothing has to become durable first.
-    fn after_append(mut self, cx: &mut Context<'_>, request: &ProduceRequest<'_>) -> Outcome {
-        self.note_shares();
+    fn after_append(mut self, cx: &mut Context<'_>, request: &ProduceRequest<'_>) -> HandlerResult {
+        self.plan_subrequests();
         let ack = self.partitions.iter().fold(AckPoint::NOW, |ack, partition| ack.and(partition.ack));
         self.is_acknowledged = self.acks == 0 || cx.logs.reached(ack);
         if self.is_complete() {
-            return self.answer(cx);
+            return self.respond(cx);
         }
         let wait_ms = i64::from(request.timeout_ms).max(limits::PRODUCE_WAIT_MS_MIN as i64);
         let weight = core::mem::size_of::<PartitionResult>() * self.partitions.len();
-        let wait = Wait {
+        let wait = Wait::new(weight)
             // Kafka's leader does not let a client wait for itself, only for followers.
-            deadline_us: (request.acks == -1 && !self.is_share).then(|| deadline_us(cx.now.monotonic_us, wait_ms)),
-            ack: (!self.is_acknowledged).then_some(ack),
-            weight,
-            shares: self.awaits.clone(),
-            ..Wait::default()
-        };
-        Outcome::Wait(Parked::Produce(self), wait)
+            .deadline_us((request.acks == -1 && !self.is_subrequest).then(|| deadline_us(cx.now.monotonic_us, wait_ms)))
+            .ack((!self.is_acknowledged).then_some(ack))
+            .shards(self.awaits.clone());
+        wait.delay(self)
     }
 
     /// Other shards own some of the partitions. In a share they are nobody's business here.
-    fn note_shares(&mut self) {
-        if !self.is_share {
+    fn plan_subrequests(&mut self) {
+        if !self.is_subrequest {
             self.awaits.extend(self.partitions.iter().filter_map(|partition| partition.there));
             self.awaits.sort_unstable();
             self.awaits.dedup();
@@ -492,59 +490,23 @@ impl Pending {
         self.is_acknowledged && self.awaits.is_empty()
     }
 
-    /// Everything of this shard is durable. Returns whether the answer is complete.
-    pub(crate) fn acknowledged(&mut self) -> bool {
-        self.is_acknowledged = true;
-        self.is_complete()
-    }
-
-    /// Another shard has done its share. Returns whether the answer is complete.
-    pub(crate) fn joined(&mut self, from: ShardId, results: Vec<(usize, PartitionResult)>) -> bool {
-        self.awaits.retain(|shard| *shard != from);
-        for partition in self.partitions.iter_mut().filter(|partition| partition.there == Some(from)) {
-            // The topic was deleted meanwhile, unless there is a result.
-            partition.error = unknown_topic(self.to.version);
-        }
-        for (entry, result) in results {
-            // Its acknowledgement has been waited for there.
-            self.partitions[entry] = PartitionResult { ack: AckPoint::NOW, there: Some(from), ..result };
-        }
-        self.is_complete()
-    }
-
-    /// The client waits no longer: what is not durable now counts as timed out. It is in the log nevertheless.
-    pub(crate) fn expired(mut self, cx: &mut Context<'_>) -> Outcome {
-        for partition in &mut self.partitions {
-            let is_done = match partition.there {
-                Some(shard) => !self.awaits.contains(&shard),
-                None => cx.logs.reached(partition.ack),
-            };
-            if partition.error.is_none() && !is_done {
-                let index = partition.index;
-                let timed_out = PartitionResult::new(index).refused(ErrorCode::REQUEST_TIMED_OUT);
-                *partition = PartitionResult { base_offset: partition.base_offset, ..timed_out };
-            }
-        }
-        self.answer(cx)
-    }
-
     /// Answers the client, or the shard whose request it is.
-    pub(crate) fn answer(self, cx: &mut Context<'_>) -> Outcome {
-        if self.is_share {
+    pub(crate) fn respond(self, cx: &mut Context<'_>) -> HandlerResult {
+        if self.is_subrequest {
             let ours = self.partitions.into_iter().enumerate().filter(|(_, partition)| partition.is_ours);
-            return Outcome::Share(ShareAnswer::Produce(ours.collect()));
+            return HandlerResult::SubResponse(SubResponse::Produce(ours.collect()));
         }
         if self.acks == 0 {
             // Nobody listens to an answer: a closed connection is how a client learns of an error (as in Kafka).
             return match self.partitions.iter().find(|partition| !partition.error.is_none()) {
-                Some(first) => Outcome::Close(format!("{} for a produce request with acks=0", first.error)),
-                None => Outcome::Silent,
+                Some(first) => HandlerResult::Close(RequestError::ProduceWithoutAcks(first.error)),
+                None => HandlerResult::NoResponse,
             };
         }
         self.answer_client(cx)
     }
 
-    fn answer_client(self, cx: &mut Context<'_>) -> Outcome {
+    fn answer_client(self, cx: &mut Context<'_>) -> HandlerResult {
         let (client, now_us) = (self.to.client, cx.now.monotonic_us);
         let throttle_ms = cx.quotas.throttle_ms(client, Kind::Produce, now_us).max(cx.quotas.throttle_ms(
             client,
@@ -572,7 +534,7 @@ impl Pending {
             node_endpoints: (&endpoints).into(),
             throttle_time_ms: i32::try_from(throttle_ms).unwrap_or(i32::MAX),
         };
-        self.to.answer_in(cx.answers, &response, throttle_ms)
+        self.to.respond_in(cx.answers, &response, throttle_ms)
     }
 
     /// Where the leaders are that the answer names (KIP-951).
@@ -591,6 +553,52 @@ impl Pending {
             rack: None,
         };
         brokers.map(endpoint).collect()
+    }
+}
+
+impl DelayedOperation for DelayedProduce {
+    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
+        self.respond(cx)
+    }
+}
+
+impl TryComplete<Acknowledged> for DelayedProduce {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Acknowledged) -> Status {
+        self.is_acknowledged = true;
+        Status::complete_if(self.is_complete())
+    }
+}
+
+impl TryComplete<Gathered<Self>> for DelayedProduce {
+    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
+        self.awaits.retain(|shard| *shard != from);
+        for partition in self.partitions.iter_mut().filter(|partition| partition.there == Some(from)) {
+            // The topic was deleted meanwhile, unless there is a result.
+            partition.error = unknown_topic(self.to.version);
+        }
+        for (entry, result) in results {
+            // Its acknowledgement has been waited for there.
+            self.partitions[entry] = PartitionResult { ack: AckPoint::NOW, there: Some(from), ..result };
+        }
+        Status::complete_if(self.is_complete())
+    }
+}
+
+impl TryComplete<Expired> for DelayedProduce {
+    /// The client waits no longer: what is not durable now counts as timed out. It is in the log nevertheless.
+    fn try_complete(&mut self, env: &mut Env<'_>, _: Expired) -> Status {
+        for partition in &mut self.partitions {
+            let is_done = match partition.there {
+                Some(shard) => !self.awaits.contains(&shard),
+                None => env.cx.logs.reached(partition.ack),
+            };
+            if partition.error.is_none() && !is_done {
+                let index = partition.index;
+                let timed_out = PartitionResult::new(index).refused(ErrorCode::REQUEST_TIMED_OUT);
+                *partition = PartitionResult { base_offset: partition.base_offset, ..timed_out };
+            }
+        }
+        Status::Complete
     }
 }
 

@@ -1,28 +1,27 @@
 //! CreateAcls: rules that say who may do what (KIP-140). There is no authorization, so each of them is refused, as by a Kafka
 //! without an authorizer.
 
+use crate::context::Context;
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use alloc::vec;
 
 use corelog_wire::api::create_acls::{AclCreationResult, CreateAclsRequest, CreateAclsResponse};
 use corelog_wire::error_code::ErrorCode;
 
-use crate::handlers::{Call, Outcome};
-
 /// Why no rule can be added or removed.
 pub(super) const NO_AUTHORIZER: &str = "No Authorizer is configured.";
 
 /// Answers at once.
-pub(crate) fn handle(call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<CreateAclsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
-    if let Err(reason) = call.check_entries(request.creations.len()) {
-        return Outcome::Close(reason);
-    }
+pub(crate) fn handle(
+    _: &mut Services,
+    _: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: CreateAclsRequest<'_> = call.decode()?;
+    call.check_entries(request.creations.len())?;
     let refused = AclCreationResult { error_code: ErrorCode::SECURITY_DISABLED, error_message: Some(NO_AUTHORIZER) };
     let results = vec![refused; request.creations.len()];
-    call.to.answer(&CreateAclsResponse { results: (&results).into(), ..Default::default() })
+    Ok(call.to.respond(&CreateAclsResponse { results: (&results).into(), ..Default::default() }))
 }
 
 #[cfg(test)]

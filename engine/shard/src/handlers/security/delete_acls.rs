@@ -6,25 +6,25 @@ use alloc::vec;
 use corelog_wire::api::delete_acls::{DeleteAclsFilterResult, DeleteAclsRequest, DeleteAclsResponse};
 use corelog_wire::error_code::ErrorCode;
 
+use crate::context::Context;
 use crate::handlers::security::create_acls::NO_AUTHORIZER;
-use crate::handlers::{Call, Outcome};
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 /// Answers at once.
-pub(crate) fn handle(call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<DeleteAclsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
-    if let Err(reason) = call.check_entries(request.filters.len()) {
-        return Outcome::Close(reason);
-    }
+pub(crate) fn handle(
+    _: &mut Services,
+    _: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: DeleteAclsRequest<'_> = call.decode()?;
+    call.check_entries(request.filters.len())?;
     let refused = DeleteAclsFilterResult {
         error_code: ErrorCode::SECURITY_DISABLED,
         error_message: Some(NO_AUTHORIZER),
         ..Default::default()
     };
     let results = vec![refused; request.filters.len()];
-    call.to.answer(&DeleteAclsResponse { filter_results: (&results).into(), ..Default::default() })
+    Ok(call.to.respond(&DeleteAclsResponse { filter_results: (&results).into(), ..Default::default() }))
 }
 
 #[cfg(test)]

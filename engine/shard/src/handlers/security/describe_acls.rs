@@ -1,21 +1,23 @@
 //! DescribeAcls: who may do what (KIP-140). There is no authorization, and the answer is that of a Kafka without an
 //! authorizer: MirrorMaker 2 takes it as "there are none to copy", and goes on.
 
+use crate::context::Context;
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use corelog_wire::api::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
 use corelog_wire::error_code::ErrorCode;
 
-use crate::handlers::{Call, Outcome};
-
 /// Answers at once.
-pub(crate) fn handle(call: &Call<'_>) -> Outcome {
-    if let Err(reason) = call.decode::<DescribeAclsRequest<'_>>() {
-        return Outcome::Close(reason);
-    }
-    call.to.answer(&DescribeAclsResponse {
+pub(crate) fn handle(
+    _: &mut Services,
+    _: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    call.decode::<DescribeAclsRequest<'_>>()?;
+    Ok(call.to.respond(&DescribeAclsResponse {
         error_code: ErrorCode::SECURITY_DISABLED,
         error_message: Some("No Authorizer is configured on the broker"),
         ..Default::default()
-    })
+    }))
 }
 
 #[cfg(test)]

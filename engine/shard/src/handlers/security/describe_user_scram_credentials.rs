@@ -1,6 +1,8 @@
 //! DescribeUserScramCredentials: which users can log in with SCRAM (KIP-554). There are none, since nobody has to log in: who
 //! asks for all of them gets an empty list, and who names one hears that there is no such user.
 
+use crate::context::Context;
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -11,17 +13,14 @@ use corelog_wire::api::describe_user_scram_credentials::{
 };
 use corelog_wire::error_code::ErrorCode;
 
-use crate::handlers::{Call, Outcome};
-
 /// Answers at once.
-pub(crate) fn handle(call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<DescribeUserScramCredentialsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
-    if let Err(reason) = call.check_entries(request.users.map_or(0, |users| users.len())) {
-        return Outcome::Close(reason);
-    }
+pub(crate) fn handle(
+    _: &mut Services,
+    _: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: DescribeUserScramCredentialsRequest<'_> = call.decode()?;
+    call.check_entries(request.users.map_or(0, |users| users.len()))?;
     // Whether each user is named once.
     let mut users: BTreeMap<&str, bool> = BTreeMap::new();
     for user in request.users.into_iter().flatten() {
@@ -37,12 +36,12 @@ pub(crate) fn handle(call: &Call<'_>) -> Outcome {
             ..Default::default()
         })
         .collect();
-    call.to.answer(&DescribeUserScramCredentialsResponse {
+    Ok(call.to.respond(&DescribeUserScramCredentialsResponse {
         // As Kafka has it: empty, not null.
         error_message: Some(""),
         results: (&results).into(),
         ..Default::default()
-    })
+    }))
 }
 
 /// Why a user is not described.

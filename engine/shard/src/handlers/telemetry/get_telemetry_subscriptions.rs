@@ -1,36 +1,34 @@
 //! GetTelemetrySubscriptions: which metrics a client is to push (KIP-714). The rules are [`crate::telemetry`]'s.
 
+use crate::context::Context;
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use alloc::vec::Vec;
 
 use corelog_wire::api::get_telemetry_subscriptions::{
     GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse,
 };
 use corelog_wire::error_code::ErrorCode;
-use corelog_wire::ids::ClientInstanceId;
-
-use crate::context::Context;
-use crate::handlers::{Call, Outcome};
-use crate::telemetry::{Source, Telemetry};
 
 /// zstd, lz4, gzip, snappy and none, in the numbers of record batches.
 const CODECS: [i8; 5] = [4, 3, 1, 2, 0];
 
 /// Answers at once. Returns the id that the client has from now on, too.
 pub(crate) fn handle(
-    telemetry: &mut Telemetry,
-    cx: &Context<'_>,
-    source: &Source<'_>,
-    call: &Call<'_>,
-) -> (Outcome, Option<ClientInstanceId>) {
-    let request = match call.decode::<GetTelemetrySubscriptionsRequest>() {
-        Ok(request) => request,
-        Err(reason) => return (Outcome::Close(reason), None),
-    };
-    let wanted = match telemetry.subscribe(request.client_instance_id, source, cx.now.monotonic_us / 1_000) {
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: GetTelemetrySubscriptionsRequest = call.decode()?;
+    let client = services.clients.entry(call.request.id.connection).or_default();
+    let wanted = match services.telemetry.subscribe(
+        request.client_instance_id,
+        &client.source(call),
+        cx.now.monotonic_us / 1_000,
+    ) {
         Ok(wanted) => wanted,
         Err(error_code) => {
             let refused = GetTelemetrySubscriptionsResponse { error_code, ..Default::default() };
-            return (call.to.answer(&refused), None);
+            return Ok(call.to.respond(&refused));
         }
     };
     let metrics: Vec<&str> = wanted.metrics.iter().map(|metric| metric.as_str()).collect();
@@ -45,5 +43,8 @@ pub(crate) fn handle(
         requested_metrics: (&metrics).into(),
         ..Default::default()
     };
-    (call.to.answer(&response), Some(wanted.id))
+    if let Some(previous) = client.instance.replace(wanted.id).filter(|previous| *previous != wanted.id) {
+        services.telemetry.forget(previous);
+    }
+    Ok(call.to.respond(&response))
 }

@@ -4,16 +4,17 @@ use corelog_wire::api::push_telemetry::{PushTelemetryRequest, PushTelemetryRespo
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::{Call, Outcome};
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use crate::io::{Action, LogLevel};
-use crate::telemetry::{Push, Source, Telemetry};
+use crate::telemetry::Push;
 
 /// Answers at once.
-pub(crate) fn handle(telemetry: &mut Telemetry, cx: &mut Context<'_>, source: &Source<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<PushTelemetryRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: PushTelemetryRequest<'_> = call.decode()?;
     let push = Push {
         id: request.client_instance_id,
         subscription_id: request.subscription_id,
@@ -22,12 +23,13 @@ pub(crate) fn handle(telemetry: &mut Telemetry, cx: &mut Context<'_>, source: &S
         metrics: request.metrics,
     };
     let now_ms = cx.now.monotonic_us / 1_000;
-    let error_code = match telemetry.push(&push, source, cx.config.telemetry_bytes_max, now_ms) {
+    let client = services.clients.entry(call.request.id.connection).or_default();
+    let error_code = match services.telemetry.push(&push, &client.source(call), cx.config.telemetry_bytes_max, now_ms) {
         Ok(said) => {
             cx.actions.extend(said.map(|message| Action::Log { level: LogLevel::Info, message }));
             ErrorCode::NONE
         }
         Err(error_code) => error_code,
     };
-    call.to.answer(&PushTelemetryResponse { error_code, ..Default::default() })
+    Ok(call.to.respond(&PushTelemetryResponse { error_code, ..Default::default() }))
 }

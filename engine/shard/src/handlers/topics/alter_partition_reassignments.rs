@@ -1,6 +1,8 @@
 //! AlterPartitionReassignments: partitions move to other brokers (KIP-455). There is one broker: a partition that is to be on
 //! it is there already, and nothing ever moves that could be called off.
 
+use crate::context::Context;
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -13,23 +15,19 @@ use corelog_wire::api::alter_partition_reassignments::{
 };
 use corelog_wire::error_code::ErrorCode;
 
-use crate::context::Context;
-use crate::handlers::{Call, Outcome};
-
 /// A partition, and why it is not moved.
 type OfPartition = (i32, Result<(), Rejection>);
 
 /// Answers at once.
-pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<AlterPartitionReassignmentsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    _: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: AlterPartitionReassignmentsRequest<'_> = call.decode()?;
     let partitions = || request.topics.iter().flat_map(|topic| topic.partitions.iter());
     let replicas = |partition: ReassignablePartition<'_>| 1 + partition.replicas.map_or(0, |replicas| replicas.len());
-    if let Err(reason) = call.check_entries(request.topics.len() + partitions().map(replicas).sum::<usize>()) {
-        return Outcome::Close(reason);
-    }
+    call.check_entries(request.topics.len() + partitions().map(replicas).sum::<usize>())?;
     let may_grow = request.allow_replication_factor_change;
     let outcomes: Vec<(&str, Vec<OfPartition>)> = request
         .topics
@@ -57,12 +55,12 @@ pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
         .iter()
         .map(|(name, partitions)| ReassignableTopicResponse { name, partitions: partitions.into() })
         .collect();
-    call.to.answer(&AlterPartitionReassignmentsResponse {
+    Ok(call.to.respond(&AlterPartitionReassignmentsResponse {
         allow_replication_factor_change: may_grow,
         error_message: None,
         responses: (&responses).into(),
         ..Default::default()
-    })
+    }))
 }
 
 /// Says nothing of the topic's name, which may be long, as there may be many partitions; the answer has it.

@@ -15,10 +15,11 @@ use corelog_wire::api::create_partitions::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
 use crate::handlers::topics::create_topics::quota_exceeded;
 use crate::handlers::topics::metadata::is_internal;
-use crate::handlers::write_permit::{Turn, missed_turn};
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait};
+use crate::handlers::write_permit::{WritePermit, permit_timed_out};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use corelog_replication::metadata::MetadataRecord;
 
 /// The first version whose clients know THROTTLING_QUOTA_EXCEEDED.
@@ -26,7 +27,7 @@ const FIRST_WITH_THROTTLING: i16 = 3;
 
 /// A request whose partitions are being created.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedCreatePartitions {
     to: ReplyTo,
     topics: Vec<Topic>,
     waiting: BTreeMap<ProposalId, usize>,
@@ -40,29 +41,32 @@ struct Topic {
 }
 
 /// Proposes the partitions that may be created.
-pub(crate) fn handle(cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<CreatePartitionsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: CreatePartitionsRequest<'_> = call.decode()?;
     let replicas = |topic: CreatePartitionsTopic<'_>| {
         let assignments = topic.assignments.unwrap_or_default();
         1 + assignments.iter().map(|assignment| 1 + assignment.broker_ids.len()).sum::<usize>()
     };
-    if let Err(reason) = call.check_entries(request.topics.iter().map(replicas).sum()) {
-        return Outcome::Close(reason);
-    }
-    let deadline_us = call.deadline_of_change_us(request.timeout_ms);
-    if call.turn == Turn::Later {
-        return Outcome::NotYet(Some(deadline_us));
+    call.check_entries(request.topics.iter().map(replicas).sum())?;
+    let deadline_us = call.write_deadline_us(request.timeout_ms);
+    if call.attempt.permit == WritePermit::Deferred {
+        return Ok(call.queue_for_metadata(Some(deadline_us)));
     }
     let topics: Vec<MorePartitions<'_>> = request.topics.iter().map(more_partitions).collect();
     let results = controller::create_partitions(cx.metadata.image(), &topics, cx.config.partitions_max());
-    let mut pending =
-        Pending { to: call.to, topics: Vec::with_capacity(results.len()), waiting: BTreeMap::new(), throttle_ms: 0 };
+    let mut pending = DelayedCreatePartitions {
+        to: call.to,
+        topics: Vec::with_capacity(results.len()),
+        waiting: BTreeMap::new(),
+        throttle_ms: 0,
+    };
     for result in results {
-        let mut outcome = match call.turn {
-            Turn::Missed => Err(missed_turn()),
+        let mut outcome = match call.attempt.permit {
+            WritePermit::TimedOut => Err(permit_timed_out()),
             _ if result.outcome.is_ok() && is_internal(&result.name) => Err(found_by_their_number()),
             _ => result.outcome,
         };
@@ -87,15 +91,12 @@ pub(crate) fn handle(cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
         pending.topics.push(Topic { name: result.name, outcome: outcome.map(|_| ()) });
     }
     if pending.waiting.is_empty() {
-        return pending.answer();
+        return Ok(pending.on_complete(services, cx));
     }
-    let wait = Wait {
-        deadline_us: Some(deadline_us),
-        proposals: pending.waiting.keys().copied().collect(),
-        weight: call.body.remaining() * 2,
-        ..Wait::default()
-    };
-    Outcome::Wait(Parked::CreatePartitions(pending), wait)
+    let wait = Wait::new(call.body.remaining() * 2)
+        .deadline_us(Some(deadline_us))
+        .proposals(pending.waiting.keys().copied().collect());
+    Ok(wait.delay(pending))
 }
 
 /// Kafka lets it happen, and its coordinators lose sight of their groups with the next start.
@@ -118,31 +119,33 @@ fn more_partitions(topic: CreatePartitionsTopic<'_>) -> MorePartitions<'_> {
     MorePartitions { name: topic.name, count: topic.count, assignments }
 }
 
-impl Pending {
-    /// A proposal was decided. Returns whether it was the last one.
-    pub(crate) fn decided(&mut self, proposal: ProposalId, outcome: &Result<(), Rejection>) -> bool {
-        if let Some(index) = self.waiting.remove(&proposal) {
-            self.topics[index].outcome = outcome.clone();
-        }
-        self.waiting.is_empty()
-    }
-
-    /// The client waits no longer. Partitions that are not decided may come into being later.
-    pub(crate) fn expired(mut self) -> Outcome {
-        for index in core::mem::take(&mut self.waiting).into_values() {
-            let message = "the partitions are still being created".to_string();
-            self.topics[index].outcome = Err(Rejection { code: ErrorCode::REQUEST_TIMED_OUT, message });
-        }
-        self.answer()
-    }
-
-    /// Answers with what became of every topic.
-    pub(crate) fn answer(self) -> Outcome {
+impl DelayedOperation for DelayedCreatePartitions {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
         let version = self.to.version;
         let results: Vec<_> = self.topics.iter().map(|topic| topic.response(version)).collect();
         let throttle_time_ms = i32::try_from(self.throttle_ms).unwrap_or(i32::MAX);
         let response = CreatePartitionsResponse { results: (&results).into(), throttle_time_ms };
-        self.to.answer_throttled(&response, self.throttle_ms)
+        self.to.respond_throttled(&response, self.throttle_ms)
+    }
+}
+
+impl TryComplete<Decided> for DelayedCreatePartitions {
+    fn try_complete(&mut self, _: &mut Env<'_>, Decided(proposal, outcome): Decided) -> Status {
+        if let Some(index) = self.waiting.remove(&proposal) {
+            self.topics[index].outcome = outcome;
+        }
+        Status::complete_if(self.waiting.is_empty())
+    }
+}
+
+impl TryComplete<Expired> for DelayedCreatePartitions {
+    /// The client waits no longer. Partitions that are not decided may come into being later.
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
+        for index in core::mem::take(&mut self.waiting).into_values() {
+            let message = "the partitions are still being created".to_string();
+            self.topics[index].outcome = Err(Rejection { code: ErrorCode::REQUEST_TIMED_OUT, message });
+        }
+        Status::Complete
     }
 }
 

@@ -19,9 +19,10 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::config::{BrokerConfig, Synonym, TOPIC_KEYS};
 use crate::context::Context;
+use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
 use crate::handlers::topics::metadata;
-use crate::handlers::write_permit::{Turn, missed_turn};
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Shared, Wait};
+use crate::handlers::write_permit::{WritePermit, permit_timed_out};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::ids::draw_topic_id;
 
 /// The first version whose clients know THROTTLING_QUOTA_EXCEEDED.
@@ -32,7 +33,7 @@ const BROKER_SOURCES: [i8; 3] = [DYNAMIC_BROKER_SOURCE, DYNAMIC_DEFAULT_BROKER_S
 
 /// A request whose topics are being created.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedCreateTopics {
     to: ReplyTo,
     topics: Vec<Topic>,
     waiting: BTreeMap<ProposalId, usize>,
@@ -48,21 +49,20 @@ struct Topic {
 }
 
 /// Proposes the topics that may be created.
-pub(crate) fn handle(shared: &mut Shared, cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<CreateTopicsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: CreateTopicsRequest<'_> = call.decode()?;
     let entries = |topic: CreatableTopic<'_>| {
         let replicas = topic.assignments.iter().map(|assignment| 1 + assignment.broker_ids.len()).sum::<usize>();
         1 + topic.configs.len() + replicas
     };
-    if let Err(reason) = call.check_entries(request.topics.iter().map(entries).sum()) {
-        return Outcome::Close(reason);
-    }
-    let deadline_us = call.deadline_of_change_us(request.timeout_ms);
-    if call.turn == Turn::Later {
-        return Outcome::NotYet(Some(deadline_us));
+    call.check_entries(request.topics.iter().map(entries).sum())?;
+    let deadline_us = call.write_deadline_us(request.timeout_ms);
+    if call.attempt.permit == WritePermit::Deferred {
+        return Ok(call.queue_for_metadata(Some(deadline_us)));
     }
     let topics: Vec<NewTopic<'_>> = request.topics.iter().map(new_topic).collect();
     let config = cx.config;
@@ -70,16 +70,20 @@ pub(crate) fn handle(shared: &mut Shared, cx: &mut Context<'_>, call: &Call<'_>)
         cx.metadata.image(),
         &topics,
         &metadata::topic_defaults(config),
-        &mut || draw_topic_id(&mut shared.creation.random),
+        &mut || draw_topic_id(&mut services.creation.random),
         &|configs| check_configs(config, configs),
         request.validate_only,
     );
     let by_name: BTreeMap<&str, &NewTopic<'_>> = topics.iter().map(|topic| (topic.name, topic)).collect();
-    let mut pending =
-        Pending { to: call.to, topics: Vec::with_capacity(results.len()), waiting: BTreeMap::new(), throttle_ms: 0 };
+    let mut pending = DelayedCreateTopics {
+        to: call.to,
+        topics: Vec::with_capacity(results.len()),
+        waiting: BTreeMap::new(),
+        throttle_ms: 0,
+    };
     for mut result in results {
-        if call.turn == Turn::Missed {
-            result.outcome = Err(missed_turn());
+        if call.attempt.permit == WritePermit::TimedOut {
+            result.outcome = Err(permit_timed_out());
         }
         let partitions = result.outcome.as_ref().map_or(0, |created| created.num_partitions);
         if partitions > 0 && !request.validate_only {
@@ -104,15 +108,12 @@ pub(crate) fn handle(shared: &mut Shared, cx: &mut Context<'_>, call: &Call<'_>)
         pending.topics.push(Topic { name: result.name, outcome: result.outcome, configs });
     }
     if pending.waiting.is_empty() {
-        return pending.answer(cx);
+        return Ok(pending.on_complete(services, cx));
     }
-    let wait = Wait {
-        deadline_us: Some(deadline_us),
-        proposals: pending.waiting.keys().copied().collect(),
-        weight: call.body.remaining() * 2,
-        ..Wait::default()
-    };
-    Outcome::Wait(Parked::CreateTopics(pending), wait)
+    let wait = Wait::new(call.body.remaining() * 2)
+        .deadline_us(Some(deadline_us))
+        .proposals(pending.waiting.keys().copied().collect());
+    Ok(wait.delay(pending))
 }
 
 /// The client creates and deletes more partitions than it may.
@@ -146,28 +147,8 @@ pub(super) fn check_configs(config: &BrokerConfig, configs: &BTreeMap<&str, &str
     config.topic_defaults.with_overrides(&overrides).map(|_| ()).map_err(|error| error.client_message(&overrides))
 }
 
-impl Pending {
-    /// A proposal was decided. Returns whether it was the last one.
-    pub(crate) fn decided(&mut self, proposal: ProposalId, outcome: &Result<(), Rejection>) -> bool {
-        if let Some(index) = self.waiting.remove(&proposal)
-            && let Err(rejection) = outcome
-        {
-            self.topics[index].outcome = Err(rejection.clone());
-        }
-        self.waiting.is_empty()
-    }
-
-    /// The client waits no longer. Topics that are not decided may come into being later.
-    pub(crate) fn expired(mut self, cx: &Context<'_>) -> Outcome {
-        for index in core::mem::take(&mut self.waiting).into_values() {
-            let message = "the topic is still being created".to_string();
-            self.topics[index].outcome = Err(Rejection { code: ErrorCode::REQUEST_TIMED_OUT, message });
-        }
-        self.answer(cx)
-    }
-
-    /// Answers with what became of every topic.
-    pub(crate) fn answer(self, cx: &Context<'_>) -> Outcome {
+impl DelayedOperation for DelayedCreateTopics {
+    fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let with_configs = self.to.version >= 5;
         let rows: Vec<Vec<ConfigRow<'_>>> = self
             .topics
@@ -183,7 +164,29 @@ impl Pending {
             self.topics.iter().zip(&configs).map(|(topic, configs)| topic.response(self.to.version, configs)).collect();
         let throttle_time_ms = i32::try_from(self.throttle_ms).unwrap_or(i32::MAX);
         let response = CreateTopicsResponse { topics: (&topics).into(), throttle_time_ms };
-        self.to.answer_throttled(&response, self.throttle_ms)
+        self.to.respond_throttled(&response, self.throttle_ms)
+    }
+}
+
+impl TryComplete<Decided> for DelayedCreateTopics {
+    fn try_complete(&mut self, _: &mut Env<'_>, Decided(proposal, outcome): Decided) -> Status {
+        if let Some(index) = self.waiting.remove(&proposal)
+            && let Err(rejection) = outcome
+        {
+            self.topics[index].outcome = Err(rejection);
+        }
+        Status::complete_if(self.waiting.is_empty())
+    }
+}
+
+impl TryComplete<Expired> for DelayedCreateTopics {
+    /// The client waits no longer. Topics that are not decided may come into being later.
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
+        for index in core::mem::take(&mut self.waiting).into_values() {
+            let message = "the topic is still being created".to_string();
+            self.topics[index].outcome = Err(Rejection { code: ErrorCode::REQUEST_TIMED_OUT, message });
+        }
+        Status::Complete
     }
 }
 

@@ -14,9 +14,10 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use crate::context::Context;
+use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryComplete, Wait};
 use crate::handlers::topics::create_topics::quota_exceeded;
-use crate::handlers::write_permit::{Turn, missed_turn};
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Wait};
+use crate::handlers::write_permit::{WritePermit, permit_timed_out};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 /// The first version whose clients know TOPIC_DELETION_DISABLED.
 const FIRST_WITH_DISABLED: i16 = 3;
@@ -27,7 +28,7 @@ const FIRST_WITH_IDS: i16 = 6;
 
 /// A request whose topics are being deleted.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedDeleteTopics {
     to: ReplyTo,
     topics: Vec<DeletionResult>,
     waiting: BTreeMap<ProposalId, usize>,
@@ -35,31 +36,30 @@ pub(crate) struct Pending {
 }
 
 /// Proposes the deletions that may be.
-pub(crate) fn handle(cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<DeleteTopicsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: DeleteTopicsRequest<'_> = call.decode()?;
     let topics: Vec<TopicToDelete<'_>> = if call.to.version >= FIRST_WITH_IDS {
         request.topics.iter().map(|topic| TopicToDelete { name: topic.name, topic_id: topic.topic_id }).collect()
     } else {
         request.topic_names.iter().map(|name| TopicToDelete { name: Some(name), topic_id: TopicId::ZERO }).collect()
     };
-    if let Err(reason) = call.check_entries(topics.len()) {
-        return Outcome::Close(reason);
-    }
+    call.check_entries(topics.len())?;
     if !cx.config.delete_topics {
-        return refuse_all(&call.to, &topics);
+        return Ok(refuse_all(&call.to, &topics));
     }
-    let deadline_us = call.deadline_of_change_us(request.timeout_ms);
-    if call.turn == Turn::Later {
-        return Outcome::NotYet(Some(deadline_us));
+    let deadline_us = call.write_deadline_us(request.timeout_ms);
+    if call.attempt.permit == WritePermit::Deferred {
+        return Ok(call.queue_for_metadata(Some(deadline_us)));
     }
     let topics = controller::delete_topics(cx.metadata.image(), &topics);
-    let mut pending = Pending { to: call.to, topics, waiting: BTreeMap::new(), throttle_ms: 0 };
+    let mut pending = DelayedDeleteTopics { to: call.to, topics, waiting: BTreeMap::new(), throttle_ms: 0 };
     for (index, topic) in pending.topics.iter_mut().enumerate() {
-        if call.turn == Turn::Missed {
-            topic.outcome = Err(missed_turn());
+        if call.attempt.permit == WritePermit::TimedOut {
+            topic.outcome = Err(permit_timed_out());
         }
         if topic.outcome.is_ok() {
             let strict = call.to.version >= FIRST_WITH_THROTTLING;
@@ -81,19 +81,16 @@ pub(crate) fn handle(cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
         }
     }
     if pending.waiting.is_empty() {
-        return pending.answer();
+        return Ok(pending.on_complete(services, cx));
     }
-    let wait = Wait {
-        deadline_us: Some(deadline_us),
-        proposals: pending.waiting.keys().copied().collect(),
-        weight: call.body.remaining() * 2,
-        ..Wait::default()
-    };
-    Outcome::Wait(Parked::DeleteTopics(pending), wait)
+    let wait = Wait::new(call.body.remaining() * 2)
+        .deadline_us(Some(deadline_us))
+        .proposals(pending.waiting.keys().copied().collect());
+    Ok(wait.delay(pending))
 }
 
 /// Topics are not to be deleted here. Nothing is looked at: every entry is answered as it stands.
-fn refuse_all<'a>(to: &ReplyTo, topics: &[TopicToDelete<'a>]) -> Outcome {
+fn refuse_all<'a>(to: &ReplyTo, topics: &[TopicToDelete<'a>]) -> HandlerResult {
     let error_code = match to.version >= FIRST_WITH_DISABLED {
         true => ErrorCode::TOPIC_DELETION_DISABLED,
         false => ErrorCode::INVALID_REQUEST,
@@ -105,36 +102,38 @@ fn refuse_all<'a>(to: &ReplyTo, topics: &[TopicToDelete<'a>]) -> Outcome {
         error_message: None,
     };
     let responses: Vec<_> = topics.iter().map(result).collect();
-    to.answer(&DeleteTopicsResponse { responses: (&responses).into(), ..DeleteTopicsResponse::default() })
+    to.respond(&DeleteTopicsResponse { responses: (&responses).into(), ..DeleteTopicsResponse::default() })
 }
 
-impl Pending {
-    /// A proposal was decided. Returns whether it was the last one.
-    pub(crate) fn decided(&mut self, proposal: ProposalId, outcome: &Result<(), Rejection>) -> bool {
-        if let Some(index) = self.waiting.remove(&proposal)
-            && let Err(rejection) = outcome
-        {
-            self.topics[index].outcome = Err(rejection.clone());
-        }
-        self.waiting.is_empty()
-    }
-
-    /// The client waits no longer. Topics that are not decided may go later.
-    pub(crate) fn expired(mut self) -> Outcome {
-        for index in core::mem::take(&mut self.waiting).into_values() {
-            let message = "the topic is still being deleted".to_string();
-            self.topics[index].outcome = Err(Rejection { code: ErrorCode::REQUEST_TIMED_OUT, message });
-        }
-        self.answer()
-    }
-
-    /// Answers with what became of every topic.
-    pub(crate) fn answer(self) -> Outcome {
+impl DelayedOperation for DelayedDeleteTopics {
+    fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
         let version = self.to.version;
         let responses: Vec<_> = self.topics.iter().map(|topic| response(version, topic)).collect();
         let throttle_time_ms = i32::try_from(self.throttle_ms).unwrap_or(i32::MAX);
         let response = DeleteTopicsResponse { responses: (&responses).into(), throttle_time_ms };
-        self.to.answer_throttled(&response, self.throttle_ms)
+        self.to.respond_throttled(&response, self.throttle_ms)
+    }
+}
+
+impl TryComplete<Decided> for DelayedDeleteTopics {
+    fn try_complete(&mut self, _: &mut Env<'_>, Decided(proposal, outcome): Decided) -> Status {
+        if let Some(index) = self.waiting.remove(&proposal)
+            && let Err(rejection) = outcome
+        {
+            self.topics[index].outcome = Err(rejection);
+        }
+        Status::complete_if(self.waiting.is_empty())
+    }
+}
+
+impl TryComplete<Expired> for DelayedDeleteTopics {
+    /// The client waits no longer. Topics that are not decided may go later.
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
+        for index in core::mem::take(&mut self.waiting).into_values() {
+            let message = "the topic is still being deleted".to_string();
+            self.topics[index].outcome = Err(Rejection { code: ErrorCode::REQUEST_TIMED_OUT, message });
+        }
+        Status::Complete
     }
 }
 

@@ -16,24 +16,23 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::topics::metadata::{Row, TOPIC_OPERATIONS, is_internal, why_unknown};
-use crate::handlers::{Call, Outcome, ReplyTo};
+use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 /// Answers at once.
-pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<DescribeTopicPartitionsRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
-    if let Err(reason) = call.check_entries(request.topics.len()) {
-        return Outcome::Close(reason);
-    }
+pub(crate) fn handle(
+    _: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: DescribeTopicPartitionsRequest<'_> = call.decode()?;
+    call.check_entries(request.topics.len())?;
     let image = cx.metadata.image();
     let first = request.cursor.map_or("", |cursor| cursor.topic_name);
     let named: BTreeSet<&str> = request.topics.iter().map(|topic| topic.name).filter(|name| *name >= first).collect();
     if let Some(cursor) = request.cursor {
         let is_named = request.topics.is_empty() || named.contains(cursor.topic_name);
         if !is_named || cursor.partition_index < 0 {
-            return refuse(&call.to, &request);
+            return Ok(refuse(&call.to, &request));
         }
     }
     let limit = request.response_partition_limit.min(cx.config.request_partitions_max).max(1);
@@ -49,18 +48,18 @@ pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
         let find = |name| image.topic_by_name(name).map_or(Found::Unknown(name), Found::Topic);
         page.fill(image, named.into_iter().map(find));
     }
-    page.answer(&call.to)
+    Ok(page.respond(&call.to))
 }
 
 /// The cursor leads nowhere. There is no error for the whole, so it stands with each topic that was named.
-fn refuse(to: &ReplyTo, request: &DescribeTopicPartitionsRequest<'_>) -> Outcome {
+fn refuse(to: &ReplyTo, request: &DescribeTopicPartitionsRequest<'_>) -> HandlerResult {
     let refused = |name| DescribeTopicPartitionsResponseTopic {
         error_code: ErrorCode::INVALID_REQUEST,
         name: Some(name),
         ..DescribeTopicPartitionsResponseTopic::default()
     };
     let topics: Vec<_> = request.topics.iter().map(|topic| refused(topic.name)).collect();
-    to.answer(&DescribeTopicPartitionsResponse { topics: (&topics).into(), ..Default::default() })
+    to.respond(&DescribeTopicPartitionsResponse { topics: (&topics).into(), ..Default::default() })
 }
 
 /// A topic that is to be described.
@@ -116,12 +115,12 @@ impl<'a> Page<'a> {
         }
     }
 
-    fn answer(&self, to: &ReplyTo) -> Outcome {
+    fn respond(&self, to: &ReplyTo) -> HandlerResult {
         let partitions: Vec<Vec<_>> =
             self.topics.iter().map(|(_, rows)| rows.iter().map(partition).collect()).collect();
         let topics: Vec<_> =
             self.topics.iter().zip(&partitions).map(|((found, _), partitions)| topic(found, partitions)).collect();
-        to.answer(&DescribeTopicPartitionsResponse {
+        to.respond(&DescribeTopicPartitionsResponse {
             topics: (&topics).into(),
             next_cursor: self.next,
             ..DescribeTopicPartitionsResponse::default()

@@ -1,6 +1,8 @@
 //! ElectLeaders: leaders of partitions are elected by hand (KIP-183, KIP-460). On one node every partition is led by its one
 //! replica, so no election is ever needed.
 
+use crate::context::Context;
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -13,22 +15,18 @@ use corelog_wire::api::elect_leaders::{
 };
 use corelog_wire::error_code::ErrorCode;
 
-use crate::context::Context;
-use crate::handlers::{Call, Outcome};
-
 /// Why there is no new leader, in a code and in words.
 type Refusal = (ErrorCode, String);
 
 /// Answers at once.
-pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<ElectLeadersRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
+pub(crate) fn handle(
+    _: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: ElectLeadersRequest<'_> = call.decode()?;
     let topics = || request.topic_partitions.into_iter().flatten();
-    if let Err(reason) = call.check_entries(topics().map(|topic| 1 + topic.partitions.len()).sum()) {
-        return Outcome::Close(reason);
-    }
+    call.check_entries(topics().map(|topic| 1 + topic.partitions.len()).sum())?;
     let is_known = matches!(request.election_type, PREFERRED_ELECTION | UNCLEAN_ELECTION);
     let unknown = || (ErrorCode::INVALID_REQUEST, format!("there is no election of type {}", request.election_type));
     let found: Vec<(&str, Vec<(i32, Refusal)>)> = match request.topic_partitions {
@@ -71,12 +69,12 @@ pub(crate) fn handle(cx: &Context<'_>, call: &Call<'_>) -> Outcome {
         .iter()
         .map(|(topic, partitions)| ReplicaElectionResult { topic, partition_result: partitions.into() })
         .collect();
-    call.to.answer(&ElectLeadersResponse {
+    Ok(call.to.respond(&ElectLeadersResponse {
         // The first version has no place for it.
         error_code: if is_known || call.to.version == 0 { ErrorCode::NONE } else { ErrorCode::INVALID_REQUEST },
         replica_election_results: (&results).into(),
         ..Default::default()
-    })
+    }))
 }
 
 fn has_leader(election_type: i8, partition: &PartitionAssignment) -> bool {

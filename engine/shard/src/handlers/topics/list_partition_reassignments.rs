@@ -1,19 +1,21 @@
 //! ListPartitionReassignments: the partitions that are being moved (KIP-455). On one node none ever is; what does not exist
 //! is left out, as Kafka does it.
 
+use crate::context::Context;
+use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use corelog_wire::api::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
 
-use crate::handlers::{Call, Outcome};
-
 /// Answers at once.
-pub(crate) fn handle(call: &Call<'_>) -> Outcome {
+pub(crate) fn handle(
+    _: &mut Services,
+    _: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
     // However many partitions are named: tools name all there are.
-    if let Err(reason) = call.decode::<ListPartitionReassignmentsRequest<'_>>() {
-        return Outcome::Close(reason);
-    }
-    call.to.answer(&ListPartitionReassignmentsResponse { error_message: None, ..Default::default() })
+    call.decode::<ListPartitionReassignmentsRequest<'_>>()?;
+    Ok(call.to.respond(&ListPartitionReassignmentsResponse { error_message: None, ..Default::default() }))
 }
 
 #[cfg(test)]

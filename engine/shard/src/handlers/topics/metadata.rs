@@ -25,9 +25,10 @@ use corelog_wire::ids::TopicId;
 use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::coordinator::OFFSETS_TOPIC;
+use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, Wait};
 use crate::handlers::topics::create_topics::check_configs;
-use crate::handlers::write_permit::Turn;
-use crate::handlers::{Call, Outcome, Parked, ReplyTo, Shared, Wait};
+use crate::handlers::write_permit::WritePermit;
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::ids::draw_topic_id;
 use crate::types::METADATA_SHARD;
 
@@ -48,7 +49,7 @@ pub(crate) fn is_internal(name: &str) -> bool {
 
 /// A request some of whose topics are being created.
 #[derive(Debug)]
-pub(crate) struct Pending {
+pub(crate) struct DelayedMetadata {
     to: ReplyTo,
     wanted: Wanted,
     /// Why topics could not be created.
@@ -74,21 +75,20 @@ pub(crate) struct TopicCreation {
 }
 
 /// Answers at once, unless topics have to be created.
-pub(crate) fn handle(shared: &mut Shared, cx: &mut Context<'_>, call: &Call<'_>) -> Outcome {
-    let request = match call.decode::<MetadataRequest<'_>>() {
-        Ok(request) => request,
-        Err(reason) => return Outcome::Close(reason),
-    };
-    if let Err(reason) = call.check_entries(request.topics.map_or(0, |topics| topics.len())) {
-        return Outcome::Close(reason);
-    }
+pub(crate) fn handle(
+    services: &mut Services,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+) -> Result<HandlerResult, RequestError> {
+    let request: MetadataRequest<'_> = call.decode()?;
+    call.check_entries(request.topics.map_or(0, |topics| topics.len()))?;
     let version = call.to.version;
     let wanted = match request.topics {
         None => Wanted::All,
         Some(topics) if version == 0 && topics.is_empty() => Wanted::All,
         Some(topics) => named(version, topics),
     };
-    let mut pending = Pending {
+    let mut pending = DelayedMetadata {
         to: call.to,
         wanted,
         refused: BTreeMap::new(),
@@ -99,19 +99,19 @@ pub(crate) fn handle(shared: &mut Shared, cx: &mut Context<'_>, call: &Call<'_>)
     let mut proposals = Vec::new();
     if request.allow_auto_topic_creation && cx.config.auto_create_topics && pending.misses_any(cx) {
         if !cx.seat.is_first() {
-            return Outcome::Elsewhere(METADATA_SHARD);
+            return Ok(HandlerResult::Forward(METADATA_SHARD));
         }
-        if call.turn == Turn::Later {
-            return Outcome::NotYet(None);
+        if call.attempt.permit == WritePermit::Deferred {
+            return Ok(call.queue_for_metadata(None));
         }
-        proposals = pending.create_missing(shared, cx);
+        proposals = pending.create_missing(services, cx);
     }
     if proposals.is_empty() {
-        return pending.answer(shared, cx);
+        return Ok(pending.on_complete(services, cx));
     }
     pending.waiting = proposals.len();
     let weight = call.body.remaining() * 2;
-    Outcome::Wait(Parked::Metadata(pending), Wait { proposals, weight, ..Wait::default() })
+    Ok(Wait::new(weight).proposals(proposals).delay(pending))
 }
 
 /// The topics that a request names.
@@ -201,7 +201,7 @@ pub(super) fn topic_defaults(config: &BrokerConfig) -> TopicDefaults {
     }
 }
 
-impl Pending {
+impl DelayedMetadata {
     /// Whether topics may have to be created.
     fn misses_any(&self, cx: &Context<'_>) -> bool {
         let Wanted::Names(names) = &self.wanted else { return false };
@@ -210,7 +210,7 @@ impl Pending {
     }
 
     /// Sets about creating the topics that do not exist.
-    fn create_missing(&mut self, shared: &mut Shared, cx: &mut Context<'_>) -> Vec<ProposalId> {
+    fn create_missing(&mut self, services: &mut Services, cx: &mut Context<'_>) -> Vec<ProposalId> {
         let Wanted::Names(names) = &self.wanted else { return Vec::new() };
         let mut proposals = Vec::new();
         let mut missing = Vec::new();
@@ -219,7 +219,7 @@ impl Pending {
                 continue;
             }
             if name == OFFSETS_TOPIC {
-                match shared.creation.create_offsets_topic(cx) {
+                match services.creation.create_offsets_topic(cx) {
                     Ok(proposal) => proposals.push(proposal),
                     Err(rejection) => {
                         self.refused.insert(name.clone(), client_error(rejection.code));
@@ -233,7 +233,7 @@ impl Pending {
         if missing.is_empty() {
             return proposals;
         }
-        for (name, proposal) in shared.creation.create(cx, &missing) {
+        for (name, proposal) in services.creation.create(cx, &missing) {
             match proposal {
                 Ok(proposal) => proposals.push(proposal),
                 Err(rejection) => {
@@ -244,14 +244,30 @@ impl Pending {
         proposals
     }
 
-    /// One of the creations is decided. Returns whether it was the last one.
-    pub(crate) fn decided(&mut self) -> bool {
-        self.waiting -= 1;
-        self.waiting == 0
+    fn found<'s>(&'s self, image: &'s MetadataImage) -> Vec<Found<'s>> {
+        match &self.wanted {
+            Wanted::All => image.topics().map(Found::Topic).collect(),
+            Wanted::Names(names) => names.iter().map(|name| self.found_by_name(image, name)).collect(),
+            Wanted::Ids(ids) => {
+                ids.iter().map(|id| image.topic_by_id(*id).map_or(Found::NoId(*id), Found::Topic)).collect()
+            }
+            Wanted::Malformed(topics) => topics.iter().map(|(name, id)| Found::Malformed(name, *id)).collect(),
+        }
     }
 
-    /// Answers from the image as it is now.
-    pub(crate) fn answer(self, shared: &Shared, cx: &Context<'_>) -> Outcome {
+    fn found_by_name<'s>(&'s self, image: &'s MetadataImage, name: &'s str) -> Found<'s> {
+        if let Some(error) = self.refused.get(name) {
+            return Found::NoName(name, *error);
+        }
+        match image.topic_by_name(name) {
+            Some(topic) => Found::Topic(topic),
+            None => Found::NoName(name, why_unknown(name)),
+        }
+    }
+}
+
+impl DelayedOperation for DelayedMetadata {
+    fn on_complete(self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let image = cx.metadata.image();
         let found = self.found(image);
         let rows: Vec<Rows> = found.iter().map(|topic| Rows::of(image, topic)).collect();
@@ -278,13 +294,13 @@ impl Pending {
                 node_id: broker.id.0,
                 host: &broker.host,
                 port: i32::from(broker.port),
-                rack: cx.config.rack.as_deref().filter(|_| broker.id.0 == shared.identity.node_id),
+                rack: cx.config.rack.as_deref().filter(|_| broker.id.0 == services.identity.node_id),
             })
             .collect();
-        self.to.answer(&MetadataResponse {
+        self.to.respond(&MetadataResponse {
             brokers: (&brokers).into(),
-            cluster_id: Some(&shared.identity.cluster_id),
-            controller_id: shared.identity.node_id,
+            cluster_id: Some(&services.identity.cluster_id),
+            controller_id: services.identity.node_id,
             topics: (&topics).into(),
             cluster_authorized_operations: match self.with_cluster_operations {
                 true => CLUSTER_OPERATIONS,
@@ -297,26 +313,12 @@ impl Pending {
             ..MetadataResponse::default()
         })
     }
+}
 
-    fn found<'s>(&'s self, image: &'s MetadataImage) -> Vec<Found<'s>> {
-        match &self.wanted {
-            Wanted::All => image.topics().map(Found::Topic).collect(),
-            Wanted::Names(names) => names.iter().map(|name| self.found_by_name(image, name)).collect(),
-            Wanted::Ids(ids) => {
-                ids.iter().map(|id| image.topic_by_id(*id).map_or(Found::NoId(*id), Found::Topic)).collect()
-            }
-            Wanted::Malformed(topics) => topics.iter().map(|(name, id)| Found::Malformed(name, *id)).collect(),
-        }
-    }
-
-    fn found_by_name<'s>(&'s self, image: &'s MetadataImage, name: &'s str) -> Found<'s> {
-        if let Some(error) = self.refused.get(name) {
-            return Found::NoName(name, *error);
-        }
-        match image.topic_by_name(name) {
-            Some(topic) => Found::Topic(topic),
-            None => Found::NoName(name, why_unknown(name)),
-        }
+impl TryComplete<Decided> for DelayedMetadata {
+    fn try_complete(&mut self, _: &mut Env<'_>, _: Decided) -> Status {
+        self.waiting -= 1;
+        Status::complete_if(self.waiting == 0)
     }
 }
 

@@ -158,7 +158,7 @@ fn what_is_pipelined_builds_on_what_stands_before_it() {
         let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
         assert_eq!(answers, [NONE, unknown, NONE, NONE, unknown]);
         assert_eq!(count(&mut host, "t"), None);
-        assert!(host.front().is_idle());
+        assert!(host.server().is_idle());
     }
 }
 
@@ -233,7 +233,7 @@ fn who_waits_too_long_is_told_that_nothing_was_done() {
     assert_eq!(error(Change::Append(1), &host.reply(ids[0])), ErrorCode::NONE);
     assert_eq!(error(Change::Append(2), &host.reply(ids[1])), ErrorCode::NONE);
     assert_eq!((count(&mut host, "u"), list(&mut host, "u").len()), (Some(1), 1));
-    assert_eq!(host.front().size(), (5, 0, 0, 0));
+    assert_eq!(host.server().size(), (5, 0, 0, 0));
 }
 
 /// Time that a request has waited for its turn counts.
@@ -253,7 +253,7 @@ fn a_change_that_began_late_times_out_when_its_client_wanted_it() {
     assert_eq!(error(Change::Create(1), &host.reply(ids[1])), ErrorCode::REQUEST_TIMED_OUT);
     host.commit();
     assert_eq!(count(&mut host, "u"), Some(1), "it was begun, and comes nevertheless");
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }
 
 #[test]
@@ -265,7 +265,7 @@ fn who_asks_for_much_does_not_keep_others_waiting() {
         send(&mut host, greedy, "t", Change::Append((number % 100) as u8));
     }
     send(&mut host, modest, "t", Change::Append(200));
-    let (_, parked, queued, _) = host.front().size();
+    let (_, parked, queued, _) = host.server().size();
     assert!(parked <= limits::PIPELINED_REQUESTS_MAX + 1 && queued <= parked, "{parked} {queued}");
     while host.try_reply(modest).is_none() {
         assert!(host.step());
@@ -288,7 +288,7 @@ fn who_is_gone_before_its_turn_changes_nothing_and_holds_up_nobody() {
     host.commit();
     assert_eq!(error(Change::Create(1), &host.reply(ids[2])), ErrorCode::NONE);
     assert_eq!(["a", "b", "c"].map(|name| count(&mut host, name)), [Some(1), None, Some(1)]);
-    assert_eq!(host.front().size(), (1, 0, 0, 0));
+    assert_eq!(host.server().size(), (1, 0, 0, 0));
 }
 
 #[test]
@@ -428,7 +428,7 @@ proptest! {
                 prop_assert_eq!(list(&mut host, &names[client]), entries(&model.entries));
             }
         }
-        prop_assert_eq!(host.front().size(), (CLIENTS / 2, 0, 0, 0));
-        prop_assert_eq!(host.front_of(1).size(), (CLIENTS / 2, 0, 0, 0));
+        prop_assert_eq!(host.server().size(), (CLIENTS / 2, 0, 0, 0));
+        prop_assert_eq!(host.server_of(1).size(), (CLIENTS / 2, 0, 0, 0));
     }
 }

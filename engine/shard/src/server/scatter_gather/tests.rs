@@ -25,7 +25,7 @@ use corelog_wire::record_batch;
 
 use crate::limits;
 use crate::server::testing::{Host, SMALL_SEGMENTS, batch, decode, filler, on_shard};
-use crate::types::{ConnectionId, ShardId, ShardTopology};
+use crate::types::{ConnectionId, ListenerId, Principal, Session, ShardId, ShardTopology};
 
 const PRODUCE: i16 = 9;
 const FETCH: i16 = 12;
@@ -110,7 +110,7 @@ fn fetched(host: &mut Host, id: ConnectionId) -> Vec<(i32, ErrorCode, i64, Vec<i
 /// Nobody keeps anything for anybody.
 fn assert_at_rest(host: &mut Host, shards: u16) {
     for shard in 0..shards {
-        let (_, parked, queued, read_bytes) = host.front_of(shard).size();
+        let (_, parked, queued, read_bytes) = host.server_of(shard).size();
         assert_eq!((parked, queued, read_bytes), (0, 0, 0), "shard {shard} is at rest");
     }
     assert!(host.paused.is_empty());
@@ -297,7 +297,7 @@ fn whoever_goes_away_is_forgotten_everywhere() {
     let (mut host, id, _) = hosts(2);
     let wanted: Vec<_> = ALL.iter().map(|index| (*index, 0)).collect();
     fetch(&mut host, id, &wanted, &LONG);
-    assert_eq!(host.front_of(1).size().1, 1, "the other shard waits too");
+    assert_eq!(host.server_of(1).size().1, 1, "the other shard waits too");
     host.disconnect(id);
     assert_at_rest(&mut host, 2);
 }
@@ -384,7 +384,7 @@ fn shards_that_were_without_room_do_not_wait_for_each_other() {
     for id in clients {
         assert_eq!(produced(&mut host, id)[0].1, ErrorCode::NONE);
     }
-    (0..2).for_each(|shard| assert_eq!(host.front_of(shard).size().1, 0, "nobody waits"));
+    (0..2).for_each(|shard| assert_eq!(host.server_of(shard).size().1, 0, "nobody waits"));
 }
 
 #[test]
@@ -579,4 +579,42 @@ fn another_number_of_shards_finds_everything() {
         host.commit();
         produced(&mut host, id);
     }
+}
+
+#[test]
+fn connections_are_anonymous_by_default() {
+    let (mut host, id, _) = hosts(1);
+    produce(&mut host, id, -1, &ALL, "x");
+    let session = &host.server().seen_sessions[0];
+    assert_eq!((session.listener, session.principal.to_string().as_str()), (ListenerId(0), "User:ANONYMOUS"));
+}
+
+#[test]
+fn session_follows_forwarded_and_queued_requests() {
+    let (mut host, other, topic) = hosts(2);
+    let (id, address) = (ConnectionId(on_shard(1, 1)), "10.0.0.7:1234".parse().unwrap());
+    let session = Session { address, listener: ListenerId(3), principal: Principal::User("alice".into()) };
+    host.open_session(id, session.clone());
+    // Completes a request and checks how often its handler ran on each shard, and with which session.
+    let finish = |host: &mut Host, invocations: [usize; 2]| {
+        (0..2).for_each(|shard| host.logs_of(shard).set_room(1 << 20));
+        host.turn();
+        host.commit();
+        host.reply(id);
+        for (shard, count) in (0..).zip(invocations) {
+            let seen = core::mem::take(&mut host.server_of(shard).seen_sessions);
+            assert_eq!(seen, vec![session.clone(); count], "shard {shard}");
+        }
+    };
+    // The request is admitted directly, queued before it starts, or suspended and resumed.
+    for (shard, capacity, invocations) in [(0, 1 << 20, [1, 1]), (0, 0, [1, 1]), (0, 500, [2, 1]), (1, 500, [0, 2])] {
+        host.logs_of(shard).set_room(capacity);
+        produce(&mut host, id, -1, &owned(topic, 2, shard), &"x".repeat(1_000));
+        finish(&mut host, invocations);
+    }
+    // A forwarded metadata write is queued behind another one.
+    create(&mut host, other, "first");
+    host.server().seen_sessions.clear();
+    create(&mut host, id, "second");
+    finish(&mut host, [2, 1]);
 }

@@ -88,7 +88,7 @@ fn who_writes_too_much_is_told_and_not_listened_to() {
         host.commit();
         assert!(host.try_reply(id).is_some());
         host.disconnect(id);
-        assert_eq!(host.front().size(), (0, 0, 0, 0));
+        assert_eq!(host.server().size(), (0, 0, 0, 0));
     }
 }
 
@@ -118,7 +118,7 @@ fn who_is_held_back_for_longer_than_it_may_be_idle_is_closed() {
     host.advance_ms(1);
     assert!(host.closed.contains(&id), "its client may be gone, and nobody would notice");
     host.disconnect(id);
-    assert_eq!(host.front().size(), (0, 0, 0, 0));
+    assert_eq!(host.server().size(), (0, 0, 0, 0));
 }
 
 #[test]

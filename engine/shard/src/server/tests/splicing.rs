@@ -140,7 +140,7 @@ fn beyond_the_bound_clients_are_served_from_memory() {
     for number in 1..=count + 4 {
         host.disconnect(ConnectionId(number));
     }
-    assert_eq!(host.front().size(), (0, 0, 0, 0));
+    assert_eq!(host.server().size(), (0, 0, 0, 0));
     assert!(ask(&mut host, 1).1);
 }
 
@@ -162,7 +162,7 @@ fn an_answer_takes_so_many_files() {
     let request =
         FetchRequest { max_bytes: 1 << 20, session_epoch: -1, topics: (&topics).into(), ..Default::default() };
     host.send(id, FETCH, &request);
-    assert!(host.front().size().3 > 0, "all are being read");
+    assert!(host.server().size().3 > 0, "all are being read");
     host.commit();
     let reply = host.reply(id);
     let response: FetchResponse<'_> = decode(ApiKey::Fetch, FETCH, &reply);
@@ -181,7 +181,7 @@ fn a_client_that_leaves_leaves_nothing_open() {
     fetch(&mut host, id, "t", 0, 1, 0);
     host.disconnect(id);
     host.commit();
-    assert_eq!((host.front().size(), host.open_segments()), ((0, 0, 0, 0), 0));
+    assert_eq!((host.server().size(), host.open_segments()), ((0, 0, 0, 0), 0));
     let id = host.open(1);
     assert!(!records(&mut host, id, 0).1.is_empty());
     assert!(host.from_files > 0);

@@ -1,7 +1,7 @@
 //! What comes between a cleaning and its end: other settings, log starts that move, a disk that has no room, and less memory
 //! than there are keys.
 
-use corelog_shard::io::Event;
+use corelog_shard::shard::Event;
 use corelog_tests::sim::disk::Advance;
 use corelog_wire::api::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopic,

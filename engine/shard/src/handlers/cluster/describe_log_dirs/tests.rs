@@ -8,8 +8,8 @@ use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceRe
 use corelog_wire::api_key::ApiKey;
 
 use super::*;
-use crate::io::Event;
 use crate::server::testing::{Host, SMALL_SEGMENTS, batch, decode, filler};
+use crate::shard::Event;
 use crate::types::ConnectionId;
 
 const NEWEST: i16 = 5;

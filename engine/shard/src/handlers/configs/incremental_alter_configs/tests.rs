@@ -271,7 +271,7 @@ fn of_changes_that_come_at_once_none_is_lost() {
     send(&mut host, id, 1, false, &[(TOPIC_RESOURCE, "t", &[(key, SET_OPERATION, Some("0:2"))])]);
     assert_eq!(results(&mut host, id, 1), vec![("t".to_string(), ErrorCode::NONE)]);
     assert_eq!(results(&mut host, id, 1), vec![("t".to_string(), ErrorCode::NONE)], "nothing to wait for");
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }
 
 #[test]

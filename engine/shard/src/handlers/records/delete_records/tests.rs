@@ -189,7 +189,7 @@ fn a_request_times_out_and_a_topic_goes() {
     host.lose_partition(TopicId([1; 16]), 0);
     host.commit();
     assert_eq!(answers(&mut host, id, 2), [(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, -1)]);
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }
 
 #[test]

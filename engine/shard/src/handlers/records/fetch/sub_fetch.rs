@@ -1,238 +1,171 @@
-//! A fetch that wants partitions of several shards: its home asks each owner for its share, and joins what they bring.
+//! Scatter-gather for a Fetch that spans shards: the origin shard sends one sub-fetch to each owner.
 //!
-//! An owner waits as the home does, until its own partitions have enough or the home says that the time is up, and then
-//! reads and answers at once: one hop there and one back. Where several bytes are waited for, it says how many it could
-//! bring, and the home adds up.
+//! An owner waits until its partitions have enough data or the origin declares the fetch due, then reads and responds.
+//! Meanwhile it reports its available bytes, which the origin sums to evaluate `min_bytes`.
 //!
-//! Invariants: an owner answers each share once; a share brings records in memory only, since files are open on one shard;
-//! the answer keeps within the client's limit, but for its first batch, however many shares there are.
+//! Invariants:
+//! - A sub-fetch gets at most one response.
+//! - Sub-fetches return records in memory, because open files belong to a single shard.
+//! - Apart from its first batch, the merged response respects the client's `max_bytes`.
 
 use alloc::vec::Vec;
 
 use corelog_wire::error_code::ErrorCode;
 use smallvec::SmallVec;
 
-use super::{Found, Pending, Stage};
+use super::{DelayedFetch, Found, Stage};
 use crate::context::Context;
-use crate::handlers::subrequest::ShareAnswer;
-use crate::handlers::{Outcome, ReplyTo};
+use crate::handlers::delayed::{Expired, Gathered, RemoteBytes, RemoteReading, Status, TryComplete};
+use crate::handlers::messages::{ShardRequest, ShardResponse};
+use crate::handlers::{Env, HandlerResult, ReplyTo, SubResponse};
 use crate::partition::fetch_session::{FetchContext, FetchPartition, FetchPartitions};
 use crate::storage::Fetched;
-use crate::types::ShardId;
+use crate::types::{RequestId, ShardId};
 
-/// What an owner is asked for.
+/// The part of a fetch that one owner serves.
 #[derive(Debug)]
-pub(crate) struct Share {
+pub(crate) struct SubFetch {
     to: ReplyTo,
-    /// Partitions with their entries in the home's fetch.
+    /// Partitions, each with its index in the origin's fetch.
     partitions: Vec<(usize, FetchPartition)>,
-    /// Whether to read at once, whatever there is.
+    /// Whether to read immediately.
     is_due: bool,
     min_bytes: u64,
-    /// From how many bytes on the home wants to hear of all, and before that of how many more.
-    told_from: u64,
-    told_step: u64,
+    /// From this many available bytes on, every increase is reported; below it, only increases of `report_step`.
+    report_from: u64,
+    report_step: u64,
     max_bytes: usize,
 }
 
-/// What a home asks of an owner.
+/// The origin's state for one sub-fetch.
 #[derive(Debug)]
-pub(crate) enum Ask {
-    /// To take its share.
-    Share(Share),
-    /// To wait no longer.
-    Due,
-}
-
-/// An owner's share as its home sees it.
-#[derive(Debug)]
-pub(super) struct Theirs {
+pub(super) struct OutboundSubFetch {
     shard: ShardId,
-    stage: TheirStage,
-    /// Bytes that it could bring.
+    stage: SubFetchStage,
+    /// Available bytes last reported by the owner.
     available: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TheirStage {
-    NotAsked,
+enum SubFetchStage {
+    NotSent,
     Waiting,
     Due,
-    /// It reads, and answers when it has.
+    /// The owner is reading from disk, so the origin does not time it out.
     Reading,
     Ended,
 }
 
-/// A home adds up what it hears of in steps: all that it does not hear of is no more than this part of what is waited for.
-const UNHEARD_PART: u64 = 8;
+/// Unreported bytes of all owners together are at most `min_bytes` divided by this.
+const UNREPORTED_DIVISOR: u64 = 8;
 
-/// A home's share as its owner sees it.
+/// The owner's state for a sub-fetch.
 #[derive(Debug)]
-pub(super) struct Ours {
+pub(super) struct InboundSubFetch {
     entries: Vec<usize>,
-    told_from: u64,
-    told_step: u64,
-    /// How many bytes the home was told of.
-    told: u64,
-    /// Whether the home knows that reading takes a while.
-    is_known_to_read: bool,
+    report_from: u64,
+    report_step: u64,
+    /// Available bytes last reported to the origin.
+    reported: u64,
 }
 
-/// Takes the share of another shard's fetch.
-pub(crate) fn take(cx: &Context<'_>, share: Share) -> Outcome {
-    let (entries, partitions): (Vec<usize>, FetchPartitions) = share.partitions.into_iter().unzip();
-    let pending = Pending {
-        to: share.to,
+/// Starts a sub-fetch received from another shard.
+pub(crate) fn start(cx: &Context<'_>, id: RequestId, fetch: SubFetch) -> HandlerResult {
+    let (entries, partitions): (Vec<usize>, FetchPartitions) = fetch.partitions.into_iter().unzip();
+    let pending = DelayedFetch {
+        id,
+        to: fetch.to,
         context: FetchContext::Sessionless,
         found: SmallVec::with_capacity(partitions.len()),
         partitions,
-        min_bytes: share.min_bytes,
-        max_bytes: share.max_bytes,
+        min_bytes: fetch.min_bytes,
+        max_bytes: fetch.max_bytes,
         is_read_committed: false,
         available: 0,
         stage: Stage::Waiting,
-        theirs: Vec::new(),
-        joined_bytes: 0,
-        ours: Some(Ours {
+        outbound: Vec::new(),
+        gathered_bytes: 0,
+        inbound: Some(InboundSubFetch {
             entries,
-            told_from: share.told_from,
-            told_step: share.told_step,
-            told: 0,
-            is_known_to_read: false,
+            report_from: fetch.report_from,
+            report_step: fetch.report_step,
+            reported: 0,
         }),
     };
-    pending.begin(cx, share.is_due, None)
+    pending.begin(cx, fetch.is_due, None)
 }
 
-impl Pending {
-    /// Notes which other shards have partitions of the fetch.
-    pub(super) fn note_shares(&mut self) {
+impl DelayedFetch {
+    /// Creates a sub-fetch for every other shard that owns a requested partition.
+    pub(super) fn plan_subrequests(&mut self) {
         let mut shards: Vec<ShardId> = self.found.iter().filter_map(|found| found.there).collect();
         shards.sort_unstable();
         shards.dedup();
-        let theirs = |shard| Theirs { shard, stage: TheirStage::NotAsked, available: 0 };
-        self.theirs = shards.into_iter().map(theirs).collect();
+        let remote = |shard| OutboundSubFetch { shard, stage: SubFetchStage::NotSent, available: 0 };
+        self.outbound = shards.into_iter().map(remote).collect();
     }
 
-    /// Bytes that other shards could bring or have brought.
-    pub(super) fn available_there(&self) -> u64 {
-        self.theirs.iter().map(|theirs| theirs.available).sum()
+    /// Returns the bytes available on other shards.
+    pub(super) fn available_remotely(&self) -> u64 {
+        self.outbound.iter().map(|remote| remote.available).sum()
     }
 
-    /// The bytes that one shard may bring of `bytes`.
-    pub(super) fn part_of(&self, bytes: usize) -> usize {
+    /// Divides a byte limit evenly among the participating shards.
+    pub(super) fn per_shard_bytes(&self, bytes: usize) -> usize {
         let here = self.found.iter().any(|found| found.id.is_some());
-        bytes / (self.theirs.len() + usize::from(here)).max(1)
+        bytes / (self.outbound.len() + usize::from(here)).max(1)
     }
 
-    /// Whether other shards have to be asked that were not.
-    pub(crate) fn has_unasked(&self) -> bool {
-        self.theirs.iter().any(|theirs| theirs.stage == TheirStage::NotAsked)
-    }
-
-    /// What to ask of other shards now, with at most so many bytes from all together.
-    pub(crate) fn ask(&mut self, bytes_max: usize) -> Vec<(ShardId, Ask)> {
+    /// Sends unsent sub-fetches, limited to `bytes_max` in total, and notifies waiting owners if the fetch is due.
+    pub(super) fn scatter(&mut self, env: &mut Env<'_>, bytes_max: usize) {
+        if self.outbound.is_empty() {
+            return;
+        }
         let is_due = self.stage != Stage::Waiting;
-        let max_bytes = self.part_of(self.max_bytes.min(bytes_max));
-        let told_from = self.min_bytes.div_ceil(self.theirs.len() as u64 + 1);
-        let told_step = (self.min_bytes / (UNHEARD_PART * self.theirs.len().max(1) as u64)).max(1);
-        let mut asks = Vec::new();
-        for theirs in &mut self.theirs {
-            let ask = match theirs.stage {
-                TheirStage::NotAsked => {
+        let max_bytes = self.per_shard_bytes(self.max_bytes.min(bytes_max));
+        let report_from = self.min_bytes.div_ceil(self.outbound.len() as u64 + 1);
+        let report_step = (self.min_bytes / (UNREPORTED_DIVISOR * self.outbound.len().max(1) as u64)).max(1);
+        for remote in &mut self.outbound {
+            let request = match remote.stage {
+                SubFetchStage::NotSent => {
                     let wanted = self.partitions.iter().zip(&self.found).enumerate();
-                    let theirs = wanted.filter(|(_, (_, found))| found.there == Some(theirs.shard));
-                    Ask::Share(Share {
-                        to: self.to,
-                        partitions: theirs.map(|(entry, (wanted, _))| (entry, wanted.clone())).collect(),
-                        is_due,
-                        min_bytes: self.min_bytes,
-                        told_from,
-                        told_step,
-                        max_bytes,
-                    })
+                    let remote = wanted.filter(|(_, (_, found))| found.there == Some(remote.shard));
+                    ShardRequest::Fetch(
+                        self.id,
+                        SubFetch {
+                            to: self.to,
+                            partitions: remote.map(|(entry, (wanted, _))| (entry, wanted.clone())).collect(),
+                            is_due,
+                            min_bytes: self.min_bytes,
+                            report_from,
+                            report_step,
+                            max_bytes,
+                        },
+                    )
                 }
-                TheirStage::Waiting if is_due => Ask::Due,
-                _ => continue,
+                SubFetchStage::Waiting if is_due => ShardRequest::FetchDue(self.id),
+                SubFetchStage::Waiting | SubFetchStage::Due | SubFetchStage::Reading | SubFetchStage::Ended => continue,
             };
-            theirs.stage = if is_due { TheirStage::Due } else { TheirStage::Waiting };
-            asks.push((theirs.shard, ask));
+            remote.stage = if is_due { SubFetchStage::Due } else { SubFetchStage::Waiting };
+            env.send_request(remote.shard, request);
         }
-        asks
     }
 
-    /// The shards that were asked and have not answered.
+    /// Returns the shards with a sub-fetch in flight.
     pub(crate) fn awaited(&self) -> impl Iterator<Item = ShardId> {
-        let is_awaited = |theirs: &&Theirs| !matches!(theirs.stage, TheirStage::NotAsked | TheirStage::Ended);
-        self.theirs.iter().filter(is_awaited).map(|theirs| theirs.shard)
+        let is_awaited =
+            |remote: &&OutboundSubFetch| !matches!(remote.stage, SubFetchStage::NotSent | SubFetchStage::Ended);
+        self.outbound.iter().filter(is_awaited).map(|remote| remote.shard)
     }
 
-    /// Those of them that have not said anything either.
-    pub(crate) fn silent(&self) -> impl Iterator<Item = ShardId> {
-        let is_silent = |theirs: &&Theirs| matches!(theirs.stage, TheirStage::Waiting | TheirStage::Due);
-        self.theirs.iter().filter(is_silent).map(|theirs| theirs.shard)
+    /// Returns the number of incomplete sub-fetches.
+    pub(super) fn open_sub_fetches(&self) -> usize {
+        self.outbound.iter().filter(|remote| remote.stage != SubFetchStage::Ended).count()
     }
 
-    /// Another shard reads its share.
-    pub(crate) fn is_read_there(&mut self, from: ShardId) {
-        if let Some(theirs) = self.theirs.iter_mut().find(|theirs| theirs.shard == from)
-            && matches!(theirs.stage, TheirStage::Waiting | TheirStage::Due)
-        {
-            theirs.stage = TheirStage::Reading;
-        }
-    }
-
-    /// How many shards have not answered.
-    pub(super) fn open_shares(&self) -> usize {
-        self.theirs.iter().filter(|theirs| theirs.stage != TheirStage::Ended).count()
-    }
-
-    /// Another shard has so many bytes. Returns whether there are enough now.
-    pub(crate) fn available_at(&mut self, from: ShardId, bytes: u64) -> bool {
-        if let Some(theirs) = self.theirs.iter_mut().find(|theirs| theirs.shard == from) {
-            self.available = self.available - theirs.available + bytes;
-            theirs.available = bytes;
-        }
-        self.available >= self.min_bytes
-    }
-
-    /// Another shard has done its share. Returns how many bytes it brought.
-    pub(crate) fn joined(&mut self, from: ShardId, results: Vec<(usize, Found)>) -> usize {
-        let Some(theirs) = self.theirs.iter_mut().find(|theirs| theirs.shard == from) else { return 0 };
-        if theirs.stage == TheirStage::Ended {
-            // It was given up before.
-            return 0;
-        }
-        theirs.stage = TheirStage::Ended;
-        let mut bytes = 0;
-        for (entry, found) in results {
-            bytes += found.records.len();
-            self.found[entry] = Found { id: None, there: Some(from), ..found };
-        }
-        self.joined_bytes += bytes;
-        if let Stage::Reading { outstanding, .. } = &mut self.stage {
-            *outstanding -= 1;
-        }
-        bytes
-    }
-
-    /// Other shards have not said anything in time: their partitions are asked for again by the client. Returns whether
-    /// nothing is missing any more.
-    pub(crate) fn give_up_shares(&mut self) -> bool {
-        let Stage::Reading { outstanding, .. } = &mut self.stage else { return false };
-        let is_silent = |theirs: &&mut Theirs| !matches!(theirs.stage, TheirStage::Reading | TheirStage::Ended);
-        for theirs in self.theirs.iter_mut().filter(is_silent) {
-            theirs.stage = TheirStage::Ended;
-            *outstanding -= 1;
-            let missing = self.found.iter_mut().filter(|found| found.there == Some(theirs.shard));
-            missing.for_each(|found| found.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER));
-        }
-        *outstanding == 0
-    }
-
-    /// Leaves out what is too much for the client's limit, since several shards have read for it.
+    /// Drops records beyond `max_bytes`. Each shard returns at least one batch, so the total can exceed the limit.
     pub(super) fn keep_within_limit(&mut self) {
-        if self.theirs.is_empty() {
+        if self.outbound.is_empty() {
             return;
         }
         let mut left = self.max_bytes;
@@ -251,26 +184,75 @@ impl Pending {
         }
     }
 
-    /// In a share: how many bytes to tell the home of, if it has to hear of them.
-    pub(crate) fn news_for_home(&mut self) -> Option<u64> {
-        let ours = self.ours.as_mut()?;
-        let next = if self.available >= ours.told_from { ours.told + 1 } else { ours.told + ours.told_step };
-        let is_news = self.available >= next;
-        is_news.then(|| {
-            ours.told = self.available;
-            self.available
-        })
+    /// In a sub-fetch, reports the available bytes to the origin if they have grown enough.
+    pub(super) fn report_available(&mut self, env: &mut Env<'_>) {
+        let Some(inbound) = &mut self.inbound else { return };
+        let step = if self.available >= inbound.report_from { 1 } else { inbound.report_step };
+        if self.available >= inbound.reported + step {
+            inbound.reported = self.available;
+            env.send_response(self.id, ShardResponse::Available(self.available));
+        }
     }
 
-    /// In a share: whether the home has to hear that a disk is read for it. Not that it waits for memory, since what that is taken
-    /// by may wait for the home: one of the two has to give up.
-    pub(crate) fn takes_long(&mut self) -> bool {
-        let reads = self.is_reading();
-        self.ours.as_mut().is_some_and(|ours| reads && !core::mem::replace(&mut ours.is_known_to_read, true))
+    /// Builds the result of a sub-fetch.
+    pub(super) fn sub_response(self, inbound: InboundSubFetch) -> HandlerResult {
+        HandlerResult::SubResponse(SubResponse::Fetch(inbound.entries.into_iter().zip(self.found).collect()))
     }
+}
 
-    /// In a share: the answer to the home.
-    pub(super) fn answer_home(self, ours: Ours) -> Outcome {
-        Outcome::Share(ShareAnswer::Fetch(ours.entries.into_iter().zip(self.found).collect()))
+impl TryComplete<RemoteReading> for DelayedFetch {
+    fn try_complete(&mut self, _: &mut Env<'_>, RemoteReading(from): RemoteReading) -> Status {
+        if let Some(remote) = self.outbound.iter_mut().find(|remote| remote.shard == from)
+            && matches!(remote.stage, SubFetchStage::Waiting | SubFetchStage::Due)
+        {
+            remote.stage = SubFetchStage::Reading;
+        }
+        Status::Pending
+    }
+}
+
+impl TryComplete<RemoteBytes> for DelayedFetch {
+    fn try_complete(&mut self, _: &mut Env<'_>, RemoteBytes { from, bytes }: RemoteBytes) -> Status {
+        if let Some(remote) = self.outbound.iter_mut().find(|remote| remote.shard == from) {
+            self.available = self.available - remote.available + bytes;
+            remote.available = bytes;
+        }
+        if self.available >= self.min_bytes { self.set_due() } else { Status::Pending }
+    }
+}
+
+impl TryComplete<Gathered<Self>> for DelayedFetch {
+    fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
+        // A response that arrives after its sub-fetch timed out is dropped.
+        if let Some(remote) = self.outbound.iter_mut().find(|remote| remote.shard == from)
+            && remote.stage != SubFetchStage::Ended
+        {
+            remote.stage = SubFetchStage::Ended;
+            for (entry, found) in results {
+                self.gathered_bytes += found.records.len();
+                self.found[entry] = Found { id: None, there: Some(from), ..found };
+            }
+            if let Stage::Reading { outstanding, .. } = &mut self.stage {
+                *outstanding -= 1;
+            }
+        }
+        if self.has_read_all() { Status::Complete } else { self.set_due() }
+    }
+}
+
+impl TryComplete<Expired> for DelayedFetch {
+    /// Ends the long poll or, while reading, fails the partitions of unresponsive shards with a retriable error.
+    fn try_complete(&mut self, env: &mut Env<'_>, _: Expired) -> Status {
+        let Stage::Reading { outstanding, .. } = &mut self.stage else { return self.set_due() };
+        let is_unresponsive =
+            |remote: &&mut OutboundSubFetch| !matches!(remote.stage, SubFetchStage::Reading | SubFetchStage::Ended);
+        for remote in self.outbound.iter_mut().filter(is_unresponsive) {
+            env.send_request(remote.shard, ShardRequest::Cancel(self.id));
+            remote.stage = SubFetchStage::Ended;
+            *outstanding -= 1;
+            let missing = self.found.iter_mut().filter(|found| found.there == Some(remote.shard));
+            missing.for_each(|found| found.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+        }
+        Status::complete_if(*outstanding == 0)
     }
 }

@@ -333,7 +333,7 @@ fn long_polls_end_with_enough_bytes() {
     fetcher.write("t", 1, &["a"]);
     let (_, _, answers) = fetcher.answer();
     assert_eq!(answers.iter().map(|answer| answer.bytes).sum::<usize>(), 2 * size);
-    assert!(fetcher.host.front().is_idle());
+    assert!(fetcher.host.server().is_idle());
 }
 
 #[test]
@@ -343,7 +343,7 @@ fn long_polls_end_in_time() {
     fetcher.max_wait_ms = 500;
     fetcher.write("t", 0, &["a"]);
     fetcher.send(&[Want::default()]);
-    let deadline_us = fetcher.host.front().next_deadline_us();
+    let deadline_us = fetcher.host.server().next_deadline_us();
     assert_eq!(deadline_us, Some(fetcher.host.now.monotonic_us + 500_000));
     fetcher.host.advance_ms(499);
     assert!(!fetcher.has_answer());
@@ -391,7 +391,7 @@ fn a_deleted_topic_ends_a_long_poll() {
     fetcher.host.delete_topic("t");
     let (_, _, answers) = fetcher.answer();
     assert!(answers.iter().all(|answer| answer.error == ErrorCode::UNKNOWN_TOPIC_ID), "{answers:?}");
-    assert!(fetcher.host.front().is_idle());
+    assert!(fetcher.host.server().is_idle());
 }
 
 #[test]

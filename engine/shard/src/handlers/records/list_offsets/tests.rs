@@ -199,7 +199,7 @@ fn lookups_from_disk_are_waited_for() {
     send(&mut host, id, 7, &[("t", at(T0 + 1))]);
     host.fail_reads();
     assert_eq!(answers(&mut host, id, 7), vec![(ErrorCode::KAFKA_STORAGE_ERROR, -1, -1, -1)]);
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }
 
 #[test]
@@ -333,6 +333,6 @@ proptest! {
             prop_assert_eq!(ask(&mut host, id, 11, EARLIEST_LOCAL_TIMESTAMP).2, log_start);
             prop_assert_eq!(ask(&mut host, id, 11, LATEST_TIMESTAMP).2, log.len() as i64);
         }
-        prop_assert!(host.front().is_idle());
+        prop_assert!(host.server().is_idle());
     }
 }

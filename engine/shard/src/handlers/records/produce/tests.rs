@@ -560,7 +560,7 @@ fn another_codec_is_made_turn_by_turn_while_others_are_served() {
     send(&mut host, ids[0], &Request { topic: "slow", records: Some(&large), ..Default::default() });
     host.disconnect(ids[0]);
     host.commit();
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }
 
 #[test]

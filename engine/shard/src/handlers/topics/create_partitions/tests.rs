@@ -78,7 +78,7 @@ fn every_version_adds() {
         host.delete_topic("t");
         host.delete_topic("u");
     }
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn a_request_times_out() {
     assert_eq!(results(&mut host, id, NEWEST), expected);
     host.apply_metadata();
     assert_eq!(count(&mut host, "t"), 2, "they come nevertheless");
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }
 
 #[test]

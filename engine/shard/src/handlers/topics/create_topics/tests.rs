@@ -155,7 +155,7 @@ fn a_request_times_out() {
     assert_eq!(results(&mut host, id, 7), expected);
     host.apply_metadata();
     assert!(host.image().topic_by_name("t").is_some(), "it comes into being nevertheless");
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }
 
 #[test]

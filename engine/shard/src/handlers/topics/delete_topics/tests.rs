@@ -9,8 +9,8 @@ use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceRe
 use corelog_wire::api_key::ApiKey;
 
 use super::*;
-use crate::io::Event;
 use crate::server::testing::{Host, batch, decode};
+use crate::shard::Event;
 use crate::types::ConnectionId;
 
 const NEWEST: i16 = 6;
@@ -116,7 +116,7 @@ fn every_version_deletes() {
         assert_eq!(host.image().topics().len(), 0);
         assert_eq!(host.logs().find(topic_id, 0), None);
     }
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn a_request_times_out() {
     assert_eq!(results(&mut host, id, NEWEST), expected);
     host.apply_metadata();
     assert!(host.image().topic_by_name("t").is_none(), "it goes nevertheless");
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn who_waits_for_a_deleted_topic_hears_of_it() {
     let frame = produce(&host, "t", &["late"]);
     host.send_bytes(producer, frame);
     assert_eq!(produced(&mut host, producer).0, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }
 
 /// A record is visible at once here, and the deletion is applied before the consumer has heard of it.
@@ -246,7 +246,7 @@ fn records_and_a_deletion_in_one_turn() {
     assert_eq!(produced(&mut host, producer), (ErrorCode::NONE, 0));
     assert_eq!(results(&mut host, admin, NEWEST)[0].2, ErrorCode::NONE);
     assert_eq!(fetched(&mut host, consumer), (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, -1));
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }
 
 #[test]
@@ -298,5 +298,5 @@ fn a_client_that_leaves_does_not_keep_its_topics() {
     host.disconnect(id);
     host.apply_metadata();
     assert_eq!(host.image().topics().len(), 0);
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }

@@ -175,7 +175,7 @@ fn asking_creates_and_the_answer_waits() {
         assert_eq!(answer(&mut host, second, version), [created]);
         assert!(host.logs().find(topic_id, 2).is_some());
     }
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn somebody_else_may_be_faster() {
     host.propose(&records);
     host.apply_metadata();
     assert_eq!(answer(&mut host, id, 12)[0].partitions, 1, "the first counts");
-    assert!(host.front().is_idle());
+    assert!(host.server().is_idle());
 }
 
 #[test]

@@ -1,9 +1,0 @@
-//! Handlers for dynamic configuration and client quotas.
-
-pub(crate) mod alter_client_quotas;
-pub(crate) mod alter_configs;
-pub(crate) mod config_changes;
-pub(crate) mod describe_client_quotas;
-pub(crate) mod describe_configs;
-pub(crate) mod incremental_alter_configs;
-pub(crate) mod list_config_resources;

@@ -1,0 +1,128 @@
+//! Routing of group requests to the coordinating shard.
+//!
+//! A request for one group is forwarded to that group's shard. A request for several groups is scattered, and the
+//! origin shard merges the results in a [`PerGroup`].
+
+use alloc::vec::Vec;
+
+use corelog_wire::error_code::ErrorCode;
+
+use crate::context::Context;
+use crate::coordinator::Coordinator;
+use crate::coordinator::requests::NotHere;
+use crate::handlers::{HandlerResult, RequestContext};
+use crate::types::ShardId;
+
+/// Returns the group's `__consumer_offsets` partition if this shard coordinates the group.
+pub(super) fn locate(
+    coordinator: &mut Coordinator,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+    group: &str,
+) -> Result<i32, NotHere> {
+    match coordinator.locate(cx, group) {
+        // The origin routed on stale metadata. Let the client rediscover the coordinator.
+        Err(NotHere::Elsewhere(_)) if call.is_subrequest => Err(NotHere::Refused(ErrorCode::NOT_COORDINATOR)),
+        found => found,
+    }
+}
+
+/// Like [`locate`], but rejects the empty group id, which can have offsets but no members.
+pub(super) fn locate_named(
+    coordinator: &mut Coordinator,
+    cx: &mut Context<'_>,
+    call: &RequestContext<'_>,
+    group: &str,
+) -> Result<i32, NotHere> {
+    match group {
+        "" => Err(NotHere::Refused(ErrorCode::INVALID_GROUP_ID)),
+        _ => locate(coordinator, cx, call, group),
+    }
+}
+
+/// Forwards or rejects a request for a group that this shard does not coordinate.
+pub(super) fn not_here(not_here: NotHere, refuse: impl FnOnce(ErrorCode) -> HandlerResult) -> HandlerResult {
+    match not_here {
+        NotHere::Elsewhere(shard) => HandlerResult::Forward(shard),
+        NotHere::Refused(error) => refuse(error),
+    }
+}
+
+/// Per-group results in request order, gathered from several shards.
+#[derive(Debug)]
+pub(super) struct PerGroup<R> {
+    is_subrequest: bool,
+    results: Vec<R>,
+    /// The shard responsible for each result.
+    owners: Vec<Owner>,
+    awaits: Vec<ShardId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Owner {
+    Local,
+    Remote(ShardId),
+}
+
+impl<R> PerGroup<R> {
+    pub(super) fn new(is_subrequest: bool, groups: usize) -> Self {
+        Self {
+            is_subrequest,
+            results: Vec::with_capacity(groups),
+            owners: Vec::with_capacity(groups),
+            awaits: Vec::new(),
+        }
+    }
+
+    /// Appends a group. `result` receives its partition, or the error to report unless another shard supplies a result.
+    pub(super) fn push(&mut self, found: Result<i32, NotHere>, result: impl FnOnce(Result<i32, ErrorCode>) -> R) {
+        let (owner, result) = match found {
+            Ok(index) => (Owner::Local, result(Ok(index))),
+            Err(NotHere::Elsewhere(shard)) => (Owner::Remote(shard), result(Err(ErrorCode::NOT_COORDINATOR))),
+            // A sub-request also returns these errors to the origin.
+            Err(NotHere::Refused(error)) => (Owner::Local, result(Err(error))),
+        };
+        if let Owner::Remote(shard) = owner
+            && !self.is_subrequest
+            && !self.awaits.contains(&shard)
+        {
+            self.awaits.push(shard);
+        }
+        self.owners.push(owner);
+        self.results.push(result);
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.results.len()
+    }
+
+    /// Returns the shards that have not responded.
+    pub(super) fn awaits(&self) -> &[ShardId] {
+        &self.awaits
+    }
+
+    pub(super) fn result_mut(&mut self, entry: usize) -> &mut R {
+        &mut self.results[entry]
+    }
+
+    /// Merges the results of another shard. Returns whether all shards have responded.
+    pub(super) fn merge(&mut self, from: ShardId, results: Vec<(usize, R)>) -> bool {
+        self.awaits.retain(|shard| *shard != from);
+        for (entry, result) in results {
+            // After a metadata change, a shard may report on a group that was not routed to it.
+            if self.owners.get(entry) == Some(&Owner::Remote(from)) {
+                self.results[entry] = result;
+            }
+        }
+        self.awaits.is_empty()
+    }
+
+    /// Returns all results or, for a sub-request, `Err` with the local results and their indices.
+    pub(super) fn finish(self) -> Result<Vec<R>, Vec<(usize, R)>> {
+        if !self.is_subrequest {
+            return Ok(self.results);
+        }
+        let all = self.results.into_iter().enumerate().zip(self.owners);
+        Err(all.filter(|(_, owner)| *owner == Owner::Local).map(|(result, _)| result).collect())
+    }
+}

@@ -1,0 +1,85 @@
+//! Messages between the shards of a node.
+//!
+//! The shard that serves a connection is the *origin* of its requests. The origin sends a sub-request to the owner of
+//! each remote partition or group and merges the responses. Metadata writes are forwarded to the metadata shard.
+//!
+//! Invariants:
+//! - Messages between two shards arrive in order, so every owner applies a connection's Produce requests in order.
+//! - A sub-request gets exactly one response unless it is cancelled.
+//! - An owner handles a sub-request only after applying all metadata that the origin had applied.
+//! - The number of messages in flight is bounded by the per-connection request limits.
+
+use alloc::collections::VecDeque;
+use alloc::sync::Arc;
+use alloc::vec::Vec;
+
+use corelog_replication::quorum::Committed;
+
+use super::records::fetch::sub_fetch::SubFetch;
+use super::{Request, RequestError, SubResponse};
+use crate::io::Action;
+use crate::quota::Used;
+use crate::types::{RequestId, ShardId};
+
+/// A message from one shard to another, opaque to the reactor.
+#[derive(Debug)]
+pub struct Message(pub(crate) Body);
+
+#[derive(Debug)]
+pub(crate) enum Body {
+    /// From an origin. Deferred until the receiver has applied metadata up to `metadata_offset`.
+    Request { metadata_offset: u64, request: ShardRequest },
+    /// To an origin.
+    Response(RequestId, ShardResponse),
+    /// From the metadata shard: the next committed entry.
+    Metadata(Arc<Committed>),
+    /// To the metadata shard: entries up to this offset are applied.
+    MetadataApplied(u64),
+    /// Quota usage on the sender since its previous report.
+    QuotaUsage(Used),
+    /// Shutdown, to the metadata shard: the sender has drained its requests.
+    Idle,
+    /// Shutdown, from the metadata shard: all shards have drained their requests.
+    WriteBack,
+    /// Shutdown, to the metadata shard: the sender has finished write-back.
+    WrittenBack,
+}
+
+#[derive(Debug)]
+pub(crate) enum ShardRequest {
+    /// Run the request's handler for the receiver's partitions or groups.
+    Handle(Request),
+    /// Start a sub-fetch.
+    Fetch(RequestId, SubFetch),
+    /// End the long poll of a sub-fetch.
+    FetchDue(RequestId),
+    /// Drop a sub-fetch without responding.
+    Cancel(RequestId),
+}
+
+#[derive(Debug)]
+pub(crate) enum ShardResponse {
+    /// The final result.
+    Complete(SubResponse),
+    /// The request failed, and the origin must close the connection.
+    Failed(RequestError),
+    /// A waiting sub-fetch has this many bytes available.
+    Available(u64),
+    /// A sub-fetch has started reading from disk.
+    Reading,
+}
+
+/// The payloads of pending [`Action::Send`]s. Kept apart so that the lower layers do not depend on [`Message`].
+#[derive(Debug, Default)]
+pub(crate) struct Outbox(VecDeque<Message>);
+
+impl Outbox {
+    pub(crate) fn send(&mut self, to: ShardId, body: Body, actions: &mut Vec<Action>) {
+        self.0.push_back(Message(body));
+        actions.push(Action::Send { to });
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<Message> {
+        self.0.pop_front()
+    }
+}

@@ -1,0 +1,110 @@
+//! Requests as passed to handlers, and the errors that close a connection.
+
+use bytes::Bytes;
+use corelog_replication::limits::TOPIC_NAME_BYTES_MAX;
+use corelog_wire::api_key::ApiKey;
+use corelog_wire::decoder::{DecodeError, Decoder};
+use corelog_wire::encoder::EncodeError;
+use corelog_wire::error_code::ErrorCode;
+use corelog_wire::header::RequestHeader;
+use corelog_wire::message::Message;
+
+use super::ReplyTo;
+use super::write_permit::WritePermit;
+use crate::context::Context;
+use crate::limits::REQUEST_ENTRIES_MAX;
+use crate::quota::Client;
+use crate::types::{RequestId, Session};
+
+/// A failure that cannot be reported in a response. The connection is closed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RequestError {
+    #[error("invalid request header: {0}")]
+    Header(DecodeError),
+    #[error("unknown API {key} version {version}")]
+    UnknownApi { key: i16, version: i16 },
+    #[error("{api} version {version} is not supported")]
+    UnsupportedVersion { api: ApiKey, version: i16 },
+    #[error("cannot decode {api} version {version}: {error}")]
+    Decode { api: ApiKey, version: i16, error: DecodeError },
+    #[error("cannot encode the response to {api} version {version}: {error}")]
+    Encode { api: ApiKey, version: i16, error: EncodeError },
+    #[error("{api} request has {entries} topics and partitions, more than {REQUEST_ENTRIES_MAX}")]
+    TooManyEntries { api: ApiKey, entries: usize },
+    #[error("topic name exceeds {TOPIC_NAME_BYTES_MAX} bytes")]
+    TopicNameTooLong,
+    #[error("followers cannot fetch on this listener")]
+    FollowerFetch,
+    #[error("{0} for a produce request with acks=0")]
+    ProduceWithoutAcks(ErrorCode),
+}
+
+/// An undecoded request. Queued and forwarded as a unit, so that the frame never loses its session.
+#[derive(Clone, Debug)]
+pub(crate) struct Request {
+    pub(crate) id: RequestId,
+    pub(crate) session: Session,
+    /// Header and body, without the length prefix.
+    pub(crate) frame: Bytes,
+}
+
+/// State that differs between invocations of the handler for the same request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Attempt {
+    pub(crate) permit: WritePermit,
+    /// Monotonic time of the first invocation.
+    pub(crate) since_us: u64,
+    /// Whether the request has already waited for earlier writes to become durable.
+    pub(crate) has_waited: bool,
+}
+
+/// A request with its header decoded.
+#[derive(Debug)]
+pub(crate) struct RequestContext<'a> {
+    pub(crate) request: &'a Request,
+    pub(crate) to: ReplyTo,
+    pub(crate) client_id: Option<&'a str>,
+    pub(crate) body: Decoder<'a>,
+    pub(crate) attempt: Attempt,
+    /// Whether the request came from another shard, which expects results for local partitions and groups only.
+    pub(crate) is_subrequest: bool,
+}
+
+impl<'a> RequestContext<'a> {
+    /// Decodes the header and checks that the API version is supported.
+    #[inline]
+    pub(crate) fn new(cx: &Context<'_>, request: &'a Request, attempt: Attempt) -> Result<Self, RequestError> {
+        let mut body = Decoder::new(&request.frame);
+        let header = RequestHeader::decode(&mut body).map_err(RequestError::Header)?;
+        let (key, version) = (header.request_api_key, header.request_api_version);
+        let api = header.api().ok_or(RequestError::UnknownApi { key, version })?;
+        // ApiVersions responds to unsupported versions with the supported range (KIP-511).
+        if !api.serves(version) && api != ApiKey::ApiVersions {
+            return Err(RequestError::UnsupportedVersion { api, version });
+        }
+        let to = ReplyTo { api, version, correlation_id: header.correlation_id, client: Client::NOBODY };
+        let is_subrequest = !cx.seat.owns_connection(request.id.connection);
+        Ok(Self { request, to, client_id: header.client_id, body, attempt, is_subrequest })
+    }
+
+    /// Returns the client's address, listener and principal.
+    pub(crate) fn session(&self) -> &'a Session {
+        &self.request.session
+    }
+
+    /// Decodes the body.
+    ///
+    /// Trailing bytes are ignored, as in Kafka: librdkafka 2.12 and 2.16 append three to an all-topics Metadata request.
+    pub(crate) fn decode<M: Message<'a>>(&self) -> Result<M, RequestError> {
+        let ReplyTo { api, version, .. } = self.to;
+        M::decode(&mut self.body.clone(), version).map_err(|error| RequestError::Decode { api, version, error })
+    }
+
+    /// Rejects a request with more than [`REQUEST_ENTRIES_MAX`] topics, partitions or other entries.
+    pub(crate) fn check_entries(&self, entries: usize) -> Result<(), RequestError> {
+        if entries > REQUEST_ENTRIES_MAX {
+            return Err(RequestError::TooManyEntries { api: self.to.api, entries });
+        }
+        Ok(())
+    }
+}

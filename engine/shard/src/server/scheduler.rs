@@ -1,0 +1,211 @@
+//! Admission control: decides which request is dispatched next, and queues the others under back-pressure.
+//!
+//! Invariants:
+//! - A connection is in at most one queue.
+//! - Only Produce requests wait for log capacity. They are served in arrival order, whichever shard they came from.
+
+use alloc::collections::{BTreeMap, VecDeque};
+
+use super::connection::Connection;
+use super::connections::Connections;
+use super::read_memory::ReadMemory;
+use super::scatter_gather::ForwardedRequests;
+use crate::context::Context;
+use crate::handlers::records::produce::SuspendedProduce;
+use crate::handlers::{ApiSpec, Request};
+use crate::types::{ConnectionId, RequestId};
+
+/// A source of requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Source {
+    Connection(ConnectionId),
+    SubRequest(RequestId),
+}
+
+/// The next unit of work.
+pub(super) enum Task {
+    /// Dispatch from the connection's backlog.
+    Dispatch(ConnectionId),
+    /// Continue the request returned by [`Scheduler::take_suspended`].
+    Resume(Source),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Scheduler {
+    /// Connections with a request that can be dispatched.
+    ready: VecDeque<ConnectionId>,
+    /// Sources whose next Produce request waits for log capacity.
+    blocked_producers: VecDeque<Source>,
+    /// Requests of blocked producers that are not in a backlog, with their progress if they have started.
+    suspended: BTreeMap<Source, (Request, Option<SuspendedProduce>)>,
+    /// Connections whose next response may be large, while the read memory is exhausted.
+    blocked_on_memory: VecDeque<ConnectionId>,
+    /// Connections whose next Produce request waits for other shards to release forwarded frames.
+    blocked_on_forwarding: VecDeque<ConnectionId>,
+}
+
+impl Scheduler {
+    /// Returns whether the connection's next request may be dispatched. Queues it if a shard-wide limit prevents that.
+    pub(super) fn admit(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: ConnectionId,
+        connection: &mut Connection,
+        memory: &ReadMemory,
+        forwarded: &ForwardedRequests,
+    ) -> bool {
+        let Some(frame) = connection.next_frame() else { return false };
+        let api = ApiSpec::of_frame(frame);
+        // Leave the head of the queue first, so that waiting for another resource does not block other producers.
+        let was_first = self.blocked_producers.front() == Some(&Source::Connection(id));
+        if was_first {
+            self.blocked_producers.pop_front();
+            connection.dequeue();
+        }
+        if connection.is_sending() && memory.is_over_soft_limit(cx) {
+            // Retried when the connection drains.
+            return false;
+        }
+        // Unknown APIs are rejected when the header is decoded.
+        let Some(api) = api else { return true };
+        if api.has_large_response && memory.is_over_hard_limit(cx) {
+            self.blocked_on_memory.extend(connection.enqueue().then_some(id));
+            return false;
+        }
+        if !api.appends_records {
+            return true;
+        }
+        if forwarded.is_full(cx) {
+            self.blocked_on_forwarding.extend(connection.enqueue().then_some(id));
+            return false;
+        }
+        let is_admitted = (was_first || self.blocked_producers.is_empty()) && cx.logs.can_accept(0);
+        if !is_admitted && connection.enqueue() {
+            match was_first {
+                true => self.blocked_producers.push_front(Source::Connection(id)),
+                false => self.blocked_producers.push_back(Source::Connection(id)),
+            }
+        }
+        is_admitted
+    }
+
+    /// Returns a request from another shard if it may be dispatched, and queues it otherwise.
+    pub(super) fn admit_subrequest(&mut self, cx: &mut Context<'_>, request: Request) -> Option<Request> {
+        let appends_records = ApiSpec::of_frame(&request.frame).is_some_and(|api| api.appends_records);
+        if !appends_records || self.blocked_producers.is_empty() && cx.logs.can_accept(0) {
+            return Some(request);
+        }
+        let source = Source::SubRequest(request.id);
+        self.blocked_producers.push_back(source);
+        self.suspended.insert(source, (request, None));
+        None
+    }
+
+    /// Queues the connection if it has a request that can be dispatched.
+    pub(super) fn wake(&mut self, id: ConnectionId, connection: &mut Connection) {
+        if connection.next_frame().is_some() && connection.enqueue() {
+            self.ready.push_back(id);
+        }
+    }
+
+    /// Puts a partly appended request at the head of the producer queue. `connection` is `None` for a sub-request.
+    pub(super) fn suspend(&mut self, connection: Option<&mut Connection>, request: Request, produce: SuspendedProduce) {
+        let source = connection.map_or(Source::SubRequest(request.id), |connection| {
+            connection.set_weight(request.id.number, request.frame.len());
+            connection.block(true);
+            assert!(connection.enqueue(), "connection is already queued");
+            Source::Connection(request.id.connection)
+        });
+        self.blocked_producers.push_front(source);
+        self.suspended.insert(source, (request, Some(produce)));
+    }
+
+    /// Removes the request of a [`Task::Resume`] and unblocks its connection.
+    pub(super) fn take_suspended(
+        &mut self,
+        source: Source,
+        connections: &mut Connections,
+    ) -> (Request, Option<SuspendedProduce>) {
+        assert_eq!(self.blocked_producers.pop_front(), Some(source), "producers resume in order");
+        if let Source::Connection(id) = source {
+            let connection = connections.get(id).expect("suspended requests are removed with their connection");
+            connection.dequeue();
+            connection.block(false);
+        }
+        self.suspended.remove(&source).expect("request is suspended")
+    }
+
+    /// Returns the next task, preferring those that were blocked.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        connections: &mut Connections,
+        memory: &ReadMemory,
+        forwarded: &ForwardedRequests,
+    ) -> Option<Task> {
+        if let Some(task) = self.poll_producer(cx, connections) {
+            return Some(task);
+        }
+        let id = (self.blocked_on_memory.pop_front_if(|_| !memory.is_over_hard_limit(cx)))
+            .or_else(|| self.blocked_on_forwarding.pop_front_if(|_| !forwarded.is_full(cx)))
+            .or_else(|| self.ready.pop_front())?;
+        if let Some(connection) = connections.get(id) {
+            connection.dequeue();
+        }
+        Some(Task::Dispatch(id))
+    }
+
+    /// Returns the first blocked producer if the log has capacity for it. It stays at the head of the queue.
+    fn poll_producer(&mut self, cx: &mut Context<'_>, connections: &mut Connections) -> Option<Task> {
+        loop {
+            let source = *self.blocked_producers.front()?;
+            if let Some((_, produce)) = self.suspended.get(&source) {
+                let next_bytes = produce.as_ref().map_or(0, |produce| produce.next_bytes);
+                return cx.logs.can_accept(next_bytes).then_some(Task::Resume(source));
+            }
+            if let Source::Connection(id) = source
+                && let Some(connection) = connections.get(id)
+            {
+                if connection.next_frame().is_some() {
+                    return cx.logs.can_accept(0).then_some(Task::Dispatch(id));
+                }
+                connection.dequeue();
+            }
+            self.blocked_producers.pop_front();
+        }
+    }
+
+    /// Drops the connection's suspended request, if any.
+    pub(super) fn cancel(&mut self, id: ConnectionId) {
+        self.suspended.remove(&Source::Connection(id));
+    }
+
+    /// Removes a connection from all queues.
+    pub(super) fn remove(&mut self, id: ConnectionId) {
+        self.blocked_producers.retain(|queued| *queued != Source::Connection(id));
+        for queue in [&mut self.ready, &mut self.blocked_on_memory, &mut self.blocked_on_forwarding] {
+            queue.retain(|queued| *queued != id);
+        }
+    }
+
+    pub(super) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    pub(super) fn has_suspended(&self) -> bool {
+        !self.suspended.is_empty()
+    }
+
+    pub(super) fn blocked_producers(&self) -> usize {
+        self.blocked_producers.len()
+    }
+
+    pub(super) fn blocked_on_memory(&self) -> usize {
+        self.blocked_on_memory.len()
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.ready.len() + self.blocked_producers() + self.blocked_on_memory() + self.blocked_on_forwarding.len()
+    }
+}

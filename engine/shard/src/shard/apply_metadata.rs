@@ -1,0 +1,206 @@
+//! Applies committed metadata changes to the shard's logs, configuration, quotas and services.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::net::IpAddr;
+
+use corelog_replication::controller::{CONNECTION_CREATION_RATE, Rejection};
+use corelog_replication::ids::{BrokerId, PartitionIndex};
+use corelog_replication::metadata::{
+    ApplyError, ConfigResource, MetadataChange, MetadataDelta, MetadataImage, QuotaName, TopicImage,
+};
+
+use super::Shard;
+use crate::config::{BrokerConfig, TopicConfig, is_inert, is_inert_for_groups};
+use crate::io::{Action, LogLevel};
+use crate::storage::Logs;
+use crate::types::ShardTopology;
+
+/// Stored as set, even if it exceeds the limit that the broker enforces.
+const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
+
+impl Shard {
+    pub(super) fn apply_delta_or_error(
+        &mut self,
+        delta: Result<MetadataDelta, ApplyError>,
+        actions: &mut Vec<Action>,
+    ) -> Result<(), Rejection> {
+        let outcome = match &delta {
+            Ok(delta) => {
+                self.apply_delta(delta, actions);
+                Ok(())
+            }
+            Err(error) => Err(Rejection::from(error)),
+        };
+        self.logs.set_metadata_offset(self.metadata.image().offset().0);
+        outcome
+    }
+
+    fn apply_delta(&mut self, delta: &MetadataDelta, actions: &mut Vec<Action>) {
+        let mut broker_changed = false;
+        for change in &delta.changes {
+            match change {
+                MetadataChange::TopicDeleted(topic) => {
+                    for partition in topic.partitions() {
+                        if let Some(id) = self.logs.find(topic.id(), partition.index.0) {
+                            self.logs.remove(id, actions);
+                        }
+                    }
+                    self.services.coordinator.topic_deleted(topic);
+                }
+                MetadataChange::TopicCreated(topic) => {
+                    let config = topic_config(&self.config, topic, actions);
+                    warn_of_message_bytes(topic, &config, self.seat.is_first(), actions);
+                    create_partitions(&mut self.logs, self.seat, topic, PartitionIndex(0), self.node, &config);
+                }
+                MetadataChange::PartitionsAdded { topic, first } => {
+                    let config = topic_config(&self.config, topic, actions);
+                    create_partitions(&mut self.logs, self.seat, topic, *first, self.node, &config);
+                }
+                MetadataChange::TopicConfigChanged { topic, keys } => {
+                    let config = topic_config(&self.config, topic, actions);
+                    let is_touched = keys.iter().any(|key| key == MAX_MESSAGE_BYTES);
+                    warn_of_message_bytes(topic, &config, is_touched && self.seat.is_first(), actions);
+                    for partition in topic.partitions() {
+                        if let Some(id) = self.logs.find(topic.id(), partition.index.0) {
+                            self.logs.reconfigure(id, config.clone());
+                        }
+                    }
+                }
+                MetadataChange::LeaderEpochsRaised { topic, partitions } => {
+                    for index in partitions {
+                        let epoch = topic.partition(*index).map(|p| p.leader_epoch.0);
+                        if let (Some(id), Some(epoch)) = (self.logs.find(topic.id(), index.0), epoch) {
+                            self.logs.set_leader_epoch(id, epoch);
+                        }
+                    }
+                }
+                MetadataChange::BrokerConfigChanged { key, value } => {
+                    broker_changed = true;
+                    warn_of_inert(key, value.is_some() && self.seat.is_first(), actions);
+                }
+                MetadataChange::OwnBrokerConfigChanged { broker_id, key, value } => {
+                    let is_ours = *broker_id == self.node;
+                    broker_changed |= is_ours;
+                    warn_of_inert(key, value.is_some() && is_ours && self.seat.is_first(), actions);
+                }
+                // Nothing in a shard depends on these.
+                MetadataChange::BrokerRegistered(_)
+                | MetadataChange::NextProducerIdRaised(_)
+                | MetadataChange::FeatureLevelChanged { .. } => {}
+                MetadataChange::ResourceConfigChanged { resource, configs } => match resource {
+                    ConfigResource::ClientMetrics(name) => self.services.telemetry.set(name, configs),
+                    ConfigResource::Group(name) => {
+                        warn_of_inert_for_group(name, configs, self.seat.is_first(), actions)
+                    }
+                },
+                MetadataChange::ClientQuotaChanged { entity, limits } => {
+                    self.quotas.set(entity, limits);
+                    self.bounds_changed |= entity.ip.is_some();
+                }
+            }
+        }
+        if broker_changed {
+            self.reconfigure(actions);
+        }
+    }
+
+    /// Acts on the settings of this broker as the metadata has them now.
+    fn reconfigure(&mut self, actions: &mut Vec<Action>) {
+        self.bounds_changed = true;
+        // What does not fit is reported once for all shards.
+        let mut ignored = Vec::new();
+        let actions = if self.seat.is_first() { actions } else { &mut ignored };
+        for message in set_dynamic(&mut self.config, self.metadata.image(), self.node) {
+            actions.push(Action::Log { level: LogLevel::Warn, message });
+        }
+        self.logs.set_producer_expiration(self.config.producer_id_expiration_ms);
+        self.logs.set_cleaner(self.config.cleaner);
+        for topic in self.metadata.image().topics() {
+            let config = topic_config(&self.config, topic, actions);
+            for partition in topic.partitions() {
+                if let Some(id) = self.logs.find(topic.id(), partition.index.0) {
+                    self.logs.reconfigure(id, config.clone());
+                }
+            }
+        }
+    }
+}
+
+/// Puts in force what was set for brokers while they ran. Says what of it cannot be.
+pub(crate) fn set_dynamic(config: &mut BrokerConfig, image: &MetadataImage, node: BrokerId) -> Vec<String> {
+    let refused = config.set_dynamic(image.broker_configs(), &image.configs_of_broker(node));
+    let mut told: Vec<String> =
+        refused.iter().map(|error| format!("a setting of this broker is left out: {error}")).collect();
+    // It is kept, and shown as it was set.
+    told.extend(config.check_message_bytes().err().map(|error| format!("{error}; longer batches are refused")));
+    told
+}
+
+/// How many connections an address may open in a second, by the quotas of the metadata.
+pub(super) fn ip_rates(image: &MetadataImage) -> Vec<(Option<IpAddr>, u32)> {
+    let of_address = image.quotas().iter().filter_map(|(entity, limits)| Some((entity.ip.as_ref()?, limits)));
+    let rates = of_address.filter_map(|(ip, limits)| {
+        let rate = limits.get(CONNECTION_CREATION_RATE)?.value() as u32;
+        match ip {
+            QuotaName::Default => Some((None, rate)),
+            QuotaName::Named(ip) => Some((Some(ip.parse().ok()?), rate)),
+        }
+    });
+    rates.collect()
+}
+
+/// Says which settings of a group change nothing.
+fn warn_of_inert_for_group(name: &str, configs: &BTreeMap<String, String>, is_first: bool, actions: &mut Vec<Action>) {
+    let inert: Vec<&str> = configs.keys().map(String::as_str).filter(|key| is_inert_for_groups(key)).collect();
+    if is_first && !inert.is_empty() {
+        let message = format!("group {name}: without effect in this version: {}", inert.join(", "));
+        actions.push(Action::Log { level: LogLevel::Warn, message });
+    }
+}
+
+/// Says so when a topic has got a `max.message.bytes` of its own that is more than the broker takes.
+fn warn_of_message_bytes(topic: &TopicImage, config: &TopicConfig, is_told: bool, actions: &mut Vec<Action>) {
+    if let Err(error) = config.check_message_bytes()
+        && is_told
+        && topic.configs().contains_key(MAX_MESSAGE_BYTES)
+    {
+        let message = format!("topic {}: {error}; longer batches are refused", topic.name());
+        actions.push(Action::Log { level: LogLevel::Warn, message });
+    }
+}
+
+/// Says so when a setting was given to a running broker that nothing here acts on.
+fn warn_of_inert(key: &str, is_set: bool, actions: &mut Vec<Action>) {
+    if is_set && is_inert(key) {
+        let message = format!("{key} was set for this broker, and has no effect in this version of Corelog");
+        actions.push(Action::Log { level: LogLevel::Warn, message });
+    }
+}
+
+/// What is in force for a topic; what no longer fits is reported.
+pub(crate) fn topic_config(config: &BrokerConfig, topic: &TopicImage, actions: &mut Vec<Action>) -> TopicConfig {
+    let (in_force, ignored) = config.topic_defaults.with_stored(topic.configs());
+    for error in ignored {
+        let message = format!("topic {}: {error}; the broker's default is in force", topic.name());
+        actions.push(Action::Log { level: LogLevel::Warn, message });
+    }
+    in_force
+}
+
+/// Adds the partitions of a topic that this node leads and this shard owns, from `first` on.
+pub(crate) fn create_partitions(
+    logs: &mut Logs,
+    seat: ShardTopology,
+    topic: &TopicImage,
+    first: PartitionIndex,
+    node: BrokerId,
+    config: &TopicConfig,
+) {
+    let is_ours = |index: PartitionIndex| index >= first && seat.owns(topic.id(), index.0);
+    for partition in topic.partitions().iter().filter(|p| p.leader == node && is_ours(p.index)) {
+        logs.create(topic.id(), topic.name(), partition.index.0, partition.leader_epoch.0, config.clone());
+    }
+}

@@ -1,0 +1,138 @@
+//! The clean shutdown state machine.
+//!
+//! All shards drain their requests before any starts write-back. After all have written back, the metadata shard closes
+//! the metadata log, and only then marks the superblock clean.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use crate::handlers::Env;
+use crate::handlers::messages::Body;
+use crate::ids::Ids;
+use crate::io::{Action, IoError, LogLevel, OpId, OpOwner};
+use crate::partition::replica;
+use crate::server::KafkaServer;
+use crate::storage::superblock::Superblock;
+use crate::types::METADATA_SHARD;
+
+/// Time allowed for in-flight requests to complete.
+const DRAIN_TIMEOUT_US: u64 = 5_000_000;
+/// Time for which write-back is retried on a full disk.
+const DISK_FULL_TIMEOUT_US: u64 = 5_000_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Running,
+    Draining { until_us: u64 },
+    OthersDraining,
+    WritingBack { since_us: u64 },
+    OthersWritingBack,
+    ClosingMetadata,
+    MarkingClean { op: OpId },
+    Done,
+}
+
+pub(super) struct Shutdown {
+    phase: Phase,
+    /// Present on the metadata shard only.
+    superblock: Option<Superblock>,
+    /// On the metadata shard, the number of other shards that have drained. Elsewhere, 1 once all have.
+    drained: u32,
+    /// On the metadata shard, the number of other shards that have finished write-back.
+    written_back: u32,
+}
+
+impl Shutdown {
+    pub(super) fn new(superblock: Option<Superblock>) -> Self {
+        Self { phase: Phase::Running, superblock, drained: 0, written_back: 0 }
+    }
+
+    pub(super) fn has_begun(&self) -> bool {
+        self.phase != Phase::Running
+    }
+
+    /// Once write-back has started, the origin of any late sub-request has already abandoned it.
+    pub(super) fn accepts_subrequests(&self) -> bool {
+        matches!(self.phase, Phase::Running | Phase::Draining { .. } | Phase::OthersDraining)
+    }
+
+    pub(super) fn begin(&mut self, env: &mut Env<'_>, server: &mut KafkaServer) {
+        if !self.has_begun() {
+            self.phase = Phase::Draining { until_us: env.cx.now.monotonic_us + DRAIN_TIMEOUT_US };
+            env.services.coordinator.stop(&mut env.cx);
+            server.handle_stop(env);
+        }
+    }
+
+    pub(super) fn handle_drained(&mut self) {
+        self.drained += 1;
+    }
+
+    pub(super) fn handle_written_back(&mut self) {
+        self.written_back += 1;
+    }
+
+    /// Handles the completion of the superblock write.
+    pub(super) fn handle_completion(&mut self, op: OpId, error: Option<IoError>, actions: &mut Vec<Action>) {
+        assert_eq!(self.phase, Phase::MarkingClean { op });
+        if let Some(error) = error {
+            let message = format!("failed to record the clean shutdown: {error}");
+            actions.push(Action::Log { level: LogLevel::Error, message });
+        }
+        self.phase = Phase::Done;
+        actions.push(Action::Stopped);
+    }
+
+    pub(super) fn next_deadline_us(&self) -> Option<u64> {
+        if let Phase::Draining { until_us } = self.phase { Some(until_us) } else { None }
+    }
+
+    /// Advances through as many phases as possible.
+    pub(super) fn poll(&mut self, Env { services, cx }: &mut Env<'_>, server: &mut KafkaServer) {
+        let (now_us, is_metadata_shard, others) = (cx.now.monotonic_us, cx.seat.is_first(), cx.seat.shards - 1);
+        if let Phase::Draining { until_us } = self.phase
+            && (server.is_idle() || now_us >= until_us)
+        {
+            self.phase = Phase::OthersDraining;
+            if !is_metadata_shard {
+                services.outbox.send(METADATA_SHARD, Body::Idle, cx.actions);
+            }
+        }
+        let all_drained = if is_metadata_shard { self.drained >= others } else { self.drained > 0 };
+        if self.phase == Phase::OthersDraining && all_drained {
+            if is_metadata_shard {
+                cx.seat.others().for_each(|to| services.outbox.send(to, Body::WriteBack, cx.actions));
+            }
+            server.abandon_metadata_writes();
+            cx.logs.begin_stop();
+            self.phase = Phase::WritingBack { since_us: now_us };
+            cx.logs.poll(cx.now, &replica::high_watermark, cx.actions);
+        }
+        if let Phase::WritingBack { since_us } = self.phase {
+            if cx.logs.is_stopped() {
+                self.phase = Phase::OthersWritingBack;
+            } else if cx.logs.is_out_of_space() && now_us >= since_us + DISK_FULL_TIMEOUT_US {
+                self.phase = Phase::Done;
+                let message = "stopped without writing everything back: the disk is full or a path is blocked (see \
+                    earlier messages); the remaining records will be recovered from the journal at the next startup";
+                cx.actions.push(Action::Fatal { message: message.into() });
+            }
+        }
+        if self.phase == Phase::OthersWritingBack {
+            if !is_metadata_shard {
+                services.outbox.send(METADATA_SHARD, Body::WrittenBack, cx.actions);
+                self.phase = Phase::Done;
+                cx.actions.push(Action::Stopped);
+            } else if self.written_back == others {
+                self.phase = Phase::ClosingMetadata;
+            }
+        }
+        if self.phase == Phase::ClosingMetadata && cx.metadata.close(cx.now, cx.actions) {
+            let ids = &mut Ids::owned_by(cx.seat.me, OpOwner::Superblock);
+            let op = ids.op();
+            let steps = self.superblock.as_mut().expect("the metadata shard owns the superblock").mark_clean(ids);
+            cx.actions.push(Action::Io { op, steps: steps.into() });
+            self.phase = Phase::MarkingClean { op };
+        }
+    }
+}
