@@ -1,6 +1,6 @@
 //! The APIs this broker has: key, name, versions.
 //!
-//! One line of a table at the end per API. The ranges are those of Kafka 4.4. An API is an [`ApiKey`] once every one of its
+//! Generated from [`crate::api_table`]. The ranges are those of Kafka 4.4. An API is an [`ApiKey`] once every one of its
 //! versions is served; until then, if its messages are here already, it is an [`UnservedApi`], which no header and no
 //! answer to ApiVersions can name.
 
@@ -12,7 +12,7 @@ macro_rules! api_keys {
     ($(
         $(#[$meta:meta])*
         $name:ident = $key:literal, versions $min:literal - $max:literal, advertised from $advertised:literal,
-            flexible $($flexible:literal)? $(+)? $($none:ident)?;
+            flexible $($flexible:literal)? $(+)? $($none:ident)?; $module:ident $request:ident $response:ident;
     )*) => {
         /// An API of the protocol.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -85,7 +85,7 @@ macro_rules! unserved_apis {
     ($(
         $(#[$meta:meta])*
         $name:ident = $key:literal, versions $min:literal - $max:literal, advertised from $advertised:literal,
-            flexible $($flexible:literal)? $(+)? $($none:ident)?;
+            flexible $($flexible:literal)? $(+)? $($none:ident)?; $module:ident $request:ident $response:ident;
     )*) => {
         // Each API is a constant with Kafka's name.
         #[allow(non_upper_case_globals)]
@@ -176,107 +176,14 @@ impl fmt::Display for ApiKey {
     }
 }
 
-api_keys! {
-    /// Appends record batches to partitions.
-    Produce = 0, versions 3-13, advertised from 0, flexible 9+;
-    /// Reads record batches of partitions, waiting for them if wanted.
-    Fetch = 1, versions 4-18, advertised from 4, flexible 12+;
-    /// Finds offsets by timestamp.
-    ListOffsets = 2, versions 1-11, advertised from 1, flexible 6+;
-    /// Describes brokers, topics and partitions.
-    Metadata = 3, versions 0-13, advertised from 0, flexible 9+;
-    /// Keeps how far a group has read.
-    OffsetCommit = 8, versions 2-10, advertised from 2, flexible 8+;
-    /// Tells how far groups have read.
-    OffsetFetch = 9, versions 1-10, advertised from 1, flexible 6+;
-    /// Finds the brokers that coordinate groups, transactions or share partitions.
-    FindCoordinator = 10, versions 0-6, advertised from 0, flexible 3+;
-    /// Makes a client a member of a group.
-    JoinGroup = 11, versions 0-9, advertised from 0, flexible 6+;
-    /// Says that a member of a group is alive.
-    Heartbeat = 12, versions 0-4, advertised from 0, flexible 4+;
-    /// Takes members out of a group.
-    LeaveGroup = 13, versions 0-5, advertised from 0, flexible 4+;
-    /// Brings a group's members their parts of the assignment.
-    SyncGroup = 14, versions 0-5, advertised from 0, flexible 4+;
-    /// Describes groups and their members.
-    DescribeGroups = 15, versions 0-6, advertised from 0, flexible 5+;
-    /// Names the groups that a broker coordinates.
-    ListGroups = 16, versions 0-5, advertised from 0, flexible 3+;
-    /// Says which APIs and versions the broker has; the first request of a connection.
-    ApiVersions = 18, versions 0-5, advertised from 0, flexible 3+;
-    /// Creates topics.
-    CreateTopics = 19, versions 2-7, advertised from 2, flexible 5+;
-    /// Deletes topics.
-    DeleteTopics = 20, versions 1-6, advertised from 1, flexible 4+;
-    /// Moves log start offsets up.
-    DeleteRecords = 21, versions 0-2, advertised from 0, flexible 2+;
-    /// Gives a producer its id and epoch. Version 6 (KIP-939) is not stable in Kafka 4.4 and not advertised there.
-    InitProducerId = 22, versions 0-5, advertised from 0, flexible 2+;
-    /// Finds the ends of leader epochs.
-    OffsetForLeaderEpoch = 23, versions 2-4, advertised from 2, flexible 4+;
-    /// Describes the rules that say who may do what.
-    DescribeAcls = 29, versions 1-3, advertised from 1, flexible 2+;
-    /// Adds such rules.
-    CreateAcls = 30, versions 1-3, advertised from 1, flexible 2+;
-    /// Removes such rules.
-    DeleteAcls = 31, versions 1-3, advertised from 1, flexible 2+;
-    /// Describes settings and where they come from.
-    DescribeConfigs = 32, versions 1-4, advertised from 1, flexible 4+;
-    /// Replaces all settings of a resource.
-    AlterConfigs = 33, versions 0-2, advertised from 0, flexible 2+;
-    /// Moves replicas between the log directories of a broker.
-    AlterReplicaLogDirs = 34, versions 1-2, advertised from 1, flexible 2+;
-    /// Describes log directories and the replicas in them.
-    DescribeLogDirs = 35, versions 1-5, advertised from 1, flexible 2+;
-    /// Gives topics more partitions.
-    CreatePartitions = 37, versions 0-3, advertised from 0, flexible 2+;
-    /// Deletes groups without members.
-    DeleteGroups = 42, versions 0-3, advertised from 0, flexible 2+;
-    /// Elects leaders of partitions.
-    ElectLeaders = 43, versions 0-2, advertised from 0, flexible 2+;
-    /// Changes single settings.
-    IncrementalAlterConfigs = 44, versions 0-1, advertised from 0, flexible 1+;
-    /// Moves partitions to other replicas.
-    AlterPartitionReassignments = 45, versions 0-1, advertised from 0, flexible 0+;
-    /// Lists the partitions that are being moved.
-    ListPartitionReassignments = 46, versions 0-0, advertised from 0, flexible 0+;
-    /// Forgets how far a group has read.
-    OffsetDelete = 47, versions 0-0, advertised from 0, flexible none;
-    /// Describes the quotas of clients.
-    DescribeClientQuotas = 48, versions 0-1, advertised from 0, flexible 1+;
-    /// Changes the quotas of clients.
-    AlterClientQuotas = 49, versions 0-1, advertised from 0, flexible 1+;
-    /// Describes which users can log in with SCRAM.
-    DescribeUserScramCredentials = 50, versions 0-0, advertised from 0, flexible 0+;
-    /// Describes the quorum that keeps the metadata.
-    DescribeQuorum = 55, versions 0-2, advertised from 0, flexible 0+;
-    /// Changes the levels of features.
-    UpdateFeatures = 57, versions 0-2, advertised from 0, flexible 0+;
-    /// Describes the cluster.
-    DescribeCluster = 60, versions 0-2, advertised from 0, flexible 0+;
-    /// Describes the producers that partitions remember.
-    DescribeProducers = 61, versions 0-0, advertised from 0, flexible 0+;
-    /// Takes a broker out of the metadata.
-    UnregisterBroker = 64, versions 0-0, advertised from 0, flexible 0+;
-    /// Lists transactional producers.
-    ListTransactions = 66, versions 0-2, advertised from 0, flexible 0+;
-    /// Says which metrics a client is to push.
-    GetTelemetrySubscriptions = 71, versions 0-0, advertised from 0, flexible 0+;
-    /// Takes metrics of a client.
-    PushTelemetry = 72, versions 0-0, advertised from 0, flexible 0+;
-    /// Lists the resources that have settings.
-    ListConfigResources = 74, versions 0-1, advertised from 0, flexible 0+;
-    /// Describes topics and partitions, a page at a time.
-    DescribeTopicPartitions = 75, versions 0-0, advertised from 0, flexible 0+;
+macro_rules! define_apis {
+    (ApiKey $served:tt UnservedApi $unserved:tt) => {
+        api_keys! $served
+        unserved_apis! $unserved
+    };
 }
 
-// To serve one of these, move its line to the table above and take the word `unserved` out of its API file and of the
-// list of messages in `tests/generate`.
-unserved_apis! {
-    /// Describes transactional producers.
-    DescribeTransactions = 65, versions 0-0, advertised from 0, flexible 0+;
-}
+crate::api_table!(define_apis);
 
 #[cfg(test)]
 mod tests {

@@ -10,7 +10,7 @@
 //!    also use.
 //! 3. `handlers/GROUP/NAME.rs`: write `handle`, its tests and, if the request can wait, its delayed operation.
 //! 4. This file: declare the module and add it to `handlers!`, `EXPECTED_VERSIONS` and, if needed, `delayed_operations!`.
-//! 5. The differential test of the codec in `tests/compat`: list the fields of the messages.
+//! 5. `tests/compat/tests/protocol_oracles/messages.rs`: list the message fields for the differential test.
 
 pub(crate) mod delayed;
 pub(crate) mod messages;

@@ -117,11 +117,14 @@ macro_rules! convert {
 }
 
 macro_rules! entries {
-    ($($api:ident $($unserved:ident)?: $module:ident $request:ident $response:ident;)*) => {
-        vec![$(
-            entries!(@entry (entries!(@api $api $($unserved)?)) true [corelog_wire::api::$module] $request),
-            entries!(@entry (entries!(@api $api $($unserved)?)) false [corelog_wire::api::$module] $response),
-        )*]
+    ($($kind:ident {$(
+        $(#[$meta:meta])* $api:ident = $key:literal, versions $min:literal - $max:literal, advertised from $from:literal,
+        flexible $flexible:tt $(+)?; $module:ident $request:ident $response:ident;
+    )*})*) => {
+        vec![$($(
+            entries!(@entry ($kind::$api) true [corelog_wire::api::$module] $request),
+            entries!(@entry ($kind::$api) false [corelog_wire::api::$module] $response),
+        )*)*]
     };
     (without_api $($key:literal $($module:ident)::+ $message:ident;)*) => {
         vec![$(
@@ -133,12 +136,6 @@ macro_rules! entries {
                 served: None,
             }) false [corelog_wire::$($module)::+] $message),
         )*]
-    };
-    (@api $api:ident) => {
-        ApiKey::$api
-    };
-    (@api $api:ident unserved) => {
-        UnservedApi::$api
     };
     (@entry $api:tt $is_request:literal [$($module:tt)*] $message:ident) => {
         Entry {
@@ -158,56 +155,7 @@ macro_rules! entries {
 
 /// Both sides of every API, and the messages that belong to none.
 pub fn entries() -> Vec<Entry> {
-    let mut entries = entries! {
-        Produce: produce ProduceRequest ProduceResponse;
-        Fetch: fetch FetchRequest FetchResponse;
-        ListOffsets: list_offsets ListOffsetsRequest ListOffsetsResponse;
-        Metadata: metadata MetadataRequest MetadataResponse;
-        FindCoordinator: find_coordinator FindCoordinatorRequest FindCoordinatorResponse;
-        ApiVersions: api_versions ApiVersionsRequest ApiVersionsResponse;
-        CreateTopics: create_topics CreateTopicsRequest CreateTopicsResponse;
-        DeleteTopics: delete_topics DeleteTopicsRequest DeleteTopicsResponse;
-        DeleteRecords: delete_records DeleteRecordsRequest DeleteRecordsResponse;
-        InitProducerId: init_producer_id InitProducerIdRequest InitProducerIdResponse;
-        OffsetForLeaderEpoch: offset_for_leader_epoch OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse;
-        DescribeConfigs: describe_configs DescribeConfigsRequest DescribeConfigsResponse;
-        AlterConfigs: alter_configs AlterConfigsRequest AlterConfigsResponse;
-        DescribeLogDirs: describe_log_dirs DescribeLogDirsRequest DescribeLogDirsResponse;
-        CreatePartitions: create_partitions CreatePartitionsRequest CreatePartitionsResponse;
-        IncrementalAlterConfigs: incremental_alter_configs IncrementalAlterConfigsRequest IncrementalAlterConfigsResponse;
-        DescribeCluster: describe_cluster DescribeClusterRequest DescribeClusterResponse;
-        DescribeTopicPartitions: describe_topic_partitions DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse;
-        OffsetCommit: offset_commit OffsetCommitRequest OffsetCommitResponse;
-        OffsetFetch: offset_fetch OffsetFetchRequest OffsetFetchResponse;
-        JoinGroup: join_group JoinGroupRequest JoinGroupResponse;
-        Heartbeat: heartbeat HeartbeatRequest HeartbeatResponse;
-        LeaveGroup: leave_group LeaveGroupRequest LeaveGroupResponse;
-        SyncGroup: sync_group SyncGroupRequest SyncGroupResponse;
-        DescribeGroups: describe_groups DescribeGroupsRequest DescribeGroupsResponse;
-        ListGroups: list_groups ListGroupsRequest ListGroupsResponse;
-        DeleteGroups: delete_groups DeleteGroupsRequest DeleteGroupsResponse;
-        OffsetDelete: offset_delete OffsetDeleteRequest OffsetDeleteResponse;
-        AlterReplicaLogDirs: alter_replica_log_dirs AlterReplicaLogDirsRequest AlterReplicaLogDirsResponse;
-        ElectLeaders: elect_leaders ElectLeadersRequest ElectLeadersResponse;
-        AlterPartitionReassignments: alter_partition_reassignments AlterPartitionReassignmentsRequest AlterPartitionReassignmentsResponse;
-        ListPartitionReassignments: list_partition_reassignments ListPartitionReassignmentsRequest ListPartitionReassignmentsResponse;
-        DescribeClientQuotas: describe_client_quotas DescribeClientQuotasRequest DescribeClientQuotasResponse;
-        AlterClientQuotas: alter_client_quotas AlterClientQuotasRequest AlterClientQuotasResponse;
-        DescribeAcls: describe_acls DescribeAclsRequest DescribeAclsResponse;
-        CreateAcls: create_acls CreateAclsRequest CreateAclsResponse;
-        DeleteAcls: delete_acls DeleteAclsRequest DeleteAclsResponse;
-        DescribeUserScramCredentials: describe_user_scram_credentials DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse;
-        DescribeQuorum: describe_quorum DescribeQuorumRequest DescribeQuorumResponse;
-        UpdateFeatures: update_features UpdateFeaturesRequest UpdateFeaturesResponse;
-        DescribeProducers: describe_producers DescribeProducersRequest DescribeProducersResponse;
-        UnregisterBroker: unregister_broker UnregisterBrokerRequest UnregisterBrokerResponse;
-        DescribeTransactions unserved: describe_transactions DescribeTransactionsRequest DescribeTransactionsResponse;
-        ListTransactions: list_transactions ListTransactionsRequest ListTransactionsResponse;
-        GetTelemetrySubscriptions: get_telemetry_subscriptions GetTelemetrySubscriptionsRequest GetTelemetrySubscriptionsResponse;
-        PushTelemetry: push_telemetry PushTelemetryRequest PushTelemetryResponse;
-        ListConfigResources: list_config_resources ListConfigResourcesRequest ListConfigResourcesResponse;
-    };
-    assert_eq!(entries.len(), 2 * (ApiKey::ALL.len() + UnservedApi::ALL.len()), "an API is missing here");
+    let mut entries = corelog_wire::api_table!(entries);
     entries.extend(entries! {
         without_api
         1 consumer_offsets OffsetCommitKey;
