@@ -1,9 +1,9 @@
-//! What producing and fetching cost in memory: allocations are counted while the shard handles requests.
+//! Allocation budgets of the Produce and Fetch paths.
 //!
-//! A copy of records needs a place to go. So the bytes that are allocated while nothing can be used again bound the
-//! copies, and the allocations of a shard in steady state say what a request costs besides.
+//! Before any buffer is recycled, allocated bytes bound the number of record copies. In steady state, allocation counts
+//! measure the per-request overhead.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::cell::Cell;
 
@@ -22,12 +22,12 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
 const TOPIC: TopicId = TopicId([5; 16]);
 const VERSION: i16 = 13;
-/// A batch of 64 KiB, which the journal does not copy.
+/// Records in a 64 KiB batch, which the journal references without copying.
 const LARGE: usize = 300;
-/// One that it copies.
+/// Records in a batch small enough for the journal to copy.
 const SMALL: usize = 10;
 
-/// What calls of the shard allocated.
+/// Allocations made inside the shard.
 #[derive(Clone, Copy, Debug, Default)]
 struct Cost {
     allocations: u64,
@@ -51,7 +51,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// With a batch of so many records of 200 bytes.
+    /// Starts a node and builds a batch of `records` 200-byte records.
     fn new(records: usize) -> Self {
         let mut config = BrokerConfig::default();
         for (key, value) in
@@ -83,7 +83,7 @@ impl Bench {
         Self { node, connection, batch: builder.build() }
     }
 
-    /// Sends the batch, and returns what that and everything until the answer cost.
+    /// Produces the batch and returns the cost up to the response.
     fn produce(&mut self) -> Cost {
         COST.take();
         let partitions = [PartitionProduceData { index: 0, records: Some(&self.batch) }];
@@ -95,7 +95,7 @@ impl Bench {
             if let Some(reply) = self.node.reply(self.connection) {
                 break reply;
             }
-            assert!(self.node.advance(), "nothing is left to do and nothing was answered");
+            assert!(self.node.advance(), "node is idle without a response");
         };
         let response: ProduceResponse<'_> = decode(ApiKey::Produce, VERSION, &reply);
         let topic = response.responses.first().unwrap();
@@ -103,7 +103,7 @@ impl Bench {
         COST.get()
     }
 
-    /// Reads all that fits into `max_bytes` from `offset` on; returns the bytes of records and what that cost.
+    /// Returns the number of record bytes fetched and the cost.
     fn fetch(&mut self, offset: i64, max_bytes: i32) -> (usize, Cost) {
         COST.take();
         let partitions = [FetchPartition {
@@ -125,9 +125,9 @@ impl Bench {
 }
 
 #[test]
-fn records_are_copied_once_on_their_way_in_and_not_at_all_on_their_way_out() {
+fn produce_copies_once_and_fetch_never() {
     let mut bench = Bench::new(LARGE);
-    // Nothing was released yet that could be used again: every copy needs fresh memory.
+    // No buffer can be recycled yet, so every copy allocates.
     let bytes: u64 = (0..300).map(|_| bench.produce().bytes).sum();
     let sent = 300 * bench.batch.len() as u64;
     println!("{bytes} bytes were allocated for {sent} bytes of batches");
@@ -140,10 +140,10 @@ fn records_are_copied_once_on_their_way_in_and_not_at_all_on_their_way_out() {
 }
 
 #[test]
-fn a_produce_request_and_its_commit_allocate_nothing_in_steady_state_but_to_share_a_large_batch() {
+fn steady_state_produce_allocations() {
     for (records, allocations_max) in [(SMALL, 0), (LARGE, 1)] {
         let mut bench = Bench::new(records);
-        // Several times round the journal's ring and through the memory for the tail.
+        // Warm up: wrap the journal and the tail cache several times.
         for _ in 0..1_500 {
             bench.produce();
         }
@@ -156,7 +156,7 @@ fn a_produce_request_and_its_commit_allocate_nothing_in_steady_state_but_to_shar
 }
 
 #[test]
-fn a_fetch_in_steady_state_allocates_nothing_but_three_lists_of_many_pieces() {
+fn steady_state_fetch_allocations() {
     let mut bench = Bench::new(LARGE);
     for _ in 0..30 {
         bench.produce();

@@ -1,7 +1,6 @@
-//! The simulator runs: no promise is broken over some seeds, and the same seeds give the same run, event by event, whatever
-//! the number of processes. `CORELOG_SEEDS=n` runs so many.
+//! Simulator tests: invariants hold and runs are deterministic. `CORELOG_SEEDS` overrides the number of seeds.
 
-#![allow(clippy::unwrap_used, reason = "a test fails where something is not as expected")]
+#![allow(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -11,7 +10,7 @@ use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::plan::Plan;
 use corelog_tests::sim::world::World;
 
-/// Runs the simulator; its last line.
+/// Runs the simulator and returns its summary line.
 fn simulate(arguments: &[&str]) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_sim")).args(arguments).output().unwrap();
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -41,7 +40,7 @@ fn length() -> &'static [&'static str] {
 }
 
 #[test]
-fn speed_is_stated_for_200_requests_a_second_or_a_few_more() {
+fn steady_plan_request_rate() {
     let mut world = World::new(Plan::steady(1).without(&BTreeSet::new(), Some(Duration::from_secs(30))));
     world.run();
     assert_eq!(world.history.violation(), None);
@@ -49,7 +48,7 @@ fn speed_is_stated_for_200_requests_a_second_or_a_few_more() {
 }
 
 #[test]
-fn a_run_can_be_had_again_with_less_in_it() {
+fn runs_can_be_replayed_and_shrunk() {
     let arguments = [&["--seed", "2"], length()].concat();
     let whole = simulate(&arguments);
     assert_eq!(whole, simulate(&arguments));

@@ -1,7 +1,6 @@
-//! Every API that the broker advertises, in every version, with bodies good and bad: each gets an answer or a closed
-//! connection, and nothing that is sent here stops the broker or keeps it busy.
+//! Every advertised API version, with complete and truncated bodies, yields a response or a closed connection.
 //!
-//! The bodies are made from the schemas of the messages by a generator that is not the broker's own encoder.
+//! Bodies are generated from the message schemas, independently of the broker's encoder.
 
 use std::io::ErrorKind;
 
@@ -11,18 +10,17 @@ use corelog_wire::api_key::ApiKey;
 
 use corelog_wire_testing::{Entry, entries, generate};
 
-/// How many bodies of each kind are made of different choices.
+/// Random bodies per API version.
 const FULL_BODIES: u64 = 6;
-/// At how many places a body is cut off, at most.
+/// Approximate number of truncation points per body.
 const CUTS_MAX: usize = 24;
-/// How long a fetch may wait for records, whatever the generator has chosen.
+/// Overrides the generated `max_wait_ms` of Fetch requests.
 const FETCH_WAIT_MS: i32 = 5;
 
-/// What became of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     Answered,
-    /// No answer is due, and the next request is answered.
+    /// The connection stayed open without a response, as for acks=0.
     Silent,
     Closed,
 }
@@ -44,12 +42,12 @@ fn frame(api: ApiKey, version: i16, id: i32, body: &[u8]) -> Vec<u8> {
         frame.push(0);
     }
     frame.extend(body);
-    let length = i32::try_from(frame.len() - 4).expect("small frames");
+    let length = i32::try_from(frame.len() - 4).expect("in range");
     frame[..4].copy_from_slice(&length.to_be_bytes());
     frame
 }
 
-/// Sends a request, and behind it one that every broker answers.
+/// Sends a request followed by an ApiVersions sentinel.
 fn ask(client: &mut Client, api: ApiKey, version: i16, body: &[u8], answer: &Entry) -> Outcome {
     const ID: i32 = 7;
     const NEXT: i32 = 8;
@@ -64,28 +62,27 @@ fn ask(client: &mut Client, api: ApiKey, version: i16, body: &[u8], answer: &Ent
             Ok(frame) => frame,
             Err(error) => {
                 let hangs = matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock);
-                assert!(!hangs, "{api} version {version}: no answer to {body:?}");
+                assert!(!hangs, "{api} version {version}: no response to {body:?}");
                 return Outcome::Closed;
             }
         };
         let (id, rest) = frame.split_first_chunk().expect("a correlation id");
         match i32::from_be_bytes(*id) {
             ID => {
-                assert_eq!(outcome, Outcome::Silent, "{api} version {version} is answered once");
-                // Clients find out with ApiVersions how its answer is written: its header never changes.
+                assert_eq!(outcome, Outcome::Silent, "{api} version {version}: duplicate response");
+                // ApiVersions always uses response header v0.
                 let has_tags = version >= api.flexible_from() && api != ApiKey::ApiVersions;
                 let rest = &rest[usize::from(has_tags)..];
-                let left = (answer.decode)(rest, version).expect("a sound answer");
+                let left = (answer.decode)(rest, version).expect("decode response");
                 assert_eq!(left, 0, "{api} version {version}: {rest:?}");
                 outcome = Outcome::Answered;
             }
             NEXT => return outcome,
-            other => panic!("{api} version {version}: an answer to {other}, which nobody asked"),
+            other => panic!("{api} version {version}: unexpected correlation ID {other}"),
         }
     }
 }
 
-/// Keeps a generated fetch from waiting as long as it says.
 fn shorten_wait(api: ApiKey, version: i16, body: &mut [u8]) {
     let at = if version >= 15 { 0 } else { 4 };
     if api == ApiKey::Fetch
@@ -96,14 +93,14 @@ fn shorten_wait(api: ApiKey, version: i16, body: &mut [u8]) {
 }
 
 #[test]
-fn every_api_and_version_answers_or_closes() {
+fn every_api_version_responds_or_closes() {
     let mut broker = Options::new().start();
     let all = entries();
     let message = |api: ApiKey, is_request| {
         let mut found = all.iter().filter(|entry| entry.api.served == Some(api) && entry.is_request == is_request);
         found.next().expect("the messages of every API are listed")
     };
-    let connect = || Client::connect(broker.address()).expect("the broker is there");
+    let connect = || Client::connect(broker.address()).expect("connect");
     let mut client = connect();
     let (mut asked, mut whole, mut answered) = (0_u64, 0_u64, 0_u64);
     for api in ApiKey::ALL.iter().copied() {
@@ -118,7 +115,7 @@ fn every_api_and_version_answers_or_closes() {
                 outcome
             };
             if version < api.min_version() {
-                // Advertised for the sake of old clients, and refused.
+                // Advertised for compatibility with old clients, but not supported.
                 assert_eq!(ask(&[]), Outcome::Closed, "{api} version {version}");
                 continue;
             }
@@ -144,8 +141,8 @@ fn every_api_and_version_answers_or_closes() {
         }
     }
     assert!(asked > 5_000, "{asked} requests were sent");
-    // Some that are whole are refused by closing: a produce request that wants no answer cannot be told of an error.
-    assert!(answered * 20 > whole * 19, "{answered} of {whole} whole requests were answered");
+    // A failed Produce with acks=0 closes the connection instead of responding.
+    assert!(answered * 20 > whole * 19, "{answered} of {whole} complete requests got a response");
     drop(client);
     assert!(broker.stop().success(), "{}", broker.stderr());
     assert!(!broker.stderr().contains("panicked"), "{}", broker.stderr());

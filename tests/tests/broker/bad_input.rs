@@ -1,5 +1,4 @@
-//! Bad input against the real broker: whatever one client sends, memory stays bounded, the others are served, nothing
-//! wrong is stored, and the log says what happened.
+//! Input validation and resource limits: memory stays bounded, other clients are served, and no invalid data is stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Shutdown, SocketAddr};
@@ -22,14 +21,13 @@ const CREATE_VERSION: i16 = 4;
 const METADATA_VERSION: i16 = 9;
 /// `--memory` for each core.
 const MEMORY_MIB: u32 = 64;
-/// `--memory`, and the fixed amount beside it that `Linux-only.md` names.
+/// `--memory` plus the fixed process overhead.
 const RESIDENT_MAX: u64 = (2 * MEMORY_MIB as u64 + 128) << 20;
-/// An ordinary request is answered within this, whatever the others do. Where clients that do not read hold the memory for
-/// reads, they are thrown out after two seconds without progress, some at a time: how many that are depends on what the kernel
-/// takes off the broker's hands for each.
+/// Latency bound for a well-behaved client. Generous because stalled readers release their memory only on eviction, a
+/// few at a time, after two seconds without progress.
 const SERVED_MAX: Duration = Duration::from_secs(20);
 
-/// A broker with the least memory that it takes.
+/// Options with the minimum memory budget.
 fn options(cores: u32) -> Options {
     let memory = format!("{}M", MEMORY_MIB * cores);
     Options::new().cores(cores).argument("--memory").argument(&memory).environment("RUST_LOG", "info")
@@ -38,12 +36,12 @@ fn options(cores: u32) -> Options {
 fn start(cores: u32) -> Broker {
     let broker = options(cores).start();
     let mut client = connect(broker.address());
-    assert!(client.create_topic(TOPIC, 2).expect("an answer").is_none());
+    assert!(client.create_topic(TOPIC, 2).expect("response").is_none());
     broker
 }
 
 fn connect(address: SocketAddr) -> Client {
-    Client::connect(address).expect("a connection")
+    Client::connect(address).expect("connect")
 }
 
 fn batch(values: &[&[u8]], compression: Compression) -> Vec<u8> {
@@ -54,44 +52,44 @@ fn batch(values: &[&[u8]], compression: Compression) -> Vec<u8> {
     builder.build()
 }
 
-/// The CRC that belongs to changed bytes.
+/// Recomputes the batch CRC.
 fn with_crc(mut batch: Vec<u8>) -> Vec<u8> {
     let crc = crc32c::crc32c(&batch[21..]);
     batch[17..21].copy_from_slice(&crc.to_be_bytes());
     batch
 }
 
-/// What an ordinary client fetches: where another core has no memory for it in time, it is told so, and asks again.
+/// Fetches, retrying on retriable errors.
 fn fetch(address: SocketAddr, partition: i32, offset: i64) -> Fetched {
     let start = Instant::now();
     loop {
-        let fetched = connect(address).fetch(TOPIC, partition, offset, 1 << 20).expect("an answer");
+        let fetched = connect(address).fetch(TOPIC, partition, offset, 1 << 20).expect("response");
         if !fetched.error.is_retriable() || start.elapsed() >= SERVED_MAX {
             return fetched;
         }
     }
 }
 
-/// Whether an ordinary client is served, in time.
+/// Asserts that a produce and a fetch complete within [`SERVED_MAX`].
 fn is_served(address: SocketAddr) {
     let start = Instant::now();
     let mut client = connect(address);
-    let produced = client.produce(TOPIC, 1, Some(&batch(&[b"ordinary"], Compression::None))).expect("an answer");
+    let produced = client.produce(TOPIC, 1, Some(&batch(&[b"ordinary"], Compression::None))).expect("response");
     assert!(produced.error.is_none(), "{produced:?}");
     let fetched = fetch(address, 1, produced.base_offset);
     assert!(fetched.error.is_none() && !fetched.records.is_empty(), "{fetched:?}");
     assert!(start.elapsed() < SERVED_MAX, "served only after {:?}", start.elapsed());
 }
 
-/// Nothing was stored in the partition that is abused, memory is in bounds, others are served, and it ends cleanly.
+/// Asserts that partition 0 ends at `end`, memory is bounded, and the broker serves requests and stops cleanly.
 fn is_well(mut broker: Broker, end: i64) {
     is_served(broker.address());
-    let fetched = connect(broker.address()).fetch(TOPIC, 0, 0, 1 << 20).expect("an answer");
+    let fetched = connect(broker.address()).fetch(TOPIC, 0, 0, 1 << 20).expect("response");
     assert_eq!((fetched.error.code(), fetched.high_watermark), (0, end));
     let resident = broker.resident_bytes();
     println!("resident: {} KiB", resident / 1024);
     assert!(resident < RESIDENT_MAX, "{resident} bytes are resident");
-    assert!(broker.stop().success(), "it ends cleanly");
+    assert!(broker.stop().success(), "clean shutdown");
     assert!(!broker.stderr().contains("panicked"), "{}", broker.stderr());
 }
 
@@ -108,20 +106,20 @@ macro_rules! on_one_and_two_cores {
 }
 
 on_one_and_two_cores! {
-    frames_that_are_none_close_their_connection_only
-    wrong_batches_get_an_error_and_are_not_stored
+    malformed_frames_close_connection
+    invalid_batches_are_rejected
     decompressed_size_limit_is_enforced
     request_size_limit_is_enforced
-    ten_thousand_pipelined_requests_are_answered_in_order
-    #[ignore = "full tier"] slow_readers_and_half_open_connections_hold_little
-    #[ignore = "full tier"] thousands_of_idle_connections_are_held
-    a_second_broker_is_refused
-    a_stop_answers_what_is_in_flight
-    #[ignore = "full tier"] a_burst_of_topics_is_taken_as_far_as_there_is_room
-    a_log_that_cannot_be_written_ends_nothing
+    pipelined_responses_are_ordered
+    #[ignore = "full tier"] slow_readers_use_bounded_memory
+    #[ignore = "full tier"] idle_connections_stay_open
+    second_broker_fails_to_start
+    shutdown_completes_in_flight_requests
+    #[ignore = "full tier"] topic_creation_backpressure
+    unwritable_stderr_is_not_fatal
 }
 
-fn frames_that_are_none_close_their_connection_only(cores: u32) {
+fn malformed_frames_close_connection(cores: u32) {
     let broker = start(cores);
     let good = request_bytes(7, 3, &ApiVersionsRequest { client_software_name: "x", ..Default::default() });
     let mut random = Random::new(1);
@@ -141,7 +139,7 @@ fn frames_that_are_none_close_their_connection_only(cores: u32) {
         frame(&[0, 3, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xfe]),
         frame(&[0, 2, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 9]),
         frame(&[0, 0, 0, 3, 0, 0, 0, 1, 0xff, 0xff, 0xff, 0xff, 0, 1, 0, 0, 0, 9, 0, 0, 0, 9]),
-        // A client id of a length that is not there.
+        // Client ID length past the end of the frame.
         frame(&[0, 18, 0, 0, 0, 0, 0, 1, 0x7f, 0xff]),
     ];
     for _ in 0..100 {
@@ -151,14 +149,14 @@ fn frames_that_are_none_close_their_connection_only(cores: u32) {
     }
     for bytes in &bad {
         let mut client = connect(broker.address());
-        client.send_bytes(bytes).expect("sent");
+        client.send_bytes(bytes).expect("send request");
         client.stream().shutdown(Shutdown::Write).expect("half closed");
         assert!(client.is_closed_by_broker(), "{bytes:x?}");
     }
-    // A request that ends early, in each of its bytes.
+    // Every truncation of a valid request.
     for length in 0..good.len() {
         let mut client = connect(broker.address());
-        client.send_bytes(&good[..length]).expect("sent");
+        client.send_bytes(&good[..length]).expect("send request");
         client.stream().shutdown(Shutdown::Write).expect("half closed");
         assert!(client.is_closed_by_broker(), "after {length} bytes");
     }
@@ -168,10 +166,10 @@ fn frames_that_are_none_close_their_connection_only(cores: u32) {
 }
 
 fn frame(body: &[u8]) -> Vec<u8> {
-    [&i32::try_from(body.len()).expect("short").to_be_bytes(), body].concat()
+    [&i32::try_from(body.len()).expect("in range").to_be_bytes(), body].concat()
 }
 
-fn wrong_batches_get_an_error_and_are_not_stored(cores: u32) {
+fn invalid_batches_are_rejected(cores: u32) {
     let broker = start(cores);
     let good = batch(&[b"one", b"two", b"three"], Compression::None);
     let changed = |at: usize, bytes: &[u8]| {
@@ -182,7 +180,7 @@ fn wrong_batches_get_an_error_and_are_not_stored(cores: u32) {
     let mut cases: Vec<(&str, Option<Vec<u8>>)> = vec![
         ("null records", None),
         ("no records", Some(Vec::new())),
-        ("a bit of a value", Some(changed(good.len() - 3, b"X"))),
+        ("a corrupt value", Some(changed(good.len() - 3, b"X"))),
         ("a wrong CRC", Some(changed(17, &[1, 2, 3, 4]))),
         ("magic 0", Some(changed(16, &[0]))),
         ("magic 1", Some(changed(16, &[1]))),
@@ -195,9 +193,9 @@ fn wrong_batches_get_an_error_and_are_not_stored(cores: u32) {
         ("a wrong count", Some(with_crc(changed(57, &2_i32.to_be_bytes())))),
         ("a count that is too high", Some(with_crc(changed(57, &100_i32.to_be_bytes())))),
         ("a negative count", Some(with_crc(changed(57, &(-1_i32).to_be_bytes())))),
-        ("a count of none", Some(with_crc(changed(57, &0_i32.to_be_bytes())))),
+        ("a zero count", Some(with_crc(changed(57, &0_i32.to_be_bytes())))),
         ("unknown compression", Some(with_crc(changed(21, &7_i16.to_be_bytes())))),
-        ("compression that is none", Some(with_crc(changed(21, &1_i16.to_be_bytes())))),
+        ("uncompressed data marked as gzip", Some(with_crc(changed(21, &1_i16.to_be_bytes())))),
         ("a control batch", Some(with_crc(changed(21, &0x20_i16.to_be_bytes())))),
         // The first record: length, attributes, timestamp delta, offset delta, key length, value length.
         ("a negative record length", Some(with_crc(changed(61, &[0x01])))),
@@ -205,20 +203,20 @@ fn wrong_batches_get_an_error_and_are_not_stored(cores: u32) {
         ("a wrong value length", Some(with_crc(changed(66, &[0x7e])))),
         ("a negative value length", Some(with_crc(changed(66, &[0x05])))),
         ("two batches", Some([good.clone(), good.clone()].concat())),
-        ("bytes behind", Some([good.clone(), vec![0; 5]].concat())),
+        ("trailing bytes", Some([good.clone(), vec![0; 5]].concat())),
     ];
     for length in [1, 11, 12, 16, 17, 60, 61, good.len() - 1] {
-        cases.push(("cut off", Some(good[..length].to_vec())));
+        cases.push(("truncated", Some(good[..length].to_vec())));
     }
     for (what, records) in &cases {
         let mut client = connect(broker.address());
         let produced = client.produce(TOPIC, 0, records.as_deref()).unwrap_or_else(|error| panic!("{what}: {error}"));
         assert!(!produced.error.is_none(), "{what}: {produced:?}");
-        let fetched = client.fetch(TOPIC, 0, 0, 1 << 20).expect("the connection goes on");
+        let fetched = client.fetch(TOPIC, 0, 0, 1 << 20).expect("the connection stays open");
         assert_eq!(fetched.high_watermark, 0, "{what} was stored");
     }
-    // The good one shows that the others were refused for what is wrong with them.
-    let produced = connect(broker.address()).produce(TOPIC, 0, Some(&good)).expect("an answer");
+    // Control: the unmodified batch is accepted.
+    let produced = connect(broker.address()).produce(TOPIC, 0, Some(&good)).expect("response");
     assert!(produced.error.is_none(), "{produced:?}");
     is_well(broker, 3);
 }
@@ -264,7 +262,7 @@ fn request_size_limit_is_enforced(cores: u32) {
     is_well(broker, 0);
 }
 
-fn ten_thousand_pipelined_requests_are_answered_in_order(cores: u32) {
+fn pipelined_responses_are_ordered(cores: u32) {
     const REQUESTS: i32 = 10_000;
     let broker = start(cores);
     let mut client = connect(broker.address());
@@ -272,11 +270,11 @@ fn ten_thousand_pipelined_requests_are_answered_in_order(cores: u32) {
     let writing = std::thread::spawn(move || {
         for id in 1..=REQUESTS {
             let request = request_bytes(id, 0, &ApiVersionsRequest::default());
-            std::io::Write::write_all(&mut writer, &request).expect("sent");
+            std::io::Write::write_all(&mut writer, &request).expect("send request");
         }
     });
     for id in 1..=REQUESTS {
-        let frame = client.receive().expect("an answer");
+        let frame = client.receive().expect("response");
         assert_eq!(frame[..4], id.to_be_bytes());
         if id % 1000 == 0 {
             is_served(broker.address());
@@ -286,34 +284,34 @@ fn ten_thousand_pipelined_requests_are_answered_in_order(cores: u32) {
     is_well(broker, 0);
 }
 
-fn slow_readers_and_half_open_connections_hold_little(cores: u32) {
+fn slow_readers_use_bounded_memory(cores: u32) {
     let broker = start(cores);
     let mut client = connect(broker.address());
     let value = vec![7; 900_000];
     let big = batch(&[&value], Compression::None);
     for _ in 0..60 {
-        assert!(client.produce(TOPIC, 0, Some(&big)).expect("an answer").error.is_none());
+        assert!(client.produce(TOPIC, 0, Some(&big)).expect("response").error.is_none());
     }
     let mut slow = Vec::new();
     for _ in 0..30 {
         let mut client = connect(broker.address());
         for offset in 0..20 {
-            client.send_fetch(TOPIC, 0, offset, 50 << 20, 0).expect("sent");
+            client.send_fetch(TOPIC, 0, offset, 50 << 20, 0).expect("send request");
         }
         slow.push(client);
     }
-    // They could still read: what they are sent takes memory until they do.
+    // Half-closed clients can still read, so their responses stay buffered.
     for _ in 0..60 {
         let mut client = connect(broker.address());
         for offset in 0..20 {
-            client.send_fetch(TOPIC, 0, offset, 50 << 20, 0).expect("sent");
+            client.send_fetch(TOPIC, 0, offset, 50 << 20, 0).expect("send request");
         }
         client.stream().shutdown(Shutdown::Write).expect("half closed");
         slow.push(client);
     }
     for number in 0..20 {
         is_served(broker.address());
-        // What is no longer in memory, too, although those who do not read hold what there is for reads.
+        // Segment reads must make progress too.
         let start = Instant::now();
         let fetched = fetch(broker.address(), 0, number);
         assert!(fetched.error.is_none() && fetched.records.len() > 900_000, "{:?}", fetched.error);
@@ -324,20 +322,20 @@ fn slow_readers_and_half_open_connections_hold_little(cores: u32) {
     is_well(broker, 60);
 }
 
-fn a_log_that_cannot_be_written_ends_nothing(cores: u32) {
+fn unwritable_stderr_is_not_fatal(cores: u32) {
     let mut broker = options(cores).after("exec 2>/dev/full").start();
     for _ in 0..3 {
         let mut client = connect(broker.address());
-        client.send_bytes(b"GET / HTTP/1.0\r\n\r\n").expect("sent");
-        assert!(client.receive().is_err(), "this is a broker");
+        client.send_bytes(b"GET / HTTP/1.0\r\n\r\n").expect("send request");
+        assert!(client.receive().is_err(), "HTTP must be rejected");
     }
-    assert!(connect(broker.address()).create_topic(TOPIC, 2).expect("an answer").is_none());
+    assert!(connect(broker.address()).create_topic(TOPIC, 2).expect("response").is_none());
     is_served(broker.address());
-    assert!(broker.stop().success(), "it ends cleanly");
+    assert!(broker.stop().success(), "clean shutdown");
 }
 
-fn thousands_of_idle_connections_are_held(cores: u32) {
-    // Ours are in this process, which has a limit, too.
+fn idle_connections_stay_open(cores: u32) {
+    // The client sockets count against this process's limit.
     let (_, hard) = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE).expect("a limit");
     nix::sys::resource::setrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE, hard, hard).expect("raised");
     let broker = start(cores);
@@ -351,40 +349,40 @@ fn thousands_of_idle_connections_are_held(cores: u32) {
     assert!(broker.resident_bytes() < RESIDENT_MAX);
     // Each is still served.
     for mut client in idle.into_iter().step_by(100) {
-        client.send(0, &ApiVersionsRequest::default()).expect("sent");
-        client.receive().expect("an answer");
+        client.send(0, &ApiVersionsRequest::default()).expect("send request");
+        client.receive().expect("response");
     }
     is_well(broker, 0);
 }
 
-fn a_second_broker_is_refused(cores: u32) {
+fn second_broker_fails_to_start(cores: u32) {
     let broker = start(cores);
     let options = || options(cores);
     let refusal = options().try_start(new_folder(), broker.address()).err().expect("the port is taken");
     assert_eq!(refusal.status.and_then(|status| status.code()), Some(1), "{refusal:?}");
     assert!(refusal.stderr.contains("cannot listen on"), "{refusal:?}");
-    let refusal = options().try_start_beside(&broker).expect_err("the data are taken");
+    let refusal = options().try_start_beside(&broker).expect_err("the data directory is locked");
     assert_eq!(refusal.status.and_then(|status| status.code()), Some(1), "{refusal:?}");
     assert!(refusal.stderr.contains("in use by another process"), "{refusal:?}");
     is_well(broker, 0);
 }
 
-fn a_stop_answers_what_is_in_flight(cores: u32) {
+fn shutdown_completes_in_flight_requests(cores: u32) {
     let mut broker = start(cores);
     let mut polls: Vec<Client> = (0..20).map(|_| connect(broker.address())).collect();
     for client in &mut polls {
-        client.send_fetch(TOPIC, 0, 0, 1 << 20, 25_000).expect("sent");
+        client.send_fetch(TOPIC, 0, 0, 1 << 20, 25_000).expect("send request");
     }
     let mut producer = connect(broker.address());
     is_served(broker.address());
-    producer.send_produce(TOPIC, 0, Some(&batch(&[b"last"], Compression::None))).expect("sent");
+    producer.send_produce(TOPIC, 0, Some(&batch(&[b"last"], Compression::None))).expect("send request");
     let stopping = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            // Whatever was answered is true; the connection ends in order.
+            // The produce races with the shutdown, but the delayed fetches must complete.
             let answered = producer.receive_produced().is_ok();
             for client in &mut polls {
-                client.receive_fetched().expect("a long poll is answered");
+                client.receive_fetched().expect("delayed fetch completes");
                 assert!(client.is_closed_by_broker());
             }
             assert!(answered || stopping.load(Ordering::SeqCst));
@@ -398,14 +396,14 @@ fn a_stop_answers_what_is_in_flight(cores: u32) {
     assert!(!broker.stderr().contains("panicked"), "{}", broker.stderr());
 }
 
-/// Far more topics at once than the metadata journal has room for: each is created or refused, and none is both.
-fn a_burst_of_topics_is_taken_as_far_as_there_is_room(cores: u32) {
+/// When the metadata journal is full, a topic exists exactly if its creation was acknowledged.
+fn topic_creation_backpressure(cores: u32) {
     const CONNECTIONS: usize = 20;
     const REQUESTS: usize = 10;
     const TOPICS: usize = 50;
     let options = options(cores).set("corelog.metadata.journal.file.bytes", "65536");
     let mut broker = options.start();
-    assert!(connect(broker.address()).create_topic(TOPIC, 2).expect("an answer").is_none());
+    assert!(connect(broker.address()).create_topic(TOPIC, 2).expect("response").is_none());
     let name = |connection: usize, request: usize, topic: usize| format!("topic-{connection}-{request}-{topic}");
     let mut clients: Vec<Client> = (0..CONNECTIONS).map(|_| connect(broker.address())).collect();
     for request in 0..REQUESTS {
@@ -414,14 +412,14 @@ fn a_burst_of_topics_is_taken_as_far_as_there_is_room(cores: u32) {
             let new = |name| CreatableTopic { name, num_partitions: 1, replication_factor: 1, ..Default::default() };
             let topics: Vec<_> = names.iter().map(|name| new(name.as_str())).collect();
             let request = CreateTopicsRequest { topics: (&topics).into(), timeout_ms: 20_000, ..Default::default() };
-            client.send(CREATE_VERSION, &request).expect("sent");
+            client.send(CREATE_VERSION, &request).expect("send request");
         }
     }
     let mut outcomes: BTreeMap<String, ErrorCode> = BTreeMap::new();
     for client in &mut clients {
         for _ in 0..REQUESTS {
-            let frame = client.receive().expect("an answer");
-            let (_, answer) = decode::<CreateTopicsRequest<'_>>(&frame, CREATE_VERSION).expect("sound");
+            let frame = client.receive().expect("response");
+            let (_, answer) = decode::<CreateTopicsRequest<'_>>(&frame, CREATE_VERSION).expect("decode response");
             outcomes.extend(answer.topics.iter().map(|topic| (topic.name.to_owned(), topic.error_code)));
         }
     }
@@ -429,15 +427,15 @@ fn a_burst_of_topics_is_taken_as_far_as_there_is_room(cores: u32) {
     outcomes.values().for_each(|error| *counts.entry(*error).or_default() += 1);
     println!("{counts:?}");
     assert_eq!(outcomes.len(), CONNECTIONS * REQUESTS * TOPICS);
-    // Clients of newer versions hear THROTTLING_QUOTA_EXCEEDED.
+    // Newer versions return THROTTLING_QUOTA_EXCEEDED instead.
     let known = [ErrorCode::NONE, ErrorCode::REQUEST_TIMED_OUT];
     assert!(counts.keys().all(|error| known.contains(error)), "{counts:?}");
     assert!(counts.get(&ErrorCode::NONE).is_some_and(|created| *created > 0), "{counts:?}");
     let exist_as_answered = |broker: &Broker, outcomes: &BTreeMap<String, ErrorCode>| {
         let mut client = connect(broker.address());
-        client.send(METADATA_VERSION, &MetadataRequest { topics: None, ..Default::default() }).expect("sent");
-        let frame = client.receive().expect("an answer");
-        let (_, answer) = decode::<MetadataRequest<'_>>(&frame, METADATA_VERSION).expect("sound");
+        client.send(METADATA_VERSION, &MetadataRequest { topics: None, ..Default::default() }).expect("send request");
+        let frame = client.receive().expect("response");
+        let (_, answer) = decode::<MetadataRequest<'_>>(&frame, METADATA_VERSION).expect("decode response");
         let there: BTreeSet<String> = answer.topics.iter().filter_map(|t| t.name.map(str::to_owned)).collect();
         for (name, error) in outcomes {
             assert_eq!(there.contains(name), error.is_none(), "{name}: {error}");
@@ -445,18 +443,17 @@ fn a_burst_of_topics_is_taken_as_far_as_there_is_room(cores: u32) {
     };
     exist_as_answered(&broker, &outcomes);
     is_served(broker.address());
-    // Who was refused and asks again comes in.
+    // Retries eventually succeed.
     let mut client = connect(broker.address());
     let deadline = Instant::now() + WAIT_MAX;
     for topic in 0..TOPICS {
         let name = name(0, REQUESTS - 1, topic);
         while !outcomes[&name].is_none() {
-            assert!(Instant::now() < deadline, "{name} is refused again and again");
-            outcomes.insert(name.clone(), client.create_topic(&name, 1).expect("an answer"));
+            assert!(Instant::now() < deadline, "timed out creating {name}");
+            outcomes.insert(name.clone(), client.create_topic(&name, 1).expect("response"));
         }
     }
     exist_as_answered(&broker, &outcomes);
-    // And everything is there after a crash.
     broker.kill();
     broker.start_again();
     exist_as_answered(&broker, &outcomes);

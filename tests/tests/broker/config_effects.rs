@@ -1,5 +1,4 @@
-//! What settings promise, seen by clients of the real broker: how many may connect, in which codec records are kept, and that
-//! a file made for Kafka starts it.
+//! Client-visible effects of broker configs: connection limits, `compression.type` and Kafka's `server.properties`.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -15,11 +14,11 @@ use corelog_wire::compression::Compression;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
 
-/// A client that the broker has let in.
+/// Connects and checks that the broker responds.
 fn served(broker: &Broker) -> Client {
-    let mut client = Client::connect(broker.address()).expect("the broker listens");
-    client.send(2, &ApiVersionsRequest::default()).expect("it can be sent");
-    client.receive().expect("it is answered");
+    let mut client = Client::connect(broker.address()).expect("connect");
+    client.send(2, &ApiVersionsRequest::default()).expect("send request");
+    client.receive().expect("response");
     client
 }
 
@@ -27,20 +26,20 @@ fn is_refused(broker: &Broker) -> bool {
     Client::connect(broker.address()).is_ok_and(|mut client| client.is_closed_by_broker())
 }
 
-/// Sets a key for all brokers.
+/// Sets a cluster-wide dynamic broker config.
 fn set(client: &mut Client, name: &str, value: &str) -> ErrorCode {
     let configs = [AlterableConfig { name, config_operation: SET_OPERATION, value: Some(value) }];
     let resources =
         [AlterConfigsResource { resource_type: BROKER_RESOURCE, resource_name: "", configs: (&configs).into() }];
     let request = IncrementalAlterConfigsRequest { resources: (&resources).into(), validate_only: false };
-    client.send(1, &request).expect("it can be sent");
-    let frame = client.receive().expect("an answer");
-    let (_, answer) = decode::<IncrementalAlterConfigsRequest<'_>>(&frame, 1).expect("of that request");
+    client.send(1, &request).expect("send request");
+    let frame = client.receive().expect("response");
+    let (_, answer) = decode::<IncrementalAlterConfigsRequest<'_>>(&frame, 1).expect("decode response");
     answer.responses.first().expect("one result").error_code
 }
 
 #[test]
-fn connections_are_bounded_also_by_what_is_set_while_it_runs() {
+fn connection_limits_are_dynamic() {
     let mut broker = Options::new().set("max.connections.per.ip", "3").start();
     let mut clients: Vec<Client> = (0..3).map(|_| served(&broker)).collect();
     assert!(is_refused(&broker));
@@ -48,18 +47,22 @@ fn connections_are_bounded_also_by_what_is_set_while_it_runs() {
     clients.push(served(&broker));
     assert!(is_refused(&broker));
     assert_eq!(set(&mut clients[0], "max.connections", "2"), ErrorCode::NONE);
-    assert_eq!(set(&mut clients[3], "max.connections", "0"), ErrorCode::INVALID_REQUEST, "who is in stays in");
+    assert_eq!(
+        set(&mut clients[3], "max.connections", "0"),
+        ErrorCode::INVALID_REQUEST,
+        "existing connections stay open"
+    );
     let status = broker.stop();
     assert!(status.success(), "{status} after SIGTERM; stderr:\n{}", broker.stderr());
     drop(clients);
     broker.start_again();
     let clients = [served(&broker), served(&broker)];
-    assert!(is_refused(&broker), "it was kept");
+    assert!(is_refused(&broker), "the limit must survive a restart");
     drop(clients);
 }
 
 #[test]
-fn records_are_kept_in_the_codec_that_is_set() {
+fn compression_type_recompresses() {
     let broker = Broker::start();
     let mut client = served(&broker);
     let mut builder = BatchBuilder::new();
@@ -68,16 +71,16 @@ fn records_are_kept_in_the_codec_that_is_set() {
         builder.append(&NewRecord { timestamp: 1_000, key: Some(b"k"), value: Some(&value), headers: &[] });
     }
     let plain = builder.build();
-    assert_eq!(client.create_topic("codecs", 1).expect("an answer"), ErrorCode::NONE);
+    assert_eq!(client.create_topic("codecs", 1).expect("response"), ErrorCode::NONE);
     for (number, (name, codec)) in
         [("zstd", Compression::Zstd), ("gzip", Compression::Gzip), ("producer", Compression::None)]
             .into_iter()
             .enumerate()
     {
         assert_eq!(set(&mut client, "compression.type", name), ErrorCode::NONE);
-        let produced = client.produce("codecs", 0, Some(&plain)).expect("an answer");
+        let produced = client.produce("codecs", 0, Some(&plain)).expect("response");
         assert_eq!((produced.error, produced.base_offset), (ErrorCode::NONE, 5 * number as i64), "{name}");
-        let fetched = client.fetch("codecs", 0, 5 * number as i64, 1 << 20).expect("an answer");
+        let fetched = client.fetch("codecs", 0, 5 * number as i64, 1 << 20).expect("response");
         let (batch, _) = RecordBatch::split_from(&fetched.records).expect("a batch");
         assert!(batch.has_valid_crc());
         assert_eq!(batch.attributes().compression(), Some(codec), "{name}");
@@ -85,9 +88,9 @@ fn records_are_kept_in_the_codec_that_is_set() {
     }
 }
 
-/// The keys of the file that Kafka 4 brings along for a node that is broker and controller.
+/// Uses the keys of Kafka 4's default combined-mode configuration.
 #[test]
-fn a_file_made_for_kafka_starts_it_and_says_in_one_line_what_changes_nothing() {
+fn accepts_kafka_server_properties() {
     let mut file = tempfile::NamedTempFile::new().expect("a file");
     let mut text = String::new();
     for (key, value) in [
@@ -116,20 +119,20 @@ fn a_file_made_for_kafka_starts_it_and_says_in_one_line_what_changes_nothing() {
         ("log.segment.bytes", "1073741824"),
         ("log.retention.check.interval.ms", "300000"),
     ] {
-        writeln!(text, "{key}={value}").expect("memory takes it");
+        writeln!(text, "{key}={value}").expect("write");
     }
-    file.write_all(text.as_bytes()).expect("the file takes it");
+    file.write_all(text.as_bytes()).expect("write");
     let path = file.path().to_str().expect("UTF-8");
     let options = Options::new().argument("--config").argument(path);
-    let broker = options.clone().try_start(new_folder(), ANY_PORT).expect("it starts");
+    let broker = options.clone().try_start(new_folder(), ANY_PORT).expect("startup succeeds");
     drop(served(&broker));
     let stderr = broker.stderr_when(|stderr| stderr.contains("ignoring Kafka settings"));
     let warnings: Vec<_> = stderr.lines().filter(|line| line.contains("ignoring Kafka settings")).collect();
     assert_eq!(warnings.len(), 1, "{stderr}");
     assert!(warnings[0].contains("num.io.threads") && !warnings[0].contains("num.partitions"), "{stderr}");
 
-    file.write_all(b"num.partition=3\n").expect("the file takes it");
-    let refusal = options.try_start(new_folder(), ANY_PORT).err().expect("it does not start");
+    file.write_all(b"num.partition=3\n").expect("write");
+    let refusal = options.try_start(new_folder(), ANY_PORT).err().expect("startup fails");
     assert!(
         refusal.stderr.contains("num.partition: unknown broker config name; did you mean num.partitions?"),
         "{refusal:?}"

@@ -1,7 +1,7 @@
-//! What the members of a group are answered, step by step, beside what Kafka answers: the expected lines are Apache
-//! Kafka's. With `CORELOG_TEST_BOOTSTRAP` against Kafka itself, which shows whether they are right.
+//! Classic group protocol transcripts, compared with those of Apache Kafka.
 //!
-//! Members' ids are written as letters, in the order in which they are told.
+//! Set `CORELOG_TEST_BOOTSTRAP` to verify the expected lines against Kafka. Member IDs appear as letters in order of
+//! first use.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -35,11 +35,11 @@ struct Join<'a> {
     session_ms: i32,
 }
 
-/// What consumers of the topic `answers` say; version 1, without user data and without partitions.
+/// Consumer subscription v1 for the test topic, without user data or owned partitions.
 const METADATA: &[u8] = b"\0\x01\0\0\0\x01\0\x07answers\xff\xff\xff\xff\0\0\0\0";
 const OTHER_METADATA: &[u8] = b"\0\x01\0\0\0\x01\0\x05other\xff\xff\xff\xff\0\0\0\0";
 
-/// Without an id, as before version 4: it joins at once.
+/// Before v4, a member joins without the MEMBER_ID_REQUIRED round trip (KIP-394).
 const OLD: Join<'static> = Join {
     version: 3,
     member: "",
@@ -50,7 +50,7 @@ const OLD: Join<'static> = Join {
 };
 const NEW: Join<'static> = Join { version: 9, ..OLD };
 
-/// A group, and what was answered so far.
+/// A group and the transcript of its responses.
 struct Lab {
     broker: Broker,
     group: String,
@@ -65,32 +65,32 @@ impl Lab {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_micros();
         let group = format!("answers-{now}-{}", NEXT.fetch_add(1, Ordering::Relaxed));
         let broker = Options::new().cores(1).set("group.initial.rebalance.delay.ms", "5000").start_or_external();
-        let mut client = Client::connect(broker.address()).expect("a connection");
+        let mut client = Client::connect(broker.address()).expect("connect");
         client.await_coordinator(&group).expect("a coordinator");
         let mut lab = Self { broker, group, letters: BTreeMap::new(), lines: Vec::new(), client };
         lab.create_topic();
-        // A coordinator that was named may still have to look at its log.
+        // The coordinator may still be loading.
         let deadline = Instant::now() + WAIT_MAX;
         while lab.commit_code("", None, -1).is_retriable() {
-            assert!(Instant::now() < deadline, "the coordinator does not come to serve");
+            assert!(Instant::now() < deadline, "timed out waiting for the coordinator");
         }
         lab
     }
 
     fn create_topic(&mut self) {
-        let code = self.client.create_topic("answers", 1).expect("an answer");
+        let code = self.client.create_topic("answers", 1).expect("response");
         assert!([ErrorCode::NONE, ErrorCode::TOPIC_ALREADY_EXISTS].contains(&code), "{code}");
     }
 
     fn connect(&self) -> Client {
-        Client::connect(self.broker.address()).expect("a connection")
+        Client::connect(self.broker.address()).expect("connect")
     }
 
     fn letter(&mut self, id: &str) -> String {
         if id.is_empty() || id == "stranger" {
             return if id.is_empty() { "-".into() } else { id.into() };
         }
-        let next = char::from(b'A' + u8::try_from(self.letters.len()).expect("few"));
+        let next = char::from(b'A' + u8::try_from(self.letters.len()).expect("in range"));
         self.letters.entry(id.to_owned()).or_insert(next).to_string()
     }
 
@@ -113,13 +113,13 @@ impl Lab {
             protocols: (&protocols).into(),
             ..Default::default()
         };
-        client.send(join.version, &request).expect("sent");
+        client.send(join.version, &request).expect("send request");
     }
 
-    /// The answer to a JoinGroup, noted; gives the member's id.
+    /// Records a JoinGroup response and returns the member ID.
     fn receive_join(&mut self, what: &str, client: &mut Client, version: i16) -> String {
-        let frame = client.receive().expect("an answer");
-        let (_, answer) = decode::<JoinGroupRequest<'_>>(&frame, version).expect("an answer of its kind");
+        let frame = client.receive().expect("response");
+        let (_, answer) = decode::<JoinGroupRequest<'_>>(&frame, version).expect("decode response");
         let me = self.letter(answer.member_id);
         let leader = self.letter(answer.leader);
         let mut members: Vec<_> = answer.members.iter().map(|member| self.letter(member.member_id)).collect();
@@ -142,13 +142,13 @@ impl Lab {
         self.receive_join(what, client, join.version)
     }
 
-    /// Joins clients one after the other to an empty group; gives their ids, the leader's first. None of it is noted.
+    /// Joins `clients` to an empty group without recording. Returns their member IDs, leader first.
     fn settle(&mut self, clients: &mut [Client], joins: &[Join<'_>]) -> Vec<String> {
         for (index, (client, join)) in clients.iter_mut().zip(joins).enumerate() {
             self.send_join(client, *join);
             let deadline = Instant::now() + WAIT_MAX;
             let has_come = |group: Group| group.clients.len() > index;
-            while !self.client.describe_group(&self.group).expect("an answer").is_some_and(has_come) {
+            while !self.client.describe_group(&self.group).expect("response").is_some_and(has_come) {
                 assert!(Instant::now() < deadline, "member {index} is not seen");
             }
         }
@@ -173,12 +173,12 @@ impl Lab {
             protocol_name: sync.protocol,
             assignments: (&assignments).into(),
         };
-        client.send(SYNC_VERSION, &request).expect("sent");
+        client.send(SYNC_VERSION, &request).expect("send request");
     }
 
     fn receive_sync(&mut self, what: &str, client: &mut Client) {
-        let frame = client.receive().expect("an answer");
-        let (_, answer) = decode::<SyncGroupRequest<'_>>(&frame, SYNC_VERSION).expect("an answer of its kind");
+        let frame = client.receive().expect("response");
+        let (_, answer) = decode::<SyncGroupRequest<'_>>(&frame, SYNC_VERSION).expect("decode response");
         let assigned = self.letter(std::str::from_utf8(answer.assignment).expect("an id"));
         let (kind, protocol) = (answer.protocol_type.unwrap_or("null"), answer.protocol_name.unwrap_or("null"));
         let line = format!("{} {kind}/{protocol} {assigned}", answer.error_code);
@@ -192,9 +192,9 @@ impl Lab {
 
     fn heartbeat(&mut self, what: &str, member_id: &str, group_instance_id: Option<&str>, generation_id: i32) {
         let request = HeartbeatRequest { group_id: &self.group, generation_id, member_id, group_instance_id };
-        self.client.send(HEARTBEAT_VERSION, &request).expect("sent");
-        let frame = self.client.receive().expect("an answer");
-        let (_, answer) = decode::<HeartbeatRequest<'_>>(&frame, HEARTBEAT_VERSION).expect("an answer of its kind");
+        self.client.send(HEARTBEAT_VERSION, &request).expect("send request");
+        let frame = self.client.receive().expect("response");
+        let (_, answer) = decode::<HeartbeatRequest<'_>>(&frame, HEARTBEAT_VERSION).expect("decode response");
         self.note(what, &answer.error_code.to_string());
     }
 
@@ -210,9 +210,9 @@ impl Lab {
             topics: (&topics).into(),
             ..Default::default()
         };
-        self.client.send(COMMIT_VERSION, &request).expect("sent");
-        let frame = self.client.receive().expect("an answer");
-        let (_, answer) = decode::<OffsetCommitRequest<'_>>(&frame, COMMIT_VERSION).expect("an answer of its kind");
+        self.client.send(COMMIT_VERSION, &request).expect("send request");
+        let frame = self.client.receive().expect("response");
+        let (_, answer) = decode::<OffsetCommitRequest<'_>>(&frame, COMMIT_VERSION).expect("decode response");
         let topic = answer.topics.first().expect("the topic");
         topic.partitions.first().expect("the partition").error_code
     }
@@ -229,9 +229,9 @@ impl Lab {
             leaving.push(MemberIdentity { member_id, group_instance_id, ..Default::default() });
         }
         let request = LeaveGroupRequest { group_id: &self.group, members: (&leaving).into(), ..Default::default() };
-        self.client.send(LEAVE_VERSION, &request).expect("sent");
-        let frame = self.client.receive().expect("an answer");
-        let (_, answer) = decode::<LeaveGroupRequest<'_>>(&frame, LEAVE_VERSION).expect("an answer of its kind");
+        self.client.send(LEAVE_VERSION, &request).expect("send request");
+        let frame = self.client.receive().expect("response");
+        let (_, answer) = decode::<LeaveGroupRequest<'_>>(&frame, LEAVE_VERSION).expect("decode response");
         let codes: Vec<_> = answer.members.iter().map(|member| member.error_code.to_string()).collect();
         let line = format!("{} [{}]", answer.error_code, codes.join(" "));
         self.note(what, &line);
@@ -240,17 +240,17 @@ impl Lab {
     fn describe(&mut self, what: &str) {
         let groups = [&*self.group];
         let request = DescribeGroupsRequest { groups: (&groups).into(), ..Default::default() };
-        self.client.send(DESCRIBE_VERSION, &request).expect("sent");
-        let frame = self.client.receive().expect("an answer");
-        let (_, answer) = decode::<DescribeGroupsRequest<'_>>(&frame, DESCRIBE_VERSION).expect("an answer of its kind");
+        self.client.send(DESCRIBE_VERSION, &request).expect("send request");
+        let frame = self.client.receive().expect("response");
+        let (_, answer) = decode::<DescribeGroupsRequest<'_>>(&frame, DESCRIBE_VERSION).expect("decode response");
         let group = answer.groups.first().expect("the group");
         let mut members = Vec::new();
         for member in &group.members {
             let letter = self.letter(member.member_id);
             let assigned = self.letter(std::str::from_utf8(member.member_assignment).expect("an id"));
             let instance = member.group_instance_id.unwrap_or("dynamic");
-            let says = if member.member_metadata.is_empty() { "nothing" } else { "something" };
-            members.push(format!("{letter} {instance} says {says} has {assigned}"));
+            let says = if member.member_metadata.is_empty() { "empty" } else { "set" };
+            members.push(format!("{letter} {instance} meta={says} assigned={assigned}"));
         }
         members.sort_unstable();
         let (code, kind, protocol) = (group.error_code, group.protocol_type, group.protocol_data);
@@ -280,20 +280,20 @@ fn sync(member: &str, generation: i32) -> Sync<'_> {
 }
 
 #[test]
-fn coming_and_going() {
+fn member_lifecycle() {
     let mut lab = Lab::new();
     let mut one = lab.connect();
     let told = lab.join("asks for an id", &mut one, NEW);
-    lab.describe("while it has only been told");
+    lab.describe("pending member");
     lab.heartbeat("with an id that has not joined", &told, None, -1);
     let id = lab.join("joins", &mut one, Join { member: &told, ..NEW });
     lab.describe("before the assignment");
     lab.heartbeat("before the assignment", &id, None, 1);
     lab.commit("before the assignment", &id, None, 1);
-    lab.join("missed the answer", &mut one, Join { member: &id, ..NEW });
+    lab.join("retries the join", &mut one, Join { member: &id, ..NEW });
     lab.sync("assigns", &mut one, Sync { assigns: std::slice::from_ref(&id), ..sync(&id, 1) });
     lab.describe("afterwards");
-    lab.sync("asks again", &mut one, sync(&id, 1));
+    lab.sync("retries the sync", &mut one, sync(&id, 1));
     lab.commit("as a member", &id, None, 1);
     lab.join("rejoins as the leader", &mut one, Join { member: &id, ..NEW });
     lab.commit("of the old generation", &id, None, 1);
@@ -304,19 +304,19 @@ fn coming_and_going() {
     lab.sync("of a former member", &mut one, sync(&id, 2));
     lab.join("of a former member", &mut one, Join { member: &id, ..NEW });
     lab.commit("of a former member", &id, None, 2);
-    lab.commit("from outside", "", None, -1);
+    lab.commit("without membership", "", None, -1);
     lab.are(&[
         "asks for an id: MEMBER_ID_REQUIRED A generation -1 null/null leader - of []",
-        "while it has only been told: NONE Empty / []",
+        "pending member: NONE Empty / []",
         "with an id that has not joined: UNKNOWN_MEMBER_ID",
         "joins: NONE A generation 1 consumer/range leader A of [A]",
-        "before the assignment: NONE CompletingRebalance consumer/ [A dynamic says nothing has -]",
+        "before the assignment: NONE CompletingRebalance consumer/ [A dynamic meta=empty assigned=-]",
         "before the assignment: NONE",
         "before the assignment: REBALANCE_IN_PROGRESS",
-        "missed the answer: NONE A generation 1 consumer/range leader A of [A]",
+        "retries the join: NONE A generation 1 consumer/range leader A of [A]",
         "assigns: NONE consumer/range A",
-        "afterwards: NONE Stable consumer/range [A dynamic says something has A]",
-        "asks again: NONE consumer/range A",
+        "afterwards: NONE Stable consumer/range [A dynamic meta=set assigned=A]",
+        "retries the sync: NONE consumer/range A",
         "as a member: NONE",
         "rejoins as the leader: NONE A generation 2 consumer/range leader A of [A]",
         "of the old generation: ILLEGAL_GENERATION",
@@ -327,66 +327,66 @@ fn coming_and_going() {
         "of a former member: UNKNOWN_MEMBER_ID null/null -",
         "of a former member: UNKNOWN_MEMBER_ID A generation -1 null/null leader - of []",
         "of a former member: UNKNOWN_MEMBER_ID",
-        "from outside: NONE",
+        "without membership: NONE",
     ]);
 }
 
 #[test]
-fn what_is_refused() {
+fn invalid_requests() {
     let mut lab = Lab::new();
     let mut one = lab.connect();
     for (what, join) in [
         ("a short session", Join { session_ms: 1, ..NEW }),
         ("a long session", Join { session_ms: i32::MAX, ..NEW }),
-        ("no kind", Join { kind: "", ..NEW }),
+        ("no protocol type", Join { kind: "", ..NEW }),
         ("no protocols", Join { protocols: &[], ..NEW }),
-        ("a stranger", Join { member: "stranger", ..NEW }),
-        ("a stranger with a name", Join { member: "stranger", instance: Some("i"), ..NEW }),
+        ("an unknown member", Join { member: "stranger", ..NEW }),
+        ("an unknown member with an instance ID", Join { member: "stranger", instance: Some("i"), ..NEW }),
     ] {
         lab.join(what, &mut one, join);
     }
     let group = std::mem::take(&mut lab.group);
     lab.join("a short session in no group", &mut one, Join { session_ms: 1, ..NEW });
     lab.group = group;
-    lab.sync("sync of a stranger", &mut one, sync("stranger", 1));
-    lab.heartbeat("heartbeat of a stranger", "stranger", None, 1);
-    lab.leave("a stranger leaves", &[("stranger", None), ("", None), ("", Some("i"))]);
-    lab.commit("a stranger commits", "stranger", None, 1);
-    lab.commit("a stranger commits without a generation", "stranger", None, -1);
+    lab.sync("sync of an unknown member", &mut one, sync("stranger", 1));
+    lab.heartbeat("heartbeat of an unknown member", "stranger", None, 1);
+    lab.leave("an unknown member leaves", &[("stranger", None), ("", None), ("", Some("i"))]);
+    lab.commit("an unknown member commits", "stranger", None, 1);
+    lab.commit("an unknown member commits without a generation", "stranger", None, -1);
     let mut clients = [lab.connect(), lab.connect()];
     let ids = lab.settle(&mut clients, &[OLD, OLD]);
     let leader = Sync { assigns: &ids, ..sync(&ids[0], 1) };
     let [first, second] = &mut clients;
     lab.sync("a generation too new", second, sync(&ids[1], 2));
     lab.sync("a generation too old", second, sync(&ids[1], 0));
-    lab.sync("another kind", second, Sync { kind: Some("connect"), ..sync(&ids[1], 1) });
+    lab.sync("another protocol type", second, Sync { kind: Some("connect"), ..sync(&ids[1], 1) });
     lab.sync("another protocol", second, Sync { protocol: Some("x"), ..sync(&ids[1], 1) });
-    lab.sync("with a name", second, Sync { instance: Some("i"), ..sync(&ids[1], 1) });
+    lab.sync("with an instance ID", second, Sync { instance: Some("i"), ..sync(&ids[1], 1) });
     lab.sync("the leader", first, leader);
-    lab.sync("another kind, later", second, Sync { kind: Some("connect"), ..sync(&ids[1], 1) });
-    lab.sync("without a kind", second, Sync { kind: None, protocol: None, ..sync(&ids[1], 1) });
+    lab.sync("another protocol type, later", second, Sync { kind: Some("connect"), ..sync(&ids[1], 1) });
+    lab.sync("without a protocol type", second, Sync { kind: None, protocol: None, ..sync(&ids[1], 1) });
     for (what, join) in [
-        ("another kind joins", Join { kind: "connect", ..OLD }),
+        ("another protocol type joins", Join { kind: "connect", ..OLD }),
         ("another protocol joins", Join { protocols: &[("x", METADATA)], ..OLD }),
         ("a member with another protocol", Join { member: &ids[1], protocols: &[("x", METADATA)], ..OLD }),
-        ("a member of another kind", Join { member: &ids[1], kind: "connect", ..OLD }),
-        ("a stranger joins", Join { member: "stranger", ..OLD }),
-        ("a member with a name", Join { version: 9, member: &ids[1], instance: Some("i"), ..OLD }),
+        ("a member of another protocol type", Join { member: &ids[1], kind: "connect", ..OLD }),
+        ("an unknown member joins", Join { member: "stranger", ..OLD }),
+        ("a member with an instance ID", Join { version: 9, member: &ids[1], instance: Some("i"), ..OLD }),
     ] {
         lab.join(what, &mut one, join);
     }
     lab.heartbeat("heartbeat of another generation", &ids[0], None, 2);
     lab.heartbeat("heartbeat without an id", "", None, 1);
-    lab.heartbeat("heartbeat with a name", &ids[0], Some("i"), 1);
+    lab.heartbeat("heartbeat with an instance ID", &ids[0], Some("i"), 1);
     lab.heartbeat("a good heartbeat", &ids[0], None, 1);
     for (what, id, instance, generation) in [
         ("a good commit", &*ids[1], None, 1),
         ("a commit of another generation", &*ids[1], None, 2),
         ("a commit without a generation", &*ids[1], None, -1),
-        ("a commit from outside", "", None, -1),
+        ("a commit without membership", "", None, -1),
         ("a commit without an id", "", None, 1),
-        ("a commit of a stranger", "stranger", None, 1),
-        ("a commit with a name", &*ids[1], Some("i"), 1),
+        ("a commit of an unknown member", "stranger", None, 1),
+        ("a commit with an instance ID", &*ids[1], Some("i"), 1),
     ] {
         lab.commit(what, id, instance, generation);
     }
@@ -395,100 +395,100 @@ fn what_is_refused() {
     lab.are(&[
         "a short session: INVALID_SESSION_TIMEOUT - generation -1 null/null leader - of []",
         "a long session: INVALID_SESSION_TIMEOUT - generation -1 null/null leader - of []",
-        "no kind: INCONSISTENT_GROUP_PROTOCOL - generation -1 null/null leader - of []",
+        "no protocol type: INCONSISTENT_GROUP_PROTOCOL - generation -1 null/null leader - of []",
         "no protocols: INCONSISTENT_GROUP_PROTOCOL - generation -1 null/null leader - of []",
-        "a stranger: UNKNOWN_MEMBER_ID stranger generation -1 null/null leader - of []",
-        "a stranger with a name: UNKNOWN_MEMBER_ID stranger generation -1 null/null leader - of []",
+        "an unknown member: UNKNOWN_MEMBER_ID stranger generation -1 null/null leader - of []",
+        "an unknown member with an instance ID: UNKNOWN_MEMBER_ID stranger generation -1 null/null leader - of []",
         "a short session in no group: INVALID_GROUP_ID - generation -1 null/null leader - of []",
-        "sync of a stranger: UNKNOWN_MEMBER_ID null/null -",
-        "heartbeat of a stranger: UNKNOWN_MEMBER_ID",
-        "a stranger leaves: NONE [UNKNOWN_MEMBER_ID UNKNOWN_MEMBER_ID UNKNOWN_MEMBER_ID]",
-        "a stranger commits: UNKNOWN_MEMBER_ID",
-        "a stranger commits without a generation: NONE",
+        "sync of an unknown member: UNKNOWN_MEMBER_ID null/null -",
+        "heartbeat of an unknown member: UNKNOWN_MEMBER_ID",
+        "an unknown member leaves: NONE [UNKNOWN_MEMBER_ID UNKNOWN_MEMBER_ID UNKNOWN_MEMBER_ID]",
+        "an unknown member commits: UNKNOWN_MEMBER_ID",
+        "an unknown member commits without a generation: NONE",
         "a generation too new: ILLEGAL_GENERATION null/null -",
         "a generation too old: ILLEGAL_GENERATION null/null -",
-        "another kind: INCONSISTENT_GROUP_PROTOCOL null/null -",
+        "another protocol type: INCONSISTENT_GROUP_PROTOCOL null/null -",
         "another protocol: INCONSISTENT_GROUP_PROTOCOL null/null -",
-        "with a name: UNKNOWN_MEMBER_ID null/null -",
+        "with an instance ID: UNKNOWN_MEMBER_ID null/null -",
         "the leader: NONE consumer/range A",
-        "another kind, later: INCONSISTENT_GROUP_PROTOCOL null/null -",
-        "without a kind: INCONSISTENT_GROUP_PROTOCOL null/null -",
-        "another kind joins: INCONSISTENT_GROUP_PROTOCOL - generation -1 null/ leader - of []",
+        "another protocol type, later: INCONSISTENT_GROUP_PROTOCOL null/null -",
+        "without a protocol type: INCONSISTENT_GROUP_PROTOCOL null/null -",
+        "another protocol type joins: INCONSISTENT_GROUP_PROTOCOL - generation -1 null/ leader - of []",
         "another protocol joins: INCONSISTENT_GROUP_PROTOCOL - generation -1 null/ leader - of []",
         "a member with another protocol: INCONSISTENT_GROUP_PROTOCOL B generation -1 null/ leader - of []",
-        "a member of another kind: INCONSISTENT_GROUP_PROTOCOL B generation -1 null/ leader - of []",
-        "a stranger joins: UNKNOWN_MEMBER_ID stranger generation -1 null/ leader - of []",
-        "a member with a name: UNKNOWN_MEMBER_ID B generation -1 null/null leader - of []",
+        "a member of another protocol type: INCONSISTENT_GROUP_PROTOCOL B generation -1 null/ leader - of []",
+        "an unknown member joins: UNKNOWN_MEMBER_ID stranger generation -1 null/ leader - of []",
+        "a member with an instance ID: UNKNOWN_MEMBER_ID B generation -1 null/null leader - of []",
         "heartbeat of another generation: ILLEGAL_GENERATION",
         "heartbeat without an id: UNKNOWN_MEMBER_ID",
-        "heartbeat with a name: UNKNOWN_MEMBER_ID",
+        "heartbeat with an instance ID: UNKNOWN_MEMBER_ID",
         "a good heartbeat: NONE",
         "a good commit: NONE",
         "a commit of another generation: ILLEGAL_GENERATION",
         "a commit without a generation: ILLEGAL_GENERATION",
-        "a commit from outside: UNKNOWN_MEMBER_ID",
+        "a commit without membership: UNKNOWN_MEMBER_ID",
         "a commit without an id: UNKNOWN_MEMBER_ID",
-        "a commit of a stranger: UNKNOWN_MEMBER_ID",
-        "a commit with a name: UNKNOWN_MEMBER_ID",
+        "a commit of an unknown member: UNKNOWN_MEMBER_ID",
+        "a commit with an instance ID: UNKNOWN_MEMBER_ID",
         "some leave: NONE [UNKNOWN_MEMBER_ID UNKNOWN_MEMBER_ID UNKNOWN_MEMBER_ID UNKNOWN_MEMBER_ID]",
         "nobody has left: NONE",
     ]);
 }
 
 #[test]
-fn a_rebalance() {
+fn rebalance() {
     let mut lab = Lab::new();
     let mut clients = [lab.connect(), lab.connect()];
     let ids = lab.settle(&mut clients, &[OLD, OLD]);
     let [first, second] = &mut clients;
     lab.sync("the leader assigns", first, Sync { assigns: &ids, ..sync(&ids[0], 1) });
-    lab.join("a follower says the same", second, Join { member: &ids[1], ..OLD });
+    lab.join("a follower rejoins unchanged", second, Join { member: &ids[1], ..OLD });
     lab.send_join(second, Join { member: &ids[1], protocols: &[("range", OTHER_METADATA)], ..OLD });
     let mut probe = lab.connect();
-    // Only when it is taken in does the group rebalance.
+    // Poll until the coordinator has processed the JoinGroup.
     let deadline = Instant::now() + WAIT_MAX;
     loop {
         let lines = lab.lines.len();
-        lab.heartbeat("it has news", &ids[0], None, 1);
+        lab.heartbeat("subscription changed", &ids[0], None, 1);
         if lab.lines.last().is_some_and(|line| !line.ends_with("NONE")) {
             break;
         }
         lab.lines.truncate(lines);
         assert!(Instant::now() < deadline, "no rebalance");
     }
-    lab.describe("while it waits");
+    lab.describe("waiting");
     lab.sync("a sync meanwhile", &mut probe, sync(&ids[0], 1));
     lab.commit("a commit meanwhile", &ids[0], None, 1);
-    lab.commit("a commit from outside meanwhile", "", None, -1);
-    lab.join("the leader comes", first, Join { member: &ids[0], ..OLD });
-    lab.receive_join("and so does the follower", second, OLD.version);
+    lab.commit("a commit without membership meanwhile", "", None, -1);
+    lab.join("the leader rejoins", first, Join { member: &ids[0], ..OLD });
+    lab.receive_join("the follower rejoins", second, OLD.version);
     lab.commit("a commit of the old generation", &ids[0], None, 1);
     lab.commit("a commit of the new generation", &ids[0], None, 2);
     lab.heartbeat("a heartbeat of the new generation", &ids[0], None, 2);
     lab.send_sync(second, sync(&ids[1], 2));
     lab.sync("the leader assigns again", first, Sync { assigns: &ids, ..sync(&ids[0], 2) });
-    lab.receive_sync("the follower hears", second);
+    lab.receive_sync("the follower syncs", second);
     lab.leave("the leader leaves", &[(&ids[0], None)]);
-    lab.heartbeat("the follower learns", &ids[1], None, 2);
-    lab.join("it leads now", second, Join { member: &ids[1], ..OLD });
+    lab.heartbeat("the follower heartbeats", &ids[1], None, 2);
+    lab.join("new leader", second, Join { member: &ids[1], ..OLD });
     lab.are(&[
         "the leader assigns: NONE consumer/range A",
-        "a follower says the same: NONE B generation 1 null/range leader A of []",
-        "it has news: REBALANCE_IN_PROGRESS",
-        "while it waits: NONE PreparingRebalance consumer/ [A dynamic says nothing has A, B dynamic says nothing has B]",
+        "a follower rejoins unchanged: NONE B generation 1 null/range leader A of []",
+        "subscription changed: REBALANCE_IN_PROGRESS",
+        "waiting: NONE PreparingRebalance consumer/ [A dynamic meta=empty assigned=A, B dynamic meta=empty assigned=B]",
         "a sync meanwhile: REBALANCE_IN_PROGRESS null/null -",
         "a commit meanwhile: NONE",
-        "a commit from outside meanwhile: UNKNOWN_MEMBER_ID",
-        "the leader comes: NONE A generation 2 null/range leader A of [A B]",
-        "and so does the follower: NONE B generation 2 null/range leader A of []",
+        "a commit without membership meanwhile: UNKNOWN_MEMBER_ID",
+        "the leader rejoins: NONE A generation 2 null/range leader A of [A B]",
+        "the follower rejoins: NONE B generation 2 null/range leader A of []",
         "a commit of the old generation: ILLEGAL_GENERATION",
         "a commit of the new generation: REBALANCE_IN_PROGRESS",
         "a heartbeat of the new generation: NONE",
         "the leader assigns again: NONE consumer/range A",
-        "the follower hears: NONE consumer/range B",
+        "the follower syncs: NONE consumer/range B",
         "the leader leaves: NONE [NONE]",
-        "the follower learns: REBALANCE_IN_PROGRESS",
-        "it leads now: NONE B generation 3 null/range leader B of [B]",
+        "the follower heartbeats: REBALANCE_IN_PROGRESS",
+        "new leader: NONE B generation 3 null/range leader B of [B]",
     ]);
 }
 
@@ -502,51 +502,55 @@ fn static_members() {
     let [mut one, mut two] = clients;
     lab.sync("the leader assigns", &mut one, Sync { assigns: &ids, ..sync(&ids[0], 1) });
     lab.describe("stable");
-    let back = lab.join("the follower is back", &mut two, follower);
+    let back = lab.join("the follower restarts", &mut two, follower);
     lab.describe("with its new id");
-    lab.sync("it has what it had", &mut two, Sync { instance: Some("follower"), ..sync(&back, 1) });
-    lab.heartbeat("the old one", &ids[1], Some("follower"), 1);
-    lab.heartbeat("the old one without its name", &ids[1], None, 1);
-    lab.commit("the old one", &ids[1], Some("follower"), 1);
-    lab.commit("the new one", &back, Some("follower"), 1);
-    lab.sync("the old one", &mut two, Sync { instance: Some("follower"), ..sync(&ids[1], 1) });
-    lab.join("the old one", &mut two, Join { member: &ids[1], ..follower });
-    lab.leave("the old one", &[(&ids[1], Some("follower"))]);
-    lab.join("the leader with another's name", &mut one, Join { member: &ids[0], ..follower });
-    lab.join("the leader with no known name", &mut one, Join { member: &ids[0], instance: Some("none"), ..leader });
-    lab.join("the new one says the same", &mut two, Join { member: &back, ..follower });
-    let old_version = lab.join("the leader is back, version 8", &mut one, Join { version: 8, ..leader });
-    let new_version = lab.join("the leader is back, version 9", &mut one, leader);
+    lab.sync("same assignment", &mut two, Sync { instance: Some("follower"), ..sync(&back, 1) });
+    lab.heartbeat("the old member ID", &ids[1], Some("follower"), 1);
+    lab.heartbeat("the old member ID without an instance ID", &ids[1], None, 1);
+    lab.commit("the old member ID", &ids[1], Some("follower"), 1);
+    lab.commit("the new member ID", &back, Some("follower"), 1);
+    lab.sync("the old member ID", &mut two, Sync { instance: Some("follower"), ..sync(&ids[1], 1) });
+    lab.join("the old member ID", &mut two, Join { member: &ids[1], ..follower });
+    lab.leave("the old member ID", &[(&ids[1], Some("follower"))]);
+    lab.join("the leader with another instance ID", &mut one, Join { member: &ids[0], ..follower });
+    lab.join(
+        "the leader with an unknown instance ID",
+        &mut one,
+        Join { member: &ids[0], instance: Some("none"), ..leader },
+    );
+    lab.join("the new member ID rejoins unchanged", &mut two, Join { member: &back, ..follower });
+    let old_version = lab.join("the leader restarts, version 8", &mut one, Join { version: 8, ..leader });
+    let new_version = lab.join("the leader restarts, version 9", &mut one, leader);
     lab.heartbeat("fenced", &old_version, Some("leader"), 1);
-    lab.sync("it has what it had", &mut one, Sync { instance: Some("leader"), ..sync(&new_version, 1) });
+    lab.sync("same assignment", &mut one, Sync { instance: Some("leader"), ..sync(&new_version, 1) });
     lab.leave("an operator removes the follower", &[("", Some("none")), ("", Some("follower"))]);
-    lab.heartbeat("the leader learns", &new_version, Some("leader"), 1);
-    lab.join("and is alone", &mut one, Join { member: &new_version, ..leader });
+    lab.heartbeat("the leader heartbeats", &new_version, Some("leader"), 1);
+    lab.join("rejoins alone", &mut one, Join { member: &new_version, ..leader });
     lab.leave("it leaves", &[(&new_version, Some("leader"))]);
     lab.describe("at the end");
     lab.are(&[
         "the leader assigns: NONE consumer/range A",
-        "stable: NONE Stable consumer/range [A leader says something has A, B follower says something has B]",
-        "the follower is back: NONE C generation 1 consumer/range leader A of []",
-        "with its new id: NONE Stable consumer/range [A leader says something has A, C follower says something has B]",
-        "it has what it had: NONE consumer/range B",
-        "the old one: FENCED_INSTANCE_ID",
-        "the old one without its name: UNKNOWN_MEMBER_ID",
-        "the old one: FENCED_INSTANCE_ID",
-        "the new one: NONE",
-        "the old one: FENCED_INSTANCE_ID null/null -",
-        "the old one: FENCED_INSTANCE_ID B generation -1 null/null leader - of []",
-        "the old one: NONE [FENCED_INSTANCE_ID]",
-        "the leader with another's name: FENCED_INSTANCE_ID A generation -1 null/null leader - of []",
-        "the leader with no known name: UNKNOWN_MEMBER_ID A generation -1 null/null leader - of []",
-        "the new one says the same: NONE C generation 1 consumer/range leader A of []",
-        "the leader is back, version 8: NONE D generation 1 consumer/range leader A of []",
-        "the leader is back, version 9: NONE E generation 1 consumer/range leader E of [C E] skips",
+        "stable: NONE Stable consumer/range [A leader meta=set assigned=A, B follower meta=set assigned=B]",
+        "the follower restarts: NONE C generation 1 consumer/range leader A of []",
+        "with its new id: NONE Stable consumer/range [A leader meta=set assigned=A, C follower meta=set assigned=B]",
+        "same assignment: NONE consumer/range B",
+        "the old member ID: FENCED_INSTANCE_ID",
+        "the old member ID without an instance ID: UNKNOWN_MEMBER_ID",
+        "the old member ID: FENCED_INSTANCE_ID",
+        "the new member ID: NONE",
+        "the old member ID: FENCED_INSTANCE_ID null/null -",
+        "the old member ID: FENCED_INSTANCE_ID B generation -1 null/null leader - of []",
+        "the old member ID: NONE [FENCED_INSTANCE_ID]",
+        "the leader with another instance ID: FENCED_INSTANCE_ID A generation -1 null/null leader - of []",
+        "the leader with an unknown instance ID: UNKNOWN_MEMBER_ID A generation -1 null/null leader - of []",
+        "the new member ID rejoins unchanged: NONE C generation 1 consumer/range leader A of []",
+        "the leader restarts, version 8: NONE D generation 1 consumer/range leader A of []",
+        "the leader restarts, version 9: NONE E generation 1 consumer/range leader E of [C E] skips",
         "fenced: FENCED_INSTANCE_ID",
-        "it has what it had: NONE consumer/range A",
+        "same assignment: NONE consumer/range A",
         "an operator removes the follower: NONE [UNKNOWN_MEMBER_ID NONE]",
-        "the leader learns: REBALANCE_IN_PROGRESS",
-        "and is alone: NONE E generation 2 consumer/range leader E of [E]",
+        "the leader heartbeats: REBALANCE_IN_PROGRESS",
+        "rejoins alone: NONE E generation 2 consumer/range leader E of [E]",
         "it leaves: NONE [NONE]",
         "at the end: NONE Empty consumer/ []",
     ]);

@@ -1,5 +1,4 @@
-//! What stands beside the segments of a stopped broker, and comes back when it is lost: index files and producer
-//! snapshots, as `corelog dump` reads them.
+//! Index files and producer snapshots: contents after a clean shutdown, and the rebuilding of missing indexes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,14 +13,13 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
 const BATCHES: usize = 600;
 const RECORDS: usize = 5;
 const LIST_OFFSETS_VERSION: i16 = 5;
-/// Until the files are there again.
 const REPAIR_MAX: Duration = Duration::from_secs(60);
 
-/// Produces as one idempotent producer, a batch for every second from `begin_ms` on. Returns where each batch begins.
+/// Produces idempotent batches timestamped one second apart from `begin_ms`. Returns their base offsets.
 fn produce(broker: &Broker, begin_ms: i64) -> Vec<i64> {
-    let mut client = Client::connect(broker.address()).expect("a connection");
-    assert!(client.create_topic("t", 1).expect("an answer").is_none());
-    let producer = client.producer_id().expect("an answer");
+    let mut client = Client::connect(broker.address()).expect("connect");
+    assert!(client.create_topic("t", 1).expect("response").is_none());
+    let producer = client.producer_id().expect("response");
     let value = vec![7; 4_000];
     let batch = |number: usize| {
         let mut batch = BatchBuilder::new().producer(producer, 0, (number * RECORDS) as i32);
@@ -34,17 +32,18 @@ fn produce(broker: &Broker, begin_ms: i64) -> Vec<i64> {
     };
     (0..BATCHES)
         .map(|number| {
-            let produced = client.produce("t", 0, Some(&batch(number))).expect("an answer");
+            let produced = client.produce("t", 0, Some(&batch(number))).expect("response");
             assert!(produced.error.is_none(), "{produced:?}");
             produced.base_offset
         })
         .collect()
 }
 
-/// The files of the partition's folder with this ending, in order.
+/// Lists the partition's files with `extension`, sorted.
 fn files(broker: &Broker, extension: &str) -> Vec<PathBuf> {
     let folder = broker.data_dir().join("topics/t-0");
-    let entries = folder.read_dir().expect("the partition has a folder").map(|entry| entry.expect("an entry").path());
+    let entries =
+        folder.read_dir().expect("the partition has a directory").map(|entry| entry.expect("an entry").path());
     let mut files: Vec<PathBuf> = entries.filter(|path| path.extension().is_some_and(|e| e == extension)).collect();
     files.sort();
     files
@@ -55,7 +54,7 @@ fn offset_of(path: &Path) -> i64 {
 }
 
 fn dump(files: &[PathBuf]) -> String {
-    let output = Command::new(binary()).args(["dump", "--summary"]).args(files).output().expect("it runs");
+    let output = Command::new(binary()).args(["dump", "--summary"]).args(files).output().expect("running process");
     let said = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{said}");
     said
@@ -65,25 +64,25 @@ fn offset_at(client: &mut Client, timestamp: i64) -> i64 {
     let partitions = [ListOffsetsPartition { partition_index: 0, timestamp, ..Default::default() }];
     let topics = [ListOffsetsTopic { name: "t", partitions: (&partitions).into() }];
     let request = ListOffsetsRequest { replica_id: -1, topics: (&topics).into(), ..Default::default() };
-    client.send(LIST_OFFSETS_VERSION, &request).expect("sent");
-    let frame = client.receive().expect("an answer");
-    let (_, response) = decode::<ListOffsetsRequest<'_>>(&frame, LIST_OFFSETS_VERSION).expect("a whole answer");
+    client.send(LIST_OFFSETS_VERSION, &request).expect("send request");
+    let frame = client.receive().expect("response");
+    let (_, response) = decode::<ListOffsetsRequest<'_>>(&frame, LIST_OFFSETS_VERSION).expect("decode response");
     let topic = response.topics.first().expect("a topic");
     let partition = topic.partitions.first().expect("a partition");
     assert!(partition.error_code.is_none(), "{partition:?}");
     partition.offset
 }
 
-/// Reads somewhere in each segment, by offset and by time.
+/// Looks up the middle of each segment by offset and by timestamp.
 fn read(broker: &Broker, begin_ms: i64, begins: &[i64], segments: &[PathBuf]) {
-    let mut client = Client::connect(broker.address()).expect("a connection");
+    let mut client = Client::connect(broker.address()).expect("connect");
     for (number, segment) in segments.iter().enumerate() {
         let first = begins.partition_point(|begin| *begin < offset_of(segment));
         let end = segments
             .get(number + 1)
             .map_or(begins.len(), |next| begins.partition_point(|begin| *begin < offset_of(next)));
         let wanted = (first + end) / 2;
-        let fetched = client.fetch("t", 0, begins[wanted] + 2, 1).expect("an answer");
+        let fetched = client.fetch("t", 0, begins[wanted] + 2, 1).expect("response");
         assert!(fetched.error.is_none(), "{fetched:?}");
         let (batch, _) = RecordBatch::split_from(&fetched.records).expect("a batch");
         assert_eq!(batch.base_offset(), begins[wanted]);
@@ -93,7 +92,7 @@ fn read(broker: &Broker, begin_ms: i64, begins: &[i64], segments: &[PathBuf]) {
 }
 
 #[test]
-fn lost_index_files_are_there_again_after_they_were_missed() {
+fn missing_indexes_are_rebuilt_on_read() {
     let options = Options::new()
         .set("log.segment.bytes", "2097152")
         .set("corelog.journal.file.bytes", "8388608")
@@ -102,8 +101,8 @@ fn lost_index_files_are_there_again_after_they_were_missed() {
         .argument("64M");
     let mut broker = options.start();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
-    // Neither retention nor the expiration of producers has anything to do.
-    let begin_ms = i64::try_from(now.as_millis()).expect("before the year 292 million") - 1_000 * BATCHES as i64;
+    // Recent timestamps avoid retention and producer expiration.
+    let begin_ms = i64::try_from(now.as_millis()).expect("in range") - 1_000 * BATCHES as i64;
     let begins = produce(&broker, begin_ms);
     assert!(broker.stop().success());
 
@@ -135,7 +134,7 @@ fn lost_index_files_are_there_again_after_they_were_missed() {
     assert!(broker.stop().success());
     for (path, bytes) in &whole {
         let now = std::fs::read(path).expect("a file");
-        assert!(now == *bytes, "{} is another: {} bytes, not {}", path.display(), now.len(), bytes.len());
+        assert!(now == *bytes, "{} differs: {} bytes, expected {}", path.display(), now.len(), bytes.len());
     }
     dump(&indexes(&broker));
     // Nothing was appended, so nothing has changed here either.

@@ -1,5 +1,4 @@
-//! One group of a thousand members, each with a connection of its own, that come, lose some of them, and come again at
-//! once: every time they settle in one generation, and soon.
+//! Rebalancing a group of 1,000 members, each on its own connection.
 
 use std::time::{Duration, Instant};
 
@@ -16,8 +15,7 @@ const JOIN_VERSION: i16 = 9;
 const SYNC_VERSION: i16 = 5;
 const HEARTBEAT_VERSION: i16 = 4;
 
-/// Beyond the delay that the broker is configured with, how long a generation may take to be joined and assigned. It takes
-/// a fraction of a second; a machine may be slow, a square of the members would be slower.
+/// Bound on one rebalance. It normally takes under a second; the bound catches quadratic behavior.
 const SETTLE_MAX: Duration = Duration::from_secs(20);
 
 struct Member {
@@ -27,7 +25,7 @@ struct Member {
 }
 
 fn member(broker: &Broker) -> Member {
-    let client = Client::connect(broker.address()).expect("a connection");
+    let client = Client::connect(broker.address()).expect("connect");
     Member { client, id: String::new(), generation: -1 }
 }
 
@@ -43,13 +41,13 @@ impl Member {
             protocols: (&protocols).into(),
             ..Default::default()
         };
-        self.client.send(JOIN_VERSION, &request).expect("sent");
+        self.client.send(JOIN_VERSION, &request).expect("send request");
     }
 
-    /// The answer to [`Self::send_join`]; for a leader, the ids of all members.
+    /// Returns the error code and, for the leader, all member IDs.
     fn receive_join(&mut self) -> (ErrorCode, Vec<String>) {
-        let frame = self.client.receive().expect("an answer");
-        let (_, answer) = decode::<JoinGroupRequest<'_>>(&frame, JOIN_VERSION).expect("an answer of its kind");
+        let frame = self.client.receive().expect("response");
+        let (_, answer) = decode::<JoinGroupRequest<'_>>(&frame, JOIN_VERSION).expect("decode response");
         self.id = answer.member_id.to_owned();
         self.generation = answer.generation_id;
         (answer.error_code, answer.members.iter().map(|member| member.member_id.to_owned()).collect())
@@ -69,32 +67,32 @@ impl Member {
             assignments: (&assignments).into(),
             ..Default::default()
         };
-        self.client.send(SYNC_VERSION, &request).expect("sent");
+        self.client.send(SYNC_VERSION, &request).expect("send request");
     }
 
     fn receive_sync(&mut self) {
-        let frame = self.client.receive().expect("an answer");
-        let (_, answer) = decode::<SyncGroupRequest<'_>>(&frame, SYNC_VERSION).expect("an answer of its kind");
+        let frame = self.client.receive().expect("response");
+        let (_, answer) = decode::<SyncGroupRequest<'_>>(&frame, SYNC_VERSION).expect("decode response");
         assert_eq!((answer.error_code, answer.assignment), (ErrorCode::NONE, self.id.as_bytes()));
     }
 
     fn send_heartbeat(&mut self) {
         let (generation_id, member_id) = (self.generation, self.id.as_str());
         let request = HeartbeatRequest { group_id: GROUP, generation_id, member_id, ..Default::default() };
-        self.client.send(HEARTBEAT_VERSION, &request).expect("sent");
+        self.client.send(HEARTBEAT_VERSION, &request).expect("send request");
     }
 
     fn receive_heartbeat(&mut self) -> ErrorCode {
-        let frame = self.client.receive().expect("an answer");
-        let (_, answer) = decode::<HeartbeatRequest<'_>>(&frame, HEARTBEAT_VERSION).expect("an answer of its kind");
+        let frame = self.client.receive().expect("response");
+        let (_, answer) = decode::<HeartbeatRequest<'_>>(&frame, HEARTBEAT_VERSION).expect("decode response");
         answer.error_code
     }
 }
 
-/// Joins all at once, assigns, and checks that all have their part of one generation, which is given back.
+/// Joins and syncs all members, and returns their common generation.
 fn settle(broker: &Broker, members: &mut [Member], what: &str) -> i32 {
     let (began, cpu_time) = (Instant::now(), broker.cpu_time());
-    // A rebalance waits for those who were told an id, but not for those who have yet to ask for one.
+    // Obtain member IDs first: a rebalance waits only for known and pending members.
     let mut new: Vec<_> = members.iter_mut().filter(|member| member.id.is_empty()).collect();
     new.iter_mut().for_each(|member| member.send_join());
     for member in new {
@@ -110,7 +108,7 @@ fn settle(broker: &Broker, members: &mut [Member], what: &str) -> i32 {
             leader.push((index, ids));
         }
     }
-    let [(leader, ids)] = &leader[..] else { panic!("one leads, not {}", leader.len()) };
+    let [(leader, ids)] = &leader[..] else { panic!("expected one leader, got {}", leader.len()) };
     for (index, member) in members.iter_mut().enumerate() {
         member.send_sync(if index == *leader { ids } else { &[] });
     }
@@ -123,7 +121,7 @@ fn settle(broker: &Broker, members: &mut [Member], what: &str) -> i32 {
     generation
 }
 
-/// What all are told by their heartbeats.
+/// Sends a heartbeat from each member and returns the deduplicated error codes.
 fn heartbeats(members: &mut [Member]) -> Vec<ErrorCode> {
     members.iter_mut().for_each(Member::send_heartbeat);
     let mut codes: Vec<_> = members.iter_mut().map(Member::receive_heartbeat).collect();
@@ -133,15 +131,15 @@ fn heartbeats(members: &mut [Member]) -> Vec<ErrorCode> {
 
 #[test]
 #[ignore = "full tier"]
-fn a_thousand_members_settle_in_one_generation() {
+fn thousand_members_rebalance() {
     let broker = Options::new().cores(2).set("group.initial.rebalance.delay.ms", "3000").start();
     let mut members: Vec<_> = (0..MEMBERS).map(|_| member(&broker)).collect();
     members[0].client.await_coordinator(GROUP).expect("a coordinator");
-    let first = settle(&broker, &mut members, "all come");
+    let first = settle(&broker, &mut members, "initial join");
     assert_eq!(heartbeats(&mut members), [ErrorCode::NONE]);
     let leaving = members.split_off(MEMBERS - 100);
     let ids: Vec<_> = leaving.iter().map(|member| member.id.as_str()).collect();
-    assert_eq!(members[0].client.leave_group(GROUP, &ids).expect("an answer"), ErrorCode::NONE);
+    assert_eq!(members[0].client.leave_group(GROUP, &ids).expect("response"), ErrorCode::NONE);
     assert_eq!(heartbeats(&mut members), [ErrorCode::REBALANCE_IN_PROGRESS]);
     members.extend((0..100).map(|_| member(&broker)));
     let second = settle(&broker, &mut members, "a tenth is replaced");

@@ -1,4 +1,4 @@
-//! What the real broker shows its operator, against what was really done to it.
+//! Prometheus metrics, checked against a known workload.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,9 +13,9 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 const TOPIC: &str = "shown";
 const PARTITIONS: i32 = 4;
 
-/// A page: status and body.
+/// Returns the HTTP status line and body.
 fn get(address: SocketAddr, path: &str) -> (String, String) {
-    let answer = page(address, path).expect("an answer");
+    let answer = page(address, path).expect("response");
     let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
     (head.lines().next().expect("a status").to_owned(), body.to_owned())
 }
@@ -31,7 +31,6 @@ fn samples(broker: &Broker) -> BTreeMap<String, f64> {
     page.lines().filter(|line| !line.starts_with('#')).map(sample).collect()
 }
 
-/// All samples of a family, added.
 fn sum(samples: &BTreeMap<String, f64>, family: &str) -> f64 {
     let of_family = |name: &str| name.split('{').next() == Some(family);
     samples.iter().filter(|(name, _)| of_family(name)).map(|(_, value)| value).sum()
@@ -41,37 +40,37 @@ fn batch(records: usize) -> Vec<u8> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis();
     let mut builder = BatchBuilder::new();
     for _ in 0..records {
-        // Retention would take what is older.
+        // A current timestamp keeps retention from deleting the records.
         builder.append(&NewRecord { timestamp: now as i64, value: Some(&[7; 1_000]), ..Default::default() });
     }
     builder.build()
 }
 
 #[test]
-fn the_numbers_are_those_of_what_was_done() {
+fn metrics_match_workload() {
     for cores in [1, 2] {
         let mut broker = Options::new().cores(cores).argument("--memory").argument("128M").metrics().start();
-        let mut client = Client::connect(broker.address()).expect("a connection");
-        assert!(client.create_topic(TOPIC, PARTITIONS).expect("an answer").is_none());
+        let mut client = Client::connect(broker.address()).expect("connect");
+        assert!(client.create_topic(TOPIC, PARTITIONS).expect("response").is_none());
         let (mut records, mut bytes) = ([0; PARTITIONS as usize], [0; PARTITIONS as usize]);
         for number in 0..20 {
             let partition = number % 3;
             let batch = batch(number + 1);
-            let produced = client.produce(TOPIC, partition as i32, Some(&batch)).expect("an answer");
+            let produced = client.produce(TOPIC, partition as i32, Some(&batch)).expect("response");
             assert!(produced.error.is_none());
             records[partition] += number + 1;
             bytes[partition] += batch.len();
         }
-        let refused = client.produce(TOPIC, 0, Some(b"no batch")).expect("an answer");
+        let refused = client.produce(TOPIC, 0, Some(b"no batch")).expect("response");
         assert!(!refused.error.is_none());
-        let unknown = client.produce("unknown", 0, Some(&batch(1))).expect("an answer");
+        let unknown = client.produce("unknown", 0, Some(&batch(1))).expect("response");
         assert_eq!(unknown.error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-        let fetched = client.fetch(TOPIC, 1, 0, 1 << 20).expect("an answer");
+        let fetched = client.fetch(TOPIC, 1, 0, 1 << 20).expect("response");
         assert_eq!(fetched.records.len(), bytes[1]);
         let request =
             ApiVersionsRequest { client_software_name: "a", client_software_version: "1", ..Default::default() };
-        client.send(3, &request).expect("sent");
-        client.receive().expect("an answer");
+        client.send(3, &request).expect("send request");
+        client.receive().expect("response");
 
         let shown = samples(&broker);
         let all_records: usize = records.iter().sum();
@@ -121,8 +120,8 @@ fn the_numbers_are_those_of_what_was_done() {
         assert!(shown[p99] > 0.0 && shown[p99] < 30_000.0);
         assert!(shown["process_resident_memory_bytes"] > 1e6);
 
-        // The next scrape sees the same but for what happened since.
-        client.fetch(TOPIC, 0, 0, 1 << 20).expect("an answer");
+        // Counters are monotonic.
+        client.fetch(TOPIC, 0, 0, 1 << 20).expect("response");
         let next = samples(&broker);
         let is_counter = |name: &str| name.split('{').next().is_some_and(|family| family.ends_with("_total"));
         for (name, before) in shown.iter().filter(|(name, _)| is_counter(name)) {
@@ -133,7 +132,7 @@ fn the_numbers_are_those_of_what_was_done() {
         drop(client);
         assert!(broker.stop().success());
 
-        // Counters begin anew with the process; what is stored is still there.
+        // A restart resets the counters but not the log sizes.
         broker.start_again();
         let again = samples(&broker);
         assert_eq!(again["kafka_log_log_size{topic=\"shown\",partition=\"2\"}"], bytes[2] as f64);
@@ -143,17 +142,17 @@ fn the_numbers_are_those_of_what_was_done() {
 }
 
 #[test]
-fn what_is_no_longer_in_memory_is_a_miss() {
+fn evicted_records_count_as_cache_miss() {
     let mut broker = Options::new().cores(1).argument("--memory").argument("64M").metrics().start();
-    let mut client = Client::connect(broker.address()).expect("a connection");
-    assert!(client.create_topic(TOPIC, 1).expect("an answer").is_none());
+    let mut client = Client::connect(broker.address()).expect("connect");
+    assert!(client.create_topic(TOPIC, 1).expect("response").is_none());
     let batch = batch(900);
-    // Half of the memory is for what was written last.
+    // Overflow the tail cache, which gets half of the budget.
     for _ in 0..(48 << 20) / batch.len() {
-        assert!(client.produce(TOPIC, 0, Some(&batch)).expect("an answer").error.is_none());
+        assert!(client.produce(TOPIC, 0, Some(&batch)).expect("response").error.is_none());
     }
     let before = samples(&broker);
-    let read = client.fetch(TOPIC, 0, 0, 1 << 20).expect("an answer").records.len() as f64;
+    let read = client.fetch(TOPIC, 0, 0, 1 << 20).expect("response").records.len() as f64;
     let after = samples(&broker);
     let more = |name| sum(&after, name) - sum(&before, name);
     assert_eq!((more("corelog_shard_tail_hits_total"), more("corelog_shard_tail_misses_total")), (0.0, 1.0));
@@ -168,13 +167,13 @@ fn what_is_no_longer_in_memory_is_a_miss() {
 }
 
 #[test]
-fn the_lag_of_a_group_is_what_it_has_not_committed() {
+fn consumer_group_lag() {
     for cores in [1, 2] {
         let mut broker = Options::new().cores(cores).argument("--memory").argument("128M").metrics().start();
-        let mut client = Client::connect(broker.address()).expect("a connection");
-        assert!(client.create_topic(TOPIC, PARTITIONS).expect("an answer").is_none());
+        let mut client = Client::connect(broker.address()).expect("connect");
+        assert!(client.create_topic(TOPIC, PARTITIONS).expect("response").is_none());
         for partition in 0..PARTITIONS {
-            assert!(client.produce(TOPIC, partition, Some(&batch(20))).expect("an answer").error.is_none());
+            assert!(client.produce(TOPIC, partition, Some(&batch(20))).expect("response").error.is_none());
         }
         assert_eq!(sum(&samples(&broker), "corelog_shard_groups"), 0.0);
         client.await_coordinator("watched").unwrap();

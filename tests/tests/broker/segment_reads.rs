@@ -1,5 +1,5 @@
-//! `corelog.segment.reads`: the real broker gives the same bytes read directly and spliced, and what is being sent is sent
-//! to its end whatever happens to the file meanwhile.
+//! `corelog.segment.reads`: direct and spliced reads return the same bytes, and splicing handles deleted or truncated
+//! segments.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Result};
@@ -30,9 +30,9 @@ fn noise(seed: u64, length: usize) -> Vec<u8> {
 
 fn batch(codec: Compression, values: &[Vec<u8>]) -> Vec<u8> {
     let mut builder = BatchBuilder::new().compression(codec, None);
-    // Of this time, or retention takes them.
+    // A current timestamp keeps retention from deleting the records.
     let timestamp = i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis());
-    let timestamp = timestamp.expect("it fits");
+    let timestamp = timestamp.expect("in range");
     for value in values {
         builder.append(&NewRecord { timestamp, key: None, value: Some(value), headers: &[] });
     }
@@ -59,14 +59,14 @@ fn filled() -> Result<(Broker, Values)> {
 
 fn tiny_segments(reads: &str) -> Options {
     Options::new()
-        // Batches are left in their files for connections of the core that has the partition.
+        // Splicing requires the connection and the partition to be on the same shard.
         .cores(1)
         .set("corelog.segment.bytes.min", "1")
         .set("log.segment.bytes", "250000")
         .set("corelog.segment.reads", reads)
 }
 
-/// All batches of a partition, in answers of at most so many bytes. A batch that is cut off at the end is asked for again.
+/// Reads a whole partition in fetches of `bytes_max`, refetching partial trailing batches.
 fn fetch_all(client: &mut Client, partition: i32, end: i64, bytes_max: i32) -> Result<Vec<u8>> {
     let mut all = Vec::new();
     let mut offset = 0;
@@ -87,9 +87,9 @@ fn fetch_all(client: &mut Client, partition: i32, end: i64, bytes_max: i32) -> R
 }
 
 #[test]
-fn direct_and_spliced_reads_give_the_same_bytes() -> Result<()> {
+fn direct_and_spliced_reads_match() -> Result<()> {
     let (mut broker, written) = filled()?;
-    // What is complete is in sealed segments then, and not in memory.
+    // Restart to empty the tail cache.
     broker.stop();
     let copy = broker.copy_data();
     broker.start_again();
@@ -106,7 +106,7 @@ fn direct_and_spliced_reads_give_the_same_bytes() -> Result<()> {
         for offset in (0..end).step_by(3) {
             let first = |client: &mut Client| -> Result<Vec<u8>> {
                 let fetched = client.fetch(TOPIC, *partition, offset, 200_000)?;
-                let batch = record_batch::batches(&fetched.records).next().expect("a batch").expect("a whole one");
+                let batch = record_batch::batches(&fetched.records).next().expect("a batch").expect("valid batch");
                 assert!((batch.base_offset()..=batch.last_offset()).contains(&offset));
                 Ok(batch.as_bytes().to_vec())
             };
@@ -126,19 +126,18 @@ fn values_of(batches: &[u8]) -> Vec<Vec<u8>> {
     values
 }
 
-/// What the descriptors of the broker lead to.
 fn open_files(broker: &Broker) -> Vec<PathBuf> {
     let folder = format!("/proc/{}/fd", broker.process_id());
-    let entries = std::fs::read_dir(folder).expect("the broker runs");
+    let entries = std::fs::read_dir(folder).expect("running process");
     entries.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok()).collect()
 }
 
 #[test]
-fn retention_does_not_take_a_segment_from_under_a_slow_reader() -> Result<()> {
+fn retention_during_splice() -> Result<()> {
     const VALUE: usize = 1_000_000;
     const SEALED: u64 = 24;
     let options = Options::new()
-        // As above.
+        // Splicing requires the connection and the partition to be on the same shard.
         .cores(1)
         .argument("--memory=1G")
         .set("corelog.segment.reads", "splice")
@@ -157,7 +156,7 @@ fn retention_does_not_take_a_segment_from_under_a_slow_reader() -> Result<()> {
     let segment = broker.data_dir().join("topics/t-0/00000000000000000000.log");
     let is_open = |broker: &Broker| open_files(broker).iter().any(|path| leads_to(path, &segment));
 
-    // More than socket buffers hold: the answer is under way until it is read.
+    // The response exceeds the socket buffers, so it stays in flight until read.
     let mut reader = Client::connect(broker.address())?;
     reader.send_fetch(TOPIC, 0, 0, 30_000_000, 0)?;
     let mut stream = reader.stream();
@@ -165,7 +164,7 @@ fn retention_does_not_take_a_segment_from_under_a_slow_reader() -> Result<()> {
     let mut frame = vec![0; 4];
     stream.read_exact(&mut frame)?;
     let length = i32::from_be_bytes([frame[0], frame[1], frame[2], frame[3]]) as usize;
-    assert!(length > SEALED as usize * VALUE && is_open(&broker), "all of the segment is on its way");
+    assert!(length > SEALED as usize * VALUE && is_open(&broker), "the response must cover the whole segment");
     let mut writer = Client::connect(broker.address())?;
     for seed in 0..3 {
         let produced = writer.produce(TOPIC, 0, Some(&batch(Compression::None, &[noise(100 + seed, VALUE)])))?;
@@ -177,27 +176,27 @@ fn retention_does_not_take_a_segment_from_under_a_slow_reader() -> Result<()> {
 
     let mut body = vec![0; length];
     stream.read_exact(&mut body)?;
-    // The batches are the last thing in a frame of version 11 of one partition.
+    // In a single-partition Fetch v11 response, the records come last.
     let first = batch(Compression::None, &[noise(0, VALUE)]);
     let size = first.len();
     let records = &body[length - size * SEALED as usize..];
     for (seed, bytes) in (0..SEALED).zip(records.chunks(size)) {
-        let sent = record_batch::batches(bytes).next().expect("a batch").expect("a whole one");
+        let sent = record_batch::batches(bytes).next().expect("a batch").expect("valid batch");
         assert!(sent.has_valid_crc() && sent.base_offset() == seed as i64);
         assert!(sent.payload() == &batch(Compression::None, &[noise(seed, VALUE)])[record_batch::HEADER_LEN..]);
     }
     wait_until("the segment is closed", || !is_open(&broker));
-    assert_eq!(reader.fetch(TOPIC, 0, SEALED as i64, 2_000_000)?.error, ErrorCode::NONE, "the connection goes on");
+    assert_eq!(reader.fetch(TOPIC, 0, SEALED as i64, 2_000_000)?.error, ErrorCode::NONE, "the connection stays open");
     Ok(())
 }
 
-/// Whether a descriptor's link leads to a file, also to one that was removed.
+/// Whether a `/proc/PID/fd` link target is `file`, even if deleted.
 fn leads_to(link: &Path, file: &Path) -> bool {
     link.to_string_lossy().trim_end_matches(" (deleted)") == file.to_string_lossy()
 }
 
 #[test]
-fn a_segment_that_was_cut_short_ends_the_connection_and_is_named() -> Result<()> {
+fn truncated_segment_is_reported() -> Result<()> {
     let (mut broker, _) = filled()?;
     broker.stop();
     let copy = broker.copy_data();
@@ -208,11 +207,11 @@ fn a_segment_that_was_cut_short_ends_the_connection_and_is_named() -> Result<()>
     let spliced = tiny_segments("splice").try_start(copy, ANY_PORT).expect("the broker starts on the copy");
     let mut client = Client::connect(spliced.address())?;
     client.send_fetch(TOPIC, 0, 0, 10_000_000, 0)?;
-    assert!(client.is_closed_by_broker(), "the rest of the frame cannot come");
-    wait_until("the file is named", || spliced.stderr().contains(&format!("{name} ends at byte")));
+    assert!(client.is_closed_by_broker(), "an incomplete response must close the connection");
+    wait_until("the file is named", || spliced.stderr().contains(&format!("the truncation is logged")));
     let mut client = Client::connect(spliced.address())?;
     let last = {
-        // Up to the batch that is damaged, all is well; from then on it is said to the client.
+        // Batches before the corrupt one are still served.
         let mut offset = 0;
         loop {
             let fetched = client.fetch(TOPIC, 0, offset, 1)?;
@@ -220,18 +219,21 @@ fn a_segment_that_was_cut_short_ends_the_connection_and_is_named() -> Result<()>
                 break fetched.error;
             }
             let next =
-                record_batch::batches(&fetched.records).next().expect("a batch").expect("a whole one").next_offset();
+                record_batch::batches(&fetched.records).next().expect("a batch").expect("valid batch").next_offset();
             assert!(next > offset && next < 1_000);
             offset = next;
         }
     };
     assert_eq!(last, ErrorCode::KAFKA_STORAGE_ERROR);
-    wait_until("the damage is named", || spliced.stderr().contains(&format!("{name} is corrupt")));
+    wait_until("the corruption is logged", || spliced.stderr().contains(&format!("{name} is corrupt")));
     Ok(())
 }
 
 #[test]
-fn an_unknown_way_to_read_is_refused() {
-    let refusal = tiny_segments("mmap").try_start(new_folder(), ANY_PORT).err().expect("it does not start");
-    assert!(refusal.stderr.contains("corelog.segment.reads: string must be one of: direct, splice; got \"mmap\""), "{refusal:?}");
+fn rejects_unknown_read_mode() {
+    let refusal = tiny_segments("mmap").try_start(new_folder(), ANY_PORT).err().expect("startup fails");
+    assert!(
+        refusal.stderr.contains("corelog.segment.reads: string must be one of: direct, splice; got \"mmap\""),
+        "{refusal:?}"
+    );
 }

@@ -1,5 +1,4 @@
-//! A core that stands still holds up its own partitions and connections, and nobody else's, and goes on where it stood: one
-//! thread of the real broker is stopped as a debugger stops it.
+//! Shard isolation: a shard thread suspended with ptrace delays only its own partitions and connections.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -23,44 +22,44 @@ use nix::unistd::Pid;
 const TOPIC: &str = "spread";
 const PARTITIONS: i32 = 4;
 const METADATA_VERSION: i16 = 12;
-/// So many that each shard has one, although the door counts some that are just being closed.
+/// Enough to reach every shard, even while closing connections skew the distribution.
 const CONNECTIONS: usize = 6;
-/// Bytes of a record: its request is one that needs memory which the cores share.
+/// Large enough that the request draws on the cross-shard memory budget.
 const RECORD_BYTES: usize = 20_000;
-/// Requests that the others serve meanwhile.
+/// Requests sent while a shard is suspended.
 const SERVED: usize = 50;
 
-/// A thread of the broker that does not run until this value goes.
+/// Suspends a shard thread until dropped.
 struct Stalled(Pid);
 
 impl Stalled {
     fn shard(broker: &Broker, shard: u16) -> Self {
         let name = format!("shard-{shard}");
-        let tasks = fs::read_dir(format!("/proc/{}/task", broker.process_id())).expect("the broker runs");
+        let tasks = fs::read_dir(format!("/proc/{}/task", broker.process_id())).expect("running process");
         let is_it = |task: &fs::DirEntry| {
             fs::read_to_string(task.path().join("comm")).is_ok_and(|comm| comm.trim_end() == name)
         };
         let task = tasks.map(|task| task.expect("a thread")).find(is_it).expect("each shard has a thread");
         let id = Pid::from_raw(task.file_name().to_str().and_then(|id| id.parse().ok()).expect("a number"));
-        ptrace::seize(id, ptrace::Options::empty()).expect("a child may be traced");
-        ptrace::interrupt(id).expect("it is traced");
-        waitpid(id, Some(WaitPidFlag::__WALL)).expect("it stops");
+        ptrace::seize(id, ptrace::Options::empty()).expect("ptrace");
+        ptrace::interrupt(id).expect("ptrace");
+        waitpid(id, Some(WaitPidFlag::__WALL)).expect("waitpid");
         Self(id)
     }
 }
 
 impl Drop for Stalled {
     fn drop(&mut self) {
-        ptrace::detach(self.0, None).expect("it is stopped");
+        ptrace::detach(self.0, None).expect("ptrace");
     }
 }
 
 fn topic_id(client: &mut Client) -> TopicId {
     let topics = [MetadataRequestTopic { name: Some(TOPIC), ..Default::default() }];
     let request = MetadataRequest { topics: Some((&topics).into()), ..Default::default() };
-    client.send(METADATA_VERSION, &request).expect("sent");
-    let frame = client.receive().expect("an answer");
-    let (_, response) = decode::<MetadataRequest<'_>>(&frame, METADATA_VERSION).expect("well-formed");
+    client.send(METADATA_VERSION, &request).expect("send request");
+    let frame = client.receive().expect("response");
+    let (_, response) = decode::<MetadataRequest<'_>>(&frame, METADATA_VERSION).expect("decode response");
     response.topics.iter().next().expect("the topic").topic_id
 }
 
@@ -70,7 +69,6 @@ fn batch() -> Vec<u8> {
     builder.build()
 }
 
-/// Whether an answer is there, without waiting for it.
 fn has_answer(client: &Client) -> bool {
     let stream = client.stream();
     stream.set_nonblocking(true).expect("a socket");
@@ -88,37 +86,37 @@ fn has_answer(client: &Client) -> bool {
     }
 }
 
-/// A connection of each shard: while the other one stands still, only its own are answered.
+/// Returns one connection per shard, identified by suspending the other shard.
 fn connect_to_each(broker: &Broker) -> [Client; 2] {
     let mut clients: Vec<Client> = (0..CONNECTIONS).map(|_| connect(broker.address())).collect();
     [0, 1].map(|shard| {
         let stalled = Stalled::shard(broker, 1 - shard);
         for client in &mut clients {
-            client.send(0, &ApiVersionsRequest::default()).expect("sent");
+            client.send(0, &ApiVersionsRequest::default()).expect("send request");
         }
         let found = poll(WAIT_MAX, || clients.iter().position(has_answer)).expect("the running shard responds");
         drop(stalled);
         for client in &mut clients {
-            client.receive().expect("an answer");
+            client.receive().expect("response");
         }
         clients.swap_remove(found)
     })
 }
 
 fn connect(address: SocketAddr) -> Client {
-    Client::connect(address).expect("a connection")
+    Client::connect(address).expect("connect")
 }
 
 #[test]
-fn the_partitions_and_connections_of_other_cores_go_on() {
+fn other_shards_keep_serving() {
     let mut broker = Options::new().cores(2).argument("--memory").argument("128M").metrics().start();
     let mut client = connect(broker.address());
-    assert!(client.create_topic(TOPIC, PARTITIONS).expect("an answer").is_none());
+    assert!(client.create_topic(TOPIC, PARTITIONS).expect("response").is_none());
     let topic = topic_id(&mut client);
     drop(client);
     let partition_of = |shard| {
         let seat = ShardTopology { me: ShardId(shard), shards: 2 };
-        (0..PARTITIONS).find(|index| seat.owns(topic, *index)).expect("four partitions lie on both")
+        (0..PARTITIONS).find(|index| seat.owns(topic, *index)).expect("each shard owns a partition")
     };
     let mut expected = [0; 2];
     for stalled in [1, 0] {
@@ -126,33 +124,32 @@ fn the_partitions_and_connections_of_other_cores_go_on() {
         let mut clients = connect_to_each(&broker);
         let mut waiting = connect_to_each(&broker);
         let thread = Stalled::shard(&broker, stalled as u16);
-        // A connection of the core that runs wants something of the one that does not.
+        // This request is forwarded to the suspended shard.
         let there = partition_of(stalled as u16);
-        waiting[running].send_produce(TOPIC, there, Some(&batch())).expect("sent");
+        waiting[running].send_produce(TOPIC, there, Some(&batch())).expect("send request");
         for _ in 0..SERVED {
             let produced = clients[running].produce(TOPIC, partition_of(running as u16), Some(&batch()));
-            let produced = produced.expect("the other core answers");
+            let produced = produced.expect("the running shard responds");
             assert_eq!((produced.error, produced.base_offset), (ErrorCode::NONE, expected[running]));
             expected[running] += 1;
-            let fetched = clients[running].fetch(TOPIC, partition_of(running as u16), 0, 1 << 20).expect("an answer");
+            let fetched = clients[running].fetch(TOPIC, partition_of(running as u16), 0, 1 << 20).expect("response");
             assert_eq!((fetched.error, fetched.high_watermark), (ErrorCode::NONE, expected[running]));
         }
-        assert!(!has_answer(&waiting[running]), "nobody can have answered it");
+        assert!(!has_answer(&waiting[running]), "response from a suspended shard");
         drop(thread);
-        let produced = waiting[running].receive_produced().expect("it is answered in the end");
+        let produced = waiting[running].receive_produced().expect("response after resuming");
         assert_eq!((produced.error, produced.base_offset), (ErrorCode::NONE, expected[stalled]));
         expected[stalled] += 1;
-        let produced = clients[stalled].produce(TOPIC, there, Some(&batch())).expect("an answer");
+        let produced = clients[stalled].produce(TOPIC, there, Some(&batch())).expect("response");
         assert_eq!(produced.base_offset, expected[stalled]);
         expected[stalled] += 1;
     }
     assert!(broker.stop().success());
 }
 
-/// What wakes a core comes to its own ring. In the wait of any other, such as those of the executor, it would be deaf; where it
-/// gets there only when it is held up at the wrong instant, nobody finds out for months.
+/// Wakeups arrive on the shard's own io_uring, so blocking on any other ring could miss them.
 #[test]
-fn a_core_enters_no_ring_but_its_own() {
+fn shard_enters_only_its_own_ring() {
     let broker = Options::new().cores(2).argument("--memory").argument("128M").start();
     let thread = Stalled::shard(&broker, 0);
     let address = broker.address();
@@ -160,8 +157,8 @@ fn a_core_enters_no_ring_but_its_own() {
         let mut clients: Vec<Client> = (0..CONNECTIONS).map(|_| connect(address)).collect();
         for _ in 0..SERVED {
             for client in &mut clients {
-                client.send(0, &ApiVersionsRequest::default()).expect("sent");
-                client.receive().expect("an answer");
+                client.send(0, &ApiVersionsRequest::default()).expect("send request");
+                client.receive().expect("response");
             }
         }
     });
@@ -169,17 +166,17 @@ fn a_core_enters_no_ring_but_its_own() {
     let enter = libc::SYS_io_uring_enter.to_string();
     let (mut rings, mut enters) = (BTreeSet::new(), 0);
     while !requests.is_finished() {
-        ptrace::syscall(thread.0, None).expect("it is stopped");
-        waitpid(thread.0, Some(WaitPidFlag::__WALL)).expect("it stops at its next system call");
-        // The number of the call, and what it is given; the first of that is the ring.
-        let call = fs::read_to_string(&path).expect("it is stopped");
+        ptrace::syscall(thread.0, None).expect("ptrace");
+        waitpid(thread.0, Some(WaitPidFlag::__WALL)).expect("waitpid");
+        // The syscall number, then its arguments. The first argument is the ring's descriptor.
+        let call = fs::read_to_string(&path).expect("ptrace");
         let mut words = call.split_whitespace();
         if words.next() == Some(enter.as_str()) {
             rings.insert(words.next().expect("a ring").to_owned());
             enters += 1;
         }
     }
-    requests.join().expect("all are answered");
-    assert!(enters > SERVED, "it has worked");
+    requests.join().expect("response");
+    assert!(enters > SERVED, "too few io_uring_enter calls");
     assert_eq!(rings.len(), 1, "{rings:?}");
 }

@@ -1,7 +1,7 @@
-//! Creating topics and partitions over the wire, one request per case: the same codes as Apache Kafka 4.4, for every entry.
+//! Topic administration APIs return the same error codes as Apache Kafka 4.4.
 //!
-//! `CORELOG_TEST_BOOTSTRAP` runs the cases against Kafka itself, one node with id 1 (`tests/clients/kafka.sh`), and with
-//! `CORELOG_PRINT` every answer is printed as a whole.
+//! Set `CORELOG_TEST_BOOTSTRAP` to run against a single Kafka node with ID 1 (`tests/clients/kafka.sh`), and
+//! `CORELOG_PRINT` to print the responses.
 
 use std::process;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -22,7 +22,7 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
 const NODE: i32 = 1;
 
-/// Names that no run before has used.
+/// Makes `name` unique to this test process.
 fn name(name: &str) -> String {
     format!("{name}-{}", process::id())
 }
@@ -36,10 +36,10 @@ fn print(what: &dyn std::fmt::Debug) {
 /// A topic to create: its name, partitions, replicas, assignments, configs.
 type Wanted<'a> = (&'a str, i32, i16, &'a [(i32, &'a [i32])], &'a [(&'a str, Option<&'a str>)]);
 
-/// Partitions to add: the topic, how many it is to have, assignments.
+/// Topic, new partition count and assignments.
 type More<'a> = (&'a str, i32, Option<&'a [&'a [i32]]>);
 
-/// Error, partitions, replicas of each result, in the order of the request's names.
+/// Sends CreateTopics. Returns (error, partitions, replication factor) in request order.
 fn create(client: &mut Client, version: i16, wanted: &[Wanted<'_>], validate_only: bool) -> Vec<(ErrorCode, i32, i16)> {
     let assignments: Vec<Vec<_>> = wanted
         .iter()
@@ -69,9 +69,9 @@ fn create(client: &mut Client, version: i16, wanted: &[Wanted<'_>], validate_onl
         })
         .collect();
     let request = CreateTopicsRequest { topics: (&topics).into(), timeout_ms: 30_000, validate_only };
-    client.send(version, &request).expect("sent");
-    let frame = client.receive().expect("an answer");
-    let (_, answer) = decode::<CreateTopicsRequest<'_>>(&frame, version).expect("a whole answer");
+    client.send(version, &request).expect("send request");
+    let frame = client.receive().expect("response");
+    let (_, answer) = decode::<CreateTopicsRequest<'_>>(&frame, version).expect("decode response");
     let mut rows = Vec::new();
     for (name, ..) in wanted {
         let mut found = answer.topics.iter().filter(|topic| topic.name == *name);
@@ -99,9 +99,9 @@ fn create(client: &mut Client, version: i16, wanted: &[Wanted<'_>], validate_onl
 }
 
 #[test]
-fn topics_are_created_as_kafka_does() {
+fn create_topics_matches_kafka() {
     let broker = Options::new().start_or_external();
-    let mut client = Client::connect(broker.address()).expect("a connection");
+    let mut client = Client::connect(broker.address()).expect("connect");
     let (old, new) = (name("old"), name("new"));
     let refused = |error| (error, -1, -1);
     assert_eq!(create(&mut client, 7, &[(&old, 2, 1, &[], &[])], false), [(ErrorCode::NONE, 2, 1)]);
@@ -153,10 +153,10 @@ fn topics_are_created_as_kafka_does() {
             assert_eq!(create(&mut client, 7, &[*wanted], validate_only), [refused(*expected)], "{wanted:?}");
         }
     }
-    // Two values for one key: the later one is meant.
+    // Duplicate config keys are accepted.
     let twice = [("retention.ms", Some("1")), ("retention.ms", Some("2"))];
     assert_eq!(create(&mut client, 7, &[(&new, 1, 1, &[], &twice)], true), [(ErrorCode::NONE, 1, 1)]);
-    // To validate creates nothing.
+    // `validate_only` must not create the topic.
     for version in 2..=7 {
         let known = if version >= 5 { (ErrorCode::NONE, 3, 1) } else { (ErrorCode::NONE, -1, -1) };
         assert_eq!(create(&mut client, version, &[(&new, 3, 1, &[], &[])], true), [known], "version {version}");
@@ -168,9 +168,9 @@ fn topics_are_created_as_kafka_does() {
 }
 
 #[test]
-fn entries_of_one_request_fail_or_succeed_alone() {
+fn request_entries_are_independent() {
     let broker = Options::new().start_or_external();
-    let mut client = Client::connect(broker.address()).expect("a connection");
+    let mut client = Client::connect(broker.address()).expect("connect");
     let [good, twice, bad, placed] = ["good", "twice", "bad", "placed"].map(name);
     assert_eq!(create(&mut client, 7, &[(&twice, 1, 1, &[], &[])], false), [(ErrorCode::NONE, 1, 1)]);
     let again: Wanted<'_> = (&twice, 1, 1, &[], &[]);
@@ -203,7 +203,7 @@ fn entries_of_one_request_fail_or_succeed_alone() {
     );
 }
 
-/// The error of each topic, in the order of the request's names: topic, count, assignments.
+/// Sends CreatePartitions. Returns the error codes in request order.
 fn add(client: &mut Client, version: i16, wanted: &[More<'_>], validate_only: bool) -> Vec<ErrorCode> {
     let assignments: Vec<Option<Vec<_>>> = wanted
         .iter()
@@ -221,9 +221,9 @@ fn add(client: &mut Client, version: i16, wanted: &[More<'_>], validate_only: bo
         })
         .collect();
     let request = CreatePartitionsRequest { topics: (&topics).into(), timeout_ms: 30_000, validate_only };
-    client.send(version, &request).expect("sent");
-    let frame = client.receive().expect("an answer");
-    let (_, answer) = decode::<CreatePartitionsRequest<'_>>(&frame, version).expect("a whole answer");
+    client.send(version, &request).expect("send request");
+    let frame = client.receive().expect("response");
+    let (_, answer) = decode::<CreatePartitionsRequest<'_>>(&frame, version).expect("decode response");
     let error_of = |name: &str| {
         let mut found = answer.results.iter().filter(|topic| topic.name == name);
         let topic = found.next().expect("a result for every name");
@@ -236,9 +236,9 @@ fn add(client: &mut Client, version: i16, wanted: &[More<'_>], validate_only: bo
 }
 
 #[test]
-fn partitions_are_added_as_kafka_does() {
+fn create_partitions_matches_kafka() {
     let broker = Options::new().start_or_external();
-    let mut client = Client::connect(broker.address()).expect("a connection");
+    let mut client = Client::connect(broker.address()).expect("connect");
     let (topic, unknown) = (name("parts"), name("unknown"));
     assert_eq!(create(&mut client, 7, &[(&topic, 2, 1, &[], &[])], false), [(ErrorCode::NONE, 2, 1)]);
     let assignment = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
@@ -278,10 +278,10 @@ fn partitions_are_added_as_kafka_does() {
 }
 
 #[test]
-fn added_partitions_outlive_a_kill() {
+fn added_partitions_survive_kill() {
     let mut broker = Options::new().start();
-    let mut client = Client::connect(broker.address()).expect("a connection");
-    assert_eq!(client.create_topic("t", 1).expect("an answer"), ErrorCode::NONE);
+    let mut client = Client::connect(broker.address()).expect("connect");
+    assert_eq!(client.create_topic("t", 1).expect("response"), ErrorCode::NONE);
     let mut written = vec![0];
     for round in 1..4 {
         let count = 1 + round * 5;
@@ -289,62 +289,62 @@ fn added_partitions_outlive_a_kill() {
         if round == 2 {
             broker.kill();
             broker.start_again();
-            client = Client::connect(broker.address()).expect("a connection");
+            client = Client::connect(broker.address()).expect("connect");
         }
         written.resize(count as usize, 0);
         for (partition, next) in (0..).zip(&mut written) {
-            let produced = client.produce("t", partition, Some(&batch())).expect("an answer");
+            let produced = client.produce("t", partition, Some(&batch())).expect("response");
             assert_eq!((produced.error, produced.base_offset), (ErrorCode::NONE, *next));
             *next += 1;
         }
-        let beyond = client.produce("t", count, Some(&batch())).expect("an answer");
+        let beyond = client.produce("t", count, Some(&batch())).expect("response");
         assert_eq!(beyond.error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         broker.kill();
         broker.start_again();
-        client = Client::connect(broker.address()).expect("a connection");
+        client = Client::connect(broker.address()).expect("connect");
         for (partition, next) in (0..).zip(&written) {
-            let fetched = client.fetch("t", partition, 0, 1 << 20).expect("an answer");
+            let fetched = client.fetch("t", partition, 0, 1 << 20).expect("response");
             assert_eq!((fetched.error, fetched.high_watermark), (ErrorCode::NONE, *next), "partition {partition}");
         }
     }
 }
 
-/// A record of now, so that retention has nothing to do.
+/// Builds a batch with a current timestamp, so that retention keeps it.
 fn batch() -> Vec<u8> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
-    let timestamp = i64::try_from(now.as_millis()).expect("before the year 292 million");
+    let timestamp = i64::try_from(now.as_millis()).expect("in range");
     let mut batch = BatchBuilder::new();
     batch.append(&NewRecord { timestamp, value: Some(b"value"), ..Default::default() });
     batch.build()
 }
 
 #[test]
-fn topics_stay_where_their_deletion_is_disabled() {
+fn topic_deletion_disabled() {
     let broker = Options::new().set("delete.topic.enable", "false").start();
-    let mut client = Client::connect(broker.address()).expect("a connection");
-    assert_eq!(client.create_topic("t", 1).expect("an answer"), ErrorCode::NONE);
+    let mut client = Client::connect(broker.address()).expect("connect");
+    assert_eq!(client.create_topic("t", 1).expect("response"), ErrorCode::NONE);
     for version in 1..=6 {
         let states = [DeleteTopicState { name: Some("t"), topic_id: TopicId::ZERO }];
         let request = match version {
             6 => DeleteTopicsRequest { topics: (&states).into(), timeout_ms: 30_000, ..Default::default() },
             _ => DeleteTopicsRequest { topic_names: (&["t"]).into(), timeout_ms: 30_000, ..Default::default() },
         };
-        client.send(version, &request).expect("sent");
-        let frame = client.receive().expect("an answer");
-        let (_, answer) = decode::<DeleteTopicsRequest<'_>>(&frame, version).expect("a whole answer");
+        client.send(version, &request).expect("send request");
+        let frame = client.receive().expect("response");
+        let (_, answer) = decode::<DeleteTopicsRequest<'_>>(&frame, version).expect("decode response");
         let error = answer.responses.first().expect("the topic").error_code;
         let expected = if version < 3 { ErrorCode::INVALID_REQUEST } else { ErrorCode::TOPIC_DELETION_DISABLED };
         assert_eq!(error, expected, "version {version}");
     }
-    assert!(client.produce("t", 0, Some(&batch())).expect("an answer").error.is_none());
+    assert!(client.produce("t", 0, Some(&batch())).expect("response").error.is_none());
 }
 
-/// Size of each partition of a topic, and the bytes of the volume, all and usable.
+/// Sends DescribeLogDirs. Returns (partition sizes, total bytes, usable bytes, path).
 fn log_dirs(client: &mut Client, version: i16, topic: &str, partitions: &[i32]) -> (Vec<(i32, i64)>, i64, i64, String) {
     let topics = [DescribableLogDirTopic { topic, partitions: partitions.into() }];
-    client.send(version, &DescribeLogDirsRequest { topics: Some((&topics).into()) }).expect("sent");
-    let frame = client.receive().expect("an answer");
-    let (_, answer) = decode::<DescribeLogDirsRequest<'_>>(&frame, version).expect("a whole answer");
+    client.send(version, &DescribeLogDirsRequest { topics: Some((&topics).into()) }).expect("send request");
+    let frame = client.receive().expect("response");
+    let (_, answer) = decode::<DescribeLogDirsRequest<'_>>(&frame, version).expect("decode response");
     assert_eq!((answer.error_code, answer.results.len()), (ErrorCode::NONE, 1));
     let directory = answer.results.first().expect("one directory");
     print(&(directory.log_dir, directory.error_code, directory.total_bytes, directory.usable_bytes));
@@ -363,17 +363,17 @@ fn log_dirs(client: &mut Client, version: i16, topic: &str, partitions: &[i32]) 
 }
 
 #[test]
-fn the_log_directory_is_described_as_kafka_does() {
+fn describe_log_dirs_matches_kafka() {
     let broker = Options::new().start_or_external();
-    let mut client = Client::connect(broker.address()).expect("a connection");
+    let mut client = Client::connect(broker.address()).expect("connect");
     let topic = name("sized");
     assert_eq!(create(&mut client, 7, &[(&topic, 2, 1, &[], &[])], false), [(ErrorCode::NONE, 2, 1)]);
     let batch = batch();
     for _ in 0..3 {
-        // Kafka answers before the partitions are there.
+        // Kafka creates the partitions asynchronously.
         let begun = Instant::now();
         loop {
-            let error = client.produce(&topic, 1, Some(&batch)).expect("an answer").error;
+            let error = client.produce(&topic, 1, Some(&batch)).expect("response").error;
             if error.is_none() {
                 break;
             }

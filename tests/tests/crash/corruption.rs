@@ -1,12 +1,12 @@
-//! Every kind of file of a data directory, after a clean stop and after `kill -9`: a byte turned over, cut off, removed.
+//! Bit flips, truncation and removal of every kind of data file, after a clean shutdown and after `kill -9`.
 //!
-//! What may come of it: the broker serves everything that was acknowledged; or it refuses to start, with an exit status
-//! and a word on the damaged file and on what to do; or it answers a fetch of the damaged range with an error, names the
-//! file in its log, and serves the rest. Never wrong bytes, a silent loss, a panic, or a wait without end. Every outcome
-//! is the same at the next start: neither a refusal nor a repair takes away what the next one needs to know.
+//! Three outcomes are allowed, and each must persist across another restart unless the file was repaired:
+//! - All acknowledged records are served.
+//! - Startup fails, naming the file and a remediation.
+//! - Fetches of the corrupt range fail, the file is logged, and everything else is served.
 //!
-//! The journal was idle before the end, so its closing commits mark all that was acknowledged. Without them the damage of
-//! the very last commit looks like the torn end of a commit that nobody was told of: `the_end_of_a_journal` is about that.
+//! The journals are idle before the broker stops, so closing commits mark all acknowledged data as durable. Without
+//! them a corrupt last commit is indistinguishable from a torn write; `corrupt_journal_tail` covers that case.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -30,14 +30,14 @@ use tempfile::TempDir;
 const BLOCK: usize = 4096;
 /// Written to all the time; its segments roll.
 const BUSY: &str = "busy";
-/// Written to once: nothing that comes later would show that its records are gone.
+/// Written once, so no later write can reveal that its records were lost.
 const QUIET: &str = "quiet";
-/// Made late, so that only the newest metadata know it.
+/// Created late, so it appears only in the newest metadata.
 const LATE: &str = "late";
-/// Written to by every start of a damaged directory, so that the next one meets what this one did to the journal.
+/// Written after each recovery, so that the next one sees a modified journal.
 const SCRATCH: &str = "scratch";
 const FETCH_BYTES: i32 = 1 << 20;
-/// The statuses of a refused start: refused, damaged.
+/// Exit codes of a failed startup: general failure and data corruption.
 const REFUSED: [i32; 2] = [1, 65];
 
 type Partition = (&'static str, i32);
@@ -55,12 +55,12 @@ fn options() -> Options {
         .set("log.segment.bytes", "16384")
 }
 
-/// A data directory, and what was acknowledged in it.
+/// A data directory and its acknowledged records.
 struct Prepared {
     folder: TempDir,
     /// By partition: the value of the record at each offset.
     values: BTreeMap<Partition, Vec<Vec<u8>>>,
-    /// An idempotent producer, once there is one; its sequences are the offsets.
+    /// Idempotent producer ID. Its sequence numbers equal the offsets.
     producer: Option<i64>,
     random: Random,
 }
@@ -79,7 +79,7 @@ impl Prepared {
     }
 
     fn create(&mut self, client: &mut Client, topic: &'static str, partitions: i32) {
-        assert!(client.create_topic(topic, partitions).expect("an answer").is_none());
+        assert!(client.create_topic(topic, partitions).expect("response").is_none());
         for index in 0..partitions {
             self.values.insert((topic, index), Vec::new());
         }
@@ -90,7 +90,7 @@ impl Prepared {
         let first = self.values[&partition].len();
         let mut builder = BatchBuilder::new().compression(Compression::None, None);
         if let Some(id) = self.producer {
-            builder = builder.producer(id, 0, i32::try_from(first).expect("few records"));
+            builder = builder.producer(id, 0, i32::try_from(first).expect("in range"));
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_millis() as i64;
         let mut values = Vec::new();
@@ -105,20 +105,20 @@ impl Prepared {
 
     fn produce(&mut self, client: &mut Client, partition: Partition, count: usize) {
         let (values, batch) = self.batch(partition, count);
-        let known = self.values.get_mut(&partition).expect("a partition that was made");
-        let produced = client.produce(partition.0, partition.1, Some(&batch)).expect("an answer");
+        let known = self.values.get_mut(&partition).expect("known partition");
+        let produced = client.produce(partition.0, partition.1, Some(&batch)).expect("response");
         assert_eq!((produced.error, produced.base_offset), (ErrorCode::NONE, known.len() as i64));
         known.extend(values);
     }
 
-    /// Several lives with crashes between them, until every kind of file is there. The journal is idle at the end.
+    /// Produces across several crashes until every kind of file exists. Leaves the journals idle.
     fn live(&mut self) -> Broker {
         let mut lives = 0;
         loop {
             let (mut broker, mut client) = self.start();
             match lives {
                 0 => {
-                    assert!(client.create_topic(SCRATCH, 1).expect("an answer").is_none());
+                    assert!(client.create_topic(SCRATCH, 1).expect("response").is_none());
                     self.create(&mut client, BUSY, 2);
                     self.create(&mut client, QUIET, 1);
                     self.producer = Some(client.producer_id().expect("a producer id"));
@@ -143,7 +143,7 @@ impl Prepared {
         }
     }
 
-    /// The end of what a partition's segments hold, whether the checkpoint counts it or not.
+    /// Returns the end offset of the partition's segment files, ignoring the checkpoint.
     fn end_in_segments(&self, (topic, index): Partition) -> i64 {
         let files = self.files(&format!("topics/{topic}-{index}"));
         let last_offset = |file: &String| {
@@ -163,10 +163,10 @@ impl Prepared {
         std::fs::read(self.data().join(file)).expect("a file of the data directory")
     }
 
-    /// The files below a folder of the data directory.
+    /// Recursively lists a subdirectory of the data directory.
     fn files(&self, folder: &str) -> Vec<String> {
         let mut files = Vec::new();
-        for entry in std::fs::read_dir(self.data().join(folder)).expect("a folder") {
+        for entry in std::fs::read_dir(self.data().join(folder)).expect("a directory") {
             let entry = entry.expect("an entry");
             let name = format!("{folder}/{}", entry.file_name().to_string_lossy());
             if entry.path().is_dir() { files.extend(self.files(&name)) } else { files.push(name) }
@@ -182,14 +182,14 @@ fn start(data: &Path) -> Result<(Broker, Client), Refusal> {
 
 fn start_with(options: Options, data: &Path) -> Result<(Broker, Client), Refusal> {
     let broker = options.data_dir(data).try_start(new_folder(), ANY_PORT)?;
-    let client = Client::connect(broker.address()).expect("a connection");
+    let client = Client::connect(broker.address()).expect("connect");
     Ok((broker, client))
 }
 
-/// The last commit of a journal, by its sequence: is it a closing one?
+/// Whether the journal's last commit is a closing commit.
 fn is_closed(folder: &Path) -> bool {
     let mut last = (0, false);
-    for entry in std::fs::read_dir(folder).expect("a folder") {
+    for entry in std::fs::read_dir(folder).expect("a directory") {
         let path = entry.expect("an entry").path();
         if !path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("journal-")) {
             continue;
@@ -203,40 +203,38 @@ fn is_closed(folder: &Path) -> bool {
     last.1
 }
 
-/// Waits until both journals have marked everything as durable; a long poll that brings nothing sets the pace.
+/// Waits for a closing commit in both journals, paced by empty long polls.
 fn wait_until_closed(data: &Path, client: &mut Client) {
     let deadline = Instant::now() + WAIT_MAX;
     while !(is_closed(&data.join("shard-0")) && is_closed(&data.join("metadata"))) {
-        assert!(Instant::now() < deadline, "an idle journal is closed");
-        let end = client.fetch(BUSY, 0, 0, 1).expect("an answer").high_watermark;
-        client.send_fetch(BUSY, 0, end, 1, 20).expect("sent");
-        client.receive_fetched().expect("an answer");
+        assert!(Instant::now() < deadline, "timed out waiting for a closing commit");
+        let end = client.fetch(BUSY, 0, 0, 1).expect("response").high_watermark;
+        client.send_fetch(BUSY, 0, end, 1, 20).expect("send request");
+        client.receive_fetched().expect("response");
     }
 }
 
-/// What is done to a file.
 #[derive(Clone, Copy, Debug)]
 enum How {
-    /// A bit of the byte there is turned over.
+    /// Flips one bit at this byte position.
     Flip(usize),
-    /// Cut off there.
     Cut(usize),
     Remove,
 }
 
-/// Something that happens to one file, or to both copies of one.
+/// Mutations applied together to one copy of the data directory.
 #[derive(Clone, Debug)]
 struct Case {
     damage: Vec<(String, How)>,
-    /// Whether `dump` has to find it.
+    /// Expected verdict of `corelog dump`.
     dump: Dump,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Dump {
-    /// It says that the file is corrupt, and where.
+    /// Must report the corruption and its position.
     Corrupt,
-    /// There is nothing to be seen in the file alone, or nothing that counts.
+    /// The corruption may be undetectable from this file alone.
     Anything,
 }
 
@@ -248,7 +246,7 @@ impl Case {
     fn apply(&self, data: &Path) {
         for (file, how) in &self.damage {
             let path = data.join(file);
-            let mut bytes = std::fs::read(&path).expect("a file to damage");
+            let mut bytes = std::fs::read(&path).expect("read file");
             match *how {
                 How::Flip(at) => bytes[at] ^= 0x10,
                 How::Cut(at) => bytes.truncate(at),
@@ -265,11 +263,10 @@ impl Case {
         self.damage.iter().any(|(file, _)| text.contains(file.as_str()))
     }
 
-    /// Whether `dump` finds it; what it finds it has to place.
+    /// Runs `corelog dump` on the mutated files and returns whether it detected all mutations.
     fn check_dump(&self, data: &Path) -> bool {
         let mut all = true;
         for (file, how) in &self.damage {
-            // A file that is gone or empty shows nothing.
             if matches!(how, How::Remove) {
                 continue;
             }
@@ -285,7 +282,7 @@ impl Case {
     }
 }
 
-/// A file of the data directory, the base offset and the partition that its name says.
+/// Parses a segment path into its partition and base offset.
 fn segment_of(file: &str) -> Option<(Partition, i64)> {
     let (folder, name) = file.strip_prefix("topics/")?.split_once('/')?;
     let (topic, index) = folder.rsplit_once('-')?;
@@ -294,7 +291,7 @@ fn segment_of(file: &str) -> Option<(Partition, i64)> {
 }
 
 impl Prepared {
-    /// The offsets of the segment in the damaged file: only there a fetch may fail.
+    /// Returns the offset range of the corrupt segment, the only range in which fetches may fail.
     fn damaged_offsets(&self, case: &Case) -> Option<(Partition, Range<i64>)> {
         let (partition, base) = segment_of(&case.damage[0].0)?;
         let bases = self.files("topics").into_iter().filter_map(|file| segment_of(&file));
@@ -302,7 +299,7 @@ impl Prepared {
         Some((partition, base..next.unwrap_or(self.values[&partition].len() as i64)))
     }
 
-    /// Does a case; returns what came of it.
+    /// Runs a case and returns its outcome.
     fn check(&self, case: &Case) -> &'static str {
         let folder = self.copy();
         let data = folder.path().join("data");
@@ -310,7 +307,7 @@ impl Prepared {
         let found = case.check_dump(&data);
         let first = self.start_and_read(case, &data);
         assert!(found || first == "served", "{case:?}: {first}, but dump finds nothing wrong");
-        // What the first start repaired need not fail any more; what it refused stays refused.
+        // The outcome may change only because the first startup repaired the file.
         let second = self.start_and_read(case, &data);
         assert!(second == first || (first == "error" && second == "served"), "{case:?}: {first}, then {second}");
         first
@@ -324,7 +321,10 @@ impl Prepared {
                 assert!(code.is_some_and(|code| REFUSED.contains(&code)), "{case:?}: {refusal:?}");
                 assert!(case.is_named(&refusal.stderr), "{case:?} is not named: {}", refusal.stderr);
                 let cures = ["restore", "put ", "--accept-loss"];
-                assert!(cures.iter().any(|cure| refusal.stderr.contains(cure)), "{case:?}: what to do? {refusal:?}");
+                assert!(
+                    cures.iter().any(|cure| refusal.stderr.contains(cure)),
+                    "{case:?}: no remediation: {refusal:?}"
+                );
                 assert!(!refusal.stderr.contains("panicked"), "{case:?}: {}", refusal.stderr);
                 return "refused";
             }
@@ -340,9 +340,9 @@ impl Prepared {
         assert!(!stderr.contains("panicked"), "{case:?}: {stderr}");
         let mut scratch = BatchBuilder::new();
         scratch.append(&NewRecord { timestamp: 1, value: Some(b"scratch"), ..Default::default() });
-        let produced = client.produce(SCRATCH, 0, Some(&scratch.build())).expect("an answer");
+        let produced = client.produce(SCRATCH, 0, Some(&scratch.build())).expect("response");
         assert!(produced.error.is_none(), "{case:?}: {produced:?}");
-        // Some end in order, which says that they can.
+        // Cover both clean and unclean shutdowns.
         match case.damage[0].1 {
             How::Cut(_) => assert!(broker.stop().success(), "{case:?}: {}", broker.stderr()),
             How::Flip(_) | How::Remove => broker.kill(),
@@ -350,7 +350,7 @@ impl Prepared {
         if errors.is_empty() { "served" } else { "error" }
     }
 
-    /// Reads all of a partition, on behind what cannot be read.
+    /// Verifies a whole partition, skipping unreadable offsets within `may_fail`.
     fn read(
         &self,
         case: &Case,
@@ -375,17 +375,17 @@ impl Prepared {
                 next += 1;
                 continue;
             }
-            assert_eq!(high_watermark, end, "{whence}: the end");
+            assert_eq!(high_watermark, end, "{whence}: high watermark");
             assert!(!records.is_empty(), "{whence}: nothing is served");
             for batch in batches(&records) {
                 let batch = batch.unwrap_or_else(|error| panic!("{whence}: {error}"));
                 assert!(batch.has_valid_crc(), "{whence}: a wrong CRC is served");
-                let payload = batch.decompressed_payload(1 << 20).expect("sound records");
+                let payload = batch.decompressed_payload(1 << 20).expect("valid records");
                 for record in batch.records(&payload) {
-                    let record = record.expect("a sound record");
+                    let record = record.expect("valid records");
                     if record.offset >= next {
                         assert_eq!(record.offset, next, "{whence}: a gap");
-                        assert!(record.value == Some(values[next as usize].as_slice()), "{whence}: another value");
+                        assert!(record.value == Some(values[next as usize].as_slice()), "{whence}: wrong value");
                         next += 1;
                     }
                 }
@@ -393,7 +393,7 @@ impl Prepared {
         }
     }
 
-    /// Does all cases, several at a time: they mostly wait for the disk.
+    /// Runs a tier-dependent sample of `cases` concurrently; they are I/O-bound.
     fn check_all(&self, state: &str, cases: &[Case]) {
         let start = Instant::now();
         let step = by_tier(13, 3, 1).min(cases.len().div_ceil(4));
@@ -405,7 +405,7 @@ impl Prepared {
             for _ in 0..6 {
                 scope.spawn(|| {
                     loop {
-                        let Some(case) = left.lock().expect("no panic with it").next() else { return };
+                        let Some(case) = left.lock().expect("not poisoned").next() else { return };
                         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.check(case)));
                         match outcome {
                             Ok(outcome) => {
@@ -417,11 +417,14 @@ impl Prepared {
                                 };
                                 let both = if case.damage.len() > 1 { "both " } else { "" };
                                 let line = format!("{both}{kind} {how}: {outcome}");
-                                *outcomes.lock().expect("as above").entry(line).or_default() += 1;
+                                *outcomes.lock().expect("not poisoned").entry(line).or_default() += 1;
                             }
                             Err(panic) => {
                                 let words = panic.downcast_ref::<String>().cloned();
-                                complaints.lock().expect("as above").push(words.unwrap_or_else(|| format!("{case:?}")));
+                                complaints
+                                    .lock()
+                                    .expect("not poisoned")
+                                    .push(words.unwrap_or_else(|| format!("{case:?}")));
                             }
                         }
                     }
@@ -429,11 +432,11 @@ impl Prepared {
             }
         });
         println!("{state}: {} cases in {:.1} s", cases.len(), start.elapsed().as_secs_f64());
-        for (outcome, count) in outcomes.into_inner().expect("no panic with it") {
+        for (outcome, count) in outcomes.into_inner().expect("not poisoned") {
             println!("  {count:3} {outcome}");
         }
-        let complaints = complaints.into_inner().expect("no panic with it");
-        assert!(complaints.is_empty(), "{} complaints:\n{}", complaints.len(), complaints.join("\n\n"));
+        let complaints = complaints.into_inner().expect("not poisoned");
+        assert!(complaints.is_empty(), "{} failures:\n{}", complaints.len(), complaints.join("\n\n"));
     }
 }
 
@@ -446,7 +449,7 @@ fn kind_of(file: &str) -> String {
     }
 }
 
-/// Both of the copies, or one of them, in every way.
+/// Adds cases for each slot of an A/B file, and for both together.
 fn cases_of_copies(prepared: &Prepared, stem: &str, cases: &mut Vec<Case>) {
     let files = [format!("{stem}-a"), format!("{stem}-b")];
     for file in &files {
@@ -467,7 +470,7 @@ fn cases_of_copies(prepared: &Prepared, stem: &str, cases: &mut Vec<Case>) {
     }
 }
 
-/// A file of a journal: header, commit headers, payloads, what lies behind the last commit, and the file itself.
+/// Adds cases for a journal file's header, commit headers, payloads, unused space and length.
 fn cases_of_journal(prepared: &Prepared, file: &str, cases: &mut Vec<Case>) {
     let bytes = prepared.bytes(file);
     let parts = inspect(&bytes, BLOCK);
@@ -493,16 +496,16 @@ fn cases_of_journal(prepared: &Prepared, file: &str, cases: &mut Vec<Case>) {
     cases.push(Case::one(file, How::Remove, Dump::Anything));
 }
 
-/// A file in a partition's folder.
+/// Adds cases that do not depend on the file format.
 fn cases_of_topic_file(prepared: &Prepared, file: &str, cases: &mut Vec<Case>) {
     let len = prepared.bytes(file).len();
-    // What of a segment counts is for the checkpoint to say.
+    // Only the checkpoint knows a segment's valid length, so `dump` may not detect these.
     cases.push(Case::one(file, How::Remove, Dump::Anything));
     if len > 0 {
         cases.push(Case::one(file, How::Cut(0), Dump::Anything));
         cases.push(Case::one(file, How::Cut(len / 2), Dump::Anything));
         cases.push(Case::one(file, How::Flip(len / 2), Dump::Anything));
-        // Of a batch's header what its checksum covers: that a lone batch has another leader epoch, only its reader can tell.
+        // Stay within the CRC-covered part of the batch header, which excludes the leader epoch.
         cases.push(Case::one(file, How::Flip(len.min(60) / 2), Dump::Anything));
     }
 }
@@ -536,7 +539,7 @@ fn all_cases(prepared: &Prepared) -> Vec<Case> {
 }
 
 #[test]
-fn damage_after_a_clean_stop() {
+fn corruption_after_clean_shutdown() {
     let mut prepared = Prepared::new(1);
     let mut broker = prepared.live();
     assert!(broker.stop().success());
@@ -544,20 +547,20 @@ fn damage_after_a_clean_stop() {
 }
 
 #[test]
-fn damage_after_a_kill() {
+fn corruption_after_kill() {
     let mut prepared = Prepared::new(2);
     let mut broker = prepared.live();
     broker.kill();
     prepared.check_all("kill", &all_cases(&prepared));
 }
 
-/// One life only: no file of the journals is the second of its kind, so no other tells of it.
+/// After a single run, no later journal file exists to reveal that the first is missing.
 #[test]
-fn damage_in_the_first_life() {
+fn corruption_after_first_run() {
     for is_clean in [true, false] {
         let mut prepared = Prepared::new(3);
         let (mut broker, mut client) = prepared.start();
-        assert!(client.create_topic(SCRATCH, 1).expect("an answer").is_none());
+        assert!(client.create_topic(SCRATCH, 1).expect("response").is_none());
         prepared.create(&mut client, BUSY, 2);
         prepared.create(&mut client, QUIET, 1);
         prepared.produce(&mut client, (BUSY, 0), 3);
@@ -578,7 +581,7 @@ fn damage_in_the_first_life() {
             let all = prepared.files(folder).into_iter().map(|file| (file, How::Remove)).collect();
             cases.push(Case { damage: all, dump: Dump::Anything });
         }
-        prepared.check_all(if is_clean { "first life, clean stop" } else { "first life, kill" }, &cases);
+        prepared.check_all(if is_clean { "first run, clean stop" } else { "first run, kill" }, &cases);
     }
 }
 
@@ -588,13 +591,13 @@ struct NewCommit {
     sequence: u64,
     file: String,
     at: usize,
-    /// The first of its new records.
+    /// Offset of the commit's first record.
     offset: i64,
-    /// Where the batch with them begins: long ones have blocks of their own.
+    /// File position of the batch. Large batches are stored in separate blocks.
     batch: usize,
 }
 
-/// The commits with records of [`BUSY`] from `first` on, the end of these records, and the highest mark of the journal.
+/// Returns the commits with [`BUSY`] records from `first`, their end offset, and the highest durable sequence.
 fn new_commits(prepared: &Prepared, first: i64) -> (Vec<NewCommit>, i64, u64) {
     let (mut commits, mut end, mut mark) = (Vec::new(), first, 0);
     for file in prepared.files("shard-0").into_iter().filter(|file| file.contains("/journal-")) {
@@ -624,17 +627,16 @@ fn new_commits(prepared: &Prepared, first: i64) -> (Vec<NewCommit>, i64, u64) {
     (commits, end, mark)
 }
 
-/// Records are written and the broker is killed at once. What is damaged at or below a mark is refused, unless it is in
-/// the segments; what is damaged above every mark is a torn end: the records from there on are gone, but for those in the
-/// segments, and nothing else is.
+/// Kills the broker immediately after a write. Corruption up to the durable sequence fails startup. Corruption after it
+/// counts as a torn write and truncates the log. Records already in segments survive either way.
 #[test]
-fn the_end_of_a_journal() {
+fn corrupt_journal_tail() {
     let mut prepared = Prepared::new(4);
     let mut broker = prepared.live();
     let mut tries = 0;
     let (commits, mark, in_segments) = loop {
-        let mut client = Client::connect(broker.address()).expect("a connection");
-        // Longer than every other partition: the offsets tell whose records they are.
+        let mut client = Client::connect(broker.address()).expect("connect");
+        // Make this the longest partition, so that offsets identify its entries.
         let first = prepared.values[&(BUSY, 0)].len().max(prepared.values[&(BUSY, 1)].len()) as i64;
         while (prepared.values[&(BUSY, 0)].len() as i64) < first {
             prepared.produce(&mut client, (BUSY, 0), 1);
@@ -642,24 +644,24 @@ fn the_end_of_a_journal() {
         for _ in 0..4 {
             prepared.produce(&mut client, (BUSY, 0), 2);
         }
-        // And one that nobody is told of; its answer may be on its way.
+        // Leave one batch unacknowledged.
         let (values, batch) = prepared.batch((BUSY, 0), 2);
-        client.send_produce(BUSY, 0, Some(&batch)).expect("sent");
+        client.send_produce(BUSY, 0, Some(&batch)).expect("send request");
         broker.kill();
 
         let (commits, end, mark) = new_commits(&prepared, first);
-        let known = prepared.values.get_mut(&(BUSY, 0)).expect("a partition that was made");
-        assert!(end >= known.len() as i64, "what was acknowledged is on disk");
+        let known = prepared.values.get_mut(&(BUSY, 0)).expect("known partition");
+        assert!(end >= known.len() as i64, "acknowledged records are missing");
         known.extend(values);
         known.truncate(end as usize);
-        assert!(commits.len() >= 4, "a commit for each answer: {commits:?}");
+        assert!(commits.len() >= 4, "a commit for each response: {commits:?}");
         let in_segments = prepared.end_in_segments((BUSY, 0));
         if commits.last().is_some_and(|commit| commit.sequence > mark && commit.offset >= in_segments) {
             break (commits, mark, in_segments);
         }
         // The journal became idle before the kill, or was written back.
         tries += 1;
-        assert!(tries < 20, "a kill is quicker than an idle journal: {commits:?}");
+        assert!(tries < 20, "the journal always went idle before the kill: {commits:?}");
         broker = prepared.start().0;
     };
     let (mut torn, mut refused) = (0, 0);
@@ -680,7 +682,7 @@ fn the_end_of_a_journal() {
             let data = folder.path().join("data");
             case.apply(&data);
             let (_broker, mut client) = start(&data).unwrap_or_else(|refusal| panic!("{case:?}: {refusal:?}"));
-            let served = client.fetch(BUSY, 0, 0, 1).expect("an answer").high_watermark;
+            let served = client.fetch(BUSY, 0, 0, 1).expect("response").high_watermark;
             let may_be_served = *offset..=in_segments.max(*offset);
             assert!(may_be_served.contains(&served), "{case:?}: {served} of {may_be_served:?}");
             let mut errors = Vec::new();
@@ -695,9 +697,9 @@ fn the_end_of_a_journal() {
     assert!(torn >= 2 && refused >= 2, "{torn} torn, {refused} refused; marked up to {mark}: {commits:?}");
 }
 
-/// A loss that was accepted is accepted once: the next start goes on from there.
+/// `--accept-loss` logs the lost file and is not needed again at the next startup.
 #[test]
-fn an_accepted_loss_is_named_and_behind() {
+fn accept_loss_persists() {
     let mut prepared = Prepared::new(5);
     let mut broker = prepared.live();
     broker.kill();
@@ -711,17 +713,17 @@ fn an_accepted_loss_is_named_and_behind() {
         let (mut broker, _) = start_with(accepting, &data).unwrap_or_else(|refusal| panic!("{case:?}: {refusal:?}"));
         let stderr = broker.stderr_when(|stderr| case.is_named(stderr));
         assert!(case.is_named(&stderr), "{case:?}: {stderr}");
-        // It has to write a checkpoint: a kill before that would leave the journal as it is.
+        // A clean shutdown writes the checkpoint that makes the decision durable.
         assert!(broker.stop().success());
         let (_broker, mut client) = start(&data).unwrap_or_else(|refusal| panic!("{case:?}: {refusal:?}"));
         for ((topic, index), values) in &prepared.values {
-            let fetched = client.fetch(topic, *index, 0, FETCH_BYTES).expect("an answer");
+            let fetched = client.fetch(topic, *index, 0, FETCH_BYTES).expect("response");
             assert!(fetched.error.is_none() && fetched.high_watermark <= values.len() as i64, "{case:?}: {fetched:?}");
             for batch in batches(&fetched.records) {
-                let batch = batch.expect("a sound batch");
-                let payload = batch.decompressed_payload(1 << 20).expect("sound records");
-                for record in batch.records(&payload).map(|record| record.expect("a sound record")) {
-                    assert!(record.value == Some(values[record.offset as usize].as_slice()), "{case:?}: another value");
+                let batch = batch.expect("valid batch");
+                let payload = batch.decompressed_payload(1 << 20).expect("valid records");
+                for record in batch.records(&payload).map(|record| record.expect("valid records")) {
+                    assert!(record.value == Some(values[record.offset as usize].as_slice()), "{case:?}: wrong value");
                 }
             }
         }

@@ -1,9 +1,8 @@
-//! Load, `kill -9`, restart, over and over, with a journal and segments so small that they roll all the time: every
-//! acknowledged record is there once, in order, at its offset, with its value, and so is what else was promised.
+//! Repeated `kill -9` under load, with small journal files and segments. The crash invariants are checked after each
+//! restart.
 //!
-//! The kill comes after a seeded number of acknowledgements, with requests in flight. The broker comes back on one, two or
-//! three cores, and some starts are killed, too. `CORELOG_CRASH_CYCLES` sets the cycles of each run, `CORELOG_CRASH_SEED`
-//! the seed.
+//! Kills happen with requests in flight and sometimes during recovery. The broker restarts on one to three cores.
+//! `CORELOG_CRASH_CYCLES` and `CORELOG_CRASH_SEED` override the cycle count and the seed.
 
 use std::time::{Duration, Instant};
 

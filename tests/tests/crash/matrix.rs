@@ -61,7 +61,7 @@ fn clock_jump() {
     strikes(Fault::Clock, by_tier(1, 2, 5));
 }
 
-/// The line of corelog-engine, with its features, in what cargo would build.
+/// Returns the `cargo tree` line of corelog-engine, including its features.
 fn engine(packages: &[&str]) -> String {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     let mut tree = Command::new(cargo);
@@ -69,11 +69,11 @@ fn engine(packages: &[&str]) -> String {
     let output = tree.args(packages).current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("cargo can be started");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let lines = String::from_utf8_lossy(&output.stdout).into_owned();
-    lines.lines().find(|line| line.contains("corelog-engine ")).expect("the broker needs it").to_owned()
+    lines.lines().find(|line| line.contains("corelog-engine ")).expect("corelog-engine is a dependency").to_owned()
 }
 
 #[test]
-fn the_broker_that_people_build_has_no_crash_points() {
-    assert!(engine(&["--workspace"]).contains("crash-points"), "the tests ask for them");
+fn production_build_has_no_crash_points() {
+    assert!(engine(&["--workspace"]).contains("crash-points"), "test builds enable crash points");
     assert!(!engine(&["--package", "corelog"]).contains("crash-points"));
 }

@@ -1,8 +1,8 @@
-//! The simulated disk against real files: random chains of steps give the same bytes, errors and listings.
+//! Differential test of the simulated disk: random I/O chains must give the same data, errors and listings as real
+//! files.
 //!
-//! A script is made while it runs through plain system calls, because what is legal next depends on what is open. Then it
-//! runs on the simulated disk, step by step and as chains, and on the ring of a host. What real files do is right.
-//! `CORELOG_SEEDS=10` tries ten times as many scripts.
+//! A script is generated while executing through blocking syscalls, because the valid steps depend on the open files.
+//! It is then replayed on the simulated disk and through the reactor. `CORELOG_SEEDS` multiplies the number of scripts.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,18 +25,18 @@ const CHAINS: usize = 400;
 /// The bytes that were read, or the position of the step that failed and its errno.
 type Outcome = Result<Vec<Bytes>, (usize, i32)>;
 
-/// What was asked of real files, and what they answered.
+/// An I/O chain and its reference result.
 struct Played {
     steps: Vec<Step>,
     outcome: Outcome,
-    /// A directory that was listed behind it, and what was there.
+    /// The directory listed after the chain.
     folder: &'static str,
     entries: Result<Vec<DirEntry>, i32>,
 }
 
 type Script = Vec<Played>;
 
-/// Everything below the data directory: files with their bytes, directories with nothing.
+/// File contents by path; `None` for directories.
 type Tree = BTreeMap<String, Option<Vec<u8>>>;
 
 fn short(error: IoError) -> (usize, i32) {
@@ -66,7 +66,7 @@ const DIRECTORIES: [&str; 4] = ["d0", "d1", "d0/s", "d1/s"];
 const LISTED: [&str; 9] = ["", "d0", "d1", "d0/s", "a", "b", "d0/a", "d1/a", "d1/s"];
 const NOWHERE: [&str; 7] = ["", "..", "../a", "/a", "a//b", "d0/", "none/a"];
 
-/// Makes steps that a shard might ask for, and some that fail.
+/// Generates random steps, including failing ones.
 struct Writer<'a> {
     random: Random,
     root: &'a Path,
@@ -80,7 +80,7 @@ impl Writer<'_> {
         from[self.random.below(from.len())]
     }
 
-    /// A file, a directory or, rarely, something that cannot be.
+    /// Picks a file, a directory or, rarely, an invalid path.
     fn path(&mut self) -> String {
         match self.random.below(20) {
             0 => self.pick(&NOWHERE),
@@ -117,7 +117,7 @@ impl Writer<'_> {
         match self.random.below(12) {
             0..5 => {
                 let mode = match self.random.below(5) {
-                    // A directory can be opened for reading, which nobody does.
+                    // The broker never opens a directory for reading, so that is not modeled.
                     0 if !self.root.join(&path).is_dir() => OpenMode::READ,
                     1 if !self.root.join(&path).is_dir() => OpenMode::READ_BUFFERED,
                     2 => OpenMode::JOURNAL,
@@ -133,7 +133,7 @@ impl Writer<'_> {
             }
             7..9 => Step::Rename { from: path, to: self.path() },
             9 => Step::RemoveFile { path },
-            // Which files are gone before a directory in between stops it depends on the file system.
+            // A removal that fails on a subdirectory has partial effects that depend on the file system.
             10 if self.random.chance(50) && !self.holds_directories(&path) => Step::RemoveDir { path },
             10 if self.random.chance(5) => Step::SyncDir { path },
             10 if self.random.chance(2) => Step::SyncAll,
@@ -141,7 +141,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Whether a directory stands beside something else there.
+    /// Whether `path` contains a subdirectory and at least one other entry.
     fn holds_directories(&self, path: &str) -> bool {
         let entries: Vec<_> = std::fs::read_dir(self.root.join(path)).into_iter().flatten().flatten().collect();
         entries.len() > 1 && entries.iter().any(|entry| entry.path().is_dir())
@@ -151,7 +151,7 @@ impl Writer<'_> {
         let unit = if mode.direct { self.block } else { 1 + self.random.below(3_000) };
         let offset = (self.random.below(12) * unit) as u64;
         match self.random.below(if mode.write { 16 } else { 7 }) {
-            // Each waits for the device.
+            // Syncs are slow, so keep them rare.
             0 if self.random.chance(10) => Step::Sync { file },
             0..6 => Step::Read { file, offset, len: (1 + self.random.below(12)) * unit },
             6 => Step::Close { file },
@@ -165,7 +165,6 @@ impl Writer<'_> {
         }
     }
 
-    /// Notes what a chain has opened and closed.
     fn ran(&mut self, steps: &[Step], outcome: &Outcome) {
         let done = outcome.as_ref().err().map_or(steps.len(), |(failed, _)| *failed);
         for step in &steps[..done] {
@@ -178,7 +177,7 @@ impl Writer<'_> {
     }
 }
 
-/// Whether a step changes what is open, or where there are directories.
+/// Whether a step closes a file or changes the directory structure.
 fn changes(step: &Step) -> bool {
     matches!(step, Step::Close { .. } | Step::CreateDir { .. } | Step::Rename { .. } | Step::RemoveDir { .. })
 }
@@ -190,7 +189,7 @@ fn write(root: &Path, seed: u64) -> (Script, usize) {
     let mut writer = Writer { random: Random::new(seed), root, block, files: 0, open: BTreeMap::new() };
     let mut script = Script::new();
     for number in 0..CHAINS {
-        // A chain is made before it runs: none of its steps may rely on what an earlier one has changed.
+        // Steps are generated up front, so end the chain at the first one that could invalidate the rest.
         let mut steps = writer.chain();
         let relied = steps.iter().position(changes).map_or(steps.len(), |changed| changed + 1);
         steps.truncate(relied);
@@ -243,7 +242,7 @@ fn simulated_tree(disk: &mut FaultDisk) -> Tree {
     tree(disk, &|path| copy.bytes(path).unwrap())
 }
 
-/// Runs one chain after the other as a shard does.
+/// State machine that submits the script's chains sequentially.
 struct Player {
     script: std::vec::IntoIter<Played>,
     expected: Option<Played>,
@@ -299,7 +298,7 @@ fn play_on_ring(root: &Path, script: Script, seed: u64) {
     assert!(matches!(exit, Exit::Stopped(_)), "{exit:?}");
 }
 
-/// A chain of its own on the simulated disk.
+/// Runs `steps` as one chain on the simulated disk.
 fn as_chain(disk: &mut FaultDisk, op: OpId, steps: Vec<Step>) -> Outcome {
     disk.submit(op, steps);
     loop {
@@ -315,8 +314,8 @@ fn as_chain(disk: &mut FaultDisk, op: OpId, steps: Vec<Step>) -> Outcome {
 }
 
 #[test]
-fn the_simulated_disk_does_what_real_files_do() {
-    // Beside the test's program: on a real file system, unlike perhaps the system's own.
+fn simulated_disk_matches_real_files() {
+    // Use the build directory, because the temporary directory may be a tmpfs.
     let program = std::env::current_exe().unwrap();
     let mut errors = BTreeMap::<i32, usize>::new();
     let times = env_number("CORELOG_SEEDS");
@@ -344,5 +343,5 @@ fn the_simulated_disk_does_what_real_files_do() {
     }
     let seen: Vec<i32> = errors.keys().copied().collect();
     // ENOENT, EWOULDBLOCK, EEXIST, ENOTDIR, EISDIR, EINVAL, ENOTEMPTY
-    assert_eq!(seen, [2, 11, 17, 20, 21, 22, 39], "each error that steps can cause was caused: {errors:?}");
+    assert_eq!(seen, [2, 11, 17, 20, 21, 22, 39], "errno coverage: {errors:?}");
 }

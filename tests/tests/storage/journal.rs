@@ -1,4 +1,4 @@
-//! The journal and the superblock on the disk that lies.
+//! Journal and superblock tests on the fault-injecting disk.
 
 mod corruption;
 mod formats;

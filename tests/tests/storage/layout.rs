@@ -1,4 +1,4 @@
-//! Several shards in one data directory: who has which files, and that each is judged for itself.
+//! Data directory layout tests.
 
 mod multi_shard;
 mod world;

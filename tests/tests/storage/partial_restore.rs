@@ -1,5 +1,7 @@
-//! Data directories of which a part is lost, or older than the rest: the start is refused, however often it is tried, until the
-//! operator accepts the loss. Then partitions are written again, and what nobody knows any more is kept.
+//! Partially lost or partially restored data directories.
+//!
+//! Startup must keep failing until the operator accepts the loss. Partitions are then writable again, and orphaned data
+//! is moved aside rather than deleted.
 
 use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
@@ -38,7 +40,6 @@ fn config() -> BrokerConfig {
     config
 }
 
-/// The byte that an id repeats is the number of the topic.
 fn create_topic(node: &mut Node, name: &str, topic_id: TopicId) {
     let broker = BrokerId(config().node_id);
     let partition = PartitionAssignment {
@@ -52,7 +53,7 @@ fn create_topic(node: &mut Node, name: &str, topic_id: TopicId) {
     node.settle();
 }
 
-/// The offset that a record gets.
+/// Produces one record and returns its offset.
 fn produce(node: &mut Node) -> i64 {
     produce_to(node, TOPIC, &[7; 20])
 }
@@ -71,16 +72,16 @@ fn produce_to(node: &mut Node, topic_id: TopicId, value: &[u8]) -> i64 {
     );
     let reply = await_reply(node, connection);
     let response: ProduceResponse<'_> = decode(ApiKey::Produce, VERSION, &reply);
-    let answer = response.responses.first().unwrap().partition_responses.first().unwrap();
-    assert_eq!(answer.error_code, ErrorCode::NONE);
-    answer.base_offset
+    let result = response.responses.first().unwrap().partition_responses.first().unwrap();
+    assert_eq!(result.error_code, ErrorCode::NONE);
+    result.base_offset
 }
 
 fn await_reply(node: &mut Node, connection: ConnectionId) -> Vec<u8> {
     loop {
         match node.reply(connection) {
             Some(reply) => break reply,
-            None => assert!(node.advance(), "no answer, and nothing is in flight"),
+            None => assert!(node.advance(), "node is idle without a response"),
         }
     }
 }
@@ -96,10 +97,12 @@ fn stop(mut node: Node) -> FaultDisk {
     node.disk.kill(2)
 }
 
-/// A start is refused again and again, each time on what the one before has left.
+/// Asserts that repeated startups all fail with a corruption error containing `fragment`.
 fn stays_refused(mut disk: FaultDisk, word: &str) -> FaultDisk {
     for _ in 0..12 {
-        let Err((after, error)) = Node::start(disk, &config(), NOW, false) else { panic!("the start passes: {word}") };
+        let Err((after, error)) = Node::start(disk, &config(), NOW, false) else {
+            panic!("startup succeeded, expected: {word}")
+        };
         assert_eq!(error.kind, StartErrorKind::Damaged, "{}", error.message);
         assert!(error.message.contains(word), "{}", error.message);
         disk = after.kill(3);
@@ -107,7 +110,7 @@ fn stays_refused(mut disk: FaultDisk, word: &str) -> FaultDisk {
     disk
 }
 
-/// Puts the files of a folder back as they are in an older copy of the disk.
+/// Restores the files under a path prefix from `older`.
 fn put_back(disk: &mut FaultDisk, older: &FaultDisk, folder: &str) {
     for path in disk.paths().into_iter().filter(|path| path.starts_with(folder)) {
         match older.bytes(&path) {
@@ -122,7 +125,7 @@ fn says(report: &StartReport, words: &str) -> bool {
 }
 
 #[test]
-fn older_metadata_are_refused_until_the_loss_is_accepted_and_no_records_go() {
+fn stale_metadata_requires_accept_loss() {
     let (mut node, _) = start(FaultDisk::new(4096, 1), false).unwrap();
     create_topic(&mut node, "t", TOPIC);
     produce(&mut node);
@@ -144,7 +147,7 @@ fn older_metadata_are_refused_until_the_loss_is_accepted_and_no_records_go() {
 }
 
 #[test]
-fn a_shard_that_is_older_than_the_last_clean_stop_is_refused() {
+fn stale_shard_requires_accept_loss() {
     let (mut node, _) = start(FaultDisk::new(4096, 1), false).unwrap();
     create_topic(&mut node, "t", TOPIC);
     produce(&mut node);
@@ -156,13 +159,13 @@ fn a_shard_that_is_older_than_the_last_clean_stop_is_refused() {
     let disk = stays_refused(disk, "is older than the rest of the data directory");
     let (mut node, report) = start(disk, true).unwrap();
     assert!(says(&report, "is older than the rest"), "{:?}", report.lines);
-    assert_eq!(produce(&mut node), 1, "the offset is given out again");
+    assert_eq!(produce(&mut node), 1, "the lost offset is reused");
     let (mut node, _) = start(node.disk.kill(4), false).unwrap();
-    assert_eq!(produce(&mut node), 2, "the loss was accepted once and for all");
+    assert_eq!(produce(&mut node), 2, "accepting the loss must persist");
 }
 
 #[test]
-fn a_partition_whose_folder_is_gone_is_refused_and_then_begins_anew() {
+fn missing_partition_directory_requires_accept_loss() {
     let (mut node, _) = start(FaultDisk::new(4096, 1), false).unwrap();
     create_topic(&mut node, "t", TOPIC);
     create_topic(&mut node, "whole", TopicId([2; 16]));
@@ -177,13 +180,13 @@ fn a_partition_whose_folder_is_gone_is_refused_and_then_begins_anew() {
     assert!(says(&report, "now starts at offset 20"), "{:?}", report.lines);
     assert_eq!((produce(&mut node), produce_to(&mut node, TopicId([2; 16]), b"on")), (20, 20));
     let (mut node, _) = start(node.disk.restart(4), false).unwrap();
-    assert_eq!(produce(&mut node), 21, "the loss was accepted once and for all");
+    assert_eq!(produce(&mut node), 21, "accepting the loss must persist");
     let (mut node, _) = start(stop(node), false).unwrap();
     assert_eq!(produce(&mut node), 22);
 }
 
 #[test]
-fn a_partition_whose_last_segment_is_gone_is_refused_and_then_begins_anew() {
+fn missing_active_segment_requires_accept_loss() {
     let (mut node, _) = start(FaultDisk::new(4096, 1), false).unwrap();
     create_topic(&mut node, "t", TOPIC);
     for number in 0..60 {
@@ -202,14 +205,14 @@ fn a_partition_whose_last_segment_is_gone_is_refused_and_then_begins_anew() {
     assert_eq!(produce(&mut node), 120);
 }
 
-/// The bytes of all segments of a folder's partitions.
+/// Total size of the segments under a path prefix.
 fn in_segments(disk: &FaultDisk, folder: &str) -> usize {
     let logs = disk.paths().into_iter().filter(|path| path.starts_with(folder) && path.ends_with(".log"));
     logs.map(|path| disk.bytes(&path).unwrap().len()).sum()
 }
 
 #[test]
-fn segments_stay_when_all_that_says_what_is_in_them_is_lost() {
+fn segments_survive_loss_of_shard_directory() {
     let (mut node, _) = start(FaultDisk::new(4096, 1), false).unwrap();
     create_topic(&mut node, "t", TOPIC);
     for number in 0..60 {
@@ -221,7 +224,7 @@ fn segments_stay_when_all_that_says_what_is_in_them_is_lost() {
     for disk in [&mut killed, &mut stopped] {
         disk.run(Step::RemoveDir { path: "shard-0".to_owned() }).unwrap();
     }
-    // Of a clean stop a checkpoint has to be there.
+    // After a clean shutdown the checkpoint is mandatory.
     let refused = start(stopped, true).err().unwrap();
     assert!(refused.message.contains("--accept-loss does not help"), "{}", refused.message);
     let written = in_segments(&killed, "topics/");
@@ -234,7 +237,7 @@ fn segments_stay_when_all_that_says_what_is_in_them_is_lost() {
 }
 
 #[test]
-fn an_older_superblock_removes_no_shard() {
+fn stale_superblock_removes_no_shard() {
     let (mut node, _) = start(FaultDisk::new(4096, 1), false).unwrap();
     create_topic(&mut node, "t", TOPIC);
     produce(&mut node);
@@ -246,7 +249,7 @@ fn an_older_superblock_removes_no_shard() {
         let mut disk = newest.clone();
         parts.iter().for_each(|part| put_back(&mut disk, &older, part));
         for _ in 0..12 {
-            let Err((after, error)) = Node::start(disk, &config(), NOW, true) else { panic!("the start passes") };
+            let Err((after, error)) = Node::start(disk, &config(), NOW, true) else { panic!("startup succeeded") };
             assert!(error.message.contains("superblock is older"), "{}", error.message);
             disk = after.kill(3);
         }
@@ -257,7 +260,7 @@ fn an_older_superblock_removes_no_shard() {
 }
 
 #[test]
-fn what_is_no_partitions_stays_beside_the_topics() {
+fn keeps_lost_and_found() {
     let mut disk = FaultDisk::new(4096, 1);
     for path in ["topics", "topics/lost+found"] {
         disk.run(Step::CreateDir { path: path.to_owned(), is_new: true }).unwrap();
@@ -268,10 +271,10 @@ fn what_is_no_partitions_stays_beside_the_topics() {
 }
 
 #[test]
-fn a_partition_without_records_moves_to_another_number_of_shards() {
+fn reshards_emptied_partition() {
     let (mut node, _) = start(FaultDisk::new(4096, 1), false).unwrap();
     create_topic(&mut node, "t", TOPIC);
-    // A checkpoint knows a part of the active segment by then.
+    // Enough data for a checkpoint to cover part of the active segment.
     for number in 0..60 {
         assert_eq!(produce_to(&mut node, TOPIC, &[1; 3_000]), number);
     }
@@ -282,8 +285,8 @@ fn a_partition_without_records_moves_to_another_number_of_shards() {
     node.send(connection, 2, &DeleteRecordsRequest { topics: (&topics).into(), timeout_ms: 60_000 });
     let reply = await_reply(&mut node, connection);
     let response: DeleteRecordsResponse<'_> = decode(ApiKey::DeleteRecords, 2, &reply);
-    let answer = response.topics.first().unwrap().partitions.first().unwrap();
-    assert_eq!((answer.error_code, answer.low_watermark), (ErrorCode::NONE, 60));
+    let result = response.topics.first().unwrap().partitions.first().unwrap();
+    assert_eq!((result.error_code, result.low_watermark), (ErrorCode::NONE, 60));
     node.settle();
     let disk = node.disk.kill(1);
     let (mut node, _) = Node::start_with(disk, &config(), NOW, false, 2).map_err(|(_, error)| error).unwrap();
@@ -291,14 +294,14 @@ fn a_partition_without_records_moves_to_another_number_of_shards() {
 }
 
 #[test]
-fn a_partition_is_written_again_after_a_leader_epoch_was_lost() {
+fn writable_after_lost_leader_epoch() {
     let (mut node, _) = start(FaultDisk::new(4096, 1), false).unwrap();
     create_topic(&mut node, "t", TOPIC);
     assert_eq!(produce(&mut node), 0);
-    // A start that follows a kill raises the leader epochs, one that follows a clean stop does not.
+    // Only an unclean restart bumps the leader epochs.
     let (mut node, _) = start(node.disk.kill(1), false).unwrap();
     assert_eq!(produce(&mut node), 1);
-    // Of the metadata log remains what the first incarnation wrote.
+    // Keep only the first incarnation's metadata journal files.
     let mut disk = stop(node);
     for path in disk.paths().into_iter().filter(|path| path.starts_with("metadata/journal-")) {
         let bytes = disk.bytes(&path).unwrap();

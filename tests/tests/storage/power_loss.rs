@@ -1,9 +1,9 @@
-//! The power is cut at every disk step of a whole shard's life: writes, syncs, truncations, renames of a scripted run
-//! with several commits in flight, rolls, recycling, retention, deletion, clean stops and restarts, and again during the
-//! recovery from it. Whatever was acknowledged or seen by a consumer is there afterwards, at its offset, with its bytes.
+//! Power loss at the I/O boundaries of a scripted workload, and again during recovery. Every record that was
+//! acknowledged or consumed must survive at its offset.
 //!
-//! `CORELOG_SEEDS=n` runs n scripts instead of one and cuts at every boundary instead of a part of them; `CORELOG_SEED=s`
-//! runs script s alone, `CORELOG_CUT=n` cuts at the n-th boundary alone: to have a failure again.
+//! The script covers concurrent commits, segment rolls, journal recycling, retention, topic deletion and restarts.
+//! `CORELOG_SEEDS=n` runs n scripts and checks every boundary instead of a sample. To reproduce a failure, select the
+//! script with `CORELOG_SEED` and the boundary with `CORELOG_CUT`.
 
 mod backpressure;
 mod compaction;
@@ -27,49 +27,49 @@ use corelog_tests::sim::random::Random;
 use model::{End, Ledger, config};
 use world::{World, cuts_of_start};
 
-/// A disk after the end of a process, with what it must hold.
+/// A crashed disk and its expected contents.
 struct Job {
     number: u64,
     disk: FaultDisk,
-    ledger: Ledger,
+    model: Ledger,
     end: End,
 }
 
-/// After so many failures the rest is not looked at.
+/// Stop checking after this many failures.
 const FAILURES_MAX: usize = 8;
 
-/// Starts on the disk and holds it against the ledger; every so often goes on from there in one way or another.
+/// Recovers the disk and verifies it against the model. Some cases also continue writing or crash again.
 fn check(job: Job) {
-    let Job { number, disk, mut ledger, end } = job;
+    let Job { number, disk, mut model, end } = job;
     let again = number % 16 == 5;
     if again {
         let mut random = Random::new(number);
-        for cut in cuts_of_start(&disk, &ledger, Some((3, &mut random))) {
-            let mut ledger = ledger.clone();
-            ledger.restart(cut.restart(random.next_u64()), End::PowerCut);
+        for cut in cuts_of_start(&disk, &model, Some((3, &mut random))) {
+            let mut model = model.clone();
+            model.restart(cut.restart(random.next_u64()), End::PowerCut);
         }
     }
-    let mut node = ledger.restart(disk, end);
+    let mut node = model.restart(disk, end);
     node.settle();
-    ledger.note_topics(&node);
-    ledger.check_folders(&node);
+    model.note_topics(&node);
+    model.check_folders(&node);
     if number % 4 == 1 {
-        ledger.go_on(&mut node);
+        model.go_on(&mut node);
         if again {
             let mut random = Random::new(number);
             for _ in 0..random.below(20) {
                 node.advance();
             }
-            let mut ledger = ledger.clone();
-            ledger.restart(node.disk.restart(number), End::PowerCut);
+            let mut model = model.clone();
+            model.restart(node.disk.restart(number), End::PowerCut);
         }
-        let disk = ledger.stop(node);
-        let node = ledger.restart(disk, End::Clean);
-        ledger.check_folders(&node);
+        let disk = model.stop(node);
+        let node = model.restart(disk, End::Clean);
+        model.check_folders(&node);
     }
 }
 
-/// Checks until there is nothing more; says what failed.
+/// Worker loop that checks crash states and collects failures.
 fn check_all(jobs: &Mutex<Receiver<Job>>, failures: &Mutex<Vec<String>>) {
     loop {
         let job = jobs.lock().unwrap().recv();
@@ -85,12 +85,11 @@ fn check_all(jobs: &Mutex<Receiver<Job>>, failures: &Mutex<Vec<String>>) {
     }
 }
 
-/// Runs a script on one shard; at every `stride`th boundary, and at rare ones always, its disk is cut and checked.
+/// Runs the script on one shard, simulating a crash at every `stride`th boundary and during rare step kinds.
 fn cut_everywhere(seed: u64, stride: u64, journal_file: u64, turns: usize, size_max: usize) -> (World, Report) {
     cut_shards_everywhere(1, seed, stride, journal_file, turns, size_max)
 }
 
-/// The same on several shards.
 fn cut_shards_everywhere(
     shards: u32,
     seed: u64,
@@ -108,7 +107,7 @@ fn cut_shards_everywhere(
         for _ in 0..2 {
             scope.spawn(|| check_all(&receive, &failures));
         }
-        let mut probe = |disk: &FaultDisk, ledger: &Ledger| {
+        let mut probe = |disk: &FaultDisk, model: &Ledger| {
             report.boundaries += 1;
             let number = report.boundaries;
             let kinds = disk.kinds_in_flight();
@@ -126,7 +125,7 @@ fn cut_shards_everywhere(
                 true => (disk.kill(number), End::Killed),
                 false => (disk.restart(number), End::PowerCut),
             };
-            let _ = send.send(Job { number, disk, ledger: ledger.clone(), end });
+            let _ = send.send(Job { number, disk, model: model.clone(), end });
         };
         let mut world = World::with_shards(config(journal_file, journal_file * 16), seed, size_max, shards);
         script(&mut world, turns, &mut probe);
@@ -146,7 +145,7 @@ struct Report {
 }
 
 fn script(world: &mut World, turns: usize, probe: &mut world::Probe<'_>) {
-    let size = world.ledger.config.journal.file_bytes;
+    let size = world.model.config.journal.file_bytes;
     world.create("plain", 2, Durability::Fsync, size / 2, None);
     world.create("short", 1, Durability::Fsync, size / 4, Some(size / 2));
     world.create("written", 1, Durability::Write, size / 3, None);
@@ -173,7 +172,7 @@ fn script(world: &mut World, turns: usize, probe: &mut world::Probe<'_>) {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
+fn acknowledged_records_survive_power_loss() {
     let scripts = env_number("CORELOG_SEEDS");
     let stride = if scripts.is_some() { 1 } else { by_tier(211, 53, 17) };
     let seeds = env_number("CORELOG_SEED").map_or(0..scripts.unwrap_or(1), |seed| seed..seed + 1);
@@ -181,20 +180,23 @@ fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
         let (world, report) = cut_everywhere(seed, stride, 64 << 10, 80, 14_000);
         let seen = &world.seen;
         println!("script {seed}: {report:?}\n{seen:?}");
-        let ledger = &world.ledger;
-        println!("{} acknowledged, {} duplicates", ledger.acknowledged, ledger.duplicates);
-        assert!(report.boundaries > 2_000 && ledger.acknowledged > 300, "the script is long enough");
-        assert!(ledger.duplicates > 5, "duplicates were sent");
+        let model = &world.model;
+        println!("{} acknowledged, {} duplicates", model.acknowledged, model.duplicates);
+        assert!(report.boundaries > 2_000 && model.acknowledged > 300, "the script is long enough");
+        assert!(model.duplicates > 5, "duplicates were sent");
         assert!(seen.deepest >= 4, "only {} chains were in flight at once", seen.deepest);
-        // Four files each: rings that went round several times.
+        // Each journal has four files, so both have wrapped.
         assert!(seen.journal_ordinal > 20 && seen.metadata_ordinal > 6, "files were recycled");
-        assert!(seen.checkpoints > 5 && seen.snapshots > 2, "passes and snapshots took place");
+        assert!(seen.checkpoints > 5 && seen.snapshots > 2, "too few checkpoints or snapshots");
         assert!(seen.carried > 20, "tails were carried");
         assert!(seen.closings > 0, "the journal was closed");
-        assert!(seen.segments > 20 && seen.log_starts > 0 && seen.removed_segments, "segments came and went");
+        assert!(
+            seen.segments > 20 && seen.log_starts > 0 && seen.removed_segments,
+            "too few segment rolls or deletions"
+        );
         assert!(seen.producer_snapshots > 10, "only {} producer snapshots", seen.producer_snapshots);
-        assert_eq!(seen.restarts.len(), 3, "there was every kind of end");
-        assert_eq!(ledger.deleted.len(), 2, "topics were deleted");
+        assert_eq!(seen.restarts.len(), 3, "all shutdown kinds are covered");
+        assert_eq!(model.deleted.len(), 2, "topics were deleted");
         let interrupted = |kind| report.kinds.get(&kind).copied().unwrap_or(0) > 0;
         for kind in [
             StepKind::Open,
@@ -214,25 +216,25 @@ fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_on_two_shards() {
+fn power_loss_on_two_shards() {
     let scripts = env_number("CORELOG_SEEDS");
     let stride = if scripts.is_some() { 1 } else { by_tier(401, 127, 41) };
     let seeds = env_number("CORELOG_SEED").map_or(0..scripts.unwrap_or(1), |seed| seed..seed + 1);
     for seed in seeds {
         let (world, report) = cut_shards_everywhere(2, seed, stride, 64 << 10, 80, 14_000);
         println!("script {seed}: {report:?}\n{:?}", world.seen);
-        let ledger = &world.ledger;
-        assert!(report.boundaries > 2_000 && ledger.acknowledged > 300, "the script is long enough");
-        assert!(ledger.duplicates > 5 && world.seen.log_starts > 0 && world.seen.carried > 0, "{:?}", world.seen);
-        assert_eq!(world.seen.restarts.len(), 3, "there was every kind of end");
-        assert_eq!(ledger.deleted.len(), 2, "topics were deleted");
+        let model = &world.model;
+        assert!(report.boundaries > 2_000 && model.acknowledged > 300, "the script is long enough");
+        assert!(model.duplicates > 5 && world.seen.log_starts > 0 && world.seen.carried > 0, "{:?}", world.seen);
+        assert_eq!(world.seen.restarts.len(), 3, "all shutdown kinds are covered");
+        assert_eq!(model.deleted.len(), 2, "topics were deleted");
         assert!(world.seen.journal_ordinal > 10, "files were recycled");
     }
 }
 
 #[test]
 #[ignore = "full tier"]
-fn nothing_is_lost_of_what_goes_to_segments_in_large_pieces() {
+fn power_loss_with_large_batches() {
     let stride = if env_number("CORELOG_SEEDS").is_some() { 3 } else { by_tier(127, 127, 41) };
     let seed = env_number("CORELOG_SEED").unwrap_or(7);
     let (world, report) = cut_everywhere(seed, stride, 1 << 20, 25, 250_000);

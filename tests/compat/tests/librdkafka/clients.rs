@@ -1,8 +1,7 @@
-//! librdkafka, the client that most languages wrap, against the real broker: what it writes comes back as it was, with
-//! every codec, every kind of acknowledgement and from every kind of offset, and survives a stop and a kill.
+//! Produce and consume round trips with librdkafka: codecs, acks, offset lookups and broker restarts.
 //!
-//! Consumers are assigned here, and in groups in `groups`. Topics have names of their own, so that the same tests run
-//! against a broker that holds other data, Apache Kafka for example (see `corelog_tests::harness::broker`).
+//! Consumers use manual assignment; `groups` covers subscriptions. Topic names are unique so that the tests can also
+//! run against an external broker.
 
 mod groups;
 
@@ -22,13 +21,11 @@ use rdkafka::producer::{BaseProducer, ProducerContext};
 use rdkafka::producer::{BaseRecord, Producer};
 use rdkafka::{ClientContext, Offset, TopicPartitionList};
 
-/// The bound of every wait in here.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 
-/// The largest value that fits into the largest batch that Kafka takes by default (`message.max.bytes`), beside the 61 bytes
-/// of the batch's header and the 11 that frame a lone record of that size without key and headers.
+/// Default `message.max.bytes` minus the batch header (61 bytes) and the framing of one keyless record (11 bytes).
 const LARGEST_VALUE: usize = 1_048_588 - 61 - 11;
 
 /// Lets the client choose the partition.
@@ -81,10 +78,10 @@ fn noise(seed: u64, length: usize) -> Vec<u8> {
 }
 
 fn now_ms() -> i64 {
-    i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_millis()).expect("fits")
+    i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_millis())
+        .expect("in range")
 }
 
-/// A topic name that no other test and no other run uses.
 fn new_topic_name(what: &str) -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     format!("librdkafka-{what}-{}-{}-{}", now_ms(), std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
@@ -96,10 +93,9 @@ fn client_config(broker: &Broker) -> ClientConfig {
     config
 }
 
-/// A record's index, and the partition and offset where it came to lie, or the error.
+/// Record index and its delivery result (partition, offset).
 type Delivery = (usize, Result<(i32, i64), RDKafkaErrorCode>);
 
-/// Collects where records came to lie; the number that travels with a record is its index.
 #[derive(Default)]
 struct Deliveries(Mutex<Vec<Delivery>>);
 
@@ -117,12 +113,12 @@ impl ProducerContext for Deliveries {
     }
 }
 
-/// A producer that remembers where its records came to lie.
+/// A producer that collects delivery reports.
 struct Writer(BaseProducer<Deliveries>);
 
 impl Writer {
     fn new(config: &ClientConfig) -> Self {
-        Self(config.create_with_context(Deliveries::default()).expect("a good config"))
+        Self(config.create_with_context(Deliveries::default()).expect("valid config"))
     }
 
     fn send(&self, topic: &str, index: usize, record: &Record) {
@@ -136,12 +132,12 @@ impl Writer {
             .headers(headers);
         message.key = record.key.as_deref();
         message.payload = record.value.as_deref();
-        self.0.send(message).map_err(|(error, _)| error).expect("room in the client's queue");
+        self.0.send(message).map_err(|(error, _)| error).expect("enqueue record");
     }
 
-    /// Waits for the answers to all that was sent: by index, the partition and the offset, or the error.
+    /// Flushes and returns the delivery reports, sorted by index.
     fn finish(&self) -> Vec<Delivery> {
-        self.0.flush(WAIT_MAX).expect("all delivered or refused in time");
+        self.0.flush(WAIT_MAX).expect("flush");
         let mut delivered = std::mem::take(&mut *self.0.context().0.lock().expect("not poisoned"));
         delivered.sort_by_key(|(index, _)| *index);
         delivered
@@ -168,18 +164,18 @@ fn try_produce(config: &ClientConfig, topic: &str, records: &[Record]) -> Vec<Re
         .collect()
 }
 
-/// Writes `records`, all of which must be taken, and returns the offset of each.
+/// Like [`try_produce`], but panics on a delivery error.
 fn produce(config: &ClientConfig, topic: &str, records: &[Record]) -> Vec<i64> {
-    try_produce(config, topic, records).into_iter().map(|result| result.expect("taken by the broker")).collect()
+    try_produce(config, topic, records).into_iter().map(|result| result.expect("delivery")).collect()
 }
 
-/// Reads one partition from `from` to its end: each record with its offset.
+/// Consumes a partition from `from` to the log end.
 fn consume(broker: &Broker, topic: &str, partition: i32, from: Offset) -> Vec<(i64, Record)> {
     let consumer = assigned(broker, topic, partition, from, "error");
     let deadline = Instant::now() + WAIT_MAX;
     let mut records = Vec::new();
     loop {
-        assert!(Instant::now() < deadline, "no end of {topic} in time, {} records so far", records.len());
+        assert!(Instant::now() < deadline, "timed out reading {topic} after {} records", records.len());
         match consumer.poll(Duration::from_secs(1)) {
             None => {}
             Some(Ok(message)) => records.push((message.offset(), to_record(&message))),
@@ -190,7 +186,7 @@ fn consume(broker: &Broker, topic: &str, partition: i32, from: Offset) -> Vec<(i
 }
 
 fn assigned(broker: &Broker, topic: &str, partition: i32, from: Offset, reset: &str) -> BaseConsumer {
-    // librdkafka wants a group id for its assign call; no group is joined.
+    // librdkafka requires a group ID even for manual assignment.
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", broker.bootstrap())
         .set("group.id", "not-a-group")
@@ -199,16 +195,16 @@ fn assigned(broker: &Broker, topic: &str, partition: i32, from: Offset, reset: &
         .set("auto.offset.reset", reset)
         .set("check.crcs", "true")
         .create()
-        .expect("a good config");
+        .expect("valid config");
     let mut assignment = TopicPartitionList::new();
-    assignment.add_partition_offset(topic, partition, from).expect("a good offset");
+    assignment.add_partition_offset(topic, partition, from).expect("valid offset");
     consumer.assign(&assignment).expect("an assignment");
     consumer
 }
 
 fn to_record(message: &impl Message) -> Record {
     let Timestamp::CreateTime(timestamp_ms) = message.timestamp() else {
-        panic!("the producer's time is kept, not {:?}", message.timestamp());
+        panic!("expected CreateTime, got {:?}", message.timestamp());
     };
     Record {
         partition: message.partition(),
@@ -224,7 +220,7 @@ fn to_record(message: &impl Message) -> Record {
     }
 }
 
-/// Asserts that `read` is `written` from `first` on, without a gap.
+/// Asserts that `read` equals `written`, with consecutive offsets starting at `first`.
 #[track_caller]
 fn assert_same(read: &[(i64, Record)], written: &[Record], first: i64) {
     let offsets: Vec<i64> = read.iter().map(|(offset, _)| *offset).collect();
@@ -236,15 +232,15 @@ fn assert_same(read: &[(i64, Record)], written: &[Record], first: i64) {
 }
 
 fn create_topic(broker: &Broker, topic: &str, partitions: i32) -> Result<String, (String, RDKafkaErrorCode)> {
-    let admin: AdminClient<DefaultClientContext> = client_config(broker).create().expect("a good config");
+    let admin: AdminClient<DefaultClientContext> = client_config(broker).create().expect("valid config");
     let new = NewTopic::new(topic, partitions, TopicReplication::Fixed(1));
-    let mut results = block_on(admin.create_topics([&new], &AdminOptions::new())).expect("an answer");
+    let mut results = block_on(admin.create_topics([&new], &AdminOptions::new())).expect("response");
     assert_eq!(results.len(), 1);
     results.remove(0)
 }
 
 #[test]
-fn every_codec_brings_back_what_was_written() {
+fn round_trip_all_codecs() {
     let broker = Options::new().start_or_external();
     let records = varied_records(1000);
     for codec in CODECS {
@@ -270,19 +266,18 @@ fn codecs_mix_in_one_partition() {
 }
 
 #[test]
-fn every_kind_of_acknowledgement() {
+fn round_trip_all_acks() {
     let broker = Options::new().start_or_external();
     let records = varied_records(200);
     for acks in ["0", "1", "all"] {
         let topic = new_topic_name(&format!("acks-{acks}"));
-        // With acks=0 nothing would tell us that the topic is not there yet.
+        // With acks=0, an unknown-topic error would go unnoticed.
         create_topic(&broker, &topic, 1).expect("created");
         let offsets = produce(client_config(&broker).set("acks", acks), &topic, &records);
         if acks != "0" {
             assert_eq!(offsets, (0..records.len() as i64).collect::<Vec<_>>(), "acks={acks}");
         }
-        // The write of another connection comes after those of one that has been flushed and closed only if they were
-        // answered; unanswered ones are waited for.
+        // With acks=0, a flush does not imply that the records are appended yet.
         let deadline = Instant::now() + WAIT_MAX;
         let mut read = consume(&broker, &topic, 0, Offset::Beginning);
         while acks == "0" && read.len() < records.len() && Instant::now() < deadline {
@@ -297,7 +292,7 @@ fn idempotent_producers() {
     let broker = Options::new().start_or_external();
     let topic = new_topic_name("idempotent");
     let mut written = Vec::new();
-    // Each run is a producer id of its own and starts again at sequence 0.
+    // Each iteration gets a new producer ID and starts at sequence 0.
     for codec in ["none", "zstd"] {
         let records = varied_records(500);
         let mut config = client_config(&broker);
@@ -322,7 +317,7 @@ fn null_is_not_empty() {
 }
 
 #[test]
-fn headers_come_back_in_order_with_their_duplicates() {
+fn headers_keep_order_and_duplicates() {
     let broker = Options::new().start_or_external();
     let topic = new_topic_name("headers");
     let mut record = Record::new(Some(b"k"), Some(b"v"));
@@ -339,11 +334,11 @@ fn headers_come_back_in_order_with_their_duplicates() {
 }
 
 #[test]
-fn timestamps_come_back_to_the_millisecond() {
+fn timestamps_round_trip() {
     let broker = Options::new().start_or_external();
     let topic = new_topic_name("timestamps");
     let now = now_ms();
-    // Not in order, from the first millisecond of 1970 to almost an hour ahead, which is as far as Kafka lets them go.
+    // Unordered, from the Unix epoch to just under Kafka's limit of one hour ahead.
     let records: Vec<Record> = [now, 1, now - 1, 1_000_000_000_000, now + 3_500_000, now]
         .into_iter()
         .map(|timestamp_ms| Record { timestamp_ms, ..Record::new(None, Some(b"v")) })
@@ -353,7 +348,7 @@ fn timestamps_come_back_to_the_millisecond() {
 }
 
 #[test]
-fn timestamps_too_far_ahead_are_refused() {
+fn rejects_future_timestamps() {
     let broker = Options::new().start_or_external();
     let topic = new_topic_name("future");
     let record = Record { timestamp_ms: now_ms() + 2 * 3_600_000, ..Record::new(None, Some(b"v")) };
@@ -363,7 +358,7 @@ fn timestamps_too_far_ahead_are_refused() {
 }
 
 #[test]
-fn records_up_to_the_largest_batch() {
+fn accepts_maximum_batch_size() {
     let broker = Options::new().start_or_external();
     let topic = new_topic_name("big");
     let records: Vec<Record> = [LARGEST_VALUE, 1_000_000, 1, LARGEST_VALUE]
@@ -373,7 +368,7 @@ fn records_up_to_the_largest_batch() {
     for codec in CODECS {
         let topic = format!("{topic}-{codec}");
         let mut config = client_config(&broker);
-        // A batch for each record. Noise does not shrink, so librdkafka sends it as it is.
+        // One batch per record. librdkafka sends incompressible data uncompressed.
         config.set("message.max.bytes", "2000000").set("batch.num.messages", "1").set("compression.type", codec);
         assert_eq!(produce(&config, &topic, &records), [0, 1, 2, 3]);
         assert_same(&consume(&broker, &topic, 0, Offset::Beginning), &records, 0);
@@ -382,7 +377,7 @@ fn records_up_to_the_largest_batch() {
 }
 
 #[test]
-fn a_batch_above_the_limit_is_refused_and_the_next_is_taken() {
+fn rejects_oversized_batch() {
     let broker = Options::new().start_or_external();
     let topic = new_topic_name("too-big");
     let mut config = client_config(&broker);
@@ -391,14 +386,14 @@ fn a_batch_above_the_limit_is_refused_and_the_next_is_taken() {
         let too_big = Record::new(None, Some(&noise(1, length)));
         assert_eq!(try_produce(&config, &topic, &[too_big]), [Err(RDKafkaErrorCode::MessageSizeTooLarge)]);
     }
-    // What counts is the size as sent: this one is small.
+    // The limit applies to the compressed size.
     let shrinks = Record::new(None, Some(&vec![0; 1_500_000]));
     assert_eq!(produce(config.set("compression.type", "zstd"), &topic, std::slice::from_ref(&shrinks)), [0]);
     assert_same(&consume(&broker, &topic, 0, Offset::Beginning), &[shrinks], 0);
 }
 
 #[test]
-fn every_kind_of_offset() {
+fn seek_by_offset_and_timestamp() {
     let broker = Options::new().start_or_external();
     let topic = new_topic_name("offsets");
     let records = varied_records(300);
@@ -417,7 +412,7 @@ fn every_kind_of_offset() {
     }
 
     let consumer = assigned(&broker, &topic, 0, Offset::Beginning, "error");
-    assert_eq!(consumer.fetch_watermarks(&topic, 0, WAIT_MAX).expect("an answer"), (0, 300));
+    assert_eq!(consumer.fetch_watermarks(&topic, 0, WAIT_MAX).expect("response"), (0, 300));
     for (timestamp_ms, expected) in [
         (records[0].timestamp_ms - 1000, Offset::Offset(0)),
         (records[0].timestamp_ms, Offset::Offset(0)),
@@ -426,14 +421,14 @@ fn every_kind_of_offset() {
         (records[299].timestamp_ms + 1, Offset::End),
     ] {
         let mut asked = TopicPartitionList::new();
-        asked.add_partition_offset(&topic, 0, Offset::Offset(timestamp_ms)).expect("a good offset");
-        let found = consumer.offsets_for_times(asked, WAIT_MAX).expect("an answer");
+        asked.add_partition_offset(&topic, 0, Offset::Offset(timestamp_ms)).expect("valid offset");
+        let found = consumer.offsets_for_times(asked, WAIT_MAX).expect("response");
         assert_eq!(found.elements()[0].offset(), expected, "at {timestamp_ms}");
     }
 }
 
 #[test]
-fn an_offset_out_of_range_is_reset_as_the_consumer_wishes() {
+fn auto_offset_reset() {
     let broker = Options::new().start_or_external();
     let topic = new_topic_name("out-of-range");
     let records = varied_records(10);
@@ -453,7 +448,7 @@ fn an_offset_out_of_range_is_reset_as_the_consumer_wishes() {
 }
 
 #[test]
-fn a_consumer_at_the_end_sees_what_comes() {
+fn tailing_consumer_receives_new_records() {
     let broker = Options::new().start_or_external();
     let topic = new_topic_name("tail");
     let config = client_config(&broker);
@@ -477,12 +472,12 @@ fn a_consumer_at_the_end_sees_what_comes() {
 }
 
 #[test]
-fn topics_are_created_once_with_their_partitions() {
+fn explicit_topic_creation() {
     let broker = Options::new().start_or_external();
     let topic = new_topic_name("created");
     assert_eq!(create_topic(&broker, &topic, 4), Ok(topic.clone()));
     assert_eq!(create_topic(&broker, &topic, 4), Err((topic.clone(), RDKafkaErrorCode::TopicAlreadyExists)));
-    let invalid = create_topic(&broker, "not/a/topic", 1).expect_err("refused");
+    let invalid = create_topic(&broker, "not/a/topic", 1).expect_err("rejected");
     assert_eq!(invalid.1, RDKafkaErrorCode::InvalidTopic);
 
     let mut records = varied_records(400);
@@ -496,17 +491,17 @@ fn topics_are_created_once_with_their_partitions() {
     }
 
     let consumer = assigned(&broker, &topic, 0, Offset::Beginning, "error");
-    let metadata = consumer.fetch_metadata(Some(&topic), WAIT_MAX).expect("an answer");
+    let metadata = consumer.fetch_metadata(Some(&topic), WAIT_MAX).expect("response");
     assert_eq!(metadata.topics()[0].partitions().len(), 4);
     assert_eq!(metadata.brokers().len(), 1);
     let leaders: Vec<i32> = metadata.topics()[0].partitions().iter().map(|p| p.leader()).collect();
     assert_eq!(leaders, [metadata.brokers()[0].id(); 4]);
-    let everything = consumer.fetch_metadata(None, WAIT_MAX).expect("an answer");
+    let everything = consumer.fetch_metadata(None, WAIT_MAX).expect("response");
     assert!(everything.topics().iter().any(|t| t.name() == topic));
 }
 
 #[test]
-fn topics_are_created_on_first_use_with_num_partitions() {
+fn auto_creation_uses_num_partitions() {
     let broker = Options::new().set("num.partitions", "3").start();
     let topic = new_topic_name("first-use");
     let writer = Writer::new(&client_config(&broker));
@@ -516,16 +511,16 @@ fn topics_are_created_on_first_use_with_num_partitions() {
     }
     let mut seen = [0_i64; 3];
     for (_, result) in writer.finish() {
-        let (partition, offset) = result.expect("taken by the broker");
+        let (partition, offset) = result.expect("delivery");
         let partition = usize::try_from(partition).expect("not negative");
         assert_eq!(offset, seen[partition], "partition {partition}");
         seen[partition] += 1;
     }
-    assert!(seen.iter().all(|count| *count > 0), "keys go to all of three partitions: {seen:?}");
+    assert!(seen.iter().all(|count| *count > 0), "unused partition: {seen:?}");
 }
 
 #[test]
-fn records_survive_a_stop_and_a_kill() {
+fn records_survive_restart() {
     let mut broker = Broker::start();
     let topic = new_topic_name("survive");
     let mut written = Vec::new();
@@ -548,7 +543,7 @@ fn records_survive_a_stop_and_a_kill() {
 }
 
 #[test]
-fn an_idempotent_producer_outlives_a_kill_of_the_broker() {
+fn idempotent_producer_survives_broker_kill() {
     let mut broker = Broker::start();
     let topic = new_topic_name("outlives");
     // The same address after the restart, so that the same client finds it.

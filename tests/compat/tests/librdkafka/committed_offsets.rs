@@ -1,4 +1,4 @@
-//! What a group of librdkafka's has committed is there again after a kill, and on another number of cores.
+//! Committed offsets survive a broker kill and a change of the shard count.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,7 +12,6 @@ use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{Offset, TopicPartitionList};
 
-/// The bound of every wait in here.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const PARTITIONS: i32 = 4;
 
@@ -32,49 +31,35 @@ fn member(broker: &Broker, group: &str, change: &[(&str, &str)]) -> BaseConsumer
     for (key, value) in change {
         config.set(*key, *value);
     }
-    config.create().expect("the settings are sound")
+    config.create().expect("valid config")
 }
 
 fn create_topic(broker: &Broker, name: &str) {
-    let admin: AdminClient<DefaultClientContext> = client(broker).create().expect("the settings are sound");
+    let admin: AdminClient<DefaultClientContext> = client(broker).create().expect("valid config");
     let topic = NewTopic::new(name, PARTITIONS, TopicReplication::Fixed(1));
-    let created = futures_executor(admin.create_topics([&topic], &AdminOptions::new()));
-    assert!(created.expect("it is asked").iter().all(Result::is_ok));
-}
-
-/// Waits for a future; librdkafka's own threads complete it.
-fn futures_executor<T>(future: impl Future<Output = T>) -> T {
-    let mut future = std::pin::pin!(future);
-    let mut cx = std::task::Context::from_waker(std::task::Waker::noop());
-    let until = Instant::now() + WAIT_MAX;
-    loop {
-        if let std::task::Poll::Ready(value) = future.as_mut().poll(&mut cx) {
-            return value;
-        }
-        assert!(Instant::now() < until, "it is answered in time");
-        std::thread::park_timeout(Duration::from_millis(5));
-    }
+    let created = pollster::block_on(admin.create_topics([&topic], &AdminOptions::new()));
+    assert!(created.expect("CreateTopics").iter().all(Result::is_ok));
 }
 
 fn produce(broker: &Broker, topic: &str, values: std::ops::Range<u32>) {
-    let producer: BaseProducer = client(broker).create().expect("the settings are sound");
+    let producer: BaseProducer = client(broker).create().expect("valid config");
     for value in values {
         let (value, partition) = (value.to_string(), value as i32 % PARTITIONS);
         let record = BaseRecord::<(), str>::to(topic).payload(&value).partition(partition);
-        producer.send(record).expect("the queue has room");
+        producer.send(record).expect("enqueue record");
     }
-    producer.flush(WAIT_MAX).expect("everything is written");
+    producer.flush(WAIT_MAX).expect("flush");
 }
 
-/// Polls members in turn until they have seen so many different values, of those not seen yet.
+/// Polls `members` until `seen` has `until` distinct values.
 fn consume(members: &[&BaseConsumer], seen: &mut BTreeSet<u32>, until: usize) {
     let deadline = Instant::now() + WAIT_MAX;
     while seen.len() < until {
-        assert!(Instant::now() < deadline, "{} of {until} values came", seen.len());
+        assert!(Instant::now() < deadline, "timed out after {} of {until} values", seen.len());
         for member in members {
             let Some(message) = member.poll(Duration::from_millis(20)) else { continue };
-            let message = message.expect("nothing goes wrong");
-            let value = str::from_utf8(message.payload().expect("a value")).expect("text");
+            let message = message.expect("poll");
+            let value = str::from_utf8(message.payload().expect("a value")).expect("UTF-8");
             seen.insert(value.parse().expect("a number"));
         }
     }
@@ -83,12 +68,12 @@ fn consume(members: &[&BaseConsumer], seen: &mut BTreeSet<u32>, until: usize) {
 fn committed(member: &BaseConsumer, topic: &str) -> Vec<Offset> {
     let mut wanted = TopicPartitionList::new();
     wanted.add_partition_range(topic, 0, PARTITIONS - 1);
-    let found = member.committed_offsets(wanted, WAIT_MAX).expect("they are told");
+    let found = member.committed_offsets(wanted, WAIT_MAX).expect("fetch committed offsets");
     found.elements().iter().map(|it| it.offset()).collect()
 }
 
 #[test]
-fn a_group_reads_on_where_it_was_after_a_kill() {
+fn group_resumes_after_broker_kill() {
     let mut broker = Options::new().cores(2).set("group.initial.rebalance.delay.ms", "100").start_or_external();
     create_topic(&broker, "t");
     produce(&broker, "t", 0..400);
@@ -97,7 +82,7 @@ fn a_group_reads_on_where_it_was_after_a_kill() {
         let first = member(&broker, "g", &[]);
         first.subscribe(&["t"]).expect("a subscription");
         consume(&[&first], &mut seen, 400);
-        first.commit_consumer_state(CommitMode::Sync).expect("it is durable");
+        first.commit_consumer_state(CommitMode::Sync).expect("commit");
     }
     produce(&broker, "t", 400..600);
     if broker.is_ours() {
@@ -109,8 +94,8 @@ fn a_group_reads_on_where_it_was_after_a_kill() {
     second.subscribe(&["t"]).expect("a subscription");
     let mut after = BTreeSet::new();
     consume(&[&second], &mut after, 200);
-    assert_eq!(after, (400..600).collect(), "what was committed does not come again");
-    second.commit_consumer_state(CommitMode::Sync).expect("it is durable");
+    assert_eq!(after, (400..600).collect(), "committed records must not be redelivered");
+    second.commit_consumer_state(CommitMode::Sync).expect("commit");
     drop(second);
     if broker.is_ours() {
         broker.kill();

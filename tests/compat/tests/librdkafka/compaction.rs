@@ -1,5 +1,4 @@
-//! A compacted topic on a real broker, written and read by librdkafka: who reads it from its beginning gets the last value of
-//! each key, offsets stay what they were, and the broker can be killed while it cleans.
+//! Log compaction as seen by librdkafka: offsets and the latest value per key are preserved, also across broker kills.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,25 +14,24 @@ use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{Offset, TopicPartitionList};
 
-/// The bound of every wait.
 const WAIT_MAX: Duration = Duration::from_secs(120);
 const TOPIC: &str = "compacted";
 const KEYS: usize = 200;
 
 fn create(broker: &Broker) {
     let mut driver = Driver::new(OwnConfig::new(vec![broker.bootstrap().parse().unwrap()]));
-    driver.connect(WAIT_MAX).expect("the broker is there");
+    driver.connect(WAIT_MAX).expect("connect");
     let configs = [("cleanup.policy", "compact"), ("segment.bytes", "60000"), ("min.cleanable.dirty.ratio", "0.1")];
     let configs = configs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let new = NewTopic { name: TOPIC.to_owned(), partitions: Some(1), configs, ..Default::default() };
-    let answer = driver.call(admin::create_topics(vec![new], false)).expect("an answer");
-    assert_eq!(admin::topics_created(&answer).expect("a sound answer")[0].result, Ok(()));
+    let answer = driver.call(admin::create_topics(vec![new], false)).expect("response");
+    assert_eq!(admin::topics_created(&answer).expect("decode response")[0].result, Ok(()));
 }
 
-/// What the topic is to hold: the last value of each key that was not deleted last.
+/// The latest value of each live key.
 type View = BTreeMap<String, String>;
 
-/// Writes so many records, from `first` on; every tenth deletes its key.
+/// Produces `count` records numbered from `first`. Every tenth is a tombstone.
 fn write(broker: &Broker, view: &mut View, first: usize, count: usize, codec: &str) {
     let producer: BaseProducer = ClientConfig::new()
         .set("bootstrap.servers", broker.bootstrap())
@@ -57,7 +55,7 @@ fn write(broker: &Broker, view: &mut View, first: usize, count: usize, codec: &s
     producer.flush(WAIT_MAX).unwrap();
 }
 
-/// Reads the topic to its end: how many records there are, the offset of the last one, and what they leave.
+/// Consumes the whole topic. Returns the record count, the last offset and the resulting view.
 fn read(broker: &Broker) -> (usize, i64, View) {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", broker.bootstrap())
@@ -74,7 +72,7 @@ fn read(broker: &Broker) -> (usize, i64, View) {
     let (mut count, mut last, mut view) = (0, -1, View::new());
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
     loop {
-        assert!(Instant::now() < deadline, "no end in time, {count} records so far");
+        assert!(Instant::now() < deadline, "timed out after {count} records");
         match consumer.poll(Duration::from_secs(1)) {
             None => {}
             Some(Ok(message)) => {
@@ -93,7 +91,7 @@ fn read(broker: &Broker) -> (usize, i64, View) {
 }
 
 #[test]
-fn a_compacted_topic_read_from_its_beginning_has_the_last_value_of_each_key() {
+fn keeps_latest_value_per_key() {
     let mut broker = Options::new()
         .set("log.cleaner.backoff.ms", "100")
         .set("corelog.segment.bytes.min", "4096")
@@ -106,14 +104,14 @@ fn a_compacted_topic_read_from_its_beginning_has_the_last_value_of_each_key() {
         write(&broker, &mut view, written, 4_000, codec);
         written += 4_000;
         if round % 2 == 0 {
-            // Wherever the cleaner is just now.
+            // Interrupt the cleaner at an arbitrary point.
             broker.kill();
             broker.start_again();
         }
         let (_, last, read) = read(&broker);
         assert_eq!((last, read), (written as i64 - 1, view.clone()));
     }
-    // What is left is in the last segments, besides one record for each key.
+    // Eventually only the newest segments and one record per key remain.
     let deadline = Instant::now() + WAIT_MAX;
     loop {
         let (count, last, read) = read(&broker);

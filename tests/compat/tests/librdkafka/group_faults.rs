@@ -1,6 +1,7 @@
-//! Groups under fire: members are added, killed, stopped and removed while records come in, and the broker is killed in
-//! between. Committed offsets never go back, every record is consumed at least once, and nobody is stuck: after each blow
-//! the group settles with whoever is left, and goes on.
+//! Consumer groups under faults: members join, leave, pause and are killed under load, and the broker is killed too.
+//!
+//! Committed offsets must never regress, every record must be consumed at least once, and the group must stabilize and
+//! make progress after each fault.
 
 mod load;
 mod member;
@@ -17,16 +18,16 @@ use corelog_wire::error_code::ErrorCode;
 use load::Load;
 use member::{Member, Role, Told};
 
-/// How long the group may take after each blow. Sessions last three seconds, and rebalances wait for six.
+/// Time allowed to stabilize after a fault. The session timeout is 3 s and the rebalance timeout 6 s.
 const SETTLE_MAX: Duration = Duration::from_secs(45);
 
 const GROUP: &str = "under-fire";
 const TOPIC: &str = "fire";
 const PARTITIONS: usize = 6;
-/// So many offsets the group goes on after each blow.
+/// Records that the group must commit after each fault.
 const PROGRESS: i64 = 100;
 
-/// A broker, a group of processes, and all that is known of them.
+/// A broker and the observed state of a group of consumer processes.
 struct Fire {
     broker: Broker,
     client: Option<Client>,
@@ -36,15 +37,15 @@ struct Fire {
     teller: Sender<Told>,
     told: Receiver<Told>,
     consumed: [BTreeSet<i64>; PARTITIONS],
-    /// The highest commit of each partition that a member knows to be taken.
+    /// Highest commit acknowledged to a member, per partition.
     acknowledged: [i64; PARTITIONS],
-    /// The last commit of each partition that the broker told.
+    /// Latest OffsetFetch result, per partition.
     committed: [i64; PARTITIONS],
     group: Option<Group>,
 }
 
 fn index(partition: i32) -> usize {
-    usize::try_from(partition).expect("partitions count from 0")
+    usize::try_from(partition).expect("in range")
 }
 
 impl Fire {
@@ -54,9 +55,9 @@ impl Fire {
             .set("group.min.session.timeout.ms", "1000")
             .set("group.initial.rebalance.delay.ms", "100")
             .start_or_external();
-        let mut client = Client::connect(broker.address()).expect("a connection");
-        let partitions = i32::try_from(PARTITIONS).expect("few");
-        assert_eq!(client.create_topic(TOPIC, partitions).expect("an answer"), ErrorCode::NONE);
+        let mut client = Client::connect(broker.address()).expect("connect");
+        let partitions = i32::try_from(PARTITIONS).expect("in range");
+        assert_eq!(client.create_topic(TOPIC, partitions).expect("response"), ErrorCode::NONE);
         client.await_coordinator(GROUP).expect("a coordinator");
         let (teller, told) = mpsc::channel();
         Self {
@@ -91,7 +92,7 @@ impl Fire {
         self.start_member(&format!("member-{}", self.members), false)
     }
 
-    /// Kills the broker, if it is ours, and starts it again where it was.
+    /// Kills the broker and restarts it on the same address. Does nothing for an external broker.
     fn restart_broker(&mut self) {
         if !self.broker.is_ours() {
             return;
@@ -102,13 +103,13 @@ impl Fire {
         self.broker.start_again_at(address);
     }
 
-    /// Takes in what the members tell, and asks the broker.
+    /// Drains member events, refreshes the group state and checks the committed offsets.
     fn look(&mut self) {
         let first = self.told.recv_timeout(Duration::from_millis(20));
         for told in first.into_iter().chain(self.told.try_iter()) {
             match told {
                 Told::Record(partition, offset) => _ = self.consumed[index(partition)].insert(offset),
-                Told::Failed(why) => panic!("a member cannot go on: {why}"),
+                Told::Failed(why) => panic!("member failed: {why}"),
                 Told::Committed(partition, offset) => {
                     let highest = &mut self.acknowledged[index(partition)];
                     *highest = offset.max(*highest);
@@ -119,7 +120,7 @@ impl Fire {
             return;
         };
         let acknowledged = self.acknowledged;
-        let partitions = i32::try_from(PARTITIONS).expect("few");
+        let partitions = i32::try_from(PARTITIONS).expect("in range");
         let (Ok(committed), Ok(group)) =
             (client.committed_offsets(GROUP, TOPIC, partitions), client.describe_group(GROUP))
         else {
@@ -131,7 +132,10 @@ impl Fire {
         for (partition, offset) in committed.into_iter().enumerate() {
             let (before, acknowledged) = (self.committed[partition], acknowledged[partition]);
             assert!(offset >= before, "the commit of partition {partition} went back from {before} to {offset}");
-            assert!(offset >= acknowledged, "partition {partition}: {acknowledged} was taken, {offset} is told");
+            assert!(
+                offset >= acknowledged,
+                "partition {partition}: commit {acknowledged} was acknowledged, fetched {offset}"
+            );
             self.committed[partition] = offset;
         }
     }
@@ -140,7 +144,7 @@ impl Fire {
     fn await_that(&mut self, what: &str, is_so: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + SETTLE_MAX;
         while !is_so(self) {
-            assert!(Instant::now() < deadline, "{what}: not in time; {:?}, {:?}", self.group, self.committed);
+            assert!(Instant::now() < deadline, "{what}: timed out; {:?}, {:?}", self.group, self.committed);
             self.look();
         }
     }
@@ -149,7 +153,7 @@ impl Fire {
         self.group.as_ref().is_some_and(|group| group.state == state && group.clients == clients)
     }
 
-    /// The group settles with these members, and goes on.
+    /// Waits until the group is stable with exactly these members and has made progress.
     #[track_caller]
     fn settles_with(&mut self, fixed: &[&Member], others: &[Member], what: &str) {
         let mut clients: Vec<_> = fixed.iter().copied().chain(others).map(Member::name).collect();
@@ -160,7 +164,7 @@ impl Fire {
         let settled = began.elapsed();
         let goal = self.committed.iter().sum::<i64>() + PROGRESS;
         self.await_that(what, |fire| fire.committed.iter().sum::<i64>() >= goal);
-        println!("{what}: settled after {settled:?}, went on after {:?}", began.elapsed());
+        println!("{what}: stable after {settled:?}, progress after {:?}", began.elapsed());
     }
 }
 
@@ -169,21 +173,21 @@ fn under_fire(cores: u32, strategy: &'static str) {
     let load = Load::start(&fire.broker.bootstrap(), TOPIC);
     let fixed = fire.start_member("fixed", true);
     let mut members = vec![fire.member(), fire.member()];
-    fire.settles_with(&[&fixed], &members, "three come");
+    fire.settles_with(&[&fixed], &members, "three members join");
     members.extend([fire.member(), fire.member()]);
-    fire.settles_with(&[&fixed], &members, "two more come");
+    fire.settles_with(&[&fixed], &members, "two more join");
     members.remove(0).kill();
     fire.settles_with(&[&fixed], &members, "one is killed");
     members[0].pause();
-    fire.settles_with(&[&fixed], &members[1..], "one stops");
+    fire.settles_with(&[&fixed], &members[1..], "member paused");
     members[0].go_on();
-    fire.settles_with(&[&fixed], &members, "it goes on");
+    fire.settles_with(&[&fixed], &members, "member resumed");
     fire.restart_broker();
     fire.settles_with(&[&fixed], &members, "the broker is killed");
     members.push(fire.member());
     members.remove(0).kill();
     fire.restart_broker();
-    fire.settles_with(&[&fixed], &members, "the broker is killed while one comes and one goes");
+    fire.settles_with(&[&fixed], &members, "broker killed during rebalance");
     fixed.kill();
     let fixed = fire.start_member("fixed", true);
     fire.settles_with(&[&fixed], &members, "a static member is killed and comes back");
@@ -204,33 +208,35 @@ fn under_fire(cores: u32, strategy: &'static str) {
     fire.await_that("all leave", |fire| fire.is("Empty", &[]));
     let missing = written.iter().find(|(partition, offset)| !fire.consumed[index(*partition)].contains(offset));
     assert_eq!(missing, None, "every record is consumed");
-    assert!(written.len() > 1_000, "there was some load: {}", written.len());
+    assert!(written.len() > 1_000, "too few records: {}", written.len());
 }
 
 #[test]
-fn an_eager_group_on_one_core() {
+fn eager_rebalance_one_shard() {
     under_fire(1, "range,roundrobin");
 }
 
 #[test]
-fn a_cooperative_group_on_two_cores() {
+fn cooperative_rebalance_two_shards() {
     under_fire(2, "cooperative-sticky");
 }
 
-/// What the other tests rely on; and, started by them, the member itself.
+/// Smoke test of the fixture. Also the entry point of member subprocesses; see [`member::MEMBER_TEST`].
 #[test]
-fn a_member_consumes_commits_and_leaves() {
+fn single_member() {
     if member::is_member_process() {
         return;
     }
     let mut fire = Fire::start(1, "range");
     let load = Load::start(&fire.broker.bootstrap(), TOPIC);
     let member = fire.member();
-    fire.settles_with(&[&member], &[], "it comes");
+    fire.settles_with(&[&member], &[], "member joins");
     let written = load.finish();
-    let end: i64 = i64::try_from(written.len()).expect("fits");
-    fire.await_that("it consumes all", |fire| fire.committed.iter().map(|offset| (*offset).max(0)).sum::<i64>() == end);
+    let end: i64 = i64::try_from(written.len()).expect("in range");
+    fire.await_that("all records committed", |fire| {
+        fire.committed.iter().map(|offset| (*offset).max(0)).sum::<i64>() == end
+    });
     member.leave();
-    fire.await_that("it has left", |fire| fire.is("Empty", &[]));
+    fire.await_that("group empty", |fire| fire.is("Empty", &[]));
     assert!(written.iter().all(|(partition, offset)| fire.consumed[index(*partition)].contains(offset)));
 }

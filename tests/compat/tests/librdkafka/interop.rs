@@ -1,8 +1,7 @@
-//! Corelog's own client and command line beside librdkafka, against the real broker: each reads what the other wrote, keys
-//! go to the same partitions, they share partitions as members of one group, and a broker that is killed under the client
-//! costs it nothing that was acknowledged.
+//! Interoperability of Corelog's client and CLI with librdkafka: records, partitioning, mixed groups and broker
+//! restarts.
 //!
-//! Topics have names of their own, so that the same tests run against Apache Kafka (see `corelog_tests::harness::broker`).
+//! Topic names are unique so that the tests can also run against an external broker.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -29,23 +28,22 @@ use rdkafka::message::{Header, Headers, Message, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{Offset, TopicPartitionList};
 
-/// The bound of every wait.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 const PARTITIONS: i32 = 5;
 
 fn now_ms() -> i64 {
-    i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_millis()).expect("fits")
+    i64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_millis())
+        .expect("in range")
 }
 
-/// A topic name that no other test and no other run uses.
 fn new_topic_name(what: &str) -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let since = now_ms();
     format!("own-client-{what}-{since}-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
-/// Runs the command line against the broker; what it printed.
+/// Runs the CLI against `broker` and returns its stdout.
 fn corelog(broker: &Broker, arguments: &[&str], input: &[u8]) -> String {
     let mut child = Command::new(binary())
         .args(arguments)
@@ -55,12 +53,12 @@ fn corelog(broker: &Broker, arguments: &[&str], input: &[u8]) -> String {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("the program runs");
-    child.stdin.take().expect("it is piped").write_all(input).expect("all of it is read");
-    let output = child.wait_with_output().expect("it ends");
+        .expect("running process");
+    child.stdin.take().expect("piped").write_all(input).expect("write");
+    let output = child.wait_with_output().expect("process exit");
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && said.is_empty(), "{arguments:?}: {said}");
-    String::from_utf8(output.stdout).expect("text")
+    String::from_utf8(output.stdout).expect("UTF-8")
 }
 
 /// A record as librdkafka saw it: partition, key, value, headers.
@@ -75,18 +73,18 @@ fn read_with_librdkafka(broker: &Broker, topic: &str, partitions: i32) -> Vec<Se
         .set("enable.partition.eof", "true")
         .set("check.crcs", "true")
         .create()
-        .expect("a good config");
+        .expect("valid config");
     let mut assignment = TopicPartitionList::new();
     for partition in 0..partitions {
-        assignment.add_partition_offset(topic, partition, Offset::Beginning).expect("a good offset");
+        assignment.add_partition_offset(topic, partition, Offset::Beginning).expect("valid offset");
     }
     consumer.assign(&assignment).expect("an assignment");
     let deadline = Instant::now() + WAIT_MAX;
     let (mut ended, mut seen) = (0, Vec::new());
     let mut next: BTreeMap<i32, i64> = BTreeMap::new();
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("the tests write text");
+    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("UTF-8");
     while ended < partitions {
-        assert!(Instant::now() < deadline, "no end of {topic} in time, {} records so far", seen.len());
+        assert!(Instant::now() < deadline, "timed out reading {topic} after {} records", seen.len());
         match consumer.poll(Duration::from_secs(1)) {
             None => {}
             Some(Ok(message)) => {
@@ -104,7 +102,7 @@ fn read_with_librdkafka(broker: &Broker, topic: &str, partitions: i32) -> Vec<Se
     seen
 }
 
-/// Writes records with librdkafka, which chooses partitions as Java's client does.
+/// Produces with librdkafka, using the Java-compatible partitioner.
 fn write_with_librdkafka(broker: &Broker, topic: &str, codec: &str, records: &[(Option<&str>, Option<&str>)]) {
     let producer: BaseProducer = ClientConfig::new()
         .set("bootstrap.servers", broker.bootstrap())
@@ -112,30 +110,30 @@ fn write_with_librdkafka(broker: &Broker, topic: &str, codec: &str, records: &[(
         .set("compression.type", codec)
         .set("linger.ms", "20")
         .create()
-        .expect("a good config");
+        .expect("valid config");
     for (key, value) in records {
         let headers = OwnedHeaders::new()
             .insert(Header { key: "codec", value: Some(codec) })
             .insert(Header { key: "none", value: None::<&str> });
         let mut record: BaseRecord<'_, str, str> = BaseRecord::to(topic).headers(headers);
         (record.key, record.payload) = (*key, *value);
-        producer.send(record).map_err(|(error, _)| error).expect("room in the client's queue");
+        producer.send(record).map_err(|(error, _)| error).expect("enqueue record");
     }
-    producer.flush(WAIT_MAX).expect("all delivered in time");
+    producer.flush(WAIT_MAX).expect("flush");
 }
 
 fn driver(broker: &Broker, change: impl FnOnce(&mut OwnConfig)) -> Driver {
     let mut config = OwnConfig::new(vec![broker.bootstrap().parse().expect("an address")]);
     change(&mut config);
     let mut driver = Driver::new(config);
-    driver.connect(WAIT_MAX).expect("the broker is there");
+    driver.connect(WAIT_MAX).expect("connect");
     driver
 }
 
 fn create_topic(driver: &mut Driver, topic: &str, partitions: i32) {
     let new = NewTopic { name: topic.to_owned(), partitions: Some(partitions), ..Default::default() };
-    let answer = driver.call(admin::create_topics(vec![new], false)).expect("an answer");
-    let created = admin::topics_created(&answer).expect("a sound answer");
+    let answer = driver.call(admin::create_topics(vec![new], false)).expect("response");
+    let created = admin::topics_created(&answer).expect("decode response");
     assert_eq!((created.len(), created[0].result.clone()), (1, Ok(())));
 }
 
@@ -149,7 +147,7 @@ fn read(driver: &mut Driver, topic: &str, partitions: i32) -> BTreeMap<i32, Vec<
     let mut values: BTreeMap<i32, Vec<String>> = BTreeMap::new();
     let deadline = Instant::now() + WAIT_MAX;
     while left > 0 {
-        assert!(Instant::now() < deadline, "no end of {topic} in time");
+        assert!(Instant::now() < deadline, "timed out reading {topic}");
         match driver.client_mut().0.take_read() {
             None => driver.turn(Duration::from_secs(1)),
             Some(ReadEvent::Failed { error, .. }) => panic!("{topic}: {error}"),
@@ -161,10 +159,10 @@ fn read(driver: &mut Driver, topic: &str, partitions: i32) -> BTreeMap<i32, Vec<
                         let Fetched { partition, from, log_start, .. } = &fetched;
                         let place = format!("partition {partition}, read from {from}, log start {log_start}");
                         assert_eq!(record.offset, values.len() as i64, "{place}");
-                        values.push(String::from_utf8(record.value.expect("a value").to_vec()).expect("text"));
+                        values.push(String::from_utf8(record.value.expect("a value").to_vec()).expect("UTF-8"));
                         ControlFlow::<()>::Continue(())
                     })
-                    .expect("sound batches");
+                    .expect("valid batch");
                 let end = ends[&fetched.partition];
                 left -= usize::from(before < end && values.len() as i64 >= end);
             }
@@ -174,7 +172,7 @@ fn read(driver: &mut Driver, topic: &str, partitions: i32) -> BTreeMap<i32, Vec<
 }
 
 #[test]
-fn librdkafka_reads_what_the_command_line_wrote() {
+fn librdkafka_reads_cli_records() {
     let broker = Options::new().start_or_external();
     let lines: String = (0..2000).map(|number| format!("key-{}:value {number}\n", number % 37)).collect();
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
@@ -195,7 +193,7 @@ fn librdkafka_reads_what_the_command_line_wrote() {
 }
 
 #[test]
-fn keys_go_where_other_clients_send_them() {
+fn partitioner_matches_librdkafka() {
     let broker = Options::new().start_or_external();
     let keys: Vec<String> = (0..500).map(|number| format!("{}{number}", "k".repeat(number % 9))).collect();
     let (ours, theirs) = (new_topic_name("keys"), new_topic_name("keys"));
@@ -220,7 +218,7 @@ fn keys_go_where_other_clients_send_them() {
 }
 
 #[test]
-fn the_command_line_reads_what_librdkafka_wrote() {
+fn cli_reads_librdkafka_records() {
     let broker = Options::new().start_or_external();
     for codec in ["none", "gzip", "snappy", "lz4", "zstd"] {
         let topic = new_topic_name(codec);
@@ -240,7 +238,7 @@ fn the_command_line_reads_what_librdkafka_wrote() {
 }
 
 #[test]
-fn every_kind_of_acknowledgement_and_codec() {
+fn round_trip_all_acks_and_codecs() {
     let broker = Options::new().start_or_external();
     for (acks, idempotent) in [(Acks::All, true), (Acks::All, false), (Acks::Leader, false), (Acks::None, false)] {
         for compression in Compression::ALL {
@@ -254,15 +252,15 @@ fn every_kind_of_acknowledgement_and_codec() {
             let began = Instant::now();
             let written = write(&mut driver, &topic, 2, 0..1000, |_, _| {});
             assert_eq!(written, 1000);
-            assert!(began.elapsed() < WAIT_MAX / 2, "what needs no answer is waited for");
+            assert!(began.elapsed() < WAIT_MAX / 2, "flush must not wait for a response with acks=0");
             let deadline = Instant::now() + WAIT_MAX;
             let read = loop {
-                // With acks 0 nobody knows when it is written.
+                // With acks=0 the records may not be appended yet.
                 let read = read(&mut driver, &topic, 2);
                 if acks != Acks::None || read.values().map(Vec::len).sum::<usize>() == 1000 {
                     break read;
                 }
-                assert!(Instant::now() < deadline, "what was sent is never written");
+                assert!(Instant::now() < deadline, "timed out waiting for records");
             };
             for (partition, values) in read {
                 let expected = (0..1000).filter(|number| number % 2 == partition).map(|number| number.to_string());
@@ -272,8 +270,7 @@ fn every_kind_of_acknowledgement_and_codec() {
     }
 }
 
-/// Writes numbers to partition number modulo `partitions`, waits for the deliveries, all of which must be good, and shows
-/// each number that is given to `before`.
+/// Produces each number to partition `number % partitions`, calling `before` first. Returns the delivered count.
 fn write(
     driver: &mut Driver,
     topic: &str,
@@ -293,7 +290,7 @@ fn write(
     for number in numbers {
         before(number, driver);
         let value = number.to_string();
-        // Of today, or retention takes it.
+        // A current timestamp keeps retention from deleting the record.
         let record = NewRecord { timestamp: now_ms(), value: Some(value.as_bytes()), ..Default::default() };
         loop {
             let (client, now) = driver.client_mut();
@@ -321,7 +318,7 @@ fn write(
 }
 
 #[test]
-fn a_killed_broker_costs_an_idempotent_producer_nothing_and_doubles_nothing() {
+fn idempotent_producer_survives_broker_kill() {
     const NUMBERS: i32 = 20_000;
     let mut broker = Broker::start();
     let address = broker.address();
@@ -348,7 +345,7 @@ fn a_killed_broker_costs_an_idempotent_producer_nothing_and_doubles_nothing() {
 }
 
 #[test]
-fn a_reader_finds_a_broker_again_that_was_restarted() {
+fn consumer_reconnects_after_restart() {
     let mut broker = Broker::start();
     let address = broker.address();
     let mut writer = driver(&broker, |_| {});
@@ -368,10 +365,10 @@ fn a_reader_finds_a_broker_again_that_was_restarted() {
                 Some(ReadEvent::Fetched(fetched)) => {
                     let _ = fetched
                         .records(|record| {
-                            seen.push(String::from_utf8(record.value.expect("a value").to_vec()).expect("text"));
+                            seen.push(String::from_utf8(record.value.expect("a value").to_vec()).expect("UTF-8"));
                             ControlFlow::<()>::Continue(())
                         })
-                        .expect("sound batches");
+                        .expect("valid batch");
                 }
             }
         }
@@ -385,7 +382,7 @@ fn a_reader_finds_a_broker_again_that_was_restarted() {
     assert!(seen.into_iter().eq((0..30).map(|number| number.to_string())));
 }
 
-/// One of ours in a group: what it has read, number by number.
+/// A group member that uses Corelog's client.
 struct Member {
     driver: Driver,
     seen: Vec<i32>,
@@ -403,7 +400,6 @@ impl Member {
         Self { driver, seen: Vec::new() }
     }
 
-    /// Goes on a little.
     fn turn(&mut self) {
         while let Some(event) = self.driver.client_mut().0.take_group_event() {
             assert!(!matches!(event, GroupEvent::Failed(_) | GroupEvent::CommitFailed(_)), "{event:?}");
@@ -415,14 +411,14 @@ impl Member {
                     self.seen.push(number(record.value.expect("a value")));
                     ControlFlow::<()>::Continue(())
                 })
-                .expect("sound batches");
+                .expect("valid batch");
             let client = self.driver.client_mut().0;
             client.consumed(&fetched.topic, fetched.partition, fetched.next, fetched.leader_epoch);
         }
         self.driver.turn(Duration::from_millis(10));
     }
 
-    /// The partitions that it has, once nothing is about to change as far as it knows.
+    /// Returns the assignment, which is empty during a rebalance.
     fn partitions(&self) -> Vec<i32> {
         let client = self.driver.client();
         let partitions = client.group_partitions().map(|(_, partition)| *partition);
@@ -433,17 +429,16 @@ impl Member {
         let (client, now) = self.driver.client_mut();
         client.leave_group(now, WAIT_MAX);
         let left = self.driver.until(WAIT_MAX, |client| client.is_out_of_group().then_some(()));
-        assert!(left.is_some(), "it does not leave");
+        assert!(left.is_some(), "timed out leaving the group");
         self.turn();
         self.seen
     }
 }
 
 fn number(value: &[u8]) -> i32 {
-    std::str::from_utf8(value).expect("text").parse().expect("a number")
+    std::str::from_utf8(value).expect("UTF-8").parse().expect("a number")
 }
 
-/// A member of librdkafka's.
 fn join_librdkafka(broker: &Broker, group: &str, topic: &str, assignor: Assignor) -> BaseConsumer {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", broker.bootstrap())
@@ -454,12 +449,12 @@ fn join_librdkafka(broker: &Broker, group: &str, topic: &str, assignor: Assignor
         .set("heartbeat.interval.ms", "200")
         .set("auto.commit.interval.ms", "500")
         .create()
-        .expect("a good config");
+        .expect("valid config");
     consumer.subscribe(&[topic]).expect("a subscription");
     consumer
 }
 
-/// Reads what there is; never waits for long.
+/// Drains the available records.
 fn poll_librdkafka(consumer: &BaseConsumer, seen: &mut Vec<i32>) {
     while let Some(message) = consumer.poll(Duration::from_millis(5)) {
         seen.push(number(message.expect("a record").payload().expect("a value")));
@@ -467,19 +462,19 @@ fn poll_librdkafka(consumer: &BaseConsumer, seen: &mut Vec<i32>) {
 }
 
 fn partitions_of_librdkafka(consumer: &BaseConsumer) -> Vec<i32> {
-    let assignment = consumer.assignment().expect("it is in a group");
+    let assignment = consumer.assignment().expect("group membership");
     assignment.elements().iter().map(rdkafka::topic_partition_list::TopicPartitionListElem::partition).collect()
 }
 
-/// Turns until `done`, or fails with what was expected.
+/// Calls `done` until it returns `true`. Panics on timeout.
 fn until(what: &str, mut done: impl FnMut() -> bool) {
     let deadline = Instant::now() + WAIT_MAX;
     while !done() {
-        assert!(Instant::now() < deadline, "in {WAIT_MAX:?}: {what}");
+        assert!(Instant::now() < deadline, "timed out after {WAIT_MAX:?}: {what}");
     }
 }
 
-/// Whether several members have all partitions together, each of them some, and none has one of another's.
+/// Whether the assignments are non-empty, disjoint and cover all partitions.
 fn share_all(parts: &[Vec<i32>], partitions: i32) -> bool {
     let mut all: Vec<i32> = parts.iter().flatten().copied().collect();
     all.sort_unstable();
@@ -492,7 +487,7 @@ fn has_all(seen: &[&[i32]], numbers: i32) -> bool {
 }
 
 #[test]
-fn a_group_of_ours_and_librdkafka_shares_its_partitions() {
+fn mixed_group_rebalances() {
     const SHARED: i32 = 6;
     let broker = Options::new().start_or_external();
     for assignor in Assignor::ALL {
@@ -514,7 +509,7 @@ fn a_group_of_ours_and_librdkafka_shares_its_partitions() {
             poll_librdkafka(&theirs, &mut seen);
             has_all(&[&ours.seen, &seen], 1200)
         });
-        // Theirs goes; ours has everything, and reads on where theirs was.
+        // The librdkafka member leaves, and ours resumes from its offsets.
         theirs.unsubscribe();
         until("ours has all partitions", || {
             ours.turn();
@@ -523,11 +518,11 @@ fn a_group_of_ours_and_librdkafka_shares_its_partitions() {
         });
         drop(theirs);
         write(&mut writer, &topic, SHARED, 1200..1300, |_, _| {});
-        until("ours has read on", || {
+        until("our member has caught up", || {
             ours.turn();
             has_all(&[&ours.seen, &seen], 1300)
         });
-        // Another comes, and ours goes.
+        // A new librdkafka member joins, then ours leaves.
         let theirs = join_librdkafka(&broker, &group, &topic, assignor);
         until("the new one has partitions", || {
             ours.turn();
@@ -540,7 +535,7 @@ fn a_group_of_ours_and_librdkafka_shares_its_partitions() {
             share_all(&[partitions_of_librdkafka(&theirs)], SHARED)
         });
         write(&mut writer, &topic, SHARED, 1300..1400, |_, _| {});
-        until("theirs has read on", || {
+        until("librdkafka has caught up", || {
             poll_librdkafka(&theirs, &mut seen);
             has_all(&[&ours, &seen], 1400)
         });
@@ -548,7 +543,7 @@ fn a_group_of_ours_and_librdkafka_shares_its_partitions() {
 }
 
 #[test]
-fn members_that_come_and_go_in_good_order_read_everything_once() {
+fn graceful_rebalances_deliver_exactly_once() {
     const SHARED: i32 = 5;
     let broker = Options::new().start_or_external();
     for assignors in [&[Assignor::Range][..], &[Assignor::RoundRobin], &[Assignor::CooperativeSticky], &Assignor::ALL] {
@@ -558,14 +553,14 @@ fn members_that_come_and_go_in_good_order_read_everything_once() {
         write(&mut writer, &topic, SHARED, 0..500, |_, _| {});
         let mut one = Member::join(&broker, &group, &topic, assignors);
         let mut two = Member::join(&broker, &group, &topic, assignors);
-        until("two members share", || {
+        until("two members are assigned", || {
             one.turn();
             two.turn();
             share_all(&[one.partitions(), two.partitions()], SHARED)
         });
         let mut three = Member::join(&broker, &group, &topic, assignors);
         write(&mut writer, &topic, SHARED, 500..1000, |_, _| {});
-        until("three members share", || {
+        until("three members are assigned", || {
             one.turn();
             two.turn();
             three.turn();
@@ -573,7 +568,7 @@ fn members_that_come_and_go_in_good_order_read_everything_once() {
         });
         let mut seen = one.leave();
         write(&mut writer, &topic, SHARED, 1000..1500, |_, _| {});
-        until("those who stay share, and read everything", || {
+        until("the remaining members have caught up", || {
             two.turn();
             three.turn();
             let is_read = has_all(&[&seen, &two.seen, &three.seen], 1500);
@@ -587,7 +582,7 @@ fn members_that_come_and_go_in_good_order_read_everything_once() {
 }
 
 #[test]
-fn a_member_that_dies_is_replaced_and_nothing_is_lost() {
+fn failed_member_partitions_are_reassigned() {
     const SHARED: i32 = 4;
     let broker = Options::new().start_or_external();
     let (topic, group) = (new_topic_name("dies"), new_topic_name("dies"));
@@ -596,7 +591,7 @@ fn a_member_that_dies_is_replaced_and_nothing_is_lost() {
     write(&mut writer, &topic, SHARED, 0..400, |_, _| {});
     let mut one = Member::join(&broker, &group, &topic, &[Assignor::Range]);
     let mut two = Member::join(&broker, &group, &topic, &[Assignor::Range]);
-    until("two members share", || {
+    until("two members are assigned", || {
         one.turn();
         two.turn();
         share_all(&[one.partitions(), two.partitions()], SHARED)
@@ -612,7 +607,7 @@ fn a_member_that_dies_is_replaced_and_nothing_is_lost() {
 }
 
 #[test]
-fn a_member_outlives_a_kill_of_the_broker() {
+fn member_survives_broker_kill() {
     const SHARED: i32 = 4;
     let mut broker = Broker::start();
     let address = broker.address();
@@ -622,17 +617,17 @@ fn a_member_outlives_a_kill_of_the_broker() {
     let mut member = Member::join(&broker, &group, &topic, &[Assignor::CooperativeSticky]);
     for round in 0..3 {
         write(&mut writer, &topic, SHARED, round * 200..(round + 1) * 200, |_, _| {});
-        until("it reads on", || {
+        until("all records are committed", || {
             member.turn();
             has_all(&[&member.seen], (round + 1) * 200) && member.driver.client().is_group_committed()
         });
         broker.kill();
         broker.start_again_at(address);
     }
-    until("it is a member again", || {
+    until("the member has rejoined", || {
         member.turn();
         member.partitions().len() == SHARED as usize
     });
     let seen = member.leave();
-    assert_eq!(seen.len(), 600, "what was committed before the broker was killed is not read again");
+    assert_eq!(seen.len(), 600, "committed records must not be redelivered");
 }

@@ -1,5 +1,4 @@
-//! Thousands of connections that produce and consume at the same time: everything arrives everywhere, nobody is left out,
-//! and a connection costs little memory.
+//! Thousands of concurrent producer and consumer connections: complete delivery and bounded memory per connection.
 
 use std::time::Duration;
 
@@ -17,16 +16,14 @@ use rdkafka::{Offset, TopicPartitionList};
 const CONNECTIONS: usize = 2_000;
 const TOPIC: &str = "many";
 const PARTITIONS: usize = 40;
-/// Requests of each producer, and records in each.
+/// Requests per producer.
 const ROUNDS: usize = 4;
 const RECORDS: usize = 2;
-/// What each consumer has to see.
 const RECORDS_PER_PARTITION: i64 = (CONNECTIONS / 2 / PARTITIONS * ROUNDS * RECORDS) as i64;
-/// Clients of librdkafka, each a producer and a consumer of a partition of its own.
+/// Number of librdkafka producer/consumer pairs, one per partition.
 const LIBRDKAFKA: i32 = 10;
 const LIBRDKAFKA_RECORDS: usize = 50;
-/// What the broker may take for a connection that was used, in bytes, as a debug build of it; half of it is usual, and what is
-/// under way when it is looked at counts, too.
+/// Resident bytes per connection in a debug build, including in-flight data. About twice the typical value.
 const MEMORY_PER_CONNECTION_MAX: u64 = 32 << 10;
 
 fn raise_open_files() {
@@ -35,7 +32,7 @@ fn raise_open_files() {
 }
 
 fn connect(broker: &Broker) -> Client {
-    Client::connect(broker.address()).expect("a connection")
+    Client::connect(broker.address()).expect("connect")
 }
 
 fn batch(producer: usize, round: usize) -> Vec<u8> {
@@ -47,21 +44,21 @@ fn batch(producer: usize, round: usize) -> Vec<u8> {
     builder.build()
 }
 
-/// Each of them sends its next batch only when all have been answered.
+/// Sends one batch per client per round.
 fn produce(clients: &mut [Client]) {
     for round in 0..ROUNDS {
         for (producer, client) in clients.iter_mut().enumerate() {
             let partition = (producer % PARTITIONS) as i32;
-            client.send_produce(TOPIC, partition, Some(&batch(producer, round))).expect("sent");
+            client.send_produce(TOPIC, partition, Some(&batch(producer, round))).expect("send request");
         }
         for client in clients.iter_mut() {
-            let produced = client.receive_produced().expect("an answer");
+            let produced = client.receive_produced().expect("response");
             assert!(produced.error.is_none(), "{:?}", produced.error);
         }
     }
 }
 
-/// All of them have a fetch under way until they have seen everything.
+/// Fetches concurrently until every client has read its whole partition.
 fn consume(clients: &mut [Client]) {
     let mut next = vec![0_i64; clients.len()];
     loop {
@@ -72,13 +69,13 @@ fn consume(clients: &mut [Client]) {
         }
         for (consumer, client) in &mut waiting {
             let partition = (*consumer % PARTITIONS) as i32;
-            client.send_fetch(TOPIC, partition, next[*consumer], 1 << 20, 500).expect("sent");
+            client.send_fetch(TOPIC, partition, next[*consumer], 1 << 20, 500).expect("send request");
         }
         for (consumer, client) in waiting {
-            let fetched = client.receive_fetched().expect("an answer");
+            let fetched = client.receive_fetched().expect("response");
             assert!(fetched.error.is_none(), "{:?}", fetched.error);
             for batch in batches(&fetched.records) {
-                let batch = batch.expect("whole batches");
+                let batch = batch.expect("valid batch");
                 assert_eq!(batch.base_offset(), next[consumer], "in order, without a hole");
                 next[consumer] = batch.last_offset() + 1;
             }
@@ -86,7 +83,7 @@ fn consume(clients: &mut [Client]) {
     }
 }
 
-/// A producer and a consumer as most languages have them.
+/// Round-trips records through one partition with librdkafka.
 fn librdkafka(bootstrap: &str, partition: i32) {
     let mut config = ClientConfig::new();
     config
@@ -101,7 +98,7 @@ fn librdkafka(bootstrap: &str, partition: i32) {
     for number in 0..LIBRDKAFKA_RECORDS {
         let value = number.to_string();
         let record = BaseRecord::<(), [u8]>::to("librdkafka").partition(partition).payload(value.as_bytes());
-        producer.send(record).map_err(|(error, _)| error).expect("there is room");
+        producer.send(record).map_err(|(error, _)| error).expect("enqueue record");
         producer.poll(Duration::ZERO);
     }
     producer.flush(WAIT_MAX).expect("delivered");
@@ -112,15 +109,15 @@ fn librdkafka(bootstrap: &str, partition: i32) {
 }
 
 #[test]
-fn two_thousand_connections_produce_and_consume_at_once() {
+fn two_thousand_concurrent_connections() {
     raise_open_files();
     let mut broker = Options::new().cores(2).argument("--memory").argument("256M").start();
     let mut first = connect(&broker);
-    assert!(first.create_topic(TOPIC, PARTITIONS as i32).expect("an answer").is_none());
-    assert!(first.create_topic("librdkafka", LIBRDKAFKA).expect("an answer").is_none());
-    // What comes with the first records of a partition is not a connection's.
+    assert!(first.create_topic(TOPIC, PARTITIONS as i32).expect("response").is_none());
+    assert!(first.create_topic("librdkafka", LIBRDKAFKA).expect("response").is_none());
+    // Warm up the partitions so that their memory is part of the baseline.
     for partition in 0..PARTITIONS as i32 {
-        let fetched = first.fetch(TOPIC, partition, 0, 1 << 20).expect("an answer");
+        let fetched = first.fetch(TOPIC, partition, 0, 1 << 20).expect("response");
         assert!(fetched.error.is_none());
     }
     let before = broker.resident_bytes();
@@ -139,7 +136,6 @@ fn two_thousand_connections_produce_and_consume_at_once() {
     println!("{each} bytes for each connection");
     assert!(each <= MEMORY_PER_CONNECTION_MAX, "{each} bytes for each connection");
     drop((producers, consumers));
-    // They all go, and the broker goes on.
-    assert_eq!(first.fetch(TOPIC, 0, 0, 1 << 20).expect("an answer").high_watermark, RECORDS_PER_PARTITION);
+    assert_eq!(first.fetch(TOPIC, 0, 0, 1 << 20).expect("response").high_watermark, RECORDS_PER_PARTITION);
     assert!(broker.stop().success());
 }

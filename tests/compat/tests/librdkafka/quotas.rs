@@ -1,7 +1,6 @@
-//! Quotas against librdkafka as it is: whoever reads or asks more than it may is held to its limit, and its statistics say so;
-//! others notice nothing.
+//! Client quotas with librdkafka: clients over their quota are throttled, and others are unaffected.
 //!
-//! A busy machine makes clients slower, never faster: what is checked is that they were not too fast.
+//! Only upper bounds on rates are asserted, so a slow machine cannot cause failures.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -19,19 +18,18 @@ use rdkafka::statistics::Statistics;
 use rdkafka::{Offset, TopicPartitionList};
 
 const TOPIC: &str = "quotas";
-/// Windows of a second each over which rates are taken.
+/// Number of one-second quota windows.
 const WINDOWS: u32 = 3;
-/// Records and the bytes of each; ten of them are a batch.
 const RECORDS: usize = 500;
 const RECORD_BYTES: usize = 1_000;
 
-/// Adds up for how long a client was told that it is held back.
+/// Total throttle time from librdkafka's statistics.
 #[derive(Default)]
 struct Throttled(Mutex<Duration>);
 
 impl Throttled {
     fn time(&self) -> Duration {
-        *self.0.lock().expect("nobody panicked")
+        *self.0.lock().expect("not poisoned")
     }
 }
 
@@ -39,7 +37,7 @@ impl ClientContext for Throttled {
     fn stats(&self, statistics: Statistics) {
         let windows = statistics.brokers.values().filter_map(|broker| broker.throttle.as_ref());
         let millis = windows.map(|window| u64::try_from(window.sum).expect("not negative")).sum();
-        *self.0.lock().expect("nobody panicked") += Duration::from_millis(millis);
+        *self.0.lock().expect("not poisoned") += Duration::from_millis(millis);
     }
 }
 
@@ -49,7 +47,7 @@ impl ProducerContext for Throttled {
     type DeliveryOpaque = ();
 
     fn delivery(&self, result: &DeliveryResult<'_>, (): ()) {
-        assert!(result.is_ok(), "who is held back loses nothing: {result:?}");
+        assert!(result.is_ok(), "delivery failed: {result:?}");
     }
 }
 
@@ -66,19 +64,19 @@ fn start() -> Broker {
     Options::new().cores(2).set("quota.window.num", &WINDOWS.to_string()).start()
 }
 
-/// Gives the clients of this name a limit.
+/// Sets a quota for `client_id`.
 fn limit(client: &mut Client, client_id: &str, key: &str, value: f64) {
     let entity = [EntityData { entity_type: "client-id", entity_name: Some(client_id) }];
     let ops = [OpData { key, value, remove: false }];
     let entries = [EntryData { entity: (&entity).into(), ops: (&ops).into() }];
     let request = AlterClientQuotasRequest { entries: (&entries).into(), validate_only: false };
-    client.send(1, &request).expect("sent");
-    let frame = client.receive().expect("an answer");
-    let (_, answer) = decode::<AlterClientQuotasRequest<'_>>(&frame, 1).expect("the answer");
+    client.send(1, &request).expect("send request");
+    let frame = client.receive().expect("response");
+    let (_, answer) = decode::<AlterClientQuotasRequest<'_>>(&frame, 1).expect("decode response");
     assert!(answer.entries.iter().all(|entry| entry.error_code.is_none()));
 }
 
-/// Reads everything. Says how long that took from the first record on, and for how long the client was held back.
+/// Consumes all records. Returns the time since the first record and the throttle time.
 fn read(broker: &Broker, client_id: &str) -> (Duration, Duration) {
     let mut config = config(broker, client_id);
     config.set("group.id", "assigned, not joined").set("enable.auto.commit", "false");
@@ -97,34 +95,34 @@ fn read(broker: &Broker, client_id: &str) -> (Duration, Duration) {
 }
 
 #[test]
-fn a_consumer_is_held_to_its_rate_and_told_so() {
+fn consumer_byte_rate_throttles() {
     let mut broker = start();
-    let mut client = Client::connect(broker.address()).expect("a connection");
-    assert!(client.create_topic(TOPIC, 1).expect("an answer").is_none());
+    let mut client = Client::connect(broker.address()).expect("connect");
+    assert!(client.create_topic(TOPIC, 1).expect("response").is_none());
     let value = vec![7; RECORD_BYTES];
     for _ in 0..RECORDS / 10 {
         let mut batch = BatchBuilder::new();
         (0..10).for_each(|_| batch.append(&NewRecord { timestamp: 1, value: Some(&value), ..Default::default() }));
-        assert!(client.produce(TOPIC, 0, Some(&batch.build())).expect("an answer").error.is_none());
+        assert!(client.produce(TOPIC, 0, Some(&batch.build())).expect("response").error.is_none());
     }
     let rate = 100_000;
     limit(&mut client, "slow", "consumer_byte_rate", f64::from(rate));
     let (took, throttled) = read(&broker, "slow");
-    println!("{} bytes in {took:?} at {rate} a second, held back for {throttled:?}", RECORDS * RECORD_BYTES);
-    // What is allowed at once is what all windows hold together.
+    println!("{} bytes in {took:?} at {rate} B/s, throttled for {throttled:?}", RECORDS * RECORD_BYTES);
+    // The allowed burst is the quota of all windows together.
     let allowed = f64::from(rate) * (took.as_secs_f64() + f64::from(WINDOWS));
-    assert!(allowed >= (RECORDS * RECORD_BYTES) as f64, "{took:?} are too short");
+    assert!(allowed >= (RECORDS * RECORD_BYTES) as f64, "finished too fast: {took:?}");
     assert!(!throttled.is_zero());
-    assert_eq!(read(&broker, "fast").1, Duration::ZERO, "whoever has no limit is not held back");
+    assert_eq!(read(&broker, "fast").1, Duration::ZERO, "throttled without a quota");
     assert!(broker.stop().success());
 }
 
 #[test]
-fn whoever_takes_too_much_of_the_brokers_time_is_held_back_and_told_so() {
+fn request_percentage_throttles() {
     let mut broker = start();
-    let mut client = Client::connect(broker.address()).expect("a connection");
-    assert!(client.create_topic(TOPIC, 1).expect("an answer").is_none());
-    // A hundredth of a millisecond in a second: less than any request takes.
+    let mut client = Client::connect(broker.address()).expect("connect");
+    assert!(client.create_topic(TOPIC, 1).expect("response").is_none());
+    // 10 microseconds per second: less than any request takes.
     limit(&mut client, "busy", "request_percentage", 0.001);
     let enough = Duration::from_secs(5);
     let ask = |client_id: &str, requests_max: usize| {
@@ -133,20 +131,20 @@ fn whoever_takes_too_much_of_the_brokers_time_is_held_back_and_told_so() {
         let begun = Instant::now();
         let mut requests = 0;
         while producer.context().time() < enough && requests < requests_max {
-            assert!(begun.elapsed() < 2 * WAIT_MAX, "it is not held back");
+            assert!(begun.elapsed() < 2 * WAIT_MAX, "client was not throttled");
             producer
                 .send(BaseRecord::<(), _>::to(TOPIC).payload("x"))
                 .map_err(|(error, _)| error)
-                .expect("there is room");
-            producer.flush(WAIT_MAX).expect("an answer in time");
+                .expect("enqueue record");
+            producer.flush(WAIT_MAX).expect("response");
             requests += 1;
         }
         (requests, begun.elapsed(), producer.context().time())
     };
     let (requests, took, throttled) = ask("busy", usize::MAX);
-    println!("{requests} requests in {took:?}, held back for {throttled:?}");
-    // It has two connections, and each is held back for a second, a window, at most: the last ones were not waited for.
-    assert!(2 * (took + Duration::from_secs(1)) >= throttled, "it was told {throttled:?} and not held back for them");
-    assert_eq!(ask("idle", 100).2, Duration::ZERO, "whoever has no limit is not held back");
+    println!("{requests} requests in {took:?}, throttled for {throttled:?}");
+    // Each of the two connections may still have up to one window of throttle time pending.
+    assert!(2 * (took + Duration::from_secs(1)) >= throttled, "throttle time {throttled:?} was not enforced");
+    assert_eq!(ask("idle", 100).2, Duration::ZERO, "throttled without a quota");
     assert!(broker.stop().success());
 }

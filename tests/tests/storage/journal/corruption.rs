@@ -1,5 +1,4 @@
-//! Rot, truncation and loss of journal files: what was acknowledged is either delivered or named, never cut silently,
-//! and what can be delivered is.
+//! Corrupt, truncated and missing journal files: each acknowledged entry is either recovered or reported as lost.
 
 use crate::journal::world::{BLOCK, FILE_LEN, Told, World, geometry, scan};
 use corelog_shard::ids::Ids;
@@ -7,7 +6,7 @@ use corelog_shard::io::{EIO, ENOSPC};
 use corelog_shard::storage::journal::{Durability, Files, Journal, OpenError};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 
-/// A settled, closed journal over several files with everything in it acknowledged and needed.
+/// Builds a closed journal of three files whose entries are all acknowledged and not yet checkpointed.
 fn acknowledged(seed: u64) -> World {
     let mut world =
         World::start(FaultDisk::new(BLOCK, seed), 1, 1, seed).unwrap_or_else(|failed| panic!("{}", failed.error));
@@ -25,7 +24,7 @@ fn acknowledged(seed: u64) -> World {
     world
 }
 
-/// What is delivered must be part of what was told, in order; what is missing must be covered by the damage.
+/// Asserts that the scan returns a subsequence of the appended entries and reports every missing one.
 fn named_or_delivered(told: &[Told], disk: &mut FaultDisk, what: &str) {
     let scanned = scan(disk, 1).unwrap_or_else(|error| panic!("{what}: {error}"));
     let mut found = scanned.entries.iter().peekable();
@@ -35,24 +34,24 @@ fn named_or_delivered(told: &[Told], disk: &mut FaultDisk, what: &str) {
             missing.push(entry);
         }
     }
-    assert!(found.next().is_none(), "{what}: something came from nowhere");
+    assert!(found.next().is_none(), "{what}: recovered an entry that was never appended");
     if missing.is_empty() {
         return;
     }
-    assert!(!scanned.damage.is_empty(), "{what}: {} entries were cut silently", missing.len());
+    assert!(!scanned.damage.is_empty(), "{what}: {} entries were lost silently", missing.len());
     for entry in missing {
         let named = scanned.damage.iter().any(|damage| {
             let listed = damage.lost.iter().any(|lost| lost.base_offset == entry.base_offset);
-            // Of a file that is gone altogether nobody knows the commits.
+            // The sequence range of a missing file is unknown.
             let unknown = damage.sequences.is_empty() && !damage.complete;
             unknown || (damage.sequences.contains(&entry.sequence) && (listed || !damage.complete))
         });
-        assert!(named, "{what}: commit {} is not named by {:?}", entry.sequence, scanned.damage);
+        assert!(named, "{what}: commit {} is not reported in {:?}", entry.sequence, scanned.damage);
     }
 }
 
 #[test]
-fn a_rotten_block_is_named() {
+fn corrupt_block_is_reported() {
     let world = acknowledged(1);
     let mut damaged = 0;
     for path in world.disk.paths() {
@@ -67,7 +66,7 @@ fn a_rotten_block_is_named() {
                         _ => block[3] ^= 0x80,
                     }
                 });
-                named_or_delivered(&world.told, &mut disk, &format!("{path} block {block} way {how}"));
+                named_or_delivered(&world.told, &mut disk, &format!("{path} block {block} mutation {how}"));
                 damaged += usize::from(!scan(&mut disk.restart(0), 1).unwrap().damage.is_empty());
             }
         }
@@ -76,7 +75,7 @@ fn a_rotten_block_is_named() {
 }
 
 #[test]
-fn a_rotten_payload_costs_its_entry_only_and_is_named() {
+fn corrupt_payload_loses_only_its_entry() {
     let world = acknowledged(2);
     let victim = world.told.iter().find(|told| told.payload.len() > 1000).unwrap();
     let mut disk = world.disk.restart(0);
@@ -88,12 +87,12 @@ fn a_rotten_payload_costs_its_entry_only_and_is_named() {
     let scanned = scan(&mut disk, 1).unwrap();
     let left: Vec<&Told> = world.told.iter().filter(|told| *told != victim).collect();
     assert_eq!(scanned.entries.iter().collect::<Vec<_>>(), left);
-    let [damage] = &scanned.damage[..] else { panic!("one damage, not {:?}", scanned.damage) };
+    let [damage] = &scanned.damage[..] else { panic!("expected one corrupt range, got {:?}", scanned.damage) };
     assert!(damage.complete && damage.path == path && damage.bytes.contains(&(at as u64)));
     assert_eq!(damage.lost[0].base_offset, victim.base_offset);
     assert_eq!(damage.sequences, victim.sequence..victim.sequence + 1);
 
-    // The operator accepts the loss: the rest goes on, and once it is checkpointed nobody speaks of it again.
+    // Accept the loss. After the next checkpoint it is no longer reported.
     let mut ids = scanned.ids;
     let next = scanned.recovered.end + 1;
     let journal = Journal::start(&mut disk, scanned.recovered, 2, &mut ids).unwrap();
@@ -107,10 +106,10 @@ fn position(disk: &FaultDisk, path: &str, needle: &[u8]) -> Option<usize> {
 }
 
 #[test]
-fn a_commit_that_does_not_follow_is_not_counted() {
+fn inconsistent_commit_header_is_rejected() {
     let world = acknowledged(11);
     let disk = world.disk.restart(0);
-    // Ordinal, incarnation, sequence, predecessor and the directory's mark, each intact by its checksum.
+    // Alter the ordinal, incarnation, sequence, predecessor and directory mark in turn, keeping the CRC valid.
     for field in [16, 24, 32, 56, 80] {
         let mut disk = disk.restart(0);
         let mut hit = None;
@@ -129,7 +128,7 @@ fn a_commit_that_does_not_follow_is_not_counted() {
 }
 
 #[test]
-fn a_lost_file_header_loses_nothing_but_is_named() {
+fn corrupt_file_header_loses_no_entries() {
     let world = acknowledged(3);
     for path in world.disk.paths() {
         let mut disk = world.disk.restart(0);
@@ -141,7 +140,7 @@ fn a_lost_file_header_loses_nothing_but_is_named() {
         assert_eq!(scanned.entries, world.told, "{path}");
         assert!(scanned.damage.iter().all(|damage| damage.complete) && !scanned.damage.is_empty(), "{path}");
 
-        // Going on keeps the file: what is in it is nowhere else.
+        // The file must not be recycled: it has the only copy of its entries.
         let mut ids = scanned.ids;
         let mut journal = Journal::start(&mut disk, scanned.recovered, 2, &mut ids).unwrap();
         let mut actions = Vec::new();
@@ -151,7 +150,7 @@ fn a_lost_file_header_loses_nothing_but_is_named() {
 }
 
 #[test]
-fn a_missing_or_shortened_file_is_named() {
+fn missing_or_truncated_file_is_reported() {
     let world = acknowledged(4);
     for path in world.disk.paths() {
         let mut disk = world.disk.restart(0);
@@ -169,18 +168,18 @@ fn a_missing_or_shortened_file_is_named() {
             assert!(!used || !scanned.damage.is_empty(), "{path} cut to {len}");
         }
     }
-    // All of it is gone, and the checkpoint knows better.
+    // No files exist, but the checkpoint expects ordinal 5.
     let mut disk = FaultDisk::new(BLOCK, 0);
     assert_eq!(scan(&mut disk, 5).unwrap().damage.len(), 1);
 }
 
 #[test]
-fn a_block_that_the_device_cannot_read_is_named() {
+fn read_error_is_reported() {
     let world = acknowledged(5);
     let path = world.disk.paths()[0].clone();
     for skip in 0..12 {
         let mut disk = world.disk.restart(0);
-        // The large read fails, and then one of the blocks.
+        // Fail the bulk read, then one of the per-block retries.
         disk.inject(Fault { on: StepKind::Read, path: path.clone(), skip: 1, times: 1, errno: EIO });
         disk.inject(Fault { on: StepKind::Read, path: path.clone(), skip, times: 1, errno: EIO });
         named_or_delivered(&world.told, &mut disk, &format!("unreadable {skip}"));
@@ -188,7 +187,7 @@ fn a_block_that_the_device_cannot_read_is_named() {
 }
 
 #[test]
-fn the_lock_is_respected_and_given_back() {
+fn file_lock_is_honored_and_released() {
     let world = acknowledged(6);
     let mut disk = world.disk.restart(0);
     let path = disk.paths()[1].clone();
@@ -209,7 +208,7 @@ fn the_lock_is_respected_and_given_back() {
 }
 
 #[test]
-fn a_file_from_elsewhere_is_refused_with_a_cure() {
+fn foreign_file_is_rejected() {
     let world = acknowledged(7);
     let refused = |change: &dyn Fn(&mut corelog_shard::storage::journal::Geometry)| {
         let mut disk = world.disk.restart(0);
@@ -233,19 +232,19 @@ fn a_file_from_elsewhere_is_refused_with_a_cure() {
 }
 
 #[test]
-fn an_incarnation_is_never_taken_twice() {
+fn incarnation_reuse_is_rejected() {
     let world = acknowledged(8);
     let mut disk = world.disk.restart(0);
     let scanned = scan(&mut disk, 1).unwrap();
     let mut ids = scanned.ids;
     let Err(OpenError::Foreign { reason, .. }) = Journal::start(&mut disk, scanned.recovered, 1, &mut ids) else {
-        panic!("incarnation 1 was begun before");
+        panic!("incarnation 1 was reused");
     };
     assert!(reason.contains("superblock is older"), "{reason}");
 }
 
 #[test]
-fn a_full_disk_stops_the_growth_and_nothing_else() {
+fn full_disk_only_stops_growth() {
     let mut disk = FaultDisk::new(BLOCK, 9);
     let mut ids = Ids::new();
     let files = Files::open(&mut disk, geometry(), &mut ids).unwrap();
@@ -265,7 +264,7 @@ fn a_full_disk_stops_the_growth_and_nothing_else() {
     };
     let mut warnings = 0;
     let mut now_us = 0;
-    // Ten seconds pass before space is looked for again.
+    // Allocation is retried after ten seconds.
     for turn in 0..10 {
         now_us += 2_000_000;
         let placed = journal.append(entry, &[]);
@@ -293,7 +292,7 @@ fn a_full_disk_stops_the_growth_and_nothing_else() {
 }
 
 #[test]
-fn after_a_failed_write_or_sync_nothing_is_acknowledged() {
+fn io_error_stops_acknowledgements() {
     for (kind, level) in [(StepKind::Write, Durability::Fsync), (StepKind::Sync, Durability::Write)] {
         let mut world = acknowledged(10);
         let before = world.journal.durable_sequence();
@@ -306,7 +305,7 @@ fn after_a_failed_write_or_sync_nothing_is_acknowledged() {
         world.journal.request_sync(&mut ids, &mut actions);
         world.journal.cut(1, 1, &mut ids, &mut actions);
         if kind == StepKind::Sync {
-            // The write goes out without the flag, and the sync is asked for behind it.
+            // This level uses a plain write followed by a separate sync.
             world.append(Durability::Write, 100).unwrap();
         }
         let mut failure = None;
@@ -333,7 +332,7 @@ fn after_a_failed_write_or_sync_nothing_is_acknowledged() {
         assert!(!world.journal.has_room(1) && !world.journal.has_reserve(1));
         let placed = world.append(Durability::Fsync, 100);
         assert_eq!(placed, None);
-        assert!(promised <= before + 1, "only what completed before counts");
+        assert!(promised <= before + 1, "the durable sequence advanced after the failure");
         assert!(actions.is_empty(), "nothing is retried");
     }
 }

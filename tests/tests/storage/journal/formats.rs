@@ -1,6 +1,6 @@
-//! Files of every released format open for ever, and what is written today is byte for byte of the current format.
+//! Journal and superblock format stability: all fixtures open, and current code reproduces the newest byte for byte.
 //!
-//! `v1` was written when the fields of `v1-counts` (see `formats/README.md`) were zero, which still says nothing.
+//! In `v1`, the fields added by `v1-counts` are zero, meaning unknown. See `formats/README.md`.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +18,7 @@ use crate::journal::world::{BLOCK, batch, kept};
 const FILES: [&str; 5] =
     ["superblock-a", "superblock-b", "shard-0/journal-0000", "shard-0/journal-0001", "shard-0/journal-0002"];
 
-/// The oldest first.
+/// Fixture directories, oldest first.
 const FOLDERS: [&str; 4] = ["v1", "v1-counts", "v2-journal", "v2-clean"];
 
 fn folder(name: &str) -> PathBuf {
@@ -45,7 +45,7 @@ fn run(disk: &mut FaultDisk, journal: &mut Journal, ids: &mut Ids, actions: &mut
         for action in actions.drain(..) {
             match action {
                 Action::Io { op, steps } => disk.submit(op, steps),
-                other => panic!("the journal asked for {other:?}"),
+                other => panic!("unexpected action {other:?}"),
             }
         }
         match disk.advance() {
@@ -56,7 +56,7 @@ fn run(disk: &mut FaultDisk, journal: &mut Journal, ids: &mut Ids, actions: &mut
     }
 }
 
-/// Two commits and a closing one, of every kind and level: always the same bytes.
+/// Deterministically writes two commits with every entry kind and durability level, and a closing commit.
 fn write() -> FaultDisk {
     let mut disk = FaultDisk::new(BLOCK, 1);
     let mut ids = Ids::new();
@@ -77,7 +77,7 @@ fn write() -> FaultDisk {
         (EntryKind::LogStart, Durability::Memory),
         (EntryKind::RaftEntries, Durability::Fsync),
         (EntryKind::RaftHardState, Durability::Fsync),
-        // So large that it is not copied.
+        // Large enough for the zero-copy path.
         (EntryKind::Records, Durability::Fsync),
     ]
     .into_iter()
@@ -118,7 +118,7 @@ fn write() -> FaultDisk {
     }
     journal.cut(2, 78, &mut ids, &mut actions);
     run(&mut disk, &mut journal, &mut ids, &mut actions);
-    assert!(!journal.close(3, 79, &mut ids, &mut actions), "a closing commit is on its way");
+    assert!(!journal.close(3, 79, &mut ids, &mut actions), "a closing commit must be in flight");
     run(&mut disk, &mut journal, &mut ids, &mut actions);
     for step in superblock.mark_clean(&mut ids) {
         disk.run(step).unwrap();
@@ -127,7 +127,7 @@ fn write() -> FaultDisk {
 }
 
 #[test]
-fn what_is_written_today_is_of_the_current_format() {
+fn output_matches_newest_fixture() {
     let disk = write();
     if let Some(folder) = std::env::var_os("CORELOG_WRITE_FORMATS") {
         for path in FILES {
@@ -138,7 +138,7 @@ fn what_is_written_today_is_of_the_current_format() {
     }
     for path in FILES {
         let kept = std::fs::read(folder(FOLDERS[3]).join(path)).unwrap();
-        assert!(disk.bytes(path).unwrap() == kept, "{path} is not what format 2 says");
+        assert!(disk.bytes(path).unwrap() == kept, "{path} differs from the fixture");
     }
 }
 
@@ -152,7 +152,7 @@ fn all_versions_open() {
 /// `counts`: journal files, files of the metadata log, generation of the checkpoint.
 fn opens(name: &str, counts: (u32, u32, u32)) {
     let mut disk = FaultDisk::new(BLOCK, 0);
-    // The blank file that was prepared last is not in the oldest folder, where nothing counts it.
+    // The oldest fixture lacks the last preallocated file.
     for path in FILES.into_iter().filter(|path| folder(name).join(path).exists()) {
         disk.replace(path, &std::fs::read(folder(name).join(path)).unwrap());
     }
@@ -189,13 +189,13 @@ fn opens(name: &str, counts: (u32, u32, u32)) {
     assert_eq!(recovered.damage, []);
     assert_eq!((contents.journal_files, contents.metadata_files, recovered.copy_generation), counts);
 
-    // And it goes on from there.
+    // The recovered journal must be writable.
     superblock.begin_incarnation(&mut disk, &mut ids).unwrap();
     assert!(Journal::start(&mut disk, recovered, superblock.contents().incarnation, &mut ids).is_ok());
 }
 
 #[test]
-fn version_1_can_be_looked_at() {
+fn inspect_version_1() {
     let parts = inspect(&std::fs::read(folder(FOLDERS[0]).join(FILES[2])).unwrap(), BLOCK);
     let lines: Vec<String> = parts.iter().map(ToString::to_string).collect();
     assert!(lines[0].starts_with("file: Shard journal, shard 0, slot 0 of 2, ordinal 1, incarnation 1"), "{lines:#?}");
@@ -205,7 +205,7 @@ fn version_1_can_be_looked_at() {
 }
 
 #[test]
-fn a_file_id_is_not_taken_twice_by_the_disk() {
+fn disk_panics_on_duplicate_file_id() {
     let mut disk = write().restart(0);
     let open = |file| Step::Open { file, path: FILES[0].to_owned(), mode: OpenMode::READ };
     disk.run(open(FileId(1))).unwrap();

@@ -1,6 +1,6 @@
-//! The power is cut at every step of a journal's life: at every completion of a run with several commits in flight, at
-//! every step of the recovery and start behind it, and again in the run after that. Every entry that was promised comes
-//! back, in order; nothing comes back in part, and nothing that was once gone.
+//! Power loss at every I/O boundary of journal writes and recovery.
+//!
+//! Durable entries must be recovered in order, commits must be atomic, and discarded entries must never reappear.
 
 use crate::journal::world::{BLOCK, World, check, scan, seeds};
 use corelog_tests::sim::disk::FaultDisk;
@@ -11,7 +11,7 @@ fn fresh(seed: u64) -> World {
 }
 
 #[test]
-fn at_every_boundary_of_a_run() {
+fn power_loss_during_writes() {
     let (mut cuts, mut deepest, mut files, mut syncs, mut closings) = (0, 0, 0, 0, 0);
     for script in 0..seeds(10) {
         let mut world = fresh(script);
@@ -30,13 +30,13 @@ fn at_every_boundary_of_a_run() {
         closings += world.closings;
     }
     assert!(deepest >= 4, "only {deepest} commits were in flight together");
-    assert!(files > 10 * 5, "only {files} times was a file used");
+    assert!(files > 10 * 5, "only {files} file rotations");
     assert!(syncs > 50 && closings > 20, "{syncs} syncs, {closings} closing commits");
     assert!(cuts > 3000, "only {cuts} cuts were made");
 }
 
 #[test]
-fn a_killed_process_loses_nothing_that_was_written() {
+fn kill_keeps_written_entries() {
     for script in 1000..1000 + seeds(4) {
         let mut world = fresh(script);
         world.run(60, &mut |world| {
@@ -51,7 +51,7 @@ fn a_killed_process_loses_nothing_that_was_written() {
 }
 
 #[test]
-fn at_every_boundary_of_recovery_and_start() {
+fn power_loss_during_recovery() {
     for script in 2000..2000 + seeds(4) {
         let mut world = fresh(script);
         let mut probe_number = 0;
@@ -60,7 +60,7 @@ fn at_every_boundary_of_recovery_and_start() {
             if probe_number % 7 != 0 {
                 return;
             }
-            // A power cut leaves a settled disk, a kill one on which much is still volatile.
+            // After a kill, unlike a power loss, the disk still has unsynced writes.
             for (cut, must) in [
                 (world.disk.restart(probe_number), world.journal.durable_sequence()),
                 (world.disk.kill(probe_number), world.journal.durable_sequence()),
@@ -72,14 +72,14 @@ fn at_every_boundary_of_recovery_and_start() {
                     let mut disk = cut.clone();
                     disk.cut_at(boundary);
                     let Err(failed) = World::start(disk, world.needed, world.incarnation + 1, 0) else {
-                        panic!("the power was cut at {boundary} and the start did not notice");
+                        panic!("recovery succeeded despite power loss at {boundary}");
                     };
                     let again = failed.disk.restart(boundary);
                     let again = World::start(again, world.needed, world.incarnation + 2, 0);
                     let again = again.unwrap_or_else(|failed| panic!("boundary {boundary}: {}", failed.error));
                     check_start(&again, must);
                 }
-                // Once a start has returned, what it found can never be lost again.
+                // Recovery makes the recovered entries durable.
                 for seed in 0..3 {
                     let scanned = scan(&mut whole.disk.restart(seed), world.needed).unwrap();
                     assert_eq!(scanned.entries, whole.told);
@@ -94,7 +94,7 @@ fn at_every_boundary_of_recovery_and_start() {
 }
 
 #[test]
-fn again_and_again() {
+fn repeated_crashes() {
     for seed in 3000..3000 + seeds(30) {
         let mut random = Random::new(seed);
         let mut world = fresh(seed);
@@ -119,11 +119,12 @@ fn again_and_again() {
                 (world.disk.restart(seed), world.expected(), durable, world.needed)
             });
             let mut look = disk.clone();
-            let scanned = scan(&mut look, needed).unwrap_or_else(|error| panic!("seed {seed}, life {life}: {error}"));
+            let scanned =
+                scan(&mut look, needed).unwrap_or_else(|error| panic!("seed {seed}, incarnation {life}: {error}"));
             check(&expected, &scanned, must, seed);
             world = World::start(disk, needed, life, seed + life).unwrap_or_else(|failed| panic!("{}", failed.error));
             if random.chance(70) {
-                // The checkpoint at the end of a recovery: what was found is in the segments.
+                // Simulate the checkpoint that ends recovery.
                 world.needed = world.journal.next_ordinal();
                 world.journal.release(world.needed);
                 world.told.clear();

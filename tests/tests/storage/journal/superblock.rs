@@ -1,4 +1,4 @@
-//! The superblock on the disk that lies: whatever is cut or rots, the incarnation never goes back.
+//! Superblock under power loss and corruption: the incarnation never regresses.
 
 use corelog_shard::ids::Ids;
 use corelog_shard::io::{Disk, Step};
@@ -18,7 +18,7 @@ pub(crate) fn new_directory() -> NewDirectory {
     }
 }
 
-/// As a start does it: the incarnation that was begun.
+/// Opens or creates the superblock as recovery does, and returns the new incarnation.
 fn start(disk: &mut FaultDisk, ids: &mut Ids) -> Result<u64, SuperblockError> {
     let mut superblock = match Superblock::read(disk, ids)? {
         Some(superblock) => superblock,
@@ -29,16 +29,16 @@ fn start(disk: &mut FaultDisk, ids: &mut Ids) -> Result<u64, SuperblockError> {
 }
 
 #[test]
-fn no_cut_brings_an_incarnation_back() {
+fn incarnation_is_monotonic_across_power_loss() {
     for seed in 0..40 {
         let mut disk = FaultDisk::new(BLOCK, seed);
         let mut begun = 0;
         for boundary in 0..60 {
-            // Cut at every boundary of a start in turn, and let one succeed in between.
+            // Interrupt startup at each boundary in turn, with occasional successful startups.
             disk.cut_at(boundary % 31);
             match start(&mut disk, &mut Ids::new()) {
                 Ok(incarnation) => {
-                    assert!(incarnation > begun, "seed {seed}: {incarnation} was begun before");
+                    assert!(incarnation > begun, "seed {seed}: incarnation {incarnation} was reused");
                     begun = incarnation;
                 }
                 Err(SuperblockError::Io(_)) if disk.is_off() => {}
@@ -47,7 +47,7 @@ fn no_cut_brings_an_incarnation_back() {
             disk = if boundary % 5 == 0 { disk.kill(seed + boundary) } else { disk.restart(seed + boundary) };
             if boundary % 3 == 0 {
                 let incarnation = start(&mut disk, &mut Ids::new()).unwrap();
-                assert!(incarnation > begun, "seed {seed}: {incarnation} was begun before");
+                assert!(incarnation > begun, "seed {seed}: incarnation {incarnation} was reused");
                 begun = incarnation;
                 disk = disk.restart(seed + boundary);
             }
@@ -56,7 +56,7 @@ fn no_cut_brings_an_incarnation_back() {
 }
 
 #[test]
-fn one_bad_copy_is_repaired_and_two_are_refused() {
+fn tolerates_one_corrupt_slot() {
     let mut whole = FaultDisk::new(BLOCK, 0);
     assert_eq!(start(&mut whole, &mut Ids::new()), Ok(1));
     for bad in 0..2 {
@@ -83,12 +83,12 @@ fn one_bad_copy_is_repaired_and_two_are_refused() {
 }
 
 #[test]
-fn what_does_not_belong_together_is_refused() {
+fn rejects_mismatched_directory() {
     let (mut disk, mut ids) = (FaultDisk::new(BLOCK, 0), Ids::new());
     for path in ["topics", "topics/lost+found"] {
         disk.run(Step::CreateDir { path: path.to_owned(), is_new: true }).unwrap();
     }
-    assert_eq!(Superblock::read(&mut disk, &mut ids), Ok(None), "a file system of their own, and still empty");
+    assert_eq!(Superblock::read(&mut disk, &mut ids), Ok(None), "an empty mount point is not data");
     disk.run(Step::CreateDir { path: "topics/t-0".to_owned(), is_new: true }).unwrap();
     let error = Superblock::read(&mut disk, &mut ids).unwrap_err();
     assert_eq!(error, SuperblockError::Missing { beside: "topics".to_owned() });
@@ -114,11 +114,11 @@ fn what_does_not_belong_together_is_refused() {
 }
 
 #[test]
-fn a_clean_stop_is_remembered_until_the_next_start() {
+fn clean_flag_lasts_until_next_startup() {
     let mut disk = FaultDisk::new(BLOCK, 0);
     let mut ids = Ids::new();
     let mut superblock = Superblock::create(&mut disk, new_directory(), &mut ids).unwrap();
-    assert_eq!(superblock.begin_incarnation(&mut disk, &mut ids), Ok(true), "nothing was left behind");
+    assert_eq!(superblock.begin_incarnation(&mut disk, &mut ids), Ok(true), "a new directory counts as clean");
     for step in superblock.mark_clean(&mut ids) {
         disk.run(step).unwrap();
     }

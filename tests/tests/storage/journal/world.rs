@@ -1,5 +1,4 @@
-//! A journal on the fault disk, driven by a script, beside a list of what it was told: the model that it is checked
-//! against.
+//! Randomized journal driver on the fault-injecting disk, with the list of appended entries as its model.
 
 use bytes::Bytes;
 use corelog_shard::ids::Ids;
@@ -15,7 +14,7 @@ use corelog_wire::buffer::AppendBuf;
 pub(crate) const BLOCK: usize = 4096;
 pub(crate) const FILE_LEN: u64 = 32 << 10;
 
-/// How many seeds to try: `few` of them, or `CORELOG_SEEDS` times as many.
+/// Scales a seed count by `CORELOG_SEEDS`.
 pub(crate) fn seeds(few: u64) -> u64 {
     let times = env_number("CORELOG_SEEDS");
     few * times.unwrap_or(1)
@@ -36,7 +35,6 @@ pub(crate) fn geometry() -> Geometry {
     }
 }
 
-/// An entry that the journal was told of.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Told {
     pub(crate) kind: EntryKind,
@@ -49,7 +47,7 @@ pub(crate) struct Told {
     pub(crate) ordinal: u64,
 }
 
-/// Bytes that pass for a record batch of at least 61 bytes.
+/// Builds a batch of at least 61 bytes with a valid length and CRC and random contents.
 pub(crate) fn batch(base_offset: i64, len: usize, random: &mut Random) -> Vec<u8> {
     let mut bytes: Vec<u8> = (0..len.max(61)).map(|_| random.next_u64() as u8).collect();
     bytes[..8].copy_from_slice(&base_offset.to_be_bytes());
@@ -62,7 +60,7 @@ pub(crate) fn batch(base_offset: i64, len: usize, random: &mut Random) -> Vec<u8
     bytes
 }
 
-/// A batch at `position` of its segment as a partition keeps it, in chunks of two blocks.
+/// Lays out a batch at segment `position` as the tail cache does, in two-block chunks.
 pub(crate) fn kept(mut batch: &[u8], position: u64) -> Vec<Bytes> {
     let mut pieces = Vec::new();
     let mut skipped = position as usize % BLOCK;
@@ -77,7 +75,6 @@ pub(crate) fn kept(mut batch: &[u8], position: u64) -> Vec<Bytes> {
     pieces
 }
 
-/// What a scan delivered.
 pub(crate) struct Scanned {
     pub(crate) entries: Vec<Told>,
     pub(crate) damage: Vec<Damage>,
@@ -104,7 +101,7 @@ pub(crate) fn scan(disk: &mut FaultDisk, needed: u64) -> Result<Scanned, OpenErr
     Ok(Scanned { entries, damage: recovered.damage.clone(), recovered, ids })
 }
 
-/// A start that failed, and the disk as it left it.
+/// A recovery error and the resulting disk.
 pub(crate) struct Failed {
     pub(crate) disk: FaultDisk,
     pub(crate) error: OpenError,
@@ -115,28 +112,27 @@ pub(crate) struct World {
     pub(crate) journal: Journal,
     ids: Ids,
     pub(crate) now_us: u64,
-    /// In order; after a restart, what was recovered.
+    /// Recovered and appended entries, in order.
     pub(crate) told: Vec<Told>,
-    /// The first ordinal that is still needed; whoever restarts knows it.
+    /// Ordinal of the oldest file that recovery must replay. Stands in for the checkpoint.
     pub(crate) needed: u64,
     pub(crate) incarnation: u64,
     pub(crate) random: Random,
     next_offset: i64,
     pub(crate) metadata_offset: u64,
-    /// How many commits were in flight at once, at most.
     pub(crate) deepest: usize,
     pub(crate) closings: usize,
     pub(crate) syncs: usize,
 }
 
 impl World {
-    /// Recovers and starts; what was recovered becomes the model.
+    /// Recovers the journal and initializes the model from the recovered entries.
     pub(crate) fn start(mut disk: FaultDisk, needed: u64, incarnation: u64, seed: u64) -> Result<Self, Box<Failed>> {
         let Scanned { entries, damage, recovered, mut ids, .. } = match scan(&mut disk, needed) {
             Ok(scanned) => scanned,
             Err(error) => return Err(Box::new(Failed { disk, error })),
         };
-        assert_eq!(damage, [], "nothing was damaged");
+        assert_eq!(damage, [], "unexpected corruption");
         let metadata_offset = recovered.metadata_offset;
         let journal = match Journal::start(&mut disk, recovered, incarnation, &mut ids) {
             Ok(journal) => journal,
@@ -160,7 +156,7 @@ impl World {
         })
     }
 
-    /// Appends one entry of a random kind, size and level if there is room.
+    /// Appends an entry of random kind and size. Returns `None` if the journal is full.
     pub(crate) fn append(&mut self, level: Durability, len_max: usize) -> Option<Placed> {
         let base_offset = self.next_offset;
         let kind = [EntryKind::Records, EntryKind::Records, EntryKind::CarriedRecords, EntryKind::LogStart]
@@ -208,7 +204,7 @@ impl World {
         Some(placed)
     }
 
-    /// Ends a turn.
+    /// Submits the pending entries as a commit.
     pub(crate) fn cut(&mut self) {
         let mut actions = Vec::new();
         self.metadata_offset += 1;
@@ -237,7 +233,7 @@ impl World {
                     self.syncs += usize::from(matches!(steps[0], corelog_shard::io::Step::Sync { .. }));
                     self.disk.submit(op, steps);
                 }
-                other => panic!("the journal asked for {other:?}"),
+                other => panic!("unexpected action {other:?}"),
             }
         }
         self.deepest = self.deepest.max(self.disk.in_flight());
@@ -248,7 +244,7 @@ impl World {
         match self.disk.advance() {
             Advance::Idle => return false,
             Advance::Stepped => {}
-            Advance::PowerOff => panic!("nobody cuts the power here"),
+            Advance::PowerOff => panic!("unexpected power loss"),
             Advance::Done(op, result) => {
                 let mut actions = Vec::new();
                 let ours = self.journal.completed(op, &result, &mut self.ids, &mut actions);
@@ -259,7 +255,6 @@ impl World {
         true
     }
 
-    /// Completes everything.
     pub(crate) fn settle(&mut self) {
         loop {
             self.cut();
@@ -267,12 +262,12 @@ impl World {
                 if self.journal.is_idle() {
                     return;
                 }
-                self.now_us = self.journal.next_deadline_us().expect("what is not idle wants to go on");
+                self.now_us = self.journal.next_deadline_us().expect("a busy journal has a deadline");
             }
         }
     }
 
-    /// "Everything in old files was written back": all but the newest file is given up, once it is durable.
+    /// Simulates a checkpoint by releasing all files before the one with the newest durable entry.
     pub(crate) fn release(&mut self) {
         let durable = self.journal.durable_sequence();
         let newest = self.told.iter().rev().find(|told| told.sequence <= durable).map(|told| told.ordinal);
@@ -282,7 +277,7 @@ impl World {
         }
     }
 
-    /// A random run of `turns` turns; `probe` is called before every completion.
+    /// Runs a random workload, calling `probe` before each I/O completion.
     pub(crate) fn run(&mut self, turns: usize, probe: &mut dyn FnMut(&Self)) {
         for _ in 0..turns {
             for _ in 0..self.random.below(4) {
@@ -308,7 +303,7 @@ impl World {
                 self.journal.end_file();
             }
             if self.random.chance(8) {
-                // Everybody stops for a while.
+                // Go idle to trigger a closing commit.
                 while self.disk.in_flight() > 0 {
                     probe(self);
                     self.advance();
@@ -322,22 +317,22 @@ impl World {
         probe(self);
     }
 
-    /// What a restart after the needed ordinal must find: everything told, in order.
+    /// Returns the entries that have not been released.
     pub(crate) fn expected(&self) -> Vec<Told> {
         self.told.iter().filter(|told| told.ordinal >= self.needed).cloned().collect()
     }
 }
 
-/// Checks what was recovered against what was told: a prefix of it, and at least `must` of its commits.
+/// Asserts that the scan is a whole-commit prefix of `expected` that reaches at least `min_sequence`.
 pub(crate) fn check(expected: &[Told], scanned: &Scanned, must: u64, seed: u64) {
-    assert_eq!(scanned.damage, [], "seed {seed}: nothing was damaged");
-    assert!(scanned.entries.len() <= expected.len(), "seed {seed}: entries came from nowhere");
+    assert_eq!(scanned.damage, [], "seed {seed}: unexpected corruption");
+    assert!(scanned.entries.len() <= expected.len(), "seed {seed}: recovered more than was appended");
     for (found, told) in scanned.entries.iter().zip(expected) {
         assert_eq!(found, told, "seed {seed}");
     }
     if let Some(lost) = expected.get(scanned.entries.len()) {
-        assert!(lost.sequence > must, "seed {seed}: commit {} was promised up to {must}: {lost:?}", lost.sequence);
+        assert!(lost.sequence > must, "seed {seed}: lost commit {}, durable up to {must}: {lost:?}", lost.sequence);
         let last = scanned.entries.last().map_or(0, |last| last.sequence);
-        assert!(last < lost.sequence, "seed {seed}: commit {last} came back in part");
+        assert!(last < lost.sequence, "seed {seed}: commit {last} was partially recovered");
     }
 }

@@ -1,4 +1,4 @@
-//! A directory that is made for several shards.
+//! File ownership and error reporting with multiple shards.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use corelog_tests::sim::disk::FaultDisk;
 use crate::layout::world::{BLOCK, Watched, config, options, parts};
 
 #[test]
-fn each_shard_has_its_own_files_under_its_own_ids() {
+fn each_shard_owns_its_files() {
     let mut disk = FaultDisk::new(BLOCK, 1);
     for started in 1..3 {
         let mut watched = Watched { disk: &mut disk, open: BTreeMap::new() };
@@ -18,14 +18,14 @@ fn each_shard_has_its_own_files_under_its_own_ids() {
         let seats: Vec<ShardTopology> = parts.logs.iter().map(|(seat, _)| *seat).collect();
         assert_eq!(seats, ShardTopology::all(3).collect::<Vec<_>>());
         assert_eq!(parts.superblock.contents().shards, 3);
-        assert_eq!(parts.superblock.contents().incarnation, started, "one for the node");
+        assert_eq!(parts.superblock.contents().incarnation, started, "the incarnation is per node");
         assert!(parts.superblock.contents().journal_files >= 2);
         let mut count = BTreeMap::<String, u32>::new();
         for (file, path) in watched.open {
             let (folder, name) = path.rsplit_once('/').unwrap();
             assert!(name.starts_with("journal-"), "{path} was left open");
             let shard = folder.strip_prefix("shard-").map_or(0, |shard| shard.parse().unwrap());
-            assert_eq!(file.shard().0, shard, "{path} is handed to the shard that it belongs to");
+            assert_eq!(file.shard().0, shard, "owner of {path}");
             *count.entry(folder.to_owned()).or_default() += 1;
         }
         assert_eq!(count.keys().collect::<Vec<_>>(), ["metadata", "shard-0", "shard-1", "shard-2"]);
@@ -35,7 +35,7 @@ fn each_shard_has_its_own_files_under_its_own_ids() {
 }
 
 #[test]
-fn what_is_missing_of_one_shard_is_named_by_its_folder() {
+fn errors_name_the_shard_directory() {
     let mut disk = FaultDisk::new(BLOCK, 1);
     parts(&mut disk, 2).unwrap();
     let mut disk = disk.kill(1);

@@ -1,4 +1,4 @@
-//! What the tests of layouts start from.
+//! Fixtures for the layout tests.
 
 use std::collections::BTreeMap;
 
@@ -35,12 +35,12 @@ pub(crate) fn options(shards: u32) -> StartOptions {
     }
 }
 
-/// What is there for `shards` shards.
+/// Recovers `disk` with `shards` shards.
 pub(crate) fn parts(disk: &mut FaultDisk, shards: u32) -> Result<(Parts, StartReport), StartError> {
     recover(disk, config(), &options(shards))
 }
 
-/// A disk that remembers which files are open.
+/// A disk wrapper that tracks open files.
 pub(crate) struct Watched<'a> {
     pub(crate) disk: &'a mut FaultDisk,
     pub(crate) open: BTreeMap<FileId, String>,

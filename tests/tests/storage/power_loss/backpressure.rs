@@ -1,4 +1,4 @@
-//! More producers than there is memory for: everybody is answered in the end, and memory stays what was chosen.
+//! Produce backpressure: every request completes, and the tail cache stays within its budget.
 
 use std::collections::VecDeque;
 
@@ -12,13 +12,13 @@ use crate::power_loss::world::World;
 const JOURNAL_FILE: u64 = 64 << 10;
 const PARTITIONS: usize = 4;
 
-/// Producers that each have several requests of the largest size under way.
+/// Runs producers that each pipeline three large requests.
 fn press(memory: u64, producers: usize, seed: u64) {
     let mut world = World::new(config(JOURNAL_FILE, memory), seed, 14_000);
     let mut random = Random::new(seed);
     world.create("pressed", PARTITIONS as i32, Durability::Fsync, JOURNAL_FILE, Some(2 * JOURNAL_FILE));
     world.settle(&mut |_, _| {});
-    let (topic, _) = world.place().unwrap();
+    let (topic, _) = world.random_partition().unwrap();
     let connections: Vec<_> = (0..producers).map(|_| world.node.connect()).collect();
     let tail = MemoryBudget::from_total(memory).tail as usize;
     let mut most = 0;
@@ -26,32 +26,32 @@ fn press(memory: u64, producers: usize, seed: u64) {
         let mut pending: Vec<_> = connections.iter().map(|connection| (*connection, VecDeque::new())).collect();
         for (index, (connection, pending)) in pending.iter_mut().enumerate() {
             for _ in 0..3 {
-                let batch = world.ledger.batch(6_000 + random.below(9_000), None);
-                let place = (topic, index % PARTITIONS);
-                pending.push_back(world.ledger.produce(&mut world.node, *connection, place, batch, None));
+                let batch = world.model.batch(6_000 + random.below(9_000), None);
+                let target = (topic, index % PARTITIONS);
+                pending.push_back(world.model.produce(&mut world.node, *connection, target, batch, None));
             }
         }
-        // No time passes: what the disk completes has to bring about the rest.
+        // Time does not advance, so I/O completions alone must unblock the producers.
         world.node.settle();
         most = most.max(world.node.shard().logs().tail_memory());
         for (connection, pending) in pending {
             for pending in pending {
                 let reply = world.node.reply(connection);
-                let reply = reply.unwrap_or_else(|| panic!("seed {seed}, round {round}: somebody waits for ever"));
-                world.ledger.answered(pending, &reply);
+                let reply = reply.unwrap_or_else(|| panic!("seed {seed}, round {round}: producer is stuck"));
+                world.model.answered(pending, &reply);
             }
         }
-        // Retention takes away what readers do not need.
+        // Let retention run.
         world.pass_us(300_000);
         world.settle(&mut |_, _| {});
     }
-    // What is being filled comes on top.
+    // Partially filled chunks are not part of the budget.
     let open = PARTITIONS * JOURNAL_FILE as usize;
-    assert!(most <= tail + open, "seed {seed}: {most} bytes in the tail cache, {tail} were meant");
+    assert!(most <= tail + open, "seed {seed}: {most} bytes in the tail cache, budget {tail}");
 }
 
 #[test]
-fn nobody_waits_for_room_for_ever() {
+fn blocked_producers_make_progress() {
     for memory in [512 << 10, 1 << 20] {
         for seed in 0..2 {
             press(memory, 20, seed);

@@ -1,10 +1,10 @@
-//! Compaction against a map: whatever is cleaned, and wherever the power is cut meanwhile, who reads the log from its
-//! beginning comes to the same last value for each key; offsets never change, gaps read well from every offset, producers go
-//! on, and nothing is left of what a cut interrupted.
+//! Model tests of log compaction under power loss.
 //!
-//! `CORELOG_WRITE_COMPACTED=FOLDER` writes the data directories at the ends of the first test there, for Kafka's tools.
-//! `CORELOG_SEEDS=n` runs n histories and cuts at every boundary; `CORELOG_SEED=s` runs history s alone, `CORELOG_CUT=n` cuts
-//! at the n-th boundary alone.
+//! The latest value per key, record offsets and producer state must be preserved, every offset must stay fetchable, and
+//! recovery must leave no temporary files.
+//!
+//! `CORELOG_WRITE_COMPACTED=DIR` exports the first test's data directories for Kafka's tools. The parent module
+//! describes the other environment variables.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ mod world;
 use world::*;
 
 #[test]
-fn a_compacted_log_agrees_with_a_map() {
+fn compacted_log_matches_model() {
     for seed in 0..env_number("CORELOG_SEEDS").unwrap_or(by_tier(1, 1, 2)) {
         let mut seen = Seen::default();
         let mut broker = history(seed, 150, &mut seen, &mut |_, _| {});
@@ -61,7 +61,7 @@ fn a_compacted_log_agrees_with_a_map() {
     }
 }
 
-/// Writes what is on a disk into a folder. Returns the files.
+/// Exports the simulated disk to a real directory and returns the file paths.
 fn write_to(folder: &Path, disk: &FaultDisk) -> Vec<PathBuf> {
     let write = |path: String| {
         let target = folder.join(&path);
@@ -72,7 +72,7 @@ fn write_to(folder: &Path, disk: &FaultDisk) -> Vec<PathBuf> {
     disk.paths().into_iter().map(write).collect()
 }
 
-/// A disk at a boundary, with what it must hold.
+/// A crashed disk and its expected contents.
 struct Cut {
     number: u64,
     disk: FaultDisk,
@@ -80,7 +80,7 @@ struct Cut {
 }
 
 #[test]
-fn nothing_is_lost_wherever_the_power_is_cut_while_segments_are_replaced() {
+fn power_loss_during_segment_swap() {
     let scripts = env_number("CORELOG_SEEDS");
     let stride = if scripts.is_some() { 1 } else { by_tier(401, 127, 41) };
     let only = env_number("CORELOG_CUT");
@@ -100,7 +100,7 @@ fn nothing_is_lost_wherever_the_power_is_cut_while_segments_are_replaced() {
                 let number = report.boundaries;
                 let cleaned = disk.paths().iter().any(|path| path.ends_with(".cleaned"));
                 let rare = disk.kinds_in_flight().iter().any(|kind| {
-                    // Names change for nothing else here.
+                    // Only compaction renames or removes files in this workload.
                     let is_name = matches!(kind, StepKind::Rename | StepKind::Remove);
                     let times = report.while_cleaned.entry(*kind).or_default();
                     *times += u64::from(cleaned || is_name);
@@ -130,7 +130,7 @@ fn nothing_is_lost_wherever_the_power_is_cut_while_segments_are_replaced() {
 struct Report {
     boundaries: u64,
     cuts: u64,
-    /// How often each kind of step was in flight while there was a file of a cleaning.
+    /// In-flight steps by kind, counted during compaction.
     while_cleaned: BTreeMap<StepKind, u64>,
 }
 
@@ -143,10 +143,10 @@ fn check_cuts(cuts: &Mutex<Receiver<Cut>>, failures: &Mutex<Vec<String>>) {
         }
         let held = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             if number % 16 == 5 {
-                // The power is cut again during the start.
-                let mut ledger = Ledger::new(model.config.clone());
-                ledger.now = model.now;
-                for cut in cuts_of_start(&disk, &ledger, Some((3, &mut Random::new(number)))) {
+                // Lose power again during recovery.
+                let mut node_model = Ledger::new(model.config.clone());
+                node_model.now = model.now;
+                for cut in cuts_of_start(&disk, &node_model, Some((3, &mut Random::new(number)))) {
                     check(cut.restart(number), model.clone(), number, false);
                 }
             }
@@ -160,7 +160,7 @@ fn check_cuts(cuts: &Mutex<Receiver<Cut>>, failures: &Mutex<Vec<String>>) {
     }
 }
 
-/// A broker with a dirty log, at the first step of its first cleaning; nothing of it is written yet.
+/// Returns a freshly restarted broker whose logs have never been compacted.
 fn dirty(seed: u64, settings: Settings<'_>, set: impl Fn(&mut BrokerConfig)) -> Broker {
     let mut model = Model::new(seed);
     set(&mut model.config);
@@ -168,7 +168,7 @@ fn dirty(seed: u64, settings: Settings<'_>, set: impl Fn(&mut BrokerConfig)) -> 
     let mut broker = Broker::start(FaultDisk::new(BLOCK, seed), model, seed);
     broker.create(settings);
     broker.run(150, 60, &mut |_, _| {});
-    // Both copies of the checkpoint know the segments, except for the last ones.
+    // After the shutdown, both checkpoint slots list all but the newest segments.
     let disk = broker.stop(&mut |_, _| {});
     broker.model.config.set("log.cleaner.enable", "true").unwrap();
     broker.restart(disk)
@@ -178,7 +178,6 @@ fn has_cleaned_file(broker: &Broker) -> bool {
     broker.node.disk.paths().iter().any(|path| path.ends_with(".cleaned"))
 }
 
-/// Goes on until a cleaned segment is being written.
 fn until_cleaned_file(broker: &mut Broker) {
     for _ in 0..200 {
         broker.pass_ms(100);
@@ -195,7 +194,7 @@ fn until_cleaned_file(broker: &mut Broker) {
 }
 
 #[test]
-fn more_keys_than_fit_into_memory_take_several_cleanings() {
+fn small_offset_map_needs_several_passes() {
     let room = |config: &mut BrokerConfig| config.cleaner.keys_bytes = 240;
     let settings: Vec<_> = COMPACT.iter().copied().filter(|(key, _)| !key.starts_with("min.")).collect();
     let always: Settings<'_> = &[("min.cleanable.dirty.ratio", "0.0")];
@@ -205,7 +204,7 @@ fn more_keys_than_fit_into_memory_take_several_cleanings() {
         broker.clean(&mut |_, _| {});
     }
     let stats = broker.node.shard().logs().cleaner_stats();
-    assert!(stats.cleanings > 20, "60 keys, and room for 9 of them: {stats:?}");
+    assert!(stats.cleanings > 20, "the offset map holds 9 of 60 keys: {stats:?}");
     assert!(stats.cleanable_partitions == 0 && stats.last_cleaned_ms > 0 && stats.bytes_read > stats.bytes_written);
     broker.check();
     broker.check_every_offset();
@@ -213,7 +212,7 @@ fn more_keys_than_fit_into_memory_take_several_cleanings() {
         let logs = broker.node.logs_of(TOPIC, index as i32);
         let p = logs.partition(logs.find(TOPIC, index as i32).unwrap());
         let dirty = p.cleaning.first_dirty;
-        assert_eq!(dirty, p.active().base_offset, "everything is clean but for the active segment");
+        assert_eq!(dirty, p.active().base_offset, "only the active segment may be dirty");
         let mut keys = BTreeMap::<Vec<u8>, usize>::new();
         for (_, record) in broker.read_all(index).into_iter().flat_map(|b| b.records).filter(|(at, _)| *at < dirty) {
             *keys.entry(record.key).or_default() += 1;
@@ -223,7 +222,7 @@ fn more_keys_than_fit_into_memory_take_several_cleanings() {
 }
 
 #[test]
-fn the_cleaner_keeps_to_its_rate_and_holds_nobody_up() {
+fn cleaner_is_throttled_without_blocking_produce() {
     const RATE: u64 = 20_000;
     let rate = |config: &mut BrokerConfig| config.set("log.cleaner.io.max.bytes.per.second", "20000").unwrap();
     let mut broker = dirty(4, COMPACT, rate);
@@ -242,14 +241,14 @@ fn the_cleaner_keeps_to_its_rate_and_holds_nobody_up() {
     }
 }
 
-/// The tombstones of a partition, with their keys.
+/// Returns the keys of partition 0's tombstones by offset.
 fn tombstones(broker: &mut Broker) -> BTreeMap<i64, Vec<u8>> {
     let all = broker.read_all(0).into_iter().flat_map(|b| b.records);
     all.filter(|(_, record)| record.value.is_none()).map(|(offset, record)| (offset, record.key)).collect()
 }
 
 #[test]
-fn a_tombstone_is_seen_for_as_long_as_was_promised() {
+fn tombstones_honor_delete_retention() {
     let settings: Vec<_> = COMPACT.iter().copied().filter(|(key, _)| !key.starts_with("delete.")).collect();
     let longer: Settings<'_> = &[("delete.retention.ms", "60000")];
     let settings = [settings.as_slice(), longer].concat();
@@ -259,7 +258,7 @@ fn a_tombstone_is_seen_for_as_long_as_was_promised() {
     let logs = broker.node.logs_of(TOPIC, 0);
     let clean = logs.partition(logs.find(TOPIC, 0).unwrap()).cleaning.first_dirty;
     let seen: BTreeMap<_, _> = tombstones(&mut broker).into_iter().filter(|(offset, _)| *offset < clean).collect();
-    assert!(seen.len() > 3, "{} tombstones are there", seen.len());
+    assert!(seen.len() > 3, "only {} tombstones", seen.len());
     let before = broker.node.shard().logs().cleaner_stats().cleanings;
     while broker.model.now.wall_ms < begin_ms + 45_000 {
         broker.run(30, 60, &mut |_, _| {});
@@ -271,17 +270,17 @@ fn a_tombstone_is_seen_for_as_long_as_was_promised() {
             assert!(newer || now.contains_key(offset), "the tombstone at {offset} is gone too early");
         }
     }
-    assert!(broker.node.shard().logs().cleaner_stats().cleanings > before + 3, "it was cleaned again and again");
+    assert!(broker.node.shard().logs().cleaner_stats().cleanings > before + 3, "too few compaction passes");
     broker.pass_ms(61_000);
     broker.run(150, 60, &mut |_, _| {});
     broker.clean(&mut |_, _| {});
     broker.check();
     let late = tombstones(&mut broker);
-    assert!(seen.keys().all(|offset| !late.contains_key(offset)), "their time is over: {seen:?} {late:?}");
+    assert!(seen.keys().all(|offset| !late.contains_key(offset)), "tombstones did not expire: {seen:?} {late:?}");
 }
 
 #[test]
-fn a_topic_can_go_while_it_is_cleaned() {
+fn topic_deletion_during_compaction() {
     for steps in 0..40 {
         let mut broker = dirty(6, COMPACT, |_| ());
         until_cleaned_file(&mut broker);
@@ -300,7 +299,7 @@ fn a_topic_can_go_while_it_is_cleaned() {
 }
 
 #[test]
-fn a_disk_that_fails_or_is_full_stops_a_cleaning_and_nothing_else() {
+fn io_errors_abort_only_compaction() {
     let faults = [
         (StepKind::Write, ".cleaned", ENOSPC),
         (StepKind::Open, ".cleaned", ENOSPC),
@@ -308,7 +307,7 @@ fn a_disk_that_fails_or_is_full_stops_a_cleaning_and_nothing_else() {
         (StepKind::Write, ".cleaned", EIO),
         (StepKind::Sync, ".cleaned", EIO),
         (StepKind::Read, "0.log", EIO),
-        // No more files may be open.
+        // EMFILE.
         (StepKind::Open, "000000.log", 24),
         (StepKind::Rename, ".cleaned", ENOSPC),
     ];
@@ -336,7 +335,7 @@ fn a_disk_that_fails_or_is_full_stops_a_cleaning_and_nothing_else() {
 }
 
 #[test]
-fn a_name_that_cannot_be_given_ends_the_process_and_the_next_one_gives_it() {
+fn failed_rename_is_fatal_and_recoverable() {
     let mut broker = dirty(20, COMPACT, |_| ());
     broker.node.disk.inject(Fault { on: StepKind::Rename, path: ".log.".to_owned(), skip: 0, times: 1, errno: EIO });
     for _ in 0..3_000 {
@@ -347,7 +346,7 @@ fn a_name_that_cannot_be_given_ends_the_process_and_the_next_one_gives_it() {
             broker.node.pass_us(100_000);
         }
     }
-    let message = broker.node.fatal.clone().expect("it cannot go on");
+    let message = broker.node.fatal.clone().expect("fatal error");
     assert!(message.contains("errno 5") && message.contains(".cleaned"), "{message}");
     for disk in [broker.node.disk.kill(1), broker.node.disk.restart(1)] {
         check(disk, broker.model.clone(), 1, true);
@@ -355,7 +354,7 @@ fn a_name_that_cannot_be_given_ends_the_process_and_the_next_one_gives_it() {
 }
 
 #[test]
-fn a_dump_finds_nothing_wrong_wherever_the_power_is_cut() {
+fn dump_accepts_interrupted_compaction() {
     for seed in (22..).take(env_number("CORELOG_SEEDS").unwrap_or(1) as usize) {
         let mut broker = dirty(seed, COMPACT, |_| ());
         until_cleaned_file(&mut broker);
@@ -376,11 +375,11 @@ fn a_dump_finds_nothing_wrong_wherever_the_power_is_cut() {
     }
 }
 
-/// What `corelog dump` says of the files on a disk, or what it finds wrong with them.
+/// Runs `corelog dump` on the disk's files. Returns its output, as `Err` if it fails.
 fn dump(disk: &FaultDisk) -> Result<String, String> {
     let folder = tempfile::tempdir().unwrap();
     let files = write_to(folder.path(), disk);
-    // Indexes may be torn, and the producer snapshots that a stop leaves: whoever reads them finds out.
+    // Indexes and producer snapshots may be torn; they are validated on use.
     let may_be_torn = |path: &str| path.contains("index") || path.ends_with(".snapshot");
     let files = files.iter().filter(|path| !may_be_torn(path.to_str().unwrap()));
     let output = Command::new(binary()).args(["dump", "--summary"]).args(files).output().unwrap();
@@ -392,7 +391,7 @@ fn dump(disk: &FaultDisk) -> Result<String, String> {
 }
 
 #[test]
-fn rot_is_named_and_neither_copied_nor_dropped() {
+fn corrupt_segment_is_reported_and_left_unchanged() {
     let mut broker = dirty(21, COMPACT, |_| ());
     let disk = broker.stop(&mut |_, _| {});
     let log = "topics/compacted-0/00000000000000000000.log";
@@ -410,7 +409,7 @@ fn rot_is_named_and_neither_copied_nor_dropped() {
 }
 
 #[test]
-fn the_older_checkpoint_is_enough_or_the_start_is_refused() {
+fn older_checkpoint_recovers_or_fails_startup() {
     let (mut held, mut refused) = (0, 0);
     let mut number = 0;
     let mut probe = |disk: &FaultDisk, model: &Model| {
@@ -452,7 +451,7 @@ fn the_older_checkpoint_is_enough_or_the_start_is_refused() {
 }
 
 #[test]
-fn compacted_logs_move_to_another_number_of_shards() {
+fn resharding_during_compaction() {
     let mut broker = dirty(31, COMPACT, |_| ());
     for (round, shards) in [2, 3, 1, 2].into_iter().enumerate() {
         until_cleaned_file(&mut broker);
@@ -470,14 +469,14 @@ fn compacted_logs_move_to_another_number_of_shards() {
         broker.check_producers();
         broker.run(60, 60, &mut |_, _| {});
     }
-    // Nothing is cleaned in between any more.
+    // Finish compacting so that the log is stable during the checks.
     broker.clean(&mut |_, _| {});
     broker.check();
     broker.check_every_offset();
 }
 
 #[test]
-fn a_log_that_is_compacted_and_deleted_forgets_its_beginning() {
+fn compact_and_delete_policy() {
     let both: Settings<'_> = &[("cleanup.policy", "compact,delete"), ("retention.bytes", "20000")];
     let settings = [&COMPACT[1..], both].concat();
     let mut broker = dirty(32, &settings, |_| ());

@@ -1,4 +1,4 @@
-//! Disks that fail and bytes that rot, under a whole shard: what is acknowledged is there, or its loss is named.
+//! I/O errors, full disks and bit flips on a whole node: acknowledged data survives, or its loss is reported.
 
 use corelog_replication::metadata::MetadataRecord;
 use corelog_shard::io::{EIO, ENOSPC, LogLevel};
@@ -13,13 +13,13 @@ use corelog_wire::error_code::ErrorCode;
 use crate::power_loss::model::{BLOCK, End, Ledger, config, produce_error};
 use crate::power_loss::world::World;
 
-/// Large enough that a pass ends before the next is due: something is left that only the journal holds.
+/// Large enough that write-back pauses between passes, leaving some records only in the journal.
 const JOURNAL_FILE: u64 = 128 << 10;
 
-/// How many shards a directory was written with, and how many it is then started with.
+/// Shard counts before and after the restart.
 const LAYOUTS: [(u32, u32); 4] = [(1, 1), (1, 2), (2, 2), (3, 2)];
 
-/// A world in which everything has happened, and that goes on.
+/// Runs a mixed workload and returns with requests still in flight.
 fn busy(seed: u64, shards: u32) -> World {
     let mut world = World::with_shards(config(JOURNAL_FILE, JOURNAL_FILE * 16), seed, 14_000, shards);
     world.create("plain", 2, Durability::Fsync, JOURNAL_FILE / 2, None);
@@ -37,7 +37,7 @@ fn busy(seed: u64, shards: u32) -> World {
     world
 }
 
-/// The same at rest, with the journals closed. The next start has `then` shards.
+/// Runs the workload until the journals are closed, then cuts the power. The model restarts with `next_shards`.
 pub(crate) fn quiet(seed: u64, (shards, then): (u32, u32)) -> (FaultDisk, Ledger) {
     let mut world = busy(seed, shards);
     for _ in 0..3 {
@@ -45,11 +45,11 @@ pub(crate) fn quiet(seed: u64, (shards, then): (u32, u32)) -> (FaultDisk, Ledger
         world.pass_us(150_000);
     }
     world.settle(&mut |_, _| {});
-    world.ledger.shards = then;
-    (world.node.disk.restart(seed), world.ledger)
+    world.model.shards = then;
+    (world.node.disk.restart(seed), world.model)
 }
 
-/// How many times as much as by default is to be tried.
+/// Multiplier for the number of seeds.
 fn scale() -> u64 {
     env_number("CORELOG_SEEDS").unwrap_or(1)
 }
@@ -65,7 +65,7 @@ fn run_until_fatal(world: &mut World) -> String {
 }
 
 #[test]
-fn after_a_failed_write_or_sync_nothing_is_acknowledged_and_nothing_lost() {
+fn write_or_sync_error_is_fatal_and_lossless() {
     let faults = [
         (StepKind::Write, "shard-0/journal"),
         (StepKind::Sync, "shard-0/journal"),
@@ -74,7 +74,7 @@ fn after_a_failed_write_or_sync_nothing_is_acknowledged_and_nothing_lost() {
         (StepKind::Sync, "topics/"),
         (StepKind::Write, "shard-0/checkpoint"),
         (StepKind::Sync, "shard-0/checkpoint"),
-        // Of a topic without retention, which only warns when it fails.
+        // Use a topic without retention, because retention only warns on this error.
         (StepKind::SyncDir, "topics/plain"),
         (StepKind::Sync, "everything"),
     ];
@@ -90,25 +90,25 @@ fn after_a_failed_write_or_sync_nothing_is_acknowledged_and_nothing_lost() {
             let message = run_until_fatal(&mut world);
             assert!(message.contains("error 5") || message.contains("errno 5"), "{message}");
             assert!(message.contains(path.rsplit('/').next().unwrap()), "{path}: {message}");
-            let acknowledged = world.ledger.acknowledged;
+            let acknowledged = world.model.acknowledged;
             for _ in 0..20 {
                 world.run_turn();
             }
-            assert_eq!(world.ledger.acknowledged, acknowledged, "a shard that gave up says nothing");
+            assert_eq!(world.model.acknowledged, acknowledged, "acknowledgement after a fatal error");
             for (disk, end) in
                 [(world.node.disk.restart(skip.into()), End::PowerCut), (world.node.disk.kill(1), End::Killed)]
             {
-                let mut ledger = world.ledger.clone();
-                let mut node = ledger.restart(disk, end);
-                ledger.go_on(&mut node);
-                ledger.stop(node);
+                let mut model = world.model.clone();
+                let mut node = model.restart(disk, end);
+                model.go_on(&mut node);
+                model.stop(node);
             }
         }
     }
 }
 
 #[test]
-fn a_full_disk_delays_and_loses_nothing() {
+fn transient_enospc_loses_nothing() {
     let faults = [
         (StepKind::Write, "topics/"),
         (StepKind::Open, "topics/"),
@@ -142,11 +142,11 @@ fn a_full_disk_delays_and_loses_nothing() {
                 .messages
                 .iter()
                 .any(|(level, text)| matches!(level, LogLevel::Warn | LogLevel::Error) && text.contains("28"));
-            assert!(told, "{on:?} of {path}: nobody was told: {:?}", world.node.messages);
+            assert!(told, "{on:?} of {path} was not logged: {:?}", world.node.messages);
             world.patience = 0;
             world.run(50, &mut |_, _| {});
-            let mut ledger = world.ledger.clone();
-            ledger.restart(world.node.disk.restart(number), End::PowerCut);
+            let mut model = world.model.clone();
+            model.restart(world.node.disk.restart(number), End::PowerCut);
             world.settle(&mut |_, _| {});
             world.stop_and_start(&mut |_, _| {});
         }
@@ -154,51 +154,50 @@ fn a_full_disk_delays_and_loses_nothing() {
 }
 
 #[test]
-fn below_the_reserve_produce_is_refused_until_there_is_space() {
+fn produce_fails_below_disk_reserve() {
     let mut world = busy(5, 1);
     world.settle(&mut |_, _| {});
-    let place = world.place().unwrap();
+    let target = world.random_partition().unwrap();
     world.node.event(Event::FreeSpace { bytes: 2 * JOURNAL_FILE, total_bytes: 2 << 40 });
     let connection = world.node.connect();
-    let batch = world.ledger.batch(500, None);
-    world.ledger.produce(&mut world.node, connection, place, batch, None);
-    let reply = world.node.reply(connection).expect("a refusal waits for nothing");
+    let batch = world.model.batch(500, None);
+    world.model.produce(&mut world.node, connection, target, batch, None);
+    let reply = world.node.reply(connection).expect("immediate rejection");
     assert_eq!(produce_error(&reply), ErrorCode::KAFKA_STORAGE_ERROR);
     world.node.event(Event::FreeSpace { bytes: 1 << 40, total_bytes: 2 << 40 });
-    let batch = world.ledger.batch(500, None);
-    let pending = world.ledger.produce(&mut world.node, connection, place, batch, None);
+    let batch = world.model.batch(500, None);
+    let pending = world.model.produce(&mut world.node, connection, target, batch, None);
     world.node.settle();
     let reply = world.node.reply(connection).unwrap();
-    world.ledger.answered(pending, &reply);
+    world.model.answered(pending, &reply);
 }
 
-/// The files of a shard's journal.
 fn journal_files(disk: &FaultDisk) -> usize {
     disk.paths().iter().filter(|path| path.starts_with("shard-0/journal-")).count()
 }
 
 #[test]
-fn what_came_since_free_space_was_measured_does_not_take_the_reserve() {
+fn reserve_accounts_for_writes_since_last_measurement() {
     let mut world = World::new(config(JOURNAL_FILE, JOURNAL_FILE * 16), 6, 14_000);
     world.create("plain", 2, Durability::Fsync, JOURNAL_FILE, None);
     world.settle(&mut |_, _| {});
-    let place = world.place().unwrap();
+    let target = world.random_partition().unwrap();
     let files = journal_files(&world.node.disk);
     let room = JOURNAL_FILE;
     world.node.event(Event::FreeSpace { bytes: 2 * JOURNAL_FILE + room, total_bytes: 2 << 40 });
     let connection = world.node.connect();
     let mut taken = 0;
     let refused = loop {
-        let batch = world.ledger.batch(5_000, None);
+        let batch = world.model.batch(5_000, None);
         let size = batch.len() as u64;
-        let pending = world.ledger.produce(&mut world.node, connection, place, batch, None);
+        let pending = world.model.produce(&mut world.node, connection, target, batch, None);
         world.node.settle();
-        let reply = world.node.reply(connection).expect("there is memory and a journal for so little");
+        let reply = world.node.reply(connection).expect("no backpressure");
         match produce_error(&reply) {
             ErrorCode::NONE => taken += size,
             error => break error,
         }
-        world.ledger.answered(pending, &reply);
+        world.model.answered(pending, &reply);
         assert!(taken <= room, "{taken} of {room} bytes");
     };
     assert_eq!(refused, ErrorCode::KAFKA_STORAGE_ERROR);
@@ -206,15 +205,15 @@ fn what_came_since_free_space_was_measured_does_not_take_the_reserve() {
     assert_eq!(journal_files(&world.node.disk), files.max(3), "the journal does not grow into the reserve");
     let told = |world: &World, words: &str| world.node.messages.iter().any(|(_, text)| text.contains(words));
     assert!(told(&world, "file system is full"), "{:?}", world.node.messages);
-    // What was refused does not fit into so little.
+    // Still too little space for the rejected batch.
     world.node.event(Event::FreeSpace { bytes: 2 * JOURNAL_FILE + 1_000, total_bytes: 2 << 40 });
     assert!(!told(&world, "free space again"), "{:?}", world.node.messages);
     world.node.event(Event::FreeSpace { bytes: 1 << 40, total_bytes: 2 << 40 });
     assert!(told(&world, "free space again"), "{:?}", world.node.messages);
 }
 
-/// A world whose segments take no more, with a produce request that waited for room. The journal has the files that it
-/// needs, or it cannot get them.
+/// Fails segment writes with ENOSPC and produces until a request blocks and is rejected. With `journal_too`, the
+/// journal cannot grow either.
 fn without_space(journal_too: bool) -> World {
     let mut world = World::new(config(JOURNAL_FILE, JOURNAL_FILE * 16), 7, 14_000);
     world.create("plain", 1, Durability::Fsync, JOURNAL_FILE, None);
@@ -226,48 +225,48 @@ fn without_space(journal_too: bool) -> World {
             }
         }
     }
-    let place = world.place().unwrap();
+    let target = world.random_partition().unwrap();
     let connection = world.node.connect();
     for _ in 0..100 {
-        let batch = world.ledger.batch(9_000, None);
-        let pending = world.ledger.produce(&mut world.node, connection, place, batch, None);
+        let batch = world.model.batch(9_000, None);
+        let pending = world.model.produce(&mut world.node, connection, target, batch, None);
         world.node.settle();
         let Some(reply) = world.node.reply(connection) else {
-            // The host measures again; what the file system says of itself does not matter.
+            // The next free-space report fails blocked producers, whatever its value.
             world.node.event(Event::FreeSpace { bytes: 1 << 40, total_bytes: 2 << 40 });
-            let reply = world.node.reply(connection).expect("who waits for room is refused");
+            let reply = world.node.reply(connection).expect("the blocked producer is rejected");
             assert_eq!(produce_error(&reply), ErrorCode::KAFKA_STORAGE_ERROR);
-            world.ledger.now = world.node.now;
+            world.model.now = world.node.now;
             return world;
         };
-        world.ledger.answered(pending, &reply);
+        world.model.answered(pending, &reply);
     }
-    panic!("everything was taken, and nothing could be written back");
+    panic!("produce never blocked");
 }
 
 #[test]
-fn who_waits_for_room_is_refused_when_the_disk_is_full() {
+fn full_disk_rejects_blocked_producers() {
     for journal_too in [false, true] {
         let mut world = without_space(journal_too);
         let disk = world.node.disk.restart(1);
-        let mut node = world.ledger.restart(disk, End::PowerCut);
-        world.ledger.go_on(&mut node);
-        world.ledger.stop(node);
+        let mut node = world.model.restart(disk, End::PowerCut);
+        world.model.go_on(&mut node);
+        world.model.stop(node);
     }
 }
 
 #[test]
-fn a_start_on_a_full_disk_serves_readers_and_refuses_producers() {
+fn startup_on_full_disk_is_read_only() {
     let mut world = World::new(config(JOURNAL_FILE, JOURNAL_FILE * 16), 8, 14_000);
     world.create("plain", 1, Durability::Fsync, JOURNAL_FILE, None);
     world.settle(&mut |_, _| {});
-    let (connection, place) = (world.node.connect(), world.place().unwrap());
+    let (connection, target) = (world.node.connect(), world.random_partition().unwrap());
     for _ in 0..JOURNAL_FILE / 5_000 {
-        let batch = world.ledger.batch(5_000, None);
-        let pending = world.ledger.produce(&mut world.node, connection, place, batch, None);
+        let batch = world.model.batch(5_000, None);
+        let pending = world.model.produce(&mut world.node, connection, target, batch, None);
         world.node.settle();
         let reply = world.node.reply(connection).unwrap();
-        world.ledger.answered(pending, &reply);
+        world.model.answered(pending, &reply);
     }
     let mut disk = world.node.disk.kill(1);
     for (on, path) in
@@ -275,18 +274,18 @@ fn a_start_on_a_full_disk_serves_readers_and_refuses_producers() {
     {
         disk.inject(Fault { on, path: path.to_owned(), skip: 0, times: u32::MAX, errno: ENOSPC });
     }
-    // Holds what is served against what was promised.
-    let mut node = world.ledger.restart(disk, End::Killed);
+    // `restart` also fetches and verifies all records.
+    let mut node = world.model.restart(disk, End::Killed);
     node.event(Event::FreeSpace { bytes: 0, total_bytes: 2 << 40 });
     let connection = node.connect();
-    let batch = world.ledger.batch(500, None);
-    world.ledger.produce(&mut node, connection, place, batch, None);
-    let reply = node.reply(connection).expect("a refusal waits for nothing");
+    let batch = world.model.batch(500, None);
+    world.model.produce(&mut node, connection, target, batch, None);
+    let reply = node.reply(connection).expect("immediate rejection");
     assert_eq!(produce_error(&reply), ErrorCode::KAFKA_STORAGE_ERROR);
 }
 
 #[test]
-fn a_full_disk_can_be_started_on_and_takes_metadata_for_ever() {
+fn metadata_writes_need_no_free_space() {
     let config = config(JOURNAL_FILE, JOURNAL_FILE * 16);
     let mut disk = FaultDisk::new(BLOCK, 3);
     let now = Now { monotonic_us: 1_000_000, wall_ms: 1_700_000_000_000 };
@@ -300,48 +299,45 @@ fn a_full_disk_can_be_started_on_and_takes_metadata_for_ever() {
         node.settle();
         assert_eq!(node.fatal, None);
         disk = node.disk.kill(start);
-        // Others have taken the rest.
         disk.set_capacity(0);
     }
 }
 
 #[test]
-fn a_stop_does_not_wait_for_space_that_never_comes() {
+fn shutdown_on_full_disk_terminates() {
     let mut world = without_space(false);
     world.node.stop();
     for _ in 0..20 {
         world.node.settle();
         world.node.pass_us(500_000);
     }
-    let message = world.node.fatal.clone().expect("it ends");
+    let message = world.node.fatal.clone().expect("fatal error");
     assert!(message.contains("the disk is full"), "{message}");
-    let mut node = world.ledger.restart(world.node.disk.kill(1), End::Killed);
-    world.ledger.go_on(&mut node);
-    world.ledger.stop(node);
+    let mut node = world.model.restart(world.node.disk.kill(1), End::Killed);
+    world.model.go_on(&mut node);
+    world.model.stop(node);
 }
 
-/// Starts on a damaged disk: either everything promised is there, or the start is refused and says why. Returns the
-/// refusal.
-fn start_or_refuse(disk: &FaultDisk, ledger: &Ledger, what: &str) -> Option<String> {
-    match Node::start_with(disk.clone(), &ledger.config, ledger.now, false, ledger.shards) {
+/// Recovers a corrupt disk. On success, verifies the model. On failure, checks `--accept-loss` and returns the error.
+fn start_or_refuse(disk: &FaultDisk, model: &Ledger, what: &str) -> Option<String> {
+    match Node::start_with(disk.clone(), &model.config, model.now, false, model.shards) {
         Ok((node, _)) => {
-            let mut ledger = ledger.clone();
+            let mut model = model.clone();
             let held = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-                let mut node = ledger.hold(node, End::PowerCut);
+                let mut node = model.hold(node, End::PowerCut);
                 node.settle();
             }));
-            assert!(held.is_ok(), "{what}: the start went well, but what was promised is not there");
+            assert!(held.is_ok(), "{what}: recovery lost data silently");
             None
         }
         Err((_, error)) => {
             assert!(!error.message.is_empty());
             if error.kind == StartErrorKind::Damaged {
-                let (mut node, report) =
-                    Node::start_with(disk.clone(), &ledger.config, ledger.now, true, ledger.shards)
-                        .unwrap_or_else(|(_, error)| panic!("{what}: the loss was accepted: {}", error.message));
+                let (mut node, report) = Node::start_with(disk.clone(), &model.config, model.now, true, model.shards)
+                    .unwrap_or_else(|(_, error)| panic!("{what}: failed despite --accept-loss: {}", error.message));
                 assert!(
                     report.lines.iter().any(|(level, _)| matches!(level, LogLevel::Warn | LogLevel::Error)),
-                    "{what}: the loss is named"
+                    "{what}: the loss was not logged"
                 );
                 node.settle();
                 assert_eq!(node.fatal, None);
@@ -349,8 +345,8 @@ fn start_or_refuse(disk: &FaultDisk, ledger: &Ledger, what: &str) -> Option<Stri
                 node.settle();
                 assert!(node.has_stopped(), "{what}: {:?}", node.messages);
                 let disk = node.disk.kill(1);
-                let again = Node::start_with(disk, &ledger.config, node.now, false, ledger.shards);
-                assert!(again.is_ok(), "{what}: a loss is accepted once");
+                let again = Node::start_with(disk, &model.config, node.now, false, model.shards);
+                assert!(again.is_ok(), "{what}: accepting the loss must persist");
             }
             Some(error.message)
         }
@@ -363,26 +359,26 @@ fn flip(disk: &FaultDisk, path: &str, bit: usize) -> FaultDisk {
     disk
 }
 
-fn flips(disk: &FaultDisk, ledger: &Ledger, path: &str, times: usize, random: &mut Random) -> Vec<Option<String>> {
+fn flips(disk: &FaultDisk, model: &Ledger, path: &str, times: usize, random: &mut Random) -> Vec<Option<String>> {
     let bytes = disk.bytes(path).unwrap();
-    // Zeros are mostly padding.
+    // Skip the trailing padding.
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) + 1;
     (0..times)
         .map(|_| {
             let bit = random.below(used * 8);
-            start_or_refuse(&flip(disk, path, bit), ledger, &format!("bit {bit} of {path}"))
+            start_or_refuse(&flip(disk, path, bit), model, &format!("bit {bit} of {path}"))
         })
         .collect()
 }
 
 #[test]
-fn rot_in_the_journals_is_named_or_does_no_harm() {
+fn journal_bit_flips_are_reported_or_harmless() {
     let (mut refused, mut harmless) = (0, 0);
     for seed in 0..4 * scale() {
-        let (disk, ledger) = quiet(seed, LAYOUTS[seed as usize % LAYOUTS.len()]);
+        let (disk, model) = quiet(seed, LAYOUTS[seed as usize % LAYOUTS.len()]);
         let mut random = Random::new(seed);
         for path in disk.paths().iter().filter(|path| path.contains("/journal-")) {
-            for outcome in flips(&disk, &ledger, path, 6, &mut random) {
+            for outcome in flips(&disk, &model, path, 6, &mut random) {
                 match outcome {
                     None => harmless += 1,
                     Some(message) => {
@@ -397,38 +393,38 @@ fn rot_in_the_journals_is_named_or_does_no_harm() {
 }
 
 #[test]
-fn rot_in_checkpoints_and_snapshots_is_named_or_does_no_harm() {
+fn checkpoint_bit_flips_are_reported_or_harmless() {
     for name in ["shard-0/checkpoint", "metadata/snapshot"] {
         for seed in 0..4 * scale() {
-            let (disk, ledger) = quiet(seed, LAYOUTS[seed as usize % LAYOUTS.len()]);
+            let (disk, model) = quiet(seed, LAYOUTS[seed as usize % LAYOUTS.len()]);
             let mut random = Random::new(seed);
             let copies: Vec<String> = disk.paths().into_iter().filter(|path| path.starts_with(name)).collect();
             assert_eq!(copies.len(), 2, "both copies of {name} were written");
             for path in &copies {
-                flips(&disk, &ledger, path, 3, &mut random);
+                flips(&disk, &model, path, 3, &mut random);
             }
             let mut both = disk.clone();
             for path in &copies {
                 both = flip(&both, path, 8 * 60);
             }
-            let message = start_or_refuse(&both, &ledger, "both copies").expect("there is nothing to go by");
+            let message = start_or_refuse(&both, &model, "both copies").expect("startup fails without a valid slot");
             assert!(copies.iter().all(|path| message.contains(path)), "{message}");
-            // A copy that is missing is like one that was never written.
+            // A missing slot looks like one that was never written.
             for path in &copies {
                 let mut without = disk.clone();
                 without.erase(path);
-                start_or_refuse(&without, &ledger, &format!("without {path}"));
+                start_or_refuse(&without, &model, &format!("without {path}"));
             }
         }
     }
 }
 
 #[test]
-fn rot_in_segments_is_never_served() {
+fn corrupt_segment_data_is_never_served() {
     for seed in 0..scale() {
-        let (disk, mut ledger) = quiet(seed, (1, 1));
-        // What is read in place is verified by the client alone.
-        ledger.config.set("corelog.segment.reads", "direct").expect("it is known");
+        let (disk, mut model) = quiet(seed, (1, 1));
+        // The broker does not verify the CRCs of spliced reads.
+        model.config.set("valid config", "direct").expect("it is known");
         let mut random = Random::new(seed);
         let (mut served, mut named) = (0, 0);
         for path in disk.paths().iter().filter(|path| path.starts_with("topics/")) {
@@ -438,9 +434,9 @@ fn rot_in_segments_is_never_served() {
             }
             for _ in 0..3 {
                 let rotten = flip(&disk, path, random.below(bits));
-                let (node, _) = Node::start(rotten, &ledger.config, ledger.now, false)
+                let (node, _) = Node::start(rotten, &model.config, model.now, false)
                     .unwrap_or_else(|(_, error)| panic!("{path}: {}", error.message));
-                match ledger.clone().read_what_can_be_read(node) {
+                match model.clone().read_what_can_be_read(node) {
                     None => served += 1,
                     Some(messages) => {
                         let file =

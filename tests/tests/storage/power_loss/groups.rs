@@ -1,5 +1,5 @@
-//! Groups commit offsets while the power is cut, or the process killed, at boundaries between two disk steps: what was
-//! acknowledged is there afterwards, on as many shards as before or on others, and nothing that was never asked for.
+//! Acknowledged offset commits and group deletions survive crashes at I/O boundaries, also when the shard count
+//! changes.
 
 use std::collections::BTreeMap;
 
@@ -25,23 +25,21 @@ const GROUPS: usize = 7;
 const COMMIT: i16 = 8;
 const FETCH: i16 = 9;
 const DELETE: i16 = 2;
-/// Commits that one group may have under way.
+/// Maximum pipelined commits per group.
 const DEEP: usize = 3;
 
-/// What a group was promised.
+/// Expected state of a group.
 #[derive(Clone, Debug, Default)]
 struct Promised {
-    /// The highest offset that is acknowledged; none before the first and after a deletion.
+    /// Highest acknowledged offset. `None` before the first commit and after a deletion.
     acknowledged: Option<i64>,
-    /// The lowest that may be there, if any is: those below were deleted.
+    /// Offsets below this were deleted with the group.
     lowest: i64,
-    /// The highest that was asked for.
+    /// Highest offset sent.
     asked: i64,
-    /// A deletion was asked for and is not acknowledged.
     is_going: bool,
 }
 
-/// What is under way on a group's connection.
 enum Asked {
     Commit(i64),
     Delete,
@@ -115,7 +113,7 @@ impl World {
     fn take_answers(&mut self) {
         for ((_, id, promised), under_way) in self.groups.iter_mut().zip(&mut self.under_way) {
             while let Some(reply) = self.node.reply(*id) {
-                match under_way.pop_front().expect("an answer has its request") {
+                match under_way.pop_front().expect("pending request") {
                     Asked::Commit(offset) => {
                         let response: OffsetCommitResponse<'_> = decode(ApiKey::OffsetCommit, COMMIT, &reply);
                         let partition = response.topics.first().unwrap().partitions.first().unwrap();
@@ -135,7 +133,7 @@ impl World {
     }
 }
 
-/// Starts on a disk and holds what it says against what was promised.
+/// Recovers `disk` and verifies the committed offsets against the model.
 fn check(disk: FaultDisk, world: &World, shards: u32) {
     let started = Node::start_with(disk, &world.config, world.node.now, false, shards);
     let (mut node, _) = started.map_err(|(_, error)| error).unwrap();
@@ -157,11 +155,11 @@ fn check(disk: FaultDisk, world: &World, shards: u32) {
         match told[name] {
             Some(offset) => {
                 let range = promised.acknowledged.unwrap_or(promised.lowest).max(1)..=promised.asked;
-                assert!(range.contains(&offset), "{name}: {offset}, promised {promised:?}");
+                assert!(range.contains(&offset), "{name}: offset {offset}, expected {promised:?}");
             }
             None => {
                 let may_be_none = promised.acknowledged.is_none() || promised.is_going;
-                assert!(may_be_none, "{name}: nothing, promised {promised:?}");
+                assert!(may_be_none, "{name}: no offset, expected {promised:?}");
             }
         }
     }
@@ -196,17 +194,17 @@ fn cut_everywhere(seed: u64, shards: u32, after: u32) {
     }
     world.node.settle();
     world.take_answers();
-    assert!(world.under_way.iter().all(|it| it.is_empty()), "everybody has an answer: {:?}", world.node.messages);
+    assert!(world.under_way.iter().all(|it| it.is_empty()), "requests still pending: {:?}", world.node.messages);
     assert!(world.groups.iter().all(|(.., promised)| promised.asked > 5), "every group has committed");
     assert!(cuts > 30, "{cuts} cuts");
 }
 
 #[test]
-fn acknowledged_commits_survive_a_cut_at_any_step() {
+fn commits_survive_power_loss() {
     cut_everywhere(1, 1, 2);
 }
 
 #[test]
-fn acknowledged_commits_of_several_shards_survive_a_cut_at_any_step() {
+fn commits_survive_power_loss_on_several_shards() {
     cut_everywhere(2, 3, 1);
 }

@@ -1,4 +1,4 @@
-//! What was promised: the model that a restarted shard is held against.
+//! Model of the client-visible state, against which a recovered node is verified.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub(crate) const BLOCK: usize = 4096;
 const PRODUCE: i16 = 13;
 const FETCH: i16 = 13;
 
-/// How the process before ended.
+/// How the previous process terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
     Clean,
@@ -37,7 +37,7 @@ impl End {
     }
 }
 
-/// Everything as small as it goes, so that a short run goes round.
+/// A config with tiny files, so that short runs wrap the journals.
 pub(crate) fn config(journal_file: u64, memory: u64) -> BrokerConfig {
     let mut config = BrokerConfig::default();
     for (key, value) in [
@@ -68,19 +68,18 @@ pub(crate) struct Topic {
     pub(crate) name: String,
     pub(crate) state: State,
     pub(crate) level: Durability,
-    /// The partitions keep so much at least; `None`: everything.
     pub(crate) retention_bytes: Option<u64>,
     pub(crate) partitions: Vec<Partition>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Partition {
-    /// What was acknowledged or read: base offset and checksum.
+    /// CRCs of acknowledged or fetched batches, by base offset.
     kept: BTreeMap<i64, u32>,
-    /// The highest high watermark and log start that a client was told.
+    /// Highest value returned to any client; likewise `log_start`.
     pub(crate) visible: i64,
     pub(crate) log_start: i64,
-    /// Everything that was ever sent, by checksum.
+    /// All produced batches, by CRC.
     sent: BTreeMap<u32, Arc<Vec<u8>>>,
     pub(crate) producers: BTreeMap<i64, Producer>,
 }
@@ -93,7 +92,7 @@ pub(crate) struct Producer {
     pub(crate) acknowledged: VecDeque<(i32, i64, Arc<Vec<u8>>)>,
 }
 
-/// A request that is not answered yet.
+/// An in-flight request.
 #[derive(Clone, Debug)]
 pub(crate) enum Pending {
     Produce { topic: TopicId, partition: usize, batch: Arc<Vec<u8>>, producer: Option<(i64, i32)> },
@@ -103,7 +102,7 @@ pub(crate) enum Pending {
 #[derive(Clone, Debug)]
 pub(crate) struct Ledger {
     pub(crate) config: BrokerConfig,
-    /// How many shards the next start has.
+    /// Shard count for the next restart.
     pub(crate) shards: u32,
     pub(crate) now: Now,
     pub(crate) topics: BTreeMap<TopicId, Topic>,
@@ -133,7 +132,7 @@ impl Ledger {
         }
     }
 
-    /// A batch that was never sent before.
+    /// Builds a unique batch of about `size` bytes.
     pub(crate) fn batch(&mut self, size: usize, producer: Option<(i64, i32)>) -> Arc<Vec<u8>> {
         self.next_value += 1;
         let mut builder = BatchBuilder::new();
@@ -154,7 +153,7 @@ impl Ledger {
         Arc::new(builder.build())
     }
 
-    /// Sends a batch; the answer goes to [`Self::answered`].
+    /// Sends a batch. Pass the result and the response to [`Self::handle_response`].
     pub(crate) fn produce(
         &mut self,
         node: &mut Node,
@@ -201,19 +200,19 @@ impl Ledger {
         Pending::Fetch { topic, partition, from }
     }
 
-    /// Takes an answer into account. Returns what a fetch brought: base offset, next offset, the batch.
+    /// Checks a response and updates the model. For a fetch, returns (base offset, next offset, bytes) per batch.
     pub(crate) fn answered(&mut self, pending: Pending, reply: &[u8]) -> Vec<(i64, i64, Vec<u8>)> {
         match pending {
             Pending::Produce { topic, partition, batch, producer } => {
                 let response: ProduceResponse<'_> = decode(ApiKey::Produce, PRODUCE, reply);
-                let answer = response.responses.first().unwrap().partition_responses.first().unwrap();
+                let result = response.responses.first().unwrap().partition_responses.first().unwrap();
                 let Some(model) = self.topics.get_mut(&topic).filter(|topic| topic.state != State::Doomed) else {
                     return vec![];
                 };
-                assert_eq!(answer.error_code, ErrorCode::NONE, "{} {:?}", model.name, answer.error_message);
+                assert_eq!(result.error_code, ErrorCode::NONE, "{} {:?}", model.name, result.error_message);
                 let model = &mut model.partitions[partition];
-                let base = answer.base_offset;
-                model.log_start = model.log_start.max(answer.log_start_offset);
+                let base = result.base_offset;
+                model.log_start = model.log_start.max(result.log_start_offset);
                 self.acknowledged += 1;
                 if let Some((id, sequence)) = producer {
                     let producer = model.producers.get_mut(&id).unwrap();
@@ -229,27 +228,27 @@ impl Ledger {
                     }
                 }
                 let before = model.kept.insert(base, checksum(&batch));
-                assert!(before.is_none_or(|crc| crc == checksum(&batch)), "offset {base} was given out twice");
+                assert!(before.is_none_or(|crc| crc == checksum(&batch)), "offset {base} was assigned twice");
                 vec![]
             }
             Pending::Fetch { topic, partition, from } => {
                 let response: FetchResponse<'_> = decode(ApiKey::Fetch, FETCH, reply);
-                let answer = response.responses.first().unwrap().partitions.first().unwrap();
+                let result = response.responses.first().unwrap().partitions.first().unwrap();
                 let Some(model) = self.topics.get_mut(&topic).filter(|topic| topic.state != State::Doomed) else {
                     return vec![];
                 };
                 let name = format!("{}-{partition}", model.name);
                 let model = &mut model.partitions[partition];
-                if answer.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
+                if result.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
                     assert!(from <= model.visible, "{name}: {from} was visible");
                     return vec![];
                 }
-                assert_eq!(answer.error_code, ErrorCode::NONE, "{name} from {from}");
-                // An answer of another connection may have overtaken it.
-                model.visible = model.visible.max(answer.high_watermark);
-                model.log_start = model.log_start.max(answer.log_start_offset);
+                assert_eq!(result.error_code, ErrorCode::NONE, "{name} from {from}");
+                // Responses on different connections may be reordered.
+                model.visible = model.visible.max(result.high_watermark);
+                model.log_start = model.log_start.max(result.log_start_offset);
                 let bytes: Vec<u8> =
-                    answer.records.map_or(vec![], |records| records.pieces().flatten().copied().collect());
+                    result.records.map_or(vec![], |records| records.pieces().flatten().copied().collect());
                 self.fetched += bytes.len() as u64;
                 let mut found = vec![];
                 let mut next = None;
@@ -258,7 +257,7 @@ impl Ledger {
                     let (base, end) = (batch.base_offset(), batch.next_offset());
                     assert!(next.is_none_or(|next| next == base), "{name}: {base} does not follow {next:?}");
                     assert!(next.is_some() || (base <= from && end > from), "{name} from {from}: it begins at {base}");
-                    assert!(end <= answer.high_watermark, "{name}: {end} is not visible yet");
+                    assert!(end <= result.high_watermark, "{name}: {end} is not visible yet");
                     model.check(&name, &batch);
                     model.kept.insert(base, batch.crc());
                     next = Some(end);
@@ -269,7 +268,7 @@ impl Ledger {
         }
     }
 
-    /// Notes which of the topics that were asked for are there, on every shard, and which are gone for good.
+    /// Completes pending topic creations and deletions that every shard has applied.
     pub(crate) fn note_topics(&mut self, node: &Node) {
         let image = node.shard().metadata().image();
         let mut gone = vec![];
@@ -288,25 +287,24 @@ impl Ledger {
             self.deleted.insert((id, topic.name));
         }
         for (id, name) in &self.deleted {
-            assert!(image.topic_by_id(*id).is_none(), "topic {name} came back");
+            assert!(image.topic_by_id(*id).is_none(), "deleted topic {name} reappeared");
         }
     }
 
-    /// Starts a shard on a disk, and holds it against what was promised. What it has becomes what is promised from now
-    /// on.
+    /// Recovers a node from `disk`, verifies it, and adopts the recovered state as the new baseline.
     pub(crate) fn restart(&mut self, disk: FaultDisk, end: End) -> Node {
         self.now.monotonic_us += 1_000;
         let (node, report) = Node::start_with(disk, &self.config, self.now, false, self.shards)
-            .unwrap_or_else(|(_, error)| panic!("the start was refused: {}", error.message));
-        assert!(report.was_clean || end != End::Clean, "the stop was clean");
+            .unwrap_or_else(|(_, error)| panic!("startup failed: {}", error.message));
+        assert!(report.was_clean || end != End::Clean, "clean shutdown was not detected");
         self.hold(node, end)
     }
 
-    /// Holds a shard that was just started against what was promised.
+    /// Verifies a freshly recovered node against the model.
     pub(crate) fn hold(&mut self, mut node: Node, end: End) -> Node {
         let image = node.shard().metadata().image();
         let there: Vec<TopicId> = image.topics().map(|topic| topic.id()).collect();
-        // What was asked for and is not there never will be.
+        // Forget unacknowledged creations that did not survive.
         self.topics.retain(|id, topic| topic.state != State::Creating || there.contains(id));
         for topic in self.topics.values_mut().filter(|topic| topic.state == State::Creating) {
             topic.state = State::Live;
@@ -349,23 +347,22 @@ impl Ledger {
         node
     }
 
-    /// Reads all partitions of a node whose disk has rotted. What is served is right; when something is not, returns what
-    /// the operator was told.
+    /// Verifies the readable data of a corrupt disk. Returns the node's log messages if any fetch failed.
     pub(crate) fn read_what_can_be_read(mut self, mut node: Node) -> Option<Vec<(LogLevel, String)>> {
         self.note_topics(&node);
         let connection = node.connect();
-        let places: Vec<(TopicId, usize)> = self
+        let targets: Vec<(TopicId, usize)> = self
             .topics
             .iter()
             .flat_map(|(id, topic)| (0..topic.partitions.len()).map(move |index| (*id, index)))
             .collect();
         let mut refused = false;
-        for place in places {
-            let logs = node.logs_of(place.0, place.1 as i32);
-            let found = logs.find(place.0, place.1 as i32).unwrap();
+        for target in targets {
+            let logs = node.logs_of(target.0, target.1 as i32);
+            let found = logs.find(target.0, target.1 as i32).unwrap();
             let (mut at, end) = (logs.log_start_offset(found), logs.durable_end_offset(found));
             while at < end {
-                let pending = self.fetch(&mut node, connection, place, at, 30_000);
+                let pending = self.fetch(&mut node, connection, target, at, 30_000);
                 let reply = wait_for(&mut node, connection);
                 let response: FetchResponse<'_> = decode(ApiKey::Fetch, FETCH, &reply);
                 let error = response.responses.first().unwrap().partitions.first().unwrap().error_code;
@@ -373,35 +370,37 @@ impl Ledger {
                     refused |= error != ErrorCode::OFFSET_OUT_OF_RANGE;
                     break;
                 }
-                let Some((_, next, _)) = self.answered(pending, &reply).pop() else { panic!("nothing and no error") };
+                let Some((_, next, _)) = self.answered(pending, &reply).pop() else {
+                    panic!("empty fetch without an error")
+                };
                 at = next;
             }
         }
         refused.then_some(node.messages)
     }
 
-    /// Everything of a partition from its log start to the high watermark.
+    /// Reads a partition from the log start to the high watermark.
     fn read_all(
         &mut self,
         node: &mut Node,
         connection: ConnectionId,
-        place: (TopicId, usize),
+        target: (TopicId, usize),
     ) -> Vec<(i64, i64, Vec<u8>)> {
-        let before = self.topics[&place.0].partitions[place.1].kept.clone();
+        let before = self.topics[&target.0].partitions[target.1].kept.clone();
         let mut all: Vec<(i64, i64, Vec<u8>)> = vec![];
-        let mut at = self.topics[&place.0].partitions[place.1].log_start;
-        while at < self.topics[&place.0].partitions[place.1].visible {
-            let pending = self.fetch(node, connection, place, at, 30_000);
+        let mut at = self.topics[&target.0].partitions[target.1].log_start;
+        while at < self.topics[&target.0].partitions[target.1].visible {
+            let pending = self.fetch(node, connection, target, at, 30_000);
             let reply = wait_for(node, connection);
             let found = self.answered(pending, &reply);
             match found.last() {
                 Some((_, end, _)) => at = *end,
-                // Retention went on meanwhile.
+                // Retention advanced the log start during the read.
                 None => {
-                    let logs = node.logs_of(place.0, place.1 as i32);
-                    let log_start = logs.log_start_offset(logs.find(place.0, place.1 as i32).unwrap());
+                    let logs = node.logs_of(target.0, target.1 as i32);
+                    let log_start = logs.log_start_offset(logs.find(target.0, target.1 as i32).unwrap());
                     assert!(log_start > at, "nothing was read at {at}");
-                    self.topics.get_mut(&place.0).unwrap().partitions[place.1].log_start = log_start;
+                    self.topics.get_mut(&target.0).unwrap().partitions[target.1].log_start = log_start;
                     all.clear();
                     at = log_start;
                     continue;
@@ -409,72 +408,72 @@ impl Ledger {
             }
             all.extend(found);
         }
-        // Reading promised what was read; what is held against it is what was promised before.
-        self.topics.get_mut(&place.0).unwrap().partitions[place.1].kept = before;
+        // Undo the model updates of these fetches: verification needs the pre-crash state.
+        self.topics.get_mut(&target.0).unwrap().partitions[target.1].kept = before;
         all
     }
 
-    /// Goes on: the same batches again get their first offsets, new ones follow, and all can be read.
+    /// Checks that every partition deduplicates retries, and accepts and serves a new batch.
     pub(crate) fn go_on(&mut self, node: &mut Node) {
         let connection = node.connect();
-        let places: Vec<(TopicId, usize)> = self
+        let targets: Vec<(TopicId, usize)> = self
             .topics
             .iter()
             .flat_map(|(id, topic)| (0..topic.partitions.len()).map(move |index| (*id, index)))
             .collect();
-        for place in places {
-            let partition = &self.topics[&place.0].partitions[place.1];
+        for target in targets {
+            let partition = &self.topics[&target.0].partitions[target.1];
             let last = |(id, producer): (&i64, &Producer)| {
                 producer.acknowledged.back().map(|(sequence, _, batch)| (*id, *sequence, batch.clone()))
             };
             let again: Vec<_> = partition.producers.iter().filter_map(last).collect();
             let log_end = |node: &Node| {
-                let logs = node.logs_of(place.0, place.1 as i32);
-                logs.log_end_offset(logs.find(place.0, place.1 as i32).unwrap())
+                let logs = node.logs_of(target.0, target.1 as i32);
+                logs.log_end_offset(logs.find(target.0, target.1 as i32).unwrap())
             };
             let before = log_end(node);
             for (id, sequence, batch) in again {
-                let producers = &mut self.topics.get_mut(&place.0).unwrap().partitions[place.1].producers;
+                let producers = &mut self.topics.get_mut(&target.0).unwrap().partitions[target.1].producers;
                 producers.get_mut(&id).unwrap().in_flight += 1;
-                let pending = self.produce(node, connection, place, batch, Some((id, sequence)));
+                let pending = self.produce(node, connection, target, batch, Some((id, sequence)));
                 let reply = wait_for(node, connection);
                 self.answered(pending, &reply);
             }
             assert_eq!(log_end(node), before, "duplicates are not appended");
             let batch = self.batch(700, None);
-            let pending = self.produce(node, connection, place, batch, None);
+            let pending = self.produce(node, connection, target, batch, None);
             let reply = wait_for(node, connection);
             self.answered(pending, &reply);
-            let kept = &self.topics[&place.0].partitions[place.1].kept;
+            let kept = &self.topics[&target.0].partitions[target.1].kept;
             assert_eq!(kept.last_key_value().map(|(base, _)| *base), Some(before), "the next offset");
-            let pending = self.fetch(node, connection, place, before, 30_000);
+            let pending = self.fetch(node, connection, target, before, 30_000);
             let reply = wait_for(node, connection);
-            assert_eq!(self.answered(pending, &reply).len(), 1, "what was acknowledged is visible");
+            assert_eq!(self.answered(pending, &reply).len(), 1, "the acknowledged batch must be fetchable");
         }
     }
 
-    /// Nothing of deleted topics is left once the shard has come to rest.
+    /// Asserts that an idle node has no files of deleted topics.
     pub(crate) fn check_folders(&self, node: &Node) {
         let paths = node.disk.paths();
-        assert!(!paths.iter().any(|path| path.contains("-delete")), "a deleted folder remains: {paths:?}");
+        assert!(!paths.iter().any(|path| path.contains("-delete")), "a deleted directory remains: {paths:?}");
         for (id, name) in &self.deleted {
             let successor = self.topics.iter().find(|(_, topic)| topic.name == *name);
             for path in paths.iter().filter(|path| path.starts_with(&format!("topics/{name}-"))) {
                 assert!(successor.is_some(), "{path} of a deleted topic remains");
                 if path.ends_with("partition.metadata") {
                     let text = String::from_utf8(node.disk.bytes(path).unwrap()).unwrap();
-                    assert!(!text.contains(&id.to_string()), "{path} is still that of the deleted topic");
+                    assert!(!text.contains(&id.to_string()), "{path} belongs to the deleted topic");
                 }
             }
         }
     }
 
-    /// Stops; the next start must say that the stop was clean.
+    /// Shuts down cleanly, verifies the indexes and producer snapshots, and returns the disk.
     pub(crate) fn stop(&mut self, mut node: Node) -> FaultDisk {
         node.stop();
         node.settle();
-        assert!(node.has_stopped(), "a stop comes to its end: {:?} {:?}", node.fatal, node.messages);
-        assert_eq!(node.disk.in_flight(), 0, "nothing is in flight behind a stop");
+        assert!(node.has_stopped(), "shutdown must complete: {:?} {:?}", node.fatal, node.messages);
+        assert_eq!(node.disk.in_flight(), 0, "I/O in flight after shutdown");
         corelog_tests::sim::snapshots::check(&node.disk, |_| false);
         corelog_tests::sim::indexes::check(&node.disk);
         node.disk.kill(1)
@@ -487,14 +486,14 @@ impl Topic {
         let partition = &mut self.partitions[index];
         let found: BTreeMap<i64, u32> = all.iter().map(|(base, _, batch)| (*base, checksum(batch))).collect();
         let distinct: BTreeSet<u32> = found.values().copied().collect();
-        assert_eq!(distinct.len(), found.len(), "{what}: a batch is there twice");
+        assert_eq!(distinct.len(), found.len(), "{what}: duplicate batch");
         let mut next = all.first().map(|(base, ..)| *base);
         let mut epoch = 0;
         for (base, end, bytes) in all {
             assert_eq!(next, Some(*base), "{what}: a gap");
             next = Some(*end);
             let (batch, _) = RecordBatch::split_from(bytes).unwrap();
-            assert!(batch.partition_leader_epoch() >= epoch, "{what}: leader epochs grow");
+            assert!(batch.partition_leader_epoch() >= epoch, "{what}: leader epoch regressed");
             epoch = batch.partition_leader_epoch();
         }
         assert!(all.is_empty() || next == Some(partition.visible), "{what}: {next:?} is not {}", partition.visible);
@@ -516,15 +515,14 @@ impl Topic {
 impl Partition {
     fn check(&self, name: &str, batch: &RecordBatch<'_>) {
         let base = batch.base_offset();
-        assert!(batch.has_valid_crc(), "{name} at {base}: the checksum");
-        let sent = self.sent.get(&batch.crc()).unwrap_or_else(|| panic!("{name} at {base}: nobody sent this"));
+        assert!(batch.has_valid_crc(), "{name} at {base}: CRC mismatch");
+        let sent = self.sent.get(&batch.crc()).unwrap_or_else(|| panic!("{name} at {base}: batch was never produced"));
         assert_eq!(sent[16..], batch.as_bytes()[16..], "{name} at {base}");
         let known = self.kept.get(&base);
-        assert!(known.is_none_or(|crc| *crc == batch.crc()), "{name} at {base}: another batch than before");
+        assert!(known.is_none_or(|crc| *crc == batch.crc()), "{name} at {base}: batch changed");
     }
 }
 
-/// The error in the answer to a produce request.
 pub(crate) fn produce_error(reply: &[u8]) -> ErrorCode {
     let response: ProduceResponse<'_> = decode(ApiKey::Produce, PRODUCE, reply);
     response.responses.first().unwrap().partition_responses.first().unwrap().error_code
@@ -536,8 +534,8 @@ fn wait_for(node: &mut Node, connection: ConnectionId) -> Vec<u8> {
         if let Some(reply) = node.reply(connection) {
             return reply;
         }
-        assert!(node.advance(), "no answer, and nothing is in flight: {:?} {:?}", node.fatal, node.messages);
+        assert!(node.advance(), "node is idle without a response: {:?} {:?}", node.fatal, node.messages);
         waited += 1;
-        assert!(waited < 100_000, "no answer comes");
+        assert!(waited < 100_000, "timed out waiting for a response");
     }
 }

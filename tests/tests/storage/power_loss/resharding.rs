@@ -1,9 +1,7 @@
-//! The number of shards changes, and the power is cut at every disk step of the start that changes it. The next start may
-//! want yet another number. Nothing that was acknowledged is lost, no partition begins or ends elsewhere, every batch stands
-//! where it stood, and producers that repeat themselves are recognised.
+//! Power loss while recovery changes the shard count, followed by a restart with any shard count. Records, offsets and
+//! producer state must be preserved.
 //!
-//! `CORELOG_SEEDS=n` runs n scripts instead of one and cuts at every boundary instead of a part of them; `CORELOG_SEED=s`
-//! runs script s alone.
+//! The parent module describes `CORELOG_SEEDS` and `CORELOG_SEED`.
 
 use corelog_shard::io::ENOSPC;
 use corelog_shard::shard::{StartError, StartErrorKind};
@@ -17,13 +15,13 @@ use crate::power_loss::faults::quiet;
 use crate::power_loss::model::{End, Ledger, config};
 use crate::power_loss::world::{World, cuts_of_start};
 
-/// Every change among one, two and three shards.
+/// Covers every transition between one, two and three shards.
 const CHANGES: [u32; 7] = [1, 2, 3, 1, 3, 2, 1];
 
 fn nothing(_: &FaultDisk, _: &Ledger) {}
 
 fn create_topics(world: &mut World) {
-    let size = world.ledger.config.journal.file_bytes;
+    let size = world.model.config.journal.file_bytes;
     world.create("plain", 4, Durability::Fsync, size / 2, None);
     world.create("short", 3, Durability::Fsync, size / 4, Some(size / 4));
     world.create("written", 2, Durability::Write, size / 3, None);
@@ -33,7 +31,7 @@ fn create_topics(world: &mut World) {
     world.settle(&mut nothing);
 }
 
-/// How a process ends, given what number it is.
+/// Terminates the node, cycling through the shutdown kinds.
 fn end(world: &mut World, round: usize) -> (FaultDisk, End) {
     match round % 3 {
         0 => (world.stop(&mut nothing), End::Clean),
@@ -42,35 +40,34 @@ fn end(world: &mut World, round: usize) -> (FaultDisk, End) {
     }
 }
 
-/// After a cut: starts with any number of shards, and goes on.
-fn check(cut: &FaultDisk, ledger: &Ledger, number: usize, seed: u64) {
-    let mut ledger = ledger.clone();
+/// Recovers an interrupted resharding with a random shard count and verifies the result.
+fn check(cut: &FaultDisk, model: &Ledger, number: usize, seed: u64) {
+    let mut model = model.clone();
     let random = &mut Random::new(seed * 10_000 + number as u64);
-    ledger.shards = 1 + random.below(3) as u32;
-    // The power goes, or only the process.
+    model.shards = 1 + random.below(3) as u32;
     let disk = if number % 3 == 2 { cut.kill(random.next_u64()) } else { cut.restart(random.next_u64()) };
     if number % 16 == 7 {
-        for cut in cuts_of_start(&disk, &ledger, Some((2, random))) {
-            let mut ledger = ledger.clone();
-            ledger.shards = 1 + random.below(3) as u32;
-            ledger.restart(cut.restart(random.next_u64()), End::PowerCut);
+        for cut in cuts_of_start(&disk, &model, Some((2, random))) {
+            let mut model = model.clone();
+            model.shards = 1 + random.below(3) as u32;
+            model.restart(cut.restart(random.next_u64()), End::PowerCut);
         }
     }
-    let mut node = ledger.restart(disk, End::PowerCut);
+    let mut node = model.restart(disk, End::PowerCut);
     node.settle();
-    ledger.check_folders(&node);
-    check_shard_folders(&node.disk, ledger.shards);
+    model.check_folders(&node);
+    check_shard_folders(&node.disk, model.shards);
     if number % 5 == 1 {
-        ledger.go_on(&mut node);
-        let disk = ledger.stop(node);
-        ledger.shards = 1 + random.below(3) as u32;
-        let node = ledger.restart(disk, End::Clean);
-        ledger.check_folders(&node);
-        check_shard_folders(&node.disk, ledger.shards);
+        model.go_on(&mut node);
+        let disk = model.stop(node);
+        model.shards = 1 + random.below(3) as u32;
+        let node = model.restart(disk, End::Clean);
+        model.check_folders(&node);
+        check_shard_folders(&node.disk, model.shards);
     }
 }
 
-/// Whether the folders of a layout generation are being made or have just come to count: the next thing is the first journal.
+/// Whether layout `generation` is being created: its directories exist but its journals are incomplete.
 fn is_changing(disk: &FaultDisk, generation: usize) -> bool {
     let paths = disk.paths();
     let mut new = paths.iter().filter(|path| path.starts_with("shard-") && path.contains(&format!(".{generation}/")));
@@ -78,7 +75,7 @@ fn is_changing(disk: &FaultDisk, generation: usize) -> bool {
     new.next().is_some() && !begun
 }
 
-/// Folders of one layout are there, and no others.
+/// Asserts that exactly one layout generation exists, with `shards` directories.
 fn check_shard_folders(disk: &FaultDisk, shards: u32) {
     let paths = disk.paths();
     let folder = |path: &'_ str| path.split_once('/').map(|(folder, _)| folder.to_owned());
@@ -91,7 +88,7 @@ fn check_shard_folders(disk: &FaultDisk, shards: u32) {
 }
 
 #[test]
-fn the_number_of_shards_changes_wherever_the_power_is_cut() {
+fn power_loss_during_resharding() {
     let stride = if env_number("CORELOG_SEEDS").is_some() { 1 } else { 31 };
     let step = if stride == 1 { 1 } else { by_tier(11, 3, 1) };
     let seeds = env_number("CORELOG_SEED").map_or(0..env_number("CORELOG_SEEDS").unwrap_or(1), |seed| seed..seed + 1);
@@ -105,16 +102,16 @@ fn the_number_of_shards_changes_wherever_the_power_is_cut() {
                 world.delete("gone");
                 world.run(5, &mut nothing);
             }
-            let before = world.ledger.shards;
+            let before = world.model.shards;
             let (disk, end) = end(&mut world, round);
-            world.ledger.shards = shards;
-            let all = cuts_of_start(&disk, &world.ledger, None);
+            world.model.shards = shards;
+            let all = cuts_of_start(&disk, &world.model, None);
             let chosen = |(number, cut): &(usize, &FaultDisk)| number % stride == round || is_changing(cut, round);
             let chosen: Vec<(usize, &FaultDisk)> = all.iter().enumerate().filter(chosen).step_by(step).collect();
-            let ledger = &world.ledger;
+            let model = &world.model;
             std::thread::scope(|scope| {
                 for half in chosen.chunks(chosen.len().div_ceil(2)) {
-                    scope.spawn(|| half.iter().for_each(|(number, cut)| check(cut, ledger, *number, seed)));
+                    scope.spawn(|| half.iter().for_each(|(number, cut)| check(cut, model, *number, seed)));
                 }
             });
             cuts += chosen.len();
@@ -124,13 +121,16 @@ fn the_number_of_shards_changes_wherever_the_power_is_cut() {
         }
         world.run(20, &mut nothing);
         world.settle(&mut nothing);
-        assert!(cuts * step > 200 && world.ledger.acknowledged > 200 && world.ledger.duplicates > 5, "long enough");
+        assert!(
+            cuts * step > 200 && world.model.acknowledged > 200 && world.model.duplicates > 5,
+            "insufficient coverage"
+        );
     }
 }
 
 #[test]
-fn without_space_the_number_of_shards_stays_as_it_is() {
-    let (disk, ledger) = quiet(1, (2, 3));
+fn enospc_keeps_old_layout() {
+    let (disk, model) = quiet(1, (2, 3));
     for (on, path) in [
         (StepKind::Write, "topics/"),
         (StepKind::SetLen, "topics/"),
@@ -141,8 +141,8 @@ fn without_space_the_number_of_shards_stays_as_it_is() {
     ] {
         let mut full = disk.clone();
         full.inject(Fault { on, path: path.to_owned(), skip: 0, times: u32::MAX, errno: ENOSPC });
-        let Err((full, error)) = Node::start_with(full, &ledger.config, ledger.now, false, 3) else {
-            panic!("{on:?} {path}: the start did not notice")
+        let Err((full, error)) = Node::start_with(full, &model.config, model.now, false, 3) else {
+            panic!("{on:?} {path}: startup succeeded")
         };
         assert_eq!(error.kind, StartErrorKind::Refused);
         for part in ["no space to convert the data directory to 3 shards instead of 2", path, "--cores 2"] {
@@ -150,9 +150,9 @@ fn without_space_the_number_of_shards_stays_as_it_is() {
         }
         check_shard_folders(&full, 2);
         for (shards, disk) in [(2, full.restart(1)), (2, full.kill(2)), (3, full.kill(3)), (1, full.restart(4))] {
-            let mut ledger = ledger.clone();
-            ledger.shards = shards;
-            let mut node = ledger.restart(disk, End::PowerCut);
+            let mut model = model.clone();
+            model.shards = shards;
+            let mut node = model.restart(disk, End::PowerCut);
             node.settle();
             check_shard_folders(&node.disk, shards);
         }
@@ -160,9 +160,9 @@ fn without_space_the_number_of_shards_stays_as_it_is() {
 }
 
 #[test]
-fn a_new_layout_does_without_one_of_its_first_checkpoints_and_not_without_both() {
-    let (disk, mut ledger) = quiet(2, (1, 2));
-    let (node, report) = Node::start_with(disk, &ledger.config, ledger.now, false, 2).map_err(|(_, e)| e).unwrap();
+fn new_layout_needs_one_checkpoint_slot() {
+    let (disk, mut model) = quiet(2, (1, 2));
+    let (node, report) = Node::start_with(disk, &model.config, model.now, false, 2).map_err(|(_, e)| e).unwrap();
     let told = |(_, line): &(_, String)| line.contains("converted to 2 shards instead of 1, with ");
     assert!(report.lines.iter().any(told), "{:?}", report.lines);
     let disk = node.disk.kill(1);
@@ -170,47 +170,50 @@ fn a_new_layout_does_without_one_of_its_first_checkpoints_and_not_without_both()
     for copy in copies {
         let mut without = disk.clone();
         without.erase(copy);
-        ledger.clone().restart(without, End::PowerCut);
+        model.clone().restart(without, End::PowerCut);
     }
     let mut neither = disk.clone();
     copies.iter().for_each(|copy| neither.erase(copy));
     for shards in [1, 2, 3] {
-        let refused = Node::start_with(neither.clone(), &ledger.config, ledger.now, true, shards);
-        let Err((_, error)) = refused else { panic!("nobody knows what the segments hold") };
+        let refused = Node::start_with(neither.clone(), &model.config, model.now, true, shards);
+        let Err((_, error)) = refused else { panic!("startup succeeded without a checkpoint") };
         assert!(copies.iter().all(|copy| error.message.contains(copy)), "{}", error.message);
     }
-    ledger.shards = 1;
-    let mut node = ledger.restart(disk, End::PowerCut);
-    ledger.go_on(&mut node);
+    model.shards = 1;
+    let mut node = model.restart(disk, End::PowerCut);
+    model.go_on(&mut node);
 }
 
 #[test]
-fn a_loss_is_accepted_for_good_with_a_change_of_the_number_of_shards() {
-    let (damaged, ledger) = (3..20).find_map(with_a_loss).expect("a journal holds what is nowhere else");
-    assert!(refusal(&damaged, &ledger, 2).is_some(), "a refused change accepts nothing");
-    let started = Node::start_with(damaged, &ledger.config, ledger.now, true, 1).map_err(|(_, error)| error);
+fn accept_loss_persists_across_resharding() {
+    let (damaged, model) = (3..20).find_map(with_a_loss).expect("some seed leaves records only in the journal");
+    assert!(refusal(&damaged, &model, 2).is_some(), "a failed resharding must not accept the loss");
+    let started = Node::start_with(damaged, &model.config, model.now, true, 1).map_err(|(_, error)| error);
     let (node, report) = started.unwrap();
     assert!(report.lines.iter().any(|(_, line)| line.contains("lost")), "{:?}", report.lines);
     for shards in [1, 2, 3] {
-        assert!(refusal(&node.disk.kill(2), &ledger, shards).is_none(), "{shards} shards: it was accepted");
+        assert!(
+            refusal(&node.disk.kill(2), &model, shards).is_none(),
+            "{shards} shards: accepting the loss must persist"
+        );
     }
 }
 
-/// A disk whose second shard has lost records, after one shard refused to take over. `None` where the segments have all.
+/// Corrupts shard 1's journal and returns the disk after a failed resharding. `None` if no records were lost.
 fn with_a_loss(seed: u64) -> Option<(FaultDisk, Ledger)> {
-    let (disk, ledger) = quiet(seed, (2, 1));
+    let (disk, model) = quiet(seed, (2, 1));
     let mut journals = disk.paths().into_iter().filter(|path| path.starts_with("shard-1/journal-"));
     let damaged = journals.find_map(|path| {
         let mut disk = disk.clone();
         disk.damage(&path, |bytes| bytes[8_192..].fill(0x5a));
-        let (after, error) = refusal(&disk, &ledger, 1).filter(|(_, e)| e.kind == StartErrorKind::Damaged)?;
+        let (after, error) = refusal(&disk, &model, 1).filter(|(_, e)| e.kind == StartErrorKind::Damaged)?;
         assert!(error.message.contains("shard-1/journal-"), "{}", error.message);
         check_shard_folders(&after, 2);
         Some(after.kill(1))
     });
-    damaged.map(|damaged| (damaged, ledger))
+    damaged.map(|damaged| (damaged, model))
 }
 
-fn refusal(disk: &FaultDisk, ledger: &Ledger, shards: u32) -> Option<(FaultDisk, StartError)> {
-    Node::start_with(disk.clone(), &ledger.config, ledger.now, false, shards).err()
+fn refusal(disk: &FaultDisk, model: &Ledger, shards: u32) -> Option<(FaultDisk, StartError)> {
+    Node::start_with(disk.clone(), &model.config, model.now, false, shards).err()
 }

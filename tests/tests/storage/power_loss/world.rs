@@ -1,5 +1,4 @@
-//! The scripted run: clients that produce, read, create and delete topics, while every boundary between two disk steps
-//! is offered to a probe.
+//! Random workload of produce, fetch and topic operations that calls a probe at every I/O boundary.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,23 +17,23 @@ use crate::power_loss::model::{BLOCK, End, Ledger, Partition, Pending, Producer,
 
 const CLIENTS: usize = 5;
 
-/// Sees every boundary of the run: the disk as it is, and what was promised by then.
+/// Callback that receives the disk and the model at every I/O boundary.
 pub(crate) type Probe<'a> = dyn FnMut(&FaultDisk, &Ledger) + 'a;
 
 pub(crate) struct World {
     pub(crate) node: Node,
-    pub(crate) ledger: Ledger,
+    pub(crate) model: Ledger,
     pub(crate) random: Random,
     clients: Vec<(ConnectionId, VecDeque<Pending>)>,
     next_topic: u8,
     next_producer: i64,
     size_max: usize,
-    /// How many seconds somebody may wait for an answer while nothing is in flight.
+    /// How long a request may stay pending while no I/O is in flight.
     pub(crate) patience: u32,
     pub(crate) seen: Seen,
 }
 
-/// What the run brought about, to be asserted by the test.
+/// Counters that show which code paths the run exercised.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Seen {
     pub(crate) deepest: usize,
@@ -56,19 +55,19 @@ impl World {
         Self::with_shards(config, seed, size_max, 1)
     }
 
-    /// Every other seed reads older data in place.
+    /// The seed also selects the segment read mode and the `syncfs` threshold.
     pub(crate) fn with_shards(mut config: BrokerConfig, seed: u64, size_max: usize, shards: u32) -> Self {
         let reads = if seed.is_multiple_of(2) { "direct" } else { "splice" };
-        config.set("corelog.segment.reads", reads).expect("both are known");
+        config.set("corelog.segment.reads", reads).expect("valid config");
         let together = ["3", "1000", "1"][seed as usize % 3];
         config.set("corelog.syncfs.partitions.min", together).expect("a number");
-        let mut ledger = Ledger::new(config);
-        ledger.shards = shards;
+        let mut model = Ledger::new(config);
+        model.shards = shards;
         let disk = FaultDisk::new(BLOCK, seed);
-        let node = ledger.restart(disk, End::Clean);
+        let node = model.restart(disk, End::Clean);
         let mut world = Self {
             node,
-            ledger,
+            model,
             random: Random::new(seed),
             clients: vec![],
             next_topic: 0,
@@ -95,7 +94,7 @@ impl World {
     ) {
         self.next_topic += 1;
         let topic_id = TopicId([self.next_topic; 16]);
-        let broker = BrokerId(self.ledger.config.node_id);
+        let broker = BrokerId(self.model.config.node_id);
         let assignment = |index| PartitionAssignment {
             index: PartitionIndex(index),
             replicas: vec![broker],
@@ -119,22 +118,22 @@ impl World {
         let partitions = (0..partitions).map(|_| Partition::default()).collect();
         let topic =
             Topic { name: name.to_owned(), state: State::Creating, level, retention_bytes: retention, partitions };
-        self.ledger.topics.insert(topic_id, topic);
+        self.model.topics.insert(topic_id, topic);
         self.node.propose(&records);
     }
 
     pub(crate) fn delete(&mut self, name: &str) {
-        let (id, topic) = self.ledger.topics.iter_mut().find(|(_, topic)| topic.name == name).unwrap();
+        let (id, topic) = self.model.topics.iter_mut().find(|(_, topic)| topic.name == name).unwrap();
         topic.state = State::Doomed;
         let id = *id;
         self.node.propose(&[MetadataRecord::RemoveTopic { topic_id: id }]);
-        self.ledger.note_topics(&self.node);
+        self.model.note_topics(&self.node);
     }
 
-    /// Completes one disk step, which the probe sees before it happens.
+    /// Calls `probe`, then completes one disk step. Returns `false` if idle.
     pub(crate) fn advance(&mut self, probe: &mut Probe<'_>) -> bool {
         if self.node.disk.in_flight() > 0 {
-            probe(&self.node.disk, &self.ledger);
+            probe(&self.node.disk, &self.model);
         }
         let moved = self.node.advance();
         assert_eq!(self.node.fatal, None);
@@ -150,15 +149,15 @@ impl World {
             }
             self.pass_us(1_000_000);
         }
-        panic!("nothing is in flight, and somebody waits for an answer: {:?}", self.node.messages);
+        panic!("node is idle with pending requests: {:?}", self.node.messages);
     }
 
     fn take_answers(&mut self) {
-        self.ledger.note_topics(&self.node);
+        self.model.note_topics(&self.node);
         for (connection, pending) in &mut self.clients {
             while let Some(reply) = self.node.reply(*connection) {
-                let pending = pending.pop_front().expect("an answer has its request");
-                self.ledger.answered(pending, &reply);
+                let pending = pending.pop_front().expect("pending request");
+                self.model.answered(pending, &reply);
             }
         }
         assert_eq!(self.node.closed, [], "{:?}", self.node.messages);
@@ -167,11 +166,11 @@ impl World {
 
     pub(crate) fn pass_us(&mut self, us: u64) {
         self.node.pass_us(us);
-        self.ledger.now = self.node.now;
+        self.model.now = self.node.now;
         self.take_answers();
     }
 
-    /// A turn of a run that may end in a failure.
+    /// Runs one workload iteration, tolerating a fatal error.
     pub(crate) fn run_turn(&mut self) {
         if self.node.fatal.is_none() {
             self.request();
@@ -180,11 +179,10 @@ impl World {
             self.node.advance();
         }
         self.node.pass_us(500);
-        self.ledger.now = self.node.now;
+        self.model.now = self.node.now;
         self.take_answers();
     }
 
-    /// A random run of `turns` turns.
     pub(crate) fn run(&mut self, turns: usize, probe: &mut Probe<'_>) {
         for turn in 0..turns {
             for _ in 0..self.random.below(4) {
@@ -195,7 +193,7 @@ impl World {
             }
             let quiet = self.random.chance(4);
             if quiet {
-                // Everybody stops for a while: a closing commit.
+                // Go idle to trigger a closing commit.
                 self.settle(probe);
             }
             let us = match self.random.below(40) {
@@ -210,29 +208,29 @@ impl World {
         }
     }
 
-    pub(crate) fn place(&mut self) -> Option<(TopicId, usize)> {
-        let live: Vec<(TopicId, usize)> = (self.ledger.topics.iter().filter(|(_, topic)| topic.state == State::Live))
+    pub(crate) fn random_partition(&mut self) -> Option<(TopicId, usize)> {
+        let live: Vec<(TopicId, usize)> = (self.model.topics.iter().filter(|(_, topic)| topic.state == State::Live))
             .flat_map(|(id, topic)| (0..topic.partitions.len()).map(|index| (*id, index)))
             .collect();
         if live.is_empty() { None } else { Some(live[self.random.below(live.len())]) }
     }
 
     fn request(&mut self) {
-        let Some(place) = self.place() else { return };
+        let Some(target) = self.random_partition() else { return };
         let mut client = self.random.below(CLIENTS);
         if self.clients[client].1.len() >= 8 {
             return;
         }
         let (name, log_start, visible) = {
-            let topic = &self.ledger.topics[&place.0];
-            let partition = &topic.partitions[place.1];
+            let topic = &self.model.topics[&target.0];
+            let partition = &topic.partitions[target.1];
             (topic.name.clone(), partition.log_start, partition.visible)
         };
         if self.random.chance(20) && visible > log_start {
             let from = log_start + self.random.below((visible - log_start) as usize) as i64;
             let max = [100, 5_000, 40_000][self.random.below(3)];
             let connection = self.clients[client].0;
-            let pending = self.ledger.fetch(&mut self.node, connection, place, from, max);
+            let pending = self.model.fetch(&mut self.node, connection, target, from, max);
             self.clients[client].1.push_back(pending);
             return self.take_answers();
         }
@@ -244,9 +242,9 @@ impl World {
         let mut producer = None;
         let mut batch = None;
         if self.random.chance(40) {
-            // One producer per partition and process, on a connection of its own.
-            client = place.1 % CLIENTS;
-            let producers = &mut self.ledger.topics.get_mut(&place.0).unwrap().partitions[place.1].producers;
+            // One producer per partition and incarnation, pinned to a connection to keep its sequences ordered.
+            client = target.1 % CLIENTS;
+            let producers = &mut self.model.topics.get_mut(&target.0).unwrap().partitions[target.1].producers;
             if producers.last_key_value().is_none_or(|(id, _)| *id < self.next_producer / 1_000 * 1_000) {
                 self.next_producer += 1;
                 producers.insert(self.next_producer, Producer::default());
@@ -267,42 +265,41 @@ impl World {
             producer = Some((*id, sequence));
         }
         let fresh = batch.is_none();
-        let batch = batch.unwrap_or_else(|| self.ledger.batch(size, producer));
+        let batch = batch.unwrap_or_else(|| self.model.batch(size, producer));
         if let Some((id, sequence)) = producer.filter(|_| fresh) {
             let (parsed, _) = corelog_wire::record_batch::RecordBatch::split_from(&batch).unwrap();
-            let producers = &mut self.ledger.topics.get_mut(&place.0).unwrap().partitions[place.1].producers;
+            let producers = &mut self.model.topics.get_mut(&target.0).unwrap().partitions[target.1].producers;
             producers.get_mut(&id).unwrap().next = sequence + parsed.record_count();
         }
         let connection = self.clients[client].0;
-        let pending = self.ledger.produce(&mut self.node, connection, place, batch, producer);
+        let pending = self.model.produce(&mut self.node, connection, target, batch, producer);
         self.clients[client].1.push_back(pending);
         self.take_answers();
     }
 
-    /// Stops cleanly, step by step, and starts.
     pub(crate) fn stop_and_start(&mut self, probe: &mut Probe<'_>) {
         let disk = self.stop(probe);
         self.start(disk, End::Clean, probe);
         *self.seen.restarts.entry("clean").or_default() += 1;
     }
 
-    /// Stops cleanly, step by step. The disk is what is left.
+    /// Shuts down cleanly, probing each step, and returns the disk.
     pub(crate) fn stop(&mut self, probe: &mut Probe<'_>) -> FaultDisk {
         self.node.stop();
         self.settle_stop(probe);
-        assert!(self.node.has_stopped(), "a stop comes to its end: {:?}", self.node.messages);
+        assert!(self.node.has_stopped(), "shutdown must complete: {:?}", self.node.messages);
         let found = corelog_tests::sim::snapshots::check(&self.node.disk, |_| false);
         self.seen.producer_snapshots += found.snapshots;
         corelog_tests::sim::indexes::check(&self.node.disk);
-        assert_eq!(found.strays, 0, "what a stop has left is gone before the next");
+        assert_eq!(found.strays, 0, "stale producer snapshots");
         self.node.disk.kill(1)
     }
 
     fn settle_stop(&mut self, probe: &mut Probe<'_>) {
-        // Connections close when they have their answers.
+        // Connections are expected to close during shutdown.
         loop {
             if self.node.disk.in_flight() > 0 {
-                probe(&self.node.disk, &self.ledger);
+                probe(&self.node.disk, &self.model);
             }
             let moved = self.node.advance();
             self.node.closed.clear();
@@ -325,18 +322,17 @@ impl World {
         *self.seen.restarts.entry("power cut").or_default() += 1;
     }
 
-    /// Starts on a disk; the probe sees the disk at every boundary of the start, too.
+    /// Recovers from `disk`, probing every I/O boundary of the recovery.
     pub(crate) fn start(&mut self, disk: FaultDisk, end: End, probe: &mut Probe<'_>) {
         self.look();
-        for cut in cuts_of_start(&disk, &self.ledger, None) {
-            probe(&cut, &self.ledger);
+        for cut in cuts_of_start(&disk, &self.model, None) {
+            probe(&cut, &self.model);
         }
-        self.node = self.ledger.restart(disk, end);
+        self.node = self.model.restart(disk, end);
         self.next_producer = (self.next_producer / 1_000 + 1) * 1_000;
         self.connect();
     }
 
-    /// Notes what has happened so far.
     fn look(&mut self) {
         let disk = &self.node.disk;
         let mut carried = 0;
@@ -366,20 +362,20 @@ impl World {
         }
         self.seen.carried += carried;
         self.seen.log_starts += log_starts;
-        self.seen.removed_segments |= self.ledger.topics.values().any(|t| t.partitions.iter().any(|p| p.log_start > 0));
+        self.seen.removed_segments |= self.model.topics.values().any(|t| t.partitions.iter().any(|p| p.log_start > 0));
     }
 }
 
-/// The disk at boundaries of a start on it, for a power cut there: at all of them, or at so many drawn ones.
-pub(crate) fn cuts_of_start(disk: &FaultDisk, ledger: &Ledger, some: Option<(usize, &mut Random)>) -> Vec<FaultDisk> {
-    let whole = Node::start_with(disk.clone(), &ledger.config, ledger.now, false, ledger.shards);
+/// Returns `disk` as left by a recovery interrupted at each I/O boundary, or at a random `sample` of them.
+pub(crate) fn cuts_of_start(disk: &FaultDisk, model: &Ledger, some: Option<(usize, &mut Random)>) -> Vec<FaultDisk> {
+    let whole = Node::start_with(disk.clone(), &model.config, model.now, false, model.shards);
     let boundaries = whole.map_or_else(|(_, error)| panic!("{}", error.message), |(node, _)| node.disk.boundaries());
     let cut = |boundary| {
         let mut disk = disk.clone();
         disk.cut_at(boundary);
-        match Node::start_with(disk, &ledger.config, ledger.now, false, ledger.shards) {
+        match Node::start_with(disk, &model.config, model.now, false, model.shards) {
             Err((disk, _)) => disk,
-            Ok(_) => panic!("the power was cut at {boundary} and the start did not notice"),
+            Ok(_) => panic!("recovery succeeded despite power loss at {boundary}"),
         }
     };
     match some {

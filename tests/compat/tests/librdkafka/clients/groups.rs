@@ -1,5 +1,4 @@
-//! Consumers in groups: rebalances of every strategy, static members, commits, statistics, and what the admin client does
-//! with groups. A group goes on where it stopped when the broker is killed in between.
+//! Consumer groups with librdkafka: rebalancing, static membership, commits, administration and broker restarts.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -23,7 +22,7 @@ const PARTITIONS: i32 = 4;
 /// Long enough for a busy machine; nothing here waits for it.
 const SESSION_TIMEOUT_MS: u32 = 20_000;
 
-/// What a consumer was told.
+/// Assignment and statistics captured from librdkafka's callbacks.
 #[derive(Default)]
 struct Told {
     partitions: Mutex<BTreeSet<i32>>,
@@ -50,10 +49,10 @@ impl ConsumerContext for Told {
     }
 }
 
-/// A consumer in a group that commits at once what it reads.
+/// A group member that commits synchronously after each record.
 struct Member {
     consumer: BaseConsumer<Told>,
-    /// Partition and offset of all that it read.
+    /// Partition and offset of each consumed record.
     read: Vec<(i32, i64)>,
 }
 
@@ -71,19 +70,19 @@ impl Member {
         for (name, value) in settings {
             config.set(*name, *value);
         }
-        let consumer: BaseConsumer<Told> = config.create_with_context(Told::default()).expect("a good config");
-        consumer.subscribe(&[topic]).expect("a good topic");
+        let consumer: BaseConsumer<Told> = config.create_with_context(Told::default()).expect("valid config");
+        consumer.subscribe(&[topic]).expect("subscribe");
         Self { consumer, read: Vec::new() }
     }
 
-    /// Reads a record, if one comes soon. An error is one that the client does not get over by itself.
+    /// Consumes at most one record. Ignores commit failures caused by a rebalance.
     fn poll(&mut self) -> Result<(), KafkaError> {
         match self.consumer.poll(Duration::from_millis(50)) {
             None => Ok(()),
             Some(Ok(message)) => {
                 self.read.push((message.partition(), message.offset()));
                 match self.consumer.commit_message(&message, CommitMode::Sync) {
-                    // Whoever gets the partition reads the record once more.
+                    // The partition's next owner reads the record again.
                     Err(KafkaError::ConsumerCommit(
                         RDKafkaErrorCode::RebalanceInProgress
                         | RDKafkaErrorCode::IllegalGeneration
@@ -105,20 +104,19 @@ impl Member {
     }
 }
 
-/// Polls all members in turn until something holds.
 #[track_caller]
 fn until(members: &mut [&mut Member], holds: impl Fn(&[&mut Member]) -> bool) {
     let deadline = Instant::now() + 2 * WAIT_MAX;
     while !holds(members) {
         let state = || members.iter().map(|member| (member.has(), member.read.len())).collect::<Vec<_>>();
-        assert!(Instant::now() < deadline, "not in time: {:?}", state());
+        assert!(Instant::now() < deadline, "timed out: {:?}", state());
         for member in members.iter_mut() {
             member.poll().expect("a record or nothing");
         }
     }
 }
 
-/// Writes so many records into every partition.
+/// Produces `count` records to each partition.
 fn write(broker: &Broker, topic: &str, each: usize) {
     let records: Vec<Record> = (0..PARTITIONS)
         .flat_map(|partition| (0..each).map(move |_| Record { partition, ..Record::new(None, Some(b"value")) }))
@@ -136,7 +134,7 @@ fn distinct(members: &[&mut Member]) -> usize {
     members.iter().flat_map(|member| &member.read).collect::<BTreeSet<_>>().len()
 }
 
-/// Waits for the least that an empty group waits before its first generation.
+/// Starts a broker with a short initial rebalance delay.
 fn quick_broker() -> Broker {
     Options::new().set("group.initial.rebalance.delay.ms", "100").start_or_external()
 }
@@ -167,7 +165,7 @@ fn members_come_and_go(strategy: &str) {
     };
     until(&mut [&mut first], |members| members[0].read.iter().any(|(_, offset)| *offset == 54) && steady(members[0]));
     until(&mut [&mut first], |members| (0..PARTITIONS).all(|partition| members[0].read.contains(&(partition, 54))));
-    let told = first.statistics().and_then(|statistics| statistics.cgrp).expect("it is in a group");
+    let told = first.statistics().and_then(|statistics| statistics.cgrp).expect("group membership");
     assert!(told.rebalance_cnt >= 3, "{told:?}");
     drop(first);
 
@@ -175,27 +173,27 @@ fn members_come_and_go(strategy: &str) {
     let mut later = Member::join(&broker, &topic, &settings);
     until(&mut [&mut later], |members| members[0].read.len() >= 20);
     let expected: BTreeSet<_> = (0..PARTITIONS).flat_map(|partition| (55..60).map(move |at| (partition, at))).collect();
-    assert_eq!(later.read.iter().copied().collect::<BTreeSet<_>>(), expected, "it goes on where they stopped");
-    assert_eq!(later.read.len(), 20, "nothing twice");
+    assert_eq!(later.read.iter().copied().collect::<BTreeSet<_>>(), expected, "must resume at the committed offsets");
+    assert_eq!(later.read.len(), 20, "duplicate records");
 }
 
 #[test]
-fn members_come_and_go_with_range() {
+fn range_rebalance() {
     members_come_and_go("range");
 }
 
 #[test]
-fn members_come_and_go_with_roundrobin() {
+fn roundrobin_rebalance() {
     members_come_and_go("roundrobin");
 }
 
 #[test]
-fn members_come_and_go_with_cooperative_sticky() {
+fn cooperative_sticky_rebalance() {
     members_come_and_go("cooperative-sticky");
 }
 
 #[test]
-fn a_static_member_comes_back_to_what_it_had() {
+fn static_member_keeps_assignment() {
     let broker = quick_broker();
     let topic = new_topic(&broker, "static");
     write(&broker, &topic, 5);
@@ -212,14 +210,14 @@ fn a_static_member_comes_back_to_what_it_had() {
     let before = two.read.len();
     write(&broker, &topic, 5);
     until(&mut [&mut again, &mut two], |members| members[0].read.len() >= 10 && members[1].read.len() >= before + 10);
-    assert_eq!(self::rebalances(&mut two), rebalances, "the others have noticed nothing");
+    assert_eq!(self::rebalances(&mut two), rebalances, "unexpected rebalance");
 
-    // A second one of the same name takes its place, and the first is told so.
+    // A new member with the same instance ID fences the old one.
     let mut other = join("one");
     until(&mut [&mut other, &mut two], |members| members[0].has().len() == 2);
     let deadline = Instant::now() + WAIT_MAX;
     let fenced = loop {
-        assert!(Instant::now() < deadline, "it is not told");
+        assert!(Instant::now() < deadline, "member was not fenced");
         if let Err(error) = again.poll() {
             break error;
         }
@@ -228,11 +226,11 @@ fn a_static_member_comes_back_to_what_it_had() {
     assert!(matches!(code, Some(RDKafkaErrorCode::Fatal | RDKafkaErrorCode::FencedInstanceId)), "{fenced}");
 }
 
-/// How many rebalances a member counts, in statistics that are newer than the call.
+/// Waits for fresh statistics and returns the rebalance count.
 fn rebalances(member: &mut Member) -> i64 {
     let before = member.statistics().map_or(0, |statistics| statistics.ts);
     until(&mut [member], |members| members[0].statistics().is_some_and(|told| told.ts > before && told.cgrp.is_some()));
-    member.statistics().and_then(|told| told.cgrp).expect("it is in a group").rebalance_cnt
+    member.statistics().and_then(|told| told.cgrp).expect("group membership").rebalance_cnt
 }
 
 #[test]
@@ -242,9 +240,8 @@ fn groups_are_described_and_deleted() {
     write(&broker, &topic, 1);
     let mut member = Member::join(&broker, &topic, &[("client.id", "described")]);
     until(&mut [&mut member], |members| members[0].read.len() == 4);
-    let list = |group: Option<&str>| -> GroupList {
-        member.consumer.fetch_group_list(group, WAIT_MAX).expect("the broker answers")
-    };
+    let list =
+        |group: Option<&str>| -> GroupList { member.consumer.fetch_group_list(group, WAIT_MAX).expect("response") };
     let described = list(Some(&topic));
     let group = &described.groups()[0];
     assert_eq!((group.name(), group.state(), group.protocol_type()), (topic.as_str(), "Stable", "consumer"));
@@ -252,10 +249,10 @@ fn groups_are_described_and_deleted() {
     let told = &group.members()[0];
     assert_eq!((told.client_id(), told.client_host()), ("described", "/127.0.0.1"));
     assert!(told.id().starts_with("described-") && told.metadata().is_some() && told.assignment().is_some());
-    assert!(list(None).groups().iter().any(|group| group.name() == topic), "it is listed");
+    assert!(list(None).groups().iter().any(|group| group.name() == topic), "group is listed");
 
-    let admin: AdminClient<DefaultClientContext> = client_config(&broker).create().expect("a good config");
-    let delete = || block_on(admin.delete_groups(&[&topic], &AdminOptions::new())).expect("an answer").remove(0);
+    let admin: AdminClient<DefaultClientContext> = client_config(&broker).create().expect("valid config");
+    let delete = || block_on(admin.delete_groups(&[&topic], &AdminOptions::new())).expect("response").remove(0);
     assert_eq!(delete().map_err(|(_, code)| code), Err(RDKafkaErrorCode::NonEmptyGroup));
     drop(member);
     assert_eq!(delete(), Ok(topic.clone()));
@@ -263,7 +260,7 @@ fn groups_are_described_and_deleted() {
 }
 
 #[test]
-fn offsets_are_kept_for_a_consumer_that_is_no_member() {
+fn commit_without_membership() {
     let broker = quick_broker();
     let topic = new_topic(&broker, "no-member");
     write(&broker, &topic, 3);
@@ -271,21 +268,21 @@ fn offsets_are_kept_for_a_consumer_that_is_no_member() {
         .set("bootstrap.servers", broker.bootstrap())
         .set("group.id", &topic)
         .create()
-        .expect("a good config");
+        .expect("valid config");
     let mut offsets = TopicPartitionList::new();
     for partition in 0..PARTITIONS {
-        offsets.add_partition_offset(&topic, partition, Offset::Offset(i64::from(partition))).expect("a good offset");
+        offsets.add_partition_offset(&topic, partition, Offset::Offset(i64::from(partition))).expect("valid offset");
     }
     let last = offsets.elements().len() - 1;
     offsets.elements()[last].set_metadata("kept as it was sent");
     consumer.commit(&offsets, CommitMode::Sync).expect("committed");
-    let committed = consumer.committed_offsets(offsets.clone(), WAIT_MAX).expect("an answer");
+    let committed = consumer.committed_offsets(offsets.clone(), WAIT_MAX).expect("response");
     assert_eq!(committed, offsets);
     assert_eq!(committed.elements()[last].metadata(), "kept as it was sent");
 }
 
 #[test]
-fn a_group_goes_on_when_the_broker_was_killed() {
+fn group_survives_broker_kill() {
     let mut broker = Options::new().set("group.initial.rebalance.delay.ms", "100").start();
     let topic = new_topic(&broker, "killed");
     write(&broker, &topic, 10);
@@ -302,14 +299,13 @@ fn a_group_goes_on_when_the_broker_was_killed() {
         while distinct(&[&mut first, &mut second]) < 40 * (round + 1) {
             assert!(Instant::now() < deadline, "{} and {} read", first.read.len(), second.read.len());
             for member in [&mut first, &mut second] {
-                // While the broker is away there are errors that the client gets over by itself.
+                // Transient errors are expected while the client reconnects.
                 let _ = member.poll();
             }
         }
     }
-    // What was committed is still so, for one who asks anew.
     let mut asked = TopicPartitionList::new();
     asked.add_partition_range(&topic, 0, PARTITIONS - 1);
-    let committed = first.consumer.committed_offsets(asked, WAIT_MAX).expect("an answer");
+    let committed = first.consumer.committed_offsets(asked, WAIT_MAX).expect("response");
     assert!(committed.elements().iter().all(|one| one.offset() == Offset::Offset(30)), "{committed:?}");
 }

@@ -1,4 +1,4 @@
-//! An idempotent producer that writes all the time and remembers what was acknowledged.
+//! Background idempotent producer that records acknowledged offsets.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -10,10 +10,9 @@ use rdkafka::config::ClientConfig;
 use rdkafka::message::Message;
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 
-/// About the time between two records.
+/// Approximate interval between records.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// A producer at work.
 pub(crate) struct Load {
     must_end: Arc<AtomicBool>,
     thread: JoinHandle<Vec<(i32, i64)>>,
@@ -28,7 +27,7 @@ impl ProducerContext for Acknowledged {
     type DeliveryOpaque = ();
 
     fn delivery(&self, result: &DeliveryResult<'_>, (): ()) {
-        let message = result.as_ref().unwrap_or_else(|(error, _)| panic!("a record was not taken: {error}"));
+        let message = result.as_ref().unwrap_or_else(|(error, _)| panic!("delivery failed: {error}"));
         self.0.lock().expect("not poisoned").push((message.partition(), message.offset()));
     }
 }
@@ -46,24 +45,24 @@ impl Load {
             .set("reconnect.backoff.ms", "20")
             .set("reconnect.backoff.max.ms", "200")
             .create_with_context(Acknowledged::default())
-            .expect("a good config");
+            .expect("valid config");
         let must_end = Arc::new(AtomicBool::new(false));
         let (ends, topic) = (Arc::clone(&must_end), topic.to_owned());
         let thread = thread::spawn(move || {
             while !ends.load(Ordering::Relaxed) {
                 let record: BaseRecord<'_, (), [u8]> = BaseRecord::to(&topic).payload(b"something to consume");
-                producer.send(record).map_err(|(error, _)| error).expect("room in the client's queue");
+                producer.send(record).map_err(|(error, _)| error).expect("enqueue record");
                 producer.poll(PAUSE);
             }
-            producer.flush(Duration::from_secs(60)).expect("all taken in time");
+            producer.flush(Duration::from_secs(60)).expect("flush");
             std::mem::take(&mut *producer.context().0.lock().expect("not poisoned"))
         });
         Self { must_end, thread }
     }
 
-    /// Writes no more, and gives what was acknowledged: partitions and offsets.
+    /// Stops the producer and returns the acknowledged (partition, offset) pairs.
     pub(crate) fn finish(self) -> Vec<(i32, i64)> {
         self.must_end.store(true, Ordering::Relaxed);
-        self.thread.join().expect("every record is taken")
+        self.thread.join().expect("producer thread")
     }
 }

@@ -1,8 +1,7 @@
-//! A member of a group in a process of its own, so that it can be killed and stopped: this test's executable, started
-//! again as the test that [`MEMBER_TEST`] names, tells on stdout what it has consumed and committed.
+//! A group member in a subprocess, so that it can be killed or paused.
 //!
-//! Invariants: a record is told before its offset is committed; a commit is told when it is acknowledged. The process ends
-//! with its parent: it leaves the group when its stdin is closed, and it is killed when its handle is dropped.
+//! The test binary re-executes itself as [`MEMBER_TEST`] and reports events on stdout: each record before its offset is
+//! committed, and each commit once acknowledged. The member leaves when stdin closes and is killed on drop.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdin, Command, Stdio};
@@ -19,40 +18,34 @@ use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::message::Message;
 use rdkafka::topic_partition_list::{Offset, TopicPartitionList};
 
-/// The test that is a member if it is told to be one.
-pub(crate) const MEMBER_TEST: &str = "group_faults::a_member_consumes_commits_and_leaves";
+/// The test that acts as a member when [`MEMBER_VARIABLE`] is set.
+pub(crate) const MEMBER_TEST: &str = "group_faults::single_member";
 
-/// Tells a process of this test which member it is.
+/// Environment variable that carries the member's configuration.
 const MEMBER_VARIABLE: &str = "CORELOG_TEST_MEMBER";
 
-/// So many records are consumed between two commits.
 const RECORDS_PER_COMMIT: usize = 20;
 
-/// Whom to be.
 #[derive(Clone, Debug)]
 pub(crate) struct Role {
-    /// Where the broker is.
     pub(crate) bootstrap: String,
-    /// The group.
     pub(crate) group: String,
-    /// The topic to consume.
     pub(crate) topic: String,
     /// librdkafka's `partition.assignment.strategy`.
     pub(crate) strategy: &'static str,
     /// The client id.
     pub(crate) name: String,
-    /// Whether it is a static member of that name.
+    /// Whether `name` is also the `group.instance.id`.
     pub(crate) is_static: bool,
 }
 
-/// What a member tells.
 #[derive(Clone, Debug)]
 pub(crate) enum Told {
-    /// It has consumed this.
+    /// Consumed the record at (partition, offset).
     Record(i32, i64),
-    /// The broker has acknowledged that the group goes on there.
+    /// The broker acknowledged a commit of (partition, offset).
     Committed(i32, i64),
-    /// It cannot go on.
+    /// Fatal client error.
     Failed(String),
 }
 
@@ -64,9 +57,8 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// Starts one, which tells through `told`.
     pub(crate) fn start(role: &Role, told: Sender<Told>) -> Self {
-        let own = std::env::current_exe().expect("a test knows its executable");
+        let own = std::env::current_exe().expect("current_exe");
         let kind = if role.is_static { "static" } else { "dynamic" };
         let words = [&*role.bootstrap, &role.group, &role.topic, role.strategy, kind, &role.name].join(" ");
         let mut child = Command::new(own)
@@ -76,7 +68,7 @@ impl Member {
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()
-            .expect("this executable can be started again");
+            .expect("spawn member");
         let stdout = child.stdout.take().expect("stdout is a pipe");
         thread::spawn(move || {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
@@ -89,40 +81,38 @@ impl Member {
         Self { name: role.name.clone(), child, stdin }
     }
 
-    /// Its client id.
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    /// Ends it as a power cut of its machine would.
+    /// Kills the process without leaving the group.
     pub(crate) fn kill(mut self) {
         self.end();
     }
 
-    /// It does nothing until [`Self::go_on`], but its connections stay.
+    /// Suspends the process. Its connections stay open.
     pub(crate) fn pause(&self) {
         self.signal(Signal::SIGSTOP);
     }
 
-    /// It goes on.
     pub(crate) fn go_on(&self) {
         self.signal(Signal::SIGCONT);
     }
 
-    /// Has it leave the group and end.
+    /// Leaves the group and waits for the process to exit.
     pub(crate) fn leave(mut self) {
         drop(self.stdin.take());
-        let status = self.child.wait().expect("a child can be waited for");
-        assert!(status.success(), "the member ends with {status}");
+        let status = self.child.wait().expect("process exit");
+        assert!(status.success(), "member exited with {status}");
     }
 
     fn signal(&self, signal: Signal) {
-        let id = i32::try_from(self.child.id()).expect("process ids are small");
+        let id = i32::try_from(self.child.id()).expect("in range");
         kill(Pid::from_raw(id), signal).expect("our own child can be signalled");
     }
 
     fn end(&mut self) {
-        // It may have ended before.
+        // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -134,7 +124,7 @@ impl Drop for Member {
     }
 }
 
-/// Is a member if this process was started for that, until its stdin is closed.
+/// In a member subprocess, consumes until stdin closes and returns `true`. Otherwise returns `false`.
 pub(crate) fn is_member_process() -> bool {
     let Ok(words) = std::env::var(MEMBER_VARIABLE) else { return false };
     let words: Vec<_> = words.split(' ').collect();
@@ -156,8 +146,8 @@ pub(crate) fn is_member_process() -> bool {
     if kind == "static" {
         config.set("group.instance.id", name);
     }
-    let consumer: BaseConsumer = config.create().expect("a good config");
-    consumer.subscribe(&[topic]).expect("a good name");
+    let consumer: BaseConsumer = config.create().expect("valid config");
+    consumer.subscribe(&[topic]).expect("subscribe");
     let must_end = Arc::new(AtomicBool::new(false));
     let ends = Arc::clone(&must_end);
     thread::spawn(move || {
@@ -167,10 +157,10 @@ pub(crate) fn is_member_process() -> bool {
     let mut uncommitted = 0;
     while !must_end.load(Ordering::Relaxed) {
         let polled = consumer.poll(Duration::from_millis(50));
-        // Of other errors (the broker is away, the member has lost its place in the group) librdkafka recovers by itself.
+        // librdkafka recovers from non-fatal errors itself.
         if let Some((error, why)) = consumer.client().fatal_error() {
             let line = format!("failed {error} {why}\n");
-            std::io::stdout().lock().write_all(line.as_bytes()).expect("the parent listens");
+            std::io::stdout().lock().write_all(line.as_bytes()).expect("write");
             std::process::exit(1);
         }
         if let Some(Ok(message)) = &polled {
@@ -192,12 +182,10 @@ fn commit(consumer: &BaseConsumer) {
     let mut offsets = TopicPartitionList::new();
     for element in consumer.position().expect("positions").elements() {
         if let Offset::Offset(_) = element.offset() {
-            offsets
-                .add_partition_offset(element.topic(), element.partition(), element.offset())
-                .expect("a good offset");
+            offsets.add_partition_offset(element.topic(), element.partition(), element.offset()).expect("valid offset");
         }
     }
-    // A member that was removed, or is to join again, may not commit: what it has consumed is consumed once more.
+    // Commits fail during a rebalance or after eviction; the records are then redelivered.
     if offsets.count() == 0 || consumer.commit(&offsets, CommitMode::Sync).is_err() {
         return;
     }
@@ -210,7 +198,7 @@ fn commit(consumer: &BaseConsumer) {
 
 fn tell(what: &str, partition: i32, offset: i64) {
     let line = format!("{what} {partition} {offset}\n");
-    // Around the harness, which may keep what is printed to itself.
+    // Bypass libtest's output capture.
     if std::io::stdout().lock().write_all(line.as_bytes()).is_err() {
         std::process::exit(1);
     }

@@ -1,5 +1,4 @@
-//! What comes between a cleaning and its end: other settings, log starts that move, a disk that has no room, and less memory
-//! than there are keys.
+//! Compaction concurrent with config changes, DeleteRecords, shutdown and resource shortages.
 
 use corelog_shard::shard::Event;
 use corelog_tests::sim::disk::Advance;
@@ -25,7 +24,7 @@ fn check_from(broker: &mut Broker, log_start: i64) {
 }
 
 #[test]
-fn a_topic_may_stop_being_compacted_at_any_moment() {
+fn cleanup_policy_change_during_compaction() {
     for steps in 0..40 {
         let mut broker = dirty(40, COMPACT, |_| ());
         until_cleaned_file(&mut broker);
@@ -52,7 +51,7 @@ fn a_topic_may_stop_being_compacted_at_any_moment() {
 }
 
 #[test]
-fn a_stop_waits_for_a_cleaning_that_still_reads() {
+fn shutdown_waits_for_cleaner_read() {
     let mut broker = dirty(50, COMPACT, |_| ());
     let node = &mut broker.node;
     for _ in 0..2_000 {
@@ -63,22 +62,22 @@ fn a_stop_waits_for_a_cleaning_that_still_reads() {
             node.pass_us(100_000);
         }
     }
-    // It begins with the first segment, which a stop has nothing to write to.
+    // Stall the first segment, which the cleaner reads and shutdown does not touch.
     node.disk.stall("00000000000000000000.log", node.disk.now_us() + 10_000_000);
-    assert_eq!(node.disk.kinds_in_flight(), [StepKind::Read], "a cleaning has begun");
+    assert_eq!(node.disk.kinds_in_flight(), [StepKind::Read], "the cleaner must be reading");
     node.stop();
     while !node.has_stopped() {
-        let at_us = node.disk.next_completion_us().expect("a stop comes to its end");
+        let at_us = node.disk.next_completion_us().expect("shutdown must complete");
         if let Advance::Done(op, result) = node.disk.advance_to(at_us) {
             node.event(Event::Completed { op, result });
         }
     }
-    assert_eq!(node.disk.kinds_in_flight(), [], "nothing is in flight behind a stop");
+    assert_eq!(node.disk.kinds_in_flight(), [], "I/O in flight after shutdown");
 }
 
 #[test]
-fn records_may_be_deleted_at_any_moment_of_a_cleaning() {
-    // Nobody may delete records of a topic that is only compacted.
+fn delete_records_during_compaction() {
+    // DeleteRecords requires the `delete` policy.
     let both: Settings<'_> = &[("cleanup.policy", "compact,delete")];
     let settings = [&COMPACT[1..], both].concat();
     for steps in 0..60 {
@@ -97,7 +96,7 @@ fn records_may_be_deleted_at_any_moment_of_a_cleaning() {
             if let Some(reply) = broker.node.reply(broker.connection) {
                 break reply;
             }
-            assert!(broker.advance(&mut |_, _| {}), "it is answered: {:?}", broker.node.messages);
+            assert!(broker.advance(&mut |_, _| {}), "no response: {:?}", broker.node.messages);
         };
         let response: DeleteRecordsResponse<'_> = decode(ApiKey::DeleteRecords, DELETE_RECORDS_VERSION, &reply);
         let low = response.topics.first().unwrap().partitions.first().unwrap().low_watermark;
@@ -117,7 +116,7 @@ fn records_may_be_deleted_at_any_moment_of_a_cleaning() {
 }
 
 #[test]
-fn a_deleted_key_stays_deleted_however_few_keys_fit_into_memory() {
+fn small_offset_map_does_not_resurrect_keys() {
     let at_once: Settings<'_> = &[("delete.retention.ms", "0"), ("min.cleanable.dirty.ratio", "0.0")];
     let others = COMPACT.iter().copied().filter(|(key, _)| at_once.iter().all(|(other, _)| other != key));
     let settings: Vec<_> = others.chain(at_once.iter().copied()).collect();
@@ -133,7 +132,7 @@ fn a_deleted_key_stays_deleted_however_few_keys_fit_into_memory() {
 }
 
 #[test]
-fn what_was_in_the_way_of_a_cleaning_is_given_time_to_go() {
+fn cleaner_backs_off_after_failure() {
     let slow = |config: &mut BrokerConfig| {
         config.set("log.cleaner.io.max.bytes.per.second", "50000").unwrap();
         config.set("log.cleaner.backoff.ms", "1000").unwrap();
@@ -150,19 +149,19 @@ fn what_was_in_the_way_of_a_cleaning_is_given_time_to_go() {
             broker.pass_ms(100);
             while broker.advance(&mut |_, _| {}) {}
         }
-        assert!(rounds > 10, "it takes longer than the cleaner rests");
+        assert!(rounds > 10, "a pass must outlast the backoff");
         let read = broker.node.shard().logs().cleaner_stats().bytes_read;
         for _ in 0..9 {
             broker.pass_ms(100);
             while broker.advance(&mut |_, _| {}) {}
-            assert_eq!(broker.node.shard().logs().cleaner_stats().bytes_read, read, "it is not read for nothing");
+            assert_eq!(broker.node.shard().logs().cleaner_stats().bytes_read, read, "read during the backoff");
         }
     }
     broker.check();
 }
 
 #[test]
-fn another_rate_counts_at_once() {
+fn throttle_change_applies_immediately() {
     let rate = |value: &str| MetadataRecord::BrokerConfig {
         key: "log.cleaner.io.max.bytes.per.second".to_owned(),
         value: Some(value.to_owned()),
@@ -172,7 +171,7 @@ fn another_rate_counts_at_once() {
     broker.clean(&mut |_, _| {});
     let before = broker.node.shard().logs().cleaner_stats();
     assert!(before.bytes_read > 0 && before.cleanings == 0, "{before:?}");
-    // Nothing waits at this one: time passes in few steps here.
+    // Effectively unlimited, because the clock advances only a few times here.
     broker.node.propose(&[rate("1000000000000")]);
     broker.clean(&mut |_, _| {});
     let after = broker.node.shard().logs().cleaner_stats();
@@ -181,7 +180,7 @@ fn another_rate_counts_at_once() {
 }
 
 #[test]
-fn blocks_may_be_larger_than_the_buffer_of_the_cleaner() {
+fn block_size_exceeds_cleaner_buffer() {
     let mut model = Model::new(49);
     model.config = crate::power_loss::model::config(1 << 20, 16 << 20);
     model.config.set("corelog.metadata.journal.file.bytes", "65536").unwrap();

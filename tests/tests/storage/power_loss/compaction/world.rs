@@ -1,4 +1,4 @@
-//! A broker with compacted topics, and the map that its logs have to agree with.
+//! A simulated broker with a compacted topic, and its model.
 
 use super::*;
 
@@ -7,7 +7,7 @@ pub(super) const TOPIC: TopicId = TopicId([9; 16]);
 pub(super) const PARTITIONS: usize = 2;
 pub(super) const JOURNAL_FILE: u64 = 64 << 10;
 
-/// What a topic of the tests has besides.
+/// Topic config overrides.
 pub(super) type Settings<'a> = &'a [(&'a str, &'a str)];
 
 pub(super) const COMPACT: Settings<'_> = &[
@@ -18,7 +18,6 @@ pub(super) const COMPACT: Settings<'_> = &[
     ("index.interval.bytes", "500"),
 ];
 
-/// A record as it was sent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Sent {
     pub(super) key: Vec<u8>,
@@ -36,18 +35,18 @@ pub(super) struct Batch {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Partition {
-    /// What was acknowledged, by offset.
+    /// Acknowledged records by offset.
     pub(super) records: BTreeMap<i64, Sent>,
-    /// Behind the last of them.
+    /// Log end offset of the acknowledged records.
     pub(super) end: i64,
-    /// What was not answered yet, in the order in which it was sent.
+    /// Unacknowledged batches, in send order.
     pub(super) pending: Vec<Batch>,
     /// The newest batch of each producer, with its offset.
     pub(super) producers: BTreeMap<i64, (Batch, i64)>,
     pub(super) next_sequences: BTreeMap<i64, i32>,
 }
 
-/// What was promised.
+/// Expected broker state.
 #[derive(Clone)]
 pub(super) struct Model {
     pub(super) config: BrokerConfig,
@@ -67,7 +66,7 @@ impl Model {
         Self { config, now, partitions: vec![Partition::default(); PARTITIONS], next_value: 0 }
     }
 
-    /// A batch that was never sent before.
+    /// Builds a batch of random keys with unique values or tombstones.
     pub(super) fn batch(&mut self, random: &mut Random, keys: usize, producer: Option<(i64, i32)>) -> Batch {
         let mut builder = BatchBuilder::new().compression(Compression::ALL[random.below(Compression::ALL.len())], None);
         if let Some((id, sequence)) = producer {
@@ -91,7 +90,7 @@ impl Model {
     }
 }
 
-/// What each key has last.
+/// Returns the latest value of each live key.
 pub(super) fn view<'a>(records: impl Iterator<Item = &'a Sent>) -> BTreeMap<&'a [u8], &'a [u8]> {
     let mut view = BTreeMap::new();
     for record in records {
@@ -103,7 +102,7 @@ pub(super) fn view<'a>(records: impl Iterator<Item = &'a Sent>) -> BTreeMap<&'a 
     view
 }
 
-/// A batch as it was read: base offset, next offset, records by offset, bytes.
+/// A fetched batch covering offsets `base..next`.
 pub(super) struct Found {
     pub(super) base: i64,
     pub(super) next: i64,
@@ -121,7 +120,7 @@ pub(super) fn parse(batch: &RecordBatch<'_>) -> Found {
     Found { base: batch.base_offset(), next: batch.next_offset(), records: records.collect() }
 }
 
-/// A node and one client of it.
+/// A simulated node with one client connection.
 pub(super) struct Broker {
     pub(super) node: Node,
     pub(super) connection: ConnectionId,
@@ -129,16 +128,16 @@ pub(super) struct Broker {
     pub(super) random: Random,
 }
 
-/// Sees every boundary of a run: the disk as it is, and what was promised by then.
+/// Callback that receives the disk and the model at every I/O boundary.
 pub(super) type Probe<'a> = dyn FnMut(&FaultDisk, &Model) + 'a;
 
 impl Broker {
     pub(super) fn start(disk: FaultDisk, mut model: Model, seed: u64) -> Self {
         model.now.monotonic_us += 1_000;
         let (mut node, _) = Node::start(disk, &model.config, model.now, false)
-            .unwrap_or_else(|(_, error)| panic!("the start was refused: {}", error.message));
+            .unwrap_or_else(|(_, error)| panic!("startup failed: {}", error.message));
         let left: Vec<String> = node.disk.paths().into_iter().filter(|path| path.contains("cleaned")).collect();
-        assert!(left.is_empty(), "a start leaves nothing of a cleaning: {left:?}");
+        assert!(left.is_empty(), "recovery left temporary files: {left:?}");
         let connection = node.connect();
         Self { node, connection, model, random: Random::new(seed) }
     }
@@ -171,16 +170,16 @@ impl Broker {
         self.node.send(self.connection, VERSION, &request);
     }
 
-    /// The offset that a produce request got.
+    /// Takes the next Produce response, if any, and returns its base offset.
     pub(super) fn produced(&mut self) -> Option<i64> {
         let reply = self.node.reply(self.connection)?;
         let response: ProduceResponse<'_> = decode(ApiKey::Produce, VERSION, &reply);
-        let answer = response.responses.first().unwrap().partition_responses.first().unwrap();
-        assert_eq!(answer.error_code, ErrorCode::NONE, "{:?}", answer.error_message);
-        Some(answer.base_offset)
+        let result = response.responses.first().unwrap().partition_responses.first().unwrap();
+        assert_eq!(result.error_code, ErrorCode::NONE, "{:?}", result.error_message);
+        Some(result.base_offset)
     }
 
-    /// Sends a batch and goes on until it is answered.
+    /// Produces a random batch and runs until it is acknowledged.
     pub(super) fn write(&mut self, partition: usize, keys: usize, probe: &mut Probe<'_>) {
         let state = &mut self.model.partitions[partition];
         let producer = self.random.chance(40).then(|| {
@@ -198,15 +197,15 @@ impl Broker {
             if let Some(base) = self.produced() {
                 break base;
             }
-            assert!(self.advance(probe), "somebody waits, and nothing is in flight: {:?}", self.node.messages);
+            assert!(self.advance(probe), "node is idle without a response: {:?}", self.node.messages);
         };
         let state = &mut self.model.partitions[partition];
         state.pending.clear();
-        assert_eq!(base, state.end, "offsets are given out in order");
+        assert_eq!(base, state.end, "offsets must be consecutive");
         state.acknowledge(&batch, base);
     }
 
-    /// Completes one disk step, which the probe sees before it happens.
+    /// Calls `probe`, then completes one disk step. Returns `false` if idle.
     pub(super) fn advance(&mut self, probe: &mut Probe<'_>) -> bool {
         if self.node.disk.in_flight() > 0 {
             probe(&self.node.disk, &self.model);
@@ -221,7 +220,7 @@ impl Broker {
         self.model.now = self.node.now;
     }
 
-    /// Lets the cleaner do all that it wants.
+    /// Advances time until the cleaner has had several chances to run.
     pub(super) fn clean(&mut self, probe: &mut Probe<'_>) {
         for _ in 0..6 {
             self.pass_ms(1_100);
@@ -229,7 +228,7 @@ impl Broker {
         }
     }
 
-    /// A random stretch of a history.
+    /// Runs a random produce and fetch workload.
     pub(super) fn run(&mut self, turns: usize, keys: usize, probe: &mut Probe<'_>) {
         for _ in 0..turns {
             let partition = self.random.below(PARTITIONS);
@@ -249,7 +248,6 @@ impl Broker {
         }
     }
 
-    /// What a fetch from an offset brings.
     pub(super) fn fetch(&mut self, partition: usize, from: i64, max_bytes: i32, probe: &mut Probe<'_>) -> Vec<Found> {
         let data = [FetchPartition {
             partition: partition as i32,
@@ -264,24 +262,23 @@ impl Broker {
             if let Some(reply) = self.node.reply(self.connection) {
                 break reply;
             }
-            assert!(self.advance(probe), "a fetch is answered: {:?}", self.node.messages);
+            assert!(self.advance(probe), "no fetch response: {:?}", self.node.messages);
         };
         let response: FetchResponse<'_> = decode(ApiKey::Fetch, VERSION, &reply);
-        let answer = response.responses.first().unwrap().partitions.first().unwrap();
-        assert_eq!(answer.error_code, ErrorCode::NONE, "from {from}: {:?}", self.node.messages);
-        let bytes: Vec<u8> = answer.records.map_or(vec![], |records| records.pieces().flatten().copied().collect());
+        let result = response.responses.first().unwrap().partitions.first().unwrap();
+        assert_eq!(result.error_code, ErrorCode::NONE, "from {from}: {:?}", self.node.messages);
+        let bytes: Vec<u8> = result.records.map_or(vec![], |records| records.pieces().flatten().copied().collect());
         let mut found: Vec<Found> = vec![];
         for batch in batches(&bytes) {
-            // What is sent from its place may be cut off at its end.
+            // A spliced response may end with a partial batch.
             let Ok(batch) = batch else { break };
             found.push(parse(&batch));
         }
-        assert!(from == answer.high_watermark || !found.is_empty(), "nothing at {from} of {}", answer.high_watermark);
-        assert!(found.first().is_none_or(|first| first.next > from), "it begins before what was asked for");
+        assert!(from == result.high_watermark || !found.is_empty(), "nothing at {from} of {}", result.high_watermark);
+        assert!(found.first().is_none_or(|first| first.next > from), "first batch ends before the fetch offset");
         found
     }
 
-    /// Everything in a partition.
     pub(super) fn read_all(&mut self, partition: usize) -> Vec<Found> {
         let logs = self.node.logs_of(TOPIC, partition as i32);
         let id = logs.find(TOPIC, partition as i32).unwrap();
@@ -294,11 +291,11 @@ impl Broker {
             assert!(all.last().zip(found.first()).is_none_or(|(before, next)| before.next <= next.base));
             all.extend(found);
         }
-        assert_eq!(next, end, "the last batch of a log stays, or its header");
+        assert_eq!(next, end, "compaction must keep the last batch or its header");
         all
     }
 
-    /// Holds what is there against what was promised. What is there becomes that.
+    /// Verifies all partitions against the model, adopting unacknowledged batches that survived.
     pub(super) fn check(&mut self) {
         for index in 0..PARTITIONS {
             self.check_partition(index);
@@ -318,7 +315,7 @@ impl Broker {
                 state.acknowledge(&batch, state.end);
             }
         }
-        assert_eq!(end, state.end, "nobody sent more");
+        assert_eq!(end, state.end, "log end exceeds the produced records");
         let found: BTreeMap<i64, Sent> = all.iter().flat_map(|found| found.records.iter().cloned()).collect();
         for (offset, record) in &found {
             assert_eq!(state.records.get(offset), Some(record), "partition {index} offset {offset}");
@@ -326,7 +323,7 @@ impl Broker {
         assert_eq!(view(found.values()), view(state.records.values()), "partition {index}");
     }
 
-    /// Fetches from every offset: the first batch that is there and ends behind it comes.
+    /// Checks that a fetch at any offset returns the first remaining batch that ends after it.
     pub(super) fn check_every_offset(&mut self) {
         for index in 0..PARTITIONS {
             let all = self.read_all(index);
@@ -339,7 +336,7 @@ impl Broker {
         }
     }
 
-    /// Each producer repeats itself, is recognised, and goes on.
+    /// Checks that each producer's last batch is deduplicated and its next sequence accepted.
     pub(super) fn check_producers(&mut self) {
         for index in 0..PARTITIONS {
             for (batch, offset) in self.model.partitions[index].producers.clone().into_values() {
@@ -355,7 +352,7 @@ impl Broker {
                 let base = state.end;
                 state.next_sequences.insert(id, sequence + next.records.len() as i32);
                 state.acknowledge(&next, base);
-                assert_eq!(self.produced(), Some(base), "the producer goes on: {:?}", self.node.messages);
+                assert_eq!(self.produced(), Some(base), "next sequence: {:?}", self.node.messages);
             }
         }
     }
@@ -363,11 +360,10 @@ impl Broker {
     pub(super) fn stop(&mut self, probe: &mut Probe<'_>) -> FaultDisk {
         self.node.stop();
         while self.advance(probe) {}
-        assert!(self.node.has_stopped(), "a stop comes to its end: {:?}", self.node.messages);
+        assert!(self.node.has_stopped(), "shutdown must complete: {:?}", self.node.messages);
         self.node.disk.kill(1)
     }
 
-    /// Nothing is damaged, so nobody should have to read about it.
     pub(super) fn nobody_complains(&self) {
         let is_bad = |(level, _): &&(LogLevel, String)| matches!(level, LogLevel::Error | LogLevel::Warn);
         let complaints: Vec<_> = self.node.messages.iter().filter(is_bad).collect();
@@ -393,11 +389,11 @@ impl Partition {
     }
 }
 
-/// Holds a disk on which something ended against what was promised; `thoroughly` goes on from there.
+/// Recovers a crashed disk and verifies it. With `thoroughly`, also writes, compacts and restarts.
 pub(super) fn check(disk: FaultDisk, model: Model, seed: u64, thoroughly: bool) {
     let mut broker = Broker::start(disk, model, seed);
     for state in &mut broker.model.partitions {
-        // Who did not get an answer does not know where its sequence stands: it is not gone on with.
+        // Drop producers with an unacknowledged batch, whose next sequence is unknown.
         for batch in &state.pending {
             if let Some((id, _)) = batch.producer {
                 state.producers.remove(&id);
@@ -442,7 +438,7 @@ impl Seen {
     }
 }
 
-/// A history with every kind of end of a process in it.
+/// Runs a workload with a clean shutdown, a kill and two power losses.
 pub(super) fn history(seed: u64, turns: usize, seen: &mut Seen, probe: &mut Probe<'_>) -> Broker {
     let mut broker = Broker::start(FaultDisk::new(BLOCK, seed), Model::new(seed), seed);
     broker.create(COMPACT);
