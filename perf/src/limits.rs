@@ -1,4 +1,4 @@
-//! Machine limits: single-core receive, send and synced-write throughput of bare io_uring loops.
+//! Machine limits: single-core receive, send and synced-write throughput of bare I/O loops.
 //!
 //! The loop and the other end of its loopback socket run on separate cores if possible. CPU time is reported for the
 //! loop's thread, and for the whole machine minus the other end.
@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
+use corelog_engine::runtime::backend::IoBackend;
 use corelog_engine::runtime::clock::thread_cpu_us;
 
 use crate::cost::{Sample, own_context_switches};
@@ -79,6 +80,7 @@ impl MachineLimits {
             workload: WORKLOAD.to_owned(),
             broker: "bare loop".to_owned(),
             started_ms: i64::try_from(started.as_millis()).unwrap_or(i64::MAX),
+            io_backend: IoBackend::detect().to_string(),
             machine: Machine::detect(),
             options: options.map(|(key, value)| (key.to_owned(), value)).into(),
             ..Outcome::default()

@@ -20,6 +20,8 @@ pub struct Outcome {
     pub workload: String,
     /// Broker name and, if known, version.
     pub broker: String,
+    /// `io_uring` or `epoll`. For a broker it is known only with `--broker-pid`, and otherwise empty.
+    pub io_backend: String,
     /// Guarantee of an acknowledgement: `on stable storage`, `written`, `in memory`, [`NEVER`], or empty if unknown.
     pub durability: String,
     /// Start time in Unix milliseconds.

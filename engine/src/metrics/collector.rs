@@ -27,7 +27,7 @@ pub struct HostFigures {
     pub counts: Counts,
     /// Thread CPU time in microseconds.
     pub cpu_us: u64,
-    /// Calls of `io_uring_enter`.
+    /// Calls of `io_uring_enter` or `epoll_wait`.
     pub ring_enters: u64,
     /// The I/O backend in use.
     pub io_backend: IoBackend,

@@ -74,7 +74,9 @@ pub(super) fn measure(limits: &MachineLimits, stop: &AtomicBool, file: &Prepared
 fn run(limits: &MachineLimits, stop: &AtomicBool, path: &Path, case: &Case) -> Result<Outcome> {
     pin_to_core(limits.pin);
     let to_error = Error::at_path(path);
-    let file = OpenOptions::new().write(true).custom_flags(OFlag::O_DIRECT.bits()).open(path).map_err(&to_error)?;
+    let open = |flags: OFlag| OpenOptions::new().write(true).custom_flags(flags.bits()).open(path);
+    // Like the broker, fall back to buffered writes.
+    let file = open(OFlag::O_DIRECT).or_else(|_| open(OFlag::empty())).map_err(&to_error)?;
     let mut ring = BareRing::new(file.into(), case.depth, case.size).map_err(&to_error)?;
     let mut latencies = Histogram::<u64>::new_with_bounds(1, LATENCY_MAX, 3).expect("valid bounds");
     let mut outcome = limits.outcome(case.name, "write", case.size);

@@ -29,6 +29,7 @@ pub(super) fn html(runs: &[Run]) -> String {
     for (name, text) in [
         ("workload", (|run| run.outcome.workload.clone()) as fn(&Run) -> String),
         ("broker", |run| run.outcome.broker.clone()),
+        ("I/O backend", |run| run.outcome.io_backend.clone()),
         ("acknowledged when", |run| run.outcome.durability.clone()),
         ("machine", |run| head::machine(&run.outcome.machine)),
         (

@@ -6,6 +6,9 @@ pub mod broker;
 
 use std::time::{Duration, Instant};
 
+use nix::libc;
+use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
+
 /// Upper bound of every wait. It is generous because one synced write can take long on a shared disk.
 pub const WAIT_MAX: Duration = Duration::from_secs(120);
 
@@ -39,4 +42,20 @@ pub fn poll<T>(timeout: Duration, mut probe: impl FnMut() -> Option<T>) -> Optio
         }
         std::thread::sleep(timeout.checked_sub(start.elapsed())?.min(Duration::from_millis(5)));
     }
+}
+
+/// Runs `work` on a thread whose io_uring system calls fail with `EPERM`, as under Docker's default seccomp profile.
+///
+/// Threads and processes started by `work` inherit the filter.
+pub fn without_io_uring<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    let calls = [libc::SYS_io_uring_setup, libc::SYS_io_uring_enter, libc::SYS_io_uring_register];
+    let rules = calls.map(|call| (call, Vec::new())).into();
+    let arch = std::env::consts::ARCH.try_into().expect("an architecture supported by seccompiler");
+    let filter = SeccompFilter::new(rules, SeccompAction::Allow, SeccompAction::Errno(libc::EPERM as u32), arch);
+    let program = filter.and_then(BpfProgram::try_from).expect("compile the seccomp filter");
+    let filtered = || {
+        seccompiler::apply_filter(&program).expect("install the seccomp filter");
+        work()
+    };
+    std::thread::scope(|scope| scope.spawn(filtered).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -163,7 +163,12 @@ fn shard_enters_only_its_own_ring() {
         }
     });
     let path = format!("/proc/{}/task/{}/syscall", broker.process_id(), thread.0);
-    let enter = libc::SYS_io_uring_enter.to_string();
+    #[cfg(target_arch = "x86_64")]
+    let epoll_wait = libc::SYS_epoll_wait;
+    #[cfg(not(target_arch = "x86_64"))]
+    let epoll_wait = libc::SYS_epoll_pwait;
+    let enter =
+        if broker.stdout().contains("I/O backend epoll") { epoll_wait } else { libc::SYS_io_uring_enter }.to_string();
     let (mut rings, mut enters) = (BTreeSet::new(), 0);
     while !requests.is_finished() {
         ptrace::syscall(thread.0, None).expect("ptrace");

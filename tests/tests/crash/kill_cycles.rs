@@ -37,3 +37,8 @@ fn kills_with_a_tiny_journal() {
 fn kills_with_a_small_journal() {
     run(world::small(), 2);
 }
+
+#[test]
+fn kills_without_io_uring() {
+    corelog_harness::without_io_uring(|| run(world::tiny(), 3));
+}

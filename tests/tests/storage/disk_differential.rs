@@ -11,6 +11,7 @@ use bytes::Bytes;
 use corelog_engine::net::listener::Listener;
 use corelog_engine::reactor::{Decide, Exit, HostConfig, run};
 use corelog_engine::runtime::disk::DirectDisk;
+use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
 use corelog_shard::io::{Action, DirEntry, Disk, Event, FileId, IoError, OpId, OpenMode, Step};
 use corelog_shard::types::Now;
@@ -26,6 +27,7 @@ const CHAINS: usize = 400;
 type Outcome = Result<Vec<Bytes>, (usize, i32)>;
 
 /// An I/O chain and its reference result.
+#[derive(Clone)]
 struct Played {
     steps: Vec<Step>,
     outcome: Outcome,
@@ -289,12 +291,12 @@ impl Decide for Player {
     }
 }
 
-fn play_on_ring(root: &Path, script: Script, seed: u64) {
+fn play_on_ring(root: &Path, script: Script, seed: u64, features: Features) {
     let stop = Stop::new().unwrap();
     let player = Player { script: script.into_iter(), expected: None, op: 0, seed, stop: stop.handle() };
     let listener = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let files = DirectDisk::create(root).unwrap().into_files();
-    let exit = run(HostConfig::default(), listener, files, player, stop, |_| {}).unwrap();
+    let exit = run(HostConfig { features, ..HostConfig::default() }, listener, files, player, stop, |_| {}).unwrap();
     assert!(matches!(exit, Exit::Stopped(_)), "{exit:?}");
 }
 
@@ -338,7 +340,10 @@ fn simulated_disk_matches_real_files() {
         let expected = real_tree(&called);
         assert_eq!(difference(&expected, &simulated_tree(&mut stepped)), None, "seed {seed}");
         assert_eq!(difference(&expected, &simulated_tree(&mut chained)), None, "seed {seed}, chains");
-        play_on_ring(&ringed, script, seed);
+        let epoll = folder.path().join("epoll");
+        corelog_harness::without_io_uring(|| play_on_ring(&epoll, script.clone(), seed, Features::EPOLL));
+        assert_eq!(difference(&expected, &real_tree(&epoll)), None, "seed {seed}, epoll");
+        play_on_ring(&ringed, script, seed, Features::NEWEST);
         assert_eq!(difference(&expected, &real_tree(&ringed)), None, "seed {seed}, on the ring");
     }
     let seen: Vec<i32> = errors.keys().copied().collect();

@@ -12,6 +12,7 @@ mod compare;
 mod dump;
 mod groups;
 mod outages;
+mod startup;
 
 use broker::{corelog, text};
 use cluster::*;

@@ -1,8 +1,4 @@
-//! Several hosts in one process: connections among them, messages between them, and hosts that stall, fail or stop.
-
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
-mod echo;
+//! Multi-shard nodes: connection distribution, cross-shard messages, stalls, failures and shutdown.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::ErrorKind;
@@ -11,6 +7,7 @@ use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use crate::echo::{Client, HEAD, request};
 use bytes::Bytes;
 use corelog_engine::net::listener::Listener;
 use corelog_engine::node::{self, Member};
@@ -18,38 +15,37 @@ use corelog_engine::reactor::{Counts, Decide, Exit, HostConfig};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
+use corelog_harness::wait_until;
 use corelog_shard::io::{Action, Disk, Event, FileId, OpId, OpenMode, Piece, Step};
 use corelog_shard::types::{ConnectionId, Now, ShardId, ShardTopology};
-use echo::{Client, HEAD, Random, request};
 
 const MIB: usize = 1 << 20;
 
-/// What shards say to one another here.
 enum Message {
-    /// Send the frame back; the number counts what this shard has asked that one.
-    Ask {
+    /// Requests an echo. `number` is the sequence number for this pair of shards.
+    Request {
         number: u64,
         connection: ConnectionId,
         frame: Bytes,
     },
-    Answer {
+    Response {
         number: u64,
         connection: ConnectionId,
         frame: Bytes,
     },
-    /// The sender has told its clients everything.
+    /// The sender has no outstanding requests.
     Done,
 }
 
-/// Where a shard waits when it was asked to stall.
+/// Blocks a shard's thread to simulate a stall.
 #[derive(Default)]
-struct Gate {
-    /// Whether somebody waits, and whether it is open.
+struct Stall {
+    /// Whether a shard is blocked, and whether it has been released.
     state: Mutex<(bool, bool)>,
     changed: Condvar,
 }
 
-impl Gate {
+impl Stall {
     fn pass(&self) {
         let mut state = self.state.lock().unwrap();
         state.0 = true;
@@ -67,21 +63,21 @@ impl Gate {
     }
 }
 
-/// Answers requests by their command, some of them through other shards.
+/// Echoes requests, optionally through another shard.
 struct Relay {
     seat: ShardTopology,
-    gate: Arc<Gate>,
+    stall: Arc<Stall>,
     open: BTreeMap<ConnectionId, ()>,
     closed: u64,
-    /// How many were asked of each shard and are not answered.
-    asked: u64,
-    /// The next number for each shard, and the next that is expected of it.
+    /// Outstanding cross-shard requests.
+    outstanding: u64,
+    /// Sequence numbers per shard: next to send, next expected request, next expected response.
     next: Vec<u64>,
     expected: Vec<u64>,
     answers: Vec<u64>,
     free: u64,
     stopping: bool,
-    said_done: bool,
+    sent_done: bool,
     done: u32,
     outbox: VecDeque<Message>,
 }
@@ -89,20 +85,20 @@ struct Relay {
 type Actions = Vec<Action>;
 
 impl Relay {
-    fn new(seat: ShardTopology, gate: &Arc<Gate>) -> Self {
+    fn new(seat: ShardTopology, stall: &Arc<Stall>) -> Self {
         let zeros = vec![0; seat.shards as usize];
         Self {
             seat,
-            gate: Arc::clone(gate),
+            stall: Arc::clone(stall),
             open: BTreeMap::new(),
             closed: 0,
-            asked: 0,
+            outstanding: 0,
             next: zeros.clone(),
             expected: zeros.clone(),
             answers: zeros,
             free: 0,
             stopping: false,
-            said_done: false,
+            sent_done: false,
             done: 0,
             outbox: VecDeque::new(),
         }
@@ -117,7 +113,7 @@ impl Relay {
         assert!(self.free > 0 && self.open.contains_key(&connection));
         match frame[0] {
             b'E' => Self::reply(actions, connection, frame),
-            // Echo through this shard.
+            // Echo through the shard in the second byte.
             b'A' => {
                 let to = ShardId(u16::from(frame[1]) % self.seat.shards as u16);
                 if to == self.seat.me {
@@ -125,11 +121,11 @@ impl Relay {
                 }
                 let number = &mut self.next[usize::from(to.0)];
                 actions.push(Action::Send { to });
-                self.outbox.push_back(Message::Ask { number: *number, connection, frame });
+                self.outbox.push_back(Message::Request { number: *number, connection, frame });
                 *number += 1;
-                self.asked += 1;
+                self.outstanding += 1;
             }
-            // Who answers, how many connections it has, how many it had, the free space.
+            // See `query`.
             b'Q' => {
                 let numbers = [u64::from(self.seat.me.0), self.open.len() as u64, self.closed, self.free];
                 let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_be_bytes()).collect();
@@ -141,7 +137,7 @@ impl Relay {
                 let read = Step::Read { file, offset: 0, len: 4096 };
                 actions.push(Action::Io { op: OpId(connection.0), steps: vec![read].into() });
             }
-            b'G' => self.gate.pass(),
+            b'G' => self.stall.pass(),
             b'F' => actions.push(Action::Fatal { message: format!("shard {} was asked to", self.seat.me.0) }),
             b'X' => panic!("asked to"),
             b'T' => actions.push(Action::Stopped),
@@ -152,17 +148,17 @@ impl Relay {
     fn message(&mut self, from: ShardId, message: Message, actions: &mut Actions) {
         let index = usize::from(from.0);
         match message {
-            Message::Ask { number, connection, frame } => {
+            Message::Request { number, connection, frame } => {
                 assert_eq!((connection.shard(), number), (from, self.expected[index]), "once and in order");
                 self.expected[index] += 1;
-                let message = Message::Answer { number, connection, frame };
+                let message = Message::Response { number, connection, frame };
                 actions.push(Action::Send { to: from });
                 self.outbox.push_back(message);
             }
-            Message::Answer { number, connection, frame } => {
+            Message::Response { number, connection, frame } => {
                 assert_eq!((connection.shard(), number), (self.seat.me, self.answers[index]), "once and in order");
                 self.answers[index] += 1;
-                self.asked -= 1;
+                self.outstanding -= 1;
                 Self::reply(actions, connection, frame);
             }
             Message::Done => self.done += 1,
@@ -198,17 +194,16 @@ impl Decide for Relay {
         }
     }
 
-    /// A shard has stopped when everything that it asked is answered, and all others say the same: they ask it nothing
-    /// any more.
+    /// Stops once no shard has outstanding requests.
     fn end_of_turn(&mut self, _now: Now, actions: &mut Actions) {
-        if self.stopping && self.asked == 0 && !self.said_done {
-            self.said_done = true;
+        if self.stopping && self.outstanding == 0 && !self.sent_done {
+            self.sent_done = true;
             for to in self.seat.others() {
                 actions.push(Action::Send { to });
                 self.outbox.push_back(Message::Done);
             }
         }
-        if self.said_done && self.done == self.seat.shards - 1 {
+        if self.sent_done && self.done == self.seat.shards - 1 {
             actions.push(Action::Stopped);
         }
     }
@@ -223,7 +218,7 @@ struct Node {
     address: SocketAddr,
     handle: StopHandle,
     thread: JoinHandle<Exit>,
-    gate: Arc<Gate>,
+    stall: Arc<Stall>,
     data: tempfile::TempDir,
 }
 
@@ -241,9 +236,9 @@ impl Node {
             std::fs::write(data.path().join(&path), format!("{:4096}", seat.me.0)).unwrap();
             disk.run(Step::Open { file: FileId(u64::from(seat.me.0) << 48 | 1), path, mode: OpenMode::READ }).unwrap();
         }
-        let gate = Arc::new(Gate::default());
+        let stall = Arc::new(Stall::default());
         let files = disk.into_files().split(shards as usize).unwrap();
-        let member = |(seat, files)| Member { decide: Relay::new(seat, &gate), files, cpu: None };
+        let member = |(seat, files)| Member { decide: Relay::new(seat, &stall), files, cpu: None };
         let members = ShardTopology::all(shards).zip(files).map(member).collect();
         let (ready, is_ready) = mpsc::channel();
         let stop = Stop::new().unwrap();
@@ -251,7 +246,7 @@ impl Node {
         let thread = std::thread::spawn(move || {
             node::run(config, listener, members, stop, |address| ready.send(address).unwrap()).unwrap()
         });
-        Self { address: is_ready.recv().unwrap(), handle, thread, gate, data }
+        Self { address: is_ready.recv().unwrap(), handle, thread, stall, data }
     }
 
     fn connect(&self) -> Client {
@@ -271,9 +266,9 @@ impl Node {
     }
 }
 
-/// Who answers, how many connections it has, how many it had, the free space.
+/// Returns the connection's shard id, its open and closed connection counts, and the free space.
 fn query(client: &mut Client) -> [u64; 4] {
-    let answer = client.ask(&request(b'Q', HEAD));
+    let answer = client.call(&request(b'Q', HEAD));
     [0, 1, 2, 3].map(|index| u64::from_be_bytes(answer[index * 8..][..8].try_into().unwrap()))
 }
 
@@ -284,13 +279,13 @@ fn through(shard: u8, len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn connections_are_spread_evenly_and_each_stays_with_its_shard() {
+fn connections_are_balanced_and_sticky() {
     for shards in [1, 2, 3] {
         let node = Node::start(shards);
         let mut counts = vec![0; shards as usize];
         let mut connect = || {
             let mut client = node.connect();
-            // Its shard has taken it in before the next one comes.
+            // The round trip registers the connection before the next one arrives.
             counts[query(&mut client)[0] as usize] += 1;
             client
         };
@@ -299,19 +294,21 @@ fn connections_are_spread_evenly_and_each_stays_with_its_shard() {
             assert_eq!(query(&mut clients[index])[0], query(&mut clients[index % shards as usize])[0]);
         }
         assert!(counts.iter().all(|count| *count == 30 / shards), "{counts:?}");
-        // Those of one shard go; the next ones come to it.
+        // Close the connections of shard 0. New ones must go there.
         clients.retain_mut(|client| query(client)[0] != 0);
         let mut client = node.connect();
-        let start = Instant::now();
-        while query(&mut client)[2] < u64::from(30 / shards) {
-            assert!(start.elapsed() < Duration::from_secs(20));
-            client = node.connect();
-        }
+        wait_until("shard 0 gets a new connection", || {
+            let done = query(&mut client)[2] >= u64::from(30 / shards);
+            if !done {
+                client = node.connect();
+            }
+            done
+        });
         assert_eq!(query(&mut client)[0], 0);
         let free = nix::sys::statvfs::statvfs(node.data.path()).unwrap();
         let free = free.blocks_available() * free.fragment_size();
-        let told = query(&mut client)[3];
-        assert!(told > free / 2 && told < 2 * free, "{told} of {free}");
+        let reported = query(&mut client)[3];
+        assert!(reported > free / 2 && reported < 2 * free, "{reported} of {free}");
         node.stop();
     }
 }
@@ -320,14 +317,14 @@ fn connections_are_spread_evenly_and_each_stays_with_its_shard() {
 fn every_shard_has_its_own_open_files() {
     let node = Node::start(3);
     let mut clients: Vec<_> = (0..3).map(|_| node.connect()).collect();
-    let mut seen: Vec<_> = clients.iter_mut().map(|client| client.ask(&request(b'R', HEAD))).collect();
+    let mut seen: Vec<_> = clients.iter_mut().map(|client| client.call(&request(b'R', HEAD))).collect();
     seen.sort();
     let expected: Vec<_> = (0..3).map(|shard| format!("{shard:4096}").into_bytes()).collect();
     assert!(seen == expected, "each has read its own");
     node.stop();
 }
 
-/// The expectations of order and number are in [`Relay`].
+/// [`Relay`] asserts the sequence numbers.
 #[test]
 fn messages_under_load_arrive_once_and_in_order() {
     for features in Features::ALL {
@@ -339,23 +336,23 @@ fn messages_under_load_arrive_once_and_in_order() {
                 scope.spawn(move || {
                     let mut client = node.connect();
                     let mut sender = Client(client.0.try_clone().unwrap());
-                    let mut random = Random(number);
+                    let mut random = fastrand::Rng::with_seed(number);
                     let frames: Vec<_> = (0..requests)
-                        .map(|_| through(random.below(3) as u8, HEAD + [10, 300, 20_000][random.below(3)]))
+                        .map(|_| through(random.usize(..3) as u8, HEAD + [10, 300, 20_000][random.usize(..3)]))
                         .collect();
                     std::thread::scope(|scope| {
                         scope.spawn(|| frames.iter().for_each(|frame| sender.send(frame)));
-                        // Answers of different shards overtake one another.
+                        // Responses through different shards may be reordered.
                         let mut got: Vec<_> = frames.iter().map(|_| client.receive()).collect();
                         let mut frames = frames.clone();
                         got.sort();
                         frames.sort();
                         assert!(got == frames);
                     });
-                    // One at a time: each wakes a host that sleeps.
+                    // One at a time, so that each request wakes a sleeping reactor.
                     for index in 0..requests / 10 {
                         let frame = through(index as u8, HEAD);
-                        assert_eq!(client.ask(&frame), frame);
+                        assert_eq!(client.call(&frame), frame);
                     }
                 });
             }
@@ -365,7 +362,7 @@ fn messages_under_load_arrive_once_and_in_order() {
 }
 
 #[test]
-fn large_requests_of_all_shards_share_one_budget() {
+fn frame_budget_is_node_wide() {
     let config = HostConfig { frame_memory_bytes: 24 * MIB, request_bytes_max: 10 * MIB, ..HostConfig::default() };
     let node = Node::start_with(2, config);
     std::thread::scope(|scope| {
@@ -374,7 +371,7 @@ fn large_requests_of_all_shards_share_one_budget() {
             scope.spawn(move || {
                 let mut client = node.connect();
                 let mut sender = Client(client.0.try_clone().unwrap());
-                // Half of them are let go of by another shard than the one that received them.
+                // Some frames pass through another shard before they are freed.
                 let frame = through(number % 2, 8 * MIB);
                 std::thread::scope(|scope| {
                     scope.spawn(|| (0..3).for_each(|_| sender.send(&frame)));
@@ -387,7 +384,7 @@ fn large_requests_of_all_shards_share_one_budget() {
 }
 
 #[test]
-fn too_many_connections_are_refused_wherever_they_are() {
+fn connection_limit_is_node_wide() {
     let config = HostConfig { connections_max: 10, ..HostConfig::default() };
     let node = Node::start_with(3, config);
     let mut clients = Vec::new();
@@ -398,40 +395,31 @@ fn too_many_connections_are_refused_wherever_they_are() {
     }
     assert!(node.connect().is_closed());
     clients.pop();
-    let start = Instant::now();
-    let refused = loop {
+    wait_until("a connection is admitted again", || {
         let mut client = node.connect();
-        client.0.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-        let mut length = 8u32.to_be_bytes().to_vec();
-        length.extend(request(b'E', 8));
-        if std::io::Write::write_all(&mut client.0, &length).is_ok()
+        let frame = [&8u32.to_be_bytes()[..], &request(b'E', 8)].concat();
+        std::io::Write::write_all(&mut client.0, &frame).is_ok()
             && std::io::Read::read(&mut client.0, &mut [0; 12]).is_ok_and(|count| count > 0)
-        {
-            clients.push(client);
-            break 1;
-        }
-        assert!(start.elapsed() < Duration::from_secs(20), "there is room again");
-    };
-    assert!(node.stop().connections.refused >= refused);
+    });
+    assert!(node.stop().connections.refused >= 1);
 }
 
 #[test]
-fn a_stalled_shard_keeps_nobody_else_from_being_served() {
+fn stalled_shard_does_not_block_others() {
     let node = Node::start(2);
     let mut first = node.connect();
     let mut second = node.connect();
     assert_ne!(query(&mut first)[0], query(&mut second)[0]);
     let other = query(&mut second)[0];
     first.send(&request(b'G', HEAD));
-    node.gate.await_waiter();
-    // Messages to it wait; what does not need it does not.
+    node.stall.await_waiter();
+    // Only requests that need the stalled shard wait.
     let waiting = through(1 - other as u8, 100);
     second.send(&waiting);
     for size in [20, 50_000] {
-        assert_eq!(second.ask(&request(b'E', size)), request(b'E', size));
+        assert_eq!(second.call(&request(b'E', size)), request(b'E', size));
     }
-    // A few connections are given to it before it is known that it does not run. None is afterwards; who waits long then
-    // does so because the machine is busy.
+    // A few connections go to the stalled shard before the stall is detected. The bound also allows for a busy machine.
     let start = Instant::now();
     let (mut served, mut unlucky) = (0, Vec::new());
     while served < 100 {
@@ -445,8 +433,8 @@ fn a_stalled_shard_keeps_nobody_else_from_being_served() {
         }
         assert!(start.elapsed() < Duration::from_secs(60), "{served} served, {} not", unlucky.len());
     }
-    assert!(unlucky.len() <= 20, "{} connections were given to a shard that does not run", unlucky.len());
-    node.gate.open();
+    assert!(unlucky.len() <= 20, "{} connections went to the stalled shard", unlucky.len());
+    node.stall.open();
     assert_eq!(second.receive(), waiting);
     for mut client in unlucky {
         client.0.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
@@ -456,28 +444,28 @@ fn a_stalled_shard_keeps_nobody_else_from_being_served() {
 }
 
 #[test]
-fn a_stop_with_messages_in_flight_answers_them() {
+fn shutdown_completes_cross_shard_requests() {
     let node = Node::start(3);
     let address = node.address;
     let mut clients: Vec<_> = (0..9).map(|_| node.connect()).collect();
     for client in &mut clients {
-        assert_eq!(client.ask(&through(0, 50)).len(), 50);
+        assert_eq!(client.call(&through(0, 50)).len(), 50);
         (0..200).for_each(|index| client.send(&through(index as u8, 1_000)));
     }
     node.handle.stop();
     let stopped = std::thread::spawn(move || node.exit());
     for client in &mut clients {
-        // Whatever was read before the stop is answered, to the last byte of the last answer.
+        // Every response must be complete.
         let mut bytes = Vec::new();
         let _ = std::io::Read::read_to_end(&mut client.0, &mut bytes);
-        assert_eq!(bytes.len() % 1_004, 0, "half an answer");
+        assert_eq!(bytes.len() % 1_004, 0, "truncated response");
     }
     assert!(matches!(stopped.join().unwrap(), Exit::Stopped(_)));
     assert_eq!(TcpStream::connect(address).unwrap_err().kind(), ErrorKind::ConnectionRefused);
 }
 
 #[test]
-fn one_shard_that_cannot_go_on_ends_the_node() {
+fn fatal_error_ends_the_node() {
     for shards in [1, 2, 3] {
         let node = Node::start(shards);
         let mut clients: Vec<_> = (0..shards).map(|_| node.connect()).collect();
@@ -491,20 +479,20 @@ fn one_shard_that_cannot_go_on_ends_the_node() {
 }
 
 #[test]
-fn a_shard_that_fails_ends_the_node_although_another_one_is_stalled() {
+fn fatal_error_does_not_wait_for_stalled_shards() {
     let node = Node::start(2);
     let (mut first, mut second) = (node.connect(), node.connect());
     query(&mut second);
     first.send(&request(b'G', HEAD));
-    node.gate.await_waiter();
+    node.stall.await_waiter();
     second.send(&request(b'F', HEAD));
-    let gate = Arc::clone(&node.gate);
+    let stall = Arc::clone(&node.stall);
     assert!(matches!(node.exit(), Exit::Fatal { .. }));
-    gate.open();
+    stall.open();
 }
 
 #[test]
-fn a_thread_that_panics_ends_the_node() {
+fn panic_ends_the_node() {
     let node = Node::start(2);
     node.connect().send(&request(b'X', HEAD));
     match node.exit() {

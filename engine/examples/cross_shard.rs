@@ -1,7 +1,7 @@
-//! What a message to another shard costs: `cargo run --release -p corelog-engine --example hop -- [BALLS]`.
+//! Measures cross-shard messaging: `cargo run --release -p corelog-engine --example cross_shard -- [IN_FLIGHT]`.
 //!
-//! Two hosts on cores 0 and 1 throw balls to one another, each of them back as soon as it comes. One ball: both sleep
-//! between any two messages, so each hop wakes the other. Many balls: both are awake, and a batch carries several.
+//! Two reactors on cores 0 and 1 echo messages to each other. With one message in flight, every hop wakes a sleeping
+//! reactor. With many, both stay awake and messages are batched.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -31,7 +31,7 @@ struct Player {
     stopping: bool,
 }
 
-/// What is thrown: about as large as what shards say to one another.
+/// About the size of a real cross-shard message.
 struct Ball([u64; 12]);
 
 impl Decide for Player {
@@ -95,7 +95,7 @@ fn main() -> Fallible<()> {
     let hops = HOPS.load(Ordering::Relaxed) as f64;
     let Exit::Stopped(counts) = exit else { return Err("a shard failed".into()) };
     println!(
-        "{balls} balls: {:.0} hops/s, {:.2} us of CPU a hop, {:.2} hops a turn, {:.2} sleeps a hop",
+        "{balls} in flight: {:.0} hops/s, {:.2} us CPU/hop, {:.2} hops/iteration, {:.2} sleeps/hop",
         hops / begun.elapsed().as_secs_f64(),
         cpu / hops,
         hops / counts.turns as f64,

@@ -1,7 +1,5 @@
 //! Admin HTTP endpoints with running, stalled and stopped shards, and with misbehaving clients.
 
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
-
 use std::convert::Infallible;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -153,9 +151,13 @@ fn has(page: &str, line: &str) -> bool {
 
 #[test]
 fn busy_and_idle_shards_respond() {
-    for (shards, features) in
-        [(1, Features::NEWEST), (1, Features::OLDEST), (3, Features::NEWEST), (3, Features::OLDEST)]
-    {
+    for (shards, features) in [
+        (1, Features::NEWEST),
+        (1, Features::OLDEST),
+        (3, Features::NEWEST),
+        (3, Features::OLDEST),
+        (3, Features::EPOLL),
+    ] {
         let (panel, server) = server(shards as usize);
         let node = Node::start(shards, features, &panel);
         let mut turns = 0;

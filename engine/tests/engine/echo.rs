@@ -1,9 +1,6 @@
-//! A host with a stand-in for the shard, and clients for it.
+//! Test support: a reactor running an echo state machine, and a blocking client.
 //!
-//! A request is a command byte, seven bytes that nobody reads, and what the command needs; see [`Echo`].
-
-#![allow(dead_code, reason = "each test program uses a part")]
-#![allow(clippy::unwrap_used, reason = "a test may panic")]
+//! A request is a command byte, seven bytes of padding and the command's arguments; see [`Echo`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -21,24 +18,24 @@ use corelog_shard::io::{Action, Event, FileId, FileRange, OpId, OpenMode, Piece,
 use corelog_shard::types::{ConnectionId, Now};
 use corelog_wire::buffer::AlignedBuf;
 
-/// Bytes in front of what a command needs.
+/// Length of the command byte and padding.
 pub(crate) const HEAD: usize = 8;
 const FILE: FileId = FileId(1);
 const BLOCK: usize = 4096;
-/// The file in the data directory from which parts are sent.
+/// The file that ranges are spliced from.
 pub(crate) const SEGMENT: &str = "segment";
-/// What stands between two parts.
-pub(crate) const BETWEEN: &[u8] = &[b'|'; 300];
+/// Separator sent after each file range.
+pub(crate) const SEPARATOR: &[u8] = &[b'|'; 300];
 
-/// Answers every request by its command.
+/// Responds to each request according to its command byte.
 #[derive(Default)]
 pub(crate) struct Echo {
     open: BTreeSet<ConnectionId>,
     paused: BTreeMap<ConnectionId, u64>,
     held: Vec<(ConnectionId, Bytes)>,
     writes: BTreeMap<OpId, (ConnectionId, Bytes)>,
-    /// Answers that wait for their files to be open.
-    lending: BTreeMap<OpId, (ConnectionId, Vec<FileRange>)>,
+    /// Responses waiting for their files to open.
+    splicing: BTreeMap<OpId, (ConnectionId, Vec<FileRange>)>,
     /// Files that could not be sent.
     failed: u64,
     ops: u64,
@@ -56,7 +53,7 @@ impl Echo {
     }
 
     fn frame(&mut self, now: Now, connection: ConnectionId, frame: Bytes, actions: &mut Vec<Action>) {
-        assert!(self.free > 0, "the free space is told before the first frame");
+        assert!(self.free > 0, "FreeSpace must precede the first frame");
         assert!(self.open.contains(&connection), "a frame of a connection that is not open");
         assert!(!self.paused.contains_key(&connection), "a frame of a paused connection");
         match frame[0] {
@@ -67,7 +64,7 @@ impl Echo {
                 let pieces = (0..frame.len()).step_by(10).map(|at| frame.slice(at..frame.len().min(at + 10))).collect();
                 Self::reply(actions, connection, pieces);
             }
-            // So many zeros.
+            // Respond with the given number of zeros.
             b'B' => {
                 let count = u32::from_be_bytes(frame[HEAD..HEAD + 4].try_into().unwrap()) as usize;
                 let mebibyte = Bytes::from(vec![0; 1 << 20]);
@@ -79,15 +76,15 @@ impl Echo {
                 Self::reply(actions, connection, vec![frame]);
                 actions.push(Action::Close(connection));
             }
-            // Echo, and take nothing for 10 ms.
+            // Echo, then pause input for 10 ms.
             b'P' => {
                 Self::reply(actions, connection, vec![frame]);
                 actions.push(Action::PauseInput(connection));
                 self.paused.insert(connection, now.monotonic_us + 10_000);
             }
-            // Echo when asked to stop.
+            // Echo at shutdown.
             b'H' => self.held.push((connection, frame)),
-            // How many connections are open, how many have closed, how many requests are held, how many files failed.
+            // Report open and closed connections, held requests and failed files.
             b'Q' => {
                 let numbers = [self.open.len() as u64, self.closed, self.held.len() as u64, self.failed];
                 let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_be_bytes()).collect();
@@ -105,7 +102,7 @@ impl Echo {
                 self.writes.insert(OpId(self.ops), (connection, frame));
                 actions.push(Action::Io { op: OpId(self.ops), steps: steps.into() });
             }
-            // These parts of the segment, with something between them.
+            // Splice the given ranges of the segment.
             b'S' => {
                 let mut ranges = Vec::new();
                 let mut steps = Vec::new();
@@ -117,7 +114,7 @@ impl Echo {
                     ranges.push(FileRange { file, position, len });
                     steps.push(Step::Open { file, path: SEGMENT.into(), mode: OpenMode::READ_BUFFERED });
                 }
-                self.lending.insert(OpId(self.ops), (connection, ranges));
+                self.splicing.insert(OpId(self.ops), (connection, ranges));
                 actions.push(Action::Io { op: OpId(self.ops), steps: steps.into() });
             }
             b'F' => actions.push(Action::Fatal { message: "asked to".into() }),
@@ -140,17 +137,17 @@ impl Decide for Echo {
             }
             Event::Frame { connection, frame } => self.frame(now, connection, frame, actions),
             Event::ReplyFailed { connection, .. } => {
-                assert!(self.open.contains(&connection), "told before the connection closes");
+                assert!(self.open.contains(&connection), "ReplyFailed must precede ConnectionClosed");
                 self.failed += 1;
             }
-            Event::Completed { op, result } if self.lending.contains_key(&op) => {
+            Event::Completed { op, result } if self.splicing.contains_key(&op) => {
                 result.expect("the segment is there");
-                let (connection, ranges) = self.lending.remove(&op).unwrap();
-                let len: usize = ranges.iter().map(|range| range.len + BETWEEN.len()).sum();
+                let (connection, ranges) = self.splicing.remove(&op).unwrap();
+                let len: usize = ranges.iter().map(|range| range.len + SEPARATOR.len()).sum();
                 let mut pieces =
                     Pieces::from_iter([Piece::Memory(Bytes::copy_from_slice(&(len as u32).to_be_bytes()))]);
                 for range in ranges {
-                    pieces.extend([Piece::File(range), Piece::Memory(Bytes::from_static(BETWEEN))]);
+                    pieces.extend([Piece::File(range), Piece::Memory(Bytes::from_static(SEPARATOR))]);
                 }
                 actions.push(Action::Reply { connection, pieces });
             }
@@ -189,15 +186,15 @@ impl Decide for Echo {
     }
 }
 
-/// A running host.
-pub(crate) struct Host {
+/// A reactor running on its own thread.
+pub(crate) struct EchoServer {
     pub(crate) address: SocketAddr,
     pub(crate) handle: StopHandle,
     thread: JoinHandle<Exit>,
     data: tempfile::TempDir,
 }
 
-impl Host {
+impl EchoServer {
     pub(crate) fn start(config: HostConfig) -> Self {
         Self::start_on(config, Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap())
     }
@@ -231,12 +228,12 @@ impl Host {
         Client::new(self.address)
     }
 
-    /// Waits for the end.
+    /// Waits for the reactor to exit.
     pub(crate) fn exit(self) -> Exit {
         self.thread.join().unwrap()
     }
 
-    /// Asks it to stop, and waits.
+    /// Shuts down and returns the counters.
     pub(crate) fn stop(self) -> Counts {
         self.handle.stop();
         match self.exit() {
@@ -271,35 +268,29 @@ impl Client {
         frame
     }
 
-    pub(crate) fn ask(&mut self, frame: &[u8]) -> Vec<u8> {
+    pub(crate) fn call(&mut self, frame: &[u8]) -> Vec<u8> {
         self.send(frame);
         self.receive()
     }
 
-    /// Open and closed connections and held requests, as the shard knows them.
+    /// Returns the numbers of open connections, closed connections and held requests.
     pub(crate) fn counts(&mut self) -> [u64; 3] {
-        let answer = self.ask(&request(b'Q', HEAD));
+        let answer = self.call(&request(b'Q', HEAD));
         [0, 1, 2].map(|index| u64::from_be_bytes(answer[index * 8..][..8].try_into().unwrap()))
     }
 
-    /// How many files could not be sent to their end.
+    /// Returns the number of failed file ranges.
     pub(crate) fn failed(&mut self) -> u64 {
-        u64::from_be_bytes(self.ask(&request(b'Q', HEAD))[24..32].try_into().unwrap())
+        u64::from_be_bytes(self.call(&request(b'Q', HEAD))[24..32].try_into().unwrap())
     }
 
-    /// Asks until the shard's counts are as wanted.
+    /// Polls [`Self::counts`] until `wanted` holds.
+    #[track_caller]
     pub(crate) fn await_counts(&mut self, wanted: impl Fn([u64; 3]) -> bool) {
-        let start = std::time::Instant::now();
-        loop {
-            let counts = self.counts();
-            if wanted(counts) {
-                return;
-            }
-            assert!(start.elapsed() < Duration::from_secs(60), "still {counts:?}");
-        }
+        corelog_harness::wait_until("the connection counts match", || wanted(self.counts()));
     }
 
-    /// Whether the host has closed the connection; waits for it.
+    /// Blocks on a read and returns whether the connection was closed.
     pub(crate) fn is_closed(&mut self) -> bool {
         match self.0.read(&mut [0; 1]) {
             Ok(count) => count == 0,
@@ -308,23 +299,13 @@ impl Client {
     }
 }
 
-/// A request of `len` bytes with this command and recognisable bytes behind it.
+/// Builds a request of `len` bytes: the command, then a fixed pattern.
 pub(crate) fn request(command: u8, len: usize) -> Vec<u8> {
     let pattern: Vec<u8> = (0..len.min(65_521)).map(|index| (index * 31 + index / 251) as u8).collect();
     let mut frame = pattern.repeat(len.div_ceil(pattern.len()));
     frame.truncate(len);
     frame[0] = command;
     frame
-}
-
-/// A reproducible source of numbers.
-pub(crate) struct Random(pub(crate) u64);
-
-impl Random {
-    pub(crate) fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) as usize % bound
-    }
 }
 
 /// The resident memory of this process in bytes.

@@ -1,0 +1,99 @@
+//! Broker startup: I/O backend selection, the epoll fallback and the data directory lock.
+
+use std::fs::File;
+use std::time::Duration;
+
+use corelog_harness::broker::{ANY_PORT, Broker, Options, new_folder, page};
+use corelog_harness::{poll, without_io_uring};
+use serde_json::Value;
+
+use crate::broker::{corelog, text};
+
+fn options(backend: &str) -> Options {
+    Options::new().cores(2).argument("--memory=128M").environment("CORELOG_IO_BACKEND", backend).metrics()
+}
+
+/// Runs a command line of space-separated arguments and returns its standard output.
+fn run(line: &str) -> String {
+    let output = corelog(&line.split(' ').collect::<Vec<_>>());
+    assert!(output.status.success(), "{line}: {}", text(&output.stderr));
+    text(&output.stdout)
+}
+
+/// Checks that the broker reports `backend` and round-trips records, then stops it and returns its log.
+fn round_trip(mut broker: Broker, backend: &str) -> String {
+    assert!(broker.stdout().contains(&format!("I/O backend {backend};")), "{}", broker.stdout());
+    let metrics = page(broker.metrics(), "/metrics").unwrap();
+    assert!(metrics.contains(&format!("corelog_io_backend{{backend=\"{backend}\"}} 1")), "{metrics}");
+    let input = tempfile::NamedTempFile::new().unwrap();
+    let lines: String = (0..5_000).map(|number| format!("line {number}\n")).collect();
+    std::fs::write(&input, &lines).unwrap();
+    let address = broker.bootstrap();
+    run(&format!("produce t --bootstrap {address} --file {}", input.path().display()));
+    assert!(run(&format!("consume t --bootstrap {address} --exit")) == lines);
+    assert!(broker.stop().success());
+    broker.stderr()
+}
+
+#[test]
+#[ignore = "needs io_uring"]
+fn auto_prefers_io_uring() {
+    assert!(!round_trip(options("auto").start(), "io_uring").contains("epoll"));
+}
+
+#[test]
+fn seccomp_falls_back_with_one_warning() {
+    without_io_uring(|| {
+        let log = round_trip(options("auto").start(), "epoll");
+        assert_eq!(log.lines().filter(|line| line.contains("io_uring")).count(), 1, "{log}");
+        assert!(log.contains("to enable it"), "{log}");
+        assert!(run("check --cores 1 --io-backend auto").contains("I/O backend: epoll, because"));
+    });
+}
+
+#[test]
+fn low_memlock_falls_back() {
+    let log = round_trip(options("auto").after("ulimit -l 64").start(), "epoll");
+    assert!(log.contains("RLIMIT_MEMLOCK is 64 KiB") || log.contains("is too old"), "{log}");
+}
+
+#[test]
+fn explicit_backend_neither_warns_nor_falls_back() {
+    let log = round_trip(options("io-uring").argument("--io-backend=epoll").start(), "epoll");
+    assert!(!log.contains("io_uring"), "{log}");
+    let error = without_io_uring(|| options("io-uring").try_start(new_folder(), ANY_PORT).err().unwrap());
+    assert!(error.stderr.contains("io_uring is unavailable"), "{error:?}");
+}
+
+#[test]
+fn bench_runs_without_io_uring() {
+    without_io_uring(|| {
+        let (broker, scratch) = (options("auto").set("corelog.durability", "memory").start(), new_folder());
+        let (address, pid, path) = (broker.bootstrap(), broker.process_id(), scratch.path().display());
+        let output = format!("--output {path}/results");
+        run(&format!("bench machine --dir {path} --duration 0.05 {output}"));
+        let load = "--rate 1000 --verify --warm-up 0.2 --duration 1";
+        run(&format!("bench produce {load} --bootstrap {address} --broker-pid {pid} {output}"));
+        let results = std::fs::read_to_string(scratch.path().join("results")).unwrap();
+        assert!(results.lines().count() > 2, "{results}");
+        for line in results.lines() {
+            assert_eq!(serde_json::from_str::<Value>(line).unwrap()["io_backend"], "epoll", "{line}");
+        }
+    });
+}
+
+/// The test holds the lock in place of a broker that has not created its journals yet.
+#[test]
+fn new_directory_is_not_written_while_locked() {
+    let data = new_folder();
+    let lock = File::open(data.path()).unwrap();
+    lock.lock().unwrap();
+    std::thread::scope(|scope| {
+        let second = scope.spawn(|| options("auto").data_dir(data.path()).start());
+        let written = poll(Duration::from_secs(1), || data.path().read_dir().unwrap().next());
+        lock.unlock().unwrap();
+        let _broker = second.join().unwrap();
+        assert!(written.is_none(), "{written:?}");
+        assert!(lock.try_lock().is_err(), "a running broker holds the lock");
+    });
+}
