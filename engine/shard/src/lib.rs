@@ -1,8 +1,8 @@
-//! Pure decisions of one core: the journal, the log, the partitions, and one handler per Kafka API.
+//! The sans-I/O core of one shard: storage, partitions, coordinators and the Kafka API handlers.
 //!
-//! Nothing here performs I/O, reads a clock, draws a random number or starts a thread. The host (`corelog-engine`, or a
-//! simulator) feeds [`io::Event`]s with the time, and executes the [`io::Action`]s that come back. The crate's README
-//! states the on-disk formats and the order in which things become durable.
+//! This crate has no I/O, clock, threads or entropy of its own. The reactor in `corelog-engine`, or the simulator,
+//! passes timestamped [`io::Event`]s to a [`shard::Shard`] and executes the resulting [`io::Action`]s. The crate's
+//! README specifies the on-disk formats and durability ordering.
 #![no_std]
 #![forbid(unsafe_code)]
 

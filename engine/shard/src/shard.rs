@@ -1,11 +1,8 @@
-//! One core's decisions: routes events to the front, the logs and the metadata, and lets each finish its turn.
+//! The state machine of one shard: routes events to the server, coordinator, log store and metadata log.
 //!
-//! Owns nothing but the parts and the order between them. The rules are in the parts; between shards they are in
-//! [`peers`].
-//!
-//! Invariants: metadata is applied to the logs of every shard before whoever proposed it is answered; commits are cut at
-//! the end of a turn, after everything that the turn brought was appended; a stop answers clients first, on all shards, then
-//! writes back, then closes the journals, and only then says so in the superblock.
+//! Invariants:
+//! - A metadata change is applied on every shard before its proposer gets a response.
+//! - Journal commits start at the end of an iteration, so that one commit covers all of its appends.
 
 pub(crate) mod apply_metadata;
 mod shard_sync;
@@ -24,8 +21,7 @@ use crate::quota::Quotas;
 use crate::server::KafkaServer;
 use crate::storage::superblock::Superblock;
 use crate::storage::{Logs, Volume};
-use crate::types::{METADATA_SHARD, Session, ShardId};
-use crate::types::{Now, ShardTopology};
+use crate::types::{METADATA_SHARD, Now, Session, ShardId, ShardTopology};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -44,10 +40,13 @@ use shutdown::Shutdown;
 /// The input of a [`Shard`].
 pub type Event = crate::io::Event<Message>;
 
-/// How often one turn goes round while its parts give each other work. What is left then comes in the next turn.
+/// Maximum passes over the components per iteration. Remaining work is left for the next iteration.
 const ROUNDS_MAX: usize = 8;
 
-/// See the module's description.
+/// One shard of a broker.
+///
+/// In each iteration, the reactor calls [`Self::handle`] for every event and then [`Self::poll`], executes the actions,
+/// and waits for more events or for [`Self::next_deadline_us`].
 pub struct Shard {
     seat: ShardTopology,
     config: BrokerConfig,
@@ -58,16 +57,16 @@ pub struct Shard {
     services: Services,
     sync: ShardSync,
     quotas: Quotas,
-    /// Memory that answers share.
+    /// Reusable buffer for encoding responses.
     answers: FrameMemory,
     shutdown: Shutdown,
     has_more: bool,
-    /// The host does not know the bounds for connections that are in force.
+    /// Whether the connection limits must be sent to the reactor.
     bounds_changed: bool,
 }
 
 impl Shard {
-    /// Puts the recovered parts together.
+    /// Assembles a shard from its recovered components.
     pub(crate) fn new(
         seat: ShardTopology,
         config: BrokerConfig,
@@ -76,7 +75,7 @@ impl Shard {
         mut services: Services,
         superblock: Option<Superblock>,
     ) -> Self {
-        assert_eq!(superblock.is_some(), seat.is_first(), "the first shard keeps the superblock");
+        assert_eq!(superblock.is_some(), seat.is_first(), "only the metadata shard owns the superblock");
         let node = BrokerId(config.node_id);
         let sync = ShardSync::new(seat, metadata.image().offset().0);
         let quotas = Quotas::new(metadata.image(), &config, seat.shards);
@@ -102,7 +101,7 @@ impl Shard {
         }
     }
 
-    /// Its place among the shards of the node.
+    /// Returns the shard's position in its node.
     pub fn seat(&self) -> ShardTopology {
         self.seat
     }
@@ -117,21 +116,19 @@ impl Shard {
         &self.metadata
     }
 
-    /// The groups that this shard coordinates, for whoever watches the broker. There may be very many of them, with very
-    /// many offsets.
+    /// Iterates over the statistics of the groups that this shard coordinates.
     pub fn groups(&self) -> impl Iterator<Item = GroupNumbers<'_>> {
         self.services.coordinator.numbers()
     }
 
-    /// Proposes metadata behind the front's back, for tests and tools; the next end of turn takes it on.
+    /// Proposes metadata records directly, for tests and tools. They are written by the next [`Self::poll`].
     ///
     /// # Errors
-    /// Why nothing of it will happen.
+    /// If the metadata log rejects the proposal, in which case no record is applied.
     pub fn propose(&mut self, records: &[MetadataRecord]) -> Result<ProposalId, ProposeError> {
         self.metadata.propose(records)
     }
 
-    /// The parts, for tests of how they work together.
     #[cfg(test)]
     pub(crate) fn parts(&mut self) -> (&mut KafkaServer, &mut Logs, &mut Metadata, &mut BrokerConfig) {
         (&mut self.server, &mut self.logs, &mut self.metadata, &mut self.config)
@@ -170,7 +167,7 @@ impl Shard {
         self.services.outbox.pop().expect("one message per Action::Send")
     }
 
-    /// Finishes the turn: after every drained batch of events, and when the deadline has passed.
+    /// Ends an iteration. Call this after each batch of events and when the deadline has passed.
     pub fn end_of_turn(&mut self, now: Now, actions: &mut Vec<Action>) {
         self.has_more = true;
         for _ in 0..ROUNDS_MAX {
@@ -203,22 +200,21 @@ impl Shard {
         }
     }
 
-    /// Whether the host has to say how long [`Self::handle`] and [`Self::end_of_turn`] took.
+    /// Whether request quotas need the duration of each call to [`Self::handle`] and [`Self::poll`].
     pub fn measures_time(&self) -> bool {
         self.quotas.measures_time()
     }
 
-    /// The call before took so long: it counts for those whose requests were taken up in it.
+    /// Charges the duration of the previous call to the clients whose requests it dispatched.
     pub fn time_passed(&mut self, now: Now, took_us: u64) {
         self.quotas.time_passed(took_us, now.monotonic_us);
     }
 
-    /// When the host must call [`Self::end_of_turn`] even if nothing happens, in microseconds of the monotonic clock.
+    /// Returns the monotonic time in microseconds by which [`Self::poll`] must be called.
     pub fn next_deadline_us(&self) -> Option<u64> {
         if self.has_more {
             return Some(0);
         }
-
         let parts = [
             self.server.next_deadline_us(),
             self.quotas.next_deadline_us(),
@@ -356,22 +352,22 @@ impl Shard {
     }
 }
 
-/// Why a broker cannot start.
+/// A failure to start the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartError {
-    /// What is wrong, where, and what to do.
+    /// The problem, its location and the remedy.
     pub message: String,
-    /// What kind of refusal it is.
+    /// The category of the failure.
     pub kind: StartErrorKind,
 }
 
-/// What a caller may do about a refused start.
+/// The category of a [`StartError`], which determines how the caller can proceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartErrorKind {
-    /// The operator has to act.
+    /// Operator intervention is required.
     Refused,
-    /// Another process has the data directory, or its last writes are under way: trying again for a while may help.
+    /// Another process holds the data directory or still has writes in flight. Retrying may succeed.
     Locked,
-    /// Acknowledged data is damaged; accepting the loss lets the start go on.
+    /// Acknowledged data is corrupt. Startup can proceed if the loss is accepted.
     Damaged,
 }

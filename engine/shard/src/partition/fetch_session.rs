@@ -1,115 +1,100 @@
-//! Incremental fetch sessions (KIP-227): what a client fetches is remembered, so that its requests name only what
-//! changed and its answers only what has news.
+//! Incremental fetch sessions (KIP-227): a cache of each client's partitions, so that requests and responses carry only
+//! changes.
 //!
 //! Invariants:
-//! - A session's requests come one after the other: each names the epoch that the last answer made valid, and any other
-//!   is refused without a change.
-//! - The partitions of a session are visited in turn: one that gave records or an error goes to the end, so that none starves
-//!   however small the client's limit is.
-//! - The number of sessions, of partitions in one and of partitions in all are bounded. Who gets no session is served
-//!   without one.
+//! - A request with an unexpected epoch is rejected without changing the session.
+//! - A partition that returned records or an error moves to the end of the fetch order, so that none starves under a
+//!   small `max_bytes`.
+//! - Sessions and cached partitions are bounded. Clients beyond the limits are served without a session.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use smallvec::SmallVec;
 
 use crate::limits;
 
-/// The id of no session.
+/// The session id of a sessionless fetch.
 pub(crate) const NO_SESSION: i32 = 0;
-/// The epoch of a request that wants a new session.
+/// Requests a new session.
 const INITIAL_EPOCH: i32 = 0;
-/// The epoch of a request that wants none, and ends the one it names.
+/// Closes the session, if any, and fetches without one.
 const FINAL_EPOCH: i32 = -1;
 
-/// How a request names a topic: by id from version 13 on, by name before.
+/// Identifies a topic: by id from Fetch v13, by name before.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TopicKey {
-    /// By its id.
     Id(TopicId),
-    /// By its name; shared by all partitions of the topic that one request names.
     Name(Arc<str>),
 }
 
-/// What a client wants: often of one partition.
+/// The partitions of a fetch. A single partition needs no allocation.
 pub(crate) type FetchPartitions = SmallVec<[FetchPartition; 1]>;
 
-/// What a client wants of one partition.
+/// The fetch parameters of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FetchPartition {
-    /// The topic.
     pub(crate) topic: TopicKey,
-    /// The partition's index.
     pub(crate) partition: i32,
-    /// The first offset wanted.
     pub(crate) fetch_offset: i64,
-    /// The limit in bytes for this partition.
     pub(crate) max_bytes: i32,
-    /// The leader epoch that the client knows; -1 if it does not say.
+    /// The leader epoch known to the client, or -1.
     pub(crate) current_leader_epoch: i32,
-    /// The epoch of the last record that the client has; -1 if it does not say.
+    /// The leader epoch of the client's last fetched record, or -1.
     pub(crate) last_fetched_epoch: i32,
 }
 
-/// The part of an answer that decides whether a session's client has to hear of a partition.
+/// The response fields that determine whether an incremental response includes a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct News {
-    /// The partition's error.
     pub(crate) error: ErrorCode,
-    /// The high watermark sent.
     pub(crate) high_watermark: i64,
-    /// The log start offset sent.
     pub(crate) log_start_offset: i64,
-    /// Whether there are records.
     pub(crate) has_records: bool,
-    /// Whether the answer says where the client's log diverges.
+    /// Whether the response has a diverging epoch.
     pub(crate) diverges: bool,
 }
 
-/// How the answer to a fetch relates to a session.
+/// The session mode of one fetch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum FetchContext {
-    /// No session.
     Sessionless,
-    /// A session begins with the answer, if there is room.
+    /// A full fetch that creates a session if the cache has capacity.
     Full {
-        /// Whether its requests name topics by id.
         uses_topic_ids: bool,
     },
-    /// The answer belongs to this session and names only what changed.
+    /// An incremental fetch, whose response contains only changed partitions.
     Incremental {
-        /// The session.
         id: i32,
-        /// The epoch that the session has while this request is its latest.
+        /// The session's epoch after this request. If it has advanced further, the request was superseded.
         epoch: i32,
     },
 }
 
-/// What a fetch request says about its session.
+/// The session fields of a Fetch request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SessionRequest {
-    /// The session, or [`NO_SESSION`].
+    /// The session id, or [`NO_SESSION`].
     pub(crate) id: i32,
-    /// The session's epoch.
     pub(crate) epoch: i32,
-    /// Whether the request names topics by id.
     pub(crate) uses_topic_ids: bool,
 }
 
-/// All sessions of a shard.
+/// The fetch session cache of a shard.
 #[derive(Debug)]
 pub(crate) struct FetchSessions {
     slots_max: usize,
     sessions: BTreeMap<i32, Session>,
-    /// Sessions by the time of their last use.
+    /// Session ids ordered by time of last use.
     used: BTreeSet<(u64, i32)>,
-    /// Sessions that a larger one may replace, by their size.
+    /// Ids of the sessions old enough to be evicted by a larger one, ordered by size.
     evictable: BTreeSet<(usize, i32)>,
     partitions: usize,
-    random: u64,
+    random: SplitMix64,
 }
 
 #[derive(Debug)]
@@ -117,14 +102,14 @@ struct Session {
     uses_topic_ids: bool,
     created_ms: u64,
     used_ms: u64,
-    /// The epoch that the next request must name.
+    /// The epoch expected in the next request.
     epoch: i32,
-    /// Partitions in the order in which they are visited.
+    /// Partitions in fetch order.
     order: BTreeMap<u64, Cached>,
-    /// Where each partition stands in that order.
+    /// Each partition's key in `order`.
     places: BTreeMap<(TopicKey, i32), u64>,
     next_place: u64,
-    /// Its number of partitions as counted in the cache.
+    /// The partition count included in the cache's total.
     counted: usize,
     is_evictable: bool,
 }
@@ -132,13 +117,13 @@ struct Session {
 #[derive(Debug)]
 struct Cached {
     wanted: FetchPartition,
-    /// The last that was sent; -1 before, and after an error.
+    /// The value last sent; -1 initially and after an error.
     high_watermark: i64,
     log_start_offset: i64,
 }
 
 impl FetchSessions {
-    /// No session yet, room for `slots_max`. The seed decides the ids.
+    /// Creates a cache of at most `slots_max` sessions. `seed` determines their ids.
     pub(crate) fn new(slots_max: usize, seed: u64) -> Self {
         Self {
             slots_max,
@@ -146,11 +131,12 @@ impl FetchSessions {
             used: BTreeSet::new(),
             evictable: BTreeSet::new(),
             partitions: 0,
-            random: seed,
+            random: SplitMix64::seed_from_u64(seed),
         }
     }
 
-    /// Takes in a request. `partitions` are those that it names; on return they are those to read, in order.
+    /// Applies a request to its session. `partitions` holds the request's partitions on entry, and all partitions to
+    /// read, in fetch order, on return.
     pub(crate) fn begin(
         &mut self,
         now_ms: u64,
@@ -178,7 +164,7 @@ impl FetchSessions {
         let size = session.order.len();
         let others = self.partitions - session.counted;
         if size > limits::FETCH_SESSION_PARTITIONS_MAX || others + size > limits::FETCH_SESSIONS_PARTITIONS_MAX {
-            // The client starts again with a full request and is then served without a session.
+            // The client retries with a full fetch, which is served without a session.
             self.remove(request.id);
             return Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
         }
@@ -194,8 +180,8 @@ impl FetchSessions {
         Ok(FetchContext::Incremental { id: request.id, epoch })
     }
 
-    /// The answer is about to leave: `news[i]` is what it would say about `partitions[i]`. Tells the session id to send
-    /// and, for an incremental answer, clears `send[i]` for what the client knows already.
+    /// Records a response, in which `state[i]` describes `partitions[i]`, and returns its session id. For an
+    /// incremental fetch, clears `send[i]` if the partition is unchanged.
     pub(crate) fn finish(
         &mut self,
         now_ms: u64,
@@ -219,7 +205,7 @@ impl FetchSessions {
         }
     }
 
-    /// How many sessions and partitions there are.
+    /// Returns the numbers of sessions and cached partitions.
     #[cfg(test)]
     fn size(&self) -> (usize, usize) {
         (self.sessions.len(), self.partitions)
@@ -257,8 +243,8 @@ impl FetchSessions {
         id
     }
 
-    /// Gives a slot free if some session has lost its claim to it: one unused for long, or an old one smaller than
-    /// `size`.
+    /// Evicts a stale session, or else an evictable one with fewer than `size` partitions. Returns whether it found
+    /// one.
     fn evict_one(&mut self, now_ms: u64, size: usize) -> bool {
         let Some(&(used_ms, oldest)) = self.used.first() else { return false };
         if now_ms.saturating_sub(used_ms) > limits::FETCH_SESSION_EVICTION_MS {
@@ -274,7 +260,7 @@ impl FetchSessions {
         }
     }
 
-    /// Brings the indexes up to date with a session that was used now.
+    /// Marks a session as used and updates the eviction indexes.
     fn touch(&mut self, id: i32, now_ms: u64) {
         let session = self.sessions.get_mut(&id).expect("the session exists");
         self.used.remove(&(session.used_ms, id));
@@ -300,15 +286,10 @@ impl FetchSessions {
         self.partitions -= session.counted;
     }
 
-    /// A positive id that no session has.
+    /// Draws a positive id that is not in use.
     fn unused_id(&mut self) -> i32 {
         loop {
-            // SplitMix64: ids need to differ and to be hard to hit by accident, no more.
-            self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-            let mut bits = self.random;
-            bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-            bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-            let id = ((bits ^ (bits >> 31)) & 0x7fff_ffff) as i32;
+            let id = (self.random.next_u64() & 0x7fff_ffff) as i32;
             if id != NO_SESSION && !self.sessions.contains_key(&id) {
                 return id;
             }
@@ -320,7 +301,9 @@ impl Session {
     fn update(&mut self, named: &[FetchPartition], forgotten: impl Iterator<Item = (TopicKey, i32)>) {
         for wanted in named {
             match self.places.get(&key(wanted)) {
-                Some(place) => self.order.get_mut(place).expect("places lead to partitions").wanted = wanted.clone(),
+                Some(place) => {
+                    self.order.get_mut(place).expect("positions index the fetch order").wanted = wanted.clone()
+                }
                 None => {
                     let nothing = News {
                         error: ErrorCode::NONE,
@@ -340,7 +323,7 @@ impl Session {
         }
     }
 
-    /// Adds a partition of which the client has heard `news`; a second mention of it is the one that counts.
+    /// Appends a partition with the state last sent for it, replacing any earlier entry.
     fn add(&mut self, wanted: FetchPartition, news: News) {
         let high_watermark = if news.error.is_none() { news.high_watermark } else { -1 };
         if let Some(place) = self.places.insert(key(&wanted), self.next_place) {
@@ -350,23 +333,23 @@ impl Session {
         self.next_place += 1;
     }
 
-    /// Whether `news` about a partition has to be sent; what is sent is remembered.
+    /// Returns whether the response must include the partition, and updates the cached state.
     fn has_to_hear(&mut self, wanted: &FetchPartition, news: News) -> bool {
-        // Without a place: forgotten by a later request, whose answer then is the one that counts.
+        // A later request may have removed the partition.
         let Some(place) = self.places.get(&key(wanted)).copied() else { return false };
-        let cached = self.order.get_mut(&place).expect("places lead to partitions");
+        let cached = self.order.get_mut(&place).expect("positions index the fetch order");
         let is_error = !news.error.is_none();
         let changed = news.has_records
             || news.diverges
             || is_error
             || cached.high_watermark != news.high_watermark
             || cached.log_start_offset != news.log_start_offset;
-        // After an error the next good answer is news, whatever it says.
+        // Ensures that the first response after an error includes the partition.
         cached.high_watermark = if is_error { -1 } else { news.high_watermark };
         cached.log_start_offset = news.log_start_offset;
-        // Also after an error: what was set aside for its records must not be missing for the others' again and again.
+        // Failing partitions rotate too, or they would use up the byte limit of every fetch.
         if news.has_records || is_error {
-            let cached = self.order.remove(&place).expect("it was there");
+            let cached = self.order.remove(&place).expect("looked up above");
             self.places.insert(key(&cached.wanted), self.next_place);
             self.order.insert(self.next_place, cached);
             self.next_place += 1;
@@ -379,7 +362,7 @@ fn key(wanted: &FetchPartition) -> (TopicKey, i32) {
     (wanted.topic.clone(), wanted.partition)
 }
 
-/// The epoch after `epoch`: 1 follows the highest, since 0 asks for a new session.
+/// Increments an epoch, wrapping to 1 because 0 requests a new session.
 fn next_epoch(epoch: i32) -> i32 {
     if epoch == i32::MAX { 1 } else { epoch + 1 }
 }

@@ -1,12 +1,10 @@
-//! Requests whose answer has to wait: for commits, for records, for reads from a disk, for the metadata log, or for
-//! time to pass.
+//! The purgatory: delayed operations, indexed by the deadlines and events that they wait for.
 //!
 //! Invariants:
-//! - A parked request leaves exactly once: what it waits for came, its deadline passed, or its connection closed.
-//!   Whatever it was registered for is forgotten with it, or recognised as stale when it comes.
-//! - Nothing spins: each event leads straight to the requests that wait for it.
-//! - The size is bounded by the connections' bounds ([`crate::limits`]): each request is parked once, with at most as
-//!   many registrations as it names partitions.
+//! - An operation is removed exactly once. Its deadline and watches are removed with it; its other registrations are
+//!   discarded when they fire.
+//! - Each event finds its waiters through an index, without scanning.
+//! - The size is bounded by the per-connection limits in [`crate::limits`].
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -17,31 +15,29 @@ use slab::Slab;
 use crate::storage::{AckPoint, PartitionId, ReadId};
 use crate::types::{ConnectionId, RequestId};
 
-/// Parked requests, `T` being what is known of each.
+/// The delayed operations of a shard, of type `T`.
 #[derive(Debug)]
 pub(crate) struct Purgatory<T> {
-    /// Where each is in `entries`: these are too large to be moved about in a tree.
+    /// Keys into `entries`. Operations are too large to store in tree nodes.
     parked: BTreeMap<RequestId, usize>,
     entries: Slab<Entry<T>>,
     deadlines: BTreeSet<(u64, RequestId)>,
-    /// Requests that wait for commits, in the order of their appends: those that want nothing on stable storage, and the others.
-    /// What they wait for hardly ever falls within a queue, so looking at the head is enough.
+    /// Waiters for journal progress in append order: index 1 if they need a sync, 0 otherwise. Each queue is nearly
+    /// sorted, so only its head is checked.
     acks: [VecDeque<(AckPoint, RequestId)>; 2],
-    /// Which entry of which request waits for records of a partition.
+    /// Waiters for new records, with the partition's index in the request.
     watches: BTreeMap<(PartitionId, RequestId), usize>,
-    /// Who waits for a read or a lookup.
     reads: BTreeMap<ReadId, AwaitedRead>,
     proposals: BTreeMap<ProposalId, Vec<RequestId>>,
 }
 
-/// Who waits for a read or a lookup.
+/// An operation that waits for a disk read or timestamp lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AwaitedRead {
-    /// The request.
     pub(crate) id: RequestId,
-    /// Which of its entries.
+    /// Index of the partition in the request.
     pub(crate) index: usize,
-    /// The most bytes that the read brings.
+    /// Memory reserved for the read.
     pub(crate) bytes: usize,
 }
 
@@ -67,44 +63,41 @@ impl<T> Default for Purgatory<T> {
 }
 
 impl<T> Purgatory<T> {
-    /// Whether nothing is parked.
     pub(crate) fn is_empty(&self) -> bool {
         self.parked.is_empty()
     }
 
-    /// How many requests are parked.
     pub(crate) fn len(&self) -> usize {
         self.parked.len()
     }
 
-    /// Parks a request. It expires at `deadline_us` of the monotonic clock, if at all.
+    /// Adds an operation with an optional monotonic deadline.
     pub(crate) fn park(&mut self, id: RequestId, request: T, deadline_us: Option<u64>) {
         if let Some(deadline_us) = deadline_us {
             self.deadlines.insert((deadline_us, id));
         }
         let place = self.entries.insert(Entry { request, deadline_us, watched: Vec::new() });
         let before = self.parked.insert(id, place);
-        assert!(before.is_none(), "a request is parked once");
+        assert!(before.is_none(), "operation inserted twice");
     }
 
-    /// A parked request.
     pub(crate) fn get_mut(&mut self, id: RequestId) -> Option<&mut T> {
         Some(&mut self.entry(id)?.request)
     }
 
-    /// Takes a request out, with its deadline and its watches.
+    /// Removes an operation with its deadline and watches.
     pub(crate) fn take(&mut self, id: RequestId) -> Option<T> {
         let mut entry = self.entries.remove(self.parked.remove(&id)?);
         Self::forget(&mut self.deadlines, &mut self.watches, id, &mut entry);
         Some(entry.request)
     }
 
-    /// The request waits for a commit.
+    /// Registers an operation to be woken when the journal reaches `ack`.
     pub(crate) fn wait_for_ack(&mut self, id: RequestId, ack: AckPoint) {
         self.acks[usize::from(ack.durable > 0)].push_back((ack, id));
     }
 
-    /// The next request whose commits are reached; call it until it gives none. `id` may be gone meanwhile.
+    /// Returns the next waiter whose ack point is reached. Its operation may already have been removed.
     pub(crate) fn next_acknowledged(&mut self, reached: impl Fn(AckPoint) -> bool) -> Option<RequestId> {
         self.acks.iter_mut().find_map(|queue| {
             let (ack, id) = *queue.front()?;
@@ -115,84 +108,80 @@ impl<T> Purgatory<T> {
         })
     }
 
-    /// Entry `index` of the request waits for records of a partition. A partition named twice wakes its last entry.
+    /// Registers entry `index` of a request for new records. If a partition is repeated, the last entry wins.
     pub(crate) fn watch(&mut self, id: RequestId, partition: PartitionId, index: usize) {
         if self.watches.insert((partition, id), index).is_none() {
-            self.entry(id).expect("only parked requests watch").watched.push(partition);
+            self.entry(id).expect("operation is in the purgatory").watched.push(partition);
         }
     }
 
-    /// The request waits for no time and no partition any more, but goes on being parked.
+    /// Removes an operation's deadline and watches but keeps the operation.
     pub(crate) fn settle(&mut self, id: RequestId) {
         if let Some(place) = self.parked.get(&id) {
             Self::forget(&mut self.deadlines, &mut self.watches, id, &mut self.entries[*place]);
         }
     }
 
-    /// A parked request without a deadline expires then.
+    /// Sets the deadline of an operation that has none.
     pub(crate) fn set_deadline(&mut self, id: RequestId, deadline_us: u64) {
-        let entry = self.entry(id).expect("only parked requests have deadlines");
-        assert!(entry.deadline_us.is_none(), "the request was settled before");
+        let entry = self.entry(id).expect("operation is in the purgatory");
+        assert!(entry.deadline_us.is_none(), "operation already has a deadline");
         entry.deadline_us = Some(deadline_us);
         self.deadlines.insert((deadline_us, id));
     }
 
-    /// The requests that watch a partition, with the entry concerned.
+    /// Returns the operations that watch a partition, each with its entry index.
     pub(crate) fn watchers(&self, partition: PartitionId) -> impl Iterator<Item = (RequestId, usize)> {
         let first = RequestId { connection: ConnectionId(0), number: 0 };
         let last = RequestId { connection: ConnectionId(u64::MAX), number: u64::MAX };
         self.watches.range((partition, first)..=(partition, last)).map(|((_, id), index)| (*id, *index))
     }
 
-    /// A request waits for a read or a lookup.
     pub(crate) fn wait_for_read(&mut self, read: ReadId, awaited: AwaitedRead) {
         self.reads.insert(read, awaited);
     }
 
-    /// A read or lookup ended: who waited for it. The request may be gone meanwhile.
+    /// Removes the waiter for a finished read or lookup. Its operation may already have been removed.
     pub(crate) fn read_ended(&mut self, read: ReadId) -> Option<AwaitedRead> {
         self.reads.remove(&read)
     }
 
-    /// The request waits for a change of the metadata.
     pub(crate) fn wait_for_proposal(&mut self, id: RequestId, proposal: ProposalId) {
         self.proposals.entry(proposal).or_default().push(id);
     }
 
-    /// Whether changes of the metadata are under way.
+    /// Whether any registered metadata proposal is undecided.
     pub(crate) fn awaits_proposals(&self) -> bool {
         !self.proposals.is_empty()
     }
 
-    /// A change of the metadata is decided: who waited for it. Some may be gone meanwhile.
+    /// Removes the waiters for a decided proposal. Their operations may already have been removed.
     pub(crate) fn proposal_decided(&mut self, proposal: ProposalId) -> Vec<RequestId> {
         self.proposals.remove(&proposal).unwrap_or_default()
     }
 
-    /// The next request whose deadline has passed; it stays parked, without a deadline.
+    /// Clears the next expired deadline and returns its operation, which stays in the purgatory.
     pub(crate) fn next_expired(&mut self, now_us: u64) -> Option<RequestId> {
         let &(deadline_us, id) = self.deadlines.first()?;
         if deadline_us > now_us {
             return None;
         }
         self.deadlines.pop_first();
-        self.entry(id).expect("deadlines belong to parked requests").deadline_us = None;
+        self.entry(id).expect("deadlines are removed with their operation").deadline_us = None;
         Some(id)
     }
 
-    /// When the next deadline passes.
     pub(crate) fn next_deadline_us(&self) -> Option<u64> {
         self.deadlines.first().map(|(deadline_us, _)| *deadline_us)
     }
 
-    /// Some parked request of a connection, taken out; call it until it gives none.
+    /// Removes the oldest operation of a connection.
     pub(crate) fn take_any_of(&mut self, connection: ConnectionId) -> Option<(RequestId, T)> {
         let all = RequestId { connection, number: 0 }..=RequestId { connection, number: u64::MAX };
         let id = *self.parked.range(all).next()?.0;
         self.take(id).map(|request| (id, request))
     }
 
-    /// All parked requests.
     pub(crate) fn ids(&self) -> Vec<RequestId> {
         self.parked.keys().copied().collect()
     }
@@ -216,7 +205,7 @@ impl<T> Purgatory<T> {
         entry.watched = Vec::new();
     }
 
-    /// Registrations of every kind, for tests of the bounds.
+    /// Returns the numbers of operations, of deadlines and watches, and of other registrations.
     #[cfg(test)]
     pub(crate) fn size(&self) -> (usize, usize, usize) {
         let acks = self.acks.iter().map(VecDeque::len).sum::<usize>();
@@ -270,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn watches_go_with_the_request() {
+    fn watches_are_removed_with_the_operation() {
         let mut purgatory = Purgatory::default();
         let (hot, cold) = (PartitionId(7), PartitionId(8));
         for number in 0..3 {
@@ -292,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_and_proposals_lead_to_who_waits() {
+    fn reads_and_proposals_find_their_waiters() {
         let mut purgatory = Purgatory::default();
         purgatory.park(id(1, 0), (), None);
         let awaited = AwaitedRead { id: id(1, 0), index: 2, bytes: 7 };
@@ -306,8 +295,8 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "parked once")]
-    fn parking_twice_is_a_bug() {
+    #[should_panic(expected = "inserted twice")]
+    fn inserting_twice_panics() {
         let mut purgatory = Purgatory::default();
         purgatory.park(id(1, 0), (), None);
         purgatory.park(id(1, 0), (), None);

@@ -1,7 +1,7 @@
-//! A host for tests: a whole shard, or several, over a disk in memory. Feeds them requests and shows what they answer.
+//! An in-memory broker for unit tests: one or more shards, a disk and a manual clock.
 //!
-//! Nothing becomes durable and no read ends before [`Host::commit`]: what is to wait can be seen waiting. Connections are of
-//! the first shard, unless their number says otherwise ([`on_shard`]).
+//! Disk operations run only when the test calls [`TestBroker::commit`] or a similar method, so tests can observe
+//! waiting requests. Connections belong to shard 0 unless numbered with [`on_shard`].
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::{String, ToString};
@@ -36,43 +36,41 @@ use crate::shard::Shard;
 use crate::storage::{Logs, PartitionId};
 use crate::types::{ConnectionId, METADATA_SHARD, Now, ShardId};
 
-/// The broker under test.
 pub(crate) const NODE_ID: i32 = 1;
-/// What the cluster is called that the host makes.
 pub(crate) const CLUSTER_ID: &str = "BwcHBwcHBwcHBwcHBwcHBw";
 
-/// The number of a connection of a shard.
+/// Returns a connection number that belongs to `shard`.
 pub(crate) fn on_shard(shard: u16, number: u64) -> u64 {
     u64::from(shard) << 48 | number
 }
 
-/// The connection of [`Host::produce`].
+/// Connection number used by [`TestBroker::produce`].
 const PRODUCER: u64 = 1_000_000;
 
-/// Shards with everything around them.
 pub(crate) struct Host {
     shards: Vec<Shard>,
-    /// What they said to each other and was not told yet; nothing is told to or by these.
+    /// Undelivered messages, with sender and receiver.
     mail: VecDeque<(ShardId, ShardId, crate::shard::Message)>,
+    /// Shards that process no events.
     pub(crate) stalled: BTreeSet<ShardId>,
-    /// What the first shard says to this one is held up.
+    /// Messages from the metadata shard to this shard are held.
     slow_from_first: Option<ShardId>,
     disk: MemoryDisk,
     pub(crate) now: Now,
-    /// What was logged.
+    /// Log output.
     pub(crate) messages: Vec<(LogLevel, String)>,
     pub(crate) paused: BTreeSet<ConnectionId>,
     pub(crate) closed: BTreeSet<ConnectionId>,
     replies: BTreeMap<ConnectionId, VecDeque<Vec<u8>>>,
-    /// Chains that were asked for and did not run yet.
+    /// Submitted disk operations that have not run.
     asked: VecDeque<(OpId, Steps)>,
     correlation_id: i32,
     stopped: BTreeSet<ShardId>,
-    /// Clients that do not read: what they were sent never leaves.
+    /// Connections that drain only on an explicit [`Self::drain`].
     pub(crate) slow: BTreeSet<ConnectionId>,
-    /// Bytes that were sent from files.
+    /// Bytes sent with zero-copy.
     pub(crate) from_files: usize,
-    /// How many connections the host takes in.
+    /// The latest connection limits.
     pub(crate) bounds: ConnectionBounds,
 }
 
@@ -91,14 +89,13 @@ impl Host {
         Self::start(MemoryDisk::default(), config, 1)
     }
 
-    /// Several shards.
     pub(crate) fn with_shards(shards: u32, change: impl FnOnce(&mut BrokerConfig)) -> Self {
         let mut alone = Self::with(change);
         let config = alone.config().clone();
         Self::start(MemoryDisk::default(), config, shards)
     }
 
-    /// A metadata log that holds what [`Self::overload_metadata`] proposes.
+    /// Starts a broker whose metadata journal is large enough for [`Self::overload_metadata`].
     pub(crate) fn with_large_metadata() -> Self {
         Self::with(|config| config.set("corelog.metadata.journal.file.bytes", "8388608").unwrap())
     }
@@ -138,13 +135,13 @@ impl Host {
         host
     }
 
-    /// Stops and starts again: complete segments are on disk only now ([`filler`] completes one). All connections are gone.
+    /// Restarts cleanly, dropping all connections. Sealed segments (see [`filler`]) must then be read from disk.
     pub(crate) fn restart(&mut self) {
         let shards = self.shards.len() as u32;
         self.restart_with(shards);
     }
 
-    /// As [`Self::restart`], with another number of shards.
+    /// Like [`Self::restart`], with a different shard count.
     pub(crate) fn restart_with(&mut self, shards: u32) {
         self.shut_down();
         let config = self.config().clone();
@@ -163,13 +160,13 @@ impl Host {
         }
         self.commit();
         for _ in 0..100 {
-            // A stop waits for times too.
+            // Shutdown also waits for timers.
             let Some(at_us) = self.next_deadline_us().filter(|_| !self.has_stopped()) else { break };
             self.now.monotonic_us = self.now.monotonic_us.max(at_us);
             self.turn();
             self.commit();
         }
-        assert!(self.has_stopped(), "a stop comes to its end");
+        assert!(self.has_stopped(), "shutdown did not finish");
     }
 
     fn has_stopped(&self) -> bool {
@@ -222,7 +219,7 @@ impl Host {
         self.shards[0].parts().3
     }
 
-    /// A turn with one event, on the shard that it belongs to.
+    /// Runs one iteration with `event` on the shard it belongs to, then delivers messages.
     pub(crate) fn event(&mut self, event: Event) {
         let shard = match &event {
             Event::ConnectionOpened { connection, .. }
@@ -237,7 +234,7 @@ impl Host {
         self.deliver();
     }
 
-    /// A turn of one shard with one event.
+    /// Runs one iteration of a shard with `event`.
     fn turn_of(&mut self, index: ShardId, event: Event) {
         if self.stopped.contains(&index) || self.stalled.contains(&index) {
             return;
@@ -249,13 +246,13 @@ impl Host {
         self.act_for(index, actions);
     }
 
-    /// The last call of the first shard took so long.
+    /// Reports processing time to shard 0, for request quotas.
     pub(crate) fn took(&mut self, took_us: u64) {
         assert!(self.shards[0].measures_time());
         self.shards[0].time_passed(self.now, took_us);
     }
 
-    /// Tells the shards what they have said to each other, but for those that stand still.
+    /// Delivers all messages except those for stalled or delayed shards.
     pub(crate) fn deliver(&mut self) {
         let mut kept = VecDeque::new();
         while let Some((from, to, message)) = self.mail.pop_front() {
@@ -268,18 +265,18 @@ impl Host {
         self.mail = kept;
     }
 
-    /// What the first shard says to another one does not arrive for now.
+    /// Holds messages from the metadata shard to `shard`.
     pub(crate) fn hold_mail_from_first_to(&mut self, shard: ShardId) {
         self.slow_from_first = Some(shard);
     }
 
-    /// It arrives.
+    /// Delivers the held messages.
     pub(crate) fn release_mail(&mut self) {
         self.slow_from_first = None;
         self.deliver();
     }
 
-    /// A turn in which nothing happens, on every shard.
+    /// Runs one iteration on every shard.
     pub(crate) fn turn(&mut self) {
         for shard in self.seats() {
             self.turn_of(shard, Event::Tick);
@@ -309,16 +306,16 @@ impl Host {
                     answered.insert(connection);
                     self.replies.entry(connection).or_default().push_back(frame[4..].to_vec());
                 }
-                Action::PauseInput(connection) => assert!(self.paused.insert(connection), "it was not paused"),
+                Action::PauseInput(connection) => assert!(self.paused.insert(connection), "paused twice"),
                 Action::Send { to } => {
                     self.mail.push_back((shard, to, self.shards[usize::from(shard.0)].take_message()))
                 }
-                Action::ResumeInput(connection) => assert!(self.paused.remove(&connection), "it was paused"),
-                Action::Close(connection) => assert!(self.closed.insert(connection), "it was open"),
+                Action::ResumeInput(connection) => assert!(self.paused.remove(&connection), "resumed while not paused"),
+                Action::Close(connection) => assert!(self.closed.insert(connection), "closed twice"),
                 Action::LimitConnections(bounds) => self.bounds = bounds,
                 Action::Log { level, message } => self.messages.push((level, message)),
                 Action::Io { op, steps } => self.asked.push_back((op, steps)),
-                Action::Stopped => assert!(self.stopped.insert(shard), "it stops once"),
+                Action::Stopped => assert!(self.stopped.insert(shard), "stopped twice"),
                 Action::Fatal { message } => panic!("{message}"),
             }
         }
@@ -330,7 +327,6 @@ impl Host {
             self.closed.insert(connection);
             self.act_for(connection.shard(), more);
         }
-        // Every answer leaves at once.
         for connection in answered {
             if !self.slow.contains(&connection) {
                 self.drain(connection);
@@ -338,7 +334,7 @@ impl Host {
         }
     }
 
-    /// Everything that was sent on a connection has left.
+    /// Reports that all responses on a connection have been sent.
     pub(crate) fn drain(&mut self, connection: ConnectionId) {
         let mut more = Vec::new();
         let home = &mut self.shards[usize::from(connection.shard().0)];
@@ -346,7 +342,7 @@ impl Host {
         self.act_for(connection.shard(), more);
     }
 
-    /// The bytes of a reply, or the file that was too short for it.
+    /// Assembles a response, or returns the file that was too short for it.
     fn send_pieces(&mut self, pieces: Pieces) -> Result<Vec<u8>, FileId> {
         let mut frame = vec![];
         let mut failed = None;
@@ -365,27 +361,26 @@ impl Host {
         failed.map_or(Ok(frame), Err)
     }
 
-    /// How many files of the data directory are open, but for those of the journals.
+    /// Returns the number of open partition files.
     pub(crate) fn open_segments(&self) -> usize {
         self.disk.open.values().filter(|path| path.starts_with("topics/")).count()
     }
 
-    /// How many times a file of a partition was synced by itself since the last start began.
+    /// Returns the number of individual syncs of partition files since the last startup.
     pub(crate) fn synced_segment_files(&self) -> usize {
         self.disk.synced_segment_files
     }
 
-    /// The content of a file, to be looked at or damaged.
+    /// Returns a file's contents, to inspect or corrupt.
     pub(crate) fn file(&mut self, path: &str) -> &mut Vec<u8> {
         self.disk.files.get_mut(path).unwrap_or_else(|| panic!("no file {path}"))
     }
 
-    /// The names of all files.
     pub(crate) fn paths(&self) -> impl Iterator<Item = &str> {
         self.disk.files.keys().map(String::as_str)
     }
 
-    /// Sends the same batch to the first so many partitions of a topic.
+    /// Sends the same batch to partitions `0..partitions`.
     pub(crate) fn send_produce(&mut self, id: ConnectionId, topic: &str, partitions: i32, records: &[u8]) {
         let data: Vec<_> =
             (0..partitions).map(|index| PartitionProduceData { index, records: Some(records) }).collect();
@@ -395,7 +390,7 @@ impl Host {
         self.send(id, 12, &request);
     }
 
-    /// As [`Self::send_produce`], on a connection of its own, until the answer is there.
+    /// Like [`Self::send_produce`], on a temporary connection, and waits for the response.
     pub(crate) fn produce(&mut self, topic: &str, partitions: i32, records: &[u8]) {
         let id = self.open(PRODUCER);
         self.send_produce(id, topic, partitions, records);
@@ -404,7 +399,7 @@ impl Host {
         self.disconnect(id);
     }
 
-    /// Everything that the shard asked the disk for is done, and what follows from it.
+    /// Runs disk operations and iterations until none remain.
     pub(crate) fn commit(&mut self) {
         loop {
             match self.asked.pop_front() {
@@ -418,7 +413,7 @@ impl Host {
         }
     }
 
-    /// Does the next thing that the shard asked the disk for. False if there is none.
+    /// Runs the next disk operation. Returns `false` if there is none.
     pub(crate) fn step(&mut self) -> bool {
         let Some((op, steps)) = self.asked.pop_front() else { return false };
         let result = run_chain(&mut self.disk, steps);
@@ -426,7 +421,7 @@ impl Host {
         true
     }
 
-    /// One turn with this event and the ends of everything that the shard has asked the disk for so far.
+    /// Delivers `event` and the completions of all pending disk operations in a single iteration.
     pub(crate) fn commit_with(&mut self, event: Event) {
         let mut actions = Vec::new();
         self.shards[0].handle(self.now, event, &mut actions);
@@ -438,12 +433,12 @@ impl Host {
         self.act(actions);
     }
 
-    /// An event of the first shard, without the end of the turn.
+    /// Delivers an event to shard 0 without ending the iteration.
     pub(crate) fn queue(&mut self, event: Event, actions: &mut Vec<Action>) {
         self.shards[0].handle(self.now, event, actions);
     }
 
-    /// Every shard is asked to stop.
+    /// Begins shutdown on every shard.
     pub(crate) fn stop_all(&mut self) {
         for shard in self.seats() {
             self.turn_of(shard, Event::Stop);
@@ -451,19 +446,19 @@ impl Host {
         self.deliver();
     }
 
-    /// Whether the shard wants another turn at once.
+    /// Whether a shard needs another iteration immediately.
     pub(crate) fn has_more(&self) -> bool {
         self.next_deadline_us().is_some_and(|at_us| at_us <= self.now.monotonic_us)
     }
 
-    /// As [`Self::commit`], but nothing can be read.
+    /// Like [`Self::commit`], but all reads fail.
     pub(crate) fn fail_reads(&mut self) {
         self.disk.reads_fail = true;
         self.commit();
         self.disk.reads_fail = false;
     }
 
-    /// A new connection.
+    /// Opens a connection.
     pub(crate) fn open(&mut self, number: u64) -> ConnectionId {
         let connection = ConnectionId(number);
         self.closed.remove(&connection);
@@ -471,7 +466,7 @@ impl Host {
         connection
     }
 
-    /// The client went away.
+    /// Closes a connection from the client side.
     pub(crate) fn disconnect(&mut self, connection: ConnectionId) {
         self.event(Event::ConnectionClosed { connection });
         self.paused.remove(&connection);
@@ -490,7 +485,7 @@ impl Host {
         self.correlation_id
     }
 
-    /// The frame of a request, without its length.
+    /// Encodes a request frame without its length prefix.
     pub(crate) fn frame<'a, R: Request<'a>>(&self, version: i16, request: &R) -> Vec<u8> {
         let header = RequestHeader {
             request_api_key: R::KEY.key(),
@@ -511,7 +506,7 @@ impl Host {
         self.try_reply(id).unwrap_or_else(|| panic!("no reply, but {:?}", self.messages))
     }
 
-    /// Sends a request that is answered at once.
+    /// Sends a request and returns its immediate response.
     pub(crate) fn ask<'a, R: Request<'a>>(&mut self, id: ConnectionId, version: i16, request: &R) -> Vec<u8> {
         let correlation_id = self.send(id, version, request);
         let reply = self.reply(id);
@@ -519,27 +514,27 @@ impl Host {
         reply
     }
 
-    /// Time passes.
+    /// Advances both clocks and runs an iteration.
     pub(crate) fn advance_ms(&mut self, ms: u64) {
         self.now.monotonic_us += ms * 1_000;
         self.now.wall_ms += ms as i64;
         self.turn();
     }
 
-    /// Commits and applies everything proposed. Returns how many entries of the metadata log that were.
+    /// Commits and applies all proposals. Returns the number of metadata log entries applied.
     pub(crate) fn apply_metadata(&mut self) -> u64 {
         let before = self.image().offset().0;
         self.commit();
         self.image().offset().0 - before
     }
 
-    /// Proposes metadata behind the front's back.
+    /// Proposes metadata records directly, bypassing the server.
     pub(crate) fn propose(&mut self, records: &[MetadataRecord]) {
         self.metadata().propose(records).unwrap();
         self.turn();
     }
 
-    /// Fills the metadata log with proposals until it takes no more.
+    /// Proposes records until the metadata log rejects more.
     pub(crate) fn overload_metadata(&mut self) {
         let value = Some("x".repeat(30_000));
         let record = |index| MetadataRecord::BrokerConfig { key: alloc::format!("key{index}"), value: value.clone() };
@@ -549,7 +544,7 @@ impl Host {
         while self.metadata().propose(&small).is_ok() {}
     }
 
-    /// Creates a topic behind the front's back. The ids are 01..01, 02..02 and so on.
+    /// Creates a topic directly. Topic ids are `[1; 16]`, `[2; 16]` and so on.
     pub(crate) fn create_topic(&mut self, name: &str, partitions: i32, configs: &[(&str, &str)]) -> TopicId {
         let configs = configs.iter().map(|(key, value)| (*key, Some(*value))).collect();
         let topic = controller::NewTopic {
@@ -570,19 +565,17 @@ impl Host {
         created.topic_id
     }
 
-    /// Deletes a topic.
     pub(crate) fn delete_topic(&mut self, name: &str) {
         let records = controller::delete_topic(self.image(), controller::TopicRef::Name(name)).unwrap();
         self.propose(&records);
         self.apply_metadata();
     }
 
-    /// A partition of a topic.
     pub(crate) fn partition(&mut self, topic: TopicId, index: i32) -> PartitionId {
         self.logs().find(topic, index).unwrap()
     }
 
-    /// Takes a partition from the shard, as if another node led it.
+    /// Removes a partition from the shard, as if another node led it.
     pub(crate) fn lose_partition(&mut self, topic: TopicId, index: i32) {
         let partition = self.partition(topic, index);
         let mut actions = vec![];
@@ -592,7 +585,7 @@ impl Host {
     }
 }
 
-/// Files in memory that lose nothing.
+/// An in-memory disk on which every write is durable.
 #[derive(Debug, Default)]
 struct MemoryDisk {
     files: BTreeMap<String, Vec<u8>>,
@@ -607,7 +600,7 @@ impl MemoryDisk {
         self.files.get_mut(path).expect("open files exist")
     }
 
-    /// Sends a part of an open file and closes it; `None` where the file is shorter.
+    /// Reads a range and closes the file. Returns `None` if the file is too short.
     fn send(&mut self, range: FileRange) -> Option<Vec<u8>> {
         let FileRange { file, position, len } = range;
         let content = self.file(file).get(position as usize..position as usize + len).map(<[u8]>::to_vec);
@@ -639,7 +632,7 @@ impl Disk for MemoryDisk {
                 self.open.insert(file, path);
             }
             Step::Close { file } => {
-                // After an error, also files are closed whose turn to be opened never came.
+                // After a failed chain, the shard also closes files that were never opened.
                 self.open.remove(&file);
             }
             Step::Write { file, offset, data, .. } => {
@@ -700,7 +693,7 @@ impl Disk for MemoryDisk {
     }
 }
 
-/// A response, header and all: nothing may be left over.
+/// Decodes a response including its header, and asserts that no bytes remain.
 pub(crate) fn decode<'a, M: Message<'a>>(api: ApiKey, version: i16, reply: &'a [u8]) -> M {
     let mut decoder = Decoder::new(reply);
     ResponseHeader::decode(&mut decoder, api, version).unwrap();
@@ -709,10 +702,10 @@ pub(crate) fn decode<'a, M: Message<'a>>(api: ApiKey, version: i16, reply: &'a [
     message
 }
 
-/// A topic config with which [`filler`] begins a new segment.
+/// A topic config under which [`filler`] rolls a new segment.
 pub(crate) const SMALL_SEGMENTS: (&str, &str) = ("segment.bytes", "5100");
 
-/// A value for which a segment with [`SMALL_SEGMENTS`] has room only if it is the first.
+/// Returns a value that fits only into an empty segment under [`SMALL_SEGMENTS`].
 pub(crate) fn filler() -> String {
     "x".repeat(5_000)
 }

@@ -1,4 +1,4 @@
-//! Pipelining, back-pressure, deadlines and bad input, seen from a host.
+//! Server tests: pipelining, back-pressure, timeouts and invalid requests.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -49,14 +49,14 @@ fn correlation_id(reply: &[u8]) -> i32 {
     i32::from_be_bytes(*reply.first_chunk().unwrap())
 }
 
-/// Whether input flows and nothing is kept for anybody.
+/// Whether the server holds no request state and no connection is paused.
 fn is_at_rest(host: &mut Host) -> bool {
     let (_, parked, queued, read_bytes) = host.server().size();
     parked == 0 && queued == 0 && read_bytes == 0 && host.paused.is_empty()
 }
 
 #[test]
-fn answers_leave_in_the_order_of_the_requests() {
+fn responses_follow_request_order() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -98,7 +98,7 @@ fn a_fetch_behind_a_long_poll_holds_no_records() {
         1
     );
     let (_, parked, _, read_bytes) = host.server().size();
-    assert_eq!(parked, 1, "now it is the second one's turn");
+    assert_eq!(parked, 1, "the second fetch is dispatched");
     assert!(read_bytes > 0);
     host.commit();
     host.reply(id);
@@ -106,14 +106,14 @@ fn a_fetch_behind_a_long_poll_holds_no_records() {
 }
 
 #[test]
-fn ten_thousand_pipelined_requests_are_taken_up_as_answers_leave() {
+fn pipelined_requests_are_bounded() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     let mut sent = vec![];
     let mut answered = vec![];
     while answered.len() < 10_000 {
-        // A host delivers what has arrived until it is told to stop, and perhaps a little more.
+        // The reactor may deliver a few more frames after the pause.
         while sent.len() < 10_000 && !host.paused.contains(&id) {
             sent.push(produce(&mut host, id, "t", &["x"]));
         }
@@ -128,14 +128,14 @@ fn ten_thousand_pipelined_requests_are_taken_up_as_answers_leave() {
         while let Some(reply) = host.try_reply(id) {
             answered.push(correlation_id(&reply));
         }
-        assert!(answered.len() > before, "every commit brings answers");
+        assert!(answered.len() > before, "every commit completes requests");
     }
     assert_eq!(answered, sent);
     assert!(is_at_rest(&mut host));
 }
 
 #[test]
-fn a_flood_after_the_pause_closes_the_connection() {
+fn backlog_overflow_closes_the_connection() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -145,14 +145,14 @@ fn a_flood_after_the_pause_closes_the_connection() {
         frames += 1;
         assert!(frames <= limits::PIPELINED_REQUESTS_MAX + limits::BACKLOG_FRAMES_MAX + 1);
     }
-    assert_eq!(host.server().size(), (1, 0, 0, 0), "all is forgotten");
+    assert_eq!(host.server().size(), (1, 0, 0, 0), "all requests are cancelled");
     assert!(host.messages.iter().any(|(level, text)| *level == LogLevel::Warn && text.contains("while paused")));
     host.disconnect(id);
     assert_eq!(host.server().size(), (0, 0, 0, 0));
 }
 
 #[test]
-fn produce_waits_for_room_and_nobody_else_does() {
+fn only_produce_waits_for_log_capacity() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let (first, second, reader) = (host.open(1), host.open(2), host.open(3));
@@ -161,13 +161,13 @@ fn produce_waits_for_room_and_nobody_else_does() {
     let two = produce(&mut host, second, "t", &["2"]);
     let three = produce(&mut host, first, "t", &["3"]);
     assert_eq!(host.paused, [first, second].into());
-    assert_eq!(host.server().size().1, 0, "nothing is taken up");
+    assert_eq!(host.server().size().1, 0, "nothing is dispatched");
     fetch(&mut host, reader, "t", 0, 0, 0);
     host.reply(reader);
     host.commit();
     assert_eq!(host.try_reply(first), None);
 
-    // Room comes back: in the order of arrival.
+    // With capacity available, the requests proceed in arrival order.
     host.logs().set_room(1 << 30);
     host.turn();
     host.commit();
@@ -184,14 +184,14 @@ fn produce_waits_for_room_and_nobody_else_does() {
 }
 
 #[test]
-fn who_comes_later_does_not_overtake_those_who_wait_for_room() {
+fn blocked_producers_are_not_overtaken() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let (patient, eager) = (host.open(1), host.open(2));
     host.logs().set_room(0);
     let long = "x".repeat(1_000);
     produce(&mut host, patient, "t", &[&long]);
-    // There is room for a small one, but not for the one that was first.
+    // Enough capacity for the second request, but not for the first.
     host.logs().set_room(500);
     produce(&mut host, eager, "t", &["1"]);
     assert_eq!(host.paused, [patient, eager].into());
@@ -204,7 +204,7 @@ fn who_comes_later_does_not_overtake_those_who_wait_for_room() {
 }
 
 #[test]
-fn a_connection_that_waits_for_room_may_go_away() {
+fn blocked_producer_can_disconnect() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let (gone, left) = (host.open(1), host.open(2));
@@ -221,7 +221,7 @@ fn a_connection_that_waits_for_room_may_go_away() {
 }
 
 #[test]
-fn reads_wait_for_memory_in_turn() {
+fn reads_queue_for_memory() {
     let mut host = Host::with(|config| config.memory.reads = 1);
     host.create_topic("t", 1, &[SMALL_SEGMENTS]);
     let writer = host.open(0);
@@ -268,12 +268,12 @@ fn large_answers_wait_while_clients_do_not_read() {
                 *answers += 1;
             }
         }
-        // Twice the memory, one answer more, and what is too small to be counted.
+        // Twice the read memory, plus one response, plus the uncounted bytes of each connection.
         let most = 600_000 + CLIENTS as usize * limits::ANSWER_COUNTED_BYTES_MIN;
         assert!(held > 200_000 && held < most, "{held} bytes wait for clients that do not read");
         let stranger = host.open(CLIENTS);
         host.ask(stranger, 3, &ApiVersionsRequest::default());
-        // Everybody reads in the end, the last ones first.
+        // All clients drain, in reverse order.
         while answers.iter().any(|answers| *answers < REQUESTS) {
             let before = answers.clone();
             for id in ids.iter().rev() {
@@ -285,7 +285,7 @@ fn large_answers_wait_while_clients_do_not_read() {
                     *answers += 1;
                 }
             }
-            assert_ne!(answers, before, "nobody gets on");
+            assert_ne!(answers, before, "no progress");
         }
         for id in ids {
             host.drain(id);
@@ -296,7 +296,7 @@ fn large_answers_wait_while_clients_do_not_read() {
 }
 
 #[test]
-fn reads_of_a_client_that_left_count_until_they_end() {
+fn cancelled_reads_are_charged_until_they_finish() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[SMALL_SEGMENTS]);
     let id = host.open(1);
@@ -323,7 +323,7 @@ fn idle_connections_are_closed() {
     host.advance_ms(9_999);
     assert!(host.closed.is_empty());
     host.advance_ms(1);
-    assert_eq!(host.closed, [idle].into(), "a connection that waits for an answer is not idle");
+    assert_eq!(host.closed, [idle].into(), "a connection with a request in flight is not idle");
     host.advance_ms(5_000);
     host.reply(polling);
     host.advance_ms(9_999);
@@ -336,18 +336,17 @@ fn idle_connections_are_closed() {
 }
 
 #[test]
-fn bytes_behind_a_request_are_ignored() {
+fn trailing_bytes_are_ignored() {
     let mut host = Host::new();
     let id = host.open(1);
-    // As librdkafka 2.12.1 asks for the metadata of all topics in version 13: the missing list is one byte in a flexible
-    // version, it sends four.
+    // librdkafka 2.12.1's Metadata v13 request for all topics, which uses four bytes for the one-byte null array.
     host.send_bytes(id, b"\x00\x03\x00\x0d\x00\x00\x00\x03\x00\x07rdkafka\x00\x00\x00\x00\x00\x01\x00\x00".to_vec());
     assert!(host.try_reply(id).is_some());
     assert!(host.closed.is_empty());
 }
 
 #[test]
-fn frames_that_are_no_requests_close_the_connection() {
+fn invalid_frames_close_the_connection() {
     let mut host = Host::new();
     let good = host.frame(9, &ProduceRequest { acks: 1, ..Default::default() });
     let cut = good[..good.len() - 1].to_vec();
@@ -356,7 +355,7 @@ fn frames_that_are_no_requests_close_the_connection() {
         ("too short", vec![0, 18]),
         ("no header", vec![0; 7]),
         ("unknown API", [&[0x7f, 0xff, 0, 0, 0, 0, 0, 1, 0xff, 0xff][..]].concat()),
-        ("an API of brokers", vec![0, 4, 0, 0, 0, 0, 0, 1, 0xff, 0xff]),
+        ("inter-broker API", vec![0, 4, 0, 0, 0, 0, 0, 1, 0xff, 0xff]),
         ("produce 2", vec![0, 0, 0, 2, 0, 0, 0, 1, 0xff, 0xff, 0, 1, 0, 0, 0, 0, 0, 0, 0, 0]),
         ("metadata 99", vec![0, 3, 0, 99, 0, 0, 0, 1, 0xff, 0xff, 0]),
         ("negative version", vec![0, 3, 0xff, 0xff, 0, 0, 0, 1, 0xff, 0xff, 0]),
@@ -371,7 +370,7 @@ fn frames_that_are_no_requests_close_the_connection() {
         assert!(host.closed.contains(&id), "{what}");
         assert_eq!(host.messages.len(), said + 1, "{what}");
         assert_eq!(host.try_reply(id), None, "{what}");
-        // What still arrives is dropped.
+        // Later frames are dropped.
         host.send_bytes(id, vec![0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xff]);
         assert_eq!(host.try_reply(id), None, "{what}");
         host.disconnect(id);
@@ -380,7 +379,7 @@ fn frames_that_are_no_requests_close_the_connection() {
 }
 
 #[test]
-fn a_bad_frame_does_not_take_back_earlier_answers() {
+fn earlier_responses_survive_an_invalid_frame() {
     let mut host = Host::new();
     let id = host.open(1);
     host.send(id, 0, &ApiVersionsRequest::default());
@@ -390,7 +389,7 @@ fn a_bad_frame_does_not_take_back_earlier_answers() {
 }
 
 #[test]
-fn random_frames_do_no_harm() {
+fn random_frames_leak_no_state() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let mut state = 1_u64;
@@ -419,7 +418,7 @@ fn random_frames_do_no_harm() {
 }
 
 #[test]
-fn requests_that_name_too_much_are_not_served() {
+fn too_many_entries_close_the_connection() {
     let mut host = Host::new();
     let id = host.open(1);
     let partitions = vec![FetchPartition { partition: 0, ..Default::default() }; limits::REQUEST_ENTRIES_MAX];
@@ -454,16 +453,16 @@ fn api_versions() {
     for version in 3..=5 {
         let reply = host.ask(id, version, &ApiVersionsRequest::default());
         let response: ApiVersionsResponse<'_> = decode(ApiKey::ApiVersions, version, &reply);
-        assert_eq!(response.error_code, ErrorCode::INVALID_REQUEST, "a client has a name");
+        assert_eq!(response.error_code, ErrorCode::INVALID_REQUEST, "the software name is required");
     }
 }
 
 #[test]
-fn api_versions_of_the_future_is_answered_in_version_0() {
+fn unsupported_api_versions_gets_v0_response() {
     let mut host = Host::new();
     let id = host.open(1);
     for version in [6_u8, 99] {
-        // A body that nobody can read.
+        // The body is not decodable.
         host.send_bytes(id, vec![0, 18, 0, version, 0, 0, 0, 7, 0xff, 0xff, 0, 0xde, 0xad]);
         let reply = host.reply(id);
         let response: ApiVersionsResponse<'_> = decode(ApiKey::ApiVersions, 0, &reply);
@@ -497,7 +496,7 @@ fn api_versions_5_finds_misrouted_clients() {
 }
 
 #[test]
-fn stopping_answers_long_polls_and_what_is_in_flight() {
+fn shutdown_completes_long_polls_and_in_flight_requests() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let (writer, reader, idle) = (host.open(1), host.open(2), host.open(3));
@@ -510,13 +509,13 @@ fn stopping_answers_long_polls_and_what_is_in_flight() {
     fetch(&mut host, writer, "t", 0, 1, 60_000);
     host.commit();
     host.reply(writer);
-    assert_eq!(host.try_reply(writer), None, "nothing new is taken up");
+    assert_eq!(host.try_reply(writer), None, "new requests are not dispatched");
     assert!(host.server().is_idle());
     assert_eq!(host.closed, [writer, reader, idle].into());
 }
 
 #[test]
-fn a_broker_that_was_idle_stops_too() {
+fn idle_broker_shuts_down() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -565,12 +564,12 @@ fn a_request_larger_than_the_free_journal_is_served() {
     assert_eq!(correlation_id(&reply), small);
     let response: ProduceResponse<'_> = decode(ApiKey::Produce, PRODUCE, &reply);
     offsets.push(response.responses.first().unwrap().partition_responses.first().unwrap().base_offset);
-    assert_eq!(offsets, [0, 2, 3, 1], "the small one had its turn after the first");
+    assert_eq!(offsets, [0, 2, 3, 1], "the small request ran second");
     assert!(is_at_rest(&mut host));
 }
 
 #[test]
-fn a_client_may_leave_in_the_middle_of_a_request() {
+fn disconnect_cancels_suspended_produce() {
     let mut host = Host::new();
     host.create_topic("t", 2, &[]);
     let (id, other) = (host.open(1), host.open(2));
@@ -581,7 +580,7 @@ fn a_client_may_leave_in_the_middle_of_a_request() {
     host.send(id, PRODUCE, &ProduceRequest { acks: 1, topic_data: (&topics).into(), ..Default::default() });
     assert!(!host.server().is_idle());
     assert_eq!(host.paused, [id].into());
-    // More of the same connection waits, and nothing is taken up twice.
+    // Later requests on the connection stay in the backlog.
     produce(&mut host, id, "t", &["behind"]);
     produce(&mut host, other, "t", &["other"]);
     host.disconnect(id);

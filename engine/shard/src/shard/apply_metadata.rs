@@ -107,10 +107,10 @@ impl Shard {
         }
     }
 
-    /// Acts on the settings of this broker as the metadata has them now.
+    /// Applies the current dynamic broker configuration.
     fn reconfigure(&mut self, actions: &mut Vec<Action>) {
         self.bounds_changed = true;
-        // What does not fit is reported once for all shards.
+        // Only the metadata shard logs the warnings.
         let mut ignored = Vec::new();
         let actions = if self.seat.is_first() { actions } else { &mut ignored };
         for message in set_dynamic(&mut self.config, self.metadata.image(), self.node) {
@@ -129,17 +129,17 @@ impl Shard {
     }
 }
 
-/// Puts in force what was set for brokers while they ran. Says what of it cannot be.
+/// Applies the dynamic broker configuration in `image` and returns warnings for the values that cannot take effect.
 pub(crate) fn set_dynamic(config: &mut BrokerConfig, image: &MetadataImage, node: BrokerId) -> Vec<String> {
     let refused = config.set_dynamic(image.broker_configs(), &image.configs_of_broker(node));
     let mut told: Vec<String> =
-        refused.iter().map(|error| format!("a setting of this broker is left out: {error}")).collect();
-    // It is kept, and shown as it was set.
-    told.extend(config.check_message_bytes().err().map(|error| format!("{error}; longer batches are refused")));
+        refused.iter().map(|error| format!("ignoring dynamic broker config: {error}")).collect();
+    // An excessive limit is still stored and described as set.
+    told.extend(config.check_message_bytes().err().map(|error| format!("{error}; larger batches are rejected")));
     told
 }
 
-/// How many connections an address may open in a second, by the quotas of the metadata.
+/// Returns the connection creation rate quotas per second. `None` is the default for all addresses.
 pub(super) fn ip_rates(image: &MetadataImage) -> Vec<(Option<IpAddr>, u32)> {
     let of_address = image.quotas().iter().filter_map(|(entity, limits)| Some((entity.ip.as_ref()?, limits)));
     let rates = of_address.filter_map(|(ip, limits)| {
@@ -152,45 +152,45 @@ pub(super) fn ip_rates(image: &MetadataImage) -> Vec<(Option<IpAddr>, u32)> {
     rates.collect()
 }
 
-/// Says which settings of a group change nothing.
+/// Warns about group configs that are accepted but ignored.
 fn warn_of_inert_for_group(name: &str, configs: &BTreeMap<String, String>, is_first: bool, actions: &mut Vec<Action>) {
     let inert: Vec<&str> = configs.keys().map(String::as_str).filter(|key| is_inert_for_groups(key)).collect();
     if is_first && !inert.is_empty() {
-        let message = format!("group {name}: without effect in this version: {}", inert.join(", "));
+        let message = format!("group {name}: these configs have no effect in this version: {}", inert.join(", "));
         actions.push(Action::Log { level: LogLevel::Warn, message });
     }
 }
 
-/// Says so when a topic has got a `max.message.bytes` of its own that is more than the broker takes.
+/// Warns if a topic's `max.message.bytes` override exceeds the limit that the broker enforces.
 fn warn_of_message_bytes(topic: &TopicImage, config: &TopicConfig, is_told: bool, actions: &mut Vec<Action>) {
     if let Err(error) = config.check_message_bytes()
         && is_told
         && topic.configs().contains_key(MAX_MESSAGE_BYTES)
     {
-        let message = format!("topic {}: {error}; longer batches are refused", topic.name());
+        let message = format!("topic {}: {error}; larger batches are rejected", topic.name());
         actions.push(Action::Log { level: LogLevel::Warn, message });
     }
 }
 
-/// Says so when a setting was given to a running broker that nothing here acts on.
+/// Warns about a dynamic broker config that is accepted but ignored.
 fn warn_of_inert(key: &str, is_set: bool, actions: &mut Vec<Action>) {
     if is_set && is_inert(key) {
-        let message = format!("{key} was set for this broker, and has no effect in this version of Corelog");
+        let message = format!("broker config {key} has no effect in this version of Corelog");
         actions.push(Action::Log { level: LogLevel::Warn, message });
     }
 }
 
-/// What is in force for a topic; what no longer fits is reported.
+/// Returns a topic's effective configuration, warning about stored overrides that are no longer valid.
 pub(crate) fn topic_config(config: &BrokerConfig, topic: &TopicImage, actions: &mut Vec<Action>) -> TopicConfig {
     let (in_force, ignored) = config.topic_defaults.with_stored(topic.configs());
     for error in ignored {
-        let message = format!("topic {}: {error}; the broker's default is in force", topic.name());
+        let message = format!("topic {}: {error}; using the broker default", topic.name());
         actions.push(Action::Log { level: LogLevel::Warn, message });
     }
     in_force
 }
 
-/// Adds the partitions of a topic that this node leads and this shard owns, from `first` on.
+/// Creates logs for the partitions from `first` on that this node leads and this shard owns.
 pub(crate) fn create_partitions(
     logs: &mut Logs,
     seat: ShardTopology,

@@ -143,14 +143,9 @@ impl Coordinator {
         }
     }
 
-    /// Handles a completed read. Returns whether it belonged to the coordinator.
-    pub(crate) fn read_ended(
-        &mut self,
-        cx: &mut Context<'_>,
-        read: ReadId,
-        result: &Result<Fetched, ErrorCode>,
-    ) -> bool {
-        let Some(index) = self.loads.reads.remove(&read) else { return false };
+    /// Handles a completed read. Ignores reads that the coordinator did not start.
+    pub(crate) fn read_ended(&mut self, cx: &mut Context<'_>, read: ReadId, result: &Result<Fetched, ErrorCode>) {
+        let Some(index) = self.loads.reads.remove(&read) else { return };
         match result {
             Ok(Fetched::Memory(segments)) if !segments.is_empty() => {
                 self.replay(cx, index, segments);
@@ -160,7 +155,6 @@ impl Coordinator {
             Ok(Fetched::InPlace(_)) => unreachable!("zero-copy was not requested"),
             Err(error) => self.read_failed(cx, index, *error),
         }
-        true
     }
 
     fn read_failed(&mut self, cx: &mut Context<'_>, index: i32, error: ErrorCode) {

@@ -1,4 +1,4 @@
-//! Sessions against a naive model, and the rules of eviction.
+//! Fetch session tests: epochs, eviction, and comparison with a simple model.
 
 use alloc::collections::BTreeSet;
 use alloc::vec;
@@ -32,7 +32,7 @@ fn request(id: i32, epoch: i32) -> SessionRequest {
     SessionRequest { id, epoch, uses_topic_ids: true }
 }
 
-/// A full request for `partitions` and its answer; the session's id.
+/// Performs a full fetch and returns the session id.
 fn open(sessions: &mut FetchSessions, now_ms: u64, partitions: Vec<FetchPartition>) -> i32 {
     let mut partitions = FetchPartitions::from(partitions);
     let context = sessions.begin(now_ms, request(0, 0), &mut partitions, [].into_iter()).unwrap();
@@ -49,7 +49,7 @@ fn poll(sessions: &mut FetchSessions, now_ms: u64, id: i32, epoch: i32) -> Resul
 }
 
 #[test]
-fn epochs_advance_and_others_are_refused() {
+fn unexpected_epochs_are_rejected() {
     let mut sessions = FetchSessions::new(10, 1);
     let id = open(&mut sessions, 0, vec![wanted(1, 0, 0)]);
     assert!(id > 0);
@@ -65,13 +65,13 @@ fn epochs_advance_and_others_are_refused() {
 }
 
 #[test]
-fn the_epoch_after_the_last_is_one() {
+fn epoch_wraps_to_one() {
     assert_eq!(next_epoch(0), 1);
     assert_eq!(next_epoch(i32::MAX), 1);
 }
 
 #[test]
-fn a_late_answer_is_refused() {
+fn superseded_fetch_is_rejected() {
     let mut sessions = FetchSessions::new(10, 1);
     let id = open(&mut sessions, 0, vec![wanted(1, 0, 0)]);
     let mut partitions = smallvec![];
@@ -83,7 +83,7 @@ fn a_late_answer_is_refused() {
 }
 
 #[test]
-fn a_full_request_and_a_final_one_end_the_session_they_name() {
+fn initial_and_final_epochs_close_the_session() {
     let mut sessions = FetchSessions::new(10, 1);
     for epoch in [INITIAL_EPOCH, FINAL_EPOCH] {
         let id = open(&mut sessions, 0, vec![wanted(1, 0, 0)]);
@@ -112,7 +112,7 @@ fn partitions_with_records_go_to_the_end() {
     for (epoch, expected) in [(1, [0, 1, 2]), (2, [1, 2, 0]), (3, [2, 0, 1]), (4, [0, 1, 2])] {
         let context = sessions.begin(0, request(id, epoch), &mut partitions, [].into_iter()).unwrap();
         assert_eq!(order(&partitions), expected);
-        // Only the first has room for its records.
+        // Only the first partition's records fit.
         let mut news = [quiet(5); 3];
         news[0].has_records = true;
         sessions.finish(0, &context, &partitions, &news, &mut [true; 3]).unwrap();
@@ -120,7 +120,7 @@ fn partitions_with_records_go_to_the_end() {
 }
 
 #[test]
-fn after_an_error_the_next_good_answer_is_news() {
+fn partition_is_resent_after_an_error() {
     let mut sessions = FetchSessions::new(10, 1);
     let id = open(&mut sessions, 0, vec![wanted(1, 0, 0)]);
     let error = News { error: ErrorCode::NOT_LEADER_OR_FOLLOWER, ..quiet(-1) };
@@ -143,21 +143,21 @@ fn without_slots_there_are_no_sessions() {
 }
 
 #[test]
-fn slots_go_to_larger_sessions_and_from_unused_ones() {
+fn evicts_stale_and_smaller_sessions() {
     let mut sessions = FetchSessions::new(2, 1);
     let of = |count: i32| (0..count).map(|partition| wanted(1, partition, 0)).collect::<Vec<_>>();
     let small = open(&mut sessions, 0, of(1));
     let large = open(&mut sessions, 0, of(5));
     let old = limits::FETCH_SESSION_EVICTION_MS;
-    assert_eq!(open(&mut sessions, old, of(9)), NO_SESSION, "nobody is old enough");
+    assert_eq!(open(&mut sessions, old, of(9)), NO_SESSION, "no session is old enough to evict");
     // Used recently, but old: now size decides.
     poll(&mut sessions, old + 1, small, 1).unwrap();
     poll(&mut sessions, old + 1, large, 1).unwrap();
-    assert_eq!(open(&mut sessions, old + 2, of(1)), NO_SESSION, "as large is not larger");
+    assert_eq!(open(&mut sessions, old + 2, of(1)), NO_SESSION, "equal size does not evict");
     let larger = open(&mut sessions, old + 2, of(2));
     assert_ne!(larger, NO_SESSION);
     assert_eq!(poll(&mut sessions, old + 2, small, 2), Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND));
-    // Unused for long: anybody may have its slot.
+    // A stale session is evicted regardless of size.
     poll(&mut sessions, old * 2, larger, 1).unwrap();
     let tiny = open(&mut sessions, old * 2 + 2, of(1));
     assert_ne!(tiny, NO_SESSION);
@@ -173,7 +173,7 @@ fn partitions_are_bounded() {
     let id = open(&mut sessions, 0, of(limits::FETCH_SESSION_PARTITIONS_MAX));
     assert_ne!(id, NO_SESSION);
     let added = sessions.begin(0, request(id, 1), &mut smallvec![wanted(2, 0, 0)], [].into_iter());
-    assert_eq!(added, Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND), "it is full, and gone");
+    assert_eq!(added, Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND), "an oversized session is closed");
     assert_eq!(sessions.size(), (0, 0));
     let each = limits::FETCH_SESSIONS_PARTITIONS_MAX / 10;
     for _ in 0..10 {
@@ -183,13 +183,13 @@ fn partitions_are_bounded() {
     assert_eq!(sessions.size(), (10, limits::FETCH_SESSIONS_PARTITIONS_MAX));
 }
 
-/// One step of a client that keeps to the protocol.
+/// One incremental fetch by a well-behaved client.
 #[derive(Clone, Debug)]
 struct Step {
     /// Partitions to add or to change, with their offsets.
     named: Vec<(u8, i32, i64)>,
     forgotten: Vec<(u8, i32)>,
-    /// High watermarks that the answer has; 255 stands for an error, odd ones bring records.
+    /// High watermarks in the response. 255 means an error, and odd values come with records.
     answers: Vec<u8>,
 }
 
@@ -203,7 +203,6 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step.prop_map(|(named, forgotten, answers)| Step { named, forgotten, answers }), 1..20)
 }
 
-/// What the naive model knows of a partition.
 #[derive(Clone, Debug)]
 struct ModelPartition {
     wanted: FetchPartition,
@@ -211,9 +210,8 @@ struct ModelPartition {
 }
 
 proptest! {
-    /// A list of partitions, searched from the front, is all there is to a session.
     #[test]
-    fn sessions_are_a_list_of_partitions(steps in steps()) {
+    fn sessions_match_list_model(steps in steps()) {
         let mut sessions = FetchSessions::new(4, 9);
         let mut model = vec![ModelPartition { wanted: wanted(0, 0, 0), heard: Some(0) }];
         let id = open(&mut sessions, 0, vec![wanted(0, 0, 0)]);

@@ -1,4 +1,4 @@
-//! Changes that come while others are under way: each is decided on what those before it left.
+//! Concurrent metadata writes are validated serially.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -23,7 +23,7 @@ use crate::limits;
 use crate::server::testing::{Host, decode, on_shard};
 use crate::types::{ConnectionId, ShardId};
 
-/// A list that takes any partition of any broker.
+/// A list-valued config that accepts any `partition:broker` entry.
 const LIST: &str = "leader.replication.throttled.replicas";
 const TIMEOUT_MS: i32 = 5_000;
 
@@ -32,12 +32,12 @@ const TIMEOUT_MS: i32 = 5_000;
 enum Change {
     Create(i32),
     Delete,
-    /// To so many partitions.
+    /// Increases the partition count to this value.
     Extend(i32),
     /// Adds an entry to a list.
     Append(u8),
     Subtract(u8),
-    /// Asks for its metadata, which creates it.
+    /// Sends a Metadata request that auto-creates the topic.
     Look,
 }
 
@@ -95,7 +95,7 @@ fn send(host: &mut Host, id: ConnectionId, name: &str, change: Change) {
     };
 }
 
-/// The error of an answer for its only topic.
+/// Returns the error code of the only topic in a response.
 fn error(change: Change, reply: &[u8]) -> ErrorCode {
     let (api, version) = change.api();
     match api {
@@ -115,7 +115,7 @@ fn error(change: Change, reply: &[u8]) -> ErrorCode {
     }
 }
 
-/// Sends all of them before any is durable, and returns what they are answered.
+/// Sends all changes before any is durable and returns their error codes.
 fn pipeline(host: &mut Host, id: ConnectionId, name: &str, changes: &[Change]) -> Vec<ErrorCode> {
     for change in changes {
         send(host, id, name, *change);
@@ -137,7 +137,7 @@ fn count(host: &mut Host, name: &str) -> Option<usize> {
 }
 
 #[test]
-fn what_is_pipelined_builds_on_what_stands_before_it() {
+fn pipelined_writes_see_earlier_writes() {
     const NONE: ErrorCode = ErrorCode::NONE;
     for shards in [1, 3] {
         let mut host = Host::with_shards(shards, |_| {});
@@ -163,7 +163,7 @@ fn what_is_pipelined_builds_on_what_stands_before_it() {
 }
 
 #[test]
-fn of_entries_that_many_add_at_once_none_is_lost() {
+fn concurrent_appends_are_not_lost() {
     let mut host = Host::with_shards(2, |_| {});
     host.create_topic("t", 1, &[]);
     let ids: Vec<_> = (0..20_u8).map(|number| host.open(on_shard(u16::from(number) % 2, number.into()))).collect();
@@ -178,7 +178,7 @@ fn of_entries_that_many_add_at_once_none_is_lost() {
 }
 
 #[test]
-fn who_asks_for_a_topic_that_is_being_created_gets_that_one() {
+fn auto_creation_waits_for_pending_creation() {
     let mut host = Host::new();
     let ids = [host.open(1), host.open(2), host.open(3)];
     let changes = [Change::Create(3), Change::Look, Change::Look];
@@ -193,9 +193,8 @@ fn who_asks_for_a_topic_that_is_being_created_gets_that_one() {
     assert_eq!(count(&mut host, "t"), Some(3));
 }
 
-/// A thousand topics in one request are one round.
 #[test]
-fn what_one_request_creates_is_decided_together() {
+fn topics_of_one_request_commit_together() {
     let mut host = Host::with_large_metadata();
     host.commit();
     let id = host.open(1);
@@ -203,14 +202,14 @@ fn what_one_request_creates_is_decided_together() {
     let topic = |name| CreatableTopic { name, num_partitions: 1, replication_factor: 1, ..CreatableTopic::default() };
     let topics: Vec<_> = names.iter().map(|name| topic(name.as_str())).collect();
     host.send(id, 7, &CreateTopicsRequest { topics: (&topics).into(), timeout_ms: TIMEOUT_MS, validate_only: false });
-    assert!(host.step(), "the only write that the answer waits for");
+    assert!(host.step(), "one disk write suffices");
     let reply = host.reply(id);
     let response: CreateTopicsResponse<'_> = decode(ApiKey::CreateTopics, 7, &reply);
     assert_eq!(response.topics.iter().filter(|topic| topic.error_code.is_none()).count(), 1_000);
 }
 
 #[test]
-fn who_waits_too_long_is_told_that_nothing_was_done() {
+fn write_that_times_out_in_the_queue_has_no_effect() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     host.create_topic("u", 1, &[]);
@@ -221,7 +220,7 @@ fn who_waits_too_long_is_told_that_nothing_was_done() {
     for (id, change) in late {
         send(&mut host, id, "u", change);
     }
-    // It asks for no time, and is done when it can be.
+    // This API has no timeout, so the request stays queued.
     send(&mut host, ids[1], "u", Change::Append(2));
     host.advance_ms(TIMEOUT_MS as u64 - 1);
     assert!(late.iter().all(|(id, _)| host.try_reply(*id).is_none()));
@@ -236,9 +235,8 @@ fn who_waits_too_long_is_told_that_nothing_was_done() {
     assert_eq!(host.server().size(), (5, 0, 0, 0));
 }
 
-/// Time that a request has waited for its turn counts.
 #[test]
-fn a_change_that_began_late_times_out_when_its_client_wanted_it() {
+fn queue_time_counts_towards_the_timeout() {
     let mut host = Host::new();
     let ids = [host.open(1), host.open(2)];
     send(&mut host, ids[0], "t", Change::Create(1));
@@ -252,12 +250,12 @@ fn a_change_that_began_late_times_out_when_its_client_wanted_it() {
     host.advance_ms(1);
     assert_eq!(error(Change::Create(1), &host.reply(ids[1])), ErrorCode::REQUEST_TIMED_OUT);
     host.commit();
-    assert_eq!(count(&mut host, "u"), Some(1), "it was begun, and comes nevertheless");
+    assert_eq!(count(&mut host, "u"), Some(1), "a proposed change still commits");
     assert!(host.server().is_idle());
 }
 
 #[test]
-fn who_asks_for_much_does_not_keep_others_waiting() {
+fn connections_are_served_round_robin() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let (greedy, modest) = (host.open(1), host.open(2));
@@ -271,13 +269,13 @@ fn who_asks_for_much_does_not_keep_others_waiting() {
         assert!(host.step());
     }
     let answered = core::iter::from_fn(|| host.try_reply(greedy)).count();
-    assert!(answered <= 2, "{answered} were answered before it");
+    assert!(answered <= 2, "{answered} writes completed first");
     host.commit();
     assert_eq!(list(&mut host, "t").len(), 101);
 }
 
 #[test]
-fn who_is_gone_before_its_turn_changes_nothing_and_holds_up_nobody() {
+fn disconnect_cancels_queued_write() {
     let mut host = Host::new();
     let ids = [host.open(1), host.open(2), host.open(3)];
     for (id, name) in ids.into_iter().zip(["a", "b", "c"]) {
@@ -292,7 +290,7 @@ fn who_is_gone_before_its_turn_changes_nothing_and_holds_up_nobody() {
 }
 
 #[test]
-fn a_stop_answers_who_waits_for_its_turn() {
+fn shutdown_completes_queued_writes() {
     let mut host = Host::with_shards(2, |_| {});
     let ids = [1, 2, 3, on_shard(1, 4), on_shard(1, 5), on_shard(1, 6)].map(|number| host.open(number));
     for id in ids {
@@ -305,9 +303,9 @@ fn a_stop_answers_who_waits_for_its_turn() {
     }
 }
 
-/// Nobody's disk answers: the stop does not wait for ever, and nothing is begun behind it.
+/// With a stalled disk, shutdown times out and starts no further write.
 #[test]
-fn a_stop_gives_up_who_still_waits() {
+fn shutdown_abandons_writes_after_timeout() {
     let mut host = Host::new();
     let id = host.open(1);
     send(&mut host, id, "a", Change::Create(1));
@@ -319,7 +317,7 @@ fn a_stop_gives_up_who_still_waits() {
     assert_eq!((count(&mut host, "a"), count(&mut host, "b")), (Some(1), None));
 }
 
-/// A topic as one who changes it alone expects it.
+/// The expected state of a topic with a single writer.
 #[derive(Debug, Default)]
 struct Model {
     partitions: Option<i32>,
@@ -341,22 +339,21 @@ impl Model {
             (Change::Subtract(entry), _) => {
                 self.entries.remove(&entry);
             }
-            (Change::Look, _) => unreachable!("what is there is told at once"),
+            (Change::Look, _) => unreachable!("not generated by the strategy"),
         }
         ErrorCode::NONE
     }
 }
 
-/// What happens.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     /// A client changes its own topic.
     Own(usize, Change),
-    /// A client adds an entry of its own to everybody's list, or takes it out.
+    /// A client adds its entry to the shared topic's list, or removes it.
     Shared(usize, bool),
-    /// The disk does something.
+    /// One disk operation completes.
     Disk,
-    /// What the first shard says to the second is late.
+    /// Messages from shard 0 to shard 1 are delayed.
     Hold,
     Release,
 }
@@ -383,9 +380,9 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
-    /// Whatever is under way when, every client is answered as if it were alone, and everybody's changes count.
+    /// Under any interleaving, responses match the serial model and no update is lost.
     #[test]
-    fn changes_are_decided_one_after_the_other(steps in proptest::collection::vec(step(), 1..80)) {
+    fn writes_are_serializable(steps in proptest::collection::vec(step(), 1..80)) {
         let mut host = Host::with_shards(2, |_| {});
         host.create_topic("shared", 1, &[]);
         let ids: Vec<_> = (0..CLIENTS).map(|client| host.open(on_shard(client as u16 % 2, client as u64))).collect();

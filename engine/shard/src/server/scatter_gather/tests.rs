@@ -1,4 +1,4 @@
-//! Requests over several shards, seen from a host: topic "t" has four partitions, two on each of two shards.
+//! Requests that span shards. Topic "t" has four partitions, spread evenly over the shards.
 
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -31,7 +31,7 @@ const PRODUCE: i16 = 9;
 const FETCH: i16 = 12;
 const ALL: [i32; 4] = [0, 1, 2, 3];
 
-/// Shards with topic "t", and a connection of the first one.
+/// Starts a broker with topic "t" and opens a connection on shard 0.
 fn hosts(shards: u32) -> (Host, ConnectionId, TopicId) {
     let mut host = Host::with_shards(shards, |_| {});
     let topic = host.create_topic("t", 4, &[SMALL_SEGMENTS]);
@@ -107,17 +107,17 @@ fn fetched(host: &mut Host, id: ConnectionId) -> Vec<(i32, ErrorCode, i64, Vec<i
     partitions.map(row).collect()
 }
 
-/// Nobody keeps anything for anybody.
+/// Asserts that no shard holds request state.
 fn assert_at_rest(host: &mut Host, shards: u16) {
     for shard in 0..shards {
         let (_, parked, queued, read_bytes) = host.server_of(shard).size();
-        assert_eq!((parked, queued, read_bytes), (0, 0, 0), "shard {shard} is at rest");
+        assert_eq!((parked, queued, read_bytes), (0, 0, 0), "shard {shard} holds request state");
     }
     assert!(host.paused.is_empty());
 }
 
 #[test]
-fn a_request_is_split_and_its_answer_joined() {
+fn request_is_scattered_and_gathered() {
     for (shards, home) in [(2, 0), (2, 1), (3, 2)] {
         let (mut host, _, _) = hosts(shards);
         let id = host.open(on_shard(home, 7));
@@ -141,7 +141,7 @@ fn a_request_is_split_and_its_answer_joined() {
 }
 
 #[test]
-fn what_does_not_exist_is_refused_and_the_rest_done() {
+fn unknown_partitions_fail_individually() {
     let (mut host, id, _) = hosts(2);
     produce(&mut host, id, -1, &[0, 9, 1], "x");
     host.commit();
@@ -154,14 +154,14 @@ fn what_does_not_exist_is_refused_and_the_rest_done() {
 }
 
 #[test]
-fn answers_leave_in_order_whoever_is_faster() {
+fn responses_keep_request_order_across_shards() {
     let (mut host, id, topic) = hosts(2);
     let (here, there) = (owned(topic, 2, 0), owned(topic, 2, 1));
     host.stalled.insert(ShardId(1));
     produce(&mut host, id, -1, &there, "slow");
     produce(&mut host, id, -1, &here, "fast");
     host.commit();
-    assert_eq!(host.try_reply(id), None, "the first answer is not there");
+    assert_eq!(host.try_reply(id), None, "the first request is incomplete");
     host.stalled.clear();
     host.deliver();
     host.commit();
@@ -170,7 +170,7 @@ fn answers_leave_in_order_whoever_is_faster() {
 }
 
 #[test]
-fn a_shard_that_stands_still_delays_its_partitions_only() {
+fn stalled_shard_delays_only_its_partitions() {
     let (mut host, id, topic) = hosts(2);
     produce(&mut host, id, -1, &ALL, "x");
     host.commit();
@@ -184,7 +184,7 @@ fn a_shard_that_stands_still_delays_its_partitions_only() {
     fetch(&mut host, other, &[(here, 0)], &LONG);
     assert_eq!(fetched(&mut host, other)[0].3, [0, 1]);
 
-    // Who wants both gets what there is, after a while, and asks again for the rest.
+    // A fetch of both partitions times out with a retriable error for the remote one.
     fetch(&mut host, id, &[(there, 0), (here, 0)], &AT_ONCE);
     assert_eq!(host.try_reply(id), None);
     host.advance_ms(limits::SHARE_WAIT_US / 1_000);
@@ -201,7 +201,7 @@ fn a_shard_that_stands_still_delays_its_partitions_only() {
     host.commit();
     fetch(&mut host, id, &[(there, 0), (here, 0)], &AT_ONCE);
     let answer = fetched(&mut host, id);
-    assert_eq!((answer[0].3.len(), answer[1].3.len()), (2, 3), "what had timed out was written nevertheless");
+    assert_eq!((answer[0].3.len(), answer[1].3.len()), (2, 3), "the timed-out batch was still appended");
     assert_at_rest(&mut host, 2);
 }
 
@@ -223,7 +223,7 @@ fn a_long_poll_is_woken_by_every_shard() {
 }
 
 #[test]
-fn a_long_poll_ends_at_its_time_on_every_shard() {
+fn long_poll_expires_on_every_shard() {
     let (mut host, id, _) = hosts(2);
     let wanted: Vec<_> = ALL.iter().map(|index| (*index, 0)).collect();
     fetch(&mut host, id, &wanted, &LONG);
@@ -236,7 +236,7 @@ fn a_long_poll_ends_at_its_time_on_every_shard() {
 }
 
 #[test]
-fn bytes_of_several_shards_are_added_up() {
+fn min_bytes_is_summed_across_shards() {
     for last in [0, 1] {
         let (mut host, id, topic) = hosts(2);
         let (here, there) = (owned(topic, 2, 0)[0], owned(topic, 2, 1)[0]);
@@ -260,7 +260,7 @@ fn bytes_of_several_shards_are_added_up() {
 }
 
 #[test]
-fn a_fetch_does_not_wait_for_the_memory_that_it_holds_itself() {
+fn fetch_does_not_wait_for_its_own_memory() {
     let mut host = Host::with_shards(2, |config| config.memory.reads = 8);
     let topic = host.create_topic("t", 4, &[SMALL_SEGMENTS]);
     let id = host.open(on_shard(0, 1));
@@ -275,7 +275,7 @@ fn a_fetch_does_not_wait_for_the_memory_that_it_holds_itself() {
 }
 
 #[test]
-fn the_limit_holds_for_all_shards_together() {
+fn max_bytes_applies_across_shards() {
     let (mut host, id, _) = hosts(2);
     for _ in 0..4 {
         produce(&mut host, id, -1, &ALL, "x");
@@ -293,7 +293,7 @@ fn the_limit_holds_for_all_shards_together() {
 }
 
 #[test]
-fn whoever_goes_away_is_forgotten_everywhere() {
+fn disconnect_cancels_sub_fetches() {
     let (mut host, id, _) = hosts(2);
     let wanted: Vec<_> = ALL.iter().map(|index| (*index, 0)).collect();
     fetch(&mut host, id, &wanted, &LONG);
@@ -303,7 +303,7 @@ fn whoever_goes_away_is_forgotten_everywhere() {
 }
 
 #[test]
-fn old_records_come_from_the_disk_of_every_shard() {
+fn every_shard_reads_from_disk() {
     let (mut host, id, _) = hosts(2);
     produce(&mut host, id, -1, &ALL, &filler());
     host.commit();
@@ -317,7 +317,7 @@ fn old_records_come_from_the_disk_of_every_shard() {
     fetch(&mut host, id, &wanted, &Wait { max_bytes: 1 << 20, ..LONG });
     assert_eq!(host.try_reply(id), None, "it has to be read");
     host.advance_ms(3 * limits::SHARE_WAIT_US / 1_000);
-    assert_eq!(host.try_reply(id), None, "a slow disk is no shard that stands still");
+    assert_eq!(host.try_reply(id), None, "a shard that is reading must not time out");
     host.commit();
     let answer = fetched(&mut host, id);
     assert!(answer.iter().all(|of| of.3 == [0]), "one segment at a time: {answer:?}");
@@ -325,7 +325,7 @@ fn old_records_come_from_the_disk_of_every_shard() {
 }
 
 #[test]
-fn an_error_closes_a_connection_that_wants_no_answers() {
+fn remote_error_with_acks_0_closes_the_connection() {
     let (mut host, id, topic) = hosts(2);
     let there = owned(topic, 2, 1)[0];
     produce(&mut host, id, 0, &[there], "x");
@@ -341,37 +341,37 @@ fn an_error_closes_a_connection_that_wants_no_answers() {
 }
 
 #[test]
-fn shares_wait_for_room_in_the_order_in_which_they_came() {
+fn blocked_subrequests_keep_arrival_order() {
     let (mut host, id, topic) = hosts(2);
     let there = owned(topic, 2, 1)[0];
     host.logs_of(1).set_room(0);
     for _ in 0..3 {
         produce(&mut host, id, -1, &[there], "x");
     }
-    let local = host.open(on_shard(1, 5));
-    produce(&mut host, local, -1, &[there], "x");
+    let direct = host.open(on_shard(1, 5));
+    produce(&mut host, direct, -1, &[there], "x");
     host.commit();
-    assert_eq!((host.try_reply(id), host.try_reply(local)), (None, None), "there is no room");
+    assert_eq!((host.try_reply(id), host.try_reply(direct)), (None, None), "the log has no capacity");
     host.logs_of(1).set_room(1 << 20);
     host.turn();
     host.commit();
     let offsets: Vec<_> = (0..3).map(|_| produced(&mut host, id)[0].2).collect();
     assert_eq!(offsets, [0, 1, 2]);
-    assert_eq!(produced(&mut host, local)[0].2, 3);
+    assert_eq!(produced(&mut host, direct)[0].2, 3);
     assert_at_rest(&mut host, 2);
 }
 
 #[test]
-fn shards_that_were_without_room_do_not_wait_for_each_other() {
+fn backpressured_shards_do_not_deadlock() {
     let mut host = Host::with_shards(2, |config| config.set("corelog.memory.bytes", "67108864").unwrap());
     let topic = host.create_topic("t", 4, &[]);
     for shard in 0..2 {
         let id = host.open(on_shard(shard, 1));
         host.logs_of(shard).set_room(0);
-        // Everybody who comes later waits behind it.
+        // Later producers queue behind this one.
         produce(&mut host, id, -1, &owned(topic, 2, shard)[..1], "x");
     }
-    // More than either may lend the other, so that some of it comes back before the rest goes out.
+    // Exceeds the limit on forwarded bytes in both directions.
     let value = "x".repeat(15_000);
     let clients: Vec<_> = (0..80).map(|number| host.open(on_shard((number % 2) as u16, 10 + number))).collect();
     for (number, id) in clients.iter().enumerate() {
@@ -384,11 +384,11 @@ fn shards_that_were_without_room_do_not_wait_for_each_other() {
     for id in clients {
         assert_eq!(produced(&mut host, id)[0].1, ErrorCode::NONE);
     }
-    (0..2).for_each(|shard| assert_eq!(host.server_of(shard).size().1, 0, "nobody waits"));
+    (0..2).for_each(|shard| assert_eq!(host.server_of(shard).size().1, 0, "no delayed operations remain"));
 }
 
 #[test]
-fn what_a_shard_that_stands_still_is_asked_is_bounded() {
+fn forwarded_bytes_are_bounded() {
     let mut host = Host::with_shards(2, |config| config.set("corelog.memory.bytes", "67108864").unwrap());
     let topic = host.create_topic("t", 4, &[]);
     let (here, there) = (owned(topic, 2, 0)[0], owned(topic, 2, 1)[0]);
@@ -402,10 +402,10 @@ fn what_a_shard_that_stands_still_is_asked_is_bounded() {
             }
         }
     }
-    assert_eq!(host.paused.len(), clients.len(), "half a megabyte is enough");
+    assert_eq!(host.paused.len(), clients.len(), "the limit of 512 KiB pauses every producer");
     let id = host.open(on_shard(0, 1));
     fetch(&mut host, id, &[(here, 0)], &AT_ONCE);
-    assert_eq!(fetched(&mut host, id)[0].1, ErrorCode::NONE, "nobody else is held up");
+    assert_eq!(fetched(&mut host, id)[0].1, ErrorCode::NONE, "consumers are unaffected");
     host.stalled.clear();
     host.deliver();
     host.commit();
@@ -415,7 +415,7 @@ fn what_a_shard_that_stands_still_is_asked_is_bounded() {
 }
 
 #[test]
-fn offsets_and_epochs_are_asked_of_their_owners() {
+fn offsets_and_epochs_are_gathered() {
     let (mut host, id, _) = hosts(2);
     produce(&mut host, id, -1, &[1, 2], "x");
     host.commit();
@@ -475,7 +475,7 @@ fn create(host: &mut Host, id: ConnectionId, name: &str) {
 }
 
 #[test]
-fn a_change_of_metadata_is_answered_when_every_shard_has_it() {
+fn metadata_write_waits_for_every_shard() {
     let (mut host, _, _) = hosts(3);
     let id = host.open(on_shard(1, 1));
     host.stalled.insert(ShardId(2));
@@ -491,7 +491,7 @@ fn a_change_of_metadata_is_answered_when_every_shard_has_it() {
 }
 
 #[test]
-fn topics_are_created_on_asking_any_shard() {
+fn any_shard_auto_creates_topics() {
     let (mut host, _, _) = hosts(2);
     let id = host.open(on_shard(1, 1));
     let topics = [MetadataRequestTopic { name: Some("auto"), ..Default::default() }];
@@ -503,13 +503,13 @@ fn topics_are_created_on_asking_any_shard() {
     let response: MetadataResponse<'_> = decode(ApiKey::Metadata, 9, &reply);
     let names: Vec<String> = response.topics.iter().map(|topic| topic.name.unwrap().to_string()).collect();
     assert_eq!((names, response.topics.iter().next().unwrap().error_code), (vec!["auto".to_string()], ErrorCode::NONE));
-    // What exists is answered without asking anybody.
+    // An existing topic is described without the metadata shard.
     host.stalled.insert(ShardId(0));
     host.ask(id, 9, &request);
 }
 
 #[test]
-fn producer_ids_are_given_once_whichever_shard_is_asked() {
+fn producer_ids_are_unique_across_shards() {
     let (mut host, first, _) = hosts(2);
     let second = host.open(on_shard(1, 1));
     let mut ids = vec![];
@@ -526,12 +526,12 @@ fn producer_ids_are_given_once_whichever_shard_is_asked() {
 }
 
 #[test]
-fn what_is_asked_waits_for_the_metadata_it_was_asked_with() {
+fn subrequest_waits_for_the_origins_metadata() {
     let (mut host, id, _) = hosts(3);
     host.stalled.insert(ShardId(2));
     create(&mut host, id, "new");
     host.commit();
-    // The first shard has the topic already; who asks the others through it finds them behind.
+    // Shards 0 and 1 have applied the topic, while shard 2 lags.
     host.stalled.clear();
     host.hold_mail_from_first_to(ShardId(2));
     let early = host.open(on_shard(1, 1));
@@ -550,7 +550,7 @@ fn what_is_asked_waits_for_the_metadata_it_was_asked_with() {
 }
 
 #[test]
-fn a_stop_waits_for_requests_on_every_shard() {
+fn shutdown_drains_every_shard() {
     let (mut host, id, _) = hosts(2);
     produce(&mut host, id, -1, &ALL, "x");
     host.restart();
@@ -559,11 +559,11 @@ fn a_stop_waits_for_requests_on_every_shard() {
     fetch(&mut host, id, &wanted, &AT_ONCE);
     host.commit();
     let answer = fetched(&mut host, id);
-    assert!(answer.iter().all(|of| of.3 == [0]), "what was under way is there: {answer:?}");
+    assert!(answer.iter().all(|of| of.3 == [0]), "in-flight records were lost: {answer:?}");
 }
 
 #[test]
-fn another_number_of_shards_finds_everything() {
+fn records_survive_resharding() {
     let (mut host, id, _) = hosts(2);
     produce(&mut host, id, -1, &ALL, "x");
     host.commit();

@@ -1,4 +1,4 @@
-//! Clients that use more than they may are told so and not listened to for a while; and clients are told what to push.
+//! Quota throttling and client telemetry, tested through the server.
 
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -25,7 +25,7 @@ use corelog_wire::ids::ClientInstanceId;
 use crate::server::testing::{Host, batch, decode, on_shard};
 use crate::types::ConnectionId;
 
-/// A limit for every client by its name, or for every user.
+/// Sets a quota for the default user or for the client id "test".
 fn limit(host: &mut Host, of_user: bool, key: &str, value: f64) {
     let entity = match of_user {
         true => QuotaEntity { user: Some(QuotaName::Default), ..Default::default() },
@@ -35,7 +35,7 @@ fn limit(host: &mut Host, of_user: bool, key: &str, value: f64) {
     host.apply_metadata();
 }
 
-/// Writes a record of so many bytes. Returns the throttle time, where there is an answer.
+/// Produces a record of `bytes` bytes. Returns the throttle time if there is a response.
 fn produce(host: &mut Host, id: ConnectionId, acks: i16, bytes: usize) -> Option<i32> {
     let records = batch(&[&"x".repeat(bytes)]);
     let partitions = [PartitionProduceData { index: 0, records: Some(&records) }];
@@ -45,11 +45,11 @@ fn produce(host: &mut Host, id: ConnectionId, acks: i16, bytes: usize) -> Option
     let reply = host.try_reply(id)?;
     let response: ProduceResponse<'_> = decode(ApiKey::Produce, 9, &reply);
     let partition = response.responses.first().unwrap().partition_responses.first().unwrap();
-    assert_eq!(partition.error_code, ErrorCode::NONE, "what is over the quota is written all the same");
+    assert_eq!(partition.error_code, ErrorCode::NONE, "records over the quota are still appended");
     Some(response.throttle_time_ms)
 }
 
-/// Fetches what there is. Returns the throttle time and the bytes of records.
+/// Fetches from offset 0. Returns the throttle time and the record bytes.
 fn fetch(host: &mut Host, id: ConnectionId) -> (i32, usize) {
     let partitions = [FetchPartition { partition: 0, partition_max_bytes: 1 << 20, ..Default::default() }];
     let topics = [FetchTopic { topic: "t", partitions: (&partitions).into(), ..Default::default() }];
@@ -71,7 +71,7 @@ fn fetch(host: &mut Host, id: ConnectionId) -> (i32, usize) {
 }
 
 #[test]
-fn who_writes_too_much_is_told_and_not_listened_to() {
+fn producer_over_quota_is_throttled() {
     for of_user in [false, true] {
         let mut host = Host::new();
         host.create_topic("t", 1, &[]);
@@ -80,8 +80,8 @@ fn who_writes_too_much_is_told_and_not_listened_to() {
         assert_eq!(produce(&mut host, id, 1, 5_000), Some(0));
         let throttle_ms = produce(&mut host, id, 1, 7_000).unwrap();
         assert!((2_000..3_000).contains(&throttle_ms), "{throttle_ms}");
-        assert!(host.paused.contains(&id), "the answer leaves first");
-        assert_eq!(produce(&mut host, id, 1, 10), None, "what it sends all the same waits");
+        assert!(host.paused.contains(&id), "input is paused after the response");
+        assert_eq!(produce(&mut host, id, 1, 10), None, "requests wait while throttled");
         host.advance_ms(throttle_ms as u64 - 1);
         assert!(host.paused.contains(&id));
         host.advance_ms(1);
@@ -93,7 +93,7 @@ fn who_writes_too_much_is_told_and_not_listened_to() {
 }
 
 #[test]
-fn who_wants_no_answer_is_held_back_without_being_told() {
+fn acks_0_producer_is_throttled() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -105,7 +105,7 @@ fn who_wants_no_answer_is_held_back_without_being_told() {
 }
 
 #[test]
-fn who_is_held_back_for_longer_than_it_may_be_idle_is_closed() {
+fn throttled_connection_is_closed_when_idle() {
     let idle_ms = 10_000;
     let mut host = Host::with(|config| config.connections_idle_ms_max = Some(idle_ms));
     host.create_topic("t", 1, &[]);
@@ -116,13 +116,13 @@ fn who_is_held_back_for_longer_than_it_may_be_idle_is_closed() {
     host.advance_ms(idle_ms - 1);
     assert!(host.paused.contains(&id) && !host.closed.contains(&id));
     host.advance_ms(1);
-    assert!(host.closed.contains(&id), "its client may be gone, and nobody would notice");
+    assert!(host.closed.contains(&id), "the idle timeout applies while throttled");
     host.disconnect(id);
     assert_eq!(host.server().size(), (0, 0, 0, 0));
 }
 
 #[test]
-fn a_fetch_over_the_quota_brings_nothing_and_does_not_count() {
+fn fetch_over_quota_is_empty_and_uncharged() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -139,28 +139,28 @@ fn a_fetch_over_the_quota_brings_nothing_and_does_not_count() {
 }
 
 #[test]
-fn a_batch_that_is_larger_than_a_quota_ever_allows_is_not_in_the_way_for_ever() {
+fn batch_larger_than_the_quota_is_delivered() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     assert_eq!(produce(&mut host, id, 1, 60_000), Some(0));
     limit(&mut host, false, CONSUMER_BYTE_RATE, 1_000.0);
     let (throttle_ms, bytes) = fetch(&mut host, id);
-    assert!(bytes > 60_000, "ten seconds allow 10,000, but without it the client would never get on");
-    assert!((50_000..52_000).contains(&throttle_ms), "{throttle_ms}: until a minute is over in all");
+    assert!(bytes > 60_000, "the consumer must progress despite a window of 10,000 bytes");
+    assert!((50_000..52_000).contains(&throttle_ms), "{throttle_ms}: expected 60 s minus the window");
     assert!(host.paused.contains(&id));
     let other = host.open(2);
-    assert_eq!(fetch(&mut host, other).1, 0, "once, and not for each connection");
+    assert_eq!(fetch(&mut host, other).1, 0, "the exception applies per client, not per connection");
 }
 
 #[test]
-fn a_limit_holds_for_the_connections_of_all_shards_together() {
+fn quota_applies_across_shards() {
     let mut host = Host::with_shards(3, |_| {});
     host.create_topic("t", 1, &[]);
     let (here, there) = (host.open(1), host.open(on_shard(2, 1)));
     limit(&mut host, false, PRODUCER_BYTE_RATE, 1_000.0);
     assert_eq!(produce(&mut host, here, 1, 7_000), Some(0));
-    assert_eq!(produce(&mut host, there, 1, 7_000), Some(0), "not known yet");
+    assert_eq!(produce(&mut host, there, 1, 7_000), Some(0), "usage has not been exchanged yet");
     host.advance_ms(100);
     let throttle_ms = produce(&mut host, there, 1, 10).unwrap();
     assert!((4_000..5_000).contains(&throttle_ms), "{throttle_ms}");
@@ -169,7 +169,7 @@ fn a_limit_holds_for_the_connections_of_all_shards_together() {
 }
 
 #[test]
-fn time_is_told_by_every_answer_that_has_a_place_for_it() {
+fn request_quota_sets_throttle_time() {
     let mut host = Host::new();
     let id = host.open(1);
     limit(&mut host, false, REQUEST_PERCENTAGE, 1.0);
@@ -189,12 +189,12 @@ fn time_is_told_by_every_answer_that_has_a_place_for_it() {
     let request = ApiVersionsRequest { client_software_name: "a", client_software_version: "1", ..Default::default() };
     let reply = host.ask(id, 4, &request);
     let response: ApiVersionsResponse<'_> = decode(ApiKey::ApiVersions, 4, &reply);
-    assert_eq!(response.throttle_time_ms, 0, "it stands elsewhere");
-    assert!(host.paused.contains(&id), "and the client is held back all the same");
+    assert_eq!(response.throttle_time_ms, 0, "the field is not first in this response");
+    assert!(host.paused.contains(&id), "the connection is still throttled");
 }
 
 #[test]
-fn time_counts_on_whichever_shard_it_is_spent() {
+fn request_time_is_charged_on_every_shard() {
     let mut host = Host::with_shards(2, |_| {});
     host.create_topic("t", 8, &[]);
     let id = host.open(on_shard(1, 1));
@@ -213,11 +213,11 @@ fn time_counts_on_whichever_shard_it_is_spent() {
     host.advance_ms(100);
     let reply = host.ask(id, 1, &DescribeClusterRequest { endpoint_type: 1, ..Default::default() });
     let response: DescribeClusterResponse<'_> = decode(ApiKey::DescribeCluster, 1, &reply);
-    assert_eq!(response.throttle_time_ms, 1_000, "the first shard has written some of it, which took half a second");
+    assert_eq!(response.throttle_time_ms, 1_000, "the sub-request on shard 0 took 500 ms");
 }
 
 #[test]
-fn changes_of_topics_are_refused_or_only_slowed_down() {
+fn mutation_quota_rejects_or_throttles() {
     for shards in [1, 3] {
         let mut host = Host::with_shards(shards, |_| {});
         let id = host.open(on_shard(shards as u16 - 1, 1));
@@ -231,11 +231,11 @@ fn changes_of_topics_are_refused_or_only_slowed_down() {
             let response: CreateTopicsResponse<'_> = decode(ApiKey::CreateTopics, version, &reply);
             (response.topics.first().unwrap().error_code, response.throttle_time_ms)
         };
-        assert_eq!(create(&mut host, 7, "a", 20), (ErrorCode::NONE, 0), "a strict limit takes any number once");
+        assert_eq!(create(&mut host, 7, "a", 20), (ErrorCode::NONE, 0), "a strict quota allows one burst");
         assert_eq!(create(&mut host, 7, "b", 1), (ErrorCode::THROTTLING_QUOTA_EXCEEDED, 9_000), "20 of 11");
-        assert!(host.paused.contains(&id), "also where another shard decides");
+        assert!(host.paused.contains(&id), "forwarded requests are throttled too");
         host.advance_ms(9_000);
-        assert_eq!(create(&mut host, 5, "b", 5), (ErrorCode::NONE, 5_000), "older clients are only slowed down");
+        assert_eq!(create(&mut host, 5, "b", 5), (ErrorCode::NONE, 5_000), "older versions are only throttled");
         host.advance_ms(5_000);
 
         let topics = [CreatePartitionsTopic { name: "b", count: 8, assignments: None }];
@@ -263,7 +263,7 @@ fn changes_of_topics_are_refused_or_only_slowed_down() {
 }
 
 #[test]
-fn the_host_is_told_how_many_connections_an_address_may_open() {
+fn connection_rate_quotas_reach_the_reactor() {
     let mut host = Host::new();
     let set = |name: QuotaName, value: f64| MetadataRecord::ClientQuota {
         entity: QuotaEntity { ip: Some(name), ..Default::default() },
@@ -276,10 +276,10 @@ fn the_host_is_told_how_many_connections_an_address_may_open() {
     let expected = [(None, 7), (Some("10.0.0.1".parse().unwrap()), 3)];
     assert_eq!(host.bounds.ip_rates, expected);
     host.restart();
-    assert_eq!(host.bounds.ip_rates, expected, "they survive");
+    assert_eq!(host.bounds.ip_rates, expected, "quotas survive a restart");
 }
 
-/// Whether an answer to ApiVersions names both of the APIs for metrics of clients; never one alone.
+/// Whether an ApiVersions response lists the two telemetry APIs. Asserts that it lists both or neither.
 fn advertises_telemetry(version: i16, reply: &[u8]) -> bool {
     let response: ApiVersionsResponse<'_> = decode(ApiKey::ApiVersions, version, reply);
     let named = response.api_keys.iter().filter(|api| [71, 72].contains(&api.api_key)).count();
@@ -288,10 +288,10 @@ fn advertises_telemetry(version: i16, reply: &[u8]) -> bool {
 }
 
 #[test]
-fn clients_push_what_they_are_told() {
+fn clients_push_subscribed_metrics() {
     let mut host = Host::with_shards(2, |_| {});
     let id = host.open(on_shard(1, 1));
-    assert!(!advertises_telemetry(0, &host.ask(id, 0, &ApiVersionsRequest::default())), "nobody wants metrics");
+    assert!(!advertises_telemetry(0, &host.ask(id, 0, &ApiVersionsRequest::default())), "there is no subscription");
     let set = |key: &str, value: &str| MetadataRecord::ResourceConfig {
         resource: ConfigResource::ClientMetrics("m".to_string()),
         key: key.to_string(),

@@ -1,4 +1,4 @@
-//! Older data that is sent from where it stands: the same answers, nothing left open, and bounds that hold.
+//! Zero-copy fetches: equivalence with direct reads, file lifetimes and limits.
 
 use alloc::format;
 use alloc::string::String;
@@ -7,7 +7,7 @@ use corelog_wire::record_batch;
 
 use super::*;
 
-/// A host with a topic of five sealed segments of one batch each, and one active one.
+/// Starts a broker whose topic has five sealed single-batch segments and an active one.
 fn host(reads: &str) -> Host {
     let mut host = Host::with(|config| config.set("corelog.segment.reads", reads).unwrap());
     host.create_topic("t", 1, &[SMALL_SEGMENTS]);
@@ -32,7 +32,7 @@ fn error_and_records(reply: &[u8]) -> (ErrorCode, Vec<u8>) {
     (partition.error_code, partition.records.unwrap().as_slice().unwrap().to_vec())
 }
 
-/// Fetches from an offset to an end, on a connection that was open before.
+/// Fetches from `offset` and returns the error code and the records.
 fn records(host: &mut Host, id: ConnectionId, offset: i64) -> (ErrorCode, Vec<u8>) {
     fetch(host, id, "t", offset, 1, 0);
     host.commit();
@@ -45,7 +45,7 @@ fn segment_path(host: &Host, base_offset: i64) -> String {
 }
 
 #[test]
-fn the_answers_are_those_of_verified_reads() {
+fn spliced_responses_match_direct_reads() {
     let (mut direct, mut splice) = (host("direct"), host("splice"));
     let (one, other) = (direct.open(1), splice.open(1));
     let mut seen = 0;
@@ -96,7 +96,7 @@ fn memory_and_files_are_joined_in_order() {
 }
 
 #[test]
-fn a_client_gets_one_answer_at_a_time_from_files() {
+fn one_spliced_response_per_connection() {
     let mut host = host("splice");
     let id = host.open(1);
     host.slow.insert(id);
@@ -108,7 +108,7 @@ fn a_client_gets_one_answer_at_a_time_from_files() {
         host.reply(id);
         let sent = host.from_files;
         host.commit();
-        assert_eq!((host.try_reply(id), host.from_files), (None, sent), "the client did not take what it got");
+        assert_eq!((host.try_reply(id), host.from_files), (None, sent), "the previous response has not drained");
         host.drain(id);
     }
     assert!(is_at_rest(&mut host));
@@ -116,7 +116,7 @@ fn a_client_gets_one_answer_at_a_time_from_files() {
 }
 
 #[test]
-fn beyond_the_bound_clients_are_served_from_memory() {
+fn falls_back_to_memory_at_the_connection_limit() {
     let mut host = host("splice");
     let count = limits::LENDING_CONNECTIONS_MAX as u64;
     let ask = |host: &mut Host, number: u64| {
@@ -134,9 +134,9 @@ fn beyond_the_bound_clients_are_served_from_memory() {
     host.disconnect(id);
     assert!(!ask(&mut host, count + 2).1);
     host.drain(ConnectionId(1));
-    assert!(ask(&mut host, count + 3).1, "one was given back");
+    assert!(ask(&mut host, count + 3).1, "draining releases a pipe");
     host.disconnect(ConnectionId(2));
-    assert!(ask(&mut host, count + 4).1, "and one with its connection");
+    assert!(ask(&mut host, count + 4).1, "disconnecting releases a pipe");
     for number in 1..=count + 4 {
         host.disconnect(ConnectionId(number));
     }
@@ -145,7 +145,7 @@ fn beyond_the_bound_clients_are_served_from_memory() {
 }
 
 #[test]
-fn an_answer_takes_so_many_files() {
+fn files_per_response_are_bounded() {
     let mut host = Host::with(|config| config.set("corelog.segment.reads", "splice").unwrap());
     let names: Vec<String> = (0..limits::LENT_FILES_PER_ANSWER_MAX + 3).map(|index| format!("t{index}")).collect();
     for name in &names {
@@ -175,7 +175,7 @@ fn an_answer_takes_so_many_files() {
 }
 
 #[test]
-fn a_client_that_leaves_leaves_nothing_open() {
+fn disconnect_closes_files() {
     let mut host = host("splice");
     let id = host.open(1);
     fetch(&mut host, id, "t", 0, 1, 0);
@@ -188,7 +188,7 @@ fn a_client_that_leaves_leaves_nothing_open() {
 }
 
 #[test]
-fn a_topic_that_is_deleted_under_a_fetch_leaves_nothing_open() {
+fn topic_deletion_closes_files() {
     let mut host = host("splice");
     let id = host.open(1);
     fetch(&mut host, id, "t", 0, 1, 0);
@@ -200,7 +200,7 @@ fn a_topic_that_is_deleted_under_a_fetch_leaves_nothing_open() {
 }
 
 #[test]
-fn a_disk_that_fails_closes_what_was_opened() {
+fn read_error_closes_files() {
     let mut host = host("splice");
     let id = host.open(1);
     records(&mut host, id, 0);
@@ -213,7 +213,7 @@ fn a_disk_that_fails_closes_what_was_opened() {
 }
 
 #[test]
-fn a_file_that_is_too_short_closes_the_connection_and_is_verified_from_then_on() {
+fn truncated_segment_closes_the_connection_and_disables_splicing() {
     let mut host = host("splice");
     let path = segment_path(&host, 0);
     let cut = host.file(&path).len() - 1;
@@ -231,7 +231,7 @@ fn a_file_that_is_too_short_closes_the_connection_and_is_verified_from_then_on()
 }
 
 #[test]
-fn a_header_that_is_damaged_is_told_by_the_verified_reads() {
+fn corrupt_batch_header_is_reported() {
     let mut host = host("splice");
     let path = segment_path(&host, 0);
     host.file(&path)[16] = 9;
