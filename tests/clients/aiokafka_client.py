@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""aiokafka, Python without librdkafka, against a broker. usage: aiokafka_client.py HOST:PORT"""
+"""Compatibility tests with aiokafka. usage: aiokafka_client.py HOST:PORT"""
 
 import asyncio
 import importlib.metadata
@@ -25,8 +25,8 @@ async def produce(topic, records, **config):
             await producer.send(topic, value, key, 0, timestamp, headers) for key, value, headers, timestamp in records
         ]
         await producer.flush()
-        answers = [await one for one in sent]
-    return [answer.offset if answer else None for answer in answers]
+        results = [await one for one in sent]
+    return [result.offset if result else None for result in results]
 
 
 async def assigned(topic):
@@ -38,7 +38,7 @@ async def assigned(topic):
 
 
 async def consume(topic, offset=None):
-    """From `offset`, or from the beginning, to what the broker says is the end."""
+    """Consumes from `offset` (default: the log start) to the log end."""
     consumer, partition = await assigned(topic)
     try:
         end = (await consumer.end_offsets([partition]))[partition]
@@ -50,7 +50,7 @@ async def consume(topic, offset=None):
         while await consumer.position(partition) < end:
             fetched = await consumer.getmany(partition, timeout_ms=WAIT_MS)
             if not fetched:
-                raise TimeoutError(f"{topic}: no end after {len(records)} records")
+                raise TimeoutError(f"{topic}: timed out after {len(records)} records")
             records += [(r.offset, r.key, r.value, list(r.headers), r.timestamp) for r in fetched[partition]]
         return records
     finally:
@@ -58,10 +58,10 @@ async def consume(topic, offset=None):
 
 
 class Member(ConsumerRebalanceListener):
-    """A consumer in a group that knows what it has and what it has read, and commits at once what it read."""
+    """A group member that tracks its assignment and commits after each poll."""
 
     def __init__(self, topic, group, **config):
-        self.topic, self.has, self.read, self.stopped = topic, set(), [], False
+        self.topic, self.owned, self.read, self.stopped = topic, set(), [], False
         self.consumer = AIOKafkaConsumer(
             bootstrap_servers=BROKER,
             group_id=group,
@@ -86,10 +86,10 @@ class Member(ConsumerRebalanceListener):
         await self.consumer.stop()
 
     async def on_partitions_assigned(self, assigned):
-        self.has = {partition.partition for partition in assigned}
+        self.owned = {partition.partition for partition in assigned}
 
     async def on_partitions_revoked(self, revoked):
-        self.has = set()
+        self.owned = set()
 
     async def poll(self):
         while not self.stopped:
@@ -99,19 +99,19 @@ class Member(ConsumerRebalanceListener):
             if fetched:
                 try:
                     await self.consumer.commit()
-                except (CommitFailedError, IllegalOperation):  # whoever gets the partitions reads them once more
+                except (CommitFailedError, IllegalOperation):  # the next owner reads the records again
                     pass
 
 
-async def until(what, *members, holds):
+async def until(label, *members, condition):
     for _ in range(1200):
-        if holds():
+        if condition():
             return
         for member in members:
             if member.task.done():
                 member.task.result()
         await asyncio.sleep(0.05)
-    raise TimeoutError(f"{what}: {[(member.has, len(member.read)) for member in members]}")
+    raise TimeoutError(f"{label}: {[(member.owned, len(member.read)) for member in members]}")
 
 
 def numbers(prefix, count):
@@ -124,29 +124,29 @@ async def write(topic, partitions, values):
         await asyncio.gather(*sent)
 
 
-async def group_with(admin, strategy, name):
+async def check_rebalances(admin, strategy, name):
     topic, group = f"aiokafka-group-{name}-{RUN}", f"aiokafka-{name}-{RUN}"
     await admin.create_topics([NewTopic(topic, 4, 1)])
     await write(topic, 4, numbers(b"first", 80))
     join = Member(topic, group, partition_assignment_strategy=[strategy]).start
     first = await join()
-    await until(f"{name} alone", first, holds=lambda: len(first.read) == 80)
-    check(f"{name}: alone, it has all", {0, 1, 2, 3}, first.has)
+    await until(f"{name} alone", first, condition=lambda: len(first.read) == 80)
+    check(f"{name}: single member owns all partitions", {0, 1, 2, 3}, first.owned)
     second = await Member(topic, group, partition_assignment_strategy=[strategy]).start()
-    await until(f"{name} both", first, second, holds=lambda: len(first.has) == 2 and len(second.has) == 2)
-    check(f"{name}: both have all", {0, 1, 2, 3}, first.has | second.has)
+    await until(f"{name} both", first, second, condition=lambda: len(first.owned) == 2 and len(second.owned) == 2)
+    check(f"{name}: assignment is complete", {0, 1, 2, 3}, first.owned | second.owned)
     await write(topic, 4, numbers(b"second", 80))
     read = lambda: set(first.read) | set(second.read)
-    await until(f"{name} both read", first, second, holds=lambda: len(read()) == 160)
+    await until(f"{name} both read", first, second, condition=lambda: len(read()) == 160)
     await second.stop()
-    await until(f"{name} the first again", first, holds=lambda: len(first.has) == 4)
+    await until(f"{name} the first again", first, condition=lambda: len(first.owned) == 4)
     await write(topic, 4, numbers(b"third", 20))
-    await until(f"{name} the first reads", first, holds=lambda: len(read()) == 180)
+    await until(f"{name} the first reads", first, condition=lambda: len(read()) == 180)
     await first.stop()
     await write(topic, 4, numbers(b"fourth", 20))
     later = await Member(topic, group, partition_assignment_strategy=[strategy]).start()
-    await until(f"{name} a later one", later, holds=lambda: len(later.read) >= 20)
-    check(f"{name}: the next one goes on where they stopped", sorted(numbers(b"fourth", 20)), sorted(later.read))
+    await until(f"{name} new member", later, condition=lambda: len(later.read) >= 20)
+    check(f"{name}: new member resumes at committed offsets", sorted(numbers(b"fourth", 20)), sorted(later.read))
     await later.finish()
     check(f"{name}: committed", 50, await later.consumer.committed(TopicPartition(topic, 1)))
     await later.consumer.stop()
@@ -157,12 +157,12 @@ async def static_member(admin):
     await admin.create_topics([NewTopic(topic, 2, 1)])
     await write(topic, 2, numbers(b"first", 10))
     first = await Member(topic, group, group_instance_id="one", session_timeout_ms=30000).start()
-    await until("static", first, holds=lambda: len(first.read) == 10)
+    await until("static", first, condition=lambda: len(first.read) == 10)
     await first.stop()
     again = await Member(topic, group, group_instance_id="one", session_timeout_ms=30000).start()
     await write(topic, 2, numbers(b"second", 10))
-    await until("static again", again, holds=lambda: len(again.read) >= 10)
-    check("static member: goes on", sorted(numbers(b"second", 10)), sorted(again.read))
+    await until("static again", again, condition=lambda: len(again.read) >= 10)
+    check("static member: resumes", sorted(numbers(b"second", 10)), sorted(again.read))
     (described,) = await admin.describe_consumer_groups([group])
     ((_, _, state, protocol_type, _, members, *_),) = described.groups
     check("describe a group", ("Stable", "consumer", 1), (state, protocol_type, len(members)))
@@ -177,8 +177,8 @@ async def groups():
         (RoundRobinPartitionAssignor, "roundrobin"),
         (StickyPartitionAssignor, "sticky"),
     ]
-    # At once: most of their time is waiting for rebalances.
-    await asyncio.gather(*[group_with(admin, *strategy) for strategy in strategies], static_member(admin))
+    # Run concurrently: these mostly wait for rebalances.
+    await asyncio.gather(*[check_rebalances(admin, *strategy) for strategy in strategies], static_member(admin))
     listed = {name for name, _ in await admin.list_consumer_groups()}
     check("list groups", True, {f"aiokafka-range-{RUN}", f"aiokafka-sticky-{RUN}"} <= listed)
     offsets = await admin.list_consumer_group_offsets(f"aiokafka-range-{RUN}")
@@ -212,18 +212,18 @@ async def main():
 
     consumer, partition = await assigned(topic)
     check("start", {partition: 0}, await consumer.beginning_offsets([partition]))
-    for what, timestamp, offset in [
+    for label, timestamp, offset in [
         ("before all", records[0][3] - 1, 0),
         ("in the middle", records[321][3], 321),
         ("after all", records[999][3] + 1, None),
     ]:
         found = (await consumer.offsets_for_times({partition: timestamp}))[partition]
-        check(f"offset for a time {what}", offset, found.offset if found else None)
+        check(f"offset for a time {label}", offset, found.offset if found else None)
     await consumer.seek_to_end(partition)
     check("from the end", 1000, await consumer.position(partition))
     await produce(topic, records[:3])
     seen = [(await asyncio.wait_for(consumer.getone(), WAIT_MS / 1000)).offset for _ in range(3)]
-    check("what comes after the end", [1000, 1001, 1002], seen)
+    check("tailing new records", [1000, 1001, 1002], seen)
     await consumer.stop()
 
     topic = f"aiokafka-big-{RUN}"
@@ -231,10 +231,10 @@ async def main():
     check("big record, written", [0], await produce(topic, big, max_request_size=2_000_000))
     check("big record, read", numbered(big), await consume(topic))
     try:
-        answer = await produce(topic, [(None, bytes(BIG + 1), [], records[0][3])], max_request_size=2_000_000)
+        result = await produce(topic, [(None, bytes(BIG + 1), [], records[0][3])], max_request_size=2_000_000)
     except MessageSizeTooLargeError:
-        answer = "refused"
-    check("too big a record", "refused", answer)
+        result = "rejected"
+    check("oversized record", "rejected", result)
     await groups()
 
 

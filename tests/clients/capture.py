@@ -1,13 +1,11 @@
 #!/usr/bin/env python3
-"""Stands between a client and a broker and keeps the first small frame of each API, version and direction.
+"""Loopback proxy that saves the first small frame of each API, version and direction as a test fixture.
 
     kafka.sh 19092 /tmp/kafka 29092 &                       # advertises the port of this proxy
     capture.py 29092 19092 --client kcat-2.0.2 --to ../../wire/tests/fixtures
 
-With --longest it keeps the longest small frame instead, which overwrites what is there. A file holds one frame with the
-four bytes of its length: <client>-<api>-v<version>-<request|response>.bin.
-With --only the broker's ApiVersions answers name these API keys alone, which shows how a client gets on with a broker that
-serves no more than that. Runs until it is killed; listens on loopback only.
+Each file holds one length-prefixed frame and is named <client>-<api>-v<version>-<request|response>.bin.
+--only restricts the APIs advertised in ApiVersions responses. Runs until killed.
 """
 
 import argparse
@@ -49,7 +47,7 @@ async def frames(reader):
 
 
 def only(response, version, keys):
-    """The ApiVersions response without the entries whose key is not in `keys`; the tagged features go too."""
+    """Filters an ApiVersions response to `keys` and drops its tagged fields."""
     correlation, body = response[:4], response[4:]
     error, rest = body[:2], body[2:]
     if version >= 3:
@@ -84,33 +82,33 @@ class Proxy:
         if not path.exists() or (self.arguments.longest and path.stat().st_size < 4 + len(frame)):
             path.write_bytes(struct.pack(">i", len(frame)) + frame)
 
-    async def requests(self, reader, writer, asked):
+    async def requests(self, reader, writer, in_flight):
         async for frame in frames(reader):
             key, version, correlation = struct.unpack(">hhi", frame[:8])
-            asked[correlation] = (key, version)
+            in_flight[correlation] = (key, version)
             self.keep(key, version, "request", frame)
             writer.write(struct.pack(">i", len(frame)) + frame)
             await writer.drain()
         writer.close()
 
-    async def responses(self, reader, writer, asked):
+    async def responses(self, reader, writer, in_flight):
         async for frame in frames(reader):
             (correlation,) = struct.unpack(">i", frame[:4])
-            key, version = asked.pop(correlation)
+            key, version = in_flight.pop(correlation)
             self.keep(key, version, "response", frame)
             if key == API_VERSIONS and self.arguments.only:
-                # An unsupported version is answered as version 0.
-                refused = struct.unpack(">h", frame[4:6])[0] == 35
-                frame = only(frame, 0 if refused else version, self.arguments.only)
+                # An UNSUPPORTED_VERSION response is encoded as version 0.
+                rejected = struct.unpack(">h", frame[4:6])[0] == 35
+                frame = only(frame, 0 if rejected else version, self.arguments.only)
             writer.write(struct.pack(">i", len(frame)) + frame)
             await writer.drain()
         writer.close()
 
     async def connection(self, reader, writer):
-        asked = {}
+        in_flight = {}
         to_reader, to_writer = await asyncio.open_connection("127.0.0.1", self.arguments.upstream)
         await asyncio.gather(
-            self.requests(reader, to_writer, asked), self.responses(to_reader, writer, asked), return_exceptions=True
+            self.requests(reader, to_writer, in_flight), self.responses(to_reader, writer, in_flight), return_exceptions=True
         )
 
 
@@ -118,8 +116,8 @@ async def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("port", type=int)
     parser.add_argument("upstream", type=int)
-    parser.add_argument("--client", default="client", help="how the files begin")
-    parser.add_argument("--to", type=pathlib.Path, help="the folder of the files")
+    parser.add_argument("--client", default="client", help="file name prefix")
+    parser.add_argument("--to", type=pathlib.Path, help="output directory")
     parser.add_argument("--longest", action="store_true", help="keep the longest small frame instead of the first")
     parser.add_argument("--only", type=lambda text: {int(key) for key in text.split(",")}, help="API keys to let through")
     server = await asyncio.start_server(Proxy(parser.parse_args()).connection, "127.0.0.1", parser.parse_args().port)

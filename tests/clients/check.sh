@@ -1,15 +1,15 @@
-# What the client scripts share: one line per check, the difference where there is one. Sourced by the scripts here.
+# Assertion helpers that print one line per check. Sourced by the test scripts.
 # shellcheck shell=bash
 
 scratch=$(mktemp -d "${TMPDIR:-/tmp}/corelog-clients-XXXXXX")
 trap 'rm -rf "$scratch"' EXIT
 failures=0
 
-# within SECONDS COMMAND...: every client call is bounded. In the foreground, so that Ctrl-C reaches it.
+# within SECONDS COMMAND...: runs a command with a timeout, in the foreground so that Ctrl-C reaches it.
 within() { timeout --foreground --kill-after=5 "$@"; }
 
-# same WHAT EXPECTED_FILE ACTUAL_FILE
-same() {
+# assert_same_file LABEL EXPECTED_FILE ACTUAL_FILE
+assert_same_file() {
     if cmp -s "$2" "$3"; then
         echo "ok      $1"
     else
@@ -19,11 +19,11 @@ same() {
     fi
 }
 
-# equal WHAT EXPECTED ACTUAL
-equal() {
+# assert_equal LABEL EXPECTED ACTUAL
+assert_equal() {
     printf '%s\n' "$2" >"$scratch/expected"
     printf '%s\n' "$3" >"$scratch/actual"
-    same "$1" "$scratch/expected" "$scratch/actual"
+    assert_same_file "$1" "$scratch/expected" "$scratch/actual"
 }
 
 finish() {

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# A compacted topic through Kafka's console consumer: the last value of each key is left, at the offset that it always had.
+# Reads a compacted topic with Kafka's console consumer: each key keeps its latest value at its original offset.
 #
 # usage: compaction.sh HOST:PORT
 set -euo pipefail
 cd "$(dirname "$0")"
-. ./places.sh
+. ./dependencies.sh
 . ./check.sh
 . ./tools.sh
 broker=$1
@@ -14,13 +14,13 @@ topic=compacted-$run
 tool org.apache.kafka.tools.TopicCommand --bootstrap-server "$broker" --create --topic "$topic" --partitions 1 \
     --config cleanup.policy=compact --config segment.ms=200 --config min.cleanable.dirty.ratio=0.01 \
     --config delete.retention.ms=0
-printed "topics --create with compaction" "Created topic compacted."
-# Ten keys with a hundred values each, then a key without its last value; `value offset` as it must be read in the end.
+assert_output "topics --create with compaction" "Created topic compacted."
+# Write 100 values for each of ten keys, then one tombstone.
 seq 0 999 | sed 's/.*\(.\)$/key-\1:&/' | within 120 kcat -b "$broker" -P -t "$topic" -K: -z lz4
 printf 'key-3:\n' | within 120 kcat -b "$broker" -P -t "$topic" -K: -Z
 seq 990 999 | grep -v '3$' | sed 's/.*\(.\)$/key-\1 & Offset:&/' >"$scratch/expected"
 
-# What is written last is never cleaned, so something is written until the rest has been.
+# The active segment is never compacted, so keep producing to roll it.
 read_keys() {
     tool org.apache.kafka.tools.consumer.ConsoleConsumer --bootstrap-server "$broker" --topic "$topic" --partition 0 \
         --offset earliest --timeout-ms 2000 --formatter-property print.key=true --formatter-property print.offset=true
@@ -34,7 +34,7 @@ until_cleaned() {
     done
 }
 until_cleaned
-same "console consumer on a compacted topic" "$scratch/expected" "$scratch/read"
+assert_same_file "console consumer on a compacted topic" "$scratch/expected" "$scratch/read"
 tool org.apache.kafka.tools.GetOffsetShell --bootstrap-server "$broker" --topic "$topic" --time -2
-printed "get-offsets of a compacted topic" "compacted:0:0"
+assert_output "get-offsets of a compacted topic" "compacted:0:0"
 finish

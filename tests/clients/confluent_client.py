@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""confluent-kafka, the newest librdkafka from Python, against a broker. usage: confluent_client.py HOST:PORT"""
+"""Compatibility tests with confluent-kafka. usage: confluent_client.py HOST:PORT"""
 
 import json
 import sys
@@ -36,7 +36,7 @@ def produce(topic, records, **config):
 
 
 def assigned(topic, offset):
-    # librdkafka wants a group id for its assign call; no group is joined.
+    # librdkafka requires a group ID even for manual assignment.
     consumer = kafka.Consumer(
         {
             "bootstrap.servers": BROKER,
@@ -57,7 +57,7 @@ def consume(topic, offset=kafka.OFFSET_BEGINNING):
     while True:
         message = consumer.poll(WAIT)
         if message is None:
-            raise TimeoutError(f"{topic}: no end after {len(records)} records")
+            raise TimeoutError(f"{topic}: timed out after {len(records)} records")
         if message.error():
             consumer.close()
             if message.error().code() == kafka.KafkaError._PARTITION_EOF:
@@ -69,10 +69,10 @@ def consume(topic, offset=kafka.OFFSET_BEGINNING):
 
 
 class Member:
-    """A consumer in a group that knows what it has and what it has read, and commits at once what it read."""
+    """A group member that tracks its assignment and commits after each record."""
 
     def __init__(self, topic, group, **config):
-        self.has, self.read, self.statistics = set(), [], []
+        self.owned, self.read, self.statistics = set(), [], []
         self.consumer = kafka.Consumer(
             {
                 "bootstrap.servers": BROKER,
@@ -89,10 +89,10 @@ class Member:
         self.consumer.subscribe([topic], on_assign=self.assigned, on_revoke=self.revoked, on_lost=self.revoked)
 
     def assigned(self, consumer, partitions):
-        self.has |= {partition.partition for partition in partitions}
+        self.owned |= {partition.partition for partition in partitions}
 
     def revoked(self, consumer, partitions):
-        self.has -= {partition.partition for partition in partitions}
+        self.owned -= {partition.partition for partition in partitions}
 
     def poll(self):
         message = self.consumer.poll(0.05)
@@ -104,16 +104,16 @@ class Member:
         try:
             self.consumer.commit(message, asynchronous=False)
         except kafka.KafkaException as error:
-            # Whoever gets the partition reads this one once more.
+            # The partition's next owner reads the record again.
             if error.args[0].name() not in ("REBALANCE_IN_PROGRESS", "ILLEGAL_GENERATION"):
                 raise
 
 
-def until(what, members, holds):
+def until(label, members, condition):
     deadline = time.monotonic() + 2 * WAIT
-    while not holds():
+    while not condition():
         if time.monotonic() > deadline:
-            raise TimeoutError(f"{what}: {[(member.has, len(member.read)) for member in members]}")
+            raise TimeoutError(f"{label}: {[(member.owned, len(member.read)) for member in members]}")
         for member in members:
             member.poll()
 
@@ -135,35 +135,35 @@ def create(topic, partitions):
     admin.create_topics([kafka.admin.NewTopic(topic, partitions, 1)])[topic].result(WAIT)
 
 
-def group_with(strategy):
+def check_rebalances(strategy):
     topic, group = f"confluent-{strategy}-{RUN}", f"confluent-{strategy}-{RUN}"
     create(topic, 4)
     write(topic, 4, numbers(b"first", 80))
     join = lambda: Member(topic, group, partition_assignment_strategy=strategy)
     first = join()
     until("alone", [first], lambda: len(first.read) == 80)
-    check(f"{strategy}: alone, it has all", {0, 1, 2, 3}, first.has)
+    check(f"{strategy}: single member owns all partitions", {0, 1, 2, 3}, first.owned)
     second = join()
     both = [first, second]
     read = lambda: set(first.read) | set(second.read)
-    until("both", both, lambda: len(first.has) == 2 and len(second.has) == 2)
-    check(f"{strategy}: both have all", {0, 1, 2, 3}, first.has | second.has)
+    until("both", both, lambda: len(first.owned) == 2 and len(second.owned) == 2)
+    check(f"{strategy}: assignment is complete", {0, 1, 2, 3}, first.owned | second.owned)
     write(topic, 4, numbers(b"second", 80))
     until("both read", both, lambda: len(read()) == 160)
-    # A rebalance that comes between a record and its commit can bring it to both.
-    check(f"{strategy}: hardly anything twice", True, len(first.read) + len(second.read) < 170)
+    # A rebalance between a record and its commit causes a redelivery.
+    check(f"{strategy}: few duplicates", True, len(first.read) + len(second.read) < 170)
     second.consumer.close()
-    until("the first again", [first], lambda: len(first.has) == 4)
+    until("the first again", [first], lambda: len(first.owned) == 4)
     write(topic, 4, numbers(b"third", 20))
     until("the first reads", [first], lambda: len(read()) == 180)
-    told = lambda: first.statistics[-1].get("cgrp", {}) if first.statistics else {}
-    until("statistics", [first], lambda: (told().get("join_state"), told().get("assignment_size")) == ("steady", 4))
-    check(f"{strategy}: statistics tell of the rebalances", True, told()["rebalance_cnt"] >= 3)
+    group_stats = lambda: first.statistics[-1].get("cgrp", {}) if first.statistics else {}
+    until("statistics", [first], lambda: (group_stats().get("join_state"), group_stats().get("assignment_size")) == ("steady", 4))
+    check(f"{strategy}: statistics count the rebalances", True, group_stats()["rebalance_cnt"] >= 3)
     first.consumer.close()
     write(topic, 4, numbers(b"fourth", 20))
     later = join()
-    until("a later one", [later], lambda: len(later.read) >= 20)
-    check(f"{strategy}: the next one goes on where they stopped", sorted(numbers(b"fourth", 20)), sorted(later.read))
+    until("new member", [later], lambda: len(later.read) >= 20)
+    check(f"{strategy}: new member resumes at committed offsets", sorted(numbers(b"fourth", 20)), sorted(later.read))
     later.consumer.close()
 
 
@@ -177,16 +177,16 @@ def static_members():
     first.consumer.close()
     started = time.monotonic()
     again = Member(topic, group, group_instance_id="one", session_timeout_ms=30000)
-    until("static again", [again], lambda: len(again.has) == 2)
+    until("static again", [again], lambda: len(again.owned) == 2)
     # A rebalance would wait for the member that left until its session times out.
     check("static member: back without waiting", True, time.monotonic() - started < 25)
     check("static member: another id", True, again.consumer.memberid() != name)
     fenced = Member(topic, group, group_instance_id="one", session_timeout_ms=30000)
-    until("the other", [fenced], lambda: len(fenced.has) == 2)
+    until("the other", [fenced], lambda: len(fenced.owned) == 2)
     try:
         until("fenced", [again], lambda: False)
     except kafka.KafkaException as error:
-        check("static member: fenced by another of its name", "_FATAL", error.args[0].name())
+        check("static member: fenced by a duplicate instance ID", "_FATAL", error.args[0].name())
     fenced.consumer.close()
 
 
@@ -220,11 +220,11 @@ def group_administration():
     admin.alter_consumer_group_offsets([wanted])[group].result(WAIT)
     read = admin.list_consumer_group_offsets([ConsumerGroupTopicPartitions(group)])[group].result(WAIT)
     offsets = sorted((one.partition, one.offset) for one in read.topic_partitions)
-    check("list offsets of a group behind their change", [(0, 2), (1, 3)], offsets)
+    check("list altered group offsets", [(0, 2), (1, 3)], offsets)
     admin.delete_consumer_groups([group])[group].result(WAIT)
     listed = admin.list_consumer_groups().result(WAIT).valid
     check("a deleted group is gone", False, group in [one.group_id for one in listed])
-    # A consumer that is in no group, and commits.
+    # Commit without group membership.
     alone = assigned(topic, 0)
     alone.commit(offsets=[TopicPartition(topic, 0, 4, metadata="mine")], asynchronous=False)
     (committed,) = alone.committed([TopicPartition(topic, 0)], WAIT)
@@ -257,13 +257,13 @@ for offset in [0, 1, 19, 20, 555, 999]:
 check("from the end", [], consume(topic, kafka.OFFSET_END))
 consumer = assigned(topic, 0)
 check("watermarks", (0, 1000), consumer.get_watermark_offsets(kafka.TopicPartition(topic, 0), WAIT))
-for what, timestamp, offset in [
+for label, timestamp, offset in [
     ("before all", records[0][3] - 1, 0),
     ("in the middle", records[321][3], 321),
     ("after all", records[999][3] + 1, kafka.OFFSET_END),
 ]:
     found = consumer.offsets_for_times([kafka.TopicPartition(topic, 0, timestamp)], WAIT)[0]
-    check(f"offset for a time {what}", offset, found.offset)
+    check(f"offset for a time {label}", offset, found.offset)
 consumer.close()
 
 topic = f"confluent-big-{RUN}"
@@ -271,11 +271,11 @@ big = [(b"", bytes(i % 251 for i in range(BIG)), [], records[0][3])]
 check("big record, written", [0], produce(topic, big, message_max_bytes=2_000_000))
 check("big record, read", numbered(big), consume(topic))
 too_big = [(None, bytes(BIG + 1), [], records[0][3])]
-check("too big a record", ["MSG_SIZE_TOO_LARGE"], produce(topic, too_big, message_max_bytes=2_000_000))
+check("oversized record", ["MSG_SIZE_TOO_LARGE"], produce(topic, too_big, message_max_bytes=2_000_000))
 
-# At once: most of their time is waiting for rebalances.
+# Run concurrently: these mostly wait for rebalances.
 with ThreadPoolExecutor() as pool:
-    jobs = [pool.submit(group_with, strategy) for strategy in ["range", "roundrobin", "cooperative-sticky"]]
+    jobs = [pool.submit(check_rebalances, strategy) for strategy in ["range", "roundrobin", "cooperative-sticky"]]
     jobs += [pool.submit(static_members), pool.submit(group_administration)]
     for job in jobs:
         job.result()

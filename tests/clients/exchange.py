@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes lines into a topic, or prints those of one, with one of the Python clients.
+"""Produces or consumes lines with one of the Python clients.
 
 usage: exchange.py confluent|aiokafka HOST:PORT write TOPIC CODEC
        exchange.py confluent|aiokafka HOST:PORT read TOPIC COUNT
@@ -9,13 +9,13 @@ import asyncio
 import sys
 
 WAIT = 60
-client, broker, command, topic, last = sys.argv[1:]
+client, broker, command, topic, codec_or_count = sys.argv[1:]
 
 
 def write_with_confluent(lines):
     import confluent_kafka
 
-    producer = confluent_kafka.Producer({"bootstrap.servers": broker, "compression.type": last, "linger.ms": 50})
+    producer = confluent_kafka.Producer({"bootstrap.servers": broker, "compression.type": codec_or_count, "linger.ms": 50})
     for line in lines:
         producer.produce(topic, line, partition=0)
     if producer.flush(WAIT):
@@ -35,7 +35,7 @@ def read_with_confluent(count):
 async def write_with_aiokafka(lines):
     from aiokafka import AIOKafkaProducer
 
-    codec = None if last == "none" else last
+    codec = None if codec_or_count == "none" else codec_or_count
     async with AIOKafkaProducer(bootstrap_servers=broker, compression_type=codec, linger_ms=50) as producer:
         await asyncio.gather(*[await producer.send(topic, line, partition=0) for line in lines])
 
@@ -60,6 +60,6 @@ if command == "write":
     else:
         asyncio.run(write_with_aiokafka(lines))
 else:
-    count = int(last)
+    count = int(codec_or_count)
     read = read_with_confluent(count) if client == "confluent" else asyncio.run(read_with_aiokafka(count))
     sys.stdout.buffer.write(b"".join(line + b"\n" for line in read))

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Every codec both ways between all clients: each writes into the same partition with a codec, and each reads what all have
-# written. kafkajs is given neither lz4 nor zstd: it has them from packages with native code only.
+# Cross-client codec test: all clients write to one partition, and each reads it back. kafkajs skips lz4 and zstd, which
+# need native packages.
 #
 # usage: exchange.sh HOST:PORT
 set -euo pipefail
 cd "$(dirname "$0")"
-. ./places.sh
+. ./dependencies.sh
 . ./check.sh
 . ./tools.sh
 broker=$1
@@ -23,7 +23,7 @@ write() {
         java)
             input=$scratch/lines tool org.apache.kafka.tools.ConsoleProducer --bootstrap-server "$broker" --topic "$2" \
                 --compression-codec "$3"
-            equal "console producer with $3" 0 "$status"
+            assert_equal "console producer with $3" 0 "$status"
             ;;
     esac
 }
@@ -67,7 +67,7 @@ for codec in none gzip snappy lz4 zstd; do
     done
     wait "${readers[@]}" || true
     for client in $(clients_of $codec); do
-        same "$client reads what all have written with $codec" "$scratch/expected-$codec" "$scratch/read-$client"
+        assert_same_file "$client reads all clients' $codec batches" "$scratch/expected-$codec" "$scratch/read-$client"
     done
 done
 finish

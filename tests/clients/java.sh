@@ -5,7 +5,7 @@
 # usage: java.sh HOST:PORT
 set -euo pipefail
 cd "$(dirname "$0")"
-. ./places.sh
+. ./dependencies.sh
 . ./check.sh
 . ./tools.sh
 broker=$1
@@ -21,7 +21,7 @@ perf() {
     shift
     seconds=120 tool org.apache.kafka.tools.ProducerPerformance --topic "$topic" --num-records $count --record-size 200 --throughput -1 \
         --bootstrap-server "$broker" --command-property "$@"
-    equal "producer-perf-test $*" "$count records sent" "$(grep -o '^[0-9]* records sent' "$scratch/out" | tail -1)"
+    assert_equal "producer-perf-test $*" "$count records sent" "$(grep -o '^[0-9]* records sent' "$scratch/out" | tail -1)"
     grep -v SLF4J "$scratch/stderr" | head -5 || true
 }
 
@@ -34,32 +34,32 @@ perf "java-acks-1-$run" acks=1 enable.idempotence=false
 perf "java-acks-0-$run" acks=0 enable.idempotence=false
 before=$(date +%s%3N)
 
-# offsets WHAT TIME EXPECTED: of all our topics, without the run in their names
+# offsets LABEL TIME EXPECTED: checks kafka-get-offsets for all topics of this run.
 offsets() {
     offsets_of --topic "java-.*-$run" --time "$2"
     sed "s/-$run//" "$scratch/out" | sort >"$scratch/offsets"
     for topic in acks-0 acks-1 gzip lz4 none snappy zstd; do
         echo "java-$topic:0:$3"
     done >"$scratch/expected"
-    same "get-offsets $1" "$scratch/expected" "$scratch/offsets"
+    assert_same_file "get-offsets $1" "$scratch/expected" "$scratch/offsets"
 }
 offsets latest -1 $count
 offsets earliest -2 0
 offsets earliest-local -4 0
 offsets "since 1970" 0 0
-# Kafka names no offset for a time after the last record.
+# Kafka returns no offset for a timestamp after the last record.
 offsets_of --topic "java-.*-$run" --time "$((before + 3600000))"
-equal "get-offsets for a time to come" "" "$(cat "$scratch/out")"
-# The record with the largest time is among the last batch's.
+assert_equal "get-offsets for a future time" "" "$(cat "$scratch/out")"
+# The maximum timestamp is in the last batch.
 offsets_of --topic "java-none-$run" --time -3
 last=$(cut -d: -f3 "$scratch/out")
-equal "get-offsets max-timestamp" yes "$([ "${last:-0}" -gt 0 ] && [ "$last" -lt $count ] && echo yes)"
+assert_equal "get-offsets max-timestamp" yes "$([ "${last:-0}" -gt 0 ] && [ "$last" -lt $count ] && echo yes)"
 
 seq 1 5000 | sed 's/^/line /' >"$scratch/lines"
 within 120 kcat -b "$broker" -P -t "java-console-$run" -z lz4 -l "$scratch/lines"
 console --offset 0 --max-messages 5000 --timeout-ms 30000
-same "console consumer from the start" "$scratch/lines" "$scratch/out"
+assert_same_file "console consumer from the start" "$scratch/lines" "$scratch/out"
 console --offset 4321 --max-messages 679 --timeout-ms 30000 --command-property check.crcs=true
 tail -n +4322 "$scratch/lines" >"$scratch/tail"
-same "console consumer from inside a batch" "$scratch/tail" "$scratch/out"
+assert_same_file "console consumer from inside a batch" "$scratch/tail" "$scratch/out"
 finish

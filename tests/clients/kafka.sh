@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# Runs Apache Kafka itself, one node on loopback, so that the client scripts can be checked against the original:
+# Runs a single Apache Kafka node on loopback, as the reference for the tests' expectations:
 #
-#     tests/clients/kafka.sh 19092 /tmp/kafka &      # prints `ready 127.0.0.1:19092`, ends with Kafka
+#     tests/clients/kafka.sh 19092 /tmp/kafka &      # prints `ready 127.0.0.1:19092`
 #     tests/clients/run --against 127.0.0.1:19092
 #
-# usage: kafka.sh PORT DIR [ADVERTISED_PORT]     (PORT + 1 is taken too, for the controller)
-# Segments and heap are small, unless KAFKA_SEGMENT_BYTES and KAFKA_HEAP say otherwise.
+# usage: kafka.sh PORT DIR [ADVERTISED_PORT]     (the controller uses PORT + 1)
+# KAFKA_SEGMENT_BYTES and KAFKA_HEAP override the small default segment and heap sizes.
 set -euo pipefail
 cd "$(dirname "$0")"
-. ./places.sh
+. ./dependencies.sh
 port=$1 dir=$2 advertised=${3:-$1}
 mkdir -p "$dir"
-jars_here
+install_jars
 
 cat >"$dir/server.properties" <<END
 process.roles=broker,controller

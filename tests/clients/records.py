@@ -1,4 +1,4 @@
-"""What the Python clients write and how they compare what they read."""
+"""Test data and assertions for the Python clients."""
 
 import random
 import sys
@@ -7,20 +7,20 @@ import time
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
 RUN = f"{int(time.time())}-{random.randrange(1 << 32)}"
 
-# The largest batch that Kafka takes by default, less its header and the framing of a lone record.
+# Default message.max.bytes minus the batch header and the framing of one record.
 BIG = 1_048_588 - 61 - 11
 
 failures = 0
 
 
 def varied(count):
-    """Tuples of key, value, headers and milliseconds: null and empty among them, one millisecond apart."""
+    """Returns (key, value, headers, timestamp) tuples, one millisecond apart, including null and empty fields."""
     source = random.Random(count)
     start = int(time.time() * 1000) - 60_000
     records = []
     for i in range(count):
         key = None if i % 3 == 0 else f"key-{i}".encode()
-        if i % 11 == 5 and key is not None:  # aiokafka sends no record with neither
+        if i % 11 == 5 and key is not None:  # aiokafka requires a key or a value
             value = None
         elif i % 5 == 0:
             value = source.randbytes(i * 7 % 2000)
@@ -31,14 +31,14 @@ def varied(count):
     return records
 
 
-def check(what, expected, actual):
-    """Prints one line; says where the first difference is."""
+def check(label, expected, actual):
+    """Prints the result of a check and, on failure, the first difference."""
     global failures
     if expected == actual:
-        print(f"ok      {what}", flush=True)
+        print(f"ok      {label}", flush=True)
         return
     failures += 1
-    print(f"FAILED  {what}", flush=True)
+    print(f"FAILED  {label}", flush=True)
     if isinstance(expected, list) and isinstance(actual, list):
         print(f"        {len(expected)} expected, {len(actual)} read")
         for index, (a, b) in enumerate(zip(expected, actual)):
@@ -50,7 +50,7 @@ def check(what, expected, actual):
 
 
 def numbered(records, first=0):
-    """The records as a consumer must see them, with their offsets."""
+    """Prefixes each record with its expected offset."""
     return [(first + i, *record) for i, record in enumerate(records)]
 
 

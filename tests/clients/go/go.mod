@@ -1,4 +1,4 @@
-// franz-go, as the client of Corelog that is written in Go: the newest that builds with Debian 12's Go 1.19.
+// franz-go 1.16 is the last release that builds with Debian 12's Go 1.19.
 module corelog/tests/clients/go
 
 go 1.19

@@ -1,9 +1,10 @@
-// franz-go, Kafka's client in pure Go, against a broker.
+// Compatibility tests with franz-go.
 //
-// usage: go-client HOST:PORT                       every check, a line each
+// Usage:
 //
-//	go-client HOST:PORT write TOPIC CODEC        writes its input, a record a line
-//	go-client HOST:PORT read TOPIC COUNT         prints so many values of partition 0
+//	go-client HOST:PORT                      run all checks
+//	go-client HOST:PORT write TOPIC CODEC    produce the lines of stdin
+//	go-client HOST:PORT read TOPIC COUNT     print COUNT values of partition 0
 package main
 
 import (
@@ -47,13 +48,13 @@ func codec(name string) kgo.CompressionCodec {
 	}
 }
 
-func check(what string, expected, actual any) {
+func check(label string, expected, actual any) {
 	if reflect.DeepEqual(expected, actual) {
-		fmt.Printf("ok      %s\n", what)
+		fmt.Printf("ok      %s\n", label)
 		return
 	}
 	failures++
-	fmt.Printf("FAILED  %s\n        expected %.300v\n        not      %.300v\n", what, expected, actual)
+	fmt.Printf("FAILED  %s\n        expected %.300v\n        not      %.300v\n", label, expected, actual)
 }
 
 func must[T any](value T, err error) T {
@@ -64,13 +65,13 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-func fail(err error) {
+func exitOnError(err error) {
 	if err != nil {
 		must(0, err)
 	}
 }
 
-func bounded() context.Context {
+func timeoutContext() context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), wait)
 	time.AfterFunc(wait, cancel)
 	return ctx
@@ -95,18 +96,18 @@ func records(topic string, partitions int32, values []string) []*kgo.Record {
 func produce(topic string, partitions int32, values []string, options ...kgo.Opt) {
 	producer := client(append(options, kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
 	defer producer.Close()
-	fail(producer.ProduceSync(bounded(), records(topic, partitions, values)...).FirstErr())
+	exitOnError(producer.ProduceSync(timeoutContext(), records(topic, partitions, values)...).FirstErr())
 }
 
-// consume reads so many records of partition 0 from an offset on.
+// consume reads count records of partition 0, starting at offset from.
 func consume(topic string, from int64, count int) []*kgo.Record {
 	consumer := client(kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{topic: {0: kgo.NewOffset().At(from)}}))
 	defer consumer.Close()
 	var read []*kgo.Record
-	ctx := bounded()
+	ctx := timeoutContext()
 	for len(read) < count {
 		fetches := consumer.PollFetches(ctx)
-		fail(fetches.Err())
+		exitOnError(fetches.Err())
 		read = append(read, fetches.Records()...)
 	}
 	return read
@@ -155,25 +156,25 @@ func testCodecs() {
 func create(topic string, partitions int32) {
 	admin := kadm.NewClient(client())
 	defer admin.Close()
-	fail(must(admin.CreateTopics(bounded(), partitions, 1, nil, topic))[topic].Err)
+	exitOnError(must(admin.CreateTopics(timeoutContext(), partitions, 1, nil, topic))[topic].Err)
 }
 
-// member is a consumer in a group that knows what it has.
+// member is a group consumer that tracks its assignment.
 type member struct {
 	client *kgo.Client
 	read   []string
-	has    map[int32]bool
+	owned  map[int32]bool
 }
 
 func join(group, topic string, options ...kgo.Opt) *member {
-	m := &member{has: map[int32]bool{}}
+	m := &member{owned: map[int32]bool{}}
 	change := func(is bool) func(context.Context, *kgo.Client, map[string][]int32) {
 		return func(_ context.Context, _ *kgo.Client, changed map[string][]int32) {
 			for _, partition := range changed[topic] {
 				if is {
-					m.has[partition] = true
+					m.owned[partition] = true
 				} else {
-					delete(m.has, partition)
+					delete(m.owned, partition)
 				}
 			}
 		}
@@ -187,8 +188,8 @@ func join(group, topic string, options ...kgo.Opt) *member {
 	return m
 }
 
-// until polls all members in turn until something holds, and commits what they have read.
-func until(what string, members []*member, holds func() bool) {
+// until polls all members and commits their offsets until condition is true.
+func until(label string, members []*member, condition func() bool) {
 	deadline := time.Now().Add(2 * wait)
 	for {
 		done := true
@@ -197,20 +198,20 @@ func until(what string, members []*member, holds func() bool) {
 			fetches := m.client.PollFetches(ctx)
 			cancel()
 			if err := fetches.Err(); err != nil && !errors.Is(err, context.DeadlineExceeded) {
-				fail(err)
+				exitOnError(err)
 			}
 			m.read = append(m.read, values(fetches.Records())...)
-			if err := m.client.CommitUncommittedOffsets(bounded()); err != nil && !errors.Is(err, kerr.RebalanceInProgress) {
-				fail(err)
+			if err := m.client.CommitUncommittedOffsets(timeoutContext()); err != nil && !errors.Is(err, kerr.RebalanceInProgress) {
+				exitOnError(err)
 			}
-			done = holds()
+			done = condition()
 			m.client.AllowRebalance()
 		}
 		if done {
 			return
 		}
 		if time.Now().After(deadline) {
-			check(what, "in time", "not in time")
+			check(label, "in time", "timed out")
 			os.Exit(1)
 		}
 	}
@@ -236,15 +237,15 @@ func testGroups() {
 		produce(topic, 4, numbered("first", 400))
 		first := join(group, topic, kgo.Balancers(balancer))
 		until(name, []*member{first}, func() bool { return len(first.read) == 400 })
-		check(name+": alone, it has all", 4, len(first.has))
+		check(name+": single member owns all partitions", 4, len(first.owned))
 		second := join(group, topic, kgo.Balancers(balancer))
 		both := []*member{first, second}
-		until(name, both, func() bool { return len(first.has) == 2 && len(second.has) == 2 })
+		until(name, both, func() bool { return len(first.owned) == 2 && len(second.owned) == 2 })
 		produce(topic, 4, numbered("second", 400))
 		until(name, both, func() bool { return unique(both...) == 800 })
 		check(name+": both have read", true, len(second.read) > 0 && len(first.read) > 400)
 		second.client.Close()
-		until(name, []*member{first}, func() bool { return len(first.has) == 4 })
+		until(name, []*member{first}, func() bool { return len(first.owned) == 4 })
 		produce(topic, 4, numbered("third", 100))
 		until(name, []*member{first}, func() bool { return unique(both...) == 900 })
 		first.client.Close()
@@ -254,7 +255,7 @@ func testGroups() {
 		sort.Strings(later.read)
 		sent := numbered("fourth", 100)
 		sort.Strings(sent)
-		check(name+": the next one goes on where they stopped", sent, later.read)
+		check(name+": new member resumes at committed offsets", sent, later.read)
 		later.client.Close()
 	}
 }
@@ -272,14 +273,14 @@ func testStaticMembers() {
 	until("static", []*member{again}, func() bool { return len(again.read) >= 10 })
 	_, later := again.client.GroupMetadata()
 	check("static member: back without a rebalance", generation, later)
-	check("static member: goes on", 10, unique(again))
+	check("static member: resumes", 10, unique(again))
 
 	admin := kadm.NewClient(client())
 	defer admin.Close()
-	described := must(admin.DescribeGroups(bounded(), group))[group]
-	check("static member: its name is told", "one", *described.Members[0].InstanceID)
-	left := must(admin.LeaveGroup(bounded(), kadm.LeaveGroup(group).InstanceIDs("one")))
-	check("static member: taken out by its name", nil, left["one"].Err)
+	described := must(admin.DescribeGroups(timeoutContext(), group))[group]
+	check("static member: instance ID is described", "one", *described.Members[0].InstanceID)
+	left := must(admin.LeaveGroup(timeoutContext(), kadm.LeaveGroup(group).InstanceIDs("one")))
+	check("static member: removed by instance ID", nil, left["one"].Err)
 	again.client.Close()
 }
 
@@ -287,12 +288,12 @@ func testAdmin() {
 	admin := kadm.NewClient(client())
 	defer admin.Close()
 	topic, group := "go-admin-"+run, "go-admin-"+run
-	created := must(admin.CreateTopics(bounded(), 3, 1, map[string]*string{"retention.ms": kadm.StringPtr("1234567")}, topic))
+	created := must(admin.CreateTopics(timeoutContext(), 3, 1, map[string]*string{"retention.ms": kadm.StringPtr("1234567")}, topic))
 	check("create a topic", nil, created[topic].Err)
-	created = must(admin.CreateTopics(bounded(), 3, 1, nil, topic))
-	check("create a topic that there is", true, errors.Is(created[topic].Err, kerr.TopicAlreadyExists))
-	check("list topics", 3, len(must(admin.ListTopics(bounded(), topic))[topic].Partitions))
-	configs := must(admin.DescribeTopicConfigs(bounded(), topic))
+	created = must(admin.CreateTopics(timeoutContext(), 3, 1, nil, topic))
+	check("create an existing topic", true, errors.Is(created[topic].Err, kerr.TopicAlreadyExists))
+	check("list topics", 3, len(must(admin.ListTopics(timeoutContext(), topic))[topic].Partitions))
+	configs := must(admin.DescribeTopicConfigs(timeoutContext(), topic))
 	retention := func() string {
 		for _, config := range configs[0].Configs {
 			if config.Key == "retention.ms" {
@@ -302,42 +303,42 @@ func testAdmin() {
 		return ""
 	}
 	check("describe configs", "1234567", retention())
-	altered := must(admin.AlterTopicConfigs(bounded(), []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.ms", Value: kadm.StringPtr("7654321")}}, topic))
+	altered := must(admin.AlterTopicConfigs(timeoutContext(), []kadm.AlterConfig{{Op: kadm.SetConfig, Name: "retention.ms", Value: kadm.StringPtr("7654321")}}, topic))
 	check("alter configs", nil, altered[0].Err)
-	configs = must(admin.DescribeTopicConfigs(bounded(), topic))
+	configs = must(admin.DescribeTopicConfigs(timeoutContext(), topic))
 	check("describe altered configs", "7654321", retention())
-	check("more partitions", nil, must(admin.UpdatePartitions(bounded(), 4, topic))[topic].Err)
+	check("more partitions", nil, must(admin.UpdatePartitions(timeoutContext(), 4, topic))[topic].Err)
 
 	produce(topic, 4, numbered("record", 40))
-	ends := must(admin.ListEndOffsets(bounded(), topic))
+	ends := must(admin.ListEndOffsets(timeoutContext(), topic))
 	check("list end offsets", int64(10), ends[topic][3].Offset)
 	deletion := kadm.Offsets{}
 	deletion.AddOffset(topic, 3, 4, -1)
-	must(admin.DeleteRecords(bounded(), deletion))
-	check("list start offsets", int64(4), must(admin.ListStartOffsets(bounded(), topic))[topic][3].Offset)
+	must(admin.DeleteRecords(timeoutContext(), deletion))
+	check("list start offsets", int64(4), must(admin.ListStartOffsets(timeoutContext(), topic))[topic][3].Offset)
 
 	offsets := kadm.Offsets{}
 	offsets.Add(kadm.Offset{Topic: topic, Partition: 1, At: 6, LeaderEpoch: 0, Metadata: "by an admin"})
-	committed := must(admin.CommitOffsets(bounded(), group, offsets))
+	committed := must(admin.CommitOffsets(timeoutContext(), group, offsets))
 	check("commit without a member", nil, committed[topic][1].Err)
-	fetched := must(admin.FetchOffsets(bounded(), group))[topic][1]
+	fetched := must(admin.FetchOffsets(timeoutContext(), group))[topic][1]
 	check("fetch offsets", "6 by an admin", fmt.Sprintf("%d %s", fetched.At, fetched.Metadata))
-	lags := must(admin.Lag(bounded(), group))
+	lags := must(admin.Lag(timeoutContext(), group))
 	check("lag", int64(4), lags[group].Lag[topic][1].Lag)
-	listed := must(admin.ListGroups(bounded()))[group]
+	listed := must(admin.ListGroups(timeoutContext()))[group]
 	check("list groups", "Empty", listed.State)
-	described := must(admin.DescribeGroups(bounded(), group))[group]
+	described := must(admin.DescribeGroups(timeoutContext(), group))[group]
 	check("describe a group", "Empty, 0 members", fmt.Sprintf("%s, %d members", described.State, len(described.Members)))
 	set := kadm.TopicsSet{}
 	set.Add(topic, 1)
-	check("delete offsets", nil, must(admin.DeleteOffsets(bounded(), group, set))[topic][1])
-	check("fetch deleted offsets", 0, len(must(admin.FetchOffsets(bounded(), group))))
-	committed = must(admin.CommitOffsets(bounded(), group, offsets))
+	check("delete offsets", nil, must(admin.DeleteOffsets(timeoutContext(), group, set))[topic][1])
+	check("fetch deleted offsets", 0, len(must(admin.FetchOffsets(timeoutContext(), group))))
+	committed = must(admin.CommitOffsets(timeoutContext(), group, offsets))
 	check("commit again", nil, committed[topic][1].Err)
-	check("delete a group", nil, must(admin.DeleteGroups(bounded(), group))[group].Err)
-	again := must(admin.DeleteGroups(bounded(), group))[group].Err
-	check("delete a group that there is not", true, errors.Is(again, kerr.GroupIDNotFound))
-	check("delete a topic", nil, must(admin.DeleteTopics(bounded(), topic))[topic].Err)
+	check("delete a group", nil, must(admin.DeleteGroups(timeoutContext(), group))[group].Err)
+	again := must(admin.DeleteGroups(timeoutContext(), group))[group].Err
+	check("delete an unknown group", true, errors.Is(again, kerr.GroupIDNotFound))
+	check("delete a topic", nil, must(admin.DeleteTopics(timeoutContext(), topic))[topic].Err)
 }
 
 func write(topic, name string) {

@@ -48,11 +48,9 @@ import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
 /**
- * Java's consumers in groups against a broker: every assignor, static members, topics and partitions that come while a
- * group reads, and what Java's admin client does with groups.
+ * Consumer group tests with the Java client: assignors, static membership, pattern subscriptions and administration.
  *
- * Run from source as it stands (see ../groups.sh): {@code java -cp JARS GroupCalls.java HOST:PORT RUN}. Names end with the
- * run. The status is 1 if a check has failed.
+ * <p>Usage: {@code java -cp JARS GroupCalls.java HOST:PORT RUN}, where RUN is a unique suffix for resource names.
  */
 public class GroupCalls {
     private static final long WAIT_S = 60;
@@ -69,18 +67,18 @@ public class GroupCalls {
             for (Class<?> assignor : List.of(RangeAssignor.class, RoundRobinAssignor.class, StickyAssignor.class, CooperativeStickyAssignor.class))
                 jobs.add(() -> members(admin, assignor));
             jobs.add(() -> staticMembers(admin));
-            jobs.add(() -> topicsThatCome(admin));
+            jobs.add(() -> patternSubscription(admin));
             jobs.add(() -> offsets(admin));
-            // At once: most of their time is waiting for rebalances.
+            // Run concurrently: these mostly wait for rebalances.
             for (Future<Void> job : threads.invokeAll(jobs)) job.get();
         }
         System.exit(failures == 0 ? 0 : 1);
     }
 
-    /** A consumer that knows what it has and what it has read, and commits at once what it read. */
+    /** A group member that tracks its assignment and commits after each poll. */
     private static class Member implements ConsumerRebalanceListener, AutoCloseable {
         final KafkaConsumer<String, String> consumer;
-        final Set<TopicPartition> has = new HashSet<>();
+        final Set<TopicPartition> owned = new HashSet<>();
         final Set<TopicPartition> revoked = new HashSet<>();
         final List<String> read = new ArrayList<>();
 
@@ -94,12 +92,12 @@ public class GroupCalls {
 
         @Override
         public void onPartitionsAssigned(Collection<TopicPartition> partitions) {
-            has.addAll(partitions);
+            owned.addAll(partitions);
         }
 
         @Override
         public void onPartitionsRevoked(Collection<TopicPartition> partitions) {
-            has.removeAll(partitions);
+            owned.removeAll(partitions);
             revoked.addAll(partitions);
         }
 
@@ -110,7 +108,7 @@ public class GroupCalls {
             try {
                 consumer.commitSync(Duration.ofSeconds(WAIT_S));
             } catch (RebalanceInProgressException | CommitFailedException lost) {
-                // Whoever gets the partitions reads these once more.
+                // The partitions' next owner reads these records again.
             }
         }
 
@@ -120,12 +118,12 @@ public class GroupCalls {
         }
     }
 
-    private static void until(String what, BooleanSupplier holds, Member... members) {
+    private static void until(String label, BooleanSupplier condition, Member... members) {
         long deadline = System.nanoTime() + TimeUnit.SECONDS.toNanos(WAIT_S);
-        while (!holds.getAsBoolean()) {
+        while (!condition.getAsBoolean()) {
             if (System.nanoTime() > deadline) {
-                String state = List.of(members).stream().map(member -> member.has + " " + member.read.size()).toList().toString();
-                throw new IllegalStateException(what + ": not in time, " + state);
+                String state = List.of(members).stream().map(member -> member.owned + " " + member.read.size()).toList().toString();
+                throw new IllegalStateException(label + ": timed out, " + state);
             }
             for (Member member : members) member.poll();
         }
@@ -163,29 +161,29 @@ public class GroupCalls {
         Member first = new Member(topic, settings);
         first.consumer.subscribe(List.of(topic), first);
         until(name + " alone", () -> first.read.size() == 80, first);
-        same(name + ": alone, it has all", 4, first.has.size());
+        check(name + ": single member owns all partitions", 4, first.owned.size());
         Member second = new Member(topic, settings);
         second.consumer.subscribe(List.of(topic), second);
-        until(name + " both", () -> first.has.size() == 2 && second.has.size() == 2, first, second);
+        until(name + " both", () -> first.owned.size() == 2 && second.owned.size() == 2, first, second);
         boolean cooperative = assignor == CooperativeStickyAssignor.class;
-        same(name + ": what the first one had to give up", cooperative ? 2 : 4, first.revoked.size());
+        check(name + ": revoked partitions", cooperative ? 2 : 4, first.revoked.size());
         write(topic, 4, "second", 80);
         until(name + " both read", () -> distinct(first, second).size() == 160, first, second);
         ConsumerGroupDescription described = await(admin.describeConsumerGroups(List.of(topic)).describedGroups().get(topic));
-        same(name + ": described", "Stable, 2 members, 4 partitions", described.groupState() + ", " + described.members().size()
+        check(name + ": described", "Stable, 2 members, 4 partitions", described.groupState() + ", " + described.members().size()
                 + " members, " + described.members().stream().mapToInt(member -> member.assignment().topicPartitions().size()).sum()
                 + " partitions");
-        same(name + ": the strategy", name, strategy(described.partitionAssignor()));
+        check(name + ": the strategy", name, strategy(described.partitionAssignor()));
         second.close();
-        until(name + " the first again", () -> first.has.size() == 4, first);
+        until(name + " the first again", () -> first.owned.size() == 4, first);
         write(topic, 4, "third", 20);
         until(name + " the first reads", () -> distinct(first, second).size() == 180, first);
         first.close();
         write(topic, 4, "fourth", 20);
         try (Member later = new Member(topic, settings)) {
             later.consumer.subscribe(List.of(topic), later);
-            until(name + " a later one", () -> later.read.size() >= 20, later);
-            same(name + ": the next one goes on where they stopped", numbers("fourth", 20), new TreeSet<>(later.read));
+            until(name + " new member", () -> later.read.size() >= 20, later);
+            check(name + ": new member resumes at committed offsets", numbers("fourth", 20), new TreeSet<>(later.read));
         }
         return null;
     }
@@ -208,35 +206,35 @@ public class GroupCalls {
         first.close();
         try (Member again = new Member(topic, settings)) {
             again.consumer.subscribe(List.of(topic), again);
-            until("static again", () -> again.has.size() == 2, again);
-            same("static member: no new generation", generation, again.consumer.groupMetadata().generationId());
-            same("static member: another id", false, id.equals(again.consumer.groupMetadata().memberId()));
+            until("static again", () -> again.owned.size() == 2, again);
+            check("static member: no new generation", generation, again.consumer.groupMetadata().generationId());
+            check("static member: another id", false, id.equals(again.consumer.groupMetadata().memberId()));
             ConsumerGroupDescription described = await(admin.describeConsumerGroups(List.of(topic)).describedGroups().get(topic));
             MemberDescription member = described.members().iterator().next();
-            same("static member: described", Optional.of("one"), member.groupInstanceId());
-            same("static member: taken out", "null", error(admin.removeMembersFromConsumerGroup(topic,
+            check("static member: described", Optional.of("one"), member.groupInstanceId());
+            check("static member: removed", "null", error(admin.removeMembersFromConsumerGroup(topic,
                     new RemoveMembersFromConsumerGroupOptions(List.of(new MemberToRemove("one")))).memberResult(new MemberToRemove("one"))));
             described = await(admin.describeConsumerGroups(List.of(topic)).describedGroups().get(topic));
-            same("static member: then it is out", 0, described.members().size());
+            check("static member: group is empty", 0, described.members().size());
         }
         return null;
     }
 
-    private static Void topicsThatCome(Admin admin) throws Exception {
+    private static Void patternSubscription(Admin admin) throws Exception {
         String topic = "java-coming-" + run;
         create(admin, topic + "-1", 1);
         try (Member member = new Member("java-coming-" + run, Map.of())) {
             member.consumer.subscribe(Pattern.compile(topic + "-.*"), member);
-            until("one topic", () -> member.has.size() == 1, member);
+            until("one topic", () -> member.owned.size() == 1, member);
             create(admin, topic + "-2", 2);
-            until("another topic", () -> member.has.size() == 3, member);
-            same("a topic that comes is read", 3, member.consumer.assignment().size());
+            until("another topic", () -> member.owned.size() == 3, member);
+            check("new topic is assigned", 3, member.consumer.assignment().size());
             await(admin.createPartitions(Map.of(topic + "-1", NewPartitions.increaseTo(2))).all());
-            until("more partitions", () -> member.has.size() == 4, member);
-            same("partitions that come are read", 4, member.consumer.assignment().size());
+            until("more partitions", () -> member.owned.size() == 4, member);
+            check("new partitions are assigned", 4, member.consumer.assignment().size());
             await(admin.deleteTopics(List.of(topic + "-2")).all());
-            until("a topic less", () -> member.has.size() == 2, member);
-            same("a topic that goes is given up", 2, member.consumer.assignment().size());
+            until("topic deleted", () -> member.owned.size() == 2, member);
+            check("deleted topic is revoked", 2, member.consumer.assignment().size());
         }
         return null;
     }
@@ -250,34 +248,34 @@ public class GroupCalls {
         TopicPartition one = new TopicPartition(topic, 1);
         Map<TopicPartition, OffsetAndMetadata> offsets =
                 Map.of(zero, new OffsetAndMetadata(2, Optional.of(0), "zero"), one, new OffsetAndMetadata(3, Optional.empty(), ""));
-        same("alter offsets", "null", error(admin.alterConsumerGroupOffsets(topic, offsets).all()));
-        same("alter offsets of another group", "null",
+        check("alter offsets", "null", error(admin.alterConsumerGroupOffsets(topic, offsets).all()));
+        check("alter offsets of another group", "null",
                 error(admin.alterConsumerGroupOffsets(other, Map.of(zero, new OffsetAndMetadata(1))).all()));
         Map<String, Map<TopicPartition, OffsetAndMetadata>> listed = await(admin.listConsumerGroupOffsets(
                 Map.of(topic, new ListConsumerGroupOffsetsSpec(),
                         other, new ListConsumerGroupOffsetsSpec().topicPartitions(List.of(zero, one)))).all());
-        same("list offsets: metadata and leader epoch", offsets, listed.get(topic));
+        check("list offsets: metadata and leader epoch", offsets, listed.get(topic));
         Map<TopicPartition, OffsetAndMetadata> expected = new HashMap<>();
         expected.put(zero, new OffsetAndMetadata(1));
         expected.put(one, null);
-        same("list offsets of another group at once", expected, listed.get(other));
+        check("list offsets of another group at once", expected, listed.get(other));
         try (KafkaConsumer<String, String> consumer = new KafkaConsumer<>(
                 Map.of("bootstrap.servers", broker, "group.id", topic), new StringDeserializer(), new StringDeserializer())) {
-            same("committed", new TreeMap<>(Map.of(0, 2L, 1, 3L)), new TreeMap<>(consumer.committed(Set.of(zero, one)).entrySet().stream()
+            check("committed", new TreeMap<>(Map.of(0, 2L, 1, 3L)), new TreeMap<>(consumer.committed(Set.of(zero, one)).entrySet().stream()
                     .collect(Collectors.toMap(entry -> entry.getKey().partition(), entry -> entry.getValue().offset()))));
             consumer.assign(List.of(zero));
-            same("an assigned consumer goes on from there", 2L, consumer.position(zero));
+            check("manual assignment resumes at the committed offset", 2L, consumer.position(zero));
         }
         Set<String> empty = await(admin.listGroups(new ListGroupsOptions().inGroupStates(Set.of(GroupState.EMPTY))).all())
                 .stream().map(GroupListing::groupId).collect(Collectors.toSet());
-        same("list empty groups", true, empty.contains(topic) && empty.contains(other));
-        same("delete offsets", "null", error(admin.deleteConsumerGroupOffsets(topic, Set.of(one)).partitionResult(one)));
-        same("list offsets behind the deletion", Set.of(zero),
+        check("list empty groups", true, empty.contains(topic) && empty.contains(other));
+        check("delete offsets", "null", error(admin.deleteConsumerGroupOffsets(topic, Set.of(one)).partitionResult(one)));
+        check("list offsets after the deletion", Set.of(zero),
                 await(admin.listConsumerGroupOffsets(topic).partitionsToOffsetAndMetadata()).keySet());
         Map<String, KafkaFuture<Void>> deleted = admin.deleteConsumerGroups(List.of(topic, other, "none-" + run)).deletedGroups();
-        same("delete groups", "null, null, GroupIdNotFoundException",
+        check("delete groups", "null, null, GroupIdNotFoundException",
                 error(deleted.get(topic)) + ", " + error(deleted.get(other)) + ", " + error(deleted.get("none-" + run)));
-        same("describe what is deleted", "GroupIdNotFoundException",
+        check("describe a deleted group", "GroupIdNotFoundException",
                 error(admin.describeConsumerGroups(List.of(topic)).describedGroups().get(topic)));
         return null;
     }
@@ -286,7 +284,7 @@ public class GroupCalls {
         return future.get(WAIT_S, TimeUnit.SECONDS);
     }
 
-    /** The name of the error that a call ends with, or "null". */
+    /** Returns the exception class name, or "null" on success. */
     private static String error(KafkaFuture<?> future) throws Exception {
         try {
             await(future);
@@ -296,10 +294,10 @@ public class GroupCalls {
         }
     }
 
-    private static synchronized void same(String what, Object expected, Object actual) {
+    private static synchronized void check(String label, Object expected, Object actual) {
         boolean same = expected.equals(actual);
         failures += same ? 0 : 1;
-        System.out.println((same ? "ok      " : "FAILED  ") + "Java's groups: " + what);
+        System.out.println((same ? "ok      " : "FAILED  ") + "Java groups: " + label);
         if (!same) System.out.println("        expected " + expected + ", got " + actual);
     }
 }

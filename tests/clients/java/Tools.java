@@ -13,39 +13,38 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.concurrent.locks.LockSupport;
 
-import org.apache.kafka.common.utils.Exit;
+import org.apache.kafka.common.utils.internals.Exit;
 
 /**
- * Runs Kafka's command-line tools one after the other in one process: starting a process for each takes most of their time.
+ * Runs Kafka's command-line tools sequentially in one JVM to avoid the startup cost. Driven by ../tools.sh.
  *
- * Run from source as it stands (see ../tools.sh): {@code java -cp JARS Tools.java}. Each line of its input is a call, its
- * parts separated by the character 31: the files for the output, the errors and the input, the seconds that it may take, the
- * class, the arguments. After each it prints the tool's exit status, 124 if the time was up.
+ * <p>Each input line is one invocation, with fields separated by ASCII 31: stdout file, stderr file, stdin file, timeout
+ * in seconds, class and arguments. Prints each tool's exit status, or 124 on timeout.
  */
 public class Tools {
-    /** What the tool ends with. */
+    /** Exit status of the running tool. */
     private static volatile CompletableFuture<Integer> ended;
-    /** What is to run at the end of the tool. */
+    /** Shutdown hooks of the running tool. */
     private static final List<Runnable> hooks = new CopyOnWriteArrayList<>();
 
-    /** As a real exit would, this never comes back: nothing of what the caller would do next is done. */
+    /** Replaces System.exit and, like it, never returns. */
     private static void end(int status) {
         ended.complete(status);
         while (true) LockSupport.park();
     }
 
     public static void main(String[] arguments) throws Exception {
-        PrintStream answers = System.out;
+        PrintStream results = System.out;
         BufferedReader calls = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         Exit.setExitProcedure((status, message) -> end(status));
         Exit.setHaltProcedure((status, message) -> end(status));
         Exit.setShutdownHookAdder((name, hook) -> hooks.add(hook));
         for (String call; (call = calls.readLine()) != null;) {
             String[] parts = call.split("\u001f", -1);
-            answers.println(run(parts));
-            answers.flush();
+            results.println(run(parts));
+            results.flush();
         }
-        // Threads that a tool has left behind do not keep us.
+        // Do not wait for leftover tool threads.
         Runtime.getRuntime().halt(0);
     }
 

@@ -1,6 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Apache Kafka's own tools, pinned, as clients of Corelog and as readers of its segment files. Nothing is compiled:
-     `mvn dependency:copy-dependencies` fetches the jars (see ../java.sh). -->
+<!-- Pins the Apache Kafka jars used by the tests. Nothing is compiled; ../dependencies.sh only downloads them. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>corelog</groupId>
@@ -8,7 +7,7 @@
   <version>1</version>
   <packaging>pom</packaging>
   <properties>
-    <kafka.version>4.3.1</kafka.version>
+    <kafka.version>4.4.0</kafka.version>
   </properties>
   <dependencies>
     <!-- ProducerPerformance, GetOffsetShell. -->

@@ -1,9 +1,8 @@
-// kafkajs, Kafka's client in pure JavaScript, against a broker. It has gzip, and snappy by a plugin; it has neither static
-// members nor cooperative rebalancing.
+// Compatibility tests with kafkajs, which supports neither static membership nor cooperative rebalancing.
 //
-// usage: node client.js HOST:PORT                       every check, a line each
-//        node client.js HOST:PORT write TOPIC CODEC     writes its input, a record a line
-//        node client.js HOST:PORT read TOPIC COUNT      prints so many values of partition 0
+// usage: node client.js HOST:PORT                       run all checks
+//        node client.js HOST:PORT write TOPIC CODEC     produce the lines of stdin
+//        node client.js HOST:PORT read TOPIC COUNT      print COUNT values of partition 0
 'use strict'
 
 const fs = require('fs')
@@ -16,16 +15,16 @@ CompressionCodecs[CompressionTypes.Snappy] = require('kafkajs-snappy')
 
 const CODECS = { none: CompressionTypes.None, gzip: CompressionTypes.GZIP, snappy: CompressionTypes.Snappy }
 const WAIT_MS = 60_000
-const [broker, command, topicGiven, lastGiven] = process.argv.slice(2)
+const [broker, command, topicArg, codecOrCount] = process.argv.slice(2)
 const run = `${Math.floor(Date.now() / 1000)}-${process.pid}`
 const kafka = new Kafka({ brokers: [broker], clientId: 'node', logLevel: logLevel.NOTHING, requestTimeout: 25_000 })
 let failures = 0
 
-function check(what, expected, actual) {
-  if (isDeepStrictEqual(expected, actual)) return console.log(`ok      ${what}`)
+function check(label, expected, actual) {
+  if (isDeepStrictEqual(expected, actual)) return console.log(`ok      ${label}`)
   failures++
   const text = value => inspect(value, { breakLength: Infinity }).slice(0, 300)
-  console.log(`FAILED  ${what}\n        expected ${text(expected)}\n        not      ${text(actual)}`)
+  console.log(`FAILED  ${label}\n        expected ${text(expected)}\n        not      ${text(actual)}`)
 }
 
 const numbered = (prefix, count) => [...Array(count).keys()].map(i => `${prefix}-${i}-${'x'.repeat(i % 97)}`)
@@ -44,13 +43,13 @@ async function produce(topic, values, { codec = 'none', acks = -1, partitions = 
   }
 }
 
-// A consumer in a group that knows what it has and has read.
+// Starts a group member that tracks its assignment and the records it reads.
 async function join(groupId, topic, assigner) {
   const consumer = kafka.consumer({
     groupId, sessionTimeout: 30_000, heartbeatInterval: 300, maxWaitTimeInMs: 200, partitionAssigners: [assigner],
   })
-  const member = { consumer, read: [], has: [] }
-  consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => { member.has = payload.memberAssignment[topic] ?? [] })
+  const member = { consumer, read: [], owned: [] }
+  consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => { member.owned = payload.memberAssignment[topic] ?? [] })
   await consumer.connect()
   await consumer.subscribe({ topic, fromBeginning: true })
   await consumer.run({
@@ -63,15 +62,15 @@ async function join(groupId, topic, assigner) {
 
 const leave = async member => { await member.consumer.stop(); await member.consumer.disconnect() }
 
-async function until(what, holds) {
+async function until(label, condition) {
   const deadline = Date.now() + WAIT_MS
-  while (!holds()) {
-    if (Date.now() > deadline) throw new Error(`${what}: not in time`)
+  while (!condition()) {
+    if (Date.now() > deadline) throw new Error(`${label}: timed out`)
     await new Promise(resolve => setTimeout(resolve, 20))
   }
 }
 
-// Reads so many records of a topic, in a group that is used once: kafkajs has no other consumers.
+// Reads `count` records. Uses a throwaway group by default, because kafkajs has no manual assignment.
 async function consume(topic, count, groupId = `node-once-${run}-${Math.random()}`) {
   const member = await join(groupId, topic, PartitionAssigners.roundRobin)
   try {
@@ -82,7 +81,7 @@ async function consume(topic, count, groupId = `node-once-${run}-${Math.random()
   return member.read
 }
 
-// At once, since each consumer waits for its group.
+// Runs concurrently, because each consumer waits for an initial rebalance.
 async function codecs(admin) {
   await Promise.all(Object.keys(CODECS).map(async codec => {
     const topic = `node-${codec}-${run}`
@@ -107,30 +106,30 @@ async function groups(admin) {
   const topic = `node-group-${run}`
   const groupId = `node-${run}`
   await admin.createTopics({ topics: [{ topic, numPartitions: 4 }] })
-  const ask = (prefix, count) => produce(topic, numbered(prefix, count), { partitions: 4 })
+  const send = (prefix, count) => produce(topic, numbered(prefix, count), { partitions: 4 })
   const unique = (...members) => new Set(members.flatMap(member => member.read.map(record => record.value))).size
-  await ask('first', 400)
+  await send('first', 400)
   const first = await join(groupId, topic, PartitionAssigners.roundRobin)
   await until('the first member', () => first.read.length === 400)
-  check('group: alone, it has all', [0, 1, 2, 3], sorted(first.has))
+  check('group: single member owns all partitions', [0, 1, 2, 3], sorted(first.owned))
   const second = await join(groupId, topic, PartitionAssigners.roundRobin)
-  await until('both members', () => first.has.length === 2 && second.has.length === 2)
-  await ask('second', 400)
-  await until('what both read', () => unique(first, second) === 800)
+  await until('both members', () => first.owned.length === 2 && second.owned.length === 2)
+  await send('second', 400)
+  await until('both members read', () => unique(first, second) === 800)
   check('group: both have read', true, second.read.length > 0 && first.read.length > 400)
   const described = (await admin.describeGroups([groupId])).groups[0]
   check('group: described', ['Stable', 'consumer', 'RoundRobinAssigner', 2],
     [described.state, described.protocolType, described.protocol, described.members.length])
   const assigned = described.members.flatMap(member => AssignerProtocol.MemberAssignment.decode(member.memberAssignment).assignment[topic])
-  check('group: what its members have', [0, 1, 2, 3], sorted(assigned))
+  check('group: member assignments', [0, 1, 2, 3], sorted(assigned))
   await leave(second)
-  await until('the first member again', () => first.has.length === 4)
-  await ask('third', 100)
-  await until('what the first one reads', () => unique(first, second) === 900)
+  await until('the first member again', () => first.owned.length === 4)
+  await send('third', 100)
+  await until('the first member reads', () => unique(first, second) === 900)
   await leave(first)
-  await ask('fourth', 100)
+  await send('fourth', 100)
   const later = await consume(topic, 100, groupId)
-  check('group: the next one goes on where they stopped', sorted(numbered('fourth', 100)), sorted(later.map(record => record.value)))
+  check('group: new member resumes at committed offsets', sorted(numbered('fourth', 100)), sorted(later.map(record => record.value)))
 }
 
 async function administration(admin) {
@@ -138,7 +137,7 @@ async function administration(admin) {
   const groupId = `node-admin-${run}`
   const wanted = { topics: [{ topic, numPartitions: 2, configEntries: [{ name: 'retention.ms', value: '1234567' }] }] }
   check('create a topic', true, await admin.createTopics(wanted))
-  check('create a topic that there is', false, await admin.createTopics(wanted))
+  check('create an existing topic', false, await admin.createTopics(wanted))
   check('list topics', true, (await admin.listTopics()).includes(topic))
   const described = await admin.fetchTopicMetadata({ topics: [topic] })
   check('describe a topic', [0, 1], sorted(described.topics[0].partitions.map(partition => partition.partitionId)))
@@ -155,7 +154,7 @@ async function administration(admin) {
   const ends = await admin.fetchTopicOffsets(topic)
   check('end offsets', ['10', '10', '10'], ends.map(partition => partition.high))
   await admin.deleteTopicRecords({ topic, partitions: [{ partition: 1, offset: '4' }] })
-  check('start offsets behind a deletion', ['0', '4', '0'],
+  check('start offsets after a deletion', ['0', '4', '0'],
     (await admin.fetchTopicOffsets(topic)).sort((a, b) => a.partition - b.partition).map(partition => partition.low))
   await admin.setOffsets({ groupId, topic, partitions: [{ partition: 1, offset: '6' }] })
   const offset = async partition => (await admin.fetchOffsets({ groupId, topics: [topic] }))[0].partitions
@@ -167,7 +166,7 @@ async function administration(admin) {
   check('describe a group without members', 'Empty', (await admin.describeGroups([groupId])).groups[0].state)
   check('delete a group', [{ groupId, errorCode: 0 }], await admin.deleteGroups([groupId]))
   const gone = await admin.deleteGroups([groupId]).then(() => 'deleted', error => error.groups[0].error.type)
-  check('delete a group that there is not', 'GROUP_ID_NOT_FOUND', gone)
+  check('delete an unknown group', 'GROUP_ID_NOT_FOUND', gone)
   check('describe the cluster', 1, (await admin.describeCluster()).brokers.length)
   check('delete a topic', undefined, await admin.deleteTopics({ topics: [topic] }))
 }
@@ -175,10 +174,10 @@ async function administration(admin) {
 async function main() {
   if (command === 'write') {
     const lines = fs.readFileSync(0, 'utf8').split('\n').filter(line => line !== '')
-    return produce(topicGiven, lines, { codec: lastGiven })
+    return produce(topicArg, lines, { codec: codecOrCount })
   }
   if (command === 'read') {
-    const read = await consume(topicGiven, Number(lastGiven))
+    const read = await consume(topicArg, Number(codecOrCount))
     return console.log(read.map(record => record.value).join('\n'))
   }
   const admin = kafka.admin()

@@ -1,4 +1,4 @@
-# Where the clients' jars, packages and programs live: below the target directory, fetched once. Sourced by the scripts here.
+# Installs the pinned client dependencies under the target directory. Sourced by the test scripts.
 # shellcheck shell=bash
 
 clients=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -8,12 +8,11 @@ cache=$(cd "$cache" && pwd)
 jars=$cache/jars
 venv=$cache/venv
 go_client=$cache/go-client
-# The program under test, which is a client too.
 corelog=${CORELOG_BIN:-${CARGO_TARGET_DIR:-$clients/../../target}/debug/corelog}
 node_client=$cache/node
 
-# Fetches the jars that java/pom.xml pins, unless those of this very file are here.
-jars_here() {
+# Downloads the jars unless java/pom.xml is unchanged.
+install_jars() {
     cmp -s "$clients/java/pom.xml" "$jars/pom.xml" && return
     rm -rf "$jars"
     mvn -B -q -ntp -f "$clients/java/pom.xml" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies \
@@ -21,8 +20,8 @@ jars_here() {
     cp "$clients/java/pom.xml" "$jars/pom.xml"
 }
 
-# Makes the Python environment that requirements.txt pins, unless that of this very file is here.
-venv_here() {
+# Creates the Python environment unless requirements.txt is unchanged.
+install_venv() {
     cmp -s "$clients/requirements.txt" "$venv/requirements.txt" && return
     rm -rf "$venv"
     python3 -m venv "$venv"
@@ -30,13 +29,12 @@ venv_here() {
     cp "$clients/requirements.txt" "$venv/requirements.txt"
 }
 
-# Builds the client in Go, whose modules go/go.sum pins.
-go_here() {
+install_go() {
     (cd "$clients/go" && GOTOOLCHAIN=local GOFLAGS=-mod=readonly go build -o "$go_client" .)
 }
 
-# Puts the client in JavaScript beside the packages that node/package-lock.json pins.
-node_here() {
+# Copies the JavaScript client, and installs its packages unless the lock file is unchanged.
+install_node() {
     mkdir -p "$node_client"
     cp "$clients/node/client.js" "$node_client/"
     cmp -s "$clients/node/package-lock.json" "$node_client/package-lock.json" && return
