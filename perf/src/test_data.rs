@@ -33,6 +33,7 @@ pub(crate) fn outcome(name: &str, slowness: f64) -> Outcome {
         name: name.to_owned(),
         workload: "produce".to_owned(),
         broker: "Corelog 0.1.0".to_owned(),
+        io_backend: "io_uring".to_owned(),
         durability: "on stable storage".to_owned(),
         started_ms: 1_798_761_599_999,
         machine: Machine {
