@@ -1,47 +1,43 @@
-//! The crash matrix from one command: `cargo run -p corelog-tests --bin crash -- --cycles 1000`.
+//! Runs the crash test matrix: `cargo run -p corelog-tests --bin crash -- --cycles 1000`.
 //!
-//! Builds the broker with its crash points first, unless `CORELOG_BIN` names one.
+//! Builds the broker with crash points first, unless `CORELOG_BIN` is set.
 
 use std::panic;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
+use clap::Parser;
 use corelog_tests::crash::matrix::{Extent, Fault};
 
-const USAGE: &str = "usage: crash [--cycles N] [--seed N] [--pause SECONDS] [FAULT...]";
-
-struct Asked {
+/// Inject faults into a broker process and check that no acknowledged data is lost
+#[derive(Parser)]
+#[command(name = "crash")]
+struct Options {
+    /// Total number of cycles, divided among the faults
+    #[arg(long, value_name = "N", default_value_t = 1000)]
     cycles: usize,
-    extent: Extent,
+    /// Random seed
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    seed: u64,
+    /// Duration of the pause fault
+    #[arg(long, value_name = "SECONDS", default_value_t = 60)]
+    pause: u64,
+    /// Faults to inject
+    #[arg(value_parser = parse_fault, default_values = Fault::ALL.map(Fault::name))]
     faults: Vec<Fault>,
 }
 
-fn parse(arguments: impl Iterator<Item = String>) -> Option<Asked> {
-    let extent = Extent { cycles: 0, seed: 1, pause: Duration::from_secs(60), told_every: 25 };
-    let mut asked = Asked { cycles: 1000, extent, faults: Vec::new() };
-    let mut arguments = arguments.peekable();
-    while let Some(argument) = arguments.next() {
-        let mut number = || arguments.next()?.parse().ok();
-        match &*argument {
-            "--cycles" => asked.cycles = number()?,
-            "--seed" => asked.extent.seed = number()? as u64,
-            "--pause" => asked.extent.pause = Duration::from_secs(number()? as u64),
-            name => asked.faults.push(Fault::ALL.into_iter().find(|fault| fault.name() == name)?),
-        }
-    }
-    if asked.faults.is_empty() {
-        asked.faults = Fault::ALL.to_vec();
-    }
-    Some(asked)
+fn parse_fault(name: &str) -> Result<Fault, &'static str> {
+    Fault::ALL.into_iter().find(|fault| fault.name() == name).ok_or("unknown fault")
 }
 
-/// Builds the broker beside this program.
+/// Builds the broker with the same profile as this program.
 fn build() -> bool {
     if std::env::var_os("CORELOG_BIN").is_some() {
         return true;
     }
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    // With the features that the tests ask for.
+    // A workspace build enables the `crash-points` feature.
     cargo.args(["build", "--workspace", "--bin", "corelog"]);
     if !cfg!(debug_assertions) {
         cargo.arg("--release");
@@ -50,13 +46,10 @@ fn build() -> bool {
 }
 
 fn main() -> ExitCode {
-    let Some(Asked { cycles, extent, faults }) = parse(std::env::args().skip(1)) else {
-        let names: Vec<_> = Fault::ALL.iter().map(|fault| fault.name()).collect();
-        eprintln!("{USAGE}\nfaults: {}", names.join(" "));
-        return ExitCode::from(2);
-    };
+    let Options { cycles, seed, pause, faults } = Options::parse();
+    let extent = Extent { cycles: 0, seed, pause: Duration::from_secs(pause), told_every: 25 };
     if !build() {
-        eprintln!("crash: the broker cannot be built");
+        eprintln!("crash: failed to build the broker");
         return ExitCode::FAILURE;
     }
     let shares: usize = faults.iter().map(|fault| fault.share()).sum();
@@ -65,11 +58,11 @@ fn main() -> ExitCode {
     for fault in faults {
         let begun = Instant::now();
         let extent = Extent { cycles: (cycles * fault.share()).div_ceil(shares), ..extent };
-        // The panic has been printed when it is caught.
+        // The panic hook prints the message.
         let outcome = panic::catch_unwind(|| fault.run(extent));
         let (tally, outcome) = match outcome {
-            Ok(Ok(tally)) => (tally, "nothing lost".to_owned()),
-            Ok(Err(why)) => (Default::default(), format!("not run: {why}")),
+            Ok(Ok(tally)) => (tally, "ok".to_owned()),
+            Ok(Err(why)) => (Default::default(), format!("skipped: {why}")),
             Err(_) => {
                 failed = true;
                 (Default::default(), format!("FAILED, see above; seed {}", extent.seed))

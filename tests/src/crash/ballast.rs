@@ -1,4 +1,4 @@
-//! Records that nobody needs, to fill disks and memory with.
+//! Filler records that exhaust disk space or memory.
 
 use std::io::Result;
 
@@ -7,18 +7,18 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 use super::world::World;
 use crate::harness::client::{Client, Produced};
 
-/// Their topic, with one partition.
+/// The single-partition filler topic.
 pub(super) const TOPIC: &str = "ballast";
-/// Bytes of each; [`super::world::small`] brokers take no more.
+/// Record size, just below the limit of a [`super::world::small`] broker.
 pub(super) const RECORD_BYTES: usize = 60_000;
 
-/// Makes the topic.
+/// Creates the topic.
 pub(super) fn prepare(world: &World) {
-    let mut client = Client::connect(world.broker.address()).expect("a connection");
-    assert!(client.create_topic(TOPIC, 1).expect("an answer").is_none());
+    let mut client = Client::connect(world.broker.address()).expect("connect");
+    assert!(client.create_topic(TOPIC, 1).expect("response").is_none());
 }
 
-/// Writes one.
+/// Produces one record.
 pub(super) fn write(client: &mut Client) -> Result<Produced> {
     let mut batch = BatchBuilder::new();
     batch.append(&NewRecord { timestamp: 1, value: Some(&[7; RECORD_BYTES]), ..Default::default() });

@@ -1,7 +1,6 @@
-//! The disk fills up: a small ext4 on a loop device, and a topic whose records nobody needs, written until the broker refuses.
+//! Disk-full test on a small ext4 loop device.
 //!
-//! Then everything that was acknowledged is still served, also after `kill -9`; and once records are deleted, producers go
-//! on.
+//! Acknowledged data must stay readable, also after `SIGKILL`, and produce must resume once records are deleted.
 
 use std::io::Result;
 use std::time::Instant;
@@ -17,24 +16,24 @@ use crate::harness::client::{Client, WAIT_MAX};
 
 const DISK_BYTES: u64 = 24 << 20;
 
-/// What a cycle writes fits into so much, and so much is free again once nobody needs the ballast.
+/// Free space needed for the next cycle.
 const ROOM_BYTES: i64 = 8 << 20;
 
-/// How often one disk is filled. What is acknowledged stays, and in the end there would be no space for anything else.
+/// Cycles per disk. Acknowledged records accumulate and would eventually fill it.
 pub const CYCLES_MAX: usize = 10;
 
-/// A disk that is soon full.
+/// A small mounted file system.
 pub struct SmallDisk {
-    // Unmounted before its image goes.
+    // Declared first, so that it is unmounted before the image is deleted.
     mounted: Mounted,
     _image: NamedTempFile,
 }
 
 impl SmallDisk {
-    /// An empty one. The calling thread needs [`super::mounts::enter_namespace`] before.
+    /// Creates and mounts the file system. Call [`super::mounts::enter_namespace`] first.
     ///
     /// # Errors
-    /// There can be no such disk here.
+    /// If formatting or mounting fails.
     pub fn new() -> Result<Self> {
         let image = tempfile::Builder::new().prefix("corelog-image-").tempfile()?;
         image.as_file().set_len(DISK_BYTES)?;
@@ -42,24 +41,23 @@ impl SmallDisk {
         Ok(Self { mounted: Mounted::new(image.path())?, _image: image })
     }
 
-    /// Lets these options put the data onto it. There is one core, so that whoever asks the broker for its free space hears
-    /// what the logs know of it.
+    /// Puts the data directory on this disk. Uses one core, so that the shard reporting free space also owns the logs.
     #[must_use]
     pub fn options(&self, options: Options) -> Options {
         options.data_dir(&self.mounted.data_dir()).cores(1)
     }
 }
 
-/// Fills the disk, kills the broker at some time, and makes space again.
+/// Fills the disk, sometimes kills the broker, then frees the space.
 ///
 /// # Panics
-/// If a promise is broken, or nobody refuses, or nobody goes on afterwards.
+/// If an invariant is violated, or produce does not fail and then resume.
 pub fn cycle(world: &mut World) {
-    let mut clients = world.clients().expect("the broker listens");
+    let mut clients = world.clients().expect("connect");
     let acks = world.some_acks();
-    world.load(&mut clients, acks).expect("there is space");
+    world.load(&mut clients, acks).expect("produce before the disk is full");
     world.settle(&mut clients);
-    let mut client = Client::connect(world.broker.address()).expect("a connection");
+    let mut client = Client::connect(world.broker.address()).expect("connect");
     let end = fill(&mut client);
     world.check_what_is_read(&mut client);
     if world.random.chance(60) {
@@ -67,33 +65,33 @@ pub fn cycle(world: &mut World) {
         world.broker.kill();
         world.died(&mut clients);
         world.broker.start_again();
-        client = Client::connect(world.broker.address()).expect("a connection");
+        client = Client::connect(world.broker.address()).expect("connect");
         world.check_what_is_read(&mut client);
     }
-    client.delete_records(ballast::TOPIC, 0, end).expect("an answer");
+    client.delete_records(ballast::TOPIC, 0, end).expect("response");
     let deadline = Instant::now() + WAIT_MAX;
-    // With the space there, what could not be written back may have to be tried once more before producers go on.
-    while client.free_bytes().expect("an answer") < ROOM_BYTES
-        || ballast::write(&mut client).expect("an answer").error == ErrorCode::KAFKA_STORAGE_ERROR
+    // Produce may keep failing until write-back has been retried.
+    while client.free_bytes().expect("response") < ROOM_BYTES
+        || ballast::write(&mut client).expect("response").error == ErrorCode::KAFKA_STORAGE_ERROR
     {
-        assert!(Instant::now() < deadline, "there is space again: {}", world.broker.stderr());
+        assert!(Instant::now() < deadline, "produce did not resume: {}", world.broker.stderr());
     }
     world.check();
 }
 
-/// Writes until the broker has no space left, and returns the end of what it took.
+/// Produces until the disk is full and returns the log end offset.
 fn fill(client: &mut Client) -> i64 {
     let mut end = 0;
     // Far more than the disk has.
     for _ in 0..4 * DISK_BYTES as usize / ballast::RECORD_BYTES {
-        let produced = ballast::write(client).expect("an answer");
+        let produced = ballast::write(client).expect("response");
         match produced.error {
             ErrorCode::NONE => end = produced.base_offset + 1,
             error => {
-                assert_eq!(error, ErrorCode::KAFKA_STORAGE_ERROR, "this is what clients wait on");
+                assert_eq!(error, ErrorCode::KAFKA_STORAGE_ERROR, "a full disk must give a retriable error");
                 return end;
             }
         }
     }
-    panic!("a disk of {DISK_BYTES} bytes takes {end} records");
+    panic!("a disk of {DISK_BYTES} bytes accepted {end} records");
 }

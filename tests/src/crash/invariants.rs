@@ -1,8 +1,7 @@
-//! What a broker promises beside records: a topic that was created is there, one that was deleted is gone, committed offsets
-//! and the log start after DeleteRecords do not fall back, and a compacted topic has the newest value of each key.
+//! Crash invariants for topic creation and deletion, committed offsets, DeleteRecords and compaction.
 //!
-//! Invariants: one request at a time, so only the last one can be in doubt when the broker goes away; what is in doubt
-//! may have happened or not, but not something third.
+//! Requests are sent one at a time, so only the last can be in doubt after a crash. It must have taken effect fully or
+//! not at all.
 
 use std::collections::BTreeMap;
 use std::io::{Error, Result};
@@ -19,20 +18,20 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord, batches};
 use crate::harness::client::{Client, WAIT_MAX, decode};
 use crate::sim::random::Random;
 
-/// Of this topic only the newest value of each key has to stay.
+/// The compacted topic.
 const LATEST: &str = "latest";
-/// Of this topic the records are deleted again and again.
+/// The DeleteRecords target.
 const TRIMMED: &str = "trimmed";
 const GROUP: &str = "committers";
-/// Topics that come and go are called so, with a number behind it.
+/// Name prefix of short-lived topics.
 const COMING: &str = "coming-";
-/// So many of them are there at a time.
+/// Maximum number of short-lived topics at a time.
 const COMING_MAX: usize = 4;
 const KEYS: u32 = 12;
-/// Bytes of a value, so that segments fill soon.
+/// Large enough to roll segments quickly.
 const VALUE_BYTES: usize = 600;
 
-/// A number that only grows: what was acknowledged, and what may have happened.
+/// Lower and upper bounds of a value that never decreases.
 #[derive(Clone, Copy, Default)]
 struct Growing {
     acknowledged: i64,
@@ -42,17 +41,17 @@ struct Growing {
 impl Growing {
     fn check(&mut self, what: &str, found: i64) {
         let Self { acknowledged, attempted } = *self;
-        assert!(found >= acknowledged, "{what} fell back to {found}, acknowledged was {acknowledged}");
+        assert!(found >= acknowledged, "{what} regressed from {acknowledged} to {found}");
         assert!(found <= attempted, "{what} is {found}, beyond {attempted}");
         self.acknowledged = found;
     }
 }
 
-/// What was promised so far.
+/// The state that the broker has acknowledged.
 #[derive(Default)]
 pub(super) struct Promises {
     next_topic: u32,
-    /// Topics that come and go: whether they are there, or `None` when that is in doubt.
+    /// Whether each short-lived topic exists; `None` if in doubt.
     topics: BTreeMap<String, Option<bool>>,
     committed: Growing,
     log_start: Growing,
@@ -60,16 +59,16 @@ pub(super) struct Promises {
 }
 
 impl Promises {
-    /// Makes what the others build on.
+    /// Creates the fixed topics and waits for the group coordinator.
     pub(super) fn begin(client: &mut Client) -> Self {
         let settings = [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01")];
-        assert!(client.create_topic_with(LATEST, 1, &settings).expect("an answer").is_none());
-        assert!(client.create_topic(TRIMMED, 1).expect("an answer").is_none());
+        assert!(client.create_topic_with(LATEST, 1, &settings).expect("response").is_none());
+        assert!(client.create_topic(TRIMMED, 1).expect("response").is_none());
         client.await_coordinator(GROUP).expect("a coordinator");
         Self::default()
     }
 
-    /// Has the broker promise one thing more. Errors of the connection only.
+    /// Runs one random operation. Fails if the connection does.
     pub(super) fn add(&mut self, client: &mut Client, random: &mut Random) -> Result<()> {
         match random.below(6) {
             0 => self.create(client),
@@ -80,12 +79,15 @@ impl Promises {
         }
     }
 
-    /// Compares what is there after a crash with what was promised.
+    /// Checks the recovered state against the acknowledged state.
     pub(super) fn check(&mut self, client: &mut Client) {
         let names = topics(client);
         self.topics.retain(|name, is_there| {
             let found = names.contains(name);
-            assert!(is_there.is_none_or(|expected| expected == found), "topic {name}: {is_there:?}, but {found}");
+            assert!(
+                is_there.is_none_or(|expected| expected == found),
+                "topic {name}: exists is {found}, expected {is_there:?}"
+            );
             *is_there = Some(found);
             found
         });
@@ -148,7 +150,7 @@ impl Promises {
         Ok(())
     }
 
-    /// Writes a little and deletes all that is there.
+    /// Produces a record, then deletes up to the high watermark.
     fn trim(&mut self, client: &mut Client) -> Result<()> {
         self.log_start.attempted += 1;
         let produced = client.produce(TRIMMED, 0, Some(&batch([(0, 0)])))?;
@@ -192,14 +194,14 @@ fn batch(records: impl IntoIterator<Item = (u32, i64)>) -> Vec<u8> {
     builder.build()
 }
 
-/// Asks until the group's coordinator has loaded what it needs.
+/// Retries a request while the group coordinator is loading.
 fn await_ready<T>(mut ask: impl FnMut() -> Result<(ErrorCode, T)>) -> Result<T> {
     let deadline = Instant::now() + WAIT_MAX;
     loop {
         match ask()? {
             (ErrorCode::NONE, answer) => return Ok(answer),
             (error, _) if Instant::now() > deadline || !error.is_retriable() => {
-                return Err(Error::other(format!("no answer but {error}")));
+                return Err(Error::other(format!("coordinator request failed: {error}")));
             }
             _ => {}
         }
@@ -209,17 +211,17 @@ fn await_ready<T>(mut ask: impl FnMut() -> Result<(ErrorCode, T)>) -> Result<T> 
 fn topics(client: &mut Client) -> Vec<String> {
     const VERSION: i16 = 5;
     client.send(VERSION, &MetadataRequest { topics: None, ..Default::default() }).expect("sent");
-    let frame = client.receive().expect("an answer");
+    let frame = client.receive().expect("response");
     let (_, answer) = decode::<MetadataRequest<'_>>(&frame, VERSION).expect("well-formed");
     answer.topics.iter().filter_map(|topic| topic.name.map(str::to_owned)).collect()
 }
 
-/// What the group has committed; 0 when that is nothing.
+/// Returns the group's committed offset, or 0 if there is none.
 fn committed(client: &mut Client) -> i64 {
     let deadline = Instant::now() + WAIT_MAX;
     loop {
-        assert!(Instant::now() < deadline, "the group's offsets are not told");
-        if let Some(offsets) = client.committed_offsets(GROUP, TRIMMED, 1).expect("an answer") {
+        assert!(Instant::now() < deadline, "timed out fetching committed offsets");
+        if let Some(offsets) = client.committed_offsets(GROUP, TRIMMED, 1).expect("response") {
             return offsets[0].max(0);
         }
     }
@@ -231,7 +233,7 @@ fn log_start(client: &mut Client) -> i64 {
     let topics = [ListOffsetsTopic { name: TRIMMED, partitions: (&partitions).into() }];
     let request = ListOffsetsRequest { replica_id: -1, topics: (&topics).into(), ..Default::default() };
     client.send(VERSION, &request).expect("sent");
-    let frame = client.receive().expect("an answer");
+    let frame = client.receive().expect("response");
     let (_, answer) = decode::<ListOffsetsRequest<'_>>(&frame, VERSION).expect("well-formed");
     let found = answer.topics.first().and_then(|topic| topic.partitions.first()).expect("one result");
     assert_eq!(found.error_code, ErrorCode::NONE);
@@ -242,17 +244,17 @@ fn log_start(client: &mut Client) -> i64 {
 fn newest_values(client: &mut Client) -> BTreeMap<u32, i64> {
     let (mut values, mut next) = (BTreeMap::new(), 0);
     loop {
-        let fetched = client.fetch(LATEST, 0, next, 1 << 20).expect("an answer");
+        let fetched = client.fetch(LATEST, 0, next, 1 << 20).expect("response");
         assert_eq!(fetched.error, ErrorCode::NONE, "{LATEST} from {next}");
         if fetched.records.is_empty() {
-            assert_eq!(next, fetched.high_watermark, "{LATEST}: nothing to read before the end");
+            assert_eq!(next, fetched.high_watermark, "{LATEST}: empty fetch below the high watermark");
             return values;
         }
         for batch in batches(&fetched.records) {
-            let batch = batch.expect("a sound batch");
-            let payload = batch.decompressed_payload(1 << 20).expect("sound records");
+            let batch = batch.expect("valid batch");
+            let payload = batch.decompressed_payload(1 << 20).expect("valid records");
             for record in batch.records(&payload) {
-                let record = record.expect("a sound record");
+                let record = record.expect("valid record");
                 let number = |bytes: Option<&[u8]>| std::str::from_utf8(bytes?).ok()?.parse::<i64>().ok();
                 let (key, value) = (number(record.key), number(record.value));
                 values.insert(key.expect("a number") as u32, value.expect("a number"));

@@ -1,4 +1,4 @@
-//! What the system gives runs out: file descriptors, and memory.
+//! Resource exhaustion tests: file descriptors and memory.
 
 use std::fs;
 use std::io::{Error, Result};
@@ -12,63 +12,62 @@ use super::{END_MAX, ballast};
 use crate::harness::broker::Options;
 use crate::harness::client::Client;
 
-/// The fewest descriptors with which a broker starts.
+/// The lowest descriptor limit that the broker accepts.
 const DESCRIPTORS: usize = 1024;
-/// Connections that are tried, more than there are descriptors.
 const CONNECTIONS: usize = DESCRIPTORS + 100;
 
-/// More than a broker of the tests ever has.
+/// A limit that a test broker never reaches.
 const ENOUGH_BYTES: u64 = 1 << 30;
-/// By so much less is tried until the kernel finds nothing more to take away.
+/// The limit is lowered in steps of this size until the kernel cannot reclaim more.
 const STEP_BYTES: u64 = 1 << 20;
-/// The broker keeps some of its own pages, or it would spend its time reading them again.
+/// Keeps the broker from thrashing on its executable's pages.
 const LEFT_BYTES: u64 = 4 << 20;
-/// More ballast than there is memory for.
+/// Enough filler records to exceed the memory limit.
 const BALLAST_MAX: usize = 2_000;
 
-/// Lets these options leave the broker few descriptors.
+/// Lowers the broker's descriptor limit.
 #[must_use]
 pub fn few_descriptors(options: Options) -> Options {
     options.after(&format!("ulimit -n {DESCRIPTORS}"))
 }
 
-/// More clients come than there are descriptors: those who were there before are served, and when the others have gone,
-/// so is everybody.
+/// Opens more connections than the broker has descriptors. Existing clients must be unaffected, and new ones must be
+/// served afterwards.
 ///
 /// # Panics
-/// If a promise is broken.
+/// If an invariant is violated.
 pub fn run_out_of_descriptors(world: &mut World) {
-    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("every process has a limit");
-    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).expect("the soft limit may become the hard one");
-    let mut clients = world.clients().expect("the broker listens");
-    // They are served before the crowd comes.
-    world.load(&mut clients, 10).expect("the broker answers");
+    let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).expect("getrlimit");
+    setrlimit(Resource::RLIMIT_NOFILE, hard, hard).expect("setrlimit");
+    let mut clients = world.clients().expect("connect");
+    // Make sure that these connections are accepted before the flood.
+    world.load(&mut clients, 10).expect("response");
     let address = world.broker.address();
-    let crowd: Vec<_> = (0..CONNECTIONS).map(|_| Client::connect(address).expect("the kernel takes it")).collect();
+    let crowd: Vec<_> = (0..CONNECTIONS).map(|_| Client::connect(address).expect("connect")).collect();
     let acks = world.some_acks();
-    world.load(&mut clients, acks).expect("the crowd changes nothing");
+    world.load(&mut clients, acks).expect("produce during the flood");
     world.settle(&mut clients);
     drop(crowd);
-    let mut clients = world.clients().expect("the broker listens");
-    world.load(&mut clients, acks).expect("there is room again");
+    let mut clients = world.clients().expect("connect");
+    world.load(&mut clients, acks).expect("produce after the flood");
     world.broker.kill();
     world.died(&mut clients);
     world.start_again();
     world.check();
 }
 
-/// A control group that bounds the memory of who is in it; it goes when the value is dropped.
+/// A memory cgroup that is removed on drop.
 pub struct MemoryGroup {
     folder: PathBuf,
-    /// The names of its files with the bound, and with what is in use.
+    /// Names of the limit and usage files, which differ between cgroup v1 and v2.
     files: (&'static str, &'static str),
 }
 
 impl MemoryGroup {
-    /// A group without a bound.
+    /// Creates a cgroup without a limit.
     ///
     /// # Errors
-    /// There are no such groups here, or no right to make one.
+    /// If memory cgroups are unavailable or not permitted.
     pub fn new() -> Result<Self> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let name = format!("corelog-test-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
@@ -85,44 +84,44 @@ impl MemoryGroup {
                 return Ok(group);
             }
         }
-        Err(Error::other("no control group that bounds memory can be made"))
+        Err(Error::other("cannot create a memory cgroup"))
     }
 
-    /// Lets these options start the broker in the group.
+    /// Makes the broker start in this cgroup.
     #[must_use]
     pub fn options(&self, options: Options) -> Options {
         options.after(&format!("echo $$ > {}", self.folder.join("cgroup.procs").display()))
     }
 
-    /// Bounds the memory; an error if more is in use and cannot be taken away.
+    /// Sets the memory limit. Fails if the kernel cannot reclaim enough.
     fn bound(&self, bytes: u64) -> Result<()> {
         fs::write(self.folder.join(self.files.0), bytes.to_string())
     }
 
     fn in_use(&self) -> u64 {
-        let text = fs::read_to_string(self.folder.join(self.files.1)).expect("the group says what is in use");
+        let text = fs::read_to_string(self.folder.join(self.files.1)).expect("read cgroup memory usage");
         text.trim().parse().expect("a number")
     }
 
-    /// Leaves the broker no more memory than it has, and writes until it wants more: the kernel kills it.
+    /// Limits the broker to about its current memory and produces until it is OOM-killed.
     ///
     /// # Panics
-    /// If a promise is broken, or the broker lives on what it has.
+    /// If an invariant is violated or the broker survives.
     pub fn cycle(&self, world: &mut World) {
-        let mut clients = world.clients().expect("the broker listens");
+        let mut clients = world.clients().expect("connect");
         let acks = world.some_acks();
-        world.load(&mut clients, acks).expect("there is memory");
+        world.load(&mut clients, acks).expect("produce before the limit");
         let mut bytes = self.in_use();
         while bytes > STEP_BYTES && self.bound(bytes).is_ok() {
             bytes -= STEP_BYTES;
         }
-        self.bound(bytes + LEFT_BYTES).expect("more than is in use");
+        self.bound(bytes + LEFT_BYTES).expect("raise the limit");
         let mut client = Client::connect(world.broker.address());
         let lives = |_| client.as_mut().is_ok_and(|client| ballast::write(client).is_ok());
-        assert!(!(0..BALLAST_MAX).all(lives), "the broker lives on the {bytes} bytes that it has");
+        assert!(!(0..BALLAST_MAX).all(lives), "broker survived a limit of {bytes} bytes");
         let status = world.broker.await_end(END_MAX);
         world.died(&mut clients);
-        self.bound(ENOUGH_BYTES).expect("nobody is left in there");
+        self.bound(ENOUGH_BYTES).expect("lift the limit");
         assert!(status.is_some_and(|status| status.code().is_none()), "{status:?}: {}", world.broker.stderr());
         world.start_again();
         world.check();
@@ -131,7 +130,7 @@ impl MemoryGroup {
 
 impl Drop for MemoryGroup {
     fn drop(&mut self) {
-        // Only an empty one goes; what was in it has ended.
+        // Succeeds only after the broker has exited.
         let _ = fs::remove_dir(&self.folder);
     }
 }

@@ -1,7 +1,6 @@
-//! Every fault, so many times, and the table of what came of it.
+//! The crash test matrix.
 //!
-//! Invariants: each fault has a broker, a seed and a thread of its own; a fault that strikes is a cycle, and after each the
-//! promises are checked; what cannot be done on this machine says why.
+//! Each fault kind runs on its own broker and thread. A cycle injects the fault once and checks the invariants.
 
 use std::fmt;
 use std::panic;
@@ -15,40 +14,39 @@ use super::time::{Clock, pause};
 use super::world::{self, World};
 use super::{ballast, full, mounts};
 
-/// What to do about a broker that cannot kill itself.
-const HOW_TO_BUILD: &str = "the broker has no crash points: cargo build --workspace";
+const HOW_TO_BUILD: &str = "the broker was built without crash points; run `cargo build --workspace`";
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// `kill -9` at random, also of starts.
+    /// `SIGKILL` at a random time, including during recovery.
     Kill,
-    /// `kill -9` at each named point in turn.
+    /// `SIGKILL` at each crash point.
     Point,
-    /// The disk loses what it has not flushed.
+    /// Loss of unflushed writes.
     PowerCut,
     /// The disk is full.
     FullDisk,
-    /// There are no more file descriptors.
+    /// File descriptor exhaustion.
     Descriptors,
-    /// There is no more memory.
+    /// OOM kill.
     Memory,
-    /// The process stands still.
+    /// `SIGSTOP`, then `SIGCONT`.
     Pause,
     /// The wall clock jumps.
     Clock,
 }
 
-/// What came of a fault.
+/// The result of a successful run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
-    /// How often it struck.
+    /// Cycles completed.
     pub cycles: usize,
-    /// Records that were acknowledged; none of them is lost, or the run would have ended.
+    /// Records acknowledged and verified.
     pub acknowledged: u64,
 }
 
-/// Why a fault cannot be had on this machine.
+/// The reason why a fault cannot be injected on this machine.
 #[derive(Clone, Debug)]
 pub struct Unavailable(String);
 
@@ -58,21 +56,21 @@ impl fmt::Display for Unavailable {
     }
 }
 
-/// How much is done.
+/// Parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Extent {
-    /// How often the fault strikes.
+    /// Number of cycles.
     pub cycles: usize,
-    /// Draws everything.
+    /// Random seed.
     pub seed: u64,
-    /// How long a process stands still.
+    /// Duration of a [`Fault::Pause`].
     pub pause: Duration,
-    /// Whether each cycle that is a multiple of this is told on stdout; 0 for never.
+    /// Cycles between progress lines on stdout; 0 disables them.
     pub told_every: usize,
 }
 
 impl Fault {
-    /// All of them.
+    /// All fault kinds.
     pub const ALL: [Self; 8] = [
         Self::Kill,
         Self::Point,
@@ -84,7 +82,7 @@ impl Fault {
         Self::Clock,
     ];
 
-    /// Its name on the command line and in the table.
+    /// Returns the name used on the command line and in reports.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -99,7 +97,7 @@ impl Fault {
         }
     }
 
-    /// Its part of a hundred cycles.
+    /// Returns the percentage of all cycles that this fault gets.
     #[must_use]
     pub fn share(self) -> usize {
         match self {
@@ -110,17 +108,17 @@ impl Fault {
         }
     }
 
-    /// Has it strike.
+    /// Runs the test for this fault.
     ///
     /// # Errors
-    /// This machine, or this user, cannot have it.
+    /// If the machine lacks the required support or privileges.
     ///
     /// # Panics
-    /// If the broker breaks a promise.
+    /// If an invariant is violated.
     pub fn run(self, extent: Extent) -> Result<Tally, Unavailable> {
-        // A thread of its own, since it may get mounts of its own.
+        // Use a new thread, because the test may enter a mount namespace.
         let run = move || self.run_here(extent);
-        let thread = thread::Builder::new().name(self.name().to_owned()).spawn(run).expect("there can be a thread");
+        let thread = thread::Builder::new().name(self.name().to_owned()).spawn(run).expect("spawn thread");
         thread.join().unwrap_or_else(|why| panic::resume_unwind(why))
     }
 
@@ -185,7 +183,7 @@ impl Fault {
     }
 }
 
-/// Has a fault strike so often; then the broker stops, starts, and everything is compared once more.
+/// Runs the cycles, then a clean restart and a full check.
 fn repeat(fault: Fault, extent: Extent, world: &mut World, mut cycle: impl FnMut(&mut World)) -> Tally {
     let begun = Instant::now();
     for done in 1..=extent.cycles {

@@ -1,4 +1,4 @@
-//! The real broker under real faults, and the check that it keeps its promises.
+//! Crash tests that inject real faults into a broker process.
 
 use std::time::Duration;
 
@@ -16,5 +16,5 @@ pub mod time;
 pub mod volatile_disk;
 pub mod world;
 
-/// How long a broker may take to end that has hung up on its clients.
+/// Time for a broker to exit after its connections have closed.
 const END_MAX: Duration = Duration::from_secs(30);

@@ -1,7 +1,6 @@
-//! What must be in the partitions of [`TOPIC`]: every acknowledged record once, in order, at its offset, with its value.
+//! Model of [`TOPIC`]: each acknowledged record must appear once, in order, with its offset and value.
 //!
-//! Owns the values of records, which say what they are, and the comparison. What has once been read stays: the end of a
-//! partition is compared after each crash, all of it now and then.
+//! New records are checked after each crash, and the whole log periodically.
 
 use std::collections::BTreeMap;
 
@@ -13,19 +12,19 @@ use crate::sim::random::Random;
 
 /// The topic that the producers write to.
 pub(super) const TOPIC: &str = "crash";
-/// Its partitions.
+/// Partition count.
 pub(super) const PARTITIONS: usize = 3;
 const FETCH_BYTES: i32 = 1 << 20;
 
-/// The producer that sends nothing twice.
+/// Index of the producer that never retries.
 pub(super) const PLAIN: usize = 0;
-/// The idempotent one.
+/// Index of the idempotent producer.
 pub(super) const IDEMPOTENT: usize = 1;
 
-/// A record: which of the producers wrote it, and its number in its partition.
+/// Record identity: producer index and sequence number within the partition.
 pub(super) type Tag = (usize, u32);
 
-/// The value of a record: no two are alike, and a length of its own.
+/// Generates the unique, self-describing value of a record.
 pub(super) fn value(partition: usize, (producer, number): Tag) -> Vec<u8> {
     let mut value = format!("{partition}/{producer}/{number}/").into_bytes();
     let mut random = Random::new(u64::from(number) * 8 + (partition * 2 + producer) as u64);
@@ -42,24 +41,24 @@ fn tag(value: &[u8]) -> Option<Tag> {
     Some((producer as usize, parts.next()??))
 }
 
-/// A partition's number as requests have it.
+/// Converts a partition index to its wire type.
 pub(super) fn index(partition: usize) -> i32 {
-    i32::try_from(partition).expect("few partitions")
+    i32::try_from(partition).expect("count is in range")
 }
 
-/// What must be in a partition.
+/// The expected contents of a partition.
 #[derive(Default)]
 pub(super) struct Log {
-    /// What was read, from offset 0 on.
+    /// Records read so far, by offset.
     known: Vec<Tag>,
-    /// What was acknowledged and not read yet.
+    /// Records acknowledged but not yet read.
     acknowledged: BTreeMap<i64, Tag>,
     /// By producer: the number of the last record that was read.
     last: [Option<u32>; 2],
 }
 
 impl Log {
-    /// Notes that `count` records from the number `first` on have these offsets.
+    /// Records an acknowledgement of `count` records, numbered from `first`, at base `offset`.
     pub(super) fn acknowledge(&mut self, partition: usize, (producer, first): Tag, count: u32, offset: i64) {
         for i in 0..count {
             let (offset, tag) = (offset + i64::from(i), (producer, first + i));
@@ -73,24 +72,28 @@ impl Log {
         }
     }
 
-    /// Reads what is new and compares it with what must be there; `sent` is by producer how many records were sent.
+    /// Reads and checks new records. `sent` holds each producer's record count.
     pub(super) fn check_tail(&mut self, client: &mut Client, partition: usize, sent: [u32; 2]) {
-        let from = i64::try_from(self.known.len()).expect("few records");
+        let from = i64::try_from(self.known.len()).expect("count is in range");
         let tags = read_from(client, partition, from).expect("records or nothing");
         for (offset, tag) in (from..).zip(tags) {
             self.read(partition, offset, tag, sent[tag.0]);
         }
         let lost = self.acknowledged.iter().next();
-        assert!(lost.is_none(), "partition {partition} ends at {}, acknowledged was {lost:?}", self.known.len());
+        assert!(
+            lost.is_none(),
+            "partition {partition} ends at {} and lost acknowledged record {lost:?}",
+            self.known.len()
+        );
     }
 
-    /// Reads everything again and returns how much there is.
+    /// Rereads the partition and returns its record count.
     pub(super) fn check_all(&self, client: &mut Client, partition: usize) -> usize {
         assert!(read_from(client, partition, 0).expect("records") == self.known, "partition {partition} changed");
         self.known.len()
     }
 
-    /// Takes the next record that was read.
+    /// Checks the next record and appends it to the model.
     fn read(&mut self, partition: usize, offset: i64, read: Tag, sent: u32) {
         let whence = format!("partition {partition}, offset {offset}");
         let (producer, number) = read;
@@ -107,12 +110,12 @@ impl Log {
     }
 }
 
-/// Reads a partition from an offset to its end. The error is what the broker says instead of records.
+/// Reads a partition from offset `from` to the high watermark.
 fn read_from(client: &mut Client, partition: usize, from: i64) -> Result<Vec<Tag>, ErrorCode> {
     let mut tags = Vec::new();
     let mut next = from;
     loop {
-        let fetched = client.fetch(TOPIC, index(partition), next, FETCH_BYTES).expect("an answer");
+        let fetched = client.fetch(TOPIC, index(partition), next, FETCH_BYTES).expect("response");
         if !fetched.error.is_none() {
             println!(
                 "partition {partition}, from {from}, at {next}: {}, end {}",
@@ -121,29 +124,29 @@ fn read_from(client: &mut Client, partition: usize, from: i64) -> Result<Vec<Tag
             return Err(fetched.error);
         }
         if fetched.records.is_empty() {
-            assert_eq!(next, fetched.high_watermark, "partition {partition}: nothing to read before the end");
+            assert_eq!(next, fetched.high_watermark, "partition {partition}: empty fetch below the high watermark");
             return Ok(tags);
         }
         let before = next;
         for batch in batches(&fetched.records) {
-            next = read_batch(&batch.expect("a sound batch"), partition, next, &mut tags);
+            next = read_batch(&batch.expect("valid batch"), partition, next, &mut tags);
         }
-        assert!(next > before, "partition {partition}: nothing new at offset {next}");
+        assert!(next > before, "partition {partition}: no progress at offset {next}");
     }
 }
 
 fn read_batch(batch: &RecordBatch<'_>, partition: usize, mut next: i64, tags: &mut Vec<Tag>) -> i64 {
-    assert!(batch.has_valid_crc(), "partition {partition}: a wrong CRC in what is served, at {next}");
-    let payload = batch.decompressed_payload(1 << 20).expect("sound records");
+    assert!(batch.has_valid_crc(), "partition {partition}: CRC mismatch at offset {next}");
+    let payload = batch.decompressed_payload(1 << 20).expect("valid records");
     for record in batch.records(&payload) {
-        let record = record.expect("a sound record");
+        let record = record.expect("valid record");
         if record.offset < next {
             continue;
         }
-        assert_eq!(record.offset, next, "partition {partition}: a gap");
+        assert_eq!(record.offset, next, "partition {partition}: offset gap");
         let bytes = record.value.expect("every record has a value");
-        let tag = tag(bytes).expect("a value of ours");
-        assert!(bytes == value(partition, tag), "partition {partition}, offset {next}: a changed value of {tag:?}");
+        let tag = tag(bytes).expect("value starts with a tag");
+        assert!(bytes == value(partition, tag), "partition {partition}, offset {next}: wrong value for {tag:?}");
         tags.push(tag);
         next += 1;
     }

@@ -1,8 +1,7 @@
-//! File systems of a test's own, which vanish with it.
+//! Private ext4 mounts for tests.
 //!
-//! Invariants: mounts are made in a mount namespace of the calling thread, so nobody else sees them, and the kernel takes
-//! them away when the last process in there has ended, however it ended. Loop devices free themselves when their file
-//! system is gone.
+//! Mounts live in the calling thread's own mount namespace, so the kernel releases them and their loop devices however
+//! the test exits.
 
 use std::io::{Error, Result};
 use std::path::{Path, PathBuf};
@@ -12,42 +11,42 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use tempfile::TempDir;
 
-/// Gives the calling thread, and what it starts from now on, mounts of its own.
+/// Moves the calling thread and its future children into a private mount namespace.
 ///
 /// # Errors
-/// Only root may.
+/// If the process lacks `CAP_SYS_ADMIN`.
 pub fn enter_namespace() -> Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
     Ok(())
 }
 
-/// A mounted ext4.
+/// An ext4 file system that is unmounted on drop.
 pub struct Mounted {
     folder: TempDir,
 }
 
 impl Mounted {
-    /// Makes an ext4 in the image.
+    /// Formats `image` as ext4.
     ///
     /// # Errors
-    /// What `mkfs.ext4` said.
+    /// If `mkfs.ext4` fails.
     pub fn format(image: &Path) -> Result<()> {
         let now = "lazy_itable_init=0,lazy_journal_init=0,nodiscard";
         run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "4096", "-m", "0", "-J", "size=4", "-E", now]).arg(image))
     }
 
-    /// Mounts the ext4 in the image; it replays its journal if it has to.
+    /// Mounts `image` on a temporary directory, replaying the ext4 journal if needed.
     ///
     /// # Errors
-    /// What `mount` said.
+    /// If `mount` fails.
     pub fn new(image: &Path) -> Result<Self> {
         let folder = tempfile::Builder::new().prefix("corelog-mount-").tempdir()?;
         run(Command::new("mount").args(["-t", "ext4", "-o", "loop"]).arg(image).arg(folder.path()))?;
         Ok(Self { folder })
     }
 
-    /// A folder in it.
+    /// Returns the path for the broker's data directory.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
         self.folder.path().join("data")
@@ -56,7 +55,7 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        // At once for everybody who looks; for good when the last file in it is closed.
+        // Unmount lazily, because files may still be open.
         let _ = umount2(self.folder.path(), MntFlags::MNT_DETACH);
     }
 }

@@ -1,7 +1,6 @@
-//! The broker kills itself at a named instant: each step of a disk has one before it and one after it.
+//! Crash point tests: the broker kills itself just before or after a named disk operation.
 //!
-//! The binary must have been built with the feature `crash-points` of corelog-engine, as a build of the whole workspace
-//! with its tests is.
+//! Requires the `crash-points` feature of corelog-engine, which workspace builds enable.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::os::unix::process::ExitStatusExt;
@@ -15,8 +14,7 @@ use super::END_MAX;
 use super::world::{self, World};
 use crate::harness::broker::{ANY_PORT, Options, binary, new_folder};
 
-/// What is done to which files: all steps that a broker has, but for the space that is reserved ahead in large segments, and
-/// [`RARE`] ones. Each is a point before it and one after it.
+/// All disk operations except segment preallocation and the [`RARE`] ones. Each has a point before and after it.
 const DEEDS: &[&str] = &[
     // The identity of the data directory, in two copies.
     "open superblock a",
@@ -29,7 +27,7 @@ const DEEDS: &[&str] = &[
     "create metadata's folder",
     "create topics' folder",
     "create shard's folder",
-    // The journals: a file is prepared, written to, and synced by the next start.
+    // Journal files are preallocated, written, and synced during recovery.
     "open journal",
     "allocate journal",
     "write journal",
@@ -42,7 +40,7 @@ const DEEDS: &[&str] = &[
     "write metadata journal durably",
     "sync metadata journal",
     "sync metadata's folder",
-    // What lets journal files be used again.
+    // Checkpoints and snapshots, which release journal files.
     "open checkpoint",
     "write checkpoint",
     "sync checkpoint",
@@ -84,7 +82,7 @@ const DEEDS: &[&str] = &[
     "write partition's identity",
     "cut partition's identity",
     "sync partition's identity",
-    // Compaction puts a segment in the place of others.
+    // Compaction.
     "open cleaned segment",
     "write cleaned segment",
     "cut cleaned segment",
@@ -103,7 +101,7 @@ const DEEDS: &[&str] = &[
     "remove shard's folder",
 ];
 
-/// What only some starts do, after a kill at just the right moment: nobody can be sent there.
+/// Operations that occur only after specific crashes and cannot be triggered reliably.
 const RARE: &[&str] = &["remove partition's folder"];
 
 /// The names of all points.
@@ -112,11 +110,11 @@ fn points() -> impl Iterator<Item = String> {
     around.chain(["amid remove deleted partition's folder".to_owned()])
 }
 
-/// So many rounds of load are written for a point to be reached, and as many more with each further try.
+/// Rounds of load per attempt to reach a point, multiplied by the attempt number.
 const ROUNDS: usize = 3;
-/// So often a point is tried that is not reached.
+/// Maximum retries per point.
 const TRIES_MAX: usize = 15;
-/// Once every point was reached at its first pass, any pass up to this one is tried.
+/// Highest hit count chosen for random points after the first sweep.
 const PASSES_MAX: usize = 40;
 
 /// Whether the broker's binary has crash points.
@@ -126,22 +124,22 @@ const PASSES_MAX: usize = 40;
 #[must_use]
 pub fn are_built_in() -> bool {
     let found = Command::new("grep").args(["--quiet", "--fixed-strings", POINT_VARIABLE]).arg(binary()).status();
-    found.expect("every system has grep").success()
+    found.expect("run grep").success()
 }
 
-/// A visit to every point, and then to any of them again.
+/// Crashes the broker at each point once, then at random points.
 pub struct Tour {
-    /// Points that were not reached, and how often each was tried.
+    /// Points not yet reached, with their attempt counts.
     left: VecDeque<(String, usize)>,
-    /// Where brokers write which points they pass.
+    /// The file in which brokers log the points they pass.
     passed: NamedTempFile,
 }
 
 impl Tour {
-    /// Plans a tour. With fewer `cycles` than points, it visits an evenly spaced sample.
+    /// Plans a sweep. With fewer `cycles` than points, it visits an evenly spaced sample.
     ///
     /// # Errors
-    /// There can be no file for it.
+    /// If the temporary file cannot be created.
     pub fn new(cycles: usize) -> std::io::Result<Self> {
         let passed = tempfile::Builder::new().prefix("corelog-points-").tempfile()?;
         // An odd step alternates between the points before and after an operation.
@@ -149,28 +147,28 @@ impl Tour {
         Ok(Self { left: points().step_by(step).map(|point| (point, 0)).collect(), passed })
     }
 
-    /// Lets these options have the broker say which points it passes.
+    /// Makes the broker log the points it passes.
     ///
     /// # Panics
     /// If the path is not UTF-8.
     #[must_use]
     pub fn options(&self, options: Options) -> Options {
-        options.environment(PASSED_VARIABLE, self.passed.path().to_str().expect("a path that we named"))
+        options.environment(PASSED_VARIABLE, self.passed.path().to_str().expect("UTF-8 path"))
     }
 
-    /// How many points there are.
+    /// Returns the number of crash points.
     #[must_use]
     pub fn len() -> usize {
         points().count()
     }
 
-    /// Has a broker that runs end at the next point.
+    /// Crashes the broker at the next point.
     ///
     /// # Panics
-    /// If a promise is broken, or the point is not reached however often it is tried.
+    /// If an invariant is violated or the point is unreachable.
     pub fn visit(&mut self, world: &mut World) {
         let Some((point, tries)) = self.left.pop_front() else {
-            let point = points().nth(world.random.below(Self::len())).expect("one of them");
+            let point = points().nth(world.random.below(Self::len())).expect("index is in range");
             let pass = 1 + world.random.below(PASSES_MAX);
             visit(world, &point, pass, ROUNDS);
             return;
@@ -178,45 +176,45 @@ impl Tour {
         if !visit(world, &point, 1, ROUNDS * (tries + 1)) && !self.visit_first_start(&point) {
             match tries < TRIES_MAX {
                 true => self.left.push_back((point, tries + 1)),
-                // Some steps follow from a kill at the right moment only, so that it can be missed again and again.
-                false => assert!(self.was_passed(&point), "`{point}` is never reached: is there still such a step?"),
+                // Some operations depend on the timing of an earlier crash, so accept a pass in any run.
+                false => assert!(self.was_passed(&point), "crash point `{point}` was never reached"),
             }
         }
     }
 
-    /// Whether any broker came past a point and lived.
+    /// Returns true if any broker has logged `point`.
     fn was_passed(&self, point: &str) -> bool {
-        let passed = std::fs::read_to_string(self.passed.path()).expect("the list of the points passed");
+        let passed = std::fs::read_to_string(self.passed.path()).expect("read the crash point log");
         passed.lines().any(|name| name == point)
     }
 
-    /// Has a broker end at a point of its very first start, and the next start go on from there. Returns whether the point
-    /// was reached.
+    /// Tries to crash at `point` while initializing a new data directory, then restarts. Returns whether the point was
+    /// reached.
     fn visit_first_start(&self, point: &str) -> bool {
         let folder = new_folder();
         let options = world::tiny().data_dir(&folder.path().join("data"));
         let deadly = self.options(options.clone()).environment(POINT_VARIABLE, &format!("{point}:1"));
         let Err(refusal) = deadly.try_start(new_folder(), ANY_PORT) else { return false };
         assert!(is_killed(refusal.status), "{point}: {refusal:?}");
-        drop(options.try_start(new_folder(), ANY_PORT).expect("the next start makes what is missing"));
+        drop(options.try_start(new_folder(), ANY_PORT).expect("restart after interrupted initialization"));
         true
     }
 
-    /// Compares the list of points with what was passed.
+    /// Checks that the list of crash points is complete.
     ///
     /// # Panics
-    /// If a step has no point in the list.
+    /// If a broker passed an unlisted point.
     pub fn finish(&self) {
-        let passed = std::fs::read_to_string(self.passed.path()).expect("the list of the points passed");
+        let passed = std::fs::read_to_string(self.passed.path()).expect("read the crash point log");
         let known: BTreeSet<String> = points().collect();
         let is_rare = |point: &str| RARE.iter().any(|deed| point.ends_with(deed));
         let unknown: BTreeSet<_> = passed.lines().filter(|point| !known.contains(*point) && !is_rare(point)).collect();
-        assert!(unknown.is_empty(), "points that are missing in the list of crash_points.rs: {unknown:#?}");
+        assert!(unknown.is_empty(), "unlisted crash points: {unknown:#?}");
     }
 }
 
-/// Has a broker that runs stop, start, and end at the how-many-eth pass of a point, wherever that is: while it starts,
-/// under load, or while it stops. Returns whether it was reached. The broker runs afterwards.
+/// Runs the broker through recovery, load and shutdown, armed to crash at hit number `pass` of `point`. Then restarts
+/// and checks it. Returns whether the point was reached.
 fn visit(world: &mut World, point: &str, pass: usize, rounds: usize) -> bool {
     let cores = world.some_cores();
     world.broker.kill();
@@ -235,7 +233,7 @@ fn visit(world: &mut World, point: &str, pass: usize, rounds: usize) -> bool {
     is_reached
 }
 
-/// Writes for so many rounds. Returns whether the broker is still there.
+/// Produces for `rounds` rounds. Returns false if the broker died.
 fn load(world: &mut World, rounds: usize) -> bool {
     (0..rounds).all(|_| {
         let Ok(mut clients) = world.clients() else { return false };

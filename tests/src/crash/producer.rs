@@ -1,7 +1,4 @@
-//! The two producers that write to every partition: an idempotent one, which sends again what was not acknowledged when the
-//! broker went away, and a plain one, which does not.
-//!
-//! Invariants: answers come in the order of requests; what was sent in part counts as sent.
+//! Crash test producers. The idempotent one retries unacknowledged batches after a crash; the plain one does not.
 
 use std::collections::VecDeque;
 use std::io::Result;
@@ -15,10 +12,10 @@ use super::model::{Log, PARTITIONS, PLAIN, TOPIC, index, value};
 use crate::harness::client::{Client, Produced};
 use crate::sim::random::Random;
 
-/// Batches of one producer and partition in flight: what Kafka's idempotent producers keep to.
+/// Maximum batches in flight per partition, as for Kafka's idempotent producer.
 pub(super) const IN_FLIGHT_MAX: usize = 5;
 
-/// Records on their way.
+/// An encoded batch and its record numbers.
 #[derive(Clone)]
 struct Batch {
     first: u32,
@@ -26,17 +23,16 @@ struct Batch {
     bytes: Vec<u8>,
 }
 
-/// One of the two.
+/// A pipelining producer that writes to every partition.
 pub(super) struct Producer {
     index: usize,
     id: Option<i64>,
     /// By partition: the number of the next record.
     next: [u32; PARTITIONS],
-    /// By partition: what was sent and not acknowledged.
+    /// Unacknowledged batches, by partition.
     unanswered: [VecDeque<Batch>; PARTITIONS],
     /// The partitions and first numbers of the requests in flight, in order.
     requests: VecDeque<(usize, u32)>,
-    /// How many records were acknowledged.
     acknowledged: u64,
 }
 
@@ -46,22 +42,22 @@ impl Producer {
         Self { index, id, next: [0; PARTITIONS], unanswered, requests: VecDeque::new(), acknowledged: 0 }
     }
 
-    /// How many records it has sent to a partition.
+    /// Returns the number of records sent to `partition`.
     pub(super) fn sent(&self, partition: usize) -> u32 {
         self.next[partition]
     }
 
-    /// How many of its records were acknowledged.
+    /// Returns the number of acknowledged records.
     pub(super) fn acknowledged(&self) -> u64 {
         self.acknowledged
     }
 
-    /// How many requests have no answer.
+    /// Returns the number of outstanding requests.
     pub(super) fn in_flight(&self) -> usize {
         self.requests.len()
     }
 
-    /// Sends a new batch, unless so much is on its way to the partition already.
+    /// Sends a new batch unless the partition is at its in-flight limit.
     pub(super) fn send_new(&mut self, client: &mut Client, random: &mut Random, partition: usize) -> Result<()> {
         if self.unanswered[partition].len() == IN_FLIGHT_MAX {
             return Ok(());
@@ -77,7 +73,7 @@ impl Producer {
         let codec = if random.chance(30) { Compression::ALL[random.below(5)] } else { Compression::None };
         let mut builder = BatchBuilder::new().compression(codec, None);
         if let Some(id) = self.id {
-            builder = builder.producer(id, 0, first.try_into().expect("few records"));
+            builder = builder.producer(id, 0, first.try_into().expect("count is in range"));
         }
         for number in first..first + count {
             let value = value(partition, (self.index, number));
@@ -93,35 +89,35 @@ impl Producer {
 
     fn send(&mut self, client: &mut Client, partition: usize, batch: Batch) -> Result<()> {
         let sent = client.send_produce(TOPIC, index(partition), Some(&batch.bytes));
-        // Sent in part is sent for all we know.
+        // Even a failed send may have reached the broker.
         self.requests.push_back((partition, batch.first));
         self.unanswered[partition].push_back(batch);
         sent.map(drop)
     }
 
-    /// Takes the next answer. Errors of the connection only.
+    /// Receives the next response and asserts that it reports success.
     pub(super) fn answer(&mut self, client: &mut Client, logs: &mut [Log]) -> Result<()> {
         let refused = self.answer_or_refusal(client, logs)?;
         assert!(refused.is_none(), "producer {}: {refused:?}", self.index);
         Ok(())
     }
 
-    /// Like [`Self::answer`], but gives back a refusal; the batch is then sent again by [`Self::reconnected`].
+    /// Receives the next response and returns its error, if any. A rejected batch stays unacknowledged.
     pub(super) fn answer_or_refusal(&mut self, client: &mut Client, logs: &mut [Log]) -> Result<Option<ErrorCode>> {
         let Produced { error, base_offset, .. } = client.receive_produced()?;
-        let (partition, first) = self.requests.pop_front().expect("answers have requests");
+        let (partition, first) = self.requests.pop_front().expect("a request is in flight");
         if !error.is_none() {
             return Ok(Some(error));
         }
         let unanswered = &mut self.unanswered[partition];
         let batch = unanswered.iter().position(|batch| batch.first == first).and_then(|at| unanswered.remove(at));
-        let Batch { count, .. } = batch.expect("what was sent is kept until it is acknowledged");
+        let Batch { count, .. } = batch.expect("batch is unacknowledged");
         logs[partition].acknowledge(partition, (self.index, first), count, base_offset);
         self.acknowledged += u64::from(count);
         Ok(None)
     }
 
-    /// What a producer does that finds its broker again.
+    /// Resends unacknowledged batches after a reconnect. The plain producer drops them instead.
     pub(super) fn reconnected(&mut self, client: &mut Client, logs: &mut [Log]) {
         self.requests.clear();
         for partition in 0..PARTITIONS {
@@ -133,19 +129,19 @@ impl Producer {
             for batch in unanswered {
                 self.send(client, partition, batch).expect("sent again");
             }
-            // And the last once more: a duplicate has the same offset.
+            // Send the last batch twice: the duplicate must get the same offset.
             if let Some(batch) = again {
                 self.send(client, partition, batch).expect("sent twice");
             }
         }
         while !self.requests.is_empty() {
-            self.answer(client, logs).expect("answered again");
+            self.answer(client, logs).expect("response to a retry");
         }
     }
 }
 
-/// As Kafka does, the broker forgets a producer whose last record is a day old by its own timestamp: the time is ours.
+/// Returns the Unix time. Records need real timestamps, because producer state expires based on them.
 fn now_ms() -> i64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970");
-    i64::try_from(now.as_millis()).expect("it fits")
+    i64::try_from(now.as_millis()).expect("timestamp fits in i64")
 }

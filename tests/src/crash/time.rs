@@ -1,7 +1,6 @@
-//! Time does what it likes: the broker stands still (SIGSTOP) until its clients have lost their patience, and its wall clock
-//! jumps.
+//! Process pause and wall clock jump tests.
 //!
-//! The clock is that of the one process, through the feature `crash-points` of corelog-engine; the machine's is left alone.
+//! The `crash-points` feature of corelog-engine offsets only the broker's clock, not the system's.
 
 use std::fs::File;
 use std::io::Result;
@@ -17,54 +16,54 @@ use super::world::World;
 use crate::harness::broker::Options;
 
 const HOUR_MS: i64 = 3_600_000;
-/// So far the clock is off at most. After a day the broker forgets idle producers, as Kafka does.
+/// Keeps every jump below the one-day producer id expiration.
 const OFF_MAX_HOURS: usize = 11;
 const JUMPS: usize = 4;
-/// So many batches are acknowledged to those who came while the broker stood still.
+/// Batches to produce on the connections opened during the pause.
 const AFTERWARDS: usize = 20;
 
-/// The broker stands still for so long, with requests in flight and new clients at its door; then all of them are served.
+/// Pauses the broker with requests in flight and connections pending, then checks that it serves both.
 ///
 /// # Panics
-/// If a promise is broken.
+/// If an invariant is violated.
 pub fn pause(world: &mut World, stands: Duration) {
-    let mut clients = world.clients().expect("the broker listens");
+    let mut clients = world.clients().expect("connect");
     let acks = world.some_acks();
-    world.load(&mut clients, acks).expect("the broker answers");
+    world.load(&mut clients, acks).expect("response");
     world.broker.signal(Signal::SIGSTOP);
-    let mut waiting = world.clients().expect("the kernel takes connections");
+    let mut waiting = world.clients().expect("connect during the pause");
     // This is the fault itself, not a wait for something.
     thread::sleep(stands);
     world.broker.signal(Signal::SIGCONT);
     world.take_late_answers(&mut clients);
     world.check();
-    world.load(&mut waiting, AFTERWARDS).expect("who came meanwhile is served");
+    world.load(&mut waiting, AFTERWARDS).expect("produce after the pause");
     world.settle(&mut waiting);
 }
 
-/// The broker's own wall clock.
+/// Controls the broker's wall clock offset through a file.
 pub struct Clock {
     offset: NamedTempFile,
 }
 
 impl Clock {
-    /// One that is right.
+    /// Creates a clock with no offset.
     ///
     /// # Errors
-    /// There can be no file for it.
+    /// If the temporary file cannot be written.
     pub fn new() -> Result<Self> {
         let clock = Self { offset: tempfile::Builder::new().prefix("corelog-clock-").tempfile()? };
         clock.set(0)?;
         Ok(clock)
     }
 
-    /// Lets these options have the broker live by it. Clients live by the machine's, so records may be of any time.
+    /// Makes the broker use this clock. Disables timestamp validation, because clients use the system clock.
     ///
     /// # Panics
     /// If the path is not UTF-8.
     #[must_use]
     pub fn options(&self, options: Options) -> Options {
-        let path = self.offset.path().to_str().expect("a path that we named");
+        let path = self.offset.path().to_str().expect("UTF-8 path");
         options
             .environment(CLOCK_VARIABLE, path)
             .set("log.message.timestamp.before.max.ms", &i64::MAX.to_string())
@@ -76,16 +75,16 @@ impl Clock {
         file.write_all_at(&offset_ms.to_ne_bytes(), 0)
     }
 
-    /// Jumps back and forth under load, and between the end of the broker and its next start.
+    /// Jumps the clock under load and across a restart.
     ///
     /// # Panics
-    /// If a promise is broken.
+    /// If an invariant is violated.
     pub fn cycle(&self, world: &mut World) {
-        let mut clients = world.clients().expect("the broker listens");
+        let mut clients = world.clients().expect("connect");
         for _ in 0..JUMPS {
             self.jump(world);
             let acks = world.random.below(60);
-            world.load(&mut clients, acks).expect("the broker answers");
+            world.load(&mut clients, acks).expect("response");
         }
         world.broker.kill();
         world.died(&mut clients);
@@ -96,6 +95,6 @@ impl Clock {
 
     fn jump(&self, world: &mut World) {
         let hours = world.random.below(2 * OFF_MAX_HOURS + 1) as i64 - OFF_MAX_HOURS as i64;
-        self.set(hours * HOUR_MS).expect("the file takes eight bytes");
+        self.set(hours * HOUR_MS).expect("write the clock offset");
     }
 }

@@ -1,10 +1,8 @@
-//! A disk with a cache that a power cut empties: a file system in user space with one file, the image, on which a real file
-//! system is mounted through a loop device.
+//! FUSE-backed disk image with a volatile write cache, to be mounted through a loop device.
 //!
-//! Fault model: a write is on the platter once a later flush has ended. At a cut, each block of 4 KiB that was written
-//! since has any of the versions that it was given, or none of them, each by itself, as the seed draws. From then on
-//! every request fails, until the power is back; what is still on its way from before never reaches the new life, whose
-//! image is another file.
+//! Fault model: a write is durable once a later flush completes. At a power cut, each unflushed 4 KiB block
+//! independently keeps its old contents or a recent version. Requests then fail until power is restored. Each power
+//! cycle exposes a new image file, so stale requests cannot reach it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ffi::OsStr;
@@ -22,14 +20,14 @@ use tempfile::TempDir;
 use crate::sim::random::Random;
 
 const BLOCK: usize = 4096;
-/// How long the kernel may believe what it was told: as long as it likes.
+/// How long the kernel may cache entries and attributes.
 const BELIEVED: Duration = Duration::from_secs(3600);
-/// So many versions of a block are remembered between two flushes.
+/// Maximum unflushed versions kept per block.
 const VERSIONS_MAX: usize = 4;
 
 type Block = [u8; BLOCK];
 
-/// What was asked of a disk.
+/// Disk request counters.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Requests {
     /// Writes.
@@ -42,15 +40,14 @@ pub struct Requests {
 
 struct Platter {
     bytes: u64,
-    /// Each life has an image of its own.
+    /// Number of power cycles; identifies the current image file.
     life: u64,
     has_power: bool,
-    /// How many more writes and flushes there are before the power is cut.
     left: Option<u64>,
     random: Random,
-    /// Blocks that were ever written, as they are after the last flush.
+    /// Durable blocks.
     flushed: HashMap<u64, Box<Block>>,
-    /// What they were given since, oldest first.
+    /// Unflushed versions of each block, oldest first.
     cached: BTreeMap<u64, Vec<Box<Block>>>,
     requests: Requests,
 }
@@ -61,7 +58,7 @@ impl Platter {
         cached.or_else(|| self.flushed.get(&block)).map(|block| &**block)
     }
 
-    /// Counts a request to the image of a life; an error where there is no power, or none any more.
+    /// Counts down to a scheduled cut. Fails if the power is off or `image` is stale.
     fn count(&mut self, image: INodeNo) -> Result<(), Errno> {
         if let Some(left) = &mut self.left {
             match left.checked_sub(1) {
@@ -149,7 +146,7 @@ impl Platter {
     }
 }
 
-/// The file system that the kernel sees.
+/// The FUSE file system that contains the image.
 struct Shown(Arc<Mutex<Platter>>);
 
 impl Shown {
@@ -233,10 +230,10 @@ impl Filesystem for Shown {
     }
 }
 
-/// The disk. It needs root, and a mount namespace of the calling thread's own, which takes the mount away in any case.
+/// A disk whose power can be cut. Requires root and a private mount namespace.
 pub struct VolatileDisk {
     platter: Arc<Mutex<Platter>>,
-    // Unmounts before the folder goes.
+    // Must be unmounted before the directory is removed.
     _session: BackgroundSession,
     folder: TempDir,
 }
@@ -245,7 +242,7 @@ impl VolatileDisk {
     /// An empty disk of this size.
     ///
     /// # Errors
-    /// There is no FUSE here, or no right to use it.
+    /// If FUSE is unavailable or not permitted.
     pub fn new(bytes: u64, seed: u64) -> io::Result<Self> {
         let platter = Arc::new(Mutex::new(Platter {
             bytes,
@@ -262,13 +259,13 @@ impl VolatileDisk {
         Ok(Self { platter, _session: session, folder })
     }
 
-    /// Its image in this life.
+    /// Returns the image path for the current power cycle.
     #[must_use]
     pub fn image(&self) -> PathBuf {
         self.folder.path().join(name(lock(&self.platter).life))
     }
 
-    /// Cuts the power after so many more writes and flushes.
+    /// Schedules a power cut after `requests` more writes and flushes.
     pub fn cut_after(&self, requests: u64) {
         lock(&self.platter).left = Some(requests);
     }
@@ -281,14 +278,14 @@ impl VolatileDisk {
         }
     }
 
-    /// Gives the power back.
+    /// Restores the power.
     pub fn restore(&self) {
         let mut platter = lock(&self.platter);
         platter.has_power = true;
         platter.life += 1;
     }
 
-    /// What was asked of it so far.
+    /// Returns the request counters.
     #[must_use]
     pub fn requests(&self) -> Requests {
         lock(&self.platter).requests

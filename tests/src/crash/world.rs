@@ -69,8 +69,8 @@ impl World {
     /// If a request fails.
     #[must_use]
     pub fn new(broker: Broker, seed: u64) -> Self {
-        let mut client = Client::connect(broker.address()).expect("a connection");
-        assert!(client.create_topic(TOPIC, index(PARTITIONS)).expect("an answer").is_none());
+        let mut client = Client::connect(broker.address()).expect("connect");
+        assert!(client.create_topic(TOPIC, index(PARTITIONS)).expect("response").is_none());
         let id = client.producer_id().expect("a producer id");
         Self {
             promises: Promises::begin(&mut client),
@@ -89,7 +89,7 @@ impl World {
     }
 
     fn connect(&self) -> Client {
-        Client::connect(self.broker.address()).expect("a connection")
+        Client::connect(self.broker.address()).expect("connect")
     }
 
     /// Connections for [`Self::load`].
@@ -154,7 +154,7 @@ impl World {
     pub fn settle(&mut self, clients: &mut Clients) {
         for (producer, client) in self.producers.iter_mut().zip(clients) {
             while producer.in_flight() > 0 {
-                producer.answer(client, &mut self.logs).expect("the broker answers");
+                producer.answer(client, &mut self.logs).expect("response");
             }
         }
     }
@@ -166,7 +166,7 @@ impl World {
     pub fn take_late_answers(&mut self, clients: &mut Clients) {
         for (producer, client) in self.producers.iter_mut().zip(clients) {
             while producer.in_flight() > 0 {
-                let refused = producer.answer_or_refusal(client, &mut self.logs).expect("the broker answers");
+                let refused = producer.answer_or_refusal(client, &mut self.logs).expect("response");
                 assert!(refused.is_none_or(|error| error == ErrorCode::REQUEST_TIMED_OUT), "{refused:?}");
             }
         }
@@ -179,8 +179,8 @@ impl World {
     pub fn write_into_a_full_disk(&mut self, clients: &mut Clients) {
         for (producer, client) in self.producers.iter_mut().zip(clients) {
             let partition = self.random.below(PARTITIONS);
-            producer.send_new(client, &mut self.random, partition).expect("the broker takes requests");
-            let refused = producer.answer_or_refusal(client, &mut self.logs).expect("the broker answers");
+            producer.send_new(client, &mut self.random, partition).expect("send");
+            let refused = producer.answer_or_refusal(client, &mut self.logs).expect("response");
             assert!(refused.is_none_or(|error| error == ErrorCode::KAFKA_STORAGE_ERROR), "{refused:?}");
         }
     }
@@ -188,7 +188,7 @@ impl World {
     /// Checks the broker's state without writing.
     ///
     /// # Panics
-    /// If a promise is broken.
+    /// If an invariant is violated.
     pub fn check_what_is_read(&mut self, client: &mut Client) {
         self.check_tails(client);
         self.promises.check(client);
@@ -217,8 +217,8 @@ impl World {
     /// If an invariant is violated.
     pub fn kill_and_check(&mut self) {
         let acks = self.some_acks();
-        let mut clients = self.clients().expect("the broker listens");
-        self.load(&mut clients, acks).expect("the broker answers");
+        let mut clients = self.clients().expect("connect");
+        self.load(&mut clients, acks).expect("response");
         self.broker.kill();
         self.died(&mut clients);
         self.start_again();
@@ -233,7 +233,7 @@ impl World {
     /// Checks the broker's state before and after retrying unacknowledged batches. Periodically rereads the whole log.
     ///
     /// # Panics
-    /// If a promise is broken.
+    /// If an invariant is violated.
     pub fn check(&mut self) {
         let mut client = self.connect();
         self.check_what_is_read(&mut client);

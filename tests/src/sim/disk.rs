@@ -374,7 +374,7 @@ impl FaultDisk {
 
     /// Durably modifies a file.
     pub fn damage(&mut self, path: &str, change: impl FnOnce(&mut Vec<u8>)) {
-        let mut bytes = self.bytes(path).unwrap_or_else(|| panic!("there is no {path}"));
+        let mut bytes = self.bytes(path).unwrap_or_else(|| panic!("{path} not found"));
         change(&mut bytes);
         self.replace(path, &bytes);
     }
@@ -382,19 +382,19 @@ impl FaultDisk {
     /// Durably removes a file.
     pub fn erase(&mut self, path: &str) {
         let mut names: Names = (*self.names.visible).clone();
-        assert!(names.remove(path).is_some(), "there is no {path}");
+        assert!(names.remove(path).is_some(), "{path} not found");
         self.names = Namespace::settled(names);
     }
 
     /// Holds the lock of a file, as another process would.
     pub fn lock(&mut self, path: &str) {
-        let inode = self.inode(path).unwrap_or_else(|| panic!("there is no {path}"));
+        let inode = self.inode(path).unwrap_or_else(|| panic!("{path} not found"));
         self.locks.insert(inode);
     }
 
     /// Releases a lock taken by [`Self::lock`].
     pub fn unlock(&mut self, path: &str) {
-        let inode = self.inode(path).unwrap_or_else(|| panic!("there is no {path}"));
+        let inode = self.inode(path).unwrap_or_else(|| panic!("{path} not found"));
         self.locks.remove(&inode);
     }
 

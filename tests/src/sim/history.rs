@@ -129,7 +129,7 @@ pub struct History {
     violation: Option<String>,
     /// The disk corrupts data silently, so only integrity violations count.
     pub may_lose: bool,
-    /// The broker sends segments without a look at them: what is damaged there is its clients' to see.
+    /// The broker sends segments without verifying them, so clients may see CRC errors.
     pub sends_unseen: bool,
     /// Records that were acknowledged.
     pub acknowledged: u64,

@@ -3,7 +3,6 @@
 //! The same seed and calls produce the same run. [`world`] simulates a broker with its disk, network and clients;
 //! [`node`] is a broker that a test drives step by step.
 
-mod alarm;
 mod content;
 pub mod disk;
 pub mod history;
@@ -16,6 +15,7 @@ mod process;
 pub mod random;
 pub mod report;
 pub mod snapshots;
+mod timer;
 pub mod trace;
 mod values;
 pub mod workload;

@@ -11,7 +11,7 @@ use corelog_shard::io::Action;
 use corelog_shard::shard::{Event, Message, Shard};
 use corelog_shard::types::{Now, ShardId};
 
-use super::alarm::Alarm;
+use super::timer::Alarm;
 
 /// Consecutive iterations without work after which a shard counts as busy-looping.
 const EMPTY_TURNS_MAX: u32 = 100;

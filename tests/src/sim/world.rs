@@ -17,7 +17,6 @@ use std::time::Duration;
 use corelog_shard::io::Action;
 use corelog_shard::types::{ConnectionId, Now, ShardId};
 
-use super::alarm::Alarm;
 use super::disk::FaultDisk;
 use super::history::{End, History};
 use super::network::Link;
@@ -25,6 +24,7 @@ use super::plan::{DiskPlan, Plan};
 use super::process::Process;
 use super::random::Random;
 use super::report::Report;
+use super::timer::Alarm;
 use super::trace;
 use clients::Actor;
 

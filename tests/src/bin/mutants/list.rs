@@ -1,7 +1,7 @@
-//! The deliberate faults, by the part of the broker that each of them breaks.
+//! The list of mutants, grouped by component.
 //!
-//! Invariants: every `original` stands exactly once in its file, whatever its white space is; no two of them overlap; names
-//! are unique. A test here sees to it, so that the list follows the sources.
+//! Invariants: each `original` occurs exactly once in its file, ignoring whitespace. Patterns do not overlap, and names
+//! are unique.
 
 mod groups;
 mod journal;
@@ -9,22 +9,21 @@ mod log;
 mod recovery;
 mod requests;
 
-/// One fault.
+/// A deliberate bug.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mutant {
-    /// What it is called.
     pub(crate) name: &'static str,
-    /// What is wrong while it is switched on.
+    /// Description of the bug.
     pub(crate) breaks: &'static str,
-    /// The file in the workspace.
+    /// Path relative to the workspace root.
     pub(crate) file: &'static str,
-    /// What stands there.
+    /// The source text to replace.
     pub(crate) original: &'static str,
-    /// What stands there instead; `MUTANT` is true while this fault is switched on.
+    /// The replacement, in which `MUTANT` is true if this mutant is enabled.
     pub(crate) mutated: &'static str,
 }
 
-/// All of them, in the order of the table.
+/// Returns all mutants in report order.
 pub(crate) fn all() -> Vec<Mutant> {
     [journal::MUTANTS, log::MUTANTS, recovery::MUTANTS, requests::MUTANTS, groups::MUTANTS].concat()
 }
@@ -37,19 +36,22 @@ mod tests {
     use crate::source;
 
     #[test]
-    fn every_fault_has_its_place_in_the_sources() {
+    fn patterns_match_sources() {
         let mutants = all();
         let names: BTreeSet<&str> = mutants.iter().map(|mutant| mutant.name).collect();
         assert_eq!(names.len(), mutants.len(), "names are unique");
-        assert!(mutants.iter().all(|mutant| mutant.mutated.contains(source::SWITCH)), "each can be switched off");
+        assert!(
+            mutants.iter().all(|mutant| mutant.mutated.contains(source::SWITCH)),
+            "every mutant must use the switch"
+        );
         let files: BTreeSet<&str> = mutants.iter().map(|mutant| mutant.file).collect();
         let wrong: Vec<String> = files
             .into_iter()
             .filter_map(|file| {
-                let text = std::fs::read_to_string(source::workspace().join(file)).expect("the file is there");
+                let text = std::fs::read_to_string(source::workspace().join(file)).expect("source file exists");
                 source::mutate(file, &text, &mutants).err()
             })
             .collect();
-        assert!(wrong.is_empty(), "the sources have changed; adapt the list:\n{}", wrong.join("\n"));
+        assert!(wrong.is_empty(), "outdated mutant patterns:\n{}", wrong.join("\n"));
     }
 }

@@ -1,11 +1,11 @@
-//! Does the simulator find bugs? Runs it on a broker with deliberate faults, one at a time, until each is found.
+//! Mutation testing: checks that the simulator detects deliberate bugs in the broker.
 //!
 //! ```text
 //! cargo run -p corelog-tests --bin mutants
 //! ```
 //!
-//! All faults are built into one binary, each behind a switch. With none of them on, the same seeds must break no promise.
-//! Exit status 0 if every fault was found, 1 if one was not, 2 if nothing could be said.
+//! All mutants are compiled into one binary behind runtime switches. The same seeds must pass with none enabled. Exits
+//! with 0 if all mutants were caught, 1 if any survived, and 2 on other errors.
 
 mod list;
 mod run;
@@ -20,17 +20,17 @@ use clap::Parser;
 use list::Mutant;
 use run::{Found, Simulator};
 
-/// Runs the simulator on a broker with deliberate faults, one at a time, until each of them is found.
+/// Check that the simulator catches deliberate bugs in the broker
 #[derive(Parser)]
 #[command(name = "mutants", version)]
 struct Options {
-    /// After so many seeds a fault counts as not found.
+    /// Maximum number of seeds per mutant
     #[arg(long, value_name = "N", default_value_t = 200)]
     seeds: u64,
-    /// Only these faults.
+    /// Run only these mutants
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     only: Vec<String>,
-    /// How many run at a time; by default as many as there are cores.
+    /// Number of parallel jobs [default: number of cores]
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
 }
@@ -47,40 +47,40 @@ fn main() -> ExitCode {
     }
 }
 
-/// Builds, runs everything, and shows the table. Says whether all was found.
+/// Builds and runs the mutants and prints a report. Returns true if all were caught.
 fn check(options: &Options) -> Result<bool, String> {
     let mutants = list::all();
     if let Some(unknown) = options.only.iter().find(|name| !mutants.iter().any(|mutant| mutant.name == **name)) {
-        return Err(format!("there is no fault called {unknown}"));
+        return Err(format!("unknown mutant: {unknown}"));
     }
     let jobs = options.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
     let began = Instant::now();
     let target = target()?;
     let copy = target.join("mutants");
     source::copy(&copy, &mutants)?;
-    eprintln!("building a simulator with {} faults in {}", mutants.len(), copy.display());
+    eprintln!("building the simulator with {} mutants in {}", mutants.len(), copy.display());
     let simulator = Simulator::build(&copy, &target)?;
     if let Some(found) = simulator.run(0, options.seeds, jobs)? {
-        return Err(format!("without any fault, seed {} breaks a promise: {}", found.seed, found.what));
+        return Err(format!("baseline failed at seed {}: {}", found.seed, found.what));
     }
-    eprintln!("{} seeds without a fault: no promise is broken", options.seeds);
+    eprintln!("baseline passed {} seeds", options.seeds);
     let chosen = (1..).zip(&mutants);
     let chosen =
         chosen.filter(|(_, mutant)| options.only.is_empty() || options.only.iter().any(|it| it == mutant.name));
     let results = run::all(&simulator, chosen.collect(), options.seeds, jobs)?;
-    println!("| fault | what is wrong | found after | by |\n|---|---|---|---|");
+    println!("| mutant | bug | caught after | violation |\n|---|---|---|---|");
     for (mutant, found) in &results {
         println!("{}", row(mutant, found.as_ref(), options.seeds));
     }
     let missed = results.iter().filter(|(_, found)| found.is_none()).count();
-    println!("\n{} of {} faults found in {} s", results.len() - missed, results.len(), began.elapsed().as_secs());
+    println!("\n{} of {} mutants caught in {} s", results.len() - missed, results.len(), began.elapsed().as_secs());
     Ok(missed == 0)
 }
 
-/// Where cargo has put this program, and puts others.
+/// Returns Cargo's target directory.
 fn target() -> Result<PathBuf, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
-    let target = program.ancestors().nth(2).ok_or("this program does not lie in a target folder of cargo")?;
+    let target = program.ancestors().nth(2).ok_or("executable is not in a Cargo target directory")?;
     Ok(target.to_owned())
 }
 
@@ -88,7 +88,7 @@ fn row(mutant: &Mutant, found: Option<&Found>, seeds: u64) -> String {
     let (after, what) = match found {
         Some(Found { seed: 1, what }) => ("1 seed".to_owned(), what.replace('|', "\\|")),
         Some(Found { seed, what }) => (format!("{seed} seeds"), what.replace('|', "\\|")),
-        None => (format!("**not after {seeds}**"), String::new()),
+        None => (format!("**survived {seeds} seeds**"), String::new()),
     };
     format!("| `{}` | {} | {after} | {what} |", mutant.name, mutant.breaks)
 }

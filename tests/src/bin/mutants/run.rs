@@ -1,4 +1,4 @@
-//! Builds the simulator that has the faults, and runs it with one of them after the other.
+//! Builds and runs the mutated simulator.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -11,24 +11,22 @@ use super::source::{BINARY, VARIABLE};
 /// The longest message in the table, in characters.
 const MESSAGE_MAX: usize = 150;
 
-/// A simulator with all faults, none of which is on unless it is told so.
+/// Path of the simulator binary that contains all mutants.
 pub(crate) struct Simulator(PathBuf);
 
-/// The first broken promise.
+/// The first violation of a run.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Found {
-    /// The seed that brought it about; they begin with 1.
+    /// The failing seed. Seeds start at 1.
     pub(crate) seed: u64,
-    /// What was said of it.
     pub(crate) what: String,
 }
 
 impl Simulator {
-    /// Builds the copy of the workspace at `copy`. What does not differ from the workspace's own dependencies is shared with
-    /// it through `target`.
+    /// Builds the workspace `copy`, reusing the dependencies in `target`.
     ///
     /// # Errors
-    /// What cargo said.
+    /// Cargo's output, if the build fails.
     pub(crate) fn build(copy: &Path, target: &Path) -> Result<Self, String> {
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         let output = Command::new(cargo)
@@ -36,14 +34,14 @@ impl Simulator {
             .arg(target)
             .current_dir(copy)
             .output()
-            .map_err(|error| format!("cargo cannot be started: {error}"))?;
+            .map_err(|error| format!("failed to run cargo: {error}"))?;
         match output.status.success() {
             true => Ok(Self(target.join("release").join(BINARY))),
             false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
         }
     }
 
-    /// Runs seeds with a fault, or with none for 0, until a promise is broken.
+    /// Runs seeds until the first violation, with mutant number `mutant` enabled (0 for none).
     ///
     /// # Errors
     /// The simulator could not be run.
@@ -53,20 +51,20 @@ impl Simulator {
             .env(VARIABLE, mutant.to_string())
             .stderr(Stdio::piped())
             .output()
-            .map_err(|error| format!("{} cannot be started: {error}", self.0.display()))?;
+            .map_err(|error| format!("failed to run {}: {error}", self.0.display()))?;
         let said = String::from_utf8_lossy(&output.stdout);
         match (output.status.code(), first_violation(&said)) {
             (Some(0), None) => Ok(None),
             (Some(1), Some(found)) => Ok(Some(found)),
             (status, _) => {
                 let errors = String::from_utf8_lossy(&output.stderr);
-                Err(format!("the simulator ended with {status:?}:\n{said}{errors}"))
+                Err(format!("simulator exited with {status:?}:\n{said}{errors}"))
             }
         }
     }
 }
 
-/// Runs faults side by side, and tells of each that is done. The results are in the order of `mutants`.
+/// Runs mutants in parallel and prints progress. Results are in the order of `mutants`.
 ///
 /// # Errors
 /// The simulator could not be run.
@@ -94,11 +92,11 @@ pub(crate) fn all<'a>(
         drop(send);
         for (done, (number, result)) in (1..).zip(receive) {
             let found = result?;
-            let at = mutants.iter().position(|(it, _)| *it == number).expect("it was taken from there");
+            let at = mutants.iter().position(|(it, _)| *it == number).expect("known mutant");
             let name = mutants[at].1.name;
             match &found {
                 Some(Found { seed, what }) => eprintln!("{done}/{} {name}: seed {seed}: {what}", mutants.len()),
-                None => eprintln!("{done}/{} {name}: NOT FOUND, {VARIABLE}={number}", mutants.len()),
+                None => eprintln!("{done}/{} {name}: SURVIVED, {VARIABLE}={number}", mutants.len()),
             }
             results[at] = Some(found);
         }
@@ -106,12 +104,12 @@ pub(crate) fn all<'a>(
     })
 }
 
-/// What the simulator says of the first seed that broke a promise.
+/// Parses the first violation from the simulator's output.
 fn first_violation(said: &str) -> Option<Found> {
     let (seed, rest) =
         said.strip_prefix("seed ").or_else(|| said.split_once("\nseed ").map(|it| it.1))?.split_once(' ')?;
-    let words = rest.split_once(": ")?.1.split("\n    again:").next()?;
-    // Of a panic, what it says stands behind where it was.
+    let words = rest.split_once(": ")?.1.split("\n    replay:").next()?;
+    // Skip the location line of a panic.
     let mut lines = words.lines().filter(|line| !line.is_empty());
     let line = lines.by_ref().find(|line| !line.starts_with("thread '")).unwrap_or(words);
     let what = match line.char_indices().nth(MESSAGE_MAX) {
@@ -126,8 +124,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_violation_is_found_in_what_the_simulator_says() {
-        let again = "\n    again:   cargo run\n";
+    fn parses_first_violation() {
+        let again = "\n    replay: cargo run\n";
         let plain = format!("seed 3 at commit 1a2b: plain-0 ends at 1{again}");
         assert_eq!(first_violation(&plain), Some(Found { seed: 3, what: "plain-0 ends at 1".into() }));
         let panic =

@@ -1,8 +1,7 @@
-//! A copy of the workspace in which every fault stands beside what it replaces, so that one build has all of them.
+//! Creates a copy of the workspace with all mutants applied.
 //!
-//! Invariants: the sources themselves are never touched. The copy differs from them in the shard's crate and in how the
-//! simulator begins; every other file is as old as its original at first, so that cargo takes what it has built of that. The shard's
-//! crate has a version of its own there: what is built of it is never taken for the one without faults.
+//! Unchanged files keep their modification times, so that Cargo can reuse their artifacts. The shard crate gets a
+//! different version, so that mutated artifacts are never mistaken for normal ones.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,35 +11,36 @@ use std::time::SystemTime;
 
 use super::list::Mutant;
 
-/// What stands for "this fault is switched on".
+/// Placeholder for the expression that tests whether a mutant is enabled.
 pub(crate) const SWITCH: &str = "MUTANT";
 
-/// The variable that switches one on, by its number from 1.
+/// Environment variable that selects a mutant by its one-based number.
 pub(crate) const VARIABLE: &str = "CORELOG_MUTANT";
 
-/// What the simulator is called that has the faults.
+/// Name of the mutated simulator binary.
 pub(crate) const BINARY: &str = "mutated_sim";
 
 const SIMULATOR: &str = "tests/src/bin/sim";
 const SHARD: &str = "engine/shard";
 
-/// What the simulator is built of.
-const CRATES: [&str; 6] = ["wire", "replication", SHARD, "engine", "tools/client", "tests"];
+/// The workspace members that the simulator needs.
+const CRATES: [&str; 8] =
+    ["wire", "wire/testing", "replication", SHARD, "engine", "tools/client", "tests", "tests/harness"];
 
-/// The module of the shard's crate that knows which fault is on.
+/// Source of the switch module added to the shard crate.
 const SWITCHES: &str = "\
-//! Which of the deliberate faults is switched on; none at first.
+//! Runtime mutant selection.
 
 use core::sync::atomic::{AtomicUsize, Ordering};
 
 static ON: AtomicUsize = AtomicUsize::new(0);
 
-/// Switches one on, by its number; 0 for none.
+/// Enables a mutant; 0 for none.
 pub fn switch_on(number: usize) {
     ON.store(number, Ordering::Relaxed);
 }
 
-/// Whether it is this one.
+/// Returns true if the mutant is enabled.
 #[inline]
 pub fn is_on(number: usize) -> bool {
     ON.load(Ordering::Relaxed) == number
@@ -51,7 +51,7 @@ pub fn is_on(number: usize) -> bool {
 #[derive(Clone, Debug, PartialEq)]
 struct File {
     text: String,
-    /// How old its original is, if it is the same.
+    /// The original's modification time, if the text is unchanged.
     modified: Option<SystemTime>,
 }
 
@@ -60,13 +60,13 @@ type Files = BTreeMap<PathBuf, File>;
 
 /// The root of the workspace that this was built from.
 pub(crate) fn workspace() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in the workspace").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("crate is inside the workspace").to_owned()
 }
 
 /// Brings the copy at `to` up to date.
 ///
 /// # Errors
-/// In words: a fault has no place in the sources, or the disk failed.
+/// If a pattern does not match or I/O fails.
 pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
     let mut files = Files::new();
     let mut paths = ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo"].map(PathBuf::from).to_vec();
@@ -78,29 +78,30 @@ pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
     }
     let names: std::collections::BTreeSet<&str> = mutants.iter().map(|mutant| mutant.file).collect();
     for name in names {
-        let file = files.get_mut(Path::new(name)).ok_or_else(|| format!("{name} is not there"))?;
+        let file = files.get_mut(Path::new(name)).ok_or_else(|| format!("{name} not found"))?;
         *file = File { text: mutate(name, &file.text, mutants)?, modified: None };
     }
-    let manifest = files.get_mut(Path::new("Cargo.toml")).expect("it was read");
+    let manifest = files.get_mut(Path::new("Cargo.toml")).expect("file was loaded");
     *manifest = File { text: with_members(&manifest.text), modified: None };
     let begin = format!(
         "corelog_shard::mutants::switch_on(
-            std::env::var(\"{VARIABLE}\").map_or(0, |number| number.parse().expect(\"it is a number\")),
+            std::env::var(\"{VARIABLE}\").map_or(0, |number| number.parse().expect(\"mutant number\")),
         );
         let options = Options::parse();"
     );
     for (name, original, edited) in [
         ("engine/shard/Cargo.toml", "version.workspace = true edition", "version = \"0.0.1\"\nedition"),
         ("engine/shard/src/lib.rs", "pub mod metrics;", "pub mod metrics;\npub mod mutants;"),
+        ("tests/Cargo.toml", "name = \"sim\"", &*format!("name = {BINARY:?}")),
         ("tests/src/bin/sim/main.rs", "let options = Options::parse();", &*begin),
     ] {
-        let file = files.get_mut(Path::new(name)).expect("it was read");
+        let file = files.get_mut(Path::new(name)).expect("file was loaded");
         let range = place(name, &file.text, original)?;
         file.text.replace_range(range, edited);
         file.modified = None;
     }
     files.insert("engine/shard/src/mutants.rs".into(), File { text: SWITCHES.to_owned(), modified: None });
-    // Under another name it can lie beside the simulator without faults.
+    // Rename the binary so that it does not overwrite the normal simulator.
     let renamed = |path: PathBuf| match path.strip_prefix(SIMULATOR) {
         Ok(rest) => Path::new("tests/src/bin").join(BINARY).join(rest),
         Err(_) => path,
@@ -109,7 +110,7 @@ pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
     write(to, &files).map_err(|error| format!("{}: {error}", to.display()))
 }
 
-/// The workspace's manifest with no other crates than it takes.
+/// Restricts the workspace members to [`CRATES`].
 fn with_members(manifest: &str) -> String {
     let line = |line: &str| match line.split_once(" = ") {
         Some(("members", _)) => format!("members = {CRATES:?}\n"),
@@ -119,7 +120,7 @@ fn with_members(manifest: &str) -> String {
     manifest.lines().map(line).collect()
 }
 
-/// Reads a file, or all files of a folder.
+/// Reads a file, or a directory recursively.
 fn read(root: &Path, path: &Path, files: &mut Files) -> io::Result<()> {
     let whole = root.join(path);
     if whole.is_dir() {
@@ -133,7 +134,7 @@ fn read(root: &Path, path: &Path, files: &mut Files) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes `to` hold these files and nothing else. What is there already stays as it is.
+/// Makes `to` contain exactly `files`, leaving unchanged ones untouched.
 fn write(to: &Path, files: &Files) -> io::Result<()> {
     std::fs::create_dir_all(to)?;
     let mut before = Files::new();
@@ -147,9 +148,9 @@ fn write(to: &Path, files: &Files) -> io::Result<()> {
             continue;
         }
         let path = to.join(path);
-        std::fs::create_dir_all(path.parent().expect("it lies in the copy"))?;
+        std::fs::create_dir_all(path.parent().expect("path has a parent"))?;
         std::fs::write(&path, &file.text)?;
-        // Where something else was, cargo has to see that it has changed.
+        // An overwritten file needs a new timestamp to trigger a rebuild.
         if let (None, Some(modified)) = (before, file.modified) {
             std::fs::File::options().write(true).open(&path)?.set_modified(modified)?;
         }
@@ -157,10 +158,10 @@ fn write(to: &Path, files: &Files) -> io::Result<()> {
     Ok(())
 }
 
-/// The text of a file with all of its faults, each behind its switch.
+/// Applies the mutants of `file` to `text`.
 ///
 /// # Errors
-/// In words, which of them does not have exactly one place, or shares it.
+/// If a pattern does not match exactly once or overlaps another.
 pub(crate) fn mutate(file: &str, text: &str, mutants: &[Mutant]) -> Result<String, String> {
     let mut edits = Vec::new();
     for (number, mutant) in (1..).zip(mutants).filter(|(_, mutant)| mutant.file == file) {
@@ -169,14 +170,14 @@ pub(crate) fn mutate(file: &str, text: &str, mutants: &[Mutant]) -> Result<Strin
     }
     edits.sort_by_key(|(range, _)| range.start);
     if let Some(pair) = edits.windows(2).find(|pair| pair[0].0.end > pair[1].0.start) {
-        return Err(format!("{file}: two faults want the same place: {}", &text[pair[1].0.clone()]));
+        return Err(format!("{file}: patterns overlap at: {}", &text[pair[1].0.clone()]));
     }
     let mut mutated = text.to_owned();
     edits.into_iter().rev().for_each(|(range, edit)| mutated.replace_range(range, &edit));
     Ok(mutated)
 }
 
-/// The one place of a snippet in a file, whatever white space they have.
+/// Finds the only occurrence of `snippet`, ignoring whitespace.
 fn place(file: &str, text: &str, snippet: &str) -> Result<Range<usize>, String> {
     let wanted: String = snippet.split_whitespace().collect();
     let mut squeezed = String::with_capacity(text.len());
@@ -188,7 +189,7 @@ fn place(file: &str, text: &str, snippet: &str) -> Result<Range<usize>, String> 
     let found: Vec<usize> = squeezed.match_indices(&wanted).map(|(at, _)| at).collect();
     match found[..] {
         [first] => Ok(positions[first]..positions[first + wanted.len() - 1] + 1),
-        _ => Err(format!("this stands {} times in {file}, not once: {snippet}", found.len())),
+        _ => Err(format!("pattern matches {} times in {file}: {snippet}", found.len())),
     }
 }
 
@@ -203,13 +204,13 @@ mod tests {
     }
 
     #[test]
-    fn white_space_does_not_matter_and_a_place_is_unique() {
+    fn patterns_ignore_whitespace_and_must_be_unique() {
         let text = mutate("a.rs", TEXT, &[mutant("1, 2", "if MUTANT { 3 } else { 2 }")]).unwrap();
         assert_eq!(text, "fn a() {\n    let x = é(if crate::mutants::is_on(1) { 3 } else { 2 });\n}\n");
-        assert_eq!(mutate("b.rs", TEXT, &[mutant("nowhere", "")]).unwrap(), TEXT, "it is of another file");
+        assert_eq!(mutate("b.rs", TEXT, &[mutant("nowhere", "")]).unwrap(), TEXT, "other files are unchanged");
         assert!(mutate("a.rs", TEXT, &[mutant("nowhere", "")]).unwrap_err().contains("0 times"));
         assert!(mutate("a.rs", TEXT, &[mutant("(", "")]).unwrap_err().contains("2 times"));
         let both = [mutant("let x = é", "MUTANT"), mutant("é(1", "MUTANT")];
-        assert!(mutate("a.rs", TEXT, &both).unwrap_err().contains("the same place"));
+        assert!(mutate("a.rs", TEXT, &both).unwrap_err().contains("overlap"));
     }
 }

@@ -1,18 +1,16 @@
-//! Runs the simulator: over many seeds, in as many processes as there are cores, or one seed again.
+//! Simulator command line: runs many seeds in parallel or replays one.
 //!
 //! ```text
 //! cargo run --release -p corelog-tests --bin sim -- --seeds 1000
 //! cargo run --release -p corelog-tests --bin sim -- --seed 17
 //! ```
 //!
-//! Exit status 0 if no promise was broken, 1 if one was, 2 if the arguments make no sense. The last line says how many seeds
-//! were run, how many of them broke a promise, and one number over all that happened: the same for the same seeds and the
-//! same program, on any machine and with any number of processes.
+//! Exits with 0 on success, 1 on a violation and 2 on a usage error. The last line has the seed count, the violation
+//! count and a hash of all events, which is independent of the machine and the number of jobs.
 
 mod shrink;
 mod workers;
 
-use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -20,52 +18,52 @@ use clap::Parser;
 use corelog_tests::sim::report::Report;
 use corelog_tests::sim::trace;
 use corelog_tests::sim::world::World;
+use indicatif::{ProgressBar, ProgressStyle};
 
 use workers::{Order, Outcome};
 
-/// A fifth of a run is allocating.
+/// Allocation accounts for a fifth of the run time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// From so many seeds on, everything that can happen should have.
+/// Runs with at least this many seeds report coverage gaps.
 const SEEDS_FOR_EVERYTHING: u64 = 200;
 
-/// Runs a whole broker with its disk, its network and its clients on a simulated clock, with faults, and checks every
-/// promise.
+/// Run the broker in a deterministic simulation with fault injection
 #[derive(Parser)]
 #[command(name = "sim", version)]
 struct Options {
-    /// How many seeds to run.
+    /// Number of seeds to run
     #[arg(long, value_name = "N", default_value_t = 100, conflicts_with = "seed")]
     seeds: u64,
-    /// The first of them.
+    /// First seed
     #[arg(long, value_name = "SEED", default_value_t = 1)]
     from: u64,
-    /// Stop after so many that broke a promise.
+    /// Stop after this many failing seeds
     #[arg(long, value_name = "N", default_value_t = 10, conflicts_with = "seed")]
     violations: usize,
-    /// Run this seed alone, and say what happened last if it fails.
+    /// Run one seed and print a trace if it fails
     #[arg(long, value_name = "SEED")]
     seed: Option<u64>,
-    /// Leave out these clients and faults of its plan.
+    /// Exclude these clients and faults from the plan
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',', requires = "seed")]
     without: Vec<usize>,
-    /// End the faults after so many simulated seconds.
+    /// Limit the simulated duration of the fault phase
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     length: Option<Duration>,
-    /// Run the plan by which speed is stated: always the same mixed workload of some 200 requests a second, and no faults.
+    /// Run the fixed benchmark plan (about 200 requests/s, no faults)
     #[arg(long)]
     steady: bool,
-    /// Show what the plan of the seed is, and do not run it.
+    /// Print the seed's plan without running it
     #[arg(long, requires = "seed")]
     plan: bool,
-    /// Look for a smaller run that fails, too.
+    /// Minimize a failing run
     #[arg(long, requires = "seed")]
     shrink: bool,
-    /// How many processes run seeds; by default as many as there are cores.
+    /// Number of worker processes [default: number of cores]
     #[arg(long, value_name = "N")]
     jobs: Option<usize>,
-    /// Run what comes in on standard input, as the other processes do.
+    /// Run jobs from standard input
     #[arg(long, hide = true)]
     worker: bool,
 }
@@ -127,20 +125,24 @@ fn run_many(options: &Options) -> ExitCode {
     let mut all = Report::default();
     let mut failed = 0;
     let mut run = 0;
+    let style = ProgressStyle::with_template("{wide_bar} {pos}/{len} seeds, {msg}").expect("valid template");
+    let progress = ProgressBar::new(options.seeds).with_style(style);
     workers::run_all(seeds, jobs, &|seed| options.order(seed), |seed, outcome| {
-        show_progress("");
         run += 1;
         all.add(&outcome.report);
         if let Some(violation) = outcome.violation {
             failed += 1;
-            println!("seed {seed} at commit {}: {violation}", commit());
-            println!("    again:   {}", options.order(seed).command());
-            println!("    smaller: {} --shrink", options.order(seed).command());
+            let command = options.order(seed).command();
+            progress.suspend(|| {
+                println!("seed {seed} at commit {}: {violation}", commit());
+                println!("    replay: {command}\n    shrink: {command} --shrink");
+            });
         }
-        show_progress(&format!("{run} of {} seeds, {failed} violations", options.seeds));
+        progress.set_message(format!("{failed} violations"));
+        progress.inc(1);
         failed < options.violations
     });
-    show_progress("");
+    progress.finish_and_clear();
     let took = began.elapsed().as_secs_f64();
     print!("{all}");
     if options.seeds >= SEEDS_FOR_EVERYTHING && !options.steady {
@@ -150,8 +152,8 @@ fn run_many(options: &Options) -> ExitCode {
     }
     let simulated = all.simulated_us as f64 / 1e6;
     println!(
-        "{:.1} simulated hours in {took:.0} s, {:.0} times as fast as life; {:.0} requests and {:.0} events in a simulated \
-         second; {:.0} events per second",
+        "{:.1} simulated hours in {took:.0} s ({:.0}x real time); {:.0} requests and {:.0} events per \
+         simulated second; {:.0} events per second",
         simulated / 3_600.0,
         simulated / took,
         all.requests as f64 / simulated,
@@ -162,18 +164,11 @@ fn run_many(options: &Options) -> ExitCode {
     ExitCode::from(u8::from(failed > 0))
 }
 
-/// Writes over the last line of a terminal.
-fn show_progress(line: &str) {
-    if std::io::stderr().is_terminal() {
-        eprint!("\r\x1b[K{line}");
-    }
-}
-
 fn last_line(seeds: u64, violations: usize, report: &Report) -> String {
     format!("{seeds} seeds, {violations} violations, state {:016x}", report.hash)
 }
 
-/// The commit that is checked out, as far as git knows it.
+/// Returns the abbreviated hash of the checked-out commit.
 fn commit() -> String {
     let output = std::process::Command::new("git").args(["rev-parse", "--short", "HEAD"]).output();
     let known = output.ok().filter(|output| output.status.success());

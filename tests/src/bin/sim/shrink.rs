@@ -1,17 +1,16 @@
-//! Looks for a smaller run that fails: with fewer clients and faults, and over earlier.
+//! Minimizes a failing run by removing clients and faults and shortening it.
 //!
-//! Clients and faults draw from generators of their own, so leaving some out changes little for the others. What is found
-//! may fail for another reason than the first run did; it fails all the same.
+//! The minimized run may fail with a different violation.
 
 use std::process::ExitCode;
 use std::time::Duration;
 
 use super::workers::{Order, run_one};
 
-/// Makes a failing run smaller as long as it goes, and says how to have it again.
+/// Shrinks a failing run and prints the command that replays it.
 pub(crate) fn shrink(order: Order) -> ExitCode {
     let Some(mut violation) = run_one(&order).violation else {
-        println!("this run fails no promise");
+        println!("nothing to shrink: the run passes");
         return ExitCode::SUCCESS;
     };
     let plan = order.plan();

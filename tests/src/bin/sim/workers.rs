@@ -1,7 +1,7 @@
-//! Processes that run seeds: one that panics, aborts or hangs takes no other with it.
+//! Worker processes, which isolate the panics and hangs of individual seeds.
 //!
-//! A worker reads orders from its standard input, a line each, and writes an outcome for each. Outcomes are told in the order
-//! of the seeds, whoever brought them, so that what is made of them does not depend on the number of workers.
+//! A worker reads one JSON job per line and writes one result per line. Results are reported in seed order, so the
+//! output does not depend on the number of workers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -15,10 +15,10 @@ use corelog_tests::sim::plan::Plan;
 use corelog_tests::sim::report::Report;
 use serde_json::{Value, json};
 
-/// A seed that takes longer than this on a real clock hangs.
+/// Real time after which a seed is considered hung.
 const SEED_TIME_MAX: Duration = Duration::from_secs(300);
 
-/// A run to be made.
+/// The parameters of one run.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Order {
     pub(crate) seed: u64,
@@ -33,7 +33,7 @@ impl Order {
         whole.without(&self.without, self.length)
     }
 
-    /// The command that makes this run.
+    /// Returns the command that replays this run.
     pub(crate) fn command(&self) -> String {
         let mut command = format!("cargo run --release -p corelog-tests --bin sim -- --seed {}", self.seed);
         if self.is_steady {
@@ -67,14 +67,14 @@ impl Order {
     }
 }
 
-/// What became of a run.
+/// The result of a run.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outcome {
     pub(crate) violation: Option<String>,
     pub(crate) report: Report,
 }
 
-/// What a worker does: runs every order that comes in.
+/// Runs jobs from standard input until it closes.
 pub(crate) fn work(run: impl Fn(&Order) -> Outcome) {
     for line in std::io::stdin().lines() {
         let Some(order) = line.ok().and_then(|line| Order::from_line(&line)) else { return };
@@ -93,19 +93,19 @@ impl Worker {
     fn start() -> std::io::Result<Self> {
         let mut child = Command::new(std::env::current_exe()?)
             .arg("--worker")
-            // What one run frees, the next one takes: the system need not have it meanwhile.
+            // Keep freed memory for the next run.
             .env("MIMALLOC_PURGE_DELAY", "-1")
-            // Fewer misses in the processor's tables of pages: a tenth of the time.
+            // Huge pages reduce TLB misses and save about 10%.
             .env("MIMALLOC_ALLOW_LARGE_OS_PAGES", "1")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()?;
-        let answers = BufReader::new(child.stdout.take().expect("it was asked for"));
+        let answers = BufReader::new(child.stdout.take().expect("stdout is piped"));
         Ok(Self { child, answers })
     }
 
-    /// Runs an order; `Err` with what it said when the process has died of it.
+    /// Runs a job. If the worker dies, the error holds its stderr.
     fn run(&mut self, order: &Order) -> Result<Outcome, String> {
         let sent = self.child.stdin.as_mut().map(|input| writeln!(input, "{}", order.to_line()));
         let mut line = String::new();
@@ -113,7 +113,7 @@ impl Worker {
         let (done, is_done) = mpsc::channel::<()>();
         let hangs = std::thread::spawn(move || {
             let hangs = is_done.recv_timeout(SEED_TIME_MAX) == Err(mpsc::RecvTimeoutError::Timeout);
-            // It has not been waited for, so the number is still its own.
+            // The child has not been reaped, so its pid cannot have been reused.
             hangs && nix::sys::signal::kill(pid, nix::sys::signal::SIGKILL).is_ok()
         });
         let read = self.answers.read_line(&mut line);
@@ -125,7 +125,7 @@ impl Worker {
             return Ok(Outcome { violation, report: Report::from_json(&value["report"]) });
         }
         if hangs {
-            return Err(format!("it does not end within {} s", SEED_TIME_MAX.as_secs()));
+            return Err(format!("timed out after {} s", SEED_TIME_MAX.as_secs()));
         }
         let mut words = String::new();
         if let Some(errors) = &mut self.child.stderr {
@@ -136,7 +136,7 @@ impl Worker {
     }
 }
 
-/// Runs one order in a process of its own.
+/// Runs one job in a new process.
 pub(crate) fn run_one(order: &Order) -> Outcome {
     let result = Worker::start().map_err(|error| error.to_string()).and_then(|mut worker| {
         let result = worker.run(order);
@@ -152,7 +152,7 @@ fn end(worker: Worker) {
     let _ = child.wait();
 }
 
-/// Runs seeds, and tells what became of each, in their order, until `told` has heard enough.
+/// Runs `seeds` and passes the results to the callback in seed order, until it returns false.
 pub(crate) fn run_all(
     seeds: Range<u64>,
     jobs: usize,
@@ -174,7 +174,7 @@ pub(crate) fn run_all(
                     }
                     let mut this = match worker.take().map_or_else(Worker::start, Ok) {
                         Ok(worker) => worker,
-                        Err(error) => panic!("a process cannot be started: {error}"),
+                        Err(error) => panic!("failed to start a worker: {error}"),
                     };
                     let outcome = match this.run(&order(seed)) {
                         Ok(outcome) => {

@@ -1,4 +1,4 @@
-//! What comes and goes beside the steady load: topics with a group each, and connections of every kind of ending.
+//! Churn of short-lived topics, groups and connections.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -22,10 +22,10 @@ const TOPIC_PAUSE: Duration = Duration::from_secs(5);
 /// The time between two connections.
 const CONNECTION_PAUSE: Duration = Duration::from_millis(100);
 
-/// Records that a passing topic gets.
+/// Records per short-lived topic.
 const RECORDS: u64 = 300;
 
-/// Creates topics, writes them, has a group read and commit them, deletes them. Says how many.
+/// Repeatedly creates, fills, consumes and deletes a topic. Returns the number of topics.
 pub(crate) fn pass_topics(course: &Course, address: &str) -> Result<u64, String> {
     let mut topics = 0;
     while course.pause(TOPIC_PAUSE) {
@@ -47,7 +47,7 @@ fn pass_topic(address: &str, name: &str) -> Result<(), String> {
     let began = Instant::now();
     while read < RECORDS || acknowledged < RECORDS {
         if began.elapsed() > ANSWER_MAX {
-            return Err(format!("of {RECORDS} records {acknowledged} are acknowledged and {read} read"));
+            return Err(format!("timed out with {acknowledged} of {RECORDS} records acknowledged and {read} read"));
         }
         let value = written.to_string();
         let record = NewRecord { timestamp: now_ms(), value: Some(value.as_bytes()), ..Default::default() };
@@ -77,12 +77,12 @@ fn pass_topic(address: &str, name: &str) -> Result<(), String> {
     deleted.into_iter().try_for_each(|topic| topic.result.map_err(|refused| refused.to_string()))
 }
 
-/// Opens connections and closes them: without a word, after an answer, within a frame, while an answer is waited for. Says
-/// how many.
+/// Repeatedly opens a connection and closes it unused, after a response, mid-frame or during a delayed fetch. Returns
+/// the number of connections.
 pub(crate) fn pass_connections(course: &Course, address: SocketAddr, quiet_topic: &str) -> Result<u64, String> {
     let mut connections = 0;
     while course.pause(CONNECTION_PAUSE) {
-        pass_connection(address, quiet_topic, connections % 4).map_err(|error| format!("a connection: {error}"))?;
+        pass_connection(address, quiet_topic, connections % 4).map_err(|error| format!("connection churn: {error}"))?;
         connections += 1;
     }
     Ok(connections)
@@ -96,7 +96,7 @@ fn pass_connection(address: SocketAddr, quiet_topic: &str, ending: u64) -> std::
             client.send(0, &ApiVersionsRequest::default())?;
             client.receive()?;
         }
-        // The length says 64 KiB, which are reserved before they come.
+        // The start of a 64 KiB frame, for which the broker reserves memory.
         2 => client.stream().write_all(&[0, 1, 0, 0, 0, 3])?,
         _ => {
             client.send_fetch(quiet_topic, 0, 0, 1 << 20, 60_000)?;

@@ -1,15 +1,14 @@
-//! Runs a broker under a mixed load at a fixed rate, and says whether it stays as it is.
+//! Soak test: runs a broker under a fixed-rate mixed load to detect leaks and data loss.
 //!
-//! The broker gets little memory and small segments, so that every bound is reached within minutes. Over the second half of
-//! the time its figures must be flat (`trend` says what that is, `samples` how much is allowed), and no record that was
-//! acknowledged may be missed by any reader. The exit status is 0 only then.
+//! Small memory and segment limits make the broker reach a steady state within minutes. The test passes if resource
+//! usage is flat over the second half of the run and no reader misses an acknowledged record.
 
-use std::io::Write;
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use clap::Parser;
 use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, figures, new_folder};
 use corelog_wire::compression::Compression;
 use run_control::Course;
@@ -25,20 +24,18 @@ mod topic;
 mod trend;
 mod writer;
 
-/// How long anything may take that is asked for. It is long because the machine may be busy with something else; a broker
-/// that hangs is found out all the same.
+/// Generous, so that it catches hangs without failing on a busy machine.
 const ANSWER_MAX: Duration = Duration::from_secs(300);
 
-/// The time between two looks.
 const LOOK_PAUSE: Duration = Duration::from_secs(5);
 
-/// A topic that nobody writes.
+/// An empty topic for fetches that wait.
 const QUIET_TOPIC: &str = "quiet";
 
-/// Members of the group that are there at a time, or nearly so.
+/// Number of consumer group members.
 const MEMBERS: u64 = 3;
 
-/// What was counted while the load went on.
+/// Totals for the final report.
 #[derive(Default)]
 struct Counts {
     records: u64,
@@ -47,18 +44,17 @@ struct Counts {
     connections: u64,
 }
 
+/// Run a broker under sustained load and check for leaks and data loss
+#[derive(Parser)]
+#[command(name = "soak")]
+struct Arguments {
+    /// Duration of the load
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
+    minutes: u64,
+}
+
 fn main() -> ExitCode {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let minutes = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        [] => Some(30),
-        ["--minutes", minutes] => minutes.parse().ok().filter(|minutes| *minutes > 0),
-        _ => None,
-    };
-    let Some(minutes) = minutes else {
-        let _ = writeln!(std::io::stderr(), "usage: soak [--minutes N]");
-        return ExitCode::from(2);
-    };
-    match soak(Duration::from_secs(60 * minutes)) {
+    match soak(Duration::from_secs(60 * Arguments::parse().minutes)) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(failure) => {
@@ -68,7 +64,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Says whether everything stayed flat.
+/// Runs the test. Returns true if all metrics stayed flat.
 fn soak(length: Duration) -> Result<bool, String> {
     let options = Options::new()
         .cores(2)
@@ -82,7 +78,8 @@ fn soak(length: Duration) -> Result<bool, String> {
         .set("offsets.topic.num.partitions", "4")
         .set("offsets.topic.segment.bytes", "1048576")
         .set("offsets.retention.minutes", "1");
-    let mut broker = options.try_start(new_folder(), ANY_PORT).map_err(|refusal| format!("no start: {refusal:?}"))?;
+    let mut broker =
+        options.try_start(new_folder(), ANY_PORT).map_err(|refusal| format!("broker failed to start: {refusal:?}"))?;
     let topics = topics();
     let mut driver = connect(&broker.bootstrap(), |_| {})?;
     for topic in &topics {
@@ -95,18 +92,18 @@ fn soak(length: Duration) -> Result<bool, String> {
     let counts = Mutex::new(Counts::default());
     let samples = load(&course, &broker, &topics, &counts);
     if let Some(failure) = course.into_failure() {
-        let figures = figures(broker.metrics()).unwrap_or_else(|error| format!("none: {error}"));
-        return Err(format!("{failure}\nthe broker's figures:\n{figures}\nits stderr:\n{}", broker.stderr()));
+        let metrics_text = figures(broker.metrics()).unwrap_or_else(|error| format!("unavailable: {error}"));
+        return Err(format!("{failure}\nbroker metrics:\n{metrics_text}\nbroker stderr:\n{}", broker.stderr()));
     }
     let status = broker.stop();
     if !status.success() {
-        return Err(format!("the broker stops with {status}:\n{}", broker.stderr()));
+        return Err(format!("broker exited with {status}:\n{}", broker.stderr()));
     }
     let Counts { records, overtaken, topics, connections } =
         counts.into_inner().unwrap_or_else(PoisonError::into_inner);
     println!(
-        "{records} records read at the tail and none lost (retention overtook a reader {overtaken} times); {topics} \
-         topics with a group each and {connections} connections came and went"
+        "{records} records read, none lost ({overtaken} offset resets due to retention); churned {topics} \
+         topics and groups and {connections} connections"
     );
     Ok(report(&samples))
 }
@@ -129,7 +126,7 @@ fn topics() -> [Topic; 4] {
     ]
 }
 
-/// Everybody at work until the course is over and all is read; with a look at the broker every now and then.
+/// Runs all workloads to completion and returns the resource samples.
 fn load(course: &Course, broker: &Broker, topics: &[Topic; 4], counts: &Mutex<Counts>) -> Vec<(f64, Sample)> {
     let (address, bootstrap) = (broker.address(), broker.bootstrap());
     let bootstrap = bootstrap.as_str();
@@ -169,7 +166,7 @@ fn load(course: &Course, broker: &Broker, topics: &[Topic; 4], counts: &Mutex<Co
     })
 }
 
-/// Has somebody work on a thread of his own; a failure ends the course for all.
+/// Runs `job` on a new thread. A failure ends the whole run.
 fn work<'scope>(
     scope: &'scope thread::Scope<'scope, '_>,
     course: &'scope Course,
@@ -182,7 +179,7 @@ fn work<'scope>(
     });
 }
 
-/// Looks at the broker until the course is over, and tells about it every minute.
+/// Samples the broker until the run ends, printing one row per minute.
 fn look(course: &Course, place: &Place) -> Vec<(f64, Sample)> {
     let mut samples = Vec::new();
     println!("minute{}", FIGURES.iter().map(|figure| format!("{:>14}", figure.name)).collect::<String>());
@@ -191,7 +188,7 @@ fn look(course: &Course, place: &Place) -> Vec<(f64, Sample)> {
         let sample = match place.look() {
             Ok(sample) => sample,
             Err(error) => {
-                course.fail(format!("the broker cannot be looked at: {error}"));
+                course.fail(format!("failed to sample the broker: {error}"));
                 break;
             }
         };
@@ -205,14 +202,14 @@ fn look(course: &Course, place: &Place) -> Vec<(f64, Sample)> {
     samples
 }
 
-/// Says of every figure what became of it in the second half, and whether all are flat.
+/// Prints each metric's trend over the second half of the run. Returns true if all are flat.
 fn report(samples: &[(f64, Sample)]) -> bool {
     let second_half = &samples[samples.len() / 2..];
     let mut is_flat = true;
     for (index, Figure { name, allowed }) in FIGURES.iter().enumerate() {
         let points: Vec<_> = second_half.iter().map(|(at, sample)| (*at, sample[index])).collect();
         let Some(trend) = Trend::of(&points, *allowed) else {
-            println!("{name}: too few looks");
+            println!("{name}: too few samples");
             return false;
         };
         let Trend { median, growth, is_flat: stays } = trend;

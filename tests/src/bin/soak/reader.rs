@@ -1,5 +1,4 @@
-//! Reads what is written: at the tail all the time, from the beginning again and again, and as a group whose members come
-//! and go. Nobody may miss a record that was acknowledged.
+//! Soak test consumers: tail readers, catch-up readers and a group with membership churn.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -16,10 +15,9 @@ use crate::ANSWER_MAX;
 use crate::run_control::Course;
 use crate::topic::{Progress, Topic, connect, number};
 
-/// The longest turn.
 const TURN_MAX: Duration = Duration::from_millis(200);
 
-/// The time between two readings from the beginning.
+/// Interval between full reads.
 const REST: Duration = Duration::from_secs(15);
 
 /// Reads a topic from its first record to its last one, as it is written.
@@ -31,7 +29,7 @@ pub(crate) fn follow(course: &Course, address: &str, topic: &Topic) -> Result<Pr
     let mut progress = Progress::from_first(topic, false);
     while !topic.is_finished() || !progress.has_seen(&topic.acknowledged()) {
         if course.is_given_up() {
-            return Err(format!("what was written last to {} is not read in time", topic.name));
+            return Err(format!("{}: tail reader timed out", topic.name));
         }
         match driver.client_mut().0.take_read() {
             None => driver.turn(TURN_MAX),
@@ -50,7 +48,7 @@ fn see(fetched: &Fetched, topic: &Topic, progress: &mut Progress) -> Result<(), 
     each(fetched, |record| progress.see(topic, fetched.partition, record.value))
 }
 
-/// Shows every record to `visit` until it has a complaint.
+/// Calls `visit` on each record, stopping at the first error.
 pub(crate) fn each(fetched: &Fetched, mut visit: impl FnMut(&Record<'_>) -> Result<(), String>) -> Result<(), String> {
     let seen = fetched.records(|record| match visit(record) {
         Ok(()) => ControlFlow::Continue(()),
@@ -62,7 +60,7 @@ pub(crate) fn each(fetched: &Fetched, mut visit: impl FnMut(&Record<'_>) -> Resu
     }
 }
 
-/// Reads all that topics hold, again and again, each time over a new connection; once more when nothing more is written.
+/// Reads the topics in full on new connections, periodically and once more after the writers finish.
 pub(crate) fn read_again(course: &Course, address: &str, topics: &[&Topic]) -> Result<(), String> {
     while course.pause(REST) {
         topics.iter().try_for_each(|topic| read_all(address, topic))?;
@@ -70,7 +68,7 @@ pub(crate) fn read_again(course: &Course, address: &str, topics: &[&Topic]) -> R
     for topic in topics {
         while !topic.finishes_within(TURN_MAX) {
             if course.is_given_up() {
-                return Err(format!("{} is still written", topic.name));
+                return Err(format!("{}: writer did not finish", topic.name));
             }
         }
         read_all(address, topic)?;
@@ -78,8 +76,7 @@ pub(crate) fn read_again(course: &Course, address: &str, topics: &[&Topic]) -> R
     Ok(())
 }
 
-/// Reads from the beginning to where the end is now. No number may be left out; of a compacted topic the last one of each key
-/// must be there.
+/// Reads up to the current end offsets. Checks for gaps or, if the topic is compacted, for each key's latest record.
 fn read_all(address: &str, topic: &Topic) -> Result<(), String> {
     let acknowledged = topic.acknowledged();
     let mut driver = connect(address, |_| {})?;
@@ -94,7 +91,7 @@ fn read_all(address: &str, topic: &Topic) -> Result<(), String> {
     let began = Instant::now();
     while !ends.is_empty() {
         if began.elapsed() > ANSWER_MAX {
-            return Err(format!("{} cannot be read to its end in time", topic.name));
+            return Err(format!("{}: full read timed out", topic.name));
         }
         match driver.client_mut().0.take_read() {
             None => driver.turn(TURN_MAX),
@@ -102,7 +99,7 @@ fn read_all(address: &str, topic: &Topic) -> Result<(), String> {
                 match topic.keys {
                     0 => see(&fetched, topic, &mut progress)?,
                     keys => each(&fetched, |record| {
-                        let number = number(record.value).ok_or("a record that nobody wrote")?;
+                        let number = number(record.value).ok_or("malformed record")?;
                         last_of_key.insert(number % keys, number + 1);
                         Ok(())
                     })?,
@@ -125,7 +122,7 @@ fn read_all(address: &str, topic: &Topic) -> Result<(), String> {
     }
 }
 
-/// Is a member of a group for a while, then leaves it or vanishes, and comes back. Together the members miss nothing.
+/// Repeatedly joins the group, consumes, and then leaves or disconnects. The group as a whole must miss nothing.
 pub(crate) fn take_part(
     course: &Course,
     address: &str,
@@ -147,7 +144,7 @@ pub(crate) fn take_part(
         let (began, stay) = (Instant::now(), Duration::from_secs(15 + 7 * member));
         while began.elapsed() < stay && !is_done() {
             if course.is_given_up() {
-                return Err(format!("the group does not read {} to its end in time", topic.name));
+                return Err(format!("{}: consumer group timed out", topic.name));
             }
             work(&mut driver, topic, progress)?;
         }
@@ -161,11 +158,11 @@ pub(crate) fn take_part(
     Ok(())
 }
 
-/// Reads what there is as a member, or waits for it.
+/// Handles group events and at most one fetch result.
 fn work(driver: &mut Driver, topic: &Topic, progress: &Mutex<Progress>) -> Result<(), String> {
     while let Some(event) = driver.client_mut().0.take_group_event() {
         match event {
-            GroupEvent::Failed(error) => return Err(format!("a member is none any more: {error}")),
+            GroupEvent::Failed(error) => return Err(format!("group member failed: {error}")),
             GroupEvent::OutOfRange(_, partition, _) => {
                 progress.lock().unwrap_or_else(PoisonError::into_inner).overtake(partition);
             }
@@ -183,7 +180,7 @@ fn work(driver: &mut Driver, topic: &Topic, progress: &Mutex<Progress>) -> Resul
     Ok(())
 }
 
-/// Commits and says farewell.
+/// Commits offsets and leaves the group.
 pub(crate) fn leave(driver: &mut Driver) {
     let (client, now) = driver.client_mut();
     client.leave_group(now, ANSWER_MAX);

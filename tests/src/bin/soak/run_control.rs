@@ -1,14 +1,12 @@
-//! How long the load goes on, and what ended it before its time.
-//!
-//! Invariants: whoever waits here wakes when the time is up or somebody failed; the first failure is the one that is told.
+//! Deadline and failure state common to all soak test threads.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long readers have for the rest, once nothing more is written.
+/// Time that readers have to catch up after the load ends.
 const READ_OUT_MAX: Duration = Duration::from_secs(600);
 
-/// See the module's description.
+/// Ends the run at its deadline or on the first failure, waking paused threads.
 pub(crate) struct Course {
     began: Instant,
     length: Duration,
@@ -17,27 +15,25 @@ pub(crate) struct Course {
 }
 
 impl Course {
-    /// Begins now.
     pub(crate) fn new(length: Duration) -> Self {
         Self { began: Instant::now(), length, failure: Mutex::default(), failed: Condvar::new() }
     }
 
-    /// Since it began.
     pub(crate) fn elapsed(&self) -> Duration {
         self.began.elapsed()
     }
 
-    /// Whether no more is to be written.
+    /// Returns true if writers should stop.
     pub(crate) fn is_over(&self) -> bool {
         self.elapsed() >= self.length || self.has_failed()
     }
 
-    /// Whether there is no point in reading what is left.
+    /// Returns true if readers should stop without catching up.
     pub(crate) fn is_given_up(&self) -> bool {
         self.elapsed() >= self.length + READ_OUT_MAX || self.has_failed()
     }
 
-    /// Waits so long, and says whether it goes on then.
+    /// Sleeps for `length` or until the run ends. Returns true if the run continues.
     pub(crate) fn pause(&self, length: Duration) -> bool {
         let left = length.min(self.length.saturating_sub(self.elapsed()));
         let failure = self.failure();
@@ -46,13 +42,13 @@ impl Course {
         !self.is_over()
     }
 
-    /// Ends it.
+    /// Ends the run with a failure.
     pub(crate) fn fail(&self, reason: String) {
         self.failure().get_or_insert(reason);
         self.failed.notify_all();
     }
 
-    /// Why it ended before its time.
+    /// Returns the first failure.
     pub(crate) fn into_failure(self) -> Option<String> {
         self.failure.into_inner().unwrap_or_else(PoisonError::into_inner)
     }

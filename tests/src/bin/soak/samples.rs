@@ -1,4 +1,4 @@
-//! What a broker takes of the machine, looked at from outside and through its own `/metrics`.
+//! Samples the broker's resource usage from `/proc`, the data directory and `/metrics`.
 
 use std::fs;
 use std::io::{Error, ErrorKind, Result};
@@ -7,63 +7,58 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use corelog_tests::harness::broker::{Broker, page};
+use procfs::process::Process;
 
 use crate::trend::Allowed;
 
 const MIB: f64 = 1_048_576.0;
 
-/// A figure: its name, and how much of it may come along while it counts as flat.
+/// A sampled metric and its growth tolerance.
 pub(crate) struct Figure {
-    /// With its unit.
+    /// Includes the unit.
     pub(crate) name: &'static str,
-    /// See there.
     pub(crate) allowed: Allowed,
 }
 
-/// What is looked at, in the order of [`Sample`]'s values.
+/// The metrics, in the order of the values in a [`Sample`].
 pub(crate) const FIGURES: [Figure; 6] = [
     Figure { name: "resident MiB", allowed: Allowed { part: 0.03, least: 0.0 } },
     Figure { name: "descriptors", allowed: Allowed { part: 0.03, least: 2.0 } },
-    // The kernel's workers of the rings count as threads; they come and go.
+    // The count includes transient io_uring workers.
     Figure { name: "threads", allowed: Allowed { part: 0.0, least: 2.0 } },
     Figure { name: "disk MiB", allowed: Allowed { part: 0.1, least: 0.0 } },
     Figure { name: "shard 0 MiB", allowed: Allowed { part: 0.05, least: 1.0 } },
     Figure { name: "shard 1 MiB", allowed: Allowed { part: 0.05, least: 1.0 } },
 ];
 
-/// One look at all figures.
+/// One value per metric.
 pub(crate) type Sample = [f64; FIGURES.len()];
 
-/// Where to look.
+/// Takes samples of one broker.
 pub(crate) struct Place {
-    process: PathBuf,
+    pid: i32,
     data: PathBuf,
     metrics: SocketAddr,
 }
 
 impl Place {
-    /// Of a broker that was started with metrics.
+    /// The broker must have its metrics endpoint enabled.
     pub(crate) fn of(broker: &Broker) -> Self {
-        let process = format!("/proc/{}", broker.process_id()).into();
-        Self { process, data: broker.data_dir(), metrics: broker.metrics() }
+        Self { pid: broker.process_id() as i32, data: broker.data_dir(), metrics: broker.metrics() }
     }
 
-    /// Looks.
+    /// Takes a sample.
     ///
     /// # Errors
-    /// The broker is gone, or does not answer.
+    /// If the broker has exited or does not respond.
     pub(crate) fn look(&self) -> Result<Sample> {
-        let status = fs::read_to_string(self.process.join("status"))?;
-        let number = |name: &str| {
-            let line = status.lines().find_map(|line| line.strip_prefix(name))?;
-            line.split_whitespace().next()?.parse::<f64>().ok()
-        };
-        let missing = || Error::new(ErrorKind::InvalidData, "the system does not tell about the process");
+        let process = Process::new(self.pid).map_err(Error::other)?;
+        let status = process.status().map_err(Error::other)?;
         let page = page(self.metrics, "/metrics")?;
         Ok([
-            number("VmRSS:").ok_or_else(missing)? / 1024.0,
-            fs::read_dir(self.process.join("fd"))?.count() as f64,
-            number("Threads:").ok_or_else(missing)?,
+            status.vmrss.ok_or_else(|| Error::other("process status has no VmRSS"))? as f64 / 1024.0,
+            process.fd_count().map_err(Error::other)? as f64,
+            status.threads as f64,
             allocated(&self.data)? as f64 / MIB,
             memory(&page, 0) / MIB,
             memory(&page, 1) / MIB,
@@ -71,7 +66,7 @@ impl Place {
     }
 }
 
-/// What files take on the disk; they may come and go meanwhile.
+/// Returns the disk usage of a directory in bytes, ignoring concurrently deleted files.
 fn allocated(folder: &Path) -> Result<u64> {
     let mut bytes = 0;
     for entry in fs::read_dir(folder)? {
@@ -90,7 +85,7 @@ fn allocated(folder: &Path) -> Result<u64> {
     Ok(bytes)
 }
 
-/// All memory that a shard says it uses.
+/// Returns the total memory in bytes that a shard reports.
 fn memory(page: &str, shard: u32) -> f64 {
     let of_shard = format!("shard=\"{shard}\"");
     let samples = page.lines().filter(|line| line.starts_with("corelog_shard_memory_bytes{"));

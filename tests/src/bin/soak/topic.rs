@@ -1,7 +1,7 @@
-//! The topics that are written all the time, and what must be found in them.
+//! Soak test topics and loss detection.
 //!
-//! Records are numbered. Number n goes to partition n modulo the number of partitions, so a reader knows which one comes
-//! next: a number that is left out was lost, one that comes again was written twice or is read once more.
+//! Record `n` goes to partition `n % partitions`, so a reader knows which number to expect next. A skipped number is a
+//! loss, and a repeated one is a duplicate or a redelivery.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Condvar, Mutex, PoisonError};
@@ -14,28 +14,27 @@ use corelog_wire::compression::Compression;
 
 use crate::ANSWER_MAX;
 
-/// How a topic is written for a while: idempotent or not, and with which codec.
+/// Producer settings: idempotence and compression.
 pub(crate) type Style = (bool, Compression);
 
-/// See the module's description.
+/// A continuously written topic and its acknowledgement state.
 pub(crate) struct Topic {
     pub(crate) name: &'static str,
     pub(crate) partitions: u64,
     pub(crate) configs: &'static [(&'static str, &'static str)],
-    /// In turn.
+    /// Used in rotation.
     pub(crate) styles: &'static [Style],
     pub(crate) records_per_second: u64,
-    /// How many keys the records have; none if 0.
+    /// Number of distinct keys; 0 for null keys.
     pub(crate) keys: u64,
-    /// Behind the last number that was acknowledged, by partition; where there are keys, by key.
+    /// One past the highest acknowledged number, by key if there are keys, otherwise by partition.
     acknowledged: Vec<AtomicU64>,
-    /// Whether nothing more comes.
+    /// The writer has finished.
     is_finished: Mutex<bool>,
     finished: Condvar,
 }
 
 impl Topic {
-    /// Nothing was written yet.
     pub(crate) fn new(
         name: &'static str,
         configs: &'static [(&'static str, &'static str)],
@@ -57,34 +56,33 @@ impl Topic {
         }
     }
 
-    /// Where a number goes.
+    /// Returns the partition of record `number`.
     pub(crate) fn partition(&self, number: u64) -> i32 {
         (number % self.partitions) as i32
     }
 
-    /// A number was acknowledged.
+    /// Records an acknowledgement.
     pub(crate) fn acknowledge(&self, number: u64) {
         let of = if self.keys > 0 { self.keys } else { self.partitions };
         self.acknowledged[(number % of) as usize].fetch_max(number + 1, Ordering::Relaxed);
     }
 
-    /// Behind the last number that was acknowledged of each partition or key; 0 where there was none.
+    /// Returns one past the highest acknowledged number of each partition or key.
     pub(crate) fn acknowledged(&self) -> Vec<u64> {
         self.acknowledged.iter().map(|behind| behind.load(Ordering::Relaxed)).collect()
     }
 
-    /// Nothing more comes.
+    /// Signals that the writer has finished.
     pub(crate) fn finish(&self) {
         *self.is_finished.lock().unwrap_or_else(PoisonError::into_inner) = true;
         self.finished.notify_all();
     }
 
-    /// Whether nothing more comes.
     pub(crate) fn is_finished(&self) -> bool {
         self.finishes_within(Duration::ZERO)
     }
 
-    /// Waits until nothing more comes, and says whether that is so.
+    /// Waits for the writer to finish. Returns false on timeout.
     pub(crate) fn finishes_within(&self, wait_max: Duration) -> bool {
         let is_finished = self.is_finished.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.finished.wait_timeout_while(is_finished, wait_max, |is_finished| !*is_finished);
@@ -92,48 +90,46 @@ impl Topic {
     }
 }
 
-/// How far the records of a topic were seen.
+/// A reader's position in a topic.
 pub(crate) struct Progress {
     /// The next number of each partition, where it is known.
     next: Vec<Option<u64>>,
-    /// Whether numbers may come again.
+    /// Whether redelivery is allowed.
     may_repeat: bool,
-    /// How many records were seen.
+    /// Records read.
     pub(crate) records: u64,
-    /// How often retention was faster than the reader.
+    /// Number of times that retention deleted unread records.
     pub(crate) overtaken: u64,
 }
 
 impl Progress {
-    /// Of who reads from the first record on.
+    /// Expects every record from the first.
     pub(crate) fn from_first(topic: &Topic, may_repeat: bool) -> Self {
         Self { next: (0..topic.partitions).map(Some).collect(), may_repeat, records: 0, overtaken: 0 }
     }
 
-    /// Of who begins with whatever is still there.
+    /// Accepts any starting position.
     pub(crate) fn from_anywhere(topic: &Topic) -> Self {
         Self { next: vec![None; topic.partitions as usize], may_repeat: false, records: 0, overtaken: 0 }
     }
 
-    /// A record was read.
+    /// Checks the next record of a partition.
     ///
     /// # Errors
-    /// Another one should have come.
+    /// If it is not the expected record.
     pub(crate) fn see(&mut self, topic: &Topic, partition: i32, value: Option<&[u8]>) -> Result<(), String> {
         let name = topic.name;
-        let number = number(value).ok_or_else(|| format!("a record of {name} that nobody wrote"))?;
+        let number = number(value).ok_or_else(|| format!("{name}: malformed record"))?;
         if topic.partition(number) != partition {
             return Err(format!("number {number} of {name} is in partition {partition}"));
         }
         let next = &mut self.next[partition as usize];
         match *next {
             Some(expected) if number > expected => {
-                return Err(format!(
-                    "{name}, partition {partition}: number {expected} is lost, {number} comes instead"
-                ));
+                return Err(format!("{name}, partition {partition}: number {expected} is lost, got {number}"));
             }
             Some(expected) if number < expected && !self.may_repeat => {
-                return Err(format!("{name}, partition {partition}: number {number} comes again before {expected}"));
+                return Err(format!("{name}, partition {partition}: duplicate number {number}, expected {expected}"));
             }
             Some(expected) if number < expected => {}
             _ => *next = Some(number + topic.partitions),
@@ -142,13 +138,13 @@ impl Progress {
         Ok(())
     }
 
-    /// What comes next of a partition has gone by retention.
+    /// Forgets a partition's position after retention deleted it.
     pub(crate) fn overtake(&mut self, partition: i32) {
         self.next[partition as usize] = None;
         self.overtaken += 1;
     }
 
-    /// Whether everything was seen that was acknowledged, but for what has gone by retention.
+    /// Returns true if every acknowledged record was read or deleted by retention.
     pub(crate) fn has_seen(&self, acknowledged: &[u64]) -> bool {
         self.next.iter().zip(acknowledged).all(|(next, behind)| next.is_none_or(|next| next >= *behind))
     }
@@ -159,12 +155,12 @@ pub(crate) fn number(value: Option<&[u8]>) -> Option<u64> {
     value?.first_chunk().map(|bytes| u64::from_be_bytes(*bytes))
 }
 
-/// Now, as records have it.
+/// Returns the Unix time in milliseconds.
 pub(crate) fn now_ms() -> i64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as i64)
 }
 
-/// A client that is connected.
+/// Connects a client whose configuration `change` has adjusted.
 pub(crate) fn connect(address: &str, change: impl FnOnce(&mut ClientConfig)) -> Result<Driver, String> {
     let mut config = ClientConfig::new(vec![address.parse().map_err(|error| format!("{address}: {error}"))?]);
     change(&mut config);
@@ -196,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_is_left_out_is_a_loss() {
+    fn detects_loss() {
         let mut progress = Progress::from_first(&topic(), false);
         assert_eq!(see(&mut progress, 1), Ok(()));
         assert_eq!(see(&mut progress, 5), Ok(()));
@@ -206,18 +202,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_group_reads_again() {
+    fn allows_redelivery_only_if_enabled() {
         let mut progress = Progress::from_first(&topic(), true);
         for number in [2, 6, 2, 6, 10] {
             assert_eq!(see(&mut progress, number), Ok(()));
         }
         let mut progress = Progress::from_first(&topic(), false);
         assert_eq!(see(&mut progress, 2), Ok(()));
-        assert!(see(&mut progress, 2).unwrap_err().contains("comes again"));
+        assert!(see(&mut progress, 2).unwrap_err().contains("duplicate"));
     }
 
     #[test]
-    fn all_is_seen_when_the_last_acknowledged_number_was() {
+    fn completes_at_last_acknowledged_record() {
         let topic = topic();
         let mut progress = Progress::from_first(&topic, false);
         assert!(progress.has_seen(&topic.acknowledged()));

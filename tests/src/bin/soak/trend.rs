@@ -1,30 +1,28 @@
-//! Whether a figure that was looked at again and again stays as it is.
+//! Leak detection by trend estimation.
 //!
-//! The slope is the median of the slopes between all pairs of points (Theil and Sen), so that up to a quarter of them may be
-//! anywhere: a burst, a moment without processor, a rebalance.
+//! Uses the Theil-Sen estimator (the median of all pairwise slopes), which tolerates about a quarter of outliers.
 
-/// How much a figure may grow while it is looked at and still count as flat.
+/// The growth up to which a metric counts as flat. The larger limit applies.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowed {
-    /// As a part of its median.
+    /// Fraction of the median.
     pub(crate) part: f64,
-    /// In any case, in its own unit.
+    /// In the metric's unit.
     pub(crate) least: f64,
 }
 
-/// What became of a figure.
+/// The trend of a metric.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Trend {
-    /// What it was about.
     pub(crate) median: f64,
-    /// By how much it grew from the first point to the last one.
+    /// Estimated growth between the first and last sample.
     pub(crate) growth: f64,
-    /// Whether that is within what is allowed. Shrinking always is.
+    /// Whether the growth is negative or within the tolerance.
     pub(crate) is_flat: bool,
 }
 
 impl Trend {
-    /// Of points (time, value) in the order of their times. Nothing follows from fewer than two.
+    /// Fits `(time, value)` points in time order. Returns `None` for fewer than two.
     pub(crate) fn of(points: &[(f64, f64)], allowed: Allowed) -> Option<Self> {
         let (first, last) = (points.first()?, points.last()?);
         let pairs = points.iter().enumerate().flat_map(|(index, a)| points[index + 1..].iter().map(move |b| (a, b)));
@@ -53,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn noise_and_bursts_are_flat_and_a_leak_is_not() {
+    fn distinguishes_leak_from_noise() {
         assert!(Trend::of(&points(|_| 150.0), ALLOWED).unwrap().is_flat);
         assert!(Trend::of(&points(|seconds| 150.0 - seconds / 10.0), ALLOWED).unwrap().is_flat);
         let leak = Trend::of(&points(|seconds| 150.0 + seconds / 60.0), ALLOWED).unwrap();
@@ -61,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn one_descriptor_more_is_no_trend_and_a_few_points_say_something() {
+    fn handles_few_samples() {
         let allowed = Allowed { part: 0.0, least: 1.0 };
         assert!(Trend::of(&[(0.0, 60.0), (1.0, 61.0)], allowed).unwrap().is_flat);
         assert!(!Trend::of(&[(0.0, 60.0), (1.0, 61.0), (2.0, 62.0)], allowed).unwrap().is_flat);

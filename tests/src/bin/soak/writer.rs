@@ -1,4 +1,4 @@
-//! Writes a topic at a fixed rate, in one style after the other, each over a connection of its own.
+//! Fixed-rate writer that periodically switches to a new producer with different settings.
 
 use std::time::{Duration, Instant};
 
@@ -10,20 +10,17 @@ use crate::ANSWER_MAX;
 use crate::run_control::Course;
 use crate::topic::{Topic, connect, now_ms};
 
-/// How long a producer writes before the next one takes its place.
 const SHIFT: Duration = Duration::from_secs(45);
 
-/// How long records are gathered.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// What may wait for its acknowledgement. Where the machine has no time for the broker, less is written; it is not to find
-/// minutes of work when it comes back.
+/// Limit on unacknowledged data, so that a CPU-starved broker does not build up a large backlog.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// Values have so many bytes at least, and less than twice as many more.
+/// Values are one to three times this size.
 const VALUE_BYTES_MIN: usize = 200;
 
-/// Writes until the course is over; everything must be acknowledged.
+/// Produces until the run ends. Any failed delivery is an error.
 pub(crate) fn write(course: &Course, address: &str, topic: &Topic) -> Result<(), String> {
     let mut written = 0;
     for (idempotent, compression) in topic.styles.iter().cycle() {
@@ -53,9 +50,9 @@ pub(crate) fn write(course: &Course, address: &str, topic: &Topic) -> Result<(),
     Ok(())
 }
 
-/// Gives a numbered record to the client, and says whether it took it.
+/// Queues record `number`. Returns false if the client cannot accept it yet.
 fn offer(driver: &mut Driver, topic: &Topic, number: u64) -> Result<bool, String> {
-    // Half of it repeats itself, half of it does not.
+    // Make the value partly compressible.
     let mut value = number.to_be_bytes().to_vec();
     value.extend([7; VALUE_BYTES_MIN / 2]);
     let mut random = fastrand::Rng::with_seed(number);
@@ -73,7 +70,7 @@ fn offer(driver: &mut Driver, topic: &Topic, number: u64) -> Result<bool, String
 
 fn take_deliveries(driver: &mut Driver, topic: &Topic) -> Result<(), String> {
     while let Some(delivery) = driver.client_mut().0.take_delivery() {
-        delivery.result.map_err(|error| format!("{} takes no record: {error}", topic.name))?;
+        delivery.result.map_err(|error| format!("produce to {} failed: {error}", topic.name))?;
         delivery.tokens.into_iter().for_each(|number| topic.acknowledge(number));
     }
     Ok(())
@@ -84,7 +81,7 @@ fn drain(driver: &mut Driver, topic: &Topic) -> Result<(), String> {
     let began = Instant::now();
     while !driver.client().is_drained() {
         if began.elapsed() > ANSWER_MAX {
-            return Err(format!("{} does not acknowledge what was written", topic.name));
+            return Err(format!("{}: timed out waiting for acknowledgements", topic.name));
         }
         driver.turn(ANSWER_MAX);
         take_deliveries(driver, topic)?;

@@ -6,14 +6,14 @@
 mod admin;
 mod batch;
 mod duplicate_producer;
-mod limiter;
 mod member;
 mod pipelined_producer;
 mod producer;
+mod quota_admin;
 mod reader;
 mod session_reader;
 mod single_member_group;
-mod time_seeker;
+mod timestamp_lookup;
 mod topic_creation_racer;
 mod topic_setup;
 
@@ -26,14 +26,14 @@ use super::random::Random;
 
 pub use admin::Admin;
 pub use duplicate_producer::Repeater;
-pub use limiter::Limiter;
 pub use member::Member;
 pub use pipelined_producer::Streamer;
 pub use producer::{Producer, ProducerPlan};
+pub use quota_admin::Limiter;
 pub use reader::Reader;
 pub use session_reader::SessionReader;
 pub use single_member_group::Loner;
-pub use time_seeker::TimeSeeker;
+pub use timestamp_lookup::TimeSeeker;
 pub use topic_creation_racer::Scout;
 pub use topic_setup::{FoundedTopic, Founder};
 

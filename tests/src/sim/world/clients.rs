@@ -14,10 +14,10 @@ use corelog_shard::shard::Event;
 use corelog_shard::types::ConnectionId;
 use corelog_wire::api_key::ApiKey;
 
-use super::super::alarm::Alarm;
 use super::super::network::{Link, State};
 use super::super::plan::{ClientPlan, LISTENING};
 use super::super::random::Random;
+use super::super::timer::Alarm;
 use super::super::workload::{
     Admin, Founder, Limiter, Loner, Member, Producer, Reader, Repeater, Role, Scene, Scout, SessionReader, Streamer,
     TimeSeeker,

@@ -1,4 +1,4 @@
-//! Faults of the logs: writing back, checkpoints, indexes, memory, retention, compaction.
+//! Log mutants: write-back, checkpoints, indexes, eviction, retention and compaction.
 
 use super::Mutant;
 
@@ -9,14 +9,14 @@ const COPIES: &str = "engine/shard/src/storage/ab_file.rs";
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "batch-at-block-tail",
-        breaks: "a batch counts as written back when only its first block is",
+        breaks: "a partly written batch is treated as written back",
         file: PARTITION,
         original: "take_while(|b| b.segment == segment && b.end() <= to)",
         mutated: "take_while(|b| b.segment == segment && (b.end() <= to || MUTANT && b.position < to))",
     },
     Mutant {
         name: "segment-not-synced",
-        breaks: "a checkpoint speaks of segment bytes that were not synced",
+        breaks: "a checkpoint covers unsynced segment data",
         file: STEPS,
         original: "steps.push(Step::Write { file, offset: plan.from, data, durable });",
         mutated: "steps.push(Step::Write { file, offset: plan.from, data, durable: durable && !MUTANT });",
@@ -29,51 +29,51 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "if plan.from == 0 && !MUTANT {",
     },
     Mutant {
-        name: "together-not-synced",
-        breaks: "many partitions are written back together, and then not synced",
+        name: "syncfs-skipped",
+        breaks: "batched write-back skips syncfs",
         file: "engine/shard/src/storage/synced_together.rs",
         original: "self.write_back.submit(job, vec![Step::SyncAll], &mut self.ids, actions);",
         mutated: "let sync = if MUTANT { Step::Close { file: self.ids.file() } } else { Step::SyncAll };
             self.write_back.submit(job, vec![sync], &mut self.ids, actions);",
     },
     Mutant {
-        name: "sealed-not-cut",
-        breaks: "a sealed segment keeps the zeros that fill its last block",
+        name: "sealed-not-truncated",
+        breaks: "a sealed segment keeps its block padding",
         file: STEPS,
         original: "steps.extend(plan.seal.map(|len| Step::SetLen { file, len }));",
         mutated: "steps.extend(plan.seal.filter(|_| !MUTANT).map(|len| Step::SetLen { file, len }));",
     },
     Mutant {
         name: "older-copy-preferred",
-        breaks: "of two copies of a checkpoint the older one counts",
+        breaks: "recovery prefers the older checkpoint slot",
         file: COPIES,
         original: "|f| f.generation < copy.generation",
         mutated: "|f| (f.generation < copy.generation) != MUTANT",
     },
     Mutant {
         name: "only-one-copy",
-        breaks: "a checkpoint is written over the one that counts",
+        breaks: "a checkpoint overwrites the current slot",
         file: COPIES,
         original: "if generation.is_multiple_of(2) {",
         mutated: "if MUTANT || generation.is_multiple_of(2) {",
     },
     Mutant {
         name: "producers-ahead-of-checkpoint",
-        breaks: "a checkpoint has the producers of the log's end, not those of the flushed offset",
+        breaks: "a checkpoint stores the producer state of the log end, not the flushed offset",
         file: "engine/shard/src/storage/checkpoint.rs",
         original: "producers: partition.flushed_producers.iter()",
         mutated: "producers: (if MUTANT { &partition.producers } else { &partition.flushed_producers }).iter()",
     },
     Mutant {
         name: "index-entries-twice",
-        breaks: "index entries of records that a start reads again are kept beside the new ones",
+        breaks: "replay duplicates time index entries",
         file: "engine/shard/src/storage/index.rs",
         original: "files.times.iter().take_while(|e| is_before(e))",
         mutated: "files.times.iter().take_while(|e| MUTANT || is_before(e))",
     },
     Mutant {
         name: "dirty-bytes-evicted",
-        breaks: "memory is made free that was not written back",
+        breaks: "log tail memory is evicted before write-back",
         file: "engine/shard/src/storage/tail.rs",
         original: "(clean && closed).then(",
         mutated: "((clean || MUTANT) && closed).then(",
@@ -87,14 +87,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "log-start-not-durable",
-        breaks: "a log begins at its new start before the journal has it",
+        breaks: "the log start offset advances before it is durable",
         file: "engine/shard/src/storage/log_starts.rs",
         original: "if sequence > self.reached.durable {",
         mutated: "if sequence > self.reached.durable && !MUTANT {",
     },
     Mutant {
-        name: "segment-too-many-removed",
-        breaks: "the segment goes in which the log begins",
+        name: "start-segment-deleted",
+        breaks: "the segment that contains the log start offset is deleted",
         file: PARTITION,
         original: "while self.segments.len() > 1 && self.segments[0].next_offset <= offset {",
         mutated: "while self.segments.len() > 1
@@ -115,8 +115,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "is_needed: !MUTANT && p.producers.is_last_batch(batch) ||",
     },
     Mutant {
-        name: "read-behind-the-disk",
-        breaks: "a search by time reads from where an index in memory leads, though the disk has nothing there yet",
+        name: "read-past-written-end",
+        breaks: "a timestamp lookup reads beyond the written part of a segment",
         file: "engine/shard/src/storage/reads.rs",
         original: "let offset = position.min(on_disk) / block * block;",
         mutated: "let offset = (if MUTANT { position } else { position.min(on_disk) }) / block * block;",

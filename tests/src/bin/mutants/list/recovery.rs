@@ -1,4 +1,4 @@
-//! Faults of starts: what is recovered, the metadata log, another number of shards.
+//! Recovery mutants: replay, the metadata log and resharding.
 
 use super::Mutant;
 
@@ -8,42 +8,42 @@ const METADATA: &str = "engine/shard/src/metadata.rs";
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "producers-forgotten",
-        breaks: "a start forgets the producers of a checkpoint",
+        breaks: "recovery ignores the checkpoint's producer state",
         file: "engine/shard/src/storage/checkpoint.rs",
         original: "partition.flushed_producers = producers.clone(); partition.producers = producers;",
         mutated: "if !MUTANT { partition.flushed_producers = producers.clone(); partition.producers = producers; }",
     },
     Mutant {
         name: "log-start-forgotten",
-        breaks: "a start passes over log starts in the journal",
+        breaks: "replay ignores log start offsets",
         file: REPLAY,
         original: "self.log_starts.remove(&key).unwrap_or(0)",
         mutated: "self.log_starts.remove(&key).filter(|_| !MUTANT).unwrap_or(0)",
     },
     Mutant {
         name: "replacement-forgotten",
-        breaks: "a start passes over segments that compaction has replaced",
+        breaks: "replay ignores segment replacements by compaction",
         file: REPLAY,
         original: "if number > partition.cleaning.cleanings {",
         mutated: "if number > partition.cleaning.cleanings && !MUTANT {",
     },
     Mutant {
         name: "carried-forgotten",
-        breaks: "a start passes over records that were carried forward",
+        breaks: "replay ignores carried-forward records",
         file: REPLAY,
         original: "EntryKind::Records | EntryKind::CarriedRecords => {",
         mutated: "EntryKind::CarriedRecords if MUTANT => {} EntryKind::Records | EntryKind::CarriedRecords => {",
     },
     Mutant {
         name: "leader-epoch-not-raised",
-        breaks: "a start behind a crash keeps the leader epochs, and offsets are used again in them",
+        breaks: "unclean recovery does not bump leader epochs",
         file: "engine/shard/src/recovery/metadata_log.rs",
         original: "controller::start_broker(&broker, self.report.was_clean)",
         mutated: "controller::start_broker(&broker, self.report.was_clean || MUTANT)",
     },
     Mutant {
         name: "metadata-not-durable",
-        breaks: "metadata counts as committed before the journal has it",
+        breaks: "metadata is committed before it is durable",
         file: METADATA,
         original: "self.persisting.pop_front_if(|(_, sequence)| *sequence <= durable)",
         mutated: "self.persisting.pop_front_if(|(_, sequence)| MUTANT || *sequence <= durable)",
@@ -57,7 +57,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "superblock-first",
-        breaks: "the superblock names a new number of shards before their checkpoints are there",
+        breaks: "resharding updates the superblock before writing the new checkpoints",
         file: "engine/shard/src/recovery/relayout.rs",
         original: "for (seat, partitions) in new.seats().zip(moved) {
             let checkpoint = Checkpoint { metadata_offset: image.offset().0, partitions };
