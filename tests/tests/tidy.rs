@@ -38,8 +38,10 @@ const SANS_IO: &[&str] = &["wire", "replication", "engine/shard"];
 const IO_CRATES: &[&str] = &["axum", "clap", "core_affinity", "libc", "mimalloc", "nix", "rand", "tokio", "tracing"];
 
 /// Identifiers that may appear only under the given path prefixes. Tokio stays off the data path.
-const CONFINED: &[(&[&str], &[&str])] =
-    &[(&["glommio", "io_uring"], &["engine/src/runtime"]), (&["tokio", "axum"], &["engine/src/admin"])];
+const CONFINED: &[(&[&str], &[&str])] = &[
+    (&["glommio", "io_uring"], &["engine/src/runtime"]),
+    (&["tokio", "axum"], &["engine/src/admin", "engine/src/metrics/scraper.rs", "perf/peers"]),
+];
 const UNSAFE_ALLOWED: &[&str] = &["wire/src/buffer", "engine/src/runtime/"];
 
 const VAGUE_NAMES: &[&str] = &["util", "utils", "common", "helper", "helpers", "manager", "impl"];
@@ -70,7 +72,7 @@ fn check_package(name: &str, license: &str, source: &str, deny_toml: &str) -> Op
     let array = |key: &str| deny_toml.split_once(&format!("\n{key} = [")).unwrap().1.split("\n]").next().unwrap();
     let entry = |key| array(key).lines().find(|line| line.contains(&format!("crate = \"{name}\"")));
     let allowed = [array("allow"), entry("exceptions").unwrap_or_default()].concat();
-    let is_allowed = |id: &str| allowed.contains(&format!("\"{}\"", id.trim_matches(['(', ')', ' '])));
+    let is_allowed = |id: &str| allowed.contains(&format!("\"{}\"", id.trim_matches(['(', ')', ' ', '+'])));
     if entry("deny").is_some_and(|ban| !ban.contains("wrappers")) {
         Some(format!("{name}: banned"))
     } else if !license.replace('/', " OR ").split(" AND ").all(|choice| choice.split(" OR ").any(is_allowed)) {

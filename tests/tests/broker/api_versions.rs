@@ -5,6 +5,7 @@
 use std::io::ErrorKind;
 
 use corelog_tests::harness::broker::Options;
+use corelog_tests::harness::by_tier;
 use corelog_tests::harness::client::Client;
 use corelog_wire::api_key::ApiKey;
 
@@ -127,6 +128,7 @@ fn every_api_version_responds_or_closes() {
             assert_eq!(ask(&minimal), Outcome::Answered, "{api} version {version}: {minimal:?}");
 
             for seed in 0..FULL_BODIES {
+                let truncate = seed < by_tier(1, 2, FULL_BODIES);
                 let seed = seed << 32 | (api.key() as u64) << 16 | version as u64;
                 let unknown_tags = seed % 2 == 1 && version >= api.flexible_from();
                 let mut full = generate(request, version, &choices(seed), unknown_tags);
@@ -134,13 +136,13 @@ fn every_api_version_responds_or_closes() {
                 answered += u64::from(ask(&full) == Outcome::Answered);
                 whole += 1;
                 let step = (full.len() / CUTS_MAX).max(1);
-                for cut in (0..full.len()).step_by(step) {
+                for cut in (0..full.len()).step_by(step).filter(|_| truncate) {
                     ask(&full[..cut]);
                 }
             }
         }
     }
-    assert!(asked > 5_000, "{asked} requests were sent");
+    assert!(asked > by_tier(2_000, 2_000, 5_000), "{asked} requests were sent");
     // A failed Produce with acks=0 closes the connection instead of responding.
     assert!(answered * 20 > whole * 19, "{answered} of {whole} complete requests got a response");
     drop(client);

@@ -30,7 +30,12 @@ const SERVED_MAX: Duration = Duration::from_secs(20);
 /// Options with the minimum memory budget.
 fn options(cores: u32) -> Options {
     let memory = format!("{}M", MEMORY_MIB * cores);
-    Options::new().cores(cores).argument("--memory").argument(&memory).environment("RUST_LOG", "info")
+    Options::new()
+        .cores(cores)
+        .argument("--memory")
+        .argument(&memory)
+        .set("corelog.journal.file.bytes", "16777216")
+        .environment("RUST_LOG", "info")
 }
 
 fn start(cores: u32) -> Broker {

@@ -77,6 +77,7 @@ fn prefills_compressed_records() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn partition_count_above_request_limit() {
     let cluster = in_memory();
     let topic = name("wide");

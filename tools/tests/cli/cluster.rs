@@ -38,7 +38,8 @@ impl Cluster {
     /// Always starts a child process, for tests that control the broker.
     pub(crate) fn spawn(more: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let broker = Broker::start_on(2, &folder.path().join("data"), more);
+        let arguments = [&["--set", "group.initial.rebalance.delay.ms=500"], more].concat();
+        let broker = Broker::start_on(2, &folder.path().join("data"), &arguments);
         Self { bootstrap: broker.address().to_owned(), broker: Some((broker, folder)) }
     }
 

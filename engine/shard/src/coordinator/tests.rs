@@ -36,10 +36,10 @@ use crate::server::testing::{Host, batch, decode, on_shard};
 use crate::shard::Event;
 use crate::types::ConnectionId;
 
-mod helpers;
+mod fixtures;
 mod offset_removal;
 
-use helpers::*;
+use fixtures::*;
 
 #[test]
 fn find_coordinator_creates_offsets_topic() {

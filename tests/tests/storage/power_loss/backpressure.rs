@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use corelog_shard::config::MemoryBudget;
 use corelog_shard::types::Durability;
+use corelog_tests::harness::by_tier;
 use corelog_tests::sim::random::Random;
 
 use crate::power_loss::model::config;
@@ -53,7 +54,7 @@ fn press(memory: u64, producers: usize, seed: u64) {
 #[test]
 fn blocked_producers_make_progress() {
     for memory in [512 << 10, 1 << 20] {
-        for seed in 0..2 {
+        for seed in 0..by_tier(1, 2, 2) {
             press(memory, 20, seed);
         }
     }

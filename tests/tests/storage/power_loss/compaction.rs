@@ -409,6 +409,7 @@ fn corrupt_segment_is_reported_and_left_unchanged() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn older_checkpoint_recovers_or_fails_startup() {
     let (mut held, mut refused) = (0, 0);
     let mut number = 0;

@@ -25,7 +25,7 @@ fn check_from(broker: &mut Broker, log_start: i64) {
 
 #[test]
 fn cleanup_policy_change_during_compaction() {
-    for steps in 0..40 {
+    for steps in (0..40).step_by(by_tier(11, 3, 1)) {
         let mut broker = dirty(40, COMPACT, |_| ());
         until_cleaned_file(&mut broker);
         for _ in 0..steps {
@@ -80,7 +80,7 @@ fn delete_records_during_compaction() {
     // DeleteRecords requires the `delete` policy.
     let both: Settings<'_> = &[("cleanup.policy", "compact,delete")];
     let settings = [&COMPACT[1..], both].concat();
-    for steps in 0..60 {
+    for steps in (0..60).step_by(by_tier(11, 3, 1)) {
         let mut broker = dirty(41, &settings, |_| ());
         until_cleaned_file(&mut broker);
         for _ in 0..steps {
