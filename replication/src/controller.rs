@@ -1,10 +1,10 @@
-//! The controller's decisions: what a request makes of the image. Pure: an image in, records or a refusal out.
+//! Controller logic: pure functions that validate a request against the metadata image and return records to propose.
 //!
-//! Decide on an image that has applied everything committed ([`crate::quorum::Quorum::caught_up`]) and everything proposed
-//! that a request may build on. Proposals decided on the same image, as those of one request are, may still contradict each
-//! other; applying refuses the later one, and [`Rejection::from`] turns that into the answer.
+//! The image must reflect all committed entries ([`crate::quorum::Quorum::caught_up`]) and any proposals the request
+//! depends on. Proposals validated against the same image can still conflict; replay then rejects the later one.
 //!
-//! This file is the one place where this crate's errors become Kafka's codes.
+//! Errors are mapped to Kafka error codes by the `From` impls of [`Rejection`]. Messages keep the key terms and
+//! capitalisation of Kafka's, because scripts match on them.
 
 mod alter_client_quotas;
 mod alter_configs;
@@ -25,8 +25,8 @@ pub use self::alter_client_quotas::{
     QuotaFilter, QuotaMatch, REQUEST_PERCENTAGE, alter_client_quotas, quota_entity, quota_entity_parts,
 };
 pub use self::alter_configs::{
-    AlteredBrokerConfigs, AlteredConfigs, ConfigChange, ConfigOperation, ConfigRules, alter_broker_configs,
-    alter_resource_configs, alter_topic_configs,
+    AlteredBrokerConfigs, AlteredConfigs, ConfigChange, ConfigOperation, ConfigRules, InvalidConfig,
+    alter_broker_configs, alter_resource_configs, alter_topic_configs,
 };
 pub use self::create_partitions::{MorePartitions, PartitionsResult, create_partitions};
 pub use self::create_topics::{
@@ -39,21 +39,26 @@ use crate::metadata::topic_name::TopicNameError;
 use crate::metadata::{ApplyError, BrokerImage, MetadataImage, MetadataRecord};
 use crate::quorum::ProposeError;
 
-/// How many producer ids a broker takes at a time, as Kafka does it.
+/// Number of producer ids allocated to a broker at a time, as in Kafka.
 pub const PRODUCER_ID_BLOCK_LENGTH: u32 = 1000;
 
-/// A refusal, in Kafka's terms.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// An error to return to the client.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct Rejection {
-    /// The code.
+    /// The Kafka error code.
     pub code: ErrorCode,
-    /// What a person wants to know.
+    /// The response's error message.
     pub message: String,
 }
 
 impl Rejection {
     fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
+    }
+
+    fn unknown_topic(name: &str) -> Self {
+        Self::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("The topic '{name}' does not exist."))
     }
 }
 
@@ -66,7 +71,7 @@ impl From<&ApplyError> for Rejection {
             ApplyError::UnknownTopicId(_) => ErrorCode::UNKNOWN_TOPIC_ID,
             ApplyError::UnknownBroker(_) => ErrorCode::BROKER_ID_NOT_REGISTERED,
             ApplyError::StaleIncarnation(_) => ErrorCode::STALE_BROKER_EPOCH,
-            // The client asks again and gets the next block.
+            // Retriable: the retry allocates the next block.
             ApplyError::ProducerIdsTaken => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
             ApplyError::EpochExhausted(..) | ApplyError::Malformed(_) => ErrorCode::UNKNOWN_SERVER_ERROR,
         };
@@ -97,7 +102,7 @@ impl From<EncodeError> for Rejection {
     }
 }
 
-/// A topic as a request names it (DeleteTopics from version 6 may use either).
+/// A topic name or id. DeleteTopics v6+ accepts either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TopicRef<'a> {
     /// By name.
@@ -106,37 +111,38 @@ pub enum TopicRef<'a> {
     Id(TopicId),
 }
 
-/// Deletes a topic.
+/// Returns the records that delete a topic.
 ///
 /// # Errors
-/// UNKNOWN_TOPIC_OR_PARTITION for a name, UNKNOWN_TOPIC_ID for an id that the image does not have.
+/// UNKNOWN_TOPIC_OR_PARTITION for an unknown name, UNKNOWN_TOPIC_ID for an unknown id.
 pub fn delete_topic(image: &MetadataImage, topic: TopicRef<'_>) -> Result<Vec<MetadataRecord>, Rejection> {
     let found = match topic {
         TopicRef::Name(name) => image.topic_by_name(name).ok_or_else(|| {
-            Rejection::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("there is no topic '{name}'"))
+            Rejection::new(
+                ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
+                format!("This server does not host this topic-partition: topic '{name}' does not exist."),
+            )
         })?,
-        TopicRef::Id(id) => image
-            .topic_by_id(id)
-            .ok_or_else(|| Rejection::new(ErrorCode::UNKNOWN_TOPIC_ID, format!("there is no topic with id {id}")))?,
+        TopicRef::Id(id) => image.topic_by_id(id).ok_or_else(|| Rejection::from(&ApplyError::UnknownTopicId(id)))?,
     };
     Ok(vec![MetadataRecord::RemoveTopic { topic_id: found.id() }])
 }
 
-/// A block of producer ids and the records that make it a broker's own once they have committed.
+/// A block of producer ids and the records that reserve it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerIdAllocation {
-    /// To be proposed. No id may be used before they have committed and applied.
+    /// The records to propose. The ids must not be used until these are committed and applied.
     pub records: Vec<MetadataRecord>,
     /// The first id.
     pub first: ProducerId,
-    /// How many there are.
+    /// The number of ids.
     pub length: u32,
 }
 
-/// Cuts the next block of producer ids off for a broker (AllocateProducerIds, KIP-730).
+/// Allocates the next block of producer ids to a broker (KIP-730).
 ///
 /// # Errors
-/// BROKER_ID_NOT_REGISTERED, or UNKNOWN_SERVER_ERROR when all 2^63 ids are given out.
+/// BROKER_ID_NOT_REGISTERED, or UNKNOWN_SERVER_ERROR if the id space is exhausted.
 ///
 /// # Panics
 /// If `length` is 0.
@@ -145,20 +151,20 @@ pub fn allocate_producer_ids(
     broker_id: BrokerId,
     length: u32,
 ) -> Result<ProducerIdAllocation, Rejection> {
-    assert!(length > 0, "a block has an id");
+    assert!(length > 0, "empty producer id block");
     if !image.brokers().contains_key(&broker_id) {
         return Err(Rejection::from(&ApplyError::UnknownBroker(broker_id)));
     }
     let first = image.next_producer_id();
     let Some(next) = first.0.checked_add(i64::from(length)).map(ProducerId) else {
-        return Err(Rejection::new(ErrorCode::UNKNOWN_SERVER_ERROR, "all producer ids are given out"));
+        return Err(Rejection::new(ErrorCode::UNKNOWN_SERVER_ERROR, "Exhausted all producerIds."));
     };
     let record = MetadataRecord::ProducerIdBlock { broker_id, first_producer_id: first, next_producer_id: next };
     Ok(ProducerIdAllocation { records: vec![record], first, length })
 }
 
-/// What a broker's start puts on record: the broker as it is now and, if its last stop was not clean, a higher leader
-/// epoch for every partition that it leads. The broker appends nothing before this has committed.
+/// Returns the records that register a broker and, after an unclean shutdown, bump the leader epoch of every partition
+/// it leads. The broker must not append until they are committed.
 #[must_use]
 pub fn start_broker(broker: &BrokerImage, stopped_clean: bool) -> Vec<MetadataRecord> {
     let mut records = vec![MetadataRecord::RegisterBroker {

@@ -1,7 +1,6 @@
-//! The numbers of Kafka's replication protocol, each a type of its own so that no two kinds can be mixed up.
+//! Newtypes for ids, epochs and offsets.
 //!
-//! Wrapped values are what goes over the wire. Kafka uses -1 for "none" in several of them; here absence is an
-//! `Option`, and a value that was parsed is not negative unless its type says so.
+//! Kafka's -1 sentinel is represented as `None`, so validated values are non-negative.
 
 use core::fmt;
 
@@ -22,44 +21,44 @@ macro_rules! number {
 }
 
 number!(
-    /// A broker, Kafka's `node.id`: 0 or above.
+    /// A broker's `node.id`.
     BrokerId(i32)
 );
 number!(
-    /// How often the leadership of a partition has changed hands or was taken up again after an unclean start (KIP-101).
+    /// A partition's leader epoch, bumped on each leader change and after an unclean shutdown (KIP-101).
     LeaderEpoch(i32)
 );
 number!(
-    /// How often anything about a partition's replicas has changed (KIP-497); grows with every leader epoch too.
+    /// A partition's metadata version, bumped on each replica or leader epoch change (KIP-497).
     PartitionEpoch(i32)
 );
 number!(
-    /// The index of a partition inside its topic, counted from 0 without holes.
+    /// The zero-based index of a partition in its topic.
     PartitionIndex(i32)
 );
 number!(
-    /// An idempotent producer's identity, never given out twice (KIP-98).
+    /// An idempotent producer's id. Never reused (KIP-98).
     ProducerId(i64)
 );
 number!(
-    /// The position of an entry in the metadata log: the raft index. The first entry has 1; 0 is "nothing applied".
+    /// The Raft index of a metadata log entry. Starts at 1; 0 means that nothing was applied.
     MetadataOffset(u64)
 );
 number!(
-    /// One run of a broker's process: a later start has a higher number.
+    /// A counter that increases with each broker restart.
     Incarnation(u64)
 );
 
 impl MetadataOffset {
-    /// The offset of the entry behind this one.
+    /// Returns the next offset.
     #[must_use]
     pub fn next(self) -> Self {
-        Self(self.0.checked_add(1).expect("2^64 metadata entries are out of reach"))
+        Self(self.0.checked_add(1).expect("metadata offset overflow"))
     }
 }
 
 impl LeaderEpoch {
-    /// The next leader epoch; `None` after 2^31 - 1 of them.
+    /// Returns the next epoch, or `None` on overflow.
     #[must_use]
     pub fn next(self) -> Option<Self> {
         self.0.checked_add(1).map(Self)
@@ -67,7 +66,7 @@ impl LeaderEpoch {
 }
 
 impl PartitionEpoch {
-    /// The next partition epoch; `None` after 2^31 - 1 of them.
+    /// Returns the next epoch, or `None` on overflow.
     #[must_use]
     pub fn next(self) -> Option<Self> {
         self.0.checked_add(1).map(Self)

@@ -1,8 +1,7 @@
-//! Pure decisions about copies: the metadata quorum, the image that replaying its log gives, the controller.
+//! Cluster metadata: the Raft quorum, the metadata image and the controller.
 //!
-//! Nothing here reads a clock, a file or a random source: whoever calls passes seeds and identifiers in, persists what
-//! [`quorum::Quorum::poll_ready`] hands out and says when that is on stable storage. The invariants stand in the
-//! crate's README.
+//! This crate is sans-I/O and deterministic. The caller supplies seeds and ids, persists the output of
+//! [`quorum::Quorum::poll_ready`] and reports when it is durable. See the README for the invariants.
 
 #![no_std]
 #![forbid(unsafe_code)]

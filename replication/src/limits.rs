@@ -1,28 +1,27 @@
-//! Every bound of this crate. Reaching one is an error for whoever asked, never growth.
+//! Size and count limits for metadata.
 
-/// The longest topic name, in bytes: Kafka appends `-` and the partition's index to it for a folder of at most 255.
+/// Maximum topic name length. `<topic>-<partition>` must fit in a 255-byte directory name.
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;
 
-/// New partitions in one CreateTopics or CreatePartitions request, over all its topics (Kafka's controller has the same
-/// bound).
+/// Maximum new partitions per CreateTopics or CreatePartitions request, as in Kafka.
 pub const PARTITIONS_PER_REQUEST_MAX: usize = 10_000;
 
-/// Partitions of one topic, however they came about. Changing a topic copies them.
+/// Maximum partitions per topic. Bounds the cost of copy-on-write updates.
 pub const PARTITIONS_PER_TOPIC_MAX: usize = 100_000;
 
-/// Replicas of one partition.
+/// Maximum replication factor.
 pub const REPLICAS_PER_PARTITION_MAX: usize = 15;
 
-/// The longest string (name, key, value, host) in a record, in bytes; the wire's own bound for a short string.
+/// Maximum length of a string in a record, the same as in the wire protocol.
 pub const STRING_BYTES_MAX: usize = i16::MAX as usize;
 
-/// One entry of the metadata log: an encoded batch of records.
+/// Maximum encoded size of a log entry.
 pub const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// Records in one entry. An encoded record takes six bytes at least; this is far below what fits.
+/// Maximum records per log entry.
 pub const RECORDS_PER_ENTRY_MAX: usize = 16_384;
 
-/// Proposed and not yet committed bytes; more is refused until some of them commit.
+/// Maximum size of uncommitted proposals. Further proposals are rejected.
 pub const UNCOMMITTED_BYTES_MAX: usize = 16 << 20;
 
 /// Entries of the log after which a snapshot is due.
@@ -31,20 +30,19 @@ pub const SNAPSHOT_AFTER_ENTRIES: usize = 20_000;
 /// Bytes of the log after which a snapshot is due.
 pub const SNAPSHOT_AFTER_BYTES: usize = 8 << 20;
 
-/// How often a source of topic ids may in a row give one that is reserved or taken before it counts as broken.
+/// Maximum attempts to generate a topic id that is neither reserved nor in use.
 pub const TOPIC_ID_DRAWS_MAX: usize = 16;
 
-/// No offset and no term of the metadata log comes further; both count up from 1.
+/// Maximum valid log offset or term.
 pub const LOG_NUMBER_MAX: u64 = 1 << 62;
 
-/// Entities with client quotas.
+/// Maximum number of client quota entities.
 pub const QUOTA_ENTITIES_MAX: usize = 10_000;
 
-/// Groups and subscriptions to metrics that have settings, together.
+/// Maximum combined number of group and client metrics config resources.
 pub const CONFIG_RESOURCES_MAX: usize = 10_000;
 
-/// What the settings of one group or subscription, or the limits of one entity, may take, in bytes. Snapshots repeat the name
-/// for each of them, and hold all of them in memory.
+/// Maximum size of one resource's configs or one entity's quotas. The name counts once per key, as in a snapshot.
 pub const NAMED_SETTINGS_BYTES_MAX: usize = 16 << 10;
 
 /// Bytes of an encoded partition besides its replicas: index, leader, two epochs, count.
@@ -54,5 +52,6 @@ const _: () = assert!(
     PARTITIONS_PER_REQUEST_MAX * (PARTITION_BYTES + 4 * REPLICAS_PER_PARTITION_MAX) + 1024 <= ENTRY_BYTES_MAX,
     "the largest topic fits into one entry"
 );
-const _: () = assert!(PARTITIONS_PER_REQUEST_MAX <= PARTITIONS_PER_TOPIC_MAX, "what one request creates is a topic");
+const _: () =
+    assert!(PARTITIONS_PER_REQUEST_MAX <= PARTITIONS_PER_TOPIC_MAX, "a request must not exceed the topic limit");
 const _: () = assert!(ENTRY_BYTES_MAX <= UNCOMMITTED_BYTES_MAX, "the largest entry can be proposed");

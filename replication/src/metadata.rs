@@ -1,6 +1,6 @@
-//! Metadata as a state machine: [`record`]s in, an [`image`] that replaying them gives, the [`delta`] of each batch.
+//! The metadata state machine: replaying [`record`]s updates the [`image`] and yields a [`delta`] per entry.
 //!
-//! Replay is deterministic: the same records in the same order give the same image and the same refusals everywhere.
+//! Replay is deterministic: the same log produces the same image and the same errors on every node.
 
 pub mod delta;
 pub mod encoding;

@@ -1,22 +1,21 @@
-//! Which brokers get the replicas of a new topic.
+//! Round-robin replica placement.
 //!
-//! Replica j of partition i lies on broker (start + i + j) mod n of the brokers in the order of their ids: leaders and
-//! replicas are spread evenly, and no partition has two replicas on one broker. Topics start at different brokers.
+//! Replica j of partition i is placed on broker (start + i + j) mod n, with brokers sorted by id. This spreads leaders
+//! and replicas evenly and keeps a partition's replicas on distinct brokers.
 
 use alloc::vec::Vec;
 
 use crate::ids::BrokerId;
 
-/// Places `partitions` partitions with `replication_factor` replicas each; the first of a partition's brokers is its
-/// preferred leader. `start` is any number that differs from topic to topic.
+/// Returns the replicas of each partition, preferred leader first. `start` should vary between topics.
 ///
 /// # Panics
 /// If the replication factor is 0 or above the number of brokers.
 #[must_use]
 pub fn place(brokers: &[BrokerId], start: u64, partitions: usize, replication_factor: usize) -> Vec<Vec<BrokerId>> {
-    assert!(replication_factor > 0, "a partition has a replica");
-    assert!(replication_factor <= brokers.len(), "each replica lies on a broker of its own");
-    let first = usize::try_from(start % brokers.len() as u64).expect("it is below a length");
+    assert!(replication_factor > 0, "replication factor must be positive");
+    assert!(replication_factor <= brokers.len(), "replication factor exceeds broker count");
+    let first = usize::try_from(start % brokers.len() as u64).expect("index fits in usize");
     let broker_at = |step: usize| brokers[(first + step) % brokers.len()];
     (0..partitions)
         .map(|partition| (0..replication_factor).map(|replica| broker_at(partition + replica)).collect())
@@ -31,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn goes_round_from_the_start() {
+    fn places_round_robin() {
         let brokers = [BrokerId(1), BrokerId(4), BrokerId(7)];
         let placed = place(&brokers, 5, 3, 2);
         assert_eq!(

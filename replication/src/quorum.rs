@@ -1,18 +1,16 @@
-//! The metadata log's consensus: the `raft` crate without its clock, its disk and its network.
+//! The metadata quorum: a sans-I/O wrapper around the `raft` crate.
 //!
-//! For now a quorum of one. It runs the same path as a larger one: propose, persist, commit, apply; nothing is committed
-//! because the node is alone, but because a majority (itself) has it on stable storage.
+//! Only single-node quorums are supported so far, but they follow the full Raft path: propose, persist, commit, apply.
 //!
 //! Invariants:
-//! - An entry commits only after the [`Ready`] that holds it was reported by [`Quorum::persisted`]. So whatever
-//!   [`Quorum::take_committed`] gives out survives every crash.
-//! - Readies are persisted in the order of their numbers, and of one Ready the hard state no later than the entries.
-//! - A start takes a new term, so entries of different runs are never mixed up.
-//! - Bytes that the caller persists are ours ([`persisted`]); protobuf reads nothing that comes from outside.
+//! - An entry commits only after its [`Ready`] is reported to [`Quorum::persisted`], so committed entries survive a
+//!   crash.
+//! - The caller persists each `Ready` in order, and its hard state no later than its entries.
+//! - Every restart begins a new term.
+//! - Stored bytes use the [`persisted`] format. Protobuf never decodes external input.
 //!
-//! How to drive it, once per turn and after any number of calls of [`Quorum::propose`], [`Quorum::tick`] and
-//! [`Quorum::persisted`]: persist everything that [`Quorum::poll_ready`] gives until it gives nothing, then apply what
-//! [`Quorum::take_committed`] gives. Proposals of one turn leave together in one Ready.
+//! In each event loop iteration, drain [`Quorum::poll_ready`] and persist the results, then apply
+//! [`Quorum::take_committed`]. Proposals from one iteration are batched into one `Ready`.
 
 mod log;
 pub mod persisted;
@@ -34,20 +32,20 @@ use crate::metadata::record::MetadataRecord;
 
 /// Ticks between a leader's heartbeats.
 const HEARTBEAT_TICKS: usize = 2;
-/// Ticks without a leader after which a node stands for election, at least; up to twice as many, by the seed.
+/// Minimum election timeout in ticks. The seed adds jitter of up to the same amount.
 const ELECTION_TICKS_MIN: usize = 10;
-/// Committed bytes that raft hands over in one go.
+/// Maximum committed bytes per Raft `Ready`.
 const COMMITTED_BYTES_PER_STEP: u64 = 4 << 20;
 
-/// Names a proposal of this run until it commits. Numbers begin at 1 with every run.
+/// Identifies a pending proposal. Restarts at 1 with each process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProposalId(pub u64);
 
-/// Names a [`Ready`] of this run; later ones have higher numbers.
+/// The sequence number of a [`Ready`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadyNumber(pub u64);
 
-/// Where in the log a snapshot stands: it holds all entries up to and with this one.
+/// The position of the last entry included in a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// The last entry's offset.
@@ -56,130 +54,85 @@ pub struct SnapshotMeta {
     pub term: u64,
 }
 
-/// What stable storage held at start.
+/// Raft state read from disk at startup.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
-    /// The last hard state that was persisted; `None` only if nothing ever was.
+    /// The last persisted hard state, or `None` on first start.
     pub hard_state: Option<HardState>,
-    /// The log, in the order of offsets, without holes. It may begin before the snapshot's end: what the snapshot holds
-    /// is left out.
+    /// Contiguous log entries. Those covered by the snapshot are ignored.
     pub entries: Vec<LogEntry>,
-    /// Where the snapshot stands that the image was loaded from; the first entry that
-    /// [`Quorum::take_committed`] gives out is the one behind it.
+    /// The snapshot the image was loaded from. [`Quorum::take_committed`] resumes after it.
     pub snapshot: Option<SnapshotMeta>,
 }
 
-/// What must be on stable storage before the quorum goes on.
+/// State that the caller must persist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ready {
-    /// Its number, for [`Quorum::persisted`].
+    /// The number to pass to [`Quorum::persisted`].
     pub number: ReadyNumber,
-    /// Replaces the hard state persisted before, if there is one.
+    /// The new hard state, if it changed.
     pub hard_state: Option<HardState>,
-    /// To be appended to the log. If the first one's offset is already in the log, it and all behind it go first.
+    /// Entries to append, after truncating the log at the first one's offset.
     pub entries: Vec<LogEntry>,
 }
 
-/// An entry that a majority holds on stable storage. It will never change.
+/// An entry that is durable on a majority of voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// Its place in the log.
+    /// The log offset.
     pub offset: MetadataOffset,
     /// The term in which it was proposed.
     pub term: u64,
-    /// What to apply; empty for the entry with which a leader opens its term. Also that one is to be applied: it moves
-    /// the image's offset.
+    /// The records. Empty for a new leader's no-op entry, which must still be applied to advance the image's offset.
     pub records: Vec<MetadataRecord>,
-    /// The proposal that this run made of it.
+    /// The proposal id, if this process proposed the entry.
     pub proposal: Option<ProposalId>,
 }
 
-/// Why a proposal was not taken. Nothing of it is in the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The reason a proposal was not appended to the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum ProposeError {
-    /// Another node leads, or none; Kafka's NOT_CONTROLLER.
+    #[error("this node is not the active controller")]
     NotLeader,
-    /// More than [`limits::UNCOMMITTED_BYTES_MAX`] bytes wait for their commit. Try again when some have committed.
+    /// Retriable. See [`limits::UNCOMMITTED_BYTES_MAX`].
+    #[error("too many uncommitted metadata changes")]
     Overloaded,
-    /// The records are too much for one entry.
+    #[error("the metadata change is too large: {0}")]
     Unencodable(EncodeError),
 }
 
-impl fmt::Display for ProposeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NotLeader => f.write_str("this node does not lead the metadata quorum"),
-            Self::Overloaded => f.write_str("too many metadata changes wait for their commit"),
-            Self::Unencodable(why) => write!(f, "the metadata change is too large: {why}"),
-        }
-    }
-}
-
-impl core::error::Error for ProposeError {}
-
-/// Why a quorum cannot go on from what was recovered: acknowledged changes are missing or not what they were.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// An inconsistency in the recovered state, which indicates lost or corrupt metadata.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum RecoverError {
-    /// There is a log or a snapshot and no hard state.
+    #[error("the metadata log has entries but no hard state")]
     HardStateMissing,
-    /// The hard state is older than an entry or a snapshot.
-    HardStateStale {
-        /// The hard state's term.
-        term: u64,
-        /// The entry's or snapshot's term.
-        newer: u64,
-    },
-    /// The hard state says that more was committed than the log holds.
-    CommittedEntriesMissing {
-        /// Committed, by the hard state.
-        committed: MetadataOffset,
-        /// The last entry that is there.
-        last: MetadataOffset,
-    },
-    /// The entry at this offset is not there, although one behind it is.
+    #[error("the metadata hard state (term {term}) is older than the log (term {newer})")]
+    HardStateStale { term: u64, newer: u64 },
+    #[error("the metadata log ends at {last}, but was committed up to {committed}")]
+    CommittedEntriesMissing { committed: MetadataOffset, last: MetadataOffset },
+    #[error("metadata log entry {0} is missing")]
     Hole(MetadataOffset),
-    /// At this offset the term falls, or differs from the snapshot's.
+    #[error("metadata log entry {0} has an inconsistent term")]
     TermMismatch(MetadataOffset),
-    /// The records of the entry at this offset cannot be read.
+    #[error("cannot decode metadata log entry {0}: {1}")]
     Undecodable(MetadataOffset, DecodeError),
-    /// The hard state names another node, or none of this quorum.
+    #[error("the metadata hard state has a vote for unknown Raft node {0}")]
     ForeignVote(u64),
-    /// The hard state is of a term that no log comes to.
+    #[error("the metadata hard state term {0} is out of range")]
     TermOutOfRange(u64),
 }
-
-impl fmt::Display for RecoverError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::HardStateMissing => f.write_str("the metadata log has entries and no hard state"),
-            Self::HardStateStale { term, newer } => {
-                write!(f, "the metadata log's hard state is of term {term}, its content of term {newer}")
-            }
-            Self::CommittedEntriesMissing { committed, last } => {
-                write!(f, "the metadata log ends at {last}, but was committed up to {committed}")
-            }
-            Self::Hole(offset) => write!(f, "the metadata log has no entry {offset}"),
-            Self::TermMismatch(offset) => write!(f, "entry {offset} of the metadata log is of a wrong term"),
-            Self::Undecodable(offset, why) => write!(f, "entry {offset} of the metadata log: {why}"),
-            Self::ForeignVote(vote) => {
-                write!(f, "the metadata log's hard state votes for {vote}, no node of the quorum")
-            }
-            Self::TermOutOfRange(term) => write!(f, "the metadata log's hard state is of term {term}, which cannot be"),
-        }
-    }
-}
-
-impl core::error::Error for RecoverError {}
 
 /// A node of the metadata quorum.
 pub struct Quorum {
     raft: RawNode<Log>,
-    /// Proposals of this run by offset, until they commit.
+    /// Uncommitted local proposals, in offset order.
     proposals: VecDeque<Proposed>,
     last_proposal: u64,
-    /// Handed out by raft and not yet polled.
+    /// Produced by Raft but not yet polled.
     readies: VecDeque<Ready>,
-    /// Polled or about to be, and not yet persisted.
+    /// Produced by Raft but not yet reported as persisted.
     unpersisted: VecDeque<ReadyNumber>,
     /// The last number that was polled.
     polled: ReadyNumber,
@@ -194,11 +147,11 @@ struct Proposed {
 }
 
 impl Quorum {
-    /// Starts a node from what stable storage held and, since it is alone in its quorum, makes it stand for election.
-    /// Poll it next: its new term must be persisted before anything commits.
+    /// Restores the node and elects it leader. Call [`Quorum::poll_ready`] next: nothing commits until the new term is
+    /// persisted.
     ///
     /// # Errors
-    /// What shows that the log lost or changed something. Then nothing may be served from it.
+    /// If the recovered state is inconsistent. The broker must not start.
     ///
     /// # Panics
     /// If `node_id` is negative.
@@ -218,20 +171,19 @@ impl Quorum {
             hard_state_changed: false,
             committed: VecDeque::new(),
         };
-        quorum.raft.campaign().expect("a follower may stand for election");
-        assert!(quorum.is_leader(), "a node alone elects itself");
+        quorum.raft.campaign().expect("a follower can campaign");
+        assert!(quorum.is_leader(), "a single voter must win the election");
         Ok(quorum)
     }
 
-    /// Whether this node leads, so that proposals are taken. Its earlier entries may not all have been applied yet:
-    /// decide on an image only once [`Quorum::caught_up`] says so.
+    /// Returns whether this node is the leader. The image may be stale until [`Quorum::caught_up`].
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.raft.raft.state == StateRole::Leader
     }
 
-    /// Whether this node leads and everything that earlier leaders committed was given out by
-    /// [`Quorum::take_committed`].
+    /// Returns whether this node is the leader and [`Quorum::take_committed`] has returned all entries from earlier
+    /// terms.
     #[must_use]
     pub fn caught_up(&self) -> bool {
         self.is_leader() && self.committed.is_empty() && self.raft.raft.apply_to_current_term()
@@ -243,7 +195,7 @@ impl Quorum {
         self.raft.raft.term
     }
 
-    /// The last entry that was given out as committed, or that the snapshot at start held.
+    /// The offset of the last entry returned as committed, or of the initial snapshot.
     #[must_use]
     pub fn applied(&self) -> MetadataOffset {
         MetadataOffset(self.raft.raft.raft_log.applied)
@@ -255,18 +207,15 @@ impl Quorum {
         MetadataOffset(self.raft.raft.raft_log.last_index())
     }
 
-    /// Proposes a batch that applies as a whole or not at all. Poll afterwards.
+    /// Proposes an atomic batch of records.
     ///
-    /// Batches that were decided on the same image may contradict each other; then the later one is refused when it is
-    /// applied, and its proposer has to answer for it.
-    ///
-    /// # Errors
-    /// Why the log took nothing.
+    /// A batch that conflicts with an earlier one still commits, but is rejected when applied. The proposer must report
+    /// that error.
     ///
     /// # Panics
     /// If `records` is empty.
     pub fn propose(&mut self, records: &[MetadataRecord]) -> Result<ProposalId, ProposeError> {
-        assert!(!records.is_empty(), "a proposal without records changes nothing");
+        assert!(!records.is_empty(), "empty proposal");
         if !self.is_leader() {
             return Err(ProposeError::NotLeader);
         }
@@ -276,12 +225,12 @@ impl Quorum {
         self.last_proposal += 1;
         let id = ProposalId(self.last_proposal);
         let offset = self.raft.raft.raft_log.last_index();
-        assert!(self.proposals.back().is_none_or(|last| last.offset < offset), "each proposal is an entry of its own");
+        assert!(self.proposals.back().is_none_or(|last| last.offset < offset), "proposal offsets must increase");
         self.proposals.push_back(Proposed { offset, term: self.term(), id });
         Ok(id)
     }
 
-    /// What to persist next, in this order. Several may be on their way to the disk at once; poll until there is none.
+    /// Returns the next state to persist. Call until it returns `None`; several writes may be in flight.
     pub fn poll_ready(&mut self) -> Option<Ready> {
         if self.readies.is_empty() {
             self.step();
@@ -291,20 +240,20 @@ impl Quorum {
         Some(ready)
     }
 
-    /// The [`Ready`] with this number and all before it are on stable storage. Entries may commit by this: take them.
+    /// Reports that every [`Ready`] up to and including `number` is durable. This may commit entries.
     ///
     /// # Panics
-    /// If it was not polled, or was reported before.
+    /// If `number` was not polled or was already reported.
     pub fn persisted(&mut self, number: ReadyNumber) {
-        assert!(number <= self.polled, "what was not handed out cannot be persisted");
-        assert!(self.unpersisted.contains(&number), "a Ready is reported once");
+        assert!(number <= self.polled, "Ready was not polled");
+        assert!(self.unpersisted.contains(&number), "Ready was already reported");
         while self.unpersisted.front().is_some_and(|oldest| *oldest <= number) {
             self.unpersisted.pop_front();
         }
         self.raft.on_persist_ready(number.0);
     }
 
-    /// The entries that have become committed, in order, without holes, each once. Apply them all.
+    /// Returns the newly committed entries in order. The caller must apply all of them.
     pub fn take_committed(&mut self) -> Vec<Committed> {
         self.step();
         let Some(last) = self.committed.back() else { return Vec::new() };
@@ -313,35 +262,34 @@ impl Quorum {
         entries.into_iter().map(|entry| self.open(&entry)).collect()
     }
 
-    /// A fixed span of time has passed. Leaders and followers of a larger quorum need it; poll afterwards.
+    /// Advances Raft's election and heartbeat timers by one tick.
     pub fn tick(&mut self) {
         self.raft.tick();
     }
 
-    /// Whether the log has grown so much that a snapshot of the image is worth its cost.
+    /// Returns whether the log has reached a snapshot threshold.
     #[must_use]
     pub fn snapshot_due(&self) -> bool {
         let log = self.raft.store();
         log.entry_count() >= limits::SNAPSHOT_AFTER_ENTRIES || log.byte_count() >= limits::SNAPSHOT_AFTER_BYTES
     }
 
-    /// A snapshot of the image at this place of the log is on stable storage: the entries that it holds are forgotten
-    /// here and may go from the disk.
+    /// Discards the entries covered by a durable snapshot.
     ///
     /// # Panics
-    /// If the entry was not given out by [`Quorum::take_committed`] or was of another term.
+    /// If the snapshot's last entry was not applied or has a different term.
     pub fn compact(&mut self, snapshot: SnapshotMeta) {
-        assert!(snapshot.offset <= self.applied(), "a snapshot holds what was applied");
+        assert!(snapshot.offset <= self.applied(), "snapshot is ahead of the applied offset");
         self.raft.mut_store().compact(snapshot);
     }
 
-    /// Takes from raft what it has to hand over, until it has nothing more.
+    /// Drains Raft's pending output into `readies` and `committed`.
     fn step(&mut self) {
         while self.raft.has_ready() {
             let mut ready = self.raft.ready();
             assert!(
                 ready.messages().is_empty() && ready.persisted_messages().is_empty() && ready.snapshot().is_empty(),
-                "a quorum of one has nobody to talk to"
+                "a single-node quorum sends no messages"
             );
             let number = ReadyNumber(ready.number());
             let must_persist = ready.must_sync();
@@ -356,8 +304,8 @@ impl Quorum {
             self.raft.advance_append_async(ready);
 
             if must_persist {
-                // A commit offset alone is not worth a write: it goes along with the next one, and a start without it
-                // commits the same entries again.
+                // A change to only the commit offset is deferred to the next write. If it is lost, the same entries
+                // commit again after restart.
                 let changed = mem::take(&mut self.hard_state_changed);
                 let hard_state = changed.then(|| HardState::of(self.raft.store().hard_state()));
                 self.unpersisted.push_back(number);
@@ -368,10 +316,10 @@ impl Quorum {
         }
     }
 
-    /// An entry of the log as what it means.
+    /// Decodes a committed entry and matches it to its proposal.
     fn open(&mut self, entry: &Entry) -> Committed {
-        assert_eq!(entry.get_entry_type(), EntryType::EntryNormal, "the quorum's members do not change");
-        let records = decode_payload(&entry.data).expect("an entry was encoded here or read at start");
+        assert_eq!(entry.get_entry_type(), EntryType::EntryNormal, "membership changes are unsupported");
+        let records = decode_payload(&entry.data).expect("entries are validated on propose or recovery");
         let mut proposal = None;
         while let Some(oldest) = self.proposals.front().filter(|oldest| oldest.offset <= entry.index) {
             if oldest.offset == entry.index && oldest.term == entry.term {
@@ -401,8 +349,8 @@ fn raft_id(node_id: BrokerId) -> u64 {
 }
 
 fn config(raft_id: u64, seed: u64, applied: u64) -> Config {
-    // Raft draws the timeout from [min, max) with a generator of its own: a range of one leaves it no choice.
-    let spread = usize::try_from(seed % ELECTION_TICKS_MIN as u64).expect("it is below the minimum");
+    // Raft picks the timeout from [min, max) with its own RNG. A one-value range keeps it deterministic.
+    let spread = usize::try_from(seed % ELECTION_TICKS_MIN as u64).expect("jitter fits in usize");
     let election_ticks = ELECTION_TICKS_MIN + spread;
     Config {
         id: raft_id,
@@ -425,7 +373,7 @@ fn persisted_form(entry: &Entry) -> LogEntry {
 }
 
 fn decode_payload(payload: &Bytes) -> Result<Vec<MetadataRecord>, DecodeError> {
-    // The entry that opens a term is empty; a batch never is.
+    // Only a new leader's no-op entry has an empty payload.
     if payload.is_empty() { Ok(Vec::new()) } else { encoding::decode(payload) }
 }
 

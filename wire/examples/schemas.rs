@@ -1,7 +1,6 @@
-//! Prints every schema, a field per line, or writes random messages of every API and version into a folder.
-//! `tests/against_kafka/run` compares both with Kafka itself.
+//! Prints all schemas or generates random messages, for comparison with Kafka by `tests/against_kafka/run`.
 //!
-//! `schemas print` or `schemas generate FOLDER COUNT`.
+//! Usage: `schemas print` or `schemas generate DIR COUNT`.
 
 use std::path::Path;
 
@@ -50,15 +49,8 @@ fn print_fields(path: &str, fields: &[FieldSchema]) {
 fn generate_into(folder: &Path, count: u64) -> std::io::Result<()> {
     for (entry, version) in corelog_wire_testing::every_version() {
         for number in 0..count {
-            // A fixed sequence (splitmix64), so that a failure can be repeated.
-            let mut state = number;
-            let choices: Vec<u8> = std::iter::repeat_with(|| {
-                state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-                let mixed = (state ^ state >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-                (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb) as u8
-            })
-            .take(if number == 0 { 0 } else { 400 })
-            .collect();
+            let mut choices = vec![0; if number == 0 { 0 } else { 400 }];
+            fastrand::Rng::with_seed(number).fill(&mut choices);
             let bytes = corelog_wire_testing::generate(&entry, version, &choices, false);
             std::fs::write(folder.join(format!("{}-{version}-{number}", entry.name())), bytes)?;
         }
@@ -80,6 +72,6 @@ fn main() -> std::io::Result<()> {
             Ok(())
         }
         ["generate", folder, count] => generate_into(Path::new(folder), count.parse().map_err(std::io::Error::other)?),
-        _ => Err(std::io::Error::other("usage: schemas print | schemas generate FOLDER COUNT")),
+        _ => Err(std::io::Error::other("usage: schemas print | schemas generate DIR COUNT")),
     }
 }

@@ -1,8 +1,7 @@
-//! The APIs this broker has: key, name, versions.
+//! API keys and their supported version ranges, which match Kafka 4.4.
 //!
-//! Generated from [`crate::api_table`]. The ranges are those of Kafka 4.4. An API is an [`ApiKey`] once every one of its
-//! versions is served; until then, if its messages are here already, it is an [`UnservedApi`], which no header and no
-//! answer to ApiVersions can name.
+//! An [`ApiKey`] has a handler for all of its versions. An [`UnservedApi`] has only message definitions and is neither
+//! accepted nor advertised. Both are generated from [`crate::api_table`].
 
 use core::fmt;
 
@@ -14,7 +13,7 @@ macro_rules! api_keys {
         $name:ident = $key:literal, versions $min:literal - $max:literal, advertised from $advertised:literal,
             flexible $($flexible:literal)? $(+)? $($none:ident)?; $module:ident $request:ident $response:ident;
     )*) => {
-        /// An API of the protocol.
+        /// A supported Kafka API.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
         #[repr(i16)]
         pub enum ApiKey {
@@ -29,7 +28,7 @@ macro_rules! api_keys {
             /// Every API, ordered by key.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
-            /// The API with this number, if we have it.
+            /// Returns the API with this key, if supported.
             pub const fn from_key(key: i16) -> Option<Self> {
                 match key {
                     $($key => Some(Self::$name),)*
@@ -51,8 +50,8 @@ macro_rules! api_keys {
                 }
             }
 
-            /// The lowest version that ApiVersions names. It can be lower than what is served: librdkafka before 2.11.1
-            /// compresses with gzip, snappy and lz4 only if Produce is offered from version 0 (KAFKA-18659).
+            /// The lowest version advertised in ApiVersions. It can be below the supported range: librdkafka before
+            /// 2.11.1 enables gzip, snappy and lz4 only if Produce v0 is advertised (KAFKA-18659).
             pub const fn advertised_min(self) -> i16 {
                 match self {
                     $(Self::$name => $advertised,)*
@@ -71,7 +70,7 @@ macro_rules! api_keys {
     (@flexible none) => { i16::MAX };
 }
 
-/// An API whose messages this crate has, but which has no handler: for all who talk to the broker it does not exist.
+/// An API that has message definitions but no handler. Invisible to clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UnservedApi {
     key: i16,
@@ -80,7 +79,7 @@ pub struct UnservedApi {
     flexible_from: i16,
 }
 
-// Lines of the same form as those of `api_keys`, so that one can be moved there as it is.
+// Uses the same syntax as `api_keys!`, so entries can move between the tables.
 macro_rules! unserved_apis {
     ($(
         $(#[$meta:meta])*
@@ -121,7 +120,7 @@ impl UnservedApi {
         self.name
     }
 
-    /// The versions that its messages have, all of which are to be served.
+    /// The versions that have message definitions.
     pub const fn versions(self) -> VersionRange {
         self.versions
     }
@@ -158,13 +157,13 @@ impl ApiKey {
         version >= self.flexible_from()
     }
 
-    /// The version of the header in front of requests of this version, also for versions that are not served.
+    /// The request header version. Also valid for unsupported API versions.
     pub const fn request_header_version(self, version: i16) -> i16 {
         if self.is_flexible(version) { 2 } else { 1 }
     }
 
-    /// The version of the header in front of responses of this version. That of ApiVersions is never flexible: its
-    /// reader cannot know yet what the broker speaks (KIP-511).
+    /// The response header version. Always 0 for ApiVersions, because the client does not know the broker's versions
+    /// yet (KIP-511).
     pub const fn response_header_version(self, version: i16) -> i16 {
         if self.is_flexible(version) && !matches!(self, Self::ApiVersions) { 1 } else { 0 }
     }
@@ -201,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn an_api_without_a_handler_does_not_exist() {
+    fn unserved_apis_are_not_api_keys() {
         assert!(UnservedApi::ALL.is_sorted_by(|a, b| a.key() < b.key()));
         for api in UnservedApi::ALL {
             assert_eq!(ApiKey::from_key(api.key()), None, "{api:?}");

@@ -1,10 +1,9 @@
-//! Arrays of a message, without allocation in either direction.
+//! Allocation-free array fields.
 //!
-//! An array is either a slice of what is to be written, or the bytes that were read. Invariant: bytes that were read
-//! were decoded once from end to end when their message was, so that decoding an element again cannot fail.
+//! An array is either a slice of elements to encode, or encoded bytes that are decoded lazily. Encoded bytes were
+//! validated with their message, so iteration cannot fail.
 //!
-//! Each level of nesting is decoded once more while its parents are iterated: an element k arrays deep is read k + 1
-//! times in all. That is the price for decoding without allocation, and small: fields are fixed or short.
+//! The tradeoff is that an element nested k arrays deep is decoded k + 1 times.
 
 use core::fmt;
 
@@ -13,7 +12,7 @@ use crate::encoder::{EncodeError, Encoder};
 use crate::message::MessageVersion;
 use crate::primitives::Field;
 
-/// The elements of an array field. `Option<Array>` is a nullable one; null and empty are different things.
+/// An array field. Nullable arrays are `Option<Array>`; null is distinct from empty.
 pub struct Array<'a, T>(Elements<'a, T>);
 
 enum Elements<'a, T> {
@@ -65,7 +64,7 @@ impl<'a, T> Array<'a, T> {
     /// The array without elements.
     pub const EMPTY: Self = Self(Elements::Given(&[]));
 
-    /// How many elements there are.
+    /// The number of elements.
     pub const fn len(&self) -> usize {
         match self.0 {
             Elements::Given(elements) => elements.len(),
@@ -99,7 +98,7 @@ impl<'a, T: Field<'a>> Array<'a, T> {
         let Some(count) = decoder.array_count(version.flexible, T::FIXED_BYTES.unwrap_or(1))? else { return Ok(None) };
         let start = decoder.rest();
         match T::FIXED_BYTES {
-            // Any bytes are good elements: there is nothing to check beyond the length.
+            // Every bit pattern is valid, so only the length needs checking.
             Some(size) => {
                 decoder.take(count * size)?;
             }
@@ -168,7 +167,7 @@ impl<'a, T: Field<'a>> Iterator for ArrayIter<'a, T> {
             Rest::Read { count: 0, .. } => None,
             Rest::Read { decoder, count, version } => {
                 *count -= 1;
-                Some(T::read(decoder, *version).expect("the elements were decoded when their message was"))
+                Some(T::read(decoder, *version).expect("elements are validated with their message"))
             }
         }
     }

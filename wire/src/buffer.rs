@@ -1,4 +1,4 @@
-//! Memory that direct I/O can use: aligned, of fixed capacity, never moved.
+//! Aligned, fixed-capacity buffers for direct I/O.
 //!
 //! Owns the only unsafe code of this crate. Invariants:
 //! - A [`Region`] never moves and is freed once, when its last owner is gone.
@@ -20,20 +20,19 @@ use core::slice;
 
 use bytes::Bytes;
 
-/// The alignment, in bytes, of every buffer that is not asked for with another one. Sufficient for direct I/O on any
-/// device with logical blocks of up to 4 KiB.
+/// The default alignment in bytes. Sufficient for direct I/O with logical blocks of up to 4 KiB.
 pub const ALIGN: usize = 4096;
 
-/// A heap allocation of fixed place, size and alignment. Its bytes may be uninitialised.
+/// A heap allocation with a fixed address, size and alignment. May be uninitialised.
 struct Region {
     start: NonNull<u8>,
     layout: Layout,
 }
 
-// SAFETY: A region is memory from the global allocator without ties to a thread. It offers no access to its bytes; the
-// buffers around it keep readers and the one writer apart.
+// SAFETY: A region is global-allocator memory with no thread affinity. It does not expose its bytes; the wrapping
+// buffers keep readers and the single writer on disjoint ranges.
 unsafe impl Send for Region {}
-// SAFETY: As above: `&Region` gives out nothing but the address.
+// SAFETY: `&Region` exposes only the address.
 unsafe impl Sync for Region {}
 
 impl Region {
@@ -64,7 +63,7 @@ impl Region {
         Self { start: NonNull::new(start).unwrap_or_else(|| handle_alloc_error(layout)), layout }
     }
 
-    /// A region without bytes: nothing is allocated, the address is aligned all the same.
+    /// Creates a zero-sized region with a dangling, aligned pointer.
     fn empty(layout: Layout) -> Self {
         assert_eq!(layout.size(), 0);
         let start = core::ptr::without_provenance_mut::<u8>(layout.align());
@@ -104,7 +103,7 @@ impl AlignedBuf {
         Self::with_capacity_and_align(capacity, ALIGN)
     }
 
-    /// As [`AlignedBuf::with_capacity`], for a device that asks for `align` bytes (a power of two).
+    /// Like [`AlignedBuf::with_capacity`], with a custom power-of-two alignment.
     pub fn with_capacity_and_align(capacity: usize, align: usize) -> Self {
         Self { region: Region::uninitialised(capacity, align), len: 0 }
     }
@@ -114,7 +113,7 @@ impl AlignedBuf {
         Self { region: Region::zeroed(len, ALIGN), len }
     }
 
-    /// How many bytes are initialised.
+    /// The number of initialised bytes.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -124,12 +123,12 @@ impl AlignedBuf {
         self.len == 0
     }
 
-    /// How many bytes fit, a multiple of the alignment.
+    /// The capacity in bytes, a multiple of the alignment.
     pub fn capacity(&self) -> usize {
         self.region.capacity()
     }
 
-    /// How many bytes still fit.
+    /// The unused capacity in bytes.
     pub fn remaining(&self) -> usize {
         self.capacity() - self.len
     }
@@ -145,7 +144,7 @@ impl AlignedBuf {
         self.region.start.as_ptr()
     }
 
-    /// As [`AlignedBuf::as_ptr`], for a reader (a kernel) that fills the buffer.
+    /// Like [`AlignedBuf::as_ptr`], for use as the destination of a read.
     pub fn as_mut_ptr(&mut self) -> *mut u8 {
         self.region.start.as_ptr()
     }
@@ -155,7 +154,7 @@ impl AlignedBuf {
         assert!(bytes.len() <= self.remaining(), "{} bytes do not fit, {} are left", bytes.len(), self.remaining());
         // SAFETY: The source is a live slice, the destination lies inside the region (checked above), and they cannot
         // overlap: `&mut self` says that nobody else holds a reference into the region.
-        unsafe { copy_past_caches(bytes.as_ptr(), self.region.start.as_ptr().add(self.len), bytes.len()) };
+        unsafe { copy_non_temporal(bytes.as_ptr(), self.region.start.as_ptr().add(self.len), bytes.len()) };
         self.len += bytes.len();
     }
 
@@ -167,18 +166,18 @@ impl AlignedBuf {
         self.len = len;
     }
 
-    /// Forgets the bytes from `len` on. Panics if there are fewer than `len`.
+    /// Shortens the buffer. Panics if `len` exceeds the current length.
     pub fn truncate(&mut self, len: usize) {
         assert!(len <= self.len, "cannot truncate {} to {len}", self.len);
         self.len = len;
     }
 
-    /// Forgets all bytes; keeps the memory.
+    /// Empties the buffer, keeping its allocation.
     pub fn clear(&mut self) {
         self.len = 0;
     }
 
-    /// The memory behind the initialised bytes. What is written there counts after [`AlignedBuf::set_len`].
+    /// Returns the spare capacity. Call [`AlignedBuf::set_len`] after writing to it.
     pub fn spare_mut(&mut self) -> &mut [MaybeUninit<u8>] {
         let spare = self.remaining();
         // SAFETY: `len..capacity` lies inside the region, may be uninitialised as the type says, and `&mut self` is the
@@ -186,16 +185,16 @@ impl AlignedBuf {
         unsafe { slice::from_raw_parts_mut(self.region.start.as_ptr().add(self.len).cast(), spare) }
     }
 
-    /// Declares that the first `len` bytes are initialised.
+    /// Sets the length.
     ///
     /// # Safety
-    /// Every byte of `0..len` has been written, by this buffer's methods or by whoever was given its address.
+    /// The bytes in `0..len` must be initialised.
     pub unsafe fn set_len(&mut self, len: usize) {
         assert!(len <= self.capacity(), "length {len} is over the capacity {}", self.capacity());
         self.len = len;
     }
 
-    /// Shares the initialised bytes by reference count. Copies nothing.
+    /// Converts to [`Bytes`] without copying.
     pub fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }
@@ -230,24 +229,23 @@ impl fmt::Debug for AlignedBuf {
     }
 }
 
-/// From how many bytes on a copy goes past the caches.
+/// The minimum copy size for non-temporal stores.
 const PAST_CACHES_MIN: usize = 16 << 10;
 
-/// Copies `len` bytes to where no core reads them soon: memory for the disk, or larger than the caches. Long pieces go past
-/// the caches. That takes half of the time, since the old content of the destination is not fetched first, and what is in the
-/// caches stays there.
+/// Copies `len` bytes to memory that the CPU will not read soon. Large copies use non-temporal stores, which take half
+/// the time because they skip loading the destination, and do not pollute the cache.
 ///
 /// # Safety
 /// As for [`core::ptr::copy_nonoverlapping`].
 #[cfg(target_arch = "x86_64")]
-unsafe fn copy_past_caches(from: *const u8, to: *mut u8, len: usize) {
+unsafe fn copy_non_temporal(from: *const u8, to: *mut u8, len: usize) {
     use core::arch::x86_64::{__m128i, _mm_loadu_si128, _mm_sfence, _mm_stream_si128};
     const LINE: usize = 64;
     let first = if len < PAST_CACHES_MIN { len } else { to.align_offset(LINE) };
     let lines = (len - first) / LINE;
     let rest = first + lines * LINE;
-    // SAFETY: All places are below `len`, so the caller answers for them. The destination of a line is aligned to it. The
-    // fence makes the lines visible before anything that is written later, as ordinary writes are.
+    // SAFETY: All offsets are below `len`, which the caller guarantees to be valid. Streaming stores are cache-line
+    // aligned, and the fence orders them before later writes.
     unsafe {
         to.copy_from_nonoverlapping(from, first);
         for line in 0..lines {
@@ -268,8 +266,8 @@ unsafe fn copy_past_caches(from: *const u8, to: *mut u8, len: usize) {
 /// # Safety
 /// As for [`core::ptr::copy_nonoverlapping`].
 #[cfg(not(target_arch = "x86_64"))]
-unsafe fn copy_past_caches(from: *const u8, to: *mut u8, len: usize) {
-    // SAFETY: The caller's.
+unsafe fn copy_non_temporal(from: *const u8, to: *mut u8, len: usize) {
+    // SAFETY: Guaranteed by the caller.
     unsafe { to.copy_from_nonoverlapping(from, len) };
 }
 
@@ -280,12 +278,12 @@ unsafe fn copy_past_caches(from: *const u8, to: *mut u8, len: usize) {
 pub struct AppendBuf {
     region: Arc<Region>,
     len: usize,
-    /// What was published when a slice was last asked for that lay beyond it: slices are parts of it, so that none but the
-    /// first behind an append takes memory.
+    /// A cached view of the published prefix. Slices are taken from it, so only the first slice after an append
+    /// allocates.
     published: RefCell<Bytes>,
 }
 
-/// Keeps a region alive for what was published of it at some time.
+/// Owns a published prefix of a region, for [`Bytes::from_owner`].
 struct Published {
     region: Arc<Region>,
     len: usize,
@@ -305,14 +303,14 @@ impl AppendBuf {
         Self::with_capacity_and_align(capacity, ALIGN)
     }
 
-    /// As [`AppendBuf::with_capacity`], for a device that asks for `align` bytes (a power of two).
+    /// Like [`AppendBuf::with_capacity`], with a custom power-of-two alignment.
     pub fn with_capacity_and_align(capacity: usize, align: usize) -> Self {
         let region = Arc::new(Region::uninitialised(capacity, align));
         Self { region, len: 0, published: RefCell::default() }
     }
 
-    /// Empties the chunk for other content, unless a slice of it is still alive. Says whether it did. Memory that was used
-    /// before costs no page faults.
+    /// Clears the chunk for reuse, which avoids page faults. Returns `false` and keeps the contents if a slice is still
+    /// alive.
     pub fn reuse(&mut self) -> bool {
         self.published.take();
         let unshared = Arc::get_mut(&mut self.region).is_some();
@@ -322,7 +320,7 @@ impl AppendBuf {
         unshared
     }
 
-    /// How many bytes are published.
+    /// The number of published bytes.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -332,12 +330,12 @@ impl AppendBuf {
         self.len == 0
     }
 
-    /// How many bytes fit, a multiple of the alignment.
+    /// The capacity in bytes, a multiple of the alignment.
     pub fn capacity(&self) -> usize {
         self.region.capacity()
     }
 
-    /// How many bytes still fit.
+    /// The unused capacity in bytes.
     pub fn remaining(&self) -> usize {
         self.capacity() - self.len
     }
@@ -352,13 +350,13 @@ impl AppendBuf {
         self.region.start.as_ptr()
     }
 
-    /// Publishes as much of `bytes` as fits and returns how much that was.
+    /// Appends as much of `bytes` as fits and returns the number of bytes appended.
     pub fn append(&mut self, bytes: &[u8]) -> usize {
         let fits = bytes.len().min(self.remaining());
         // SAFETY: `len..len + fits` lies inside the region. Readers only ever see bytes below `len` (`slice` and `read`
         // check it), and `&mut self` is the only writer. The source may be a published part of this very region, which
         // lies below `len` and so does not overlap.
-        unsafe { copy_past_caches(bytes.as_ptr(), self.region.start.as_ptr().add(self.len), fits) };
+        unsafe { copy_non_temporal(bytes.as_ptr(), self.region.start.as_ptr().add(self.len), fits) };
         self.len += fits;
         fits
     }
@@ -371,8 +369,8 @@ impl AppendBuf {
         self.len += count;
     }
 
-    /// Publishes `count` zeros in front of the first byte, for a chunk whose data begins inside a block. Panics if
-    /// something is published already or if they do not fit.
+    /// Pads an empty chunk with `count` zeros, for data that starts mid-block. Panics if the chunk is not empty or too
+    /// small.
     pub fn skip(&mut self, count: usize) {
         assert!(self.is_empty(), "only an empty chunk can skip");
         self.append_zeros(count);
@@ -440,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn aligned_buf_holds_what_is_written() {
+    fn aligned_buf_operations() {
         let mut buf = AlignedBuf::with_capacity(10);
         buf.extend_from_slice(b"hello");
         buf.extend_from_slice(b"");
@@ -459,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn large_pieces_are_appended_whole_wherever_they_begin() {
+    fn large_appends_at_any_alignment() {
         let source: Vec<u8> = (0..3 * PAST_CACHES_MIN).map(|at| (at * 31 % 251) as u8).collect();
         for (skip, from, len) in [(0, 0, 0), (1, 3, 1), (0, 0, 64), (63, 1, 2), (64, 0, 127), (5, 7, 2_000)] {
             let len = PAST_CACHES_MIN + len;
@@ -474,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn spare_memory_counts_after_set_len() {
+    fn set_len_exposes_spare_capacity() {
         let mut buf = AlignedBuf::with_capacity(ALIGN);
         buf.extend_from_slice(b"ab");
         let spare = buf.spare_mut();
@@ -486,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frozen_buffer_keeps_its_address_and_outlives_its_maker() {
+    fn freeze_does_not_copy() {
         let mut buf = AlignedBuf::with_capacity(ALIGN);
         buf.extend_from_slice(&[7; 100]);
         let address = buf.as_ptr();
@@ -508,7 +506,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "do not fit")]
-    fn aligned_buf_refuses_to_grow() {
+    fn overflow_panics() {
         AlignedBuf::with_capacity(ALIGN).extend_from_slice(&[0; ALIGN + 1]);
     }
 
@@ -531,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn slices_stay_the_same_while_the_chunk_grows_and_after_it() {
+    fn slices_survive_append_and_drop() {
         let mut chunk = AppendBuf::with_capacity(ALIGN);
         chunk.skip(512);
         chunk.append(b"first");
@@ -550,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_on_other_threads_see_published_bytes_while_the_writer_goes_on() {
+    fn concurrent_readers_see_published_bytes() {
         let mut chunk = AppendBuf::with_capacity(4 * ALIGN);
         let mut readers = Vec::new();
         for round in 0..8u8 {
@@ -578,14 +576,14 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "only an empty chunk can skip")]
-    fn skipping_comes_first() {
+    fn skip_after_append_panics() {
         let mut chunk = AppendBuf::with_capacity(ALIGN);
         chunk.append(b"abc");
         chunk.skip(1);
     }
 
     #[test]
-    fn a_chunk_is_reused_only_when_nobody_reads_it() {
+    fn reuse_requires_no_live_slices() {
         let mut chunk = AppendBuf::with_capacity(ALIGN);
         chunk.append(b"first");
         let slice = chunk.slice(0..5);

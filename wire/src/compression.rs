@@ -1,14 +1,12 @@
-//! The codecs of record batches: gzip, snappy, lz4, zstd.
+//! Record batch compression: gzip, snappy, lz4 and zstd.
 //!
 //! Invariants:
-//! - Decompression never yields more than the bound that its caller gives, and never holds much more than a codec's own
-//!   window: an error comes before the memory. The exception is snappy, whose blocks are decompressed whole; a block is
-//!   refused if it claims to unfold further than the format can.
-//! - Whatever the input is, the outcome is bytes or a [`CompressionError`], never a panic.
-//! - Input that ends early, or goes on behind its end, is corrupt (a snappy stream has no end mark: it may end after any
-//!   block).
+//! - Decompression never yields more than the caller's limit, and uses little memory beyond the codec's window. Snappy
+//!   blocks are decompressed whole, after checking that their declared size is plausible.
+//! - Invalid input returns a [`CompressionError`] and never panics.
+//! - Truncated input and trailing bytes are errors. A snappy stream has no end marker and may end after any block.
 //!
-//! This module alone may name the standard library: the codecs want its `Read` and `Write`.
+//! This is the crate's only module that uses `std`, for the codecs' `Read` and `Write` traits.
 
 extern crate std;
 
@@ -26,17 +24,17 @@ use flate2::bufread::MultiGzDecoder;
 pub use self::writer::Writer;
 use crate::limits::DECOMPRESSED_PIECE_BYTES_MAX;
 
-/// How the records of a batch are compressed (`compression.type`).
+/// A compression codec (`compression.type`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     #[default]
     None,
     /// Gzip, RFC 1952.
     Gzip,
-    /// Snappy, raw or in the frames of snappy-java.
+    /// Snappy, raw or with snappy-java (xerial) framing.
     Snappy,
-    /// LZ4 in its own frames.
+    /// The LZ4 frame format.
     Lz4,
     /// Zstandard, RFC 8878 (KIP-110).
     Zstd,
@@ -46,7 +44,7 @@ impl Compression {
     /// Every codec.
     pub const ALL: [Self; 5] = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
 
-    /// The number in a batch's attributes.
+    /// The codec id used in batch attributes.
     pub fn id(self) -> u8 {
         match self {
             Self::None => 0,
@@ -57,7 +55,7 @@ impl Compression {
         }
     }
 
-    /// The codec with that number in a batch's attributes.
+    /// Returns the codec with this id.
     pub fn from_id(id: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|compression| compression.id() == id)
     }
@@ -73,7 +71,7 @@ impl Compression {
         }
     }
 
-    /// The codec with that name in configs; `uncompressed` is another name of none.
+    /// Parses a config value. `uncompressed` is an alias of `none`.
     pub fn from_name(name: &str) -> Option<Self> {
         let name = if name == "uncompressed" { "none" } else { name };
         Self::ALL.into_iter().find(|compression| compression.name() == name)
@@ -86,30 +84,17 @@ impl fmt::Display for Compression {
     }
 }
 
-/// Why bytes could not be decompressed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A decompression error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum CompressionError {
-    /// They are not what the codec writes, or not all of it.
+    #[error("the {0} data is corrupt")]
     Corrupt(Compression),
-    /// They unfold to more bytes than the caller allows.
-    TooLarge {
-        /// How many the caller allows.
-        bytes_max: usize,
-    },
+    #[error("the data decompresses to more than {bytes_max} bytes")]
+    TooLarge { bytes_max: usize },
 }
 
-impl fmt::Display for CompressionError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Corrupt(compression) => write!(f, "the {compression} data is corrupt"),
-            Self::TooLarge { bytes_max } => write!(f, "the data decompresses to more than {bytes_max} bytes"),
-        }
-    }
-}
-
-impl core::error::Error for CompressionError {}
-
-/// Decompresses piece by piece.
+/// A streaming decompressor with an output limit.
 pub struct Reader<'a> {
     compression: Compression,
     decoder: Decoder<'a>,
@@ -123,12 +108,12 @@ enum Decoder<'a> {
     Snappy(snappy::Decoder<'a>),
     Lz4(lz4::Decoder<'a>),
     Zstd(zstandard::Decoder<'a>),
-    /// The codec could not start on the input.
+    /// Initialization or an earlier read failed.
     Failed,
 }
 
 impl<'a> Reader<'a> {
-    /// Decompresses `input`, at most `bytes_max` bytes of it.
+    /// Creates a reader that fails if `input` decompresses to more than `bytes_max` bytes.
     pub fn new(compression: Compression, input: &'a [u8], bytes_max: usize) -> Self {
         let decoder = match compression {
             Compression::None => Decoder::Plain(input),
@@ -140,11 +125,11 @@ impl<'a> Reader<'a> {
         Self { compression, decoder, bytes_max, produced: 0 }
     }
 
-    /// Writes the next bytes into `out`, which is not empty, and returns how many; 0 at the end. An error comes again if
-    /// asked again.
+    /// Reads into the non-empty `out` and returns the byte count, or 0 at the end. After an error, all further reads
+    /// fail.
     pub fn read(&mut self, out: &mut [u8]) -> Result<usize, CompressionError> {
-        assert!(!out.is_empty(), "there is room to read into");
-        // One byte more than is allowed tells a batch that fits exactly from one that does not.
+        assert!(!out.is_empty(), "empty output buffer");
+        // Allow one extra byte to distinguish reaching the limit from exceeding it.
         let room = out.len().min(self.bytes_max.saturating_sub(self.produced).saturating_add(1));
         match self.read_unbounded(&mut out[..room]) {
             Ok(count) => {
@@ -201,10 +186,10 @@ pub fn decompress(compression: Compression, input: &[u8], bytes_max: usize) -> R
     Ok(output)
 }
 
-/// The least room that is made for a codec.
+/// The minimum growth of the output buffer.
 const PIECE_LEN_MIN: usize = 256;
 
-/// How many times as long as before what was compressed may well be: whoever makes room for that need not move it.
+/// The compression ratio assumed when sizing the output buffer.
 const UNFOLDS_TO: usize = 4;
 
 /// Appends `input`, compressed, to `out`. See [`Writer::new`].

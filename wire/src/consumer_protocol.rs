@@ -1,9 +1,7 @@
-//! What consumers say to each other through their coordinator: the metadata in JoinGroup and the assignments in SyncGroup
-//! of groups whose protocol type is [`PROTOCOL_TYPE`].
+//! The consumer protocol embedded in JoinGroup metadata and SyncGroup assignments.
 //!
-//! Each begins with its version in two bytes. Later versions only add fields at the end, so one that we do not know is
-//! read as the newest that we know, and bytes behind it are left alone. The coordinator itself needs no more of it than
-//! the topics.
+//! Each message starts with a 2-byte version. New versions only append fields, so an unknown version is decoded as the
+//! latest known one and trailing bytes are ignored.
 
 pub mod assignment;
 pub mod subscription;
@@ -30,26 +28,26 @@ mod tests {
     }
 
     #[test]
-    fn a_subscription_comes_back() {
-        let bytes = subscription().to_bytes(3).expect("it is sound");
+    fn subscription_round_trip() {
+        let bytes = subscription().to_bytes(3).expect("it is valid");
         assert_eq!(ConsumerProtocolSubscription::from_bytes(&bytes), Ok(subscription()));
     }
 
     #[test]
-    fn a_version_to_come_is_read_as_the_newest_known() {
-        let mut bytes = subscription().to_bytes(3).expect("it is sound");
+    fn decodes_future_versions() {
+        let mut bytes = subscription().to_bytes(3).expect("it is valid");
         bytes[1] = 9;
         bytes.extend([1, 2, 3]);
         assert_eq!(ConsumerProtocolSubscription::from_bytes(&bytes), Ok(subscription()));
 
-        let mut bytes = ConsumerProtocolAssignment::default().to_bytes(3).expect("it is sound");
+        let mut bytes = ConsumerProtocolAssignment::default().to_bytes(3).expect("it is valid");
         bytes[1] = 9;
         bytes.extend([1, 2, 3]);
         assert_eq!(ConsumerProtocolAssignment::from_bytes(&bytes), Ok(ConsumerProtocolAssignment::default()));
     }
 
     #[test]
-    fn a_negative_version_is_refused() {
+    fn rejects_negative_version() {
         let bytes = [0xff, 0xff, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff];
         let refused = DecodeErrorKind::UnsupportedVersion(-1);
         assert_eq!(ConsumerProtocolSubscription::from_bytes(&bytes).map_err(|error| error.kind), Err(refused));
@@ -58,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn topics_are_found_where_what_follows_them_is_not_what_the_version_says() {
+    fn subscribed_topics_ignores_later_fields() {
         // Version 1 without its owned partitions, as some clients send it.
         let bytes = [0, 1, 0, 0, 0, 1, 0, 1, b'a', 0xff, 0xff, 0xff, 0xff];
         assert!(ConsumerProtocolSubscription::from_bytes(&bytes).is_err());

@@ -1,9 +1,6 @@
-//! Reads Kafka's primitive types from a borrowed frame.
+//! Zero-copy decoder for Kafka's primitive types.
 //!
-//! Invariants: a read either succeeds and advances, or fails; every length and count is checked against the bytes left
-//! before it is used for anything; nothing is allocated or copied.
-
-use core::fmt;
+//! Every length and count is checked against the remaining input before use. Nothing is allocated.
 
 use crate::limits;
 
@@ -13,52 +10,42 @@ pub struct Decoder<'a> {
     bytes: &'a [u8],
 }
 
-/// Why bytes are not the message they should be, and in which field of the schema that showed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A decoding error and the field in which it occurred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{field}{}{kind}", if .field.is_empty() { "" } else { ": " })]
 pub struct DecodeError {
-    /// What is wrong.
+    /// The cause.
     pub kind: DecodeErrorKind,
-    /// The innermost field being read, as `Struct.field`; empty outside of any.
+    /// The innermost field, as `Struct.field`, or empty.
     pub field: &'static str,
 }
 
-/// What is wrong with the bytes of a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The cause of a [`DecodeError`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum DecodeErrorKind {
-    /// A value, or the length or count it declares, needs more bytes than are left.
-    Truncated {
-        /// Bytes that the value needs at least.
-        needed: usize,
-        /// Bytes that are left.
-        left: usize,
-    },
-    /// A length or count is negative and not the -1 that means null.
+    #[error("truncated: {needed} bytes needed, {left} available")]
+    Truncated { needed: usize, left: usize },
+    #[error("invalid length {0}")]
     NegativeLength(i32),
-    /// A field is null in a version where it must not be.
+    #[error("null is not allowed in this version")]
     UnexpectedNull,
-    /// A string is longer than [`limits::STRING_BYTES_MAX`].
+    #[error("string length {0} exceeds {max}", max = limits::STRING_BYTES_MAX)]
     StringTooLong(usize),
-    /// A string is not UTF-8.
+    #[error("invalid UTF-8")]
     InvalidUtf8,
-    /// A varint does not end, or does not fit its type.
+    #[error("varint overflow")]
     InvalidVarint,
-    /// The marker in front of a nullable struct is neither -1 nor 1.
+    #[error("invalid nullable struct marker {0}")]
     InvalidPresence(i8),
-    /// Bytes are left where the value should have ended.
+    #[error("{0} trailing bytes")]
     TrailingBytes(usize),
-    /// The message has no such version.
+    #[error("unsupported version {0}")]
     UnsupportedVersion(i16),
 }
 
-impl DecodeErrorKind {
-    /// This error, seen outside of any field.
-    pub const fn at_no_field(self) -> DecodeError {
-        DecodeError { kind: self, field: "" }
-    }
-}
-
 impl DecodeError {
-    /// Names the field that was being read, unless an inner one is named already.
+    /// Sets the field name unless a nested field already did.
     pub(crate) fn in_field(mut self, field: &'static str) -> Self {
         if self.field.is_empty() {
             self.field = field;
@@ -69,32 +56,9 @@ impl DecodeError {
 
 impl From<DecodeErrorKind> for DecodeError {
     fn from(kind: DecodeErrorKind) -> Self {
-        kind.at_no_field()
+        Self { kind, field: "" }
     }
 }
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if !self.field.is_empty() {
-            write!(f, "{}: ", self.field)?;
-        }
-        match self.kind {
-            DecodeErrorKind::Truncated { needed, left } => write!(f, "needs {needed} bytes where {left} are left"),
-            DecodeErrorKind::NegativeLength(length) => write!(f, "has the negative length {length}"),
-            DecodeErrorKind::UnexpectedNull => f.write_str("is null, which this version does not allow"),
-            DecodeErrorKind::StringTooLong(length) => {
-                write!(f, "is a string of {length} bytes, more than {}", limits::STRING_BYTES_MAX)
-            }
-            DecodeErrorKind::InvalidUtf8 => f.write_str("is not UTF-8"),
-            DecodeErrorKind::InvalidVarint => f.write_str("holds a varint that does not fit its type"),
-            DecodeErrorKind::InvalidPresence(marker) => write!(f, "has the presence marker {marker}, not -1 or 1"),
-            DecodeErrorKind::TrailingBytes(left) => write!(f, "is followed by {left} bytes that belong to nothing"),
-            DecodeErrorKind::UnsupportedVersion(version) => write!(f, "version {version} is not known"),
-        }
-    }
-}
-
-impl core::error::Error for DecodeError {}
 
 impl<'a> Decoder<'a> {
     /// Reads from the start of `bytes`.
@@ -102,17 +66,17 @@ impl<'a> Decoder<'a> {
         Self { bytes }
     }
 
-    /// How many bytes are left.
+    /// The number of unread bytes.
     pub const fn remaining(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The bytes that are left.
+    /// The unread bytes.
     pub const fn rest(&self) -> &'a [u8] {
         self.bytes
     }
 
-    /// Succeeds if nothing is left.
+    /// Fails if any bytes are unread.
     pub fn finish(&self) -> Result<(), DecodeError> {
         match self.remaining() {
             0 => Ok(()),
@@ -120,7 +84,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// The next `length` bytes.
+    /// Reads `length` bytes.
     pub fn take(&mut self, length: usize) -> Result<&'a [u8], DecodeError> {
         match self.bytes.split_at_checked(length) {
             Some((taken, rest)) => {
@@ -131,7 +95,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// The next `N` bytes, as an array.
+    /// Reads `N` bytes into an array.
     pub fn take_array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         match self.bytes.split_first_chunk::<N>() {
             Some((taken, rest)) => {
@@ -142,40 +106,40 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// A byte with sign.
+    /// Reads an INT8.
     pub fn int8(&mut self) -> Result<i8, DecodeError> {
         self.take_array().map(i8::from_be_bytes)
     }
 
-    /// Two bytes, big-endian, with sign.
+    /// Reads a big-endian INT16.
     pub fn int16(&mut self) -> Result<i16, DecodeError> {
         self.take_array().map(i16::from_be_bytes)
     }
 
-    /// Two bytes, big-endian, without sign.
+    /// Reads a big-endian UINT16.
     pub fn uint16(&mut self) -> Result<u16, DecodeError> {
         self.take_array().map(u16::from_be_bytes)
     }
 
-    /// Four bytes, big-endian, with sign.
+    /// Reads a big-endian INT32.
     pub fn int32(&mut self) -> Result<i32, DecodeError> {
         self.take_array().map(i32::from_be_bytes)
     }
 
-    /// Eight bytes, big-endian, with sign.
+    /// Reads a big-endian INT64.
     pub fn int64(&mut self) -> Result<i64, DecodeError> {
         self.take_array().map(i64::from_be_bytes)
     }
 
-    /// Eight bytes, big-endian, IEEE 754.
+    /// Reads a big-endian FLOAT64.
     pub fn float64(&mut self) -> Result<f64, DecodeError> {
         self.take_array().map(f64::from_be_bytes)
     }
 
-    /// An unsigned varint: seven bits a byte, low bits first, the top bit says that another byte follows.
+    /// Reads an UNSIGNED_VARINT (LEB128).
     #[inline]
     pub fn uvarint(&mut self) -> Result<u32, DecodeError> {
-        // Most are one byte: lengths of names, and of sections without tagged fields.
+        // Fast path: string lengths and tagged field counts usually fit in one byte.
         if let [byte @ ..0x80, rest @ ..] = self.bytes {
             self.bytes = rest;
             return Ok(u32::from(*byte));
@@ -200,13 +164,13 @@ impl<'a> Decoder<'a> {
         Err(DecodeErrorKind::InvalidVarint.into())
     }
 
-    /// A zigzag varint of 32 bits: small numbers of either sign are short.
+    /// Reads a zigzag-encoded VARINT.
     pub fn varint(&mut self) -> Result<i32, DecodeError> {
         let raw = self.uvarint()?;
         Ok((raw >> 1) as i32 ^ -((raw & 1) as i32))
     }
 
-    /// A zigzag varint of 64 bits.
+    /// Reads a zigzag-encoded VARLONG.
     pub fn varlong(&mut self) -> Result<i64, DecodeError> {
         let mut raw = 0_u64;
         for index in 0..limits::VARINT64_BYTES_MAX {
@@ -224,8 +188,7 @@ impl<'a> Decoder<'a> {
         Err(DecodeErrorKind::InvalidVarint.into())
     }
 
-    /// The bytes of a string; `None` is null. The length is an uvarint of one more (0: null) in flexible versions and
-    /// two bytes (-1: null) otherwise.
+    /// Reads a NULLABLE_STRING, or a COMPACT_NULLABLE_STRING if `flexible`.
     pub fn string(&mut self, flexible: bool) -> Result<Option<&'a str>, DecodeError> {
         let length = if flexible { self.compact_length()? } else { i32::from(self.int16()?) as i64 };
         let Some(length) = not_null(length)? else { return Ok(None) };
@@ -236,8 +199,7 @@ impl<'a> Decoder<'a> {
         core::str::from_utf8(bytes).map(Some).map_err(|_| DecodeErrorKind::InvalidUtf8.into())
     }
 
-    /// Bytes with their length in front; `None` is null. The length is an uvarint of one more (0: null) in flexible
-    /// versions and four bytes (-1: null) otherwise.
+    /// Reads NULLABLE_BYTES, or COMPACT_NULLABLE_BYTES if `flexible`.
     pub fn byte_string(&mut self, flexible: bool) -> Result<Option<&'a [u8]>, DecodeError> {
         match self.length(flexible)? {
             Some(length) => self.take(length).map(Some),
@@ -245,7 +207,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// The count in front of an array whose elements take `element_bytes_min` bytes or more each; `None` is null.
+    /// Reads a nullable array's length and checks that `element_bytes_min` bytes remain per element.
     pub fn array_count(&mut self, flexible: bool, element_bytes_min: usize) -> Result<Option<usize>, DecodeError> {
         let Some(count) = self.length(flexible)? else { return Ok(None) };
         let needed = count.saturating_mul(element_bytes_min.max(1));
@@ -255,8 +217,7 @@ impl<'a> Decoder<'a> {
         Ok(Some(count))
     }
 
-    /// Reads a section of tagged fields (KIP-482) and hands each tag with its bytes to `each`, which reads what it
-    /// knows and leaves the rest.
+    /// Reads a tagged field section (KIP-482), calling `each` with every tag and its data.
     #[inline]
     pub fn tagged_fields(
         &mut self,
@@ -273,7 +234,7 @@ impl<'a> Decoder<'a> {
         count: usize,
         mut each: impl FnMut(u32, &mut Decoder<'a>) -> Result<(), DecodeError>,
     ) -> Result<(), DecodeError> {
-        // A tagged field takes two bytes at least, so a section of n bytes is read in n/2 steps.
+        // Each tagged field takes at least two bytes, which bounds the loop.
         if count.saturating_mul(2) > self.remaining() {
             let needed = count.saturating_mul(2);
             return Err(DecodeErrorKind::Truncated { needed, left: self.remaining() }.into());
@@ -286,7 +247,7 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
-    /// Reads a section of tagged fields of which none is known.
+    /// Skips a tagged field section.
     pub fn skip_tagged_fields(&mut self) -> Result<(), DecodeError> {
         self.tagged_fields(|_, _| Ok(()))
     }

@@ -1,11 +1,9 @@
-//! Writes Kafka's primitive types into a list of segments.
+//! Encoder for Kafka's primitive types, with scatter-gather output.
 //!
-//! Invariants: small fields lie in one buffer, in order; record bytes, unless they are few, are spliced between them by
-//! reference count; the list of segments, joined, is the message. Bytes that the sender has elsewhere (in a file, say) are
-//! left out as gaps, which count in every length.
+//! Small fields are copied into one buffer. Large record data is spliced in by reference count. Data that the sender
+//! supplies separately, such as a file range, is left as a gap that counts toward all lengths.
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -17,53 +15,54 @@ use crate::limits;
 pub struct Encoder {
     /// All bytes but the spliced ones.
     small: Vec<u8>,
-    /// What is spliced in, each with the position in `small` that it stands in front of; positions never fall.
+    /// Spliced segments and their insertion positions in `inline`, in order.
     splices: SmallVec<[(usize, Segment); 2]>,
     /// The sum of the lengths in `splices`.
     spliced_bytes: usize,
 }
 
-/// An encoded message in pieces, none of them empty: most messages have one, with records between its fields three.
+/// The non-empty segments of a message: typically one, or three if it contains records.
 pub type Segments<S = Bytes> = SmallVec<[S; 3]>;
 
 /// A piece of an encoded message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Segment {
-    /// These bytes.
+    /// In-memory data.
     Bytes(Bytes),
-    /// So many bytes that the sender takes from elsewhere; never 0.
+    /// A placeholder for this many (non-zero) bytes that the sender supplies.
     Gap(usize),
 }
 
-/// Why a message cannot be written in the wanted version: always a mistake of the caller.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// An encoding error and the field in which it occurred. Always indicates a bug in the caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{field}{}{kind}", if .field.is_empty() { "" } else { ": " })]
 pub struct EncodeError {
-    /// What is wrong.
+    /// The cause.
     pub kind: EncodeErrorKind,
-    /// The innermost field being written, as `Struct.field`; empty outside of any.
+    /// The innermost field, as `Struct.field`, or empty.
     pub field: &'static str,
 }
 
-/// What is wrong with a message that is to be written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The cause of an [`EncodeError`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum EncodeErrorKind {
-    /// The message has no such version.
+    #[error("unsupported version {0}")]
     UnsupportedVersion(i16),
-    /// A field that must not be dropped silently is set to something else than its default, and the version has no such
-    /// field.
+    #[error("non-default value for a field that version {0} lacks")]
     NotInVersion(i16),
-    /// A field is null in a version where it must not be.
+    #[error("null is not allowed in this version")]
     UnexpectedNull,
-    /// A string is longer than [`limits::STRING_BYTES_MAX`].
+    #[error("string length {0} exceeds {max}", max = limits::STRING_BYTES_MAX)]
     StringTooLong(usize),
-    /// Bytes, an array or the whole frame are longer than 2^31 - 1.
+    #[error("length {0} exceeds {max}", max = i32::MAX)]
     TooLong(usize),
-    /// A request header and the request behind it are of different APIs.
+    #[error("the header's API key does not match the request")]
     WrongApi,
 }
 
 impl EncodeError {
-    /// Names the field that was being written, unless an inner one is named already.
+    /// Sets the field name unless a nested field already did.
     pub(crate) fn in_field(mut self, field: &'static str) -> Self {
         if self.field.is_empty() {
             self.field = field;
@@ -78,50 +77,30 @@ impl From<EncodeErrorKind> for EncodeError {
     }
 }
 
-impl fmt::Display for EncodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if !self.field.is_empty() {
-            write!(f, "{}: ", self.field)?;
-        }
-        match self.kind {
-            EncodeErrorKind::UnsupportedVersion(version) => write!(f, "version {version} is not known"),
-            EncodeErrorKind::NotInVersion(version) => write!(f, "is set, but version {version} cannot carry it"),
-            EncodeErrorKind::UnexpectedNull => f.write_str("is null, which this version does not allow"),
-            EncodeErrorKind::StringTooLong(length) => {
-                write!(f, "is a string of {length} bytes, more than {}", limits::STRING_BYTES_MAX)
-            }
-            EncodeErrorKind::TooLong(length) => write!(f, "is {length} long, more than {}", i32::MAX),
-            EncodeErrorKind::WrongApi => f.write_str("the header is of another API than the request"),
-        }
-    }
-}
-
-impl core::error::Error for EncodeError {}
-
 impl From<Bytes> for Segment {
     fn from(bytes: Bytes) -> Self {
         Self::Bytes(bytes)
     }
 }
 
-/// Records as short as this are copied: a segment of their own takes as much time, and until a slow client has taken them it keeps
-/// all the memory in which they lie.
+/// Data up to this size is copied. A separate segment would cost as much, and would pin its whole backing buffer until
+/// a slow client reads it.
 const COPIED_BYTES_MAX: usize = 1_024;
 
 impl Encoder {
-    /// An empty message.
+    /// Creates an empty encoder.
     pub fn new() -> Self {
         Self::in_memory(Vec::new())
     }
 
-    /// An empty message that is written to the memory of this one, whose bytes are forgotten.
+    /// Creates an empty encoder that reuses the allocation of `memory`.
     pub(crate) fn in_memory(mut memory: Vec<u8>) -> Self {
         memory.clear();
         memory.reserve(limits::ENCODER_CAPACITY);
         Self { small: memory, splices: SmallVec::new(), spliced_bytes: 0 }
     }
 
-    /// How many bytes the message has so far.
+    /// The encoded length so far, including splices and gaps.
     pub fn len(&self) -> usize {
         self.small.len() + self.spliced_bytes
     }
@@ -139,17 +118,17 @@ impl Encoder {
         self.into_segments_kept(Bytes::from)
     }
 
-    /// As [`Self::into_segments`], each as what the caller makes of it. `keep` finds a place for all but the spliced bytes.
+    /// Like [`Self::into_segments`], using `freeze` to convert the inline buffer.
     pub(crate) fn into_segments_kept<S: From<Bytes>>(self, keep: impl FnOnce(Vec<u8>) -> Bytes) -> Segments<S> {
         self.join(keep, |splice| match splice {
             Segment::Bytes(bytes) => bytes.into(),
-            Segment::Gap(len) => panic!("the message has a gap of {len} bytes, and its sender knows nothing of gaps"),
+            Segment::Gap(len) => panic!("unexpected gap of {len} bytes"),
         })
     }
 
-    /// The message in one piece, where nothing was spliced into it and no gap was left.
+    /// Returns the message as one buffer. Panics if it has splices or gaps.
     pub(crate) fn into_contiguous(self) -> Vec<u8> {
-        assert!(self.splices.is_empty(), "the message is in one piece");
+        assert!(self.splices.is_empty(), "message has splices or gaps");
         self.small
     }
 
@@ -180,7 +159,7 @@ impl Encoder {
         self.small.extend_from_slice(bytes);
     }
 
-    /// Writes `bytes` without copying them, unless they are few: they become a segment of their own.
+    /// Appends `bytes` as a zero-copy segment, or copies them if they are small.
     pub fn splice(&mut self, bytes: &Bytes) {
         if bytes.len() <= COPIED_BYTES_MAX {
             return self.put_slice(bytes);
@@ -189,13 +168,13 @@ impl Encoder {
         self.splices.push((self.small.len(), Segment::Bytes(bytes.clone())));
     }
 
-    /// As [`Self::splice`], for each of them.
+    /// Calls [`Self::splice`] on each element.
     pub fn splice_all(&mut self, pieces: &[Bytes]) {
         self.splices.reserve(pieces.iter().filter(|bytes| bytes.len() > COPIED_BYTES_MAX).count());
         pieces.iter().for_each(|bytes| self.splice(bytes));
     }
 
-    /// Leaves `len` bytes out, which the sender takes from elsewhere.
+    /// Leaves a gap of `len` bytes for the sender to fill.
     pub fn leave_gap(&mut self, len: usize) {
         if len > 0 {
             self.spliced_bytes += len;
@@ -203,47 +182,47 @@ impl Encoder {
         }
     }
 
-    /// A byte with sign.
+    /// Writes an INT8.
     pub fn put_int8(&mut self, value: i8) {
         self.put_slice(&value.to_be_bytes());
     }
 
-    /// Two bytes, big-endian.
+    /// Writes a big-endian INT16.
     pub fn put_int16(&mut self, value: i16) {
         self.put_slice(&value.to_be_bytes());
     }
 
-    /// Two bytes, big-endian, without sign.
+    /// Writes a big-endian UINT16.
     pub fn put_uint16(&mut self, value: u16) {
         self.put_slice(&value.to_be_bytes());
     }
 
-    /// Four bytes, big-endian.
+    /// Writes a big-endian INT32.
     pub fn put_int32(&mut self, value: i32) {
         self.put_slice(&value.to_be_bytes());
     }
 
-    /// Eight bytes, big-endian.
+    /// Writes a big-endian INT64.
     pub fn put_int64(&mut self, value: i64) {
         self.put_slice(&value.to_be_bytes());
     }
 
-    /// Eight bytes, big-endian, IEEE 754.
+    /// Writes a big-endian FLOAT64.
     pub fn put_float64(&mut self, value: f64) {
         self.put_slice(&value.to_be_bytes());
     }
 
-    /// An unsigned varint; see [`crate::decoder::Decoder::uvarint`].
+    /// Writes an UNSIGNED_VARINT (LEB128).
     pub fn put_uvarint(&mut self, value: u32) {
         self.put_uvarlong(u64::from(value));
     }
 
-    /// A zigzag varint of 32 bits.
+    /// Writes a zigzag-encoded VARINT.
     pub fn put_varint(&mut self, value: i32) {
         self.put_uvarint((value << 1 ^ value >> 31) as u32);
     }
 
-    /// A zigzag varint of 64 bits.
+    /// Writes a zigzag-encoded VARLONG.
     pub fn put_varlong(&mut self, value: i64) {
         self.put_uvarlong((value << 1 ^ value >> 63) as u64);
     }
@@ -256,7 +235,7 @@ impl Encoder {
         self.small.push(value as u8);
     }
 
-    /// A string or null; see [`crate::decoder::Decoder::string`].
+    /// Writes a NULLABLE_STRING, or a COMPACT_NULLABLE_STRING if `flexible`.
     pub fn put_string(&mut self, value: Option<&str>, flexible: bool) -> Result<(), EncodeError> {
         let length = value.map(str::len);
         if let Some(length) = length.filter(|length| *length > limits::STRING_BYTES_MAX) {
@@ -271,14 +250,14 @@ impl Encoder {
         Ok(())
     }
 
-    /// Bytes or null, copied; see [`crate::decoder::Decoder::byte_string`].
+    /// Writes NULLABLE_BYTES, or COMPACT_NULLABLE_BYTES if `flexible`.
     pub fn put_byte_string(&mut self, value: Option<&[u8]>, flexible: bool) -> Result<(), EncodeError> {
         self.put_length(value.map(<[u8]>::len), flexible)?;
         self.put_slice(value.unwrap_or_default());
         Ok(())
     }
 
-    /// The length of bytes or the count of an array, or null.
+    /// Writes the length prefix of nullable bytes or a nullable array.
     pub fn put_length(&mut self, length: Option<usize>, flexible: bool) -> Result<(), EncodeError> {
         let length = match length {
             Some(length) => i32::try_from(length).map_err(|_| EncodeErrorKind::TooLong(length))?,
@@ -292,7 +271,7 @@ impl Encoder {
         Ok(())
     }
 
-    /// A tagged field (KIP-482): the tag, the length of what `body` writes, and what it writes.
+    /// Writes a tagged field (KIP-482) whose data is produced by `body`.
     pub fn put_tagged(
         &mut self,
         tag: u32,
@@ -303,7 +282,7 @@ impl Encoder {
         body(self)?;
         let size = self.len() - start_length;
         let size = u32::try_from(size).map_err(|_| EncodeErrorKind::TooLong(size))?;
-        // The length is known only now, and belongs in front of the body: write it behind and rotate.
+        // The length precedes the body but is known only now: append it, then rotate it into place.
         let end = self.small.len();
         self.put_uvarint(size);
         let prefix = self.small.len() - end;
@@ -316,7 +295,7 @@ impl Encoder {
 
     /// Overwrites four bytes that were written at `position` before anything was spliced.
     pub(crate) fn patch_int32(&mut self, position: usize, value: i32) {
-        assert!(self.splices.first().is_none_or(|(first, _)| *first >= position + 4), "the patch lies before splices");
+        assert!(self.splices.first().is_none_or(|(first, _)| *first >= position + 4), "patch must precede all splices");
         self.small[position..position + 4].copy_from_slice(&value.to_be_bytes());
     }
 }

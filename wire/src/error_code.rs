@@ -1,6 +1,4 @@
-//! Kafka's error codes, all of Kafka 4.4's.
-//!
-//! A code that a peer sends is kept as it is, also where this list does not know it: decoding never fails on one.
+//! Kafka 4.4's error codes. Unknown codes are preserved when decoding.
 
 use core::fmt;
 
@@ -16,10 +14,10 @@ macro_rules! error_codes {
                 pub const $name: Self = Self($code);
             )*
 
-            /// Every code there is, in order.
+            /// All known codes, in order.
             pub const ALL: &'static [Self] = &[$(Self($code)),*];
 
-            /// Kafka's name of the code, if this list knows it.
+            /// Kafka's name for the code, if known.
             pub const fn name(self) -> Option<&'static str> {
                 match self.0 {
                     $($code => Some(stringify!($name)),)*
@@ -27,7 +25,7 @@ macro_rules! error_codes {
                 }
             }
 
-            /// Whether Kafka's clients try again by themselves when they see this code.
+            /// Whether Kafka clients retry on this error.
             pub const fn is_retriable(self) -> bool {
                 match self.0 {
                     $($code => false $(|| stringify!($retriable).len() > 0)?,)*
@@ -219,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_have_no_holes() {
+    fn codes_are_contiguous() {
         let codes = ErrorCode::ALL.iter().map(|code| code.code());
         assert!(codes.eq(-1..=136));
         assert!(ErrorCode::ALL.iter().all(|code| code.name().is_some()));

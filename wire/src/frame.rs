@@ -1,10 +1,9 @@
-//! Frames: four bytes of length, a header, a body.
+//! Request and response framing: a 4-byte length, a header and a body.
 //!
 //! Reading: [`frame_length`] before a byte of the frame is buffered, then [`RequestHeader::decode`] and the request's own
 //! `decode` on the frame's bytes. Writing: [`encode_response`] and [`encode_request`] give whole frames, length included.
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use bytes::{Bytes, BytesMut};
 
@@ -14,41 +13,19 @@ use crate::header::{RequestHeader, ResponseHeader};
 use crate::limits::{FRAME_MEMORY_BYTES, FRAME_PREFIX_BYTES, REQUEST_HEADER_BYTES_MIN};
 use crate::message::{Message, Request};
 
-/// A length in front of a frame that no frame can have. In words it is what a client did.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// An invalid request length prefix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum FrameError {
-    /// The length is negative.
+    #[error("invalid request size {0}; the client may not be using the Kafka protocol")]
     NegativeLength(i32),
-    /// The length is below what the smallest header takes.
+    #[error("request size {0} is below the minimum of {REQUEST_HEADER_BYTES_MIN} bytes")]
     TooShort(usize),
-    /// The length is above what the broker takes.
-    TooLong {
-        /// The length.
-        length: usize,
-        /// The longest that is taken.
-        limit: usize,
-    },
+    #[error("request size {length} exceeds socket.request.max.bytes ({limit})")]
+    TooLong { length: usize, limit: usize },
 }
 
-impl fmt::Display for FrameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NegativeLength(length) => {
-                write!(f, "it announced a request of {length} bytes; it may not speak Kafka's protocol")
-            }
-            Self::TooShort(length) => {
-                write!(f, "it announced a request of {length} bytes; the shortest has {REQUEST_HEADER_BYTES_MIN}")
-            }
-            Self::TooLong { length, limit } => {
-                write!(f, "it announced a request of {length} bytes; the limit (socket.request.max.bytes) is {limit}")
-            }
-        }
-    }
-}
-
-impl core::error::Error for FrameError {}
-
-/// The length of a request's frame behind its prefix, checked against what the broker takes.
+/// Parses and validates a request's length prefix. The length excludes the prefix itself.
 pub const fn frame_length(prefix: [u8; FRAME_PREFIX_BYTES], limit: usize) -> Result<usize, FrameError> {
     let length = i32::from_be_bytes(prefix);
     if length < 0 {
@@ -64,13 +41,13 @@ pub const fn frame_length(prefix: [u8; FRAME_PREFIX_BYTES], limit: usize) -> Res
     Ok(length)
 }
 
-/// Memory for frames without their records. It is used again and again: another is taken only when it is full and one of the
-/// frames in it has not been sent.
+/// Reusable memory for response frames, excluding spliced records. It reallocates only when it is full and still holds
+/// an unsent frame.
 #[derive(Debug, Default)]
 pub struct FrameMemory {
-    /// Where a frame is written.
+    /// The buffer that frames are encoded into.
     draft: Vec<u8>,
-    /// Where it stays until it is sent.
+    /// Holds encoded frames until they are sent.
     kept: BytesMut,
 }
 
@@ -88,8 +65,7 @@ impl FrameMemory {
     }
 }
 
-/// The frame that answers a request of this API and version: segments which, joined, are length, header and body.
-/// Small fields share a segment; record bytes, unless they are few, are segments of their own.
+/// Encodes a response frame. Large record data is returned as separate zero-copy segments.
 pub fn encode_response<'a>(
     correlation_id: i32,
     api: ApiKey,
@@ -99,7 +75,7 @@ pub fn encode_response<'a>(
     response_frame(Encoder::new(), correlation_id, api, version, response).map(Encoder::into_segments)
 }
 
-/// As [`encode_response`], in memory that many frames share.
+/// Like [`encode_response`], reusing `memory` to avoid allocation.
 pub fn encode_response_in<'a, S: From<Bytes>>(
     memory: &mut FrameMemory,
     correlation_id: i32,
@@ -112,7 +88,7 @@ pub fn encode_response_in<'a, S: From<Bytes>>(
     Ok(encoder.into_segments_kept(|draft| memory.keep(draft)))
 }
 
-/// As [`encode_response`], for a message with [`crate::primitives::Records::Elsewhere`]: these are gaps, in order.
+/// Like [`encode_response`], leaving a gap for each [`crate::primitives::Records::External`].
 pub fn encode_response_with_gaps<'a>(
     correlation_id: i32,
     api: ApiKey,
@@ -135,7 +111,7 @@ fn response_frame<'a>(
     finish(encoder)
 }
 
-/// The frame of a request, in the version that its header names; segments as in [`encode_response`].
+/// Encodes a request frame in the version given by `header`.
 pub fn encode_request<'a, R: Request<'a>>(header: &RequestHeader<'_>, request: &R) -> Result<Segments, EncodeError> {
     if header.api() != Some(R::KEY) {
         return Err(EncodeErrorKind::WrongApi.into());
@@ -147,7 +123,7 @@ pub fn encode_request<'a, R: Request<'a>>(header: &RequestHeader<'_>, request: &
     finish(encoder).map(Encoder::into_segments)
 }
 
-/// Writes the length of the whole frame.
+/// Fills in the length prefix.
 fn finish(mut encoder: Encoder) -> Result<Encoder, EncodeError> {
     let length = encoder.len() - FRAME_PREFIX_BYTES;
     encoder.patch_int32(0, i32::try_from(length).map_err(|_| EncodeErrorKind::TooLong(length))?);

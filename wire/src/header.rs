@@ -1,36 +1,34 @@
-//! The headers in front of requests and responses.
+//! Request and response headers.
 //!
-//! Which version of a header a message has follows from its API and version ([`ApiKey::request_header_version`],
-//! [`ApiKey::response_header_version`]). A request header can be read before it is known whether the API is served, so
-//! that a refusal can name it.
+//! The header version follows from the API key and version ([`ApiKey::request_header_version`],
+//! [`ApiKey::response_header_version`]). Headers of unsupported requests can be decoded too, for error reporting.
 
 use crate::api_key::ApiKey;
 use crate::decoder::{DecodeError, DecodeErrorKind, Decoder};
 use crate::encoder::{EncodeError, Encoder};
 
-/// What stands in front of every request.
+/// A request header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct RequestHeader<'a> {
-    /// The API, also one we do not have.
+    /// The API key, possibly unsupported.
     pub request_api_key: i16,
-    /// The version of the request, also one we do not serve.
+    /// The API version, possibly unsupported.
     pub request_api_version: i16,
-    /// What the client tells its requests apart by; the response carries it back.
+    /// A client-chosen id that the response echoes.
     pub correlation_id: i32,
-    /// What the client calls itself, or null.
+    /// The client id, or null.
     pub client_id: Option<&'a str>,
 }
 
 impl<'a> RequestHeader<'a> {
-    /// The API, if we have it.
+    /// The API, if supported.
     pub const fn api(&self) -> Option<ApiKey> {
         ApiKey::from_key(self.request_api_key)
     }
 
     /// Reads the header and leaves the decoder at the body.
     ///
-    /// Of an API that we do not have, it is unknown whether the header ends in tagged fields: they are then left in the
-    /// decoder, in front of a body that nobody can read anyway.
+    /// For an unsupported API the header version is unknown, so any tagged fields are left unread.
     pub fn decode(decoder: &mut Decoder<'a>) -> Result<Self, DecodeError> {
         let mut ahead = decoder.clone();
         let (key, version) = (ahead.int16()?, ahead.int16()?);
@@ -52,7 +50,7 @@ impl<'a> RequestHeader<'a> {
         if header_version >= 1 {
             // Never compact: a broker must be able to read the header of an ApiVersions request of any version.
             header.client_id = match decoder.string(false) {
-                // Kafka serves such a client, too. Here quotas take it for one that does not say who it is.
+                // Kafka accepts such clients too. Treat the id as null.
                 Err(DecodeError { kind: DecodeErrorKind::InvalidUtf8, .. }) => None,
                 read => read.map_err(|error| error.in_field("RequestHeader.client_id"))?,
             };
@@ -63,7 +61,7 @@ impl<'a> RequestHeader<'a> {
         Ok(header)
     }
 
-    /// Writes the header that requests of its API and version have; version 1 for an API we do not have.
+    /// Writes the header. Uses header version 1 for an unsupported API.
     pub fn encode(&self, encoder: &mut Encoder) -> Result<(), EncodeError> {
         let header_version = self.api().map_or(1, |api| api.request_header_version(self.request_api_version));
         encoder.put_int16(self.request_api_key);
@@ -77,10 +75,10 @@ impl<'a> RequestHeader<'a> {
     }
 }
 
-/// What stands in front of every response.
+/// A response header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct ResponseHeader {
-    /// The correlation id of the request that is answered.
+    /// The request's correlation id.
     pub correlation_id: i32,
 }
 
@@ -111,7 +109,7 @@ mod tests {
 
     fn encoded(header: &RequestHeader<'_>) -> Vec<u8> {
         let mut encoder = Encoder::new();
-        header.encode(&mut encoder).expect("the header is sound");
+        header.encode(&mut encoder).expect("the header is valid");
         encoder.into_segments().concat()
     }
 
@@ -142,10 +140,10 @@ mod tests {
     }
 
     #[test]
-    fn a_client_id_that_is_no_text_is_none() {
+    fn non_utf8_client_id_is_null() {
         let bytes = b"\0\x03\0\x01\0\0\0\x07\0\x03m\xfcn!";
         let mut decoder = Decoder::new(bytes);
-        let header = RequestHeader::decode(&mut decoder).expect("the header is sound");
+        let header = RequestHeader::decode(&mut decoder).expect("the header is valid");
         assert_eq!((header.correlation_id, header.client_id, decoder.rest()), (7, None, &b"!"[..]));
     }
 
@@ -153,7 +151,7 @@ mod tests {
     fn tagged_fields_of_a_header_are_skipped() {
         let bytes = [0, 0, 0, 9, 0, 0, 0, 1, 0xff, 0xff, 1, 5, 2, 0xaa, 0xbb, 0xcc];
         let mut decoder = Decoder::new(&bytes);
-        let header = RequestHeader::decode(&mut decoder).expect("the header is sound");
+        let header = RequestHeader::decode(&mut decoder).expect("the header is valid");
         assert_eq!((header.correlation_id, decoder.rest()), (1, &[0xcc][..]));
     }
 

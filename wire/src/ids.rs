@@ -1,24 +1,17 @@
-//! Identifiers of 16 bytes and their text form: Kafka's url-safe base64 without padding, 22 characters.
+//! 16-byte UUIDs, displayed as unpadded URL-safe base64 like Kafka's `Uuid`.
 
 use core::fmt;
 use core::str::FromStr;
 
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-/// Characters of the text form: 16 bytes are 21 groups of six bits and a last one of two.
 const TEXT_LENGTH: usize = 22;
 
-/// Text that is not the base64 of a 16-byte identifier.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// An error parsing an id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid id: expected {TEXT_LENGTH} URL-safe base64 characters")]
 pub struct ParseIdError;
-
-impl fmt::Display for ParseIdError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not an identifier of {TEXT_LENGTH} url-safe base64 characters")
-    }
-}
-
-impl core::error::Error for ParseIdError {}
 
 macro_rules! ids {
     ($($(#[$meta:meta])* $name:ident;)*) => {$(
@@ -27,10 +20,10 @@ macro_rules! ids {
         pub struct $name(pub [u8; 16]);
 
         impl $name {
-            /// All bytes zero: none.
+            /// The zero id, which means "unset".
             pub const ZERO: Self = Self([0; 16]);
 
-            /// Whether this is none.
+            /// Returns whether this is [`Self::ZERO`].
             pub fn is_zero(&self) -> bool {
                 *self == Self::ZERO
             }
@@ -68,31 +61,13 @@ ids! {
 }
 
 fn to_text(bytes: &[u8; 16]) -> [u8; TEXT_LENGTH] {
-    let number = u128::from_be_bytes(*bytes);
-    core::array::from_fn(|index| {
-        let bits = 128 - 6 * (index as u32 + 1).min(21);
-        let group = if index + 1 < TEXT_LENGTH { number >> bits } else { number << 4 };
-        ALPHABET[(group & 0x3f) as usize]
-    })
+    let mut text = [0; TEXT_LENGTH];
+    URL_SAFE_NO_PAD.encode_slice(bytes, &mut text).expect("16 bytes encode to 22 characters");
+    text
 }
 
 fn from_text(text: &[u8]) -> Option<[u8; 16]> {
-    if text.len() != TEXT_LENGTH {
-        return None;
-    }
-    let mut number = 0_u128;
-    for (index, character) in text.iter().enumerate() {
-        let group = ALPHABET.iter().position(|known| known == character)? as u128;
-        if index + 1 < TEXT_LENGTH {
-            number = number << 6 | group;
-        } else if group & 0x0f == 0 {
-            number = number << 2 | group >> 4;
-        } else {
-            // Bits that no identifier has: two texts must not name one id.
-            return None;
-        }
-    }
-    Some(number.to_be_bytes())
+    URL_SAFE_NO_PAD.decode(text).ok()?.try_into().ok()
 }
 
 #[cfg(test)]
@@ -102,16 +77,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_kafkas() {
+    fn text_format_matches_kafka() {
         assert_eq!(TopicId::ZERO.to_string(), "AAAAAAAAAAAAAAAAAAAAAA");
-        // What Kafka's own Uuid class prints for these bits.
+        // The expected text comes from Kafka's `Uuid` class.
         let id = TopicId(0x0123_4567_89ab_cdef_fedc_ba98_7654_3210_u128.to_be_bytes());
         assert_eq!(id.to_string(), "ASNFZ4mrze_-3LqYdlQyEA");
         assert_eq!("ASNFZ4mrze_-3LqYdlQyEA".parse(), Ok(id));
     }
 
     #[test]
-    fn text_that_is_no_id_is_refused() {
+    fn rejects_invalid_text() {
         for text in
             ["", "AAAAAAAAAAAAAAAAAAAAA", "AAAAAAAAAAAAAAAAAAAAAAA", "AAAAAAAAAAAAAAAAAAAAAB", "AAAA+AAAAAAAAAAAAAAAAA"]
         {

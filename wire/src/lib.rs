@@ -1,12 +1,11 @@
-//! Kafka's wire protocol: bytes to messages and back, and nothing else.
+//! The Kafka wire protocol: messages, record batches and compression.
 //!
-//! Invariants of this crate:
-//! - Bytes from outside never panic, never loop beyond their own length and never cause an allocation: decoding borrows
-//!   from the frame.
-//! - Whatever decodes can be encoded again, in the same version, to bytes that mean the same.
-//! - Record bytes are not copied into a frame that is sent, unless they are few: they are spliced in as reference-counted segments.
+//! Invariants:
+//! - Message decoding borrows from the frame. It never panics or allocates, and its work is bounded by the input size.
+//! - Every decoded message can be re-encoded in the same version to equivalent bytes.
+//! - Large record data is spliced into responses by reference count instead of being copied.
 //!
-//! `README.md` beside this crate says how to add an API.
+//! The README explains how to add an API.
 
 #![no_std]
 #![deny(unsafe_code)]

@@ -1,16 +1,16 @@
-//! What every message can do, and the version rules that its schema states.
+//! Message traits, version ranges and schema reflection.
 
 use crate::api_key::ApiKey;
 use crate::decoder::{DecodeError, DecodeErrorKind, Decoder};
 use crate::encoder::{EncodeError, EncodeErrorKind, Encoder};
 use crate::primitives::Field;
 
-/// Versions from `min` to `max`, both included; none if `min` is greater.
+/// An inclusive version range. Empty if `min > max`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionRange {
     /// The lowest version.
     pub min: i16,
-    /// The highest version; `i16::MAX` where a schema says "and all later ones".
+    /// The highest version, or `i16::MAX` for an open-ended range.
     pub max: i16,
 }
 
@@ -24,7 +24,7 @@ impl VersionRange {
     }
 }
 
-/// The version a message is read or written in, and what follows from it for every field.
+/// The version in which a message is encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MessageVersion {
     /// The version of the API.
@@ -41,8 +41,7 @@ pub trait Message<'a>: Field<'a> {
     /// The first flexible version; `i16::MAX` if there is none.
     const FLEXIBLE_FROM: i16;
 
-    /// Reads a message of this version, all of it: what comes back can be used without another check. Borrows from the
-    /// decoder's bytes and allocates nothing. Bytes behind the message are left in the decoder.
+    /// Decodes and fully validates a message without allocating. Trailing bytes are left in the decoder.
     fn decode(decoder: &mut Decoder<'a>, version: i16) -> Result<Self, DecodeError> {
         let version = message_version::<Self>(version).ok_or(DecodeErrorKind::UnsupportedVersion(version))?;
         Self::read(decoder, version)
@@ -50,8 +49,8 @@ pub trait Message<'a>: Field<'a> {
 
     /// Writes the message in this version.
     ///
-    /// Fields that the version lacks are left out. As in Kafka, that is an error if such a field is set to something
-    /// else than its default, unless its schema calls it ignorable.
+    /// Fields that the version lacks are omitted. As in Kafka, it is an error if such a field has a non-default value
+    /// and is not ignorable.
     fn encode(&self, encoder: &mut Encoder, version: i16) -> Result<(), EncodeError> {
         let version = message_version::<Self>(version).ok_or(EncodeErrorKind::UnsupportedVersion(version))?;
         self.write(encoder, version)
@@ -63,7 +62,7 @@ pub trait Request<'a>: Message<'a> {
     /// The API it belongs to.
     const KEY: ApiKey;
 
-    /// What answers it.
+    /// The response type.
     type Response<'r>: Message<'r>;
 }
 
@@ -71,14 +70,14 @@ fn message_version<'a, M: Message<'a>>(number: i16) -> Option<MessageVersion> {
     M::VERSIONS.contains(number).then_some(MessageVersion { number, flexible: number >= M::FLEXIBLE_FROM })
 }
 
-/// The type of a field, for those who read schemas: tests and tools.
+/// A field's type, for schema reflection in tests and tools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FieldType {
     /// A boolean.
     Bool,
-    /// A number of this many bytes with sign.
+    /// A signed integer of this many bytes.
     Int(usize),
-    /// Two bytes without sign.
+    /// An unsigned 16-bit integer.
     Uint16,
     /// Eight bytes, IEEE 754.
     Float64,
@@ -92,40 +91,40 @@ pub enum FieldType {
     Array(&'static FieldType),
     /// A struct.
     Struct {
-        /// Its name.
+        /// The struct name.
         name: &'static str,
-        /// Its fields in the order of the wire.
+        /// The fields in wire order.
         fields: &'static [FieldSchema],
     },
 }
 
-/// What a schema says of one field.
+/// The schema of one field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FieldSchema {
     /// `Struct.field`.
     pub name: &'static str,
-    /// Its type.
+    /// The field type.
     pub ty: FieldType,
     /// The versions that have the field.
     pub versions: VersionRange,
     /// The versions in which it may be null.
     pub nullable: VersionRange,
-    /// What it is where a version lacks it, as the schema writes it; empty where the schema leaves it to the type.
+    /// The source text of the default value, or empty for the type's default.
     pub default: &'static str,
-    /// Its number, if it stands among the tagged fields.
+    /// The tag, for a tagged field.
     pub tag: Option<u32>,
-    /// Whether it is dropped silently where a version lacks it.
+    /// Whether the field is silently omitted in versions that lack it.
     pub ignorable: bool,
 }
 
-/// Where a field stands in a message of some version.
+/// How a field is encoded in a given version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// In its turn.
+    /// In declaration order.
     Plain,
     /// Among the tagged fields.
     Tagged(u32),
-    /// Nowhere.
+    /// Not encoded.
     Absent,
 }
 
@@ -165,9 +164,9 @@ impl FieldSchema {
         value.write(encoder, version).map_err(|error| error.in_field(self.name))
     }
 
-    /// Decides what becomes of a field that the version lacks.
+    /// Checks that a field may be omitted from a version that lacks it.
     #[inline]
-    pub(crate) fn leave_out(&self, is_default: bool, version: MessageVersion) -> Result<(), EncodeError> {
+    pub(crate) fn check_omitted(&self, is_default: bool, version: MessageVersion) -> Result<(), EncodeError> {
         if self.ignorable || is_default {
             return Ok(());
         }
@@ -175,9 +174,8 @@ impl FieldSchema {
     }
 }
 
-/// Whether the tagged fields of a struct stand in the order of their tags, as they must on the wire, and only in
-/// flexible versions.
-pub(crate) const fn tags_are_sound(fields: &[FieldSchema], flexible_from: i16) -> bool {
+/// Returns whether tags are ascending and appear only in flexible versions.
+pub(crate) const fn tags_are_valid(fields: &[FieldSchema], flexible_from: i16) -> bool {
     let mut next = 0;
     let mut index = 0;
     while index < fields.len() {

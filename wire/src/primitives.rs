@@ -1,4 +1,4 @@
-//! The types that a field of a message can have, and how each lies on the wire.
+//! Field types and their wire encodings.
 //!
 //! | Kafka's type | here |
 //! |---|---|
@@ -21,22 +21,21 @@ use crate::error_code::ErrorCode;
 use crate::ids::{ClientInstanceId, DirectoryId, TopicId};
 use crate::message::{FieldType, MessageVersion};
 
-/// A value that can stand in a message.
+/// A type that can be a message field.
 pub trait Field<'a>: Copy {
     /// The type, as schemas name it.
     const TYPE: FieldType;
 
-    /// The length on the wire, where it is the same for every value and any bytes are a good value.
+    /// The encoded size, if it is constant and every bit pattern is valid.
     const FIXED_BYTES: Option<usize> = None;
 
-    /// Whether the type has a null.
+    /// Whether the type is nullable.
     const HAS_NULL: bool = false;
 
-    /// Reads the value as it lies in messages of this version. A null is taken in every version; whether it is allowed
-    /// is for the schema to say.
+    /// Decodes a value. Accepts null in any version; the caller checks nullability against the schema.
     fn read(decoder: &mut Decoder<'a>, version: MessageVersion) -> Result<Self, DecodeError>;
 
-    /// Writes the value as it lies in messages of this version.
+    /// Encodes the value.
     fn write(&self, encoder: &mut Encoder, version: MessageVersion) -> Result<(), EncodeError>;
 
     /// Whether this value is the type's null.
@@ -199,19 +198,19 @@ impl<'a, T: Field<'a>> Field<'a> for Option<Array<'a, T>> {
     }
 }
 
-/// Record bytes of a message: a list of segments to splice in, or the bytes that were read.
+/// The record batches in a message.
 #[derive(Clone, Copy, Debug)]
 pub enum Records<'a> {
-    /// To be written, without a copy; joined, they are the record batches.
+    /// Buffers that are spliced into the output without copying.
     Segments(&'a [Bytes]),
-    /// As read, or to be written with a copy.
+    /// Decoded bytes, or bytes to copy into the output.
     Slice(&'a [u8]),
-    /// So many bytes that whoever sends the message takes from elsewhere: a gap in what is written.
+    /// This many bytes supplied by the sender, for example from a file. Encoded as a gap.
     Elsewhere(usize),
 }
 
 impl<'a> Records<'a> {
-    /// How many bytes there are.
+    /// The size in bytes.
     pub fn len(&self) -> usize {
         match self {
             Self::Elsewhere(len) => *len,
@@ -225,7 +224,7 @@ impl<'a> Records<'a> {
         self.len() == 0
     }
 
-    /// The bytes, piece by piece; none of those that are elsewhere.
+    /// Iterates over the in-memory buffers.
     pub fn pieces(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let (segments, slice): (&'a [Bytes], &'a [u8]) = match *self {
             Self::Segments(segments) => (segments, &[]),
@@ -235,7 +234,7 @@ impl<'a> Records<'a> {
         segments.iter().map(Bytes::as_ref).chain((!slice.is_empty()).then_some(slice))
     }
 
-    /// The bytes in one piece: always those of a message that was read; of one to be written, if it has one segment.
+    /// Returns the bytes if they are contiguous in memory, which is always true after decoding.
     pub fn as_slice(&self) -> Option<&'a [u8]> {
         match *self {
             Self::Slice(bytes) => Some(bytes),
@@ -246,7 +245,7 @@ impl<'a> Records<'a> {
     }
 }
 
-/// Equal if the bytes are, however they are cut.
+/// Compares contents regardless of segmentation.
 impl PartialEq for Records<'_> {
     fn eq(&self, other: &Self) -> bool {
         self.len() == other.len() && self.pieces().flatten().eq(other.pieces().flatten())
@@ -277,7 +276,7 @@ impl<'a> Field<'a> for Option<Records<'a>> {
     }
 }
 
-/// Reads what stands in front of a nullable struct: whether the struct follows.
+/// Reads a nullable struct's marker and returns whether the struct is present.
 pub(crate) fn decode_presence(decoder: &mut Decoder<'_>) -> Result<bool, DecodeError> {
     match decoder.int8()? {
         -1 => Ok(false),

@@ -1,15 +1,15 @@
-//! Record batches of format v2 (magic 2, KIP-98): a view over the bytes, and the iterator over a run of batches.
+//! Zero-copy views of record batches in format v2 (KIP-98).
 //!
 //! Invariants:
-//! - A [`RecordBatch`] covers exactly the bytes of one batch: a whole header, magic 2, the declared length. Nothing else
-//!   about it is checked: its CRC may be wrong and its records may be nonsense.
-//! - Reading never allocates and never panics, whatever the bytes are. What is wrong with them is a value.
-//! - Offsets, timestamps and sequences that do not fit their type wrap, as they do for Kafka's consumers. What
-//!   [`validate`] judges is the wrapped value.
+//! - A [`RecordBatch`] spans exactly one batch, with a complete header and magic 2. Its CRC and records are not
+//!   validated.
+//! - Reading never panics, and allocates only for decompression.
+//! - Offsets, timestamps and sequences wrap on overflow, as in Kafka's consumers. [`validate`] checks the wrapped
+//!   values.
 //!
 //! The layout, in bytes: base offset 8, batch length 4 (of what follows it), partition leader epoch 4, magic 1, CRC 4
 //! (CRC32C of all that follows it), attributes 2, last offset delta 4, base timestamp 8, max timestamp 8, producer id 8,
-//! producer epoch 2, base sequence 4, record count 4, records (compressed as one piece where the attributes say so).
+//! producer epoch 2, base sequence 4, record count 4, records (compressed as one piece if the attributes say so).
 
 mod attributes;
 mod builder;
@@ -44,8 +44,7 @@ pub use walk::{RecordFault, RecordsError};
 
 /// The size of a batch's header: everything before its first record.
 pub const HEADER_LEN: usize = 61;
-/// The size of what stands before the magic byte: base offset, batch length, partition leader epoch. A broker patches
-/// these without touching the CRC.
+/// The size of the base offset, batch length and partition leader epoch, which the CRC does not cover.
 pub const PREFIX_LEN: usize = 16;
 /// The size of base offset and batch length, which the batch length does not count.
 pub const LENGTH_OVERHEAD: usize = 12;
@@ -78,41 +77,28 @@ const RECORD_COUNT_AT: usize = 57;
 /// The smallest legal value of the batch length field: a header without records.
 const LENGTH_MIN: i32 = (HEADER_LEN - LENGTH_OVERHEAD) as i32;
 
-/// A borrowed record batch. See the module for what is checked.
+/// A borrowed record batch. Only its length and magic are validated.
 #[derive(Clone, Copy)]
 pub struct RecordBatch<'a> {
     header: &'a [u8; HEADER_LEN],
     bytes: &'a [u8],
 }
 
-/// Why bytes do not begin with a record batch of format v2.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A record batch framing error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum MalformedBatch {
-    /// The bytes end too early; at least this many are needed from the batch's first byte on (more, where the length
-    /// field itself is not there yet).
+    /// Holds a lower bound on the batch's total size.
+    #[error("truncated record batch: at least {0} bytes needed")]
     Incomplete(usize),
-    /// The batch length field is below that of an empty batch.
+    #[error("Record batch is corrupt (length {0} is smaller than the minimum {LENGTH_MIN})")]
     Length(i32),
-    /// The magic byte is not 2.
+    #[error("Invalid magic value {0} (expected {MAGIC})")]
     Magic(i8),
 }
 
-impl fmt::Display for MalformedBatch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Incomplete(needed) => write!(f, "the record batch is cut off, it needs at least {needed} bytes"),
-            Self::Length(length) => {
-                write!(f, "the batch length {length} is below that of an empty batch ({LENGTH_MIN})")
-            }
-            Self::Magic(magic) => write!(f, "the magic byte is {magic}, only {MAGIC} is supported"),
-        }
-    }
-}
-
-impl core::error::Error for MalformedBatch {}
-
 impl<'a> RecordBatch<'a> {
-    /// The batch at the start of `bytes`, and the bytes behind it.
+    /// Splits `bytes` into the first batch and the remainder.
     pub fn split_from(bytes: &'a [u8]) -> Result<(Self, &'a [u8]), MalformedBatch> {
         let Some(prefix) = bytes.first_chunk::<{ MAGIC_AT + 1 }>() else {
             return Err(MalformedBatch::Incomplete(declared_size(bytes).unwrap_or(MAGIC_AT + 1)));
@@ -143,12 +129,12 @@ impl<'a> RecordBatch<'a> {
         self.header
     }
 
-    /// What follows the header: the records, compressed where the attributes say so.
+    /// The records section, possibly compressed.
     pub fn payload(&self) -> &'a [u8] {
         &self.bytes[HEADER_LEN..]
     }
 
-    /// The size of the batch in bytes, with everything.
+    /// The size in bytes, including the header.
     pub fn size(&self) -> usize {
         self.bytes.len()
     }
@@ -158,7 +144,7 @@ impl<'a> RecordBatch<'a> {
         i64::from_be_bytes(field(self.header, 0))
     }
 
-    /// The declared number of bytes behind the length field.
+    /// The number of bytes after the length field.
     pub fn batch_length(&self) -> i32 {
         i32::from_be_bytes(field(self.header, LENGTH_AT))
     }
@@ -178,12 +164,12 @@ impl<'a> RecordBatch<'a> {
         u32::from_be_bytes(field(self.header, CRC_AT))
     }
 
-    /// The CRC32C that the batch should have.
+    /// Computes the CRC32C of the contents.
     pub fn computed_crc(&self) -> u32 {
         crc_of(&self.bytes[ATTRIBUTES_AT..])
     }
 
-    /// Whether the stored CRC fits the bytes. Reads all of them.
+    /// Verifies the CRC. Reads the whole batch.
     pub fn has_valid_crc(&self) -> bool {
         self.crc() == self.computed_crc()
     }
@@ -203,39 +189,38 @@ impl<'a> RecordBatch<'a> {
         self.base_offset().wrapping_add(i64::from(self.last_offset_delta()))
     }
 
-    /// The offset behind the batch.
+    /// The last offset plus one.
     pub fn next_offset(&self) -> i64 {
         self.last_offset().wrapping_add(1)
     }
 
-    /// What the records' timestamp deltas count from, in ms since 1970: the first record's timestamp, or the delete
-    /// horizon where the attributes say that it is one (KIP-534).
+    /// The base for timestamp deltas in Unix milliseconds: the first record's timestamp, or the delete horizon if that
+    /// flag is set (KIP-534).
     pub fn base_timestamp(&self) -> i64 {
         i64::from_be_bytes(field(self.header, BASE_TIMESTAMP_AT))
     }
 
-    /// The greatest timestamp of the records, or the broker's append time, in ms since 1970. -1 where there is none.
+    /// The greatest timestamp of the records, or the broker's append time, in Unix milliseconds. -1 if there is none.
     pub fn max_timestamp(&self) -> i64 {
         i64::from_be_bytes(field(self.header, MAX_TIMESTAMP_AT))
     }
 
-    /// The producer's id, [`NO_PRODUCER_ID`] where the producer is not idempotent.
+    /// The producer's id, [`NO_PRODUCER_ID`] if the producer is not idempotent.
     pub fn producer_id(&self) -> i64 {
         i64::from_be_bytes(field(self.header, PRODUCER_ID_AT))
     }
 
-    /// The producer's epoch, [`NO_PRODUCER_EPOCH`] where the producer is not idempotent.
+    /// The producer's epoch, [`NO_PRODUCER_EPOCH`] if the producer is not idempotent.
     pub fn producer_epoch(&self) -> i16 {
         i16::from_be_bytes(field(self.header, PRODUCER_EPOCH_AT))
     }
 
-    /// The sequence number of the first record, [`NO_SEQUENCE`] where the producer is not idempotent.
+    /// The sequence number of the first record, [`NO_SEQUENCE`] if the producer is not idempotent.
     pub fn base_sequence(&self) -> i32 {
         i32::from_be_bytes(field(self.header, BASE_SEQUENCE_AT))
     }
 
-    /// The sequence number of the last record; sequence numbers go on with 0 after `i32::MAX`. [`NO_SEQUENCE`] where
-    /// the batch has none.
+    /// The last record's sequence number, or [`NO_SEQUENCE`]. Wraps to 0 after `i32::MAX`.
     pub fn last_sequence(&self) -> i32 {
         match self.base_sequence() {
             NO_SEQUENCE => NO_SEQUENCE,
@@ -243,18 +228,18 @@ impl<'a> RecordBatch<'a> {
         }
     }
 
-    /// How many records the batch says it has. Negative only in a malformed one; 0 after compaction removed them all.
+    /// The declared record count. May be 0 after compaction, or negative in a malformed batch.
     pub fn record_count(&self) -> i32 {
         i32::from_be_bytes(field(self.header, RECORD_COUNT_AT))
     }
 
-    /// The records in `payload`: this batch's [`RecordBatch::payload`], decompressed where it was compressed.
+    /// Iterates over the records in `payload`, the result of [`RecordBatch::decompressed_payload`].
     pub fn records<'p>(&self, payload: &'p [u8]) -> Records<'p> {
         Records::new(self, payload)
     }
 
-    /// The bytes of the records: borrowed where they are not compressed, decompressed otherwise. At most
-    /// `decompressed_bytes_max` bytes, then it is an error.
+    /// Returns the uncompressed records section, borrowed if possible. Fails if decompression exceeds
+    /// `decompressed_bytes_max`.
     pub fn decompressed_payload(
         &self,
         decompressed_bytes_max: usize,
@@ -288,7 +273,7 @@ impl fmt::Debug for RecordBatch<'_> {
     }
 }
 
-/// Which offsets a batch has and where it ends, from its header alone: nothing of its records was looked at.
+/// A batch's offset range and size, read from its header alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchSpan {
     /// Offset of its first record.
@@ -297,14 +282,14 @@ pub struct BatchSpan {
     pub last_offset: i64,
     /// The epoch of the leader that appended it.
     pub leader_epoch: i32,
-    /// How many records it says it has.
+    /// The declared record count.
     pub record_count: i32,
-    /// Its bytes.
+    /// The size in bytes, including the header.
     pub size: usize,
 }
 
 impl BatchSpan {
-    /// Reads the header at the start of `bytes`, which need not hold more of the batch than that.
+    /// Parses the header at the start of `bytes`. The payload may be missing.
     pub fn read(bytes: &[u8]) -> Result<Self, MalformedBatch> {
         let Some(header) = bytes.first_chunk::<HEADER_LEN>() else {
             return Err(MalformedBatch::Incomplete(HEADER_LEN));
@@ -324,25 +309,25 @@ impl BatchSpan {
     }
 }
 
-/// The size that the first bytes of a batch declare for it, as soon as its length field is there and legal.
+/// Returns the total batch size, if `bytes` includes a valid length field.
 pub fn declared_size(bytes: &[u8]) -> Option<usize> {
     let start = bytes.first_chunk::<LENGTH_OVERHEAD>()?;
     let length = i32::from_be_bytes(field(start, LENGTH_AT));
     (length >= LENGTH_MIN).then(|| LENGTH_OVERHEAD + length as usize)
 }
 
-/// The sequence number `count` records after `sequence`. Sequence numbers go on with 0 after `i32::MAX`.
+/// Adds `count` to a sequence number, wrapping to 0 after `i32::MAX`.
 pub fn advance_sequence(sequence: i32, count: i32) -> i32 {
     sequence.wrapping_add(count) & i32::MAX
 }
 
-/// The batches that stand one behind the other in `bytes`.
+/// Iterates over the consecutive batches in `bytes`.
 pub fn batches(bytes: &[u8]) -> Batches<'_> {
     Batches { rest: bytes, position: 0, failed: false }
 }
 
-/// The iterator of [`batches`]. It ends without an error at a batch that is cut off, and after the error at one that is
-/// malformed; [`Batches::position`] then tells where that one begins.
+/// The iterator returned by [`batches`]. Stops silently at a truncated batch, and after yielding an error at a
+/// malformed one. [`Batches::position`] is then the start of that batch.
 #[derive(Clone, Debug)]
 pub struct Batches<'a> {
     rest: &'a [u8],
@@ -351,12 +336,12 @@ pub struct Batches<'a> {
 }
 
 impl<'a> Batches<'a> {
-    /// How many bytes the batches yielded so far have.
+    /// The number of bytes consumed.
     pub fn position(&self) -> usize {
         self.position
     }
 
-    /// The bytes behind the batches yielded so far.
+    /// The unconsumed bytes.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }

@@ -1,12 +1,12 @@
-//! The macro whose input is the schema of a message.
+//! The `message!` macro, which generates structs and codecs from a Kafka message schema.
 //!
 //! ```text
 //! message! {
 //!     versions 3-13, flexible 9+;             // of the whole message; `flexible none` if it never is
 //!
-//!     /// What the message is for.
+//!     /// A Produce request.
 //!     pub struct ProduceRequest<'a> {          // the first struct is the message itself
-//!         /// What the field means.
+//!         /// The topic name.
 //!         name: &'a str [0-12, ignorable],     // field: type [versions, options]
 //!     }
 //!
@@ -16,12 +16,11 @@
 //!
 //! Versions are written as in Kafka's message definitions: `3+`, `0-12`, `8`. Options, in any order:
 //! - `nullable 8+`: the versions in which the field may be null; its type must be an `Option`.
-//! - `tag 0`: the field stands among the tagged fields, with this number. Tagged fields ascend by number.
-//! - `default -1`: what the field is in versions that lack it, and, for a tagged field, when it is not sent. Without it:
-//!   zero, false, the empty string or array, null, a struct of defaults.
-//! - `ignorable`: a version that lacks the field drops it silently; otherwise it is an error to set it there.
+//! - `tag 0`: a tagged field. Tags must be declared in ascending order.
+//! - `default -1`: the value if the field is absent. Otherwise the type's `Default` is used.
+//! - `ignorable`: the field is silently omitted in versions that lack it. Otherwise a non-default value is an error.
 
-/// Declares the structs of a message and how they are read and written. See the text above.
+/// Declares a message's structs and implements their codecs.
 macro_rules! message {
     (
         versions $min:literal $(- $max:literal)?, flexible $flexible:tt $(+)?;
@@ -53,7 +52,7 @@ macro_rules! message {
     };
 }
 
-/// Declares which request belongs to which API and which response answers it; `unserved` in front of the API if it is an
+/// Associates a request and its response with an API. Prefix the API with `unserved` for an
 /// [`UnservedApi`](crate::api_key::UnservedApi).
 macro_rules! request {
     ($api:ident: $request:ident $(<$lifetime:lifetime>)? => $response:ident $(<$response_lifetime:lifetime>)?) => {
@@ -72,10 +71,10 @@ macro_rules! request {
             let (api, request) = ($api, <$request as Message>::VERSIONS);
             let response = <$response as Message>::VERSIONS;
             let (versions, flexible) = (api.versions(), api.flexible_from());
-            assert!(versions.min == request.min && versions.max == request.max, "versions: see api_key.rs");
+            assert!(versions.min == request.min && versions.max == request.max, "versions: see api_table!");
             assert!(request.min == response.min && request.max == response.max, "request and response versions differ");
-            assert!(flexible == <$request as Message>::FLEXIBLE_FROM, "flexible from: see api_key.rs");
-            assert!(flexible == <$response as Message>::FLEXIBLE_FROM, "flexible from: see api_key.rs");
+            assert!(flexible == <$request as Message>::FLEXIBLE_FROM, "flexible from: see api_table!");
+            assert!(flexible == <$response as Message>::FLEXIBLE_FROM, "flexible from: see api_table!");
         };
     };
     (@impl $request:tt; $response:tt $($rest:tt)*) => {
@@ -133,7 +132,7 @@ macro_rules! message_struct {
         // Each field's schema is a constant with the field's own name.
         #[allow(non_upper_case_globals)]
         impl $($generics)* $name $($generics)* {
-            /// The fields in the order of the wire.
+            /// The fields in wire order.
             pub const SCHEMA: &'static [$crate::message::FieldSchema] = &[$(Self::$field,)*];
 
             $(const $field: $crate::message::FieldSchema = $crate::message::FieldSchema {
@@ -149,7 +148,7 @@ macro_rules! message_struct {
 
         #[allow(elided_lifetimes_in_paths)]
         const _: () = assert!(
-            $crate::message::tags_are_sound($name::SCHEMA, schema_flexible!($flexible)),
+            $crate::message::tags_are_valid($name::SCHEMA, schema_flexible!($flexible)),
             "tagged fields ascend by tag and exist in flexible versions only",
         );
 
@@ -203,7 +202,7 @@ macro_rules! message_struct {
                 $(match Self::$field.place(version) {
                     Place::Plain => Self::$field.write(&self.$field, encoder, version)?,
                     Place::Tagged(_) => tagged += u32::from(self.$field != default.$field),
-                    Place::Absent => Self::$field.leave_out(self.$field == default.$field, version)?,
+                    Place::Absent => Self::$field.check_omitted(self.$field == default.$field, version)?,
                 })*
                 if version.flexible {
                     encoder.put_uvarint(tagged);
@@ -217,7 +216,7 @@ macro_rules! message_struct {
             }
         }
 
-        /// Null is -1 in front of nothing, anything else 1 in front of the struct.
+        /// Encoded as -1 for null, or 1 followed by the struct.
         impl<$lifetime> $crate::primitives::Field<$lifetime> for Option<$name $($generics)*> {
             const TYPE: $crate::message::FieldType =
                 <$name $($generics)* as $crate::primitives::Field<$lifetime>>::TYPE;
@@ -299,7 +298,7 @@ macro_rules! schema_default {
     ($ty:ty; $skip:tt $($options:tt)*) => { schema_default!($ty; $($options)*) };
 }
 
-/// What hardly any API of ours needs: nullable structs, floating point, messages that are never flexible.
+/// Covers rarely used schema features: nullable structs, floats and non-flexible messages.
 #[cfg(test)]
 mod tests {
     use alloc::vec::Vec;
@@ -338,7 +337,7 @@ mod tests {
         pub struct Limit {
             /// A floating point number.
             value: f64 [0+],
-            /// A number without sign.
+            /// An unsigned integer.
             port: u16 [0+],
         }
     }
@@ -357,7 +356,7 @@ mod tests {
 
     fn encoded<'a>(message: &impl Message<'a>, version: i16) -> Vec<u8> {
         let mut encoder = Encoder::new();
-        message.encode(&mut encoder, version).expect("the message is sound");
+        message.encode(&mut encoder, version).expect("the message is valid");
         encoder.into_segments().concat()
     }
 
@@ -388,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn nullable_structs_lie_as_kafka_has_them() {
+    fn nullable_struct_layout() {
         let message = Quotas { cursor: Some(Cursor { topic: "t" }), limit: Some(LIMIT), ..Quotas::default() };
         // Present, "t", its tagged fields; no limits; no names; no token; one tagged field: 3, of 12 bytes, present.
         let start = [1, 2, b't', 0, 1, 1, 1, 1, 3, 12, 1];
@@ -402,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_is_never_flexible() {
+    fn non_flexible_message() {
         use never_flexible::Handshake;
         assert_eq!(Handshake::default().number, 7);
         assert_eq!(encoded(&Handshake { number: -2 }, 0), [0xfe]);

@@ -1,4 +1,4 @@
-//! Messages that stand alone, with their version in two bytes in front: in records and inside other messages.
+//! Messages with a 2-byte version prefix, as embedded in records and other messages.
 
 use alloc::vec::Vec;
 
@@ -6,7 +6,7 @@ use crate::decoder::{DecodeError, DecodeErrorKind, Decoder};
 use crate::encoder::{EncodeError, Encoder};
 use crate::message::Message;
 
-/// Reads a message of a version that we have, and nothing behind it.
+/// Decodes a message, rejecting unknown versions and trailing bytes.
 pub(crate) fn read<'a, M: Message<'a>>(bytes: &'a [u8]) -> Result<M, DecodeError> {
     let mut decoder = Decoder::new(bytes);
     let version = decoder.int16()?;
@@ -15,14 +15,14 @@ pub(crate) fn read<'a, M: Message<'a>>(bytes: &'a [u8]) -> Result<M, DecodeError
     Ok(message)
 }
 
-/// Reads a message whose later versions only add to its end: of a version that we do not have yet, what we know of it.
+/// Decodes a message, treating newer versions as the latest known one and ignoring trailing bytes.
 pub(crate) fn read_known_part<'a, M: Message<'a>>(bytes: &'a [u8]) -> Result<M, DecodeError> {
     let mut decoder = Decoder::new(bytes);
     let version = decoder.int16()?;
     M::decode(&mut decoder, version.min(M::VERSIONS.max))
 }
 
-/// Reads such a message as if it were of its first version.
+/// Decodes only the fields of the message's first version.
 pub(crate) fn read_first_version<'a, M: Message<'a>>(bytes: &'a [u8]) -> Result<M, DecodeError> {
     let mut decoder = Decoder::new(bytes);
     let version = decoder.int16()?;
@@ -32,7 +32,7 @@ pub(crate) fn read_first_version<'a, M: Message<'a>>(bytes: &'a [u8]) -> Result<
     M::decode(&mut decoder, M::VERSIONS.min)
 }
 
-/// Writes a message behind `prefix`, which is its version or what stands in the version's place.
+/// Encodes a message after `prefix`, which is its version or record type.
 pub(crate) fn write<'a>(prefix: i16, version: i16, message: &impl Message<'a>) -> Result<Vec<u8>, EncodeError> {
     let mut encoder = Encoder::new();
     encoder.put_int16(prefix);

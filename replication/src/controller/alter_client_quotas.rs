@@ -1,8 +1,6 @@
-//! AlterClientQuotas and DescribeClientQuotas: which entities there are, which limits they can have, and which of them a
-//! filter means (KIP-13, KIP-124, KIP-257, KIP-546, KIP-599, KIP-612).
+//! AlterClientQuotas validation and DescribeClientQuotas filters (KIP-13, KIP-124, KIP-257, KIP-546, KIP-599, KIP-612).
 //!
-//! The changes of one entity are made all together or not at all, and every entity on its own. Refusals are INVALID_REQUEST
-//! throughout, as in Kafka.
+//! Each entity is altered atomically and independently of the others.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -16,36 +14,36 @@ use super::Rejection;
 use crate::limits;
 use crate::metadata::{MetadataRecord, QuotaEntity, QuotaLimit, QuotaName, encoding};
 
-/// Bytes of produce requests that a client may send in a second.
+/// Quota key: produced bytes per second.
 pub const PRODUCER_BYTE_RATE: &str = "producer_byte_rate";
-/// Bytes of answers to fetches that a client may get in a second.
+/// Quota key: fetched bytes per second.
 pub const CONSUMER_BYTE_RATE: &str = "consumer_byte_rate";
-/// How much of one core's time a client may take, in percent.
+/// Quota key: request handling time, as a percentage of one core.
 pub const REQUEST_PERCENTAGE: &str = "request_percentage";
-/// Partitions that a client may create and delete in a second.
+/// Quota key: partitions created or deleted per second.
 pub const CONTROLLER_MUTATION_RATE: &str = "controller_mutation_rate";
-/// Connections that an address may open in a second.
+/// Quota key: new connections per second from one IP address.
 pub const CONNECTION_CREATION_RATE: &str = "connection_creation_rate";
 
 const USER: &str = "user";
 const CLIENT_ID: &str = "client-id";
 const IP: &str = "ip";
 
-/// Limits of an entity as they will be.
+/// The result of altering one entity's quotas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlteredQuotas {
-    /// To be proposed as a batch of its own; it fits into an entry. Empty if nothing changes.
+    /// The records to propose as one log entry. Empty if nothing changes.
     pub records: Vec<MetadataRecord>,
     /// The entity.
     pub entity: QuotaEntity,
-    /// All of its limits.
+    /// All of the entity's quotas after the change.
     pub limits: BTreeMap<String, QuotaLimit>,
 }
 
-/// The entity that these parts make.
+/// Builds an entity from `(entity type, name)` pairs.
 ///
 /// # Errors
-/// INVALID_REQUEST for parts that make none.
+/// INVALID_REQUEST for an invalid type, name or combination.
 pub fn quota_entity(parts: &[(&str, Option<&str>)]) -> Result<QuotaEntity, Rejection> {
     let mut entity = QuotaEntity::default();
     for (kind, name) in parts {
@@ -53,39 +51,38 @@ pub fn quota_entity(parts: &[(&str, Option<&str>)]) -> Result<QuotaEntity, Rejec
             USER => &mut entity.user,
             CLIENT_ID => &mut entity.client_id,
             IP => &mut entity.ip,
-            other => return Err(invalid(format!("there are no quotas of '{other}'"))),
+            other => return Err(invalid(format!("Unhandled client quota entity type: {other}"))),
         };
         if part.replace(QuotaName::from_option(*name)).is_some() {
-            return Err(invalid(format!("the entity has more than one {kind}")));
+            return Err(invalid(format!("Invalid client quota entity, duplicate entity entry {kind}")));
         }
         if *name == Some("") {
-            return Err(invalid(format!("the entity's {kind} is empty")));
+            return Err(invalid(format!("Empty {kind} not supported")));
         }
     }
     match &entity {
-        QuotaEntity { user: None, client_id: None, ip: None } => Err(invalid("the entity is empty")),
+        QuotaEntity { user: None, client_id: None, ip: None } => Err(invalid("Invalid empty client quota entity")),
         QuotaEntity { user: None, client_id: None, ip: Some(QuotaName::Named(ip)) }
             if ip.parse::<IpAddr>().is_err() =>
         {
-            Err(invalid(format!("'{ip}' is no address")))
+            Err(invalid(format!("{ip} is not a valid IP address.")))
         }
         QuotaEntity { user: None, client_id: None, ip: Some(_) } | QuotaEntity { ip: None, .. } => Ok(entity),
-        _ => Err(invalid("an address cannot be combined with a user or a client id")),
+        _ => Err(invalid("Invalid quota entity combination: an IP entity cannot be combined with User or ClientId.")),
     }
 }
 
-/// The parts that an entity is made of: kind and name; no name is the default.
+/// Returns the entity's `(entity type, name)` pairs. A `None` name denotes the default entity.
 pub fn quota_entity_parts(entity: &QuotaEntity) -> impl Iterator<Item = (&'static str, Option<&str>)> {
     let parts = [(USER, &entity.user), (CLIENT_ID, &entity.client_id), (IP, &entity.ip)];
     parts.into_iter().filter_map(|(kind, name)| Some((kind, name.as_ref()?.as_option())))
 }
 
-/// Decides on a change to the limits of an entity. `before` are those that it has, and `entities` says how many have some,
-/// those of the same request included.
+/// Applies `changes` to the entity's current quotas, `before`. `entities` is the number of entities with quotas,
+/// including those added earlier in the same request.
 ///
 /// # Errors
-/// INVALID_REQUEST for a limit that cannot be or is named twice, POLICY_VIOLATION when there are limits for too many
-/// or its names are too long.
+/// INVALID_REQUEST for an invalid or duplicate quota. POLICY_VIOLATION for too many entities or overlong names.
 pub fn alter_client_quotas(
     entities: usize,
     entity: &QuotaEntity,
@@ -96,7 +93,7 @@ pub fn alter_client_quotas(
     let mut seen = BTreeSet::new();
     for (key, value) in changes {
         if !seen.insert(*key) {
-            return Err(invalid(format!("'{key}' is named more than once")));
+            return Err(invalid(format!("Duplicate quota key {key}")));
         }
         match value {
             Some(value) => {
@@ -117,12 +114,12 @@ pub fn alter_client_quotas(
     };
     let records: Vec<_> = changed.map(record).collect();
     if before.is_empty() && !limits.is_empty() && entities >= limits::QUOTA_ENTITIES_MAX {
-        let message = format!("there are quotas for {} entities, and no more can be", limits::QUOTA_ENTITIES_MAX);
+        let message = format!("The limit of {} quota entities is reached.", limits::QUOTA_ENTITIES_MAX);
         return Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
     }
     let name_bytes: usize = quota_entity_parts(entity).filter_map(|(_, name)| name).map(str::len).sum();
     if limits.len() * name_bytes > limits::NAMED_SETTINGS_BYTES_MAX {
-        let message = format!("the names of the entity take {name_bytes} bytes, which is too much to keep its quotas");
+        let message = format!("The quota entity's names are too long ({name_bytes} bytes).");
         return Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
     }
     if !records.is_empty() {
@@ -132,33 +129,36 @@ pub fn alter_client_quotas(
 }
 
 fn check_limit(entity: &QuotaEntity, key: &str, value: f64) -> Result<(), Rejection> {
-    // Of Kafka's types: doubles, and whole numbers of 32 and 64 bits.
+    // Kafka types these quotas as LONG, DOUBLE and INT respectively.
     let whole_max = match (key, entity.ip.is_some()) {
         (PRODUCER_BYTE_RATE | CONSUMER_BYTE_RATE, false) => Some(i64::MAX as f64),
         (REQUEST_PERCENTAGE | CONTROLLER_MUTATION_RATE, false) => None,
         (CONNECTION_CREATION_RATE, true) => Some(f64::from(i32::MAX)),
-        _ => return Err(invalid(format!("the entity cannot have the quota '{key}'"))),
+        _ => return Err(invalid(format!("Invalid configuration key {key}"))),
     };
-    if value.is_nan() || value <= 0.0 {
-        return Err(invalid(format!("the quota '{key}' must be above 0")));
+    if value.is_nan() {
+        return Err(invalid(format!("Quota {key} must be a finite number")));
+    }
+    if value <= 0.0 {
+        return Err(invalid(format!("Quota {key} must be greater than 0")));
     }
     match whole_max {
-        Some(max) if value > max => Err(invalid(format!("the quota '{key}' is above {max}"))),
-        Some(_) if value % 1.0 > 1e-6 => Err(invalid(format!("the quota '{key}' must be a whole number"))),
+        Some(max) if value > max => Err(invalid(format!("Proposed value for {key} is too large (maximum {max})."))),
+        Some(_) if value % 1.0 > 1e-6 => Err(invalid(format!("{key} cannot be a fractional value."))),
         _ => Ok(()),
     }
 }
 
-/// What an entity's part has to be for a filter.
+/// The match type of a filter component.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum QuotaMatch<'a> {
-    /// Exactly this name, or the default without one.
+    /// Matches this name exactly; `None` matches the default entity.
     Name(Option<&'a str>),
-    /// There, with any name or as the default.
+    /// Matches any name, including the default.
     Any,
 }
 
-/// Which entities to describe (DescribeClientQuotas).
+/// A DescribeClientQuotas filter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QuotaFilter<'a> {
     components: BTreeMap<&'a str, QuotaMatch<'a>>,
@@ -166,10 +166,10 @@ pub struct QuotaFilter<'a> {
 }
 
 impl<'a> QuotaFilter<'a> {
-    /// A filter with these components; a strict one leaves out entities that have other parts as well.
+    /// Creates a filter. A strict filter excludes entities that have additional components.
     ///
     /// # Errors
-    /// INVALID_REQUEST for components that contradict each other, UNSUPPORTED_VERSION for kinds that do not exist.
+    /// INVALID_REQUEST for conflicting components, UNSUPPORTED_VERSION for an unknown entity type.
     pub fn new(
         components: impl IntoIterator<Item = (&'a str, QuotaMatch<'a>)>,
         strict: bool,
@@ -177,22 +177,24 @@ impl<'a> QuotaFilter<'a> {
         let mut filter = Self { components: BTreeMap::new(), strict };
         for (kind, wanted) in components {
             if kind.is_empty() {
-                return Err(invalid("a component names no kind of entity"));
+                return Err(invalid("Invalid empty entity type."));
             }
             if filter.components.insert(kind, wanted).is_some() {
-                return Err(invalid(format!("more than one component is about '{kind}'")));
+                return Err(invalid(format!("Entity type {kind} cannot appear more than once.")));
             }
             if ![USER, CLIENT_ID, IP].contains(&kind) {
-                return Err(Rejection::new(ErrorCode::UNSUPPORTED_VERSION, format!("there are no quotas of '{kind}'")));
+                return Err(Rejection::new(ErrorCode::UNSUPPORTED_VERSION, format!("Unsupported entity type {kind}")));
             }
         }
         if filter.components.contains_key(IP) && filter.components.len() > 1 {
-            return Err(invalid("an address cannot be combined with a user or a client id"));
+            return Err(invalid(
+                "Invalid entity filter component combination: IP cannot be used with user or clientId.",
+            ));
         }
         Ok(filter)
     }
 
-    /// Whether an entity is meant.
+    /// Returns whether `entity` passes the filter.
     #[must_use]
     pub fn matches(&self, entity: &QuotaEntity) -> bool {
         if self.strict && quota_entity_parts(entity).count() != self.components.len() {
@@ -225,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn entities_are_kafkas() {
+    fn validates_entities() {
         for good in [
             &[("user", Some("u"))][..],
             &[("user", None)],
@@ -255,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_kafkas() {
+    fn validates_quota_values() {
         let client = entity(&[("client-id", Some("c"))]).unwrap();
         let ip = entity(&[("ip", None)]).unwrap();
         let code = |entity: &QuotaEntity, key: &str, value: f64| {
@@ -311,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_limits_for_so_many_and_no_more() {
+    fn limits_entity_count_and_name_length() {
         let mut image = MetadataImage::default();
         let named = |name: usize| entity(&[("client-id", Some(&name.to_string()))]).unwrap();
         let changes = [(PRODUCER_BYTE_RATE, Some(5.0))];
@@ -330,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_are_kafkas() {
+    fn filters_entities() {
         let entities: Vec<QuotaEntity> = [
             &[("user", Some("u"))][..],
             &[("user", None)],

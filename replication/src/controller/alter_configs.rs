@@ -1,10 +1,10 @@
-//! AlterConfigs and IncrementalAlterConfigs: what a request makes of the settings of a topic or of brokers (KIP-133, KIP-226,
-//! KIP-339).
+//! AlterConfigs and IncrementalAlterConfigs validation (KIP-133, KIP-226, KIP-339).
 //!
-//! The settings of a resource change all together or not at all, and are checked as they will be. The order of the checks is
-//! Kafka's: operations, the topic's name, the settings, then whether there is such a topic. A wrong setting of a topic is an
-//! INVALID_CONFIG, one of a broker an INVALID_REQUEST, as in Kafka.
+//! Each resource is altered atomically, and the resulting configs are validated as a whole. Checks run in Kafka's
+//! order: operations, topic name, configs, topic existence. As in Kafka, an invalid topic config is INVALID_CONFIG and
+//! an invalid broker config is INVALID_REQUEST.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -17,33 +17,30 @@ use crate::ids::{BrokerId, TopicId};
 use crate::limits;
 use crate::metadata::{ConfigResource, MetadataImage, MetadataRecord, encoding, topic_name};
 
-/// What to do with a setting.
+/// An IncrementalAlterConfigs operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigOperation<'a> {
-    /// It has this value.
+    /// Sets the value.
     Set(&'a str),
-    /// It has its default again.
+    /// Reverts to the default.
     Delete,
-    /// These elements, separated by commas, are added to those that it has, if they are not there.
+    /// Adds comma-separated elements to a list, skipping duplicates.
     Append(&'a str),
-    /// These elements, separated by commas, are taken from those that it has.
+    /// Removes comma-separated elements from a list.
     Subtract(&'a str),
 }
 
-/// What a change does to a topic's settings.
+/// A change to a resource's configs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ConfigChange<'a> {
-    /// Single settings change.
+    /// Alters individual keys (IncrementalAlterConfigs).
     Incremental(Vec<(&'a str, ConfigOperation<'a>)>),
-    /// These are all the settings that the topic has of its own.
+    /// Replaces all overrides (AlterConfigs).
     Replacement(Vec<(&'a str, &'a str)>),
 }
 
 impl ConfigChange<'_> {
-    /// Whether every setting is named once, for any resource.
-    ///
-    /// # Errors
-    /// INVALID_REQUEST.
+    /// Rejects duplicate keys with INVALID_REQUEST.
     pub fn check_keys(&self) -> Result<(), Rejection> {
         let mut seen = BTreeSet::new();
         let twice = match self {
@@ -53,14 +50,11 @@ impl ConfigChange<'_> {
         match twice {
             None => Ok(()),
             Some(key) => {
-                Err(Rejection::new(ErrorCode::INVALID_REQUEST, format!("config '{key}' is named more than once")))
+                Err(Rejection::new(ErrorCode::INVALID_REQUEST, format!("Error due to duplicate config keys: {key}")))
             }
         }
     }
-}
 
-impl ConfigChange<'_> {
-    /// What it makes of these settings.
     fn outcome(
         &self,
         before: &BTreeMap<String, String>,
@@ -73,35 +67,35 @@ impl ConfigChange<'_> {
     }
 }
 
-/// What is known of the settings that a topic or a broker can have.
+/// A config validation failure. The config definitions, and so the concrete error types, live in the caller's crate.
+pub type InvalidConfig = Box<dyn core::error::Error>;
+
+/// The config definitions of a resource type.
 pub trait ConfigRules {
-    /// If this setting is a list: its default, whatever the broker's is.
+    /// Returns the built-in default of a LIST config, or `None` for other types.
     fn list_default(&self, key: &str) -> Option<&str>;
 
-    /// Whether it can have these settings, all together.
-    ///
-    /// # Errors
-    /// Why not, in words.
-    fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), String>;
+    /// Validates a complete set of overrides. The error's message is sent to the client.
+    fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), InvalidConfig>;
 }
 
-/// New settings of a topic.
+/// The result of altering a topic's configs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlteredConfigs {
-    /// To be proposed as a batch of its own; it fits into an entry. Empty if nothing changes.
+    /// The records to propose as one log entry. Empty if nothing changes.
     pub records: Vec<MetadataRecord>,
     /// The topic.
     pub topic_id: TopicId,
-    /// All of its settings.
+    /// All overrides after the change.
     pub configs: BTreeMap<String, String>,
 }
 
-/// Decides on a change to the settings of the topic called `name`. `current` is its id and the settings that it has, or
-/// will have when everything that was proposed before has been applied; `None` if there is no such topic.
+/// Validates a topic config change. `current` is the topic's id and overrides, including pending proposals, or `None`
+/// if the topic does not exist.
 ///
 /// # Errors
-/// INVALID_REQUEST for a key that is named twice or no topic at all, INVALID_CONFIG for a setting that a topic cannot have or
-/// an operation that does not fit it, INVALID_TOPIC_EXCEPTION, UNKNOWN_TOPIC_OR_PARTITION.
+/// INVALID_REQUEST for a duplicate key or empty name, INVALID_CONFIG for an invalid config or operation,
+/// INVALID_TOPIC_EXCEPTION, or UNKNOWN_TOPIC_OR_PARTITION.
 pub fn alter_topic_configs(
     name: &str,
     current: Option<(TopicId, &BTreeMap<String, String>)>,
@@ -113,14 +107,11 @@ pub fn alter_topic_configs(
     let before = current.map_or(&none, |(_, configs)| configs);
     let configs = change.outcome(before, rules)?;
     if name.is_empty() {
-        return Err(Rejection::new(ErrorCode::INVALID_REQUEST, "there are no settings for all topics"));
+        return Err(Rejection::new(ErrorCode::INVALID_REQUEST, "Default topic resources are not allowed."));
     }
     topic_name::validate(name)?;
-    rules.check(&configs).map_err(|why| Rejection::new(ErrorCode::INVALID_CONFIG, why))?;
-    let Some((topic_id, _)) = current else {
-        let message = format!("there is no topic '{name}'");
-        return Err(Rejection::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message));
-    };
+    rules.check(&configs).map_err(|why| Rejection::new(ErrorCode::INVALID_CONFIG, why.to_string()))?;
+    let (topic_id, _) = current.ok_or_else(|| Rejection::unknown_topic(name))?;
     let records = differences(before, &configs, |key, value| MetadataRecord::TopicConfig { topic_id, key, value });
     if !records.is_empty() {
         encoding::encode(&records)?;
@@ -128,21 +119,20 @@ pub fn alter_topic_configs(
     Ok(AlteredConfigs { records, topic_id, configs })
 }
 
-/// New settings of one broker, those for all of them, or those of a group or a subscription to metrics.
+/// The result of altering broker, group or client metrics configs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlteredBrokerConfigs {
-    /// To be proposed as a batch of its own; it fits into an entry. Empty if nothing changes.
+    /// The records to propose as one log entry. Empty if nothing changes.
     pub records: Vec<MetadataRecord>,
-    /// All of the settings.
+    /// All overrides after the change.
     pub configs: BTreeMap<String, String>,
 }
 
-/// Decides on a change to the settings of `broker`, or to those for all brokers. `before` is what was set, or will be when
-/// everything that was proposed before has been applied.
+/// Validates a config change for `broker`, or for the cluster-wide defaults if `None`. `before` holds the current
+/// overrides, including pending proposals.
 ///
 /// # Errors
-/// INVALID_REQUEST for a key that is named twice or a setting that cannot be, INVALID_CONFIG for an operation that does not
-/// fit a setting.
+/// INVALID_REQUEST for a duplicate key or invalid config, INVALID_CONFIG for a list operation on another type.
 pub fn alter_broker_configs(
     broker: Option<BrokerId>,
     before: &BTreeMap<String, String>,
@@ -151,7 +141,7 @@ pub fn alter_broker_configs(
 ) -> Result<AlteredBrokerConfigs, Rejection> {
     change.check_keys()?;
     let configs = change.outcome(before, rules)?;
-    rules.check(&configs).map_err(|why| Rejection::new(ErrorCode::INVALID_REQUEST, why))?;
+    rules.check(&configs).map_err(|why| Rejection::new(ErrorCode::INVALID_REQUEST, why.to_string()))?;
     let records = differences(before, &configs, |key, value| match broker {
         Some(broker_id) => MetadataRecord::OwnBrokerConfig { broker_id, key, value },
         None => MetadataRecord::BrokerConfig { key, value },
@@ -162,13 +152,12 @@ pub fn alter_broker_configs(
     Ok(AlteredBrokerConfigs { records, configs })
 }
 
-/// Decides on a change to the settings of a group or of a subscription to metrics, as [`alter_broker_configs`] does. `added`
-/// others have got settings that are proposed and not applied yet.
+/// Validates a config change for a group or client metrics subscription. `added` is the number of new resources in
+/// pending proposals.
 ///
 /// # Errors
-/// INVALID_REQUEST for a key that is named twice or no resource at all, INVALID_CONFIG for a setting that cannot be or an
-/// operation that does not fit it, POLICY_VIOLATION when too many resources have settings, or this one
-/// too much of them.
+/// INVALID_REQUEST for a duplicate key or empty name, INVALID_CONFIG for an invalid config or operation,
+/// POLICY_VIOLATION if the resource count or size limit is exceeded.
 pub fn alter_resource_configs(
     image: &MetadataImage,
     added: usize,
@@ -179,20 +168,25 @@ pub fn alter_resource_configs(
 ) -> Result<AlteredBrokerConfigs, Rejection> {
     change.check_keys()?;
     if resource.name().is_empty() {
-        return Err(Rejection::new(ErrorCode::INVALID_REQUEST, "the resource has no name"));
+        let message = match resource {
+            ConfigResource::Group(_) => "Default group resources are not allowed.",
+            ConfigResource::ClientMetrics(_) => "Subscription name can't be empty",
+        };
+        return Err(Rejection::new(ErrorCode::INVALID_REQUEST, message));
     }
     let configs = change.outcome(before, rules)?;
-    rules.check(&configs).map_err(|why| Rejection::new(ErrorCode::INVALID_CONFIG, why))?;
+    rules.check(&configs).map_err(|why| Rejection::new(ErrorCode::INVALID_CONFIG, why.to_string()))?;
     let is_new = before.is_empty() && !configs.is_empty();
     if is_new && image.resource_configs().len() + added >= limits::CONFIG_RESOURCES_MAX {
         let most = limits::CONFIG_RESOURCES_MAX;
-        let message = format!("{most} groups and subscriptions have settings, and no more can have");
+        let message = format!("The limit of {most} group and client metrics resources is reached.");
         return Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
     }
     let name = resource.name();
     let bytes: usize = configs.iter().map(|(key, value)| name.len() + key.len() + value.len()).sum();
     if bytes > limits::NAMED_SETTINGS_BYTES_MAX {
-        let message = format!("name and settings take {bytes} bytes, more than {}", limits::NAMED_SETTINGS_BYTES_MAX);
+        let message =
+            format!("The config size {bytes} exceeds the limit of {} bytes.", limits::NAMED_SETTINGS_BYTES_MAX);
         return Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
     }
     let records = differences(before, &configs, |key, value| MetadataRecord::ResourceConfig {
@@ -213,9 +207,9 @@ fn operate(
 ) -> Result<BTreeMap<String, String>, Rejection> {
     let mut configs = before.clone();
     for (key, operation) in operations {
-        let elements = || {
+        let elements = |verb: &str| {
             let Some(default) = rules.list_default(key) else {
-                let message = format!("config '{key}' is not a list, elements cannot be added to or taken from it");
+                let message = format!("Can't {verb} to key {key} because its type is not LIST.");
                 return Err(Rejection::new(ErrorCode::INVALID_CONFIG, message));
             };
             Ok(split(before.get(*key).map_or(default, String::as_str)).collect::<Vec<&str>>())
@@ -227,13 +221,13 @@ fn operate(
                 continue;
             }
             ConfigOperation::Append(added) => {
-                let mut list = elements()?;
+                let mut list = elements("APPEND")?;
                 let mut known: BTreeSet<&str> = list.iter().copied().collect();
                 list.extend(split(added).filter(|element| known.insert(element)));
                 list.join(",")
             }
             ConfigOperation::Subtract(taken) => {
-                let mut list = elements()?;
+                let mut list = elements("SUBTRACT")?;
                 let taken: BTreeSet<&str> = split(taken).collect();
                 list.retain(|element| !taken.contains(element));
                 list.join(",")
@@ -275,9 +269,9 @@ mod tests {
             }
         }
 
-        fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), String> {
+        fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), InvalidConfig> {
             match configs.iter().find(|(key, value)| key.as_str() == "bad" || value.as_str() == "bad") {
-                Some((key, _)) => Err(format!("{key}: is bad")),
+                Some((key, _)) => Err(format!("invalid {key}").into()),
                 None => Ok(()),
             }
         }
@@ -303,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_grow_and_shrink_from_what_they_are_or_their_default() {
+    fn appends_to_and_subtracts_from_lists() {
         let cases = [
             (None, ConfigOperation::Append("b"), "a,b"),
             (None, ConfigOperation::Append("a"), "a"),
@@ -340,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_changes_when_one_thing_is_wrong() {
+    fn invalid_change_is_rejected_atomically() {
         let set = |key| (key, ConfigOperation::Set("1"));
         let refused = [
             (ConfigChange::Incremental(vec![set("a"), set("bad")]), ErrorCode::INVALID_CONFIG),
@@ -351,7 +345,7 @@ mod tests {
         for (change, code) in refused {
             assert_eq!(alter(&[("x", "1")], change.clone()), Err(code), "{change:?}");
         }
-        // Also what the topic had before has to be right.
+        // Existing overrides are validated too.
         assert_eq!(alter(&[("x", "bad")], operation("a", ConfigOperation::Set("1"))), Err(ErrorCode::INVALID_CONFIG));
         assert!(alter(&[("x", "bad")], operation("x", ConfigOperation::Delete)).is_ok());
         let long = "v".repeat(crate::limits::STRING_BYTES_MAX + 1);
@@ -359,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn brokers_have_settings_together_and_one_by_one() {
+    fn alters_cluster_and_per_broker_configs() {
         let before = map(&[("a", "1")]);
         let change = ConfigChange::Incremental(vec![("a", ConfigOperation::Delete), ("b", ConfigOperation::Set("2"))]);
         let all = alter_broker_configs(None, &before, &change, &Rules).unwrap();
@@ -381,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_and_subscriptions_have_settings() {
+    fn alters_group_and_client_metrics_configs() {
         let image = MetadataImage::default();
         let group = ConfigResource::Group("g".to_string());
         let before = map(&[("a", "1")]);
@@ -402,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn the_topic_is_looked_for_last() {
+    fn topic_existence_is_checked_last() {
         let code = |name: &str, key: &str| {
             let change = operation(key, ConfigOperation::Set("1"));
             alter_topic_configs(name, None, &change, &Rules).unwrap_err().code

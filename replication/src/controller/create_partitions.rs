@@ -1,7 +1,7 @@
-//! CreatePartitions: which topics of a request get more partitions, and where (KIP-195).
+//! CreatePartitions validation and placement (KIP-195).
 //!
-//! Every topic succeeds or fails on its own. The order of the checks is Kafka's: named twice, unknown, no increase, as
-//! many assignments as new partitions, then each assignment.
+//! Topics succeed or fail independently. Checks run in Kafka's order: duplicate name, unknown topic, partition count,
+//! assignment count, then each assignment.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -12,39 +12,36 @@ use alloc::vec::Vec;
 use corelog_wire::error_code::ErrorCode;
 
 use super::Rejection;
-use super::assignment::{check_replicas, check_room, first_broker, new_partitions};
+use super::assignment::{
+    check_replica_count, check_replicas, check_replication_factor, check_room, first_broker, new_partitions,
+};
 use crate::ids::BrokerId;
 use crate::limits;
 use crate::metadata::{MetadataImage, MetadataRecord, TopicImage, encoding};
 use crate::placement;
 
-/// A topic that is to have more partitions.
+/// One topic of a CreatePartitions request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MorePartitions<'a> {
-    /// Its name.
+    /// The topic name.
     pub name: &'a str,
-    /// How many partitions it is to have, those that are there included.
+    /// The new total partition count.
     pub count: i32,
-    /// The brokers of each new partition, the preferred leader first; none if the controller shall place them.
+    /// The replicas of each new partition, preferred leader first, or `None` for automatic placement.
     pub assignments: Option<Vec<Vec<i32>>>,
 }
 
-/// What becomes of one topic of a request.
+/// The CreatePartitions result for one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionsResult {
-    /// The topic's name as the request has it.
+    /// The topic name.
     pub name: String,
-    /// To be proposed as a batch of its own, so that topics stay independent; it fits into an entry. Or why the topic
-    /// stays as it is.
+    /// The records to propose as one log entry, or the error.
     pub outcome: Result<Vec<MetadataRecord>, Rejection>,
 }
 
-/// Decides on a CreatePartitions request. There is one result per name, in the order in which the names come first.
-/// `partitions_max` is how many partitions all topics together may have.
-///
-/// A topic fails with INVALID_REQUEST when it is named twice, UNKNOWN_TOPIC_OR_PARTITION, INVALID_PARTITIONS when it has
-/// as many or more, INVALID_REPLICA_ASSIGNMENT, INVALID_REPLICATION_FACTOR when there are too few brokers, and
-/// POLICY_VIOLATION above a bound.
+/// Validates a CreatePartitions request and returns one result per distinct name, in request order. `partitions_max` is
+/// the cluster-wide partition limit.
 #[must_use]
 pub fn create_partitions(
     image: &MetadataImage,
@@ -62,39 +59,36 @@ pub fn create_partitions(
         let outcome = match times.remove(topic.name) {
             None => continue,
             Some(1) => request.add(topic),
-            Some(_) => Err(Rejection::new(ErrorCode::INVALID_REQUEST, "the request names this topic more than once")),
+            Some(_) => Err(Rejection::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name.")),
         };
         results.push(PartitionsResult { name: topic.name.to_string(), outcome });
     }
     results
 }
 
-/// One request on its way.
+/// Validation state of one request.
 struct Request<'a> {
     image: &'a MetadataImage,
     brokers: Vec<BrokerId>,
     partitions_max: usize,
-    /// New partitions of the topics before.
+    /// Partitions added by earlier topics in the request.
     added: usize,
 }
 
 impl Request<'_> {
     fn add(&mut self, wanted: &MorePartitions<'_>) -> Result<Vec<MetadataRecord>, Rejection> {
-        let topic = self.image.topic_by_name(wanted.name).ok_or_else(|| {
-            let message = format!("there is no topic '{}'", wanted.name);
-            Rejection::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message)
-        })?;
+        let topic = self.image.topic_by_name(wanted.name).ok_or_else(|| Rejection::unknown_topic(wanted.name))?;
         let present = topic.partitions().len();
         let more = match usize::try_from(wanted.count).ok().and_then(|count| count.checked_sub(present)) {
             Some(more @ 1..) => more,
             _ => {
                 let message =
-                    format!("topic '{}' has {present} partitions; {} would be no increase", wanted.name, wanted.count);
+                    format!("Topic already has {present} partition(s); {} would not be an increase.", wanted.count);
                 return Err(Rejection::new(ErrorCode::INVALID_PARTITIONS, message));
             }
         };
         if let Some(assignments) = wanted.assignments.as_ref().filter(|assignments| assignments.len() != more) {
-            let message = format!("{} assignments are given for {more} new partitions", assignments.len());
+            let message = format!("Got {} assignment(s) for {more} additional partition(s).", assignments.len());
             return Err(Rejection::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
         }
         self.check_bounds(present, more)?;
@@ -113,46 +107,37 @@ impl Request<'_> {
     fn check_bounds(&self, present: usize, more: usize) -> Result<(), Rejection> {
         let refuse = |message| Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
         if self.added.saturating_add(more) > limits::PARTITIONS_PER_REQUEST_MAX {
-            return refuse(format!("a request creates {} partitions at most", limits::PARTITIONS_PER_REQUEST_MAX));
+            let max = limits::PARTITIONS_PER_REQUEST_MAX;
+            return refuse(format!("Excessively large number of additional partitions per request (maximum {max})."));
         }
         if present.saturating_add(more) > limits::PARTITIONS_PER_TOPIC_MAX {
-            return refuse(format!("a topic has {} partitions at most", limits::PARTITIONS_PER_TOPIC_MAX));
+            return refuse(format!("A topic can have at most {} partitions.", limits::PARTITIONS_PER_TOPIC_MAX));
         }
         check_room(self.image.partition_count() + self.added, more, self.partitions_max)
     }
 
     fn take_assignments(&self, topic: &TopicImage, assignments: &[Vec<i32>]) -> Result<Vec<Vec<BrokerId>>, Rejection> {
-        let refuse = |message: String| Rejection::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message);
         let factor = replication_factor(topic);
         let mut all = Vec::with_capacity(assignments.len());
         for (index, broker_ids) in (topic.partitions().len()..).zip(assignments) {
             let index = i32::try_from(index).expect("a topic's partitions are bounded");
-            let replicas = check_replicas(&self.brokers, index, broker_ids).map_err(refuse)?;
-            if replicas.len() != factor {
-                let message = format!(
-                    "partition {index} is assigned to {} brokers, where the topic's partitions have {factor} replicas",
-                    replicas.len()
-                );
-                return Err(refuse(message));
-            }
+            let replicas = check_replicas(&self.brokers, index, broker_ids)?;
+            check_replica_count(index, replicas.len(), factor)?;
             all.push(replicas);
         }
         Ok(all)
     }
 
-    /// Goes on where the placement of the topic's present partitions ends.
+    /// Continues the topic's round-robin placement.
     fn place(&self, topic: &TopicImage, more: usize) -> Result<Vec<Vec<BrokerId>>, Rejection> {
         let factor = replication_factor(topic);
-        if factor > self.brokers.len() {
-            let message = format!("{factor} replicas cannot be placed on {} brokers", self.brokers.len());
-            return Err(Rejection::new(ErrorCode::INVALID_REPLICATION_FACTOR, message));
-        }
+        check_replication_factor(factor, self.brokers.len())?;
         let start = first_broker(topic.id()) % self.brokers.len() as u64 + topic.partitions().len() as u64;
         Ok(placement::place(&self.brokers, start, more, factor))
     }
 }
 
-/// How many replicas the topic's first partition has, and so every new one.
+/// New partitions inherit the replica count of partition 0.
 fn replication_factor(topic: &TopicImage) -> usize {
     topic.partitions()[0].replicas.len()
 }

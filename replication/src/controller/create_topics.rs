@@ -1,7 +1,7 @@
-//! CreateTopics: which topics of a request come into being, and as what (KIP-4, KIP-464 for the defaults).
+//! CreateTopics validation and placement (KIP-4, KIP-464).
 //!
-//! Every topic succeeds or fails on its own, but for one bound on the whole request. The order of the checks is Kafka's:
-//! duplicates, names, existence, configs, then partitions and replicas.
+//! Topics succeed or fail independently, except for the per-request partition limit. Checks run in Kafka's order:
+//! duplicates, name, existence, configs, then partitions and replicas.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -10,35 +10,37 @@ use alloc::vec::Vec;
 
 use corelog_wire::error_code::ErrorCode;
 
-use super::Rejection;
-use super::assignment::{check_replicas, check_room, first_broker, new_partitions};
+use super::assignment::{
+    check_replica_count, check_replicas, check_replication_factor, check_room, first_broker, new_partitions,
+};
+use super::{InvalidConfig, Rejection};
 use crate::ids::{BrokerId, TopicId};
 use crate::limits;
 use crate::metadata::{ApplyError, MetadataImage, MetadataRecord, encoding, topic_name};
 use crate::placement;
 
-/// Kafka keeps its own metadata under this name; no client may have a topic called so.
+/// Reserved name of Kafka's metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
-/// Kafka's stand-in for "the default".
+/// Sentinel that selects the broker default.
 const USE_DEFAULT: i32 = -1;
 
-/// A topic that a client wants.
+/// One topic of a CreateTopics request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewTopic<'a> {
-    /// Its name.
+    /// The topic name.
     pub name: &'a str,
     /// Partitions, or -1 for the default. Must be -1 with `assignments`.
     pub num_partitions: i32,
     /// Replicas of each partition, or -1 for the default. Must be -1 with `assignments`.
     pub replication_factor: i16,
-    /// Where the client wants the replicas; empty if the controller shall place them.
+    /// The manual replica assignment, or empty for automatic placement.
     pub assignments: Vec<NewAssignment>,
-    /// The topic's own configs.
+    /// Config overrides.
     pub configs: Vec<(&'a str, Option<&'a str>)>,
 }
 
-/// Where a client wants the replicas of one partition.
+/// The manual replica assignment of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NewAssignment {
     /// The partition.
@@ -47,50 +49,46 @@ pub struct NewAssignment {
     pub broker_ids: Vec<i32>,
 }
 
-/// What holds where a request says -1, and how much there may be.
+/// Broker defaults and limits for new topics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TopicDefaults {
     /// Kafka's `num.partitions`; above 0.
     pub num_partitions: i32,
     /// Kafka's `default.replication.factor`; above 0.
     pub replication_factor: i16,
-    /// Partitions that all topics together may have.
+    /// The cluster-wide partition limit.
     pub partitions_max: usize,
 }
 
-/// What became of one topic of a request.
+/// The CreateTopics result for one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicResult {
-    /// The topic's name as the request has it.
+    /// The topic name.
     pub name: String,
-    /// The topic, or why there is none.
+    /// The validated topic, or the error.
     pub outcome: Result<CreatedTopic, Rejection>,
 }
 
-/// A topic that may be created.
+/// A topic that passed validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CreatedTopic {
-    /// Its id.
+    /// The generated topic id.
     pub topic_id: TopicId,
-    /// How many partitions it has.
+    /// The partition count.
     pub num_partitions: i32,
-    /// How many replicas the first of them has.
+    /// The replica count of each partition.
     pub replication_factor: i16,
-    /// To be proposed as a batch of its own, so that topics stay independent; it fits into an entry. Empty if the
-    /// request only wanted to know.
+    /// The records to propose as one log entry. Empty if `validate_only` is set.
     pub records: Vec<MetadataRecord>,
 }
 
-/// Refuses settings of a topic that are unknown, are not what they may be, or contradict each other, with a message for the
-/// client.
-pub type CheckConfigs<'a> = &'a dyn Fn(&BTreeMap<&str, &str>) -> Result<(), String>;
+/// Validates a new topic's config overrides. The error's message is sent to the client.
+pub type CheckConfigs<'a> = &'a dyn Fn(&BTreeMap<&str, &str>) -> Result<(), InvalidConfig>;
 
-/// Decides on a CreateTopics request. There is one result per name, in the order in which the names come first.
-///
-/// `draw_id` gives random ids.
+/// Validates a CreateTopics request and returns one result per distinct name, in request order.
 ///
 /// # Panics
-/// If the defaults are not positive, or `draw_id` keeps giving ids that are reserved or taken.
+/// If a default is not positive, or `random_id` keeps returning reserved or used ids.
 pub fn create_topics(
     image: &MetadataImage,
     topics: &[NewTopic<'_>],
@@ -99,7 +97,7 @@ pub fn create_topics(
     check_configs: CheckConfigs<'_>,
     validate_only: bool,
 ) -> Vec<TopicResult> {
-    assert!(defaults.num_partitions > 0 && defaults.replication_factor > 0, "defaults are usable");
+    assert!(defaults.num_partitions > 0 && defaults.replication_factor > 0, "defaults must be positive");
     let mut times: BTreeMap<&str, usize> = BTreeMap::new();
     for topic in topics {
         *times.entry(topic.name).or_insert(0) += 1;
@@ -122,17 +120,20 @@ pub fn create_topics(
             None => continue,
             Some(1) if too_many => Err(Rejection::new(
                 ErrorCode::POLICY_VIOLATION,
-                format!("a request creates {} partitions at most", limits::PARTITIONS_PER_REQUEST_MAX),
+                format!(
+                    "Excessively large number of partitions per request (maximum {}).",
+                    limits::PARTITIONS_PER_REQUEST_MAX
+                ),
             )),
             Some(1) => request.create(topic, draw_id, validate_only),
-            Some(_) => Err(Rejection::new(ErrorCode::INVALID_REQUEST, "the request names this topic more than once")),
+            Some(_) => Err(Rejection::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name.")),
         };
         results.push(TopicResult { name: topic.name.to_string(), outcome });
     }
     results
 }
 
-/// How many partitions a request asks for, as far as its numbers are sensible.
+/// Sums the requested partitions, ignoring invalid counts.
 fn asked_partitions(topics: &[NewTopic<'_>], defaults: &TopicDefaults) -> usize {
     let of_topic = |topic: &NewTopic<'_>| {
         if !topic.assignments.is_empty() {
@@ -144,16 +145,16 @@ fn asked_partitions(topics: &[NewTopic<'_>], defaults: &TopicDefaults) -> usize 
     topics.iter().fold(0, |sum: usize, topic| sum.saturating_add(of_topic(topic)))
 }
 
-/// One request on its way: the image, and what the topics before this one have taken.
+/// Validation state of one request.
 struct Request<'a> {
     image: &'a MetadataImage,
     defaults: &'a TopicDefaults,
     brokers: Vec<BrokerId>,
     check_configs: CheckConfigs<'a>,
-    /// Names that look like one of those that this request creates.
+    /// Collision keys of the topics accepted so far.
     names: BTreeSet<String>,
     ids: BTreeSet<TopicId>,
-    /// In the image and in the topics created so far.
+    /// Total partitions, including the topics accepted so far.
     partitions: usize,
 }
 
@@ -165,7 +166,7 @@ impl Request<'_> {
         validate_only: bool,
     ) -> Result<CreatedTopic, Rejection> {
         self.check_name(topic.name)?;
-        // Of two values for one key the later one is meant.
+        // The last value of a duplicate key wins.
         let configs = topic.configs.iter().copied().collect();
         self.check_configs(&configs)?;
         let topic_id = self.draw_topic_id(draw_id);
@@ -174,8 +175,8 @@ impl Request<'_> {
         let partitions = replicas.len();
         check_room(self.partitions, partitions, self.defaults.partitions_max)?;
 
-        let num_partitions = i32::try_from(partitions).expect("it is below the bound of a request");
-        let replication_factor = i16::try_from(replicas[0].len()).expect("it is below the bound of a partition");
+        let num_partitions = i32::try_from(partitions).expect("bounded by the request limit");
+        let replication_factor = i16::try_from(replicas[0].len()).expect("bounded by the replica limit");
         let records = records(topic.name, topic_id, replicas, &configs);
         encoding::encode(&records)?;
 
@@ -188,11 +189,14 @@ impl Request<'_> {
 
     fn check_name(&self, name: &str) -> Result<(), Rejection> {
         if name == METADATA_TOPIC {
-            return Err(Rejection::new(ErrorCode::INVALID_REQUEST, "this name is the cluster's own"));
+            return Err(Rejection::new(
+                ErrorCode::INVALID_REQUEST,
+                format!("Creation of internal topic {name} is prohibited."),
+            ));
         }
         topic_name::validate(name)?;
         if self.image.topic_by_name(name).is_some() {
-            return Err(Rejection::new(ErrorCode::TOPIC_ALREADY_EXISTS, format!("topic '{name}' exists")));
+            return Err(Rejection::from(&ApplyError::TopicExists(name.to_string())));
         }
         let mixed_up = |other: &str| Rejection::from(&ApplyError::TopicLooksAlike(name.to_string(), other.to_string()));
         if let Some(other) = self.image.look_alike_of(name) {
@@ -207,10 +211,10 @@ impl Request<'_> {
     fn check_configs<'c>(&self, configs: &BTreeMap<&'c str, Option<&'c str>>) -> Result<(), Rejection> {
         let refused = |why| Rejection::new(ErrorCode::INVALID_CONFIG, why);
         let valued = |(key, value): (&&'c str, &Option<&'c str>)| {
-            Ok((*key, value.ok_or_else(|| refused(format!("config '{key}' has no value")))?))
+            Ok((*key, value.ok_or_else(|| refused(format!("Null value not supported for topic configs: {key}")))?))
         };
         let valued = configs.iter().map(valued).collect::<Result<_, Rejection>>()?;
-        (self.check_configs)(&valued).map_err(refused)
+        (self.check_configs)(&valued).map_err(|error| refused(error.to_string()))
     }
 
     fn draw_topic_id(&self, draw_id: &mut dyn FnMut() -> TopicId) -> TopicId {
@@ -231,7 +235,7 @@ impl Request<'_> {
         let factor = match usize::try_from(factor) {
             Ok(factor @ 1..) => factor,
             _ => {
-                let message = "the replication factor is above 0, or -1 for the default";
+                let message = "Replication factor must be larger than 0 (-1 selects the default).";
                 return Err(Rejection::new(ErrorCode::INVALID_REPLICATION_FACTOR, message));
             }
         };
@@ -242,43 +246,40 @@ impl Request<'_> {
         let count = match usize::try_from(count) {
             Ok(count @ 1..) => count,
             _ => {
-                let message = "the number of partitions is above 0, or -1 for the default";
+                let message = "Number of partitions has an invalid non-positive value (-1 selects the default).";
                 return Err(Rejection::new(ErrorCode::INVALID_PARTITIONS, message));
             }
         };
-        if factor > self.brokers.len() || factor > limits::REPLICAS_PER_PARTITION_MAX {
-            let message = format!("{factor} replicas cannot be placed on {} brokers", self.brokers.len());
-            return Err(Rejection::new(ErrorCode::INVALID_REPLICATION_FACTOR, message));
-        }
+        check_replication_factor(factor, self.brokers.len())?;
         Ok(placement::place(&self.brokers, first_broker(topic_id), count, factor))
     }
 
     fn take_assignments(&self, topic: &NewTopic<'_>) -> Result<Vec<Vec<BrokerId>>, Rejection> {
         if topic.replication_factor != -1 || topic.num_partitions != USE_DEFAULT {
-            let message = "with an assignment, the replication factor and the number of partitions must be -1";
+            let message = "A manual partition assignment requires replication factor and numPartitions set to -1.";
             return Err(Rejection::new(ErrorCode::INVALID_REQUEST, message));
         }
         let refuse = |message: String| Rejection::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message);
         let mut by_index = BTreeMap::new();
         for NewAssignment { partition_index, broker_ids } in &topic.assignments {
-            let replicas = check_replicas(&self.brokers, *partition_index, broker_ids).map_err(refuse)?;
+            let replicas = check_replicas(&self.brokers, *partition_index, broker_ids)?;
             if by_index.insert(*partition_index, replicas).is_some() {
-                return Err(refuse(format!("partition {partition_index} is assigned more than once")));
+                return Err(refuse(format!(
+                    "Found multiple manual partition assignments for partition {partition_index}"
+                )));
             }
         }
         if !by_index.keys().copied().eq(0..topic.assignments.len() as i32) {
-            return Err(refuse("the partitions are not numbered from 0 without holes".to_string()));
+            return Err(refuse("partitions must form a consecutive 0-based integer sequence".to_string()));
         }
-        let replicas: Vec<Vec<BrokerId>> = by_index.into_values().collect();
-        if replicas.iter().any(|others| others.len() != replicas[0].len()) {
-            return Err(refuse("the partitions have different numbers of replicas".to_string()));
+        for (index, replicas) in &by_index {
+            check_replica_count(*index, replicas.len(), by_index[&0].len())?;
         }
-        Ok(replicas)
+        Ok(by_index.into_values().collect())
     }
 }
 
-/// Kafka keeps two ids for itself (zero and one) and never gives out one whose text begins with a dash, which command
-/// lines would take for an option.
+/// Kafka reserves ids 0 and 1, and avoids ids that start with a dash because they look like command-line options.
 fn is_reserved(id: TopicId) -> bool {
     u128::from_be_bytes(id.0) <= 1 || id.to_string().starts_with('-')
 }

@@ -1,7 +1,6 @@
-//! DeleteTopics: which topics of a request go (KIP-4, KIP-516 for ids).
+//! DeleteTopics validation (KIP-4, KIP-516).
 //!
-//! Every topic succeeds or fails on its own. What is named in a way that leaves a doubt is not deleted: twice, by name and
-//! id, or by neither.
+//! Topics succeed or fail independently. A topic listed twice, by both name and id, or by neither is not deleted.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -13,32 +12,30 @@ use super::{Rejection, TopicRef, delete_topic};
 use crate::ids::TopicId;
 use crate::metadata::{MetadataImage, MetadataRecord};
 
-/// A topic of a request, as the client names it: by its name or by its id.
+/// One topic of a DeleteTopics request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TopicToDelete<'a> {
-    /// Its name.
+    /// The topic name, if deleting by name.
     pub name: Option<&'a str>,
-    /// Its id, or zero.
+    /// The topic id, or zero if deleting by name.
     pub topic_id: TopicId,
 }
 
-/// What becomes of one topic of a request.
+/// The DeleteTopics result for one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeletionResult {
-    /// Its name: as the client has it, or that of the topic with the client's id.
+    /// The requested or resolved name.
     pub name: Option<String>,
-    /// Its id: as the client has it, or that of the topic with the client's name; zero for a name that is not known.
+    /// The requested or resolved id; zero for an unknown name.
     pub topic_id: TopicId,
-    /// To be proposed as a batch of its own, so that topics stay independent; or why it stays.
+    /// The records to propose as one log entry, or the error.
     pub outcome: Result<Vec<MetadataRecord>, Rejection>,
 }
 
-/// Decides on a DeleteTopics request. There is one result per name and per id, in the order in which they come first, and
-/// one more for each entry with both or neither. A topic that is named by name in one entry and by id in another has one
-/// result, that of the name.
+/// Validates a DeleteTopics request.
 ///
-/// A topic fails with INVALID_REQUEST where the client leaves a doubt, UNKNOWN_TOPIC_OR_PARTITION for a name and
-/// UNKNOWN_TOPIC_ID for an id that the image does not have.
+/// Returns one result per distinct name or id, in request order, plus one per entry that has both or neither. A topic
+/// listed once by name and once by id gets a single result, under its name.
 #[must_use]
 pub fn delete_topics(image: &MetadataImage, topics: &[TopicToDelete<'_>]) -> Vec<DeletionResult> {
     let mut request = Request::default();
@@ -58,8 +55,8 @@ pub fn delete_topics(image: &MetadataImage, topics: &[TopicToDelete<'_>]) -> Vec
             Some(TopicRef::Id(id)) => ids.insert(id).then(|| request.by_id(image, id)).flatten(),
             None => {
                 let doubt = match topic.name {
-                    Some(_) => "a topic is named by its name or by its id, not by both",
-                    None => "a topic is named by neither name nor id",
+                    Some(_) => "Cannot specify both topic name and topic id.",
+                    None => "Neither topic name nor id was specified.",
                 };
                 Some(DeletionResult {
                     name: topic.name.map(ToString::to_string),
@@ -72,7 +69,7 @@ pub fn delete_topics(image: &MetadataImage, topics: &[TopicToDelete<'_>]) -> Vec
     results
 }
 
-/// How often a request names what.
+/// Occurrences of each name and id in a request.
 #[derive(Default)]
 struct Request<'a> {
     names: BTreeMap<&'a str, usize>,
@@ -84,21 +81,21 @@ impl Request<'_> {
         let result = |topic_id, outcome| DeletionResult { name: Some(name.to_string()), topic_id, outcome };
         let refused = |topic_id, why| result(topic_id, Err(Rejection::new(ErrorCode::INVALID_REQUEST, why)));
         if self.names[name] > 1 {
-            return refused(TopicId::ZERO, "the request names this topic more than once");
+            return refused(TopicId::ZERO, "Duplicate topic name.");
         }
         match image.topic_by_name(name) {
             Some(topic) if self.ids.contains_key(&topic.id()) => {
-                refused(topic.id(), "the request names this topic by its id, too")
+                refused(topic.id(), "The topic name maps to an ID that was already supplied.")
             }
             found => result(found.map_or(TopicId::ZERO, |topic| topic.id()), delete_topic(image, TopicRef::Name(name))),
         }
     }
 
-    /// None where the topic's name has the result.
+    /// Returns `None` if the result is reported under the topic's name.
     fn by_id(&self, image: &MetadataImage, id: TopicId) -> Option<DeletionResult> {
         let result = |name, outcome| Some(DeletionResult { name, topic_id: id, outcome });
         if self.ids[&id] > 1 {
-            let why = "the request names this topic id more than once";
+            let why = "Duplicate topic id.";
             return result(None, Err(Rejection::new(ErrorCode::INVALID_REQUEST, why)));
         }
         let name = image.topic_by_id(id).map(|topic| topic.name());
@@ -110,7 +107,7 @@ impl Request<'_> {
 }
 
 impl<'a> TopicToDelete<'a> {
-    /// What it goes by, if by one thing only.
+    /// Returns the name or id, if exactly one is set.
     fn by(&self) -> Option<TopicRef<'a>> {
         match self.name {
             Some(name) if self.topic_id.is_zero() => Some(TopicRef::Name(name)),

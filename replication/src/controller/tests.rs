@@ -1,4 +1,4 @@
-//! What requests make of an image: the codes that Kafka answers with, and records that apply.
+//! Controller tests: error codes, error messages and generated records.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -31,13 +31,13 @@ fn image(brokers: &[i32], topics: &[&str]) -> MetadataImage {
     }
     for (number, name) in (100..).zip(topics) {
         let results = create_topics(&image, &[new(name)], &DEFAULTS, &mut draw_from(number), &any_config, false);
-        apply(&mut image, &results[0].outcome.as_ref().expect("the name is good").records);
+        apply(&mut image, &results[0].outcome.as_ref().unwrap().records);
     }
     image
 }
 
 fn apply(image: &mut MetadataImage, records: &[MetadataRecord]) -> Vec<MetadataChange> {
-    image.apply(image.offset().next(), 1, records).expect("what the controller decided applies").changes
+    image.apply(image.offset().next(), 1, records).expect("controller records should apply").changes
 }
 
 fn new(name: &str) -> NewTopic<'_> {
@@ -51,16 +51,16 @@ fn draw_from(mut number: u128) -> impl FnMut() -> TopicId {
     }
 }
 
-fn any_config(_: &BTreeMap<&str, &str>) -> Result<(), String> {
+fn any_config(_: &BTreeMap<&str, &str>) -> Result<(), InvalidConfig> {
     Ok(())
 }
 
-fn only_retention(configs: &BTreeMap<&str, &str>) -> Result<(), String> {
+fn only_retention(configs: &BTreeMap<&str, &str>) -> Result<(), InvalidConfig> {
     configs.iter().try_for_each(|(key, value)| {
         if *key != "retention.ms" {
-            return Err(format!("there is no config '{key}'"));
+            return Err(format!("unknown config {key}").into());
         }
-        value.parse::<i64>().map(|_| ()).map_err(|_| format!("'{value}' is no number"))
+        value.parse::<i64>().map(|_| ()).map_err(Into::into)
     })
 }
 
@@ -86,16 +86,16 @@ fn assigned<'a>(name: &'a str, partitions: &[(i32, &[i32])]) -> NewTopic<'a> {
 }
 
 fn topic(image: &MetadataImage, name: &str) -> TopicImage {
-    TopicImage::clone(image.topic_by_name(name).expect("it was created"))
+    TopicImage::clone(image.topic_by_name(name).unwrap())
 }
 
 #[test]
-fn a_topic_gets_the_defaults() {
+fn applies_topic_defaults() {
     let mut image = image(&[1], &[]);
     let mut wanted = new("a");
     wanted.configs = vec![("retention.ms", Some("5"))];
     let results = create(&image, &[wanted]);
-    let created = results[0].outcome.as_ref().expect("it is a good topic");
+    let created = results[0].outcome.as_ref().unwrap();
     assert_eq!((created.num_partitions, created.replication_factor), (2, 1));
     apply(&mut image, &created.records);
 
@@ -110,7 +110,7 @@ fn a_topic_gets_the_defaults() {
 }
 
 #[test]
-fn every_topic_of_a_request_fails_or_succeeds_alone() {
+fn topics_are_created_independently() {
     let mut image = image(&[1], &["there"]);
     let mut no_config = new("no-config");
     no_config.configs = vec![("retention.mss", Some("1"))];
@@ -153,11 +153,11 @@ fn every_topic_of_a_request_fails_or_succeeds_alone() {
         apply(&mut image, &created.records);
     }
     assert_eq!(image.topics().map(|topic| topic.name()).collect::<Vec<_>>(), ["fine", "good", "there", "two-values"]);
-    assert_eq!(topic(&image, "two-values").configs()["retention.ms"], "2", "the later value is meant");
+    assert_eq!(topic(&image, "two-values").configs()["retention.ms"], "2", "the last value wins");
 }
 
 #[test]
-fn names_are_kafkas() {
+fn validates_topic_names() {
     let image = image(&[1], &["a.b"]);
     for name in ["", ".", "..", "a b", "a/b", &"x".repeat(250)] {
         assert_eq!(code_of(&image, new(name)), ErrorCode::INVALID_TOPIC_EXCEPTION, "{name:?}");
@@ -169,12 +169,12 @@ fn names_are_kafkas() {
 
     let results = create(&image, &[new("c.d"), new("c_d")]);
     assert!(results[0].outcome.is_ok());
-    let refused = results[1].outcome.as_ref().expect_err("it looks like the first");
+    let refused = results[1].outcome.as_ref().unwrap_err();
     assert_eq!(refused.code, ErrorCode::INVALID_TOPIC_EXCEPTION);
 }
 
 #[test]
-fn counts_are_kafkas() {
+fn validates_partition_count_and_replication_factor() {
     let image = image(&[1, 2], &[]);
     let counted = |partitions, factor| {
         code_of(&image, NewTopic { num_partitions: partitions, replication_factor: factor, ..new("a") })
@@ -194,29 +194,29 @@ fn counts_are_kafkas() {
 }
 
 #[test]
-fn a_request_has_a_bound_on_all_its_partitions() {
+fn limits_partitions_per_request() {
     let image = image(&[1], &[]);
     let half = |name| NewTopic { num_partitions: 5_000, ..new(name) };
     assert!(create(&image, &[half("a"), half("b")]).iter().all(|result| result.outcome.is_ok()));
     let results = create(&image, &[half("a"), half("b"), new("c"), new("c")]);
-    let codes: Vec<_> = results.iter().map(|result| result.outcome.as_ref().expect_err("too many").code).collect();
+    let codes: Vec<_> = results.iter().map(|result| result.outcome.as_ref().unwrap_err().code).collect();
     assert_eq!(
         codes,
         [ErrorCode::POLICY_VIOLATION, ErrorCode::POLICY_VIOLATION, ErrorCode::INVALID_REQUEST],
-        "the whole request is refused"
+        "the whole request is rejected"
     );
 }
 
 #[test]
-fn all_topics_together_have_a_bound() {
+fn limits_partitions_per_cluster() {
     let mut image = image(&[1], &[]);
     let defaults = TopicDefaults { partitions_max: 5, ..DEFAULTS };
     let results =
         create_topics(&image, &[new("a"), new("b"), new("c")], &defaults, &mut draw_from(1), &any_config, false);
-    let full = results[2].outcome.as_ref().expect_err("six are too many");
+    let full = results[2].outcome.as_ref().unwrap_err();
     assert_eq!(full.code, ErrorCode::POLICY_VIOLATION);
     for result in &results[..2] {
-        apply(&mut image, &result.outcome.as_ref().expect("four are not").records);
+        apply(&mut image, &result.outcome.as_ref().unwrap().records);
     }
     let one = |count| NewTopic { num_partitions: count, ..new("d") };
     let last = |count| create_topics(&image, &[one(count)], &defaults, &mut draw_from(9), &any_config, false);
@@ -225,7 +225,7 @@ fn all_topics_together_have_a_bound() {
 }
 
 #[test]
-fn assignments_are_kafkas() {
+fn validates_manual_assignments() {
     let mut image = image(&[1, 2, 3], &[]);
     type Assignment<'a> = &'a [(i32, &'a [i32])];
     let refused: [(&str, Assignment<'_>); 9] = [
@@ -248,7 +248,7 @@ fn assignments_are_kafkas() {
     assert_eq!(code_of(&image, with_factor), ErrorCode::INVALID_REQUEST);
 
     let results = create(&image, &[assigned("a", &[(1, &[3, 1]), (0, &[2, 3])])]);
-    let created = results[0].outcome.as_ref().expect("it is a good assignment");
+    let created = results[0].outcome.as_ref().unwrap();
     assert_eq!((created.num_partitions, created.replication_factor), (2, 2));
     apply(&mut image, &created.records);
     let replicas: Vec<_> = topic(&image, "a").partitions().iter().map(|partition| partition.replicas.clone()).collect();
@@ -272,10 +272,10 @@ fn more(image: &MetadataImage, name: &str, count: i32, assignments: Option<&[&[i
 }
 
 #[test]
-fn new_partitions_are_kafkas() {
+fn validates_create_partitions() {
     let mut image = image(&[1, 2, 3], &[]);
     let created = create(&image, &[assigned("a", &[(0, &[2, 1]), (1, &[1, 3])])]);
-    apply(&mut image, &created[0].outcome.as_ref().expect("it is a good topic").records);
+    apply(&mut image, &created[0].outcome.as_ref().unwrap().records);
     for (count, expected) in [
         (i32::MIN, ErrorCode::INVALID_PARTITIONS),
         (0, ErrorCode::INVALID_PARTITIONS),
@@ -307,20 +307,20 @@ fn new_partitions_are_kafkas() {
     ] {
         assert_eq!(more(&image, "a", 4, Some(assignments)), expected, "{assignments:?}");
     }
-    // A wrong number of them comes before what is in them, and before any bound.
+    // The assignment count is checked before the assignments and the limits.
     assert_eq!(more(&image, "a", i32::MAX, Some(&[&[9]])), wrong);
 }
 
 #[test]
-fn new_partitions_go_on_where_the_others_end() {
+fn create_partitions_continues_round_robin() {
     let mut image = image(&[1, 2, 3], &[]);
     let wanted = NewTopic { num_partitions: 2, replication_factor: 2, ..new("a") };
     let results = create(&image, &[wanted]);
-    apply(&mut image, &results[0].outcome.as_ref().expect("it is a good topic").records);
+    apply(&mut image, &results[0].outcome.as_ref().unwrap().records);
     for count in [5, 9] {
         let wanted = [MorePartitions { name: "a", count, assignments: None }];
         let results = create_partitions(&image, &wanted, DEFAULTS.partitions_max);
-        apply(&mut image, results[0].outcome.as_ref().expect("there may be more"));
+        apply(&mut image, results[0].outcome.as_ref().unwrap());
     }
     let topic = topic(&image, "a");
     assert_eq!(topic.partitions().len(), 9);
@@ -331,7 +331,7 @@ fn new_partitions_go_on_where_the_others_end() {
 }
 
 #[test]
-fn topics_get_more_partitions_on_their_own() {
+fn partitions_are_added_independently() {
     let mut image = image(&[1], &["a", "b", "c"]);
     let to = |name, count| MorePartitions { name, count, assignments: None };
     let wanted = [to("a", 3), to("b", 5), to("no", 3), to("b", 6), to("c", 10_001), to("c", 2)];
@@ -346,7 +346,7 @@ fn topics_get_more_partitions_on_their_own() {
     assert_eq!(codes, expected.map(|(name, result)| (name.to_string(), result)));
     assert_eq!(topic(&image, "a").partitions().len(), 3);
 
-    // What one request creates is bounded over all its topics, and so is what there is.
+    // The request and cluster limits apply across topics.
     let wanted = [to("a", 3 + 6_000), to("b", 2 + 4_001), to("c", 2 + 4_000)];
     let codes = |max| {
         create_partitions(&image, &wanted, max)
@@ -360,7 +360,7 @@ fn topics_get_more_partitions_on_their_own() {
 }
 
 #[test]
-fn where_brokers_are_gone_nothing_can_be_placed() {
+fn create_partitions_needs_enough_brokers() {
     let mut image = image(&[], &[]);
     let partitions = vec![crate::metadata::PartitionAssignment {
         index: PartitionIndex(0),
@@ -378,23 +378,23 @@ fn where_brokers_are_gone_nothing_can_be_placed() {
 }
 
 #[test]
-fn without_a_broker_nothing_can_be_placed() {
+fn create_topics_needs_a_broker() {
     assert_eq!(code_of(&MetadataImage::default(), new("a")), ErrorCode::INVALID_REPLICATION_FACTOR);
 }
 
 #[test]
-fn to_validate_is_to_decide_and_not_to_record() {
+fn validate_only_produces_no_records() {
     let image = image(&[1], &["there"]);
     let request = [new("a"), new("there")];
     let real = create_topics(&image, &request, &DEFAULTS, &mut draw_from(1), &any_config, false);
     let tried = create_topics(&image, &request, &DEFAULTS, &mut draw_from(1), &any_config, true);
     assert_eq!(tried[1], real[1]);
-    let (tried, real) = (tried[0].outcome.as_ref().expect("good"), real[0].outcome.as_ref().expect("good"));
+    let (tried, real) = (tried[0].outcome.as_ref().unwrap(), real[0].outcome.as_ref().unwrap());
     assert_eq!(*tried, CreatedTopic { records: Vec::new(), ..real.clone() });
 }
 
 #[test]
-fn topic_ids_are_neither_reserved_nor_taken() {
+fn skips_reserved_and_used_topic_ids() {
     let image = image(&[1], &["there"]);
     let taken = topic(&image, "there").id();
     let dash = TopicId([0xfb; 16]);
@@ -402,42 +402,41 @@ fn topic_ids_are_neither_reserved_nor_taken() {
     let one = TopicId(1_u128.to_be_bytes());
     let good = TopicId([5; 16]);
     let mut ids = vec![TopicId::ZERO, one, dash, taken, good, good, TopicId([6; 16])].into_iter();
-    let mut draw = || ids.next().expect("enough");
+    let mut draw = || ids.next().unwrap();
     let results = create_topics(&image, &[new("a"), new("b")], &DEFAULTS, &mut draw, &any_config, false);
-    let drawn: Vec<TopicId> =
-        results.iter().map(|result| result.outcome.as_ref().expect("good names").topic_id).collect();
+    let drawn: Vec<TopicId> = results.iter().map(|result| result.outcome.as_ref().unwrap().topic_id).collect();
     assert_eq!(drawn, [good, TopicId([6; 16])]);
 }
 
 #[test]
-fn a_topic_that_fits_into_no_entry_is_refused() {
+fn rejects_topic_larger_than_an_entry() {
     let image = image(&[1], &[]);
     let long = "v".repeat(limits::STRING_BYTES_MAX);
     let keys: Vec<String> = (0..33).map(|number| number.to_string()).collect();
     let mut wanted = new("a");
     wanted.configs = keys.iter().map(|key| (key.as_str(), Some(long.as_str()))).collect();
     let results = create_topics(&image, &[wanted], &DEFAULTS, &mut draw_from(1), &any_config, false);
-    assert_eq!(results[0].outcome.as_ref().expect_err("it is too large").code, ErrorCode::INVALID_REQUEST);
+    assert_eq!(results[0].outcome.as_ref().unwrap_err().code, ErrorCode::INVALID_REQUEST);
 }
 
 #[test]
-fn a_topic_is_deleted_by_name_or_id() {
+fn deletes_by_name_or_id() {
     let mut image = image(&[1], &["a", "b"]);
     let id = topic(&image, "b").id();
-    let by_name = delete_topic(&image, TopicRef::Name("a")).expect("it is there");
-    let by_id = delete_topic(&image, TopicRef::Id(id)).expect("it is there");
+    let by_name = delete_topic(&image, TopicRef::Name("a")).unwrap();
+    let by_id = delete_topic(&image, TopicRef::Id(id)).unwrap();
     assert!(
         matches!(apply(&mut image, &by_name).as_slice(), [MetadataChange::TopicDeleted(gone)] if gone.name() == "a")
     );
     apply(&mut image, &by_id);
     assert_eq!(image.topics().len(), 0);
-    let unknown = |topic| delete_topic(&image, topic).expect_err("it is gone").code;
+    let unknown = |topic| delete_topic(&image, topic).unwrap_err().code;
     assert_eq!(unknown(TopicRef::Name("a")), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     assert_eq!(unknown(TopicRef::Id(id)), ErrorCode::UNKNOWN_TOPIC_ID);
 }
 
 #[test]
-fn deletions_are_decided_on_their_own() {
+fn topics_are_deleted_independently() {
     let image = image(&[1], &["a", "b", "c", "d", "e"]);
     let id = |name: &str| topic(&image, name).id();
     let by_name = |name| TopicToDelete { name: Some(name), ..TopicToDelete::default() };
@@ -481,21 +480,21 @@ fn deletions_are_decided_on_their_own() {
     let gone = MetadataRecord::RemoveTopic { topic_id: id("a") };
     assert_eq!(results[0].outcome, Ok(vec![gone]));
 
-    // A name that is given twice says nothing about the topic's id.
+    // A duplicate name does not prevent deletion by id.
     let results = delete_topics(&image, &[by_name("a"), by_id(id("a")), by_name("a"), by_id(id("b")), by_id(id("b"))]);
     let rows: Vec<_> = results.iter().map(|result| (result.name.as_deref(), result.outcome.is_ok())).collect();
     assert_eq!(rows, [(Some("a"), false), (Some("a"), true), (None, false)]);
 }
 
 #[test]
-fn producer_ids_are_given_out_once() {
+fn producer_id_blocks_do_not_overlap() {
     let mut image = image(&[1], &[]);
     for round in 0..3 {
-        let block = allocate_producer_ids(&image, BrokerId(1), PRODUCER_ID_BLOCK_LENGTH).expect("there are plenty");
+        let block = allocate_producer_ids(&image, BrokerId(1), PRODUCER_ID_BLOCK_LENGTH).unwrap();
         assert_eq!((block.first, block.length), (ProducerId(round * 1000), 1000));
         apply(&mut image, &block.records);
     }
-    let unknown = allocate_producer_ids(&image, BrokerId(2), 1).expect_err("no such broker");
+    let unknown = allocate_producer_ids(&image, BrokerId(2), 1).unwrap_err();
     assert_eq!(unknown.code, ErrorCode::BROKER_ID_NOT_REGISTERED);
 
     let most = MetadataRecord::ProducerIdBlock {
@@ -504,15 +503,15 @@ fn producer_ids_are_given_out_once() {
         next_producer_id: ProducerId(i64::MAX),
     };
     apply(&mut image, &[most]);
-    let none_left = allocate_producer_ids(&image, BrokerId(1), 1).expect_err("they are used up");
+    let none_left = allocate_producer_ids(&image, BrokerId(1), 1).unwrap_err();
     assert_eq!(none_left.code, ErrorCode::UNKNOWN_SERVER_ERROR);
 }
 
 #[test]
-fn an_unclean_start_raises_the_epochs_of_what_the_broker_leads() {
+fn unclean_start_bumps_leader_epochs() {
     let mut image = image(&[1, 2], &[]);
     let both = create(&image, &[assigned("a", &[(0, &[1, 2]), (1, &[2, 1])])]);
-    apply(&mut image, &both[0].outcome.as_ref().expect("good").records);
+    apply(&mut image, &both[0].outcome.as_ref().unwrap().records);
     let again = BrokerImage { incarnation: Incarnation(2), ..broker(1) };
     assert_eq!(start_broker(&again, true).len(), 1);
     let changes = apply(&mut image, &start_broker(&again, false));
@@ -526,7 +525,7 @@ fn an_unclean_start_raises_the_epochs_of_what_the_broker_leads() {
 }
 
 #[test]
-fn refusals_have_kafkas_codes() {
+fn maps_errors_to_kafka_codes() {
     let code = |error: ApplyError| Rejection::from(&error).code;
     assert_eq!(code(ApplyError::TopicExists("a".to_string())), ErrorCode::TOPIC_ALREADY_EXISTS);
     let alike = ApplyError::TopicLooksAlike("a.b".to_string(), "a_b".to_string());
@@ -537,9 +536,57 @@ fn refusals_have_kafkas_codes() {
     assert_eq!(Rejection::from(TopicNameError::Empty).code, ErrorCode::INVALID_TOPIC_EXCEPTION);
 }
 
+/// Scripts match on these fragments of Kafka 4.4.0's messages.
+#[test]
+fn messages_contain_kafka_terms() {
+    let image = image(&[1, 2], &["t", "a.b"]);
+    let created = |topics: &[NewTopic<'_>]| create(&image, topics).remove(0).outcome.unwrap_err();
+    let named = |name: &str| created(&[new(name)]);
+    let sized =
+        |num_partitions, replication_factor| created(&[NewTopic { num_partitions, replication_factor, ..new("n") }]);
+    let manual = |partitions: &[(i32, &[i32])]| created(&[assigned("n", partitions)]);
+    let grown = |count| {
+        let request = [MorePartitions { name: "t", count, assignments: None }];
+        create_partitions(&image, &request, 100).remove(0).outcome.unwrap_err()
+    };
+    let user = quota_entity(&[("user", None)]).unwrap();
+    let quota = |key, value| alter_client_quotas(0, &user, &BTreeMap::new(), &[(key, Some(value))]).unwrap_err();
+    for (rejection, term) in [
+        (named("t"), "Topic 't' already exists"),
+        (named("a_b"), "collides with existing topic"),
+        (named(""), "Topic name is invalid"),
+        (named(".."), "is not allowed"),
+        (named("a b"), "characters other than ASCII alphanumerics"),
+        (named(&"x".repeat(250)), "max allowed length 249"),
+        (named("__cluster_metadata"), "is prohibited"),
+        (created(&[new("n"), new("n")]), "Duplicate topic name"),
+        (created(&[NewTopic { configs: vec![("k", None)], ..new("n") }]), "Null value not supported"),
+        (sized(1, 3), "replication factor of 3 cannot be reached"),
+        (sized(1, 0), "Replication factor must be larger than 0"),
+        (sized(0, 1), "invalid non-positive value"),
+        (sized(10_001, 1), "Excessively large number of partitions"),
+        (manual(&[(0, &[])]), "empty replica list"),
+        (manual(&[(0, &[9])]), "no such broker is registered"),
+        (manual(&[(0, &[1, 1])]), "broker 1 more than once"),
+        (manual(&[(1, &[1])]), "consecutive 0-based"),
+        (manual(&[(0, &[1]), (1, &[1, 2])]), "not consistent with previous partitions"),
+        (grown(2), "Topic already has 2 partition(s)"),
+        (grown(1), "would not be an increase"),
+        (delete_topic(&image, TopicRef::Name("n")).unwrap_err(), "does not host this topic-partition"),
+        (delete_topic(&image, TopicRef::Id(TopicId([9; 16]))).unwrap_err(), "does not host this topic ID"),
+        (ConfigChange::Replacement(vec![("k", ""); 2]).check_keys().unwrap_err(), "duplicate config keys"),
+        (quota_entity(&[("ip", Some("x"))]).unwrap_err(), "not a valid IP"),
+        (quota("x", 1.0), "Invalid configuration key"),
+        (quota(PRODUCER_BYTE_RATE, 0.0), "must be greater than 0"),
+        (quota(PRODUCER_BYTE_RATE, 1.5), "fractional value"),
+    ] {
+        assert!(rejection.message.contains(term), "{rejection:?} lacks {term:?}");
+    }
+}
+
 proptest! {
     #[test]
-    fn whatever_is_asked_is_refused_or_applies(
+    fn accepted_topics_always_apply(
         brokers in prop::collection::btree_set(0..5_i32, 0..4),
         asked in prop::collection::vec(
             (0..6_usize, -3..5_i32, -3..5_i16, prop::collection::vec((-1..4_i32, prop::collection::vec(-1..5_i32, 0..4)), 0..3)),
@@ -563,7 +610,7 @@ proptest! {
             .collect();
         for result in create(&image, &request) {
             prop_assert_eq!(request.iter().filter(|topic| topic.name == result.name).count() > 1,
-                matches!(&result.outcome, Err(no) if no.code == ErrorCode::INVALID_REQUEST && no.message.contains("more than once")));
+                matches!(&result.outcome, Err(no) if no.code == ErrorCode::INVALID_REQUEST && no.message.contains("Duplicate topic name")));
             if let Ok(created) = &result.outcome {
                 apply(&mut image, &created.records);
                 let topic = topic(&image, &result.name);

@@ -1,7 +1,7 @@
-//! What a batch changed, in the form that shards act on.
+//! Metadata deltas, which are published to the shards.
 //!
-//! A delta is the difference between the image before and after the whole batch: a topic that came and went in one
-//! batch is not in it, and a created topic stands there with the configs that it got in the same batch.
+//! A delta is the net effect of a whole entry. A topic created and deleted in one entry does not appear, and a created
+//! topic includes the configs set in the same entry.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -13,83 +13,82 @@ use super::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use super::topic::TopicImage;
 use crate::ids::{BrokerId, MetadataOffset, PartitionIndex, ProducerId};
 
-/// The difference that one entry of the metadata log made. Also an entry that changed nothing has one: shards keep the
-/// offset up to which they have applied.
+/// The net effect of one log entry. No-op entries yield an empty delta so that shards can track the applied offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetadataDelta {
-    /// The entry's offset. Deltas are handed on in its order, without holes.
+    /// The entry's offset. Deltas are delivered in order, without gaps.
     pub offset: MetadataOffset,
-    /// The changes; deleted topics come before all others, so that a name is free again before it is taken.
+    /// The changes. Topic deletions come first, so that a name is released before it is reused.
     pub changes: Vec<MetadataChange>,
 }
 
-/// One difference.
+/// A single change to the image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetadataChange {
-    /// The topic is gone. This is its last state.
+    /// A topic was deleted. Holds its last state.
     TopicDeleted(Arc<TopicImage>),
-    /// The topic is new. This is its state with the batch's configs.
+    /// A topic was created.
     TopicCreated(Arc<TopicImage>),
-    /// A topic that existed before the batch has other configs of its own.
+    /// An existing topic's config overrides changed.
     TopicConfigChanged {
-        /// The topic afterwards.
+        /// The updated topic.
         topic: Arc<TopicImage>,
-        /// The keys whose value is another one now, or is gone; sorted.
+        /// The changed or removed keys, sorted.
         keys: Vec<String>,
     },
-    /// A topic that existed before the batch has more partitions.
+    /// Partitions were added to an existing topic.
     PartitionsAdded {
-        /// The topic afterwards.
+        /// The updated topic.
         topic: Arc<TopicImage>,
-        /// The first of the new ones; they go on to the topic's last.
+        /// The index of the first new partition.
         first: PartitionIndex,
     },
-    /// Partitions of a topic that existed before the batch have a higher leader epoch.
+    /// Leader epochs of existing partitions were bumped.
     LeaderEpochsRaised {
-        /// The topic afterwards.
+        /// The updated topic.
         topic: Arc<TopicImage>,
-        /// The partitions concerned, of those that existed; sorted.
+        /// The affected partitions, sorted.
         partitions: Vec<PartitionIndex>,
     },
-    /// A cluster-wide broker config has another value, or none.
+    /// A cluster-wide broker config changed.
     BrokerConfigChanged {
         /// The key.
         key: String,
-        /// The value, unless the default holds again.
+        /// The new value, or `None` if removed.
         value: Option<String>,
     },
-    /// A config of one broker has another value, or none.
+    /// A per-broker config changed.
     OwnBrokerConfigChanged {
         /// The broker.
         broker_id: BrokerId,
         /// The key.
         key: String,
-        /// The value, unless that for the whole cluster holds again.
+        /// The new value, or `None` if removed.
         value: Option<String>,
     },
-    /// A broker is new, has started again or has moved.
+    /// A broker registered or updated its registration.
     BrokerRegistered(BrokerImage),
-    /// Producer ids below this one are given out.
+    /// All producer ids below this one are allocated.
     NextProducerIdRaised(ProducerId),
-    /// A finalized feature has another level; 0 is "gone".
+    /// A finalized feature level changed. Level 0 means disabled.
     FeatureLevelChanged {
         /// The feature.
         name: String,
         /// The level.
         level: i16,
     },
-    /// A group or a subscription to metrics has other settings.
+    /// A group's or client metrics subscription's configs changed.
     ResourceConfigChanged {
-        /// What has them.
+        /// The resource.
         resource: ConfigResource,
-        /// All of them; empty if it has none any more.
+        /// All remaining overrides.
         configs: BTreeMap<String, String>,
     },
-    /// Somebody has other limits.
+    /// An entity's quotas changed.
     ClientQuotaChanged {
-        /// Who.
+        /// The entity.
         entity: QuotaEntity,
-        /// All limits; empty if there are none any more.
+        /// All remaining quotas.
         limits: BTreeMap<String, QuotaLimit>,
     },
 }

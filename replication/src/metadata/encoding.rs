@@ -1,4 +1,4 @@
-//! The bytes of a batch of records: the payload of an entry of the metadata log, on disk and between brokers.
+//! Binary encoding of metadata records, the payload of a log entry.
 //!
 //! Integers are little-endian. Every record carries its length, its kind and the version of its fields:
 //!
@@ -27,13 +27,12 @@
 //!   part                                u8 0: not there, 1: the default, 2: string name
 //! ```
 //!
-//! A format, kind or version that this release does not know is an error and never skipped: a record that is left out
-//! makes another image. So is any byte left over. Counts are checked against the bytes that are there before anything
-//! is allocated. A released version stays readable for ever; new fields are a new version.
+//! An unknown format, kind or version is an error, because skipping a record would produce a different image. Trailing
+//! bytes are an error too. Counts are checked against the remaining input before allocating. Adding a field requires a
+//! new version.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::fmt;
 
 use super::record::{MetadataRecord, PartitionAssignment};
 use super::resource::{ConfigResource, QuotaEntity, QuotaLimit, QuotaName};
@@ -44,7 +43,7 @@ use crate::limits;
 
 const FORMAT: u8 = 1;
 const VERSION: u8 = 1;
-/// The version of [`BROKER_CONFIG`] that is for one broker.
+/// The [`BROKER_CONFIG`] version that includes a broker id.
 const OF_ONE_BROKER: u8 = 2;
 
 const TOPIC: u8 = 1;
@@ -62,85 +61,46 @@ const CLIENT_QUOTA: u8 = 11;
 const GROUP: u8 = 1;
 const CLIENT_METRICS: u8 = 2;
 
-/// The least that an encoded record takes: its length, kind and version.
+/// Minimum encoded record size: length, kind and version.
 const RECORD_BYTES_MIN: usize = 6;
-/// The least that an encoded partition takes: five numbers and no replica.
+/// Minimum encoded partition size: five integers and no replicas.
 const PARTITION_BYTES_MIN: usize = 20;
 
-/// A batch is above one of the bounds in [`crate::limits`] and cannot be an entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A batch exceeds the limits for one log entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum EncodeError {
-    /// A name, key, value or host is longer than [`limits::STRING_BYTES_MAX`].
+    #[error("a string exceeds the maximum value size of {} bytes", limits::STRING_BYTES_MAX)]
     StringTooLong,
-    /// There are more records than [`limits::RECORDS_PER_ENTRY_MAX`].
+    #[error("the change exceeds {} metadata records", limits::RECORDS_PER_ENTRY_MAX)]
     TooManyRecords,
-    /// The whole is longer than [`limits::ENTRY_BYTES_MAX`].
+    #[error("the change exceeds {} bytes of metadata", limits::ENTRY_BYTES_MAX)]
     TooLarge,
 }
 
-impl fmt::Display for EncodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::StringTooLong => write!(f, "a string is longer than {} bytes", limits::STRING_BYTES_MAX),
-            Self::TooManyRecords => write!(f, "more than {} records", limits::RECORDS_PER_ENTRY_MAX),
-            Self::TooLarge => write!(f, "more than {} bytes of records", limits::ENTRY_BYTES_MAX),
-        }
-    }
-}
-
-impl core::error::Error for EncodeError {}
-
-/// Why bytes are not a batch that this release understands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// An error decoding a batch of metadata records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum DecodeError {
-    /// The batch's format is another one.
+    #[error("unsupported metadata record format {0} (expected {FORMAT})")]
     UnknownFormat(u8),
-    /// No such kind of record is known.
+    #[error("unknown metadata record kind {0}")]
     UnknownKind(u8),
-    /// The kind is known, this version of it is not.
-    UnknownVersion {
-        /// The kind.
-        kind: u8,
-        /// The version of its fields.
-        version: u8,
-    },
-    /// A length or count goes beyond the end.
+    #[error("unsupported version {version} of metadata record kind {kind}")]
+    UnknownVersion { kind: u8, version: u8 },
+    #[error("truncated metadata record")]
     Truncated,
-    /// Bytes are left over behind the last field or record.
+    #[error("trailing bytes after metadata record")]
     TrailingBytes,
-    /// A string is not UTF-8.
+    #[error("invalid UTF-8 in metadata record")]
     InvalidString,
-    /// The mark of an optional value is neither 0 nor 1.
+    #[error("invalid flag {0} in metadata record")]
     InvalidFlag(u8),
-    /// The batch is above the bounds for an entry.
+    #[error("metadata entry is too large")]
     TooLarge,
 }
 
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::UnknownFormat(format) => {
-                write!(f, "metadata records of format {format}; this release knows format {FORMAT}")
-            }
-            Self::UnknownKind(kind) => write!(f, "a metadata record of kind {kind}, which this release does not know"),
-            Self::UnknownVersion { kind, version } => {
-                write!(f, "a metadata record of kind {kind} in version {version}; this release knows {VERSION}")
-            }
-            Self::Truncated => f.write_str("a metadata record is cut off"),
-            Self::TrailingBytes => f.write_str("bytes are left over behind a metadata record"),
-            Self::InvalidString => f.write_str("a string in a metadata record is not UTF-8"),
-            Self::InvalidFlag(flag) => write!(f, "{flag} marks an optional value in a metadata record"),
-            Self::TooLarge => f.write_str("a metadata entry is above its bounds"),
-        }
-    }
-}
-
-impl core::error::Error for DecodeError {}
-
-/// Encodes a batch.
-///
-/// # Errors
-/// The bound that it exceeds.
+/// Encodes a batch, failing if it exceeds the limits for one entry.
 pub fn encode(records: &[MetadataRecord]) -> Result<Vec<u8>, EncodeError> {
     if records.len() > limits::RECORDS_PER_ENTRY_MAX {
         return Err(EncodeError::TooManyRecords);
@@ -161,10 +121,7 @@ pub fn encode(records: &[MetadataRecord]) -> Result<Vec<u8>, EncodeError> {
     Ok(out)
 }
 
-/// Decodes a batch.
-///
-/// # Errors
-/// What is wrong with the bytes. No input makes this panic or allocate more than a small multiple of its length.
+/// Decodes a batch. Never panics, and allocates at most a small multiple of the input size.
 pub fn decode(bytes: &[u8]) -> Result<Vec<MetadataRecord>, DecodeError> {
     if bytes.len() > limits::ENTRY_BYTES_MAX {
         return Err(DecodeError::TooLarge);
@@ -302,7 +259,7 @@ fn put_partition(out: &mut Vec<u8>, partition: &PartitionAssignment) -> Result<(
 }
 
 fn put_count(out: &mut Vec<u8>, count: usize) {
-    // A count beyond 32 bits would need an entry far above its bound, which is refused.
+    // Saturating is safe: such an entry fails the size check.
     out.extend_from_slice(&u32::try_from(count).unwrap_or(u32::MAX).to_le_bytes());
 }
 
@@ -400,7 +357,7 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
     })
 }
 
-/// Takes fields off the front of bytes.
+/// A cursor over encoded fields.
 struct Reader<'a> {
     bytes: &'a [u8],
 }
@@ -434,7 +391,7 @@ impl<'a> Reader<'a> {
         self.i32().map(BrokerId)
     }
 
-    /// A count of items of which each takes `bytes_min` at least: so many must be there.
+    /// Reads an item count and checks that `bytes_min` bytes remain for each item.
     fn count(&mut self, bytes_min: usize) -> Result<usize, DecodeError> {
         let count = usize::try_from(self.u32()?).map_err(|_| DecodeError::Truncated)?;
         match count.checked_mul(bytes_min) {

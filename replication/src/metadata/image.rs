@@ -1,14 +1,11 @@
-//! The metadata that replaying the log gives.
+//! The metadata image: cluster state built by replaying the log.
 //!
 //! Invariants:
-//! - Names and ids lead to the same topics; a topic's partitions are numbered from 0 without holes; a leader is one of
-//!   its partition's replicas.
-//! - An entry applies as a whole or not at all. A refused entry leaves nothing but its offset, and it is refused
-//!   everywhere, since refusing depends on nothing but the image and the records.
-//! - Epochs, producer ids and the offset never fall.
+//! - The name and id indexes agree. Partition indexes are contiguous from 0, and each leader is a replica.
+//! - Entries apply atomically and deterministically. A rejected entry only advances the offset and term.
+//! - Epochs, producer ids and the offset never decrease.
 //!
-//! Topics are shared by reference count with the deltas that speak of them; a change copies the topic that it touches
-//! and nothing else.
+//! Topics are reference-counted and copied on write, so deltas can hold them cheaply.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -22,18 +19,18 @@ use super::topic::TopicImage;
 use super::topic_name;
 use crate::ids::{BrokerId, DirectoryId, Incarnation, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 
-/// A broker as it registered.
+/// A broker registration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerImage {
     /// The broker.
     pub id: BrokerId,
-    /// Its latest run.
+    /// The latest incarnation.
     pub incarnation: Incarnation,
-    /// Where clients reach it.
+    /// The advertised host.
     pub host: String,
-    /// The port there.
+    /// The advertised port.
     pub port: u16,
-    /// Its data directory.
+    /// The id of the data directory.
     pub directory_id: DirectoryId,
 }
 
@@ -44,22 +41,21 @@ pub struct MetadataImage {
     pub(super) term: u64,
     pub(super) topics: BTreeMap<TopicId, Arc<TopicImage>>,
     pub(super) names: BTreeMap<Arc<str>, TopicId>,
-    /// Topics whose names hold a '.' or a '_', by the name with every '.' made a '_': metrics would mix them up.
+    /// Topic names containing '.' or '_', indexed by [`topic_name::collision_key`].
     look_alikes: BTreeMap<String, BTreeSet<Arc<str>>>,
     partition_count: usize,
     pub(super) broker_configs: BTreeMap<String, String>,
-    /// The configs of single brokers.
     pub(super) own_broker_configs: BTreeMap<(BrokerId, String), String>,
     pub(super) brokers: BTreeMap<BrokerId, BrokerImage>,
     pub(super) next_producer_id: ProducerId,
     pub(super) features: BTreeMap<String, i16>,
-    /// The configs of groups and of subscriptions to metrics. None is empty.
+    /// Group and client metrics configs. Inner maps are never empty.
     pub(super) resource_configs: BTreeMap<ConfigResource, BTreeMap<String, String>>,
-    /// The limits of clients. None is empty.
+    /// Client quotas. Inner maps are never empty.
     pub(super) quotas: BTreeMap<QuotaEntity, BTreeMap<String, QuotaLimit>>,
 }
 
-/// What a snapshot says, not yet known to be an image.
+/// Unvalidated snapshot contents.
 pub(super) struct SnapshotParts {
     pub(super) offset: MetadataOffset,
     pub(super) term: u64,
@@ -90,7 +86,7 @@ impl MetadataImage {
     #[must_use]
     pub fn topic_by_name(&self, name: &str) -> Option<&Arc<TopicImage>> {
         let id = self.names.get(name)?;
-        Some(self.topics.get(id).expect("a name leads to a topic"))
+        Some(self.topics.get(id).expect("name index is consistent"))
     }
 
     /// The topic with this id.
@@ -101,7 +97,7 @@ impl MetadataImage {
 
     /// All topics, sorted by name.
     pub fn topics(&self) -> impl ExactSizeIterator<Item = &Arc<TopicImage>> {
-        self.names.values().map(|id| self.topics.get(id).expect("a name leads to a topic"))
+        self.names.values().map(|id| self.topics.get(id).expect("name index is consistent"))
     }
 
     /// One partition of the topic with this id.
@@ -110,38 +106,38 @@ impl MetadataImage {
         self.topic_by_id(id)?.partition(index)
     }
 
-    /// How many partitions there are in all topics.
+    /// The total partition count across all topics.
     #[must_use]
     pub fn partition_count(&self) -> usize {
         self.partition_count
     }
 
-    /// Another topic whose name is the same but for `.` in the place of `_` or the other way round.
+    /// Finds another topic whose name differs from `name` only in `.` versus `_`.
     #[must_use]
     pub fn look_alike_of(&self, name: &str) -> Option<&str> {
         let others = self.look_alikes.get(&topic_name::look_alike_key(name)?)?;
         others.iter().map(AsRef::as_ref).find(|other: &&str| *other != name)
     }
 
-    /// The configs that were set for a topic; `None` if there is no such topic.
+    /// A topic's config overrides, or `None` if the topic does not exist.
     #[must_use]
     pub fn topic_configs(&self, id: TopicId) -> Option<&BTreeMap<String, String>> {
         self.topic_by_id(id).map(|topic| topic.configs())
     }
 
-    /// The broker configs that were set for the whole cluster.
+    /// The cluster-wide dynamic broker configs.
     #[must_use]
     pub fn broker_configs(&self) -> &BTreeMap<String, String> {
         &self.broker_configs
     }
 
-    /// The configs that were set for single brokers, by broker and key.
+    /// The per-broker dynamic configs, by broker and key.
     #[must_use]
     pub fn own_broker_configs(&self) -> &BTreeMap<(BrokerId, String), String> {
         &self.own_broker_configs
     }
 
-    /// The configs that were set for this broker alone.
+    /// The dynamic configs of one broker.
     #[must_use]
     pub fn configs_of_broker(&self, id: BrokerId) -> BTreeMap<String, String> {
         let of_broker = self.own_broker_configs.iter().filter(|((broker, _), _)| *broker == id);
@@ -154,7 +150,7 @@ impl MetadataImage {
         &self.brokers
     }
 
-    /// The first producer id that nobody owns.
+    /// The first unallocated producer id.
     #[must_use]
     pub fn next_producer_id(&self) -> ProducerId {
         self.next_producer_id
@@ -166,19 +162,19 @@ impl MetadataImage {
         &self.features
     }
 
-    /// The configs of groups and of subscriptions to metrics, by resource; only of those that have any.
+    /// Group and client metrics configs, by resource.
     #[must_use]
     pub fn resource_configs(&self) -> &BTreeMap<ConfigResource, BTreeMap<String, String>> {
         &self.resource_configs
     }
 
-    /// The limits of clients, by whom they limit; only of those that have any.
+    /// Client quotas, by entity.
     #[must_use]
     pub fn quotas(&self) -> &BTreeMap<QuotaEntity, BTreeMap<String, QuotaLimit>> {
         &self.quotas
     }
 
-    /// Builds an image out of what a snapshot says.
+    /// Validates snapshot contents and builds the image.
     pub(super) fn from_parts(parts: SnapshotParts) -> Result<Self, ApplyError> {
         let mut image = Self {
             offset: parts.offset,
@@ -225,10 +221,9 @@ impl MetadataImage {
         self.partition_count += topic.partitions.len();
         let same_name = self.names.insert(Arc::clone(&topic.name), topic.id);
         let same_id = self.topics.insert(topic.id, topic);
-        assert!(same_name.is_none() && same_id.is_none(), "name and id of a new topic are free");
+        assert!(same_name.is_none() && same_id.is_none(), "duplicate topic name or id");
     }
 
-    /// A topic that is there has so many more.
     pub(super) fn add_to_partition_count(&mut self, more: usize) {
         self.partition_count += more;
     }
@@ -236,10 +231,10 @@ impl MetadataImage {
     pub(super) fn remove_topic(&mut self, id: TopicId) -> Option<Arc<TopicImage>> {
         let topic = self.topics.remove(&id)?;
         let named = self.names.remove(&topic.name);
-        assert_eq!(named, Some(id), "name and id lead to the same topic");
+        assert_eq!(named, Some(id), "name index is inconsistent");
         self.partition_count -= topic.partitions.len();
         if let Some(key) = topic_name::look_alike_key(&topic.name) {
-            let alike = self.look_alikes.get_mut(&key).expect("every such name is listed");
+            let alike = self.look_alikes.get_mut(&key).expect("collision index is consistent");
             alike.remove(&topic.name);
             if alike.is_empty() {
                 self.look_alikes.remove(&key);
@@ -258,7 +253,7 @@ pub(super) fn check_key(key: &str) -> Result<(), ApplyError> {
 
 pub(super) fn check_quota(entity: &QuotaEntity, limit: Option<QuotaLimit>) -> Result<(), ApplyError> {
     if !entity.is_sound() || limit.is_some_and(|limit| !limit.is_sound()) {
-        return Err(ApplyError::Malformed("a client quota limits nobody or nothing"));
+        return Err(ApplyError::Malformed("invalid client quota entity or value"));
     }
     Ok(())
 }

@@ -1,8 +1,6 @@
-//! What an entry of the metadata log can say. Meaning only; the bytes are in [`super::encoding`], the rules that decide
-//! whether a record may be applied in [`super::replay`].
+//! Metadata record types. See [`super::encoding`] for their format and [`super::replay`] for how they apply.
 //!
-//! A record states facts, never wishes: whatever had to be chosen (ids, placements, epochs to start with) was chosen
-//! before it was proposed, so that every replay gives the same image.
+//! Ids, placements and initial epochs are chosen before a record is proposed, which keeps replay deterministic.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -12,123 +10,122 @@ use crate::ids::{
     BrokerId, DirectoryId, Incarnation, LeaderEpoch, PartitionEpoch, PartitionIndex, ProducerId, TopicId,
 };
 
-/// One partition: who holds it and who leads it.
+/// The replicas and leader of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionAssignment {
-    /// Its index in the topic.
+    /// The partition index.
     pub index: PartitionIndex,
-    /// The brokers that hold a replica, the preferred leader first; no broker twice.
+    /// Distinct broker ids, preferred leader first.
     pub replicas: Vec<BrokerId>,
     /// The leader, one of the replicas.
     pub leader: BrokerId,
-    /// Grows with every change of the leader and every unclean start of it.
+    /// Bumped on each leader change and after an unclean shutdown of the leader.
     pub leader_epoch: LeaderEpoch,
-    /// Grows with every change of this partition.
+    /// Bumped on every change to the partition.
     pub partition_epoch: PartitionEpoch,
 }
 
-/// One change of the metadata. Several of them form an entry of the log, which applies as a whole or not at all.
+/// A metadata change. The records of one log entry apply atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetadataRecord {
-    /// A topic comes into being. Name and id must be free.
+    /// Creates a topic. The name and id must be unused.
     Topic {
-        /// Its name.
+        /// The topic name.
         name: String,
-        /// Its id; not zero.
+        /// The non-zero topic id.
         topic_id: TopicId,
-        /// Its partitions, in the order of their indexes, 0 first, no holes.
+        /// The partitions, with contiguous indexes from 0.
         partitions: Vec<PartitionAssignment>,
     },
-    /// A topic has more partitions.
+    /// Adds partitions to a topic.
     MorePartitions {
         /// The topic.
         topic_id: TopicId,
-        /// The new ones, in the order of their indexes, from the first that the topic does not have on, no holes.
+        /// The new partitions, with contiguous indexes following the existing ones.
         partitions: Vec<PartitionAssignment>,
     },
-    /// A topic goes, with its configs.
+    /// Deletes a topic and its configs.
     RemoveTopic {
         /// The topic.
         topic_id: TopicId,
     },
-    /// A topic's own value for a config key; without a value the default holds again.
+    /// Sets or removes a topic config override.
     TopicConfig {
         /// The topic.
         topic_id: TopicId,
-        /// Kafka's name of the config.
+        /// The config name.
         key: String,
-        /// The value as the client wrote it.
+        /// The unparsed value, or `None` to remove it.
         value: Option<String>,
     },
-    /// The value of a broker config for the whole cluster; without a value the default holds again.
+    /// Sets or removes a cluster-wide broker config.
     BrokerConfig {
-        /// Kafka's name of the config.
+        /// The config name.
         key: String,
-        /// The value as the client wrote it.
+        /// The unparsed value, or `None` to remove it.
         value: Option<String>,
     },
-    /// The value of a broker config for one broker, which is stronger than that for the whole cluster; without a value
-    /// that one holds again.
+    /// Sets or removes a per-broker config, which takes precedence over the cluster-wide value.
     OwnBrokerConfig {
         /// The broker.
         broker_id: BrokerId,
-        /// Kafka's name of the config.
+        /// The config name.
         key: String,
-        /// The value as the client wrote it.
+        /// The unparsed value, or `None` to remove it.
         value: Option<String>,
     },
-    /// A broker owns the producer ids from `first_producer_id` up to, without, `next_producer_id`. The first must be
-    /// the image's next, so of two blocks that were cut from the same image only one can commit.
+    /// Allocates `first_producer_id..next_producer_id` to a broker. The block must start at the image's next id, so
+    /// only one of two concurrent allocations applies.
     ProducerIdBlock {
         /// The owner.
         broker_id: BrokerId,
         /// The first id of the block.
         first_producer_id: ProducerId,
-        /// The first id behind the block.
+        /// The exclusive end of the block.
         next_producer_id: ProducerId,
     },
-    /// A broker has started.
+    /// Registers a broker at startup.
     RegisterBroker {
         /// The broker.
         broker_id: BrokerId,
-        /// Its run; never lower than the one known.
+        /// Must not be lower than the registered incarnation.
         incarnation: Incarnation,
-        /// Where clients reach it.
+        /// The advertised host.
         host: String,
-        /// The port there.
+        /// The advertised port.
         port: u16,
-        /// Its data directory.
+        /// The id of the data directory.
         directory_id: DirectoryId,
     },
-    /// Every partition that the broker leads gets the next leader epoch: its last stop was not clean, so offsets that
-    /// it hands out now must be told apart from those it may have handed out and lost.
+    /// Bumps the leader epoch of every partition the broker leads. After an unclean shutdown, this distinguishes new
+    /// records from lost ones that had the same offsets.
     RaiseLeaderEpochs {
         /// The leader.
         broker_id: BrokerId,
     },
-    /// A finalized feature's level (KIP-584); 0 takes the feature away.
+    /// Sets a finalized feature level (KIP-584). Level 0 disables the feature.
     FeatureLevel {
         /// The feature.
         name: String,
         /// The level; not negative.
         level: i16,
     },
-    /// A setting of a group or of a subscription to metrics; without a value it is gone.
+    /// Sets or removes a group or client metrics config.
     ResourceConfig {
-        /// What has it.
+        /// The resource.
         resource: ConfigResource,
-        /// Kafka's name of the setting.
+        /// The config name.
         key: String,
-        /// The value as the client wrote it.
+        /// The unparsed value, or `None` to remove it.
         value: Option<String>,
     },
-    /// A limit for clients (KIP-546); without a value it is gone.
+    /// Sets or removes a client quota (KIP-546).
     ClientQuota {
-        /// Whom it limits.
+        /// The entity.
         entity: QuotaEntity,
-        /// Kafka's name of what is limited.
+        /// The quota key.
         key: String,
-        /// The limit; above 0.
+        /// The positive quota value, or `None` to remove it.
         value: Option<QuotaLimit>,
     },
 }

@@ -1,4 +1,4 @@
-//! How entries of the log change the image, when they are refused, and what they changed.
+//! Metadata replay: applies log entries to the image, rolls back invalid ones and computes deltas.
 
 use alloc::borrow::ToOwned;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -6,7 +6,6 @@ use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::borrow::Borrow;
-use core::fmt;
 use core::num::TryFromIntError;
 
 use super::delta::{MetadataChange, MetadataDelta};
@@ -16,51 +15,31 @@ use super::resource::{ConfigResource, QuotaEntity, QuotaLimit};
 use super::topic::TopicImage;
 use crate::ids::{BrokerId, MetadataOffset, PartitionIndex, ProducerId, TopicId};
 
-/// Why an entry is refused. The image is as it was, but for its offset.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The reason an entry was rejected. The image is unchanged except for its offset and term.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum ApplyError {
-    /// A topic of this name exists.
+    #[error("Topic '{0}' already exists.")]
     TopicExists(String),
-    /// A topic exists whose name is the same but for `.` and `_`: the topic's name, and that one's.
+    #[error("Topic '{0}' collides with existing topic: {1}")]
     TopicLooksAlike(String, String),
-    /// A topic with this id exists.
+    #[error("Topic ID {0} already exists.")]
     TopicIdExists(TopicId),
-    /// No topic has this id.
+    #[error("This server does not host this topic ID: {0}")]
     UnknownTopicId(TopicId),
-    /// The topic has a partition with this index, or lacks those before it.
+    #[error("Partition {1} is not the next partition of topic ID {0}.")]
     PartitionsTaken(TopicId, PartitionIndex),
-    /// No such broker has registered.
+    #[error("Broker ID {0} is not registered.")]
     UnknownBroker(BrokerId),
-    /// A later run of the broker has registered.
+    #[error("A newer incarnation of broker {0} is registered.")]
     StaleIncarnation(BrokerId),
-    /// The block does not begin at the next producer id, or is empty.
+    #[error("The producer ID block is empty or does not start at the next free ID.")]
     ProducerIdsTaken,
-    /// An epoch has reached its end.
+    #[error("Epoch overflow in partition {1} of topic ID {0}.")]
     EpochExhausted(TopicId, PartitionIndex),
-    /// The record contradicts itself.
+    #[error("Malformed metadata: {0}")]
     Malformed(&'static str),
 }
-
-impl fmt::Display for ApplyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TopicExists(name) => write!(f, "topic '{name}' exists"),
-            Self::TopicLooksAlike(name, other) => {
-                write!(f, "metrics could not tell '{name}' from topic '{other}': '.' and '_' count as the same")
-            }
-            Self::TopicIdExists(id) => write!(f, "a topic with id {id:?} exists"),
-            Self::UnknownTopicId(id) => write!(f, "no topic has id {id:?}"),
-            Self::PartitionsTaken(id, index) => write!(f, "partition {index} is not the next one of topic {id:?}"),
-            Self::UnknownBroker(id) => write!(f, "broker {id} has not registered"),
-            Self::StaleIncarnation(id) => write!(f, "a later run of broker {id} has registered"),
-            Self::ProducerIdsTaken => f.write_str("the producer ids are taken"),
-            Self::EpochExhausted(id, index) => write!(f, "partition {index} of topic {id:?} has no epochs left"),
-            Self::Malformed(what) => f.write_str(what),
-        }
-    }
-}
-
-impl core::error::Error for ApplyError {}
 
 impl From<TryFromIntError> for ApplyError {
     fn from(_: TryFromIntError) -> Self {
@@ -68,8 +47,8 @@ impl From<TryFromIntError> for ApplyError {
     }
 }
 
-/// What the touched parts were before the entry, each noted when it is touched first: enough to take the entry back and
-/// enough to say what it changed.
+/// The previous value of everything an entry modifies, saved on first modification. Used for rollback and for the
+/// delta.
 #[derive(Default)]
 struct Before {
     topics: BTreeMap<TopicId, Option<Arc<TopicImage>>>,
@@ -83,23 +62,22 @@ struct Before {
 }
 
 impl MetadataImage {
-    /// Applies the entry at `offset`, the one behind the image's, in time that depends on what it changes and not on
-    /// what there is (but for [`MetadataRecord::RaiseLeaderEpochs`], which looks at every partition).
+    /// Applies the entry at `offset`. The cost is proportional to the change, except for
+    /// [`MetadataRecord::RaiseLeaderEpochs`], which scans all partitions.
     ///
     /// # Errors
-    /// The first record that cannot be applied refuses the whole entry. The image then has moved to `offset` and is
-    /// otherwise as it was; whoever proposed the entry has failed, everybody else goes on.
+    /// An invalid record rejects the whole entry. The image still advances to `offset`, and replay can continue.
     ///
     /// # Panics
-    /// If `offset` is not the next one or `term` falls: entries were lost or reordered on the way here.
+    /// If `offset` is not the next offset or `term` decreases.
     pub fn apply(
         &mut self,
         offset: MetadataOffset,
         term: u64,
         records: &[MetadataRecord],
     ) -> Result<MetadataDelta, ApplyError> {
-        assert_eq!(offset, self.offset.next(), "metadata entries apply in order, without holes");
-        assert!(term >= self.term, "terms never fall along the log");
+        assert_eq!(offset, self.offset.next(), "gap in the metadata log");
+        assert!(term >= self.term, "term decreased");
         self.offset = offset;
         self.term = term;
 
@@ -193,11 +171,11 @@ impl MetadataImage {
         if self.names.contains_key(name) {
             return Err(ApplyError::TopicExists(name.to_string()));
         }
-        // The controller looks at the image before it proposes; here two meet that were proposed together.
+        // The controller checks this too, but concurrent proposals can still collide.
         if let Some(other) = self.look_alike_of(name) {
             return Err(ApplyError::TopicLooksAlike(name.to_string(), other.to_string()));
         }
-        // An id that the same entry has freed is not free: it would hide that this is another topic.
+        // Reusing an id deleted in the same entry would hide the deletion from the delta.
         if self.topics.contains_key(&id) || before.topics.contains_key(&id) {
             return Err(ApplyError::TopicIdExists(id));
         }
@@ -265,7 +243,7 @@ impl MetadataImage {
         Ok(())
     }
 
-    /// A topic to change in place; what it was is noted first.
+    /// Saves the topic in the undo log and returns it for modification.
     fn topic_mut(&mut self, id: TopicId, before: &mut Before) -> Result<&mut TopicImage, ApplyError> {
         let topic = self.topics.get_mut(&id).ok_or(ApplyError::UnknownTopicId(id))?;
         before.topics.entry(id).or_insert_with(|| Some(Arc::clone(topic)));
@@ -273,7 +251,7 @@ impl MetadataImage {
     }
 
     fn take_back(&mut self, before: Before) {
-        // All that the entry made goes before anything that it removed comes back: a name may have changed hands.
+        // Remove all modified topics before restoring any, because a name may have been reused.
         for id in before.topics.keys() {
             self.remove_topic(*id);
         }
@@ -331,7 +309,7 @@ impl MetadataImage {
             }
         }
         for (id, old) in before.brokers {
-            let new = self.brokers.get(&id).expect("a broker that registered is there");
+            let new = self.brokers.get(&id).expect("broker is registered");
             if old.as_ref() != Some(new) {
                 changes.push(MetadataChange::BrokerRegistered(new.clone()));
             }
@@ -362,7 +340,7 @@ impl MetadataImage {
     }
 }
 
-/// What became of a topic that is there before and after an entry.
+/// Appends the differences between two versions of a topic.
 fn push_topic_changes(old: &Arc<TopicImage>, new: &Arc<TopicImage>, changes: &mut Vec<MetadataChange>) {
     let keys: BTreeSet<&String> = old.configs.keys().chain(new.configs.keys()).collect();
     let keys: Vec<String> =
@@ -386,7 +364,7 @@ fn push_topic_changes(old: &Arc<TopicImage>, new: &Arc<TopicImage>, changes: &mu
     }
 }
 
-/// Sets or removes one value of many; says what all were. Without any, the key is gone.
+/// Sets or removes a value in a nested map and returns the previous inner map. Drops the inner map if it becomes empty.
 fn set_of<K: Ord + Clone, V: Clone>(
     map: &mut BTreeMap<K, BTreeMap<String, V>>,
     of: &K,

@@ -1,20 +1,19 @@
-//! What has settings or limits besides topics and brokers: groups, subscriptions to metrics of clients, and the entities of
-//! client quotas.
+//! Config resources (groups, client metrics subscriptions) and client quota entities.
 
 use alloc::string::{String, ToString};
 use core::fmt;
 
-/// A resource with settings that is neither a topic nor a broker. It exists as long as it has a setting.
+/// A config resource other than a topic or broker. It exists while it has at least one config.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConfigResource {
     /// A group, by its id.
     Group(String),
-    /// A subscription to metrics of clients (KIP-714), by its name.
+    /// A client metrics subscription (KIP-714), by name.
     ClientMetrics(String),
 }
 
 impl ConfigResource {
-    /// Its name among those of its kind.
+    /// The group id or subscription name.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
@@ -23,17 +22,17 @@ impl ConfigResource {
     }
 }
 
-/// The name in a part of a quota's entity.
+/// The name in one component of a quota entity.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum QuotaName {
-    /// Everyone for whom there is no limit of their own.
+    /// The default entity, which applies when no named quota matches.
     Default,
-    /// This one.
+    /// A specific name.
     Named(String),
 }
 
 impl QuotaName {
-    /// The name as the protocol has it: null is the default.
+    /// Converts to the wire representation, where null denotes the default.
     #[must_use]
     pub fn as_option(&self) -> Option<&str> {
         match self {
@@ -42,27 +41,26 @@ impl QuotaName {
         }
     }
 
-    /// The name that the protocol's form stands for.
+    /// Converts from the wire representation.
     #[must_use]
     pub fn from_option(name: Option<&str>) -> Self {
         name.map_or(Self::Default, |name| Self::Named(name.to_string()))
     }
 }
 
-/// Whom a client quota limits (KIP-546): those to whom every part applies. At least one part is there; an address stands
-/// alone.
+/// A client quota entity (KIP-546). At least one component is set, and `ip` excludes the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct QuotaEntity {
     /// The user.
     pub user: Option<QuotaName>,
-    /// What the client calls itself.
+    /// The client id.
     pub client_id: Option<QuotaName>,
     /// The client's address.
     pub ip: Option<QuotaName>,
 }
 
 impl QuotaEntity {
-    /// Whether it has the parts of an entity.
+    /// Returns whether the components form a valid combination with non-empty names.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         let named = [&self.user, &self.client_id, &self.ip];
@@ -75,12 +73,12 @@ impl QuotaEntity {
     }
 }
 
-/// A limit: a number as the client gave it.
+/// A quota value, stored as `f64` bits so that it can implement `Eq`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct QuotaLimit(u64);
 
 impl QuotaLimit {
-    /// The limit of this value.
+    /// Wraps `value`.
     #[must_use]
     pub fn new(value: f64) -> Self {
         Self(value.to_bits())
@@ -92,17 +90,14 @@ impl QuotaLimit {
         f64::from_bits(self.0)
     }
 
-    /// The value's bits, as they are stored.
     pub(super) fn bits(self) -> u64 {
         self.0
     }
 
-    /// The limit with these bits.
     pub(super) fn from_bits(bits: u64) -> Self {
         Self(bits)
     }
 
-    /// Whether it limits at all.
     pub(super) fn is_sound(self) -> bool {
         self.value() > 0.0
     }

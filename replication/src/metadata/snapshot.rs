@@ -1,18 +1,15 @@
-//! The image as bytes and back, so that the log before it can go.
+//! Metadata snapshot serialization.
 //!
-//! A snapshot is a header of 16 bytes (u32 format version, little-endian, and zeros) and an `rkyv` archive of one of the
-//! types below: of the first that can hold what there is, so that an older release can read it where possible. These types are the format: they are never changed, a new format gets a new type and the next version,
-//! and every released one stays readable. They share nothing with the image in memory, which may change freely.
+//! A snapshot is a 16-byte header (little-endian u32 format version, then zeros) followed by an `rkyv` archive of
+//! `Snapshot`. The types in this module define the on-disk format, so changing them requires a new version.
 //!
-//! Fault model: the file around a snapshot has a checksum. Bytes that get here are nevertheless validated (archive
-//! structure by `bytecheck`, then the image's own invariants), so that no input panics or makes an image that could not
-//! have come from a log.
+//! The enclosing file is checksummed. Loading still validates the archive structure and the image invariants, so no
+//! input can cause a panic or produce an invalid image.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::fmt;
 
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize};
@@ -28,70 +25,39 @@ use crate::ids::{
 };
 use crate::limits;
 
-/// [`SnapshotV1`].
-const FORMAT: u32 = 1;
-/// [`SnapshotV2`].
-const FORMAT_WITH_OWN_CONFIGS: u32 = 2;
-/// [`SnapshotV3`].
-const FORMAT_WITH_RESOURCES: u32 = 3;
+const FORMAT: u32 = 3;
 const HEADER_BYTES: usize = 16;
 
-/// Why bytes are not a snapshot that this release can load.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// An error loading a metadata snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum SnapshotError {
-    /// The format is another one.
+    #[error("unsupported metadata snapshot format {0} (expected {FORMAT})")]
     UnknownFormat(u32),
-    /// The header is cut off or wrong, or the archive is not one.
+    #[error("corrupt metadata snapshot")]
     Damaged,
-    /// The archive is sound and what it says contradicts itself.
+    #[error("inconsistent metadata snapshot: {0}")]
     Inconsistent(ApplyError),
 }
 
-impl fmt::Display for SnapshotError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::UnknownFormat(format) => {
-                let known = FORMAT_WITH_RESOURCES;
-                write!(f, "a metadata snapshot of format {format}; this release knows formats up to {known}")
-            }
-            Self::Damaged => f.write_str("the metadata snapshot is damaged"),
-            Self::Inconsistent(what) => write!(f, "the metadata snapshot contradicts itself: {what}"),
-        }
-    }
-}
-
-impl core::error::Error for SnapshotError {}
-
 #[derive(Archive, Serialize, Deserialize)]
-struct SnapshotV1 {
+struct Snapshot {
     offset: u64,
     term: u64,
-    topics: Vec<TopicV1>,
+    topics: Vec<StoredTopic>,
     broker_configs: Vec<(String, String)>,
-    brokers: Vec<BrokerV1>,
+    brokers: Vec<StoredBroker>,
     next_producer_id: i64,
     features: Vec<(String, i16)>,
-}
-
-/// With configs of single brokers.
-#[derive(Archive, Serialize, Deserialize)]
-struct SnapshotV2 {
-    base: SnapshotV1,
     own_broker_configs: Vec<(i32, String, String)>,
-}
-
-/// With configs of groups and of subscriptions to metrics, and with limits of clients.
-#[derive(Archive, Serialize, Deserialize)]
-struct SnapshotV3 {
-    base: SnapshotV2,
     group_configs: Vec<(String, String, String)>,
     client_metrics_configs: Vec<(String, String, String)>,
-    quotas: Vec<QuotaV1>,
+    quotas: Vec<StoredQuota>,
 }
 
-/// A limit. A part of the entity is missing, or the default, or a name.
+/// One quota. Each entity component is absent (`None`), the default (`Some(None)`) or a name.
 #[derive(Archive, Serialize, Deserialize)]
-struct QuotaV1 {
+struct StoredQuota {
     user: Option<Option<String>>,
     client_id: Option<Option<String>>,
     ip: Option<Option<String>>,
@@ -100,16 +66,16 @@ struct QuotaV1 {
 }
 
 #[derive(Archive, Serialize, Deserialize)]
-struct TopicV1 {
+struct StoredTopic {
     name: String,
     id: [u8; 16],
-    partitions: Vec<PartitionV1>,
+    partitions: Vec<StoredPartition>,
     configs: Vec<(String, String)>,
 }
 
-/// A partition; its index is its place in the list.
+/// One partition. Its index is its position in the list.
 #[derive(Archive, Serialize, Deserialize)]
-struct PartitionV1 {
+struct StoredPartition {
     replicas: Vec<i32>,
     leader: i32,
     leader_epoch: i32,
@@ -117,7 +83,7 @@ struct PartitionV1 {
 }
 
 #[derive(Archive, Serialize, Deserialize)]
-struct BrokerV1 {
+struct StoredBroker {
     id: i32,
     incarnation: u64,
     host: String,
@@ -125,81 +91,52 @@ struct BrokerV1 {
     directory_id: [u8; 16],
 }
 
-/// Writes the image down. The same image gives the same bytes.
+/// Serializes the image deterministically.
 #[must_use]
 pub fn to_bytes(image: &MetadataImage) -> Vec<u8> {
-    let has_resources = !image.resource_configs().is_empty() || !image.quotas().is_empty();
-    let (format, archive) = match (has_resources, image.own_broker_configs().is_empty()) {
-        (false, true) => (FORMAT, rkyv::to_bytes::<rkyv::rancor::Error>(&SnapshotV1::of(image))),
-        (false, false) => (FORMAT_WITH_OWN_CONFIGS, rkyv::to_bytes(&SnapshotV2::of(image))),
-        (true, _) => (FORMAT_WITH_RESOURCES, rkyv::to_bytes(&SnapshotV3::of(image))),
-    };
-    let archive = archive.expect("an image is far below the 2 GiB that an archive can hold");
+    let archive = rkyv::to_bytes::<rkyv::rancor::Error>(&Snapshot::of(image)).expect("image is smaller than 2 GiB");
     let mut bytes = Vec::with_capacity(HEADER_BYTES + archive.len());
-    bytes.extend_from_slice(&format.to_le_bytes());
+    bytes.extend_from_slice(&FORMAT.to_le_bytes());
     bytes.resize(HEADER_BYTES, 0);
     bytes.extend_from_slice(&archive);
     bytes
 }
 
-/// Reads an image; [`MetadataImage::offset`] and [`MetadataImage::term`] say where in the log it stands.
-///
-/// # Errors
-/// What is wrong with the bytes.
+/// Deserializes and validates an image.
 pub fn from_bytes(bytes: &[u8]) -> Result<MetadataImage, SnapshotError> {
     let (header, body) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or(SnapshotError::Damaged)?;
     let (format, zeros) = header.split_first_chunk::<4>().ok_or(SnapshotError::Damaged)?;
     let format = u32::from_le_bytes(*format);
-    if !(FORMAT..=FORMAT_WITH_RESOURCES).contains(&format) {
+    if format != FORMAT {
         return Err(SnapshotError::UnknownFormat(format));
     }
     if zeros.iter().any(|byte| *byte != 0) {
         return Err(SnapshotError::Damaged);
     }
-    // The archive is read where it lies, so it must lie aligned.
+    // rkyv validates the archive in place, which requires alignment.
     let mut aligned = AlignedVec::<16>::with_capacity(body.len());
     aligned.extend_from_slice(body);
-    let snapshot = match format {
-        FORMAT => rkyv::from_bytes::<SnapshotV1, rkyv::rancor::Error>(&aligned)
-            .map(|base| SnapshotV3::from(SnapshotV2 { base, own_broker_configs: Vec::new() })),
-        FORMAT_WITH_OWN_CONFIGS => rkyv::from_bytes::<SnapshotV2, rkyv::rancor::Error>(&aligned).map(SnapshotV3::from),
-        _ => rkyv::from_bytes::<SnapshotV3, rkyv::rancor::Error>(&aligned),
-    };
+    let snapshot = rkyv::from_bytes::<Snapshot, rkyv::rancor::Error>(&aligned);
     snapshot.map_err(|_| SnapshotError::Damaged)?.into_image().map_err(SnapshotError::Inconsistent)
 }
 
-impl SnapshotV1 {
+impl Snapshot {
     fn of(image: &MetadataImage) -> Self {
         let own = |(key, value): (&String, &String)| (key.clone(), value.clone());
-        Self {
+        let per_broker = image.own_broker_configs().iter();
+        let mut snapshot = Self {
             offset: image.offset().0,
             term: image.term(),
-            topics: image.topics().map(|topic| TopicV1::of(topic)).collect(),
+            topics: image.topics().map(|topic| StoredTopic::of(topic)).collect(),
             broker_configs: image.broker_configs().iter().map(own).collect(),
-            brokers: image.brokers().values().map(BrokerV1::of).collect(),
+            brokers: image.brokers().values().map(StoredBroker::of).collect(),
             next_producer_id: image.next_producer_id().0,
             features: image.features().iter().map(|(name, level)| (name.clone(), *level)).collect(),
-        }
-    }
-}
-
-impl SnapshotV2 {
-    fn of(image: &MetadataImage) -> Self {
-        let own = image.own_broker_configs().iter();
-        let own = own.map(|((broker, key), value)| (broker.0, key.clone(), value.clone()));
-        Self { base: SnapshotV1::of(image), own_broker_configs: own.collect() }
-    }
-}
-
-impl From<SnapshotV2> for SnapshotV3 {
-    fn from(base: SnapshotV2) -> Self {
-        Self { base, group_configs: Vec::new(), client_metrics_configs: Vec::new(), quotas: Vec::new() }
-    }
-}
-
-impl SnapshotV3 {
-    fn of(image: &MetadataImage) -> Self {
-        let mut snapshot = Self::from(SnapshotV2::of(image));
+            own_broker_configs: per_broker.map(|((id, key), value)| (id.0, key.clone(), value.clone())).collect(),
+            group_configs: Vec::new(),
+            client_metrics_configs: Vec::new(),
+            quotas: Vec::new(),
+        };
         for (resource, configs) in image.resource_configs() {
             let of_kind = match resource {
                 ConfigResource::Group(_) => &mut snapshot.group_configs,
@@ -209,39 +146,38 @@ impl SnapshotV3 {
             of_kind.extend(configs.iter().map(|(key, value)| (name.to_string(), key.clone(), value.clone())));
         }
         for (entity, limits) in image.quotas() {
-            snapshot.quotas.extend(limits.iter().map(|(key, limit)| QuotaV1::of(entity, key, *limit)));
+            snapshot.quotas.extend(limits.iter().map(|(key, limit)| StoredQuota::of(entity, key, *limit)));
         }
         snapshot
     }
 
     fn into_image(self) -> Result<MetadataImage, ApplyError> {
-        let Self { base, group_configs, client_metrics_configs, quotas } = self;
+        let Self { own_broker_configs, group_configs, client_metrics_configs, quotas, .. } = self;
         let groups = group_configs.into_iter().map(|(name, key, value)| (ConfigResource::Group(name), key, value));
         let metrics = client_metrics_configs.into_iter();
         let metrics = metrics.map(|(name, key, value)| (ConfigResource::ClientMetrics(name), key, value));
-        let SnapshotV2 { base, own_broker_configs } = base;
-        if base.offset > limits::LOG_NUMBER_MAX || base.term > limits::LOG_NUMBER_MAX {
-            return Err(ApplyError::Malformed("its place in the log is out of range"));
+        if self.offset > limits::LOG_NUMBER_MAX || self.term > limits::LOG_NUMBER_MAX {
+            return Err(ApplyError::Malformed("the offset or term is out of range"));
         }
-        let topics = base.topics.into_iter().map(TopicV1::into_image).collect::<Result<_, _>>()?;
+        let topics = self.topics.into_iter().map(StoredTopic::into_image).collect::<Result<_, _>>()?;
         MetadataImage::from_parts(SnapshotParts {
-            offset: MetadataOffset(base.offset),
-            term: base.term,
+            offset: MetadataOffset(self.offset),
+            term: self.term,
             topics,
-            broker_configs: base.broker_configs,
+            broker_configs: self.broker_configs,
             own_broker_configs: (own_broker_configs.into_iter())
                 .map(|(broker, key, value)| (BrokerId(broker), key, value))
                 .collect(),
-            brokers: base.brokers.into_iter().map(BrokerV1::into_image).collect(),
-            next_producer_id: ProducerId(base.next_producer_id),
-            features: base.features,
+            brokers: self.brokers.into_iter().map(StoredBroker::into_image).collect(),
+            next_producer_id: ProducerId(self.next_producer_id),
+            features: self.features,
             resource_configs: groups.chain(metrics).collect(),
-            quotas: quotas.into_iter().map(QuotaV1::into_limit).collect(),
+            quotas: quotas.into_iter().map(StoredQuota::into_limit).collect(),
         })
     }
 }
 
-impl QuotaV1 {
+impl StoredQuota {
     fn of(entity: &QuotaEntity, key: &str, limit: QuotaLimit) -> Self {
         let part = |name: &Option<QuotaName>| name.as_ref().map(|name| name.as_option().map(ToString::to_string));
         Self {
@@ -260,12 +196,12 @@ impl QuotaV1 {
     }
 }
 
-impl TopicV1 {
+impl StoredTopic {
     fn of(topic: &TopicImage) -> Self {
         Self {
             name: topic.name().to_string(),
             id: topic.id().0,
-            partitions: topic.partitions().iter().map(PartitionV1::of).collect(),
+            partitions: topic.partitions().iter().map(StoredPartition::of).collect(),
             configs: topic.configs().iter().map(|(key, value)| (key.clone(), value.clone())).collect(),
         }
     }
@@ -279,7 +215,7 @@ impl TopicV1 {
     }
 }
 
-impl PartitionV1 {
+impl StoredPartition {
     fn of(partition: &PartitionAssignment) -> Self {
         Self {
             replicas: partition.replicas.iter().map(|replica| replica.0).collect(),
@@ -300,7 +236,7 @@ impl PartitionV1 {
     }
 }
 
-impl BrokerV1 {
+impl StoredBroker {
     fn of(broker: &BrokerImage) -> Self {
         Self {
             id: broker.id.0,

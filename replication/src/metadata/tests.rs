@@ -1,4 +1,4 @@
-//! The image against a naive model, replay from snapshots, and the two encodings.
+//! Model-based tests of replay, and tests of the record and snapshot formats.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -18,7 +18,7 @@ use crate::ids::{
 };
 use crate::limits;
 
-/// The metadata as lists and flat maps, applied by copying everything.
+/// A naive reference model of the image.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     topics: Vec<ModelTopic>,
@@ -40,7 +40,7 @@ struct ModelTopic {
 }
 
 impl Model {
-    /// The model after the batch, or nothing if any record of it is refused.
+    /// Returns the model after the batch, or `None` if a record is rejected.
     fn after(&self, records: &[MetadataRecord]) -> Option<Self> {
         let mut model = self.clone();
         let mut freed = Vec::new();
@@ -122,13 +122,13 @@ impl Model {
         Some(())
     }
 
-    /// Follows what shards are told, and nothing else.
+    /// Updates the model from a delta alone, as a shard does.
     fn follow(&mut self, delta: &MetadataDelta) {
         for change in &delta.changes {
             match change.clone() {
                 MetadataChange::TopicDeleted(topic) => {
                     let at = self.topics.iter().position(|known| *known == model_topic(&topic));
-                    self.topics.remove(at.expect("what is deleted was there, in this state"));
+                    self.topics.remove(at.expect("deleted topic should match the model"));
                 }
                 MetadataChange::TopicCreated(topic) => {
                     let free = !self.topics.iter().any(|known| known.name == topic.name() || known.id == topic.id());
@@ -140,7 +140,7 @@ impl Model {
                     assert!(!keys.is_empty());
                     for key in keys {
                         let value = topic.configs().get(&key).cloned();
-                        assert_ne!(known.configs.get(&key), value.as_ref(), "only what changed is told");
+                        assert_ne!(known.configs.get(&key), value.as_ref(), "delta lists an unchanged key");
                         set(&mut known.configs, key, value);
                     }
                 }
@@ -217,7 +217,7 @@ fn model_topic(topic: &TopicImage) -> ModelTopic {
 }
 
 fn flat<K: Ord + Clone, V: Clone>(map: &BTreeMap<K, BTreeMap<String, V>>) -> BTreeMap<(K, String), V> {
-    assert!(map.values().all(|values| !values.is_empty()), "what has nothing is not there");
+    assert!(map.values().all(|values| !values.is_empty()), "empty inner map");
     let values = map.iter().flat_map(|(of, values)| values.iter().map(move |value| (of, value)));
     values.map(|(of, (key, value))| ((of.clone(), key.clone()), value.clone())).collect()
 }
@@ -269,7 +269,7 @@ fn apply(image: &mut MetadataImage, records: &[MetadataRecord]) -> Result<Metada
     image.apply(image.offset().next(), 1, records)
 }
 
-/// Records over so few names, ids and brokers that they often meet.
+/// Generates records over a small key space to provoke conflicts.
 fn any_record() -> impl Strategy<Value = MetadataRecord> {
     let name = || select(vec!["a", "a.b", "a_b", "b"]);
     let key = || select(vec!["k", "l", "m"]).prop_map(str::to_string);
@@ -343,7 +343,7 @@ fn any_log() -> impl Strategy<Value = Vec<Vec<MetadataRecord>>> {
 
 proptest! {
     #[test]
-    fn the_image_is_the_models_and_deltas_say_all(log in any_log()) {
+    fn image_and_deltas_match_model(log in any_log()) {
         let mut image = MetadataImage::default();
         let mut model = Model::default();
         let mut follower = Model::default();
@@ -359,7 +359,7 @@ proptest! {
                     prop_assert_eq!(image.offset(), before.offset().next());
                     let mut moved = before;
                     apply(&mut moved, &[]).expect("an empty entry applies");
-                    prop_assert_eq!(&image, &moved, "a refused entry leaves nothing");
+                    prop_assert_eq!(&image, &moved, "a rejected entry must be rolled back");
                 }
                 (got, want) => prop_assert!(false, "{records:?}: {got:?}, but the model says {want:?}"),
             }
@@ -375,7 +375,7 @@ proptest! {
     }
 
     #[test]
-    fn a_snapshot_anywhere_and_the_rest_of_the_log_give_the_same(log in any_log(), cut in any::<prop::sample::Index>()) {
+    fn replay_from_snapshot_matches_full_replay(log in any_log(), cut in any::<prop::sample::Index>()) {
         let mut whole = MetadataImage::default();
         let cut = cut.index(log.len() + 1);
         for records in &log[..cut] {
@@ -391,7 +391,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_snapshot_never_panics(
+    fn corrupt_snapshot_never_panics(
         log in any_log(), at in any::<prop::sample::Index>(), flip in 1..=255_u8, cut: bool
     ) {
         let mut image = MetadataImage::default();
@@ -405,7 +405,7 @@ proptest! {
             prop_assert!(snapshot::from_bytes(&bytes).is_err());
         } else {
             bytes[at] ^= flip;
-            // A flipped bit may make another sound image (the file's checksum is for that), never a broken one.
+            // Corruption may yield a different valid image (the file checksum detects that), but never an invalid one.
             if let Ok(other) = snapshot::from_bytes(&bytes) {
                 prop_assert_eq!(other.topics().len(), other.topics().filter_map(|topic| other.topic_by_id(topic.id())).count());
             }
@@ -413,7 +413,7 @@ proptest! {
     }
 
     #[test]
-    fn records_survive_their_encoding(records in prop::collection::vec(any_record(), 0..20)) {
+    fn records_round_trip(records in prop::collection::vec(any_record(), 0..20)) {
         let bytes = encoding::encode(&records).expect("small records can be encoded");
         prop_assert_eq!(encoding::decode(&bytes), Ok(records));
         for cut in 0..bytes.len() {
@@ -425,14 +425,14 @@ proptest! {
     }
 
     #[test]
-    fn damaged_records_never_panic(
+    fn corrupt_records_never_panic(
         records in prop::collection::vec(any_record(), 1..5), at in any::<prop::sample::Index>(), with: u8
     ) {
         let mut bytes = encoding::encode(&records).expect("small records can be encoded");
         let at = at.index(bytes.len());
         bytes[at] = with;
         if let Ok(read) = encoding::decode(&bytes) {
-            prop_assert_eq!(encoding::encode(&read), Ok(bytes), "what is read is what was written");
+            prop_assert_eq!(encoding::encode(&read), Ok(bytes), "encoding must be canonical");
         }
     }
 
@@ -443,7 +443,7 @@ proptest! {
         let _ = encoding::decode(&bytes);
         let _ = encoding::decode(&batch);
         let _ = snapshot::from_bytes(&bytes);
-        let mut archive = vec![1];
+let mut archive = vec![3];
         archive.resize(16, 0);
         archive.extend_from_slice(&bytes);
         let _ = snapshot::from_bytes(&archive);
@@ -475,20 +475,20 @@ fn every_kind() -> Vec<MetadataRecord> {
 }
 
 const RELEASED_RECORDS: &[u8] = include_bytes!("../../fixtures/records-1");
-const RELEASED_SNAPSHOT: &[u8] = include_bytes!("../../fixtures/snapshot-1");
+const TOPICS_SNAPSHOT_FIXTURE: &[u8] = include_bytes!("../../fixtures/snapshot-3-topics");
 const RELEASED_OWN_CONFIGS: &[u8] = include_bytes!("../../fixtures/records-own-configs");
 const RELEASED_RESOURCES: &[u8] = include_bytes!("../../fixtures/records-resources");
 const RELEASED_SNAPSHOT_3: &[u8] = include_bytes!("../../fixtures/snapshot-3");
-const RELEASED_SNAPSHOT_2: &[u8] = include_bytes!("../../fixtures/snapshot-2");
+const PER_BROKER_SNAPSHOT_FIXTURE: &[u8] = include_bytes!("../../fixtures/snapshot-3-per-broker");
 
 #[test]
-fn released_records_stay_readable() {
+fn record_format_is_stable() {
     assert_eq!(encoding::decode(RELEASED_RECORDS), Ok(every_kind()));
     assert_eq!(encoding::encode(&every_kind()).as_deref(), Ok(RELEASED_RECORDS));
 }
 
 #[test]
-fn released_records_of_more_partitions_stay_readable() {
+fn add_partitions_format_is_stable() {
     let mut bytes = vec![1, 1, 0, 0, 0, 50, 0, 0, 0, 9, 1];
     bytes.extend_from_slice(&topic_id(1).0);
     bytes.extend_from_slice(&[1, 0, 0, 0]);
@@ -500,15 +500,15 @@ fn released_records_of_more_partitions_stay_readable() {
 }
 
 #[test]
-fn released_snapshots_stay_readable() {
+fn snapshot_format_is_stable() {
     let mut image = MetadataImage::default();
     apply(&mut image, &every_kind()).expect("every kind applies");
-    assert_eq!(snapshot::from_bytes(RELEASED_SNAPSHOT), Ok(image.clone()));
-    assert_eq!(snapshot::to_bytes(&image), RELEASED_SNAPSHOT);
+    assert_eq!(snapshot::from_bytes(TOPICS_SNAPSHOT_FIXTURE), Ok(image.clone()));
+    assert_eq!(snapshot::to_bytes(&image), TOPICS_SNAPSHOT_FIXTURE);
 }
 
 #[test]
-fn configs_of_single_brokers_need_the_second_formats() {
+fn per_broker_config_format_is_stable() {
     let config = |broker: i32, value: Option<&str>| MetadataRecord::OwnBrokerConfig {
         broker_id: BrokerId(broker),
         key: "k".to_string(),
@@ -518,17 +518,15 @@ fn configs_of_single_brokers_need_the_second_formats() {
     assert_eq!(encoding::decode(RELEASED_OWN_CONFIGS).as_deref(), Ok(&records[..]));
     assert_eq!(encoding::encode(&records).as_deref(), Ok(RELEASED_OWN_CONFIGS));
     let mut image = MetadataImage::default();
-    apply(&mut image, &records).expect("they apply");
-    assert_eq!(snapshot::from_bytes(RELEASED_SNAPSHOT_2), Ok(image.clone()));
-    assert_eq!(snapshot::to_bytes(&image), RELEASED_SNAPSHOT_2);
+    apply(&mut image, &records).expect("records apply");
+    assert_eq!(snapshot::from_bytes(PER_BROKER_SNAPSHOT_FIXTURE), Ok(image.clone()));
+    assert_eq!(snapshot::to_bytes(&image), PER_BROKER_SNAPSHOT_FIXTURE);
     assert_eq!(image.configs_of_broker(BrokerId(2)), BTreeMap::from([("k".to_string(), "w".to_string())]));
-    let bytes = snapshot::to_bytes(&image);
-    assert_eq!((bytes[0], snapshot::from_bytes(&bytes)), (2, Ok(image.clone())));
-    apply(&mut image, &[config(1, None), config(2, None)]).expect("they apply");
-    assert_eq!(snapshot::to_bytes(&image)[0], 1);
+    apply(&mut image, &[config(1, None), config(2, None)]).expect("records apply");
+    assert!(image.own_broker_configs().is_empty());
 }
 
-/// Records of the kinds that came with groups, metrics of clients and quotas.
+/// Group config, client metrics and quota records.
 fn of_resources() -> Vec<MetadataRecord> {
     let text = |text: &str| text.to_string();
     let config = |resource, key: &str, value: Option<&str>| MetadataRecord::ResourceConfig {
@@ -557,12 +555,12 @@ fn of_resources() -> Vec<MetadataRecord> {
 }
 
 #[test]
-fn resources_and_quotas_need_the_third_snapshot() {
+fn resource_and_quota_format_is_stable() {
     let records = of_resources();
     assert_eq!(encoding::decode(RELEASED_RESOURCES).as_ref(), Ok(&records));
     assert_eq!(encoding::encode(&records).as_deref(), Ok(RELEASED_RESOURCES));
     let mut image = MetadataImage::default();
-    apply(&mut image, &records).expect("they apply");
+    apply(&mut image, &records).expect("records apply");
     assert_eq!((image.resource_configs().len(), image.quotas().len()), (2, 2));
     assert_eq!(snapshot::from_bytes(RELEASED_SNAPSHOT_3), Ok(image.clone()));
     assert_eq!(snapshot::to_bytes(&image), RELEASED_SNAPSHOT_3);
@@ -575,12 +573,12 @@ fn resources_and_quotas_need_the_third_snapshot() {
             other => other,
         })
         .collect();
-    apply(&mut image, &gone).expect("they apply");
-    assert_eq!(snapshot::to_bytes(&image)[0], 1);
+    apply(&mut image, &gone).expect("records apply");
+    assert!(image.resource_configs().is_empty() && image.quotas().is_empty());
 }
 
 #[test]
-fn an_entity_has_parts_and_an_address_stands_alone() {
+fn validates_quota_records() {
     let name = || Some(QuotaName::Named("n".to_string()));
     let sound = |user, client_id, ip| QuotaEntity { user, client_id, ip }.is_sound();
     assert!(sound(name(), None, None) && sound(None, name(), None) && sound(None, None, name()));
@@ -596,7 +594,7 @@ fn an_entity_has_parts_and_an_address_stands_alone() {
 }
 
 #[test]
-fn unknown_formats_are_named() {
+fn reports_unknown_formats() {
     assert_eq!(encoding::decode(&[2, 0, 0, 0, 0]), Err(DecodeError::UnknownFormat(2)));
     assert_eq!(encoding::decode(&[1, 1, 0, 0, 0, 2, 0, 0, 0, 99, 1]), Err(DecodeError::UnknownKind(99)));
     assert_eq!(encoding::decode(&[1, 1, 0, 0, 0, 2, 0, 0, 0, 0, 1]), Err(DecodeError::UnknownKind(0)));
@@ -609,7 +607,7 @@ fn unknown_formats_are_named() {
 }
 
 #[test]
-fn counts_beyond_the_bytes_allocate_nothing() {
+fn rejects_counts_larger_than_input() {
     assert_eq!(encoding::decode(&[1, 255, 255, 255, 255]), Err(DecodeError::Truncated));
     let mut topic = vec![1, 1, 0, 0, 0, 25, 0, 0, 0, 1, 1, 1, 0, b'a'];
     topic.extend_from_slice(&[7; 16]);
@@ -618,7 +616,7 @@ fn counts_beyond_the_bytes_allocate_nothing() {
 }
 
 #[test]
-fn what_is_above_the_bounds_is_no_entry() {
+fn enforces_entry_limits() {
     let config = |length: usize| MetadataRecord::BrokerConfig { key: "k".to_string(), value: Some("v".repeat(length)) };
     assert!(encoding::encode(&[config(limits::STRING_BYTES_MAX)]).is_ok());
     assert_eq!(encoding::encode(&[config(limits::STRING_BYTES_MAX + 1)]), Err(EncodeError::StringTooLong));
@@ -628,7 +626,7 @@ fn what_is_above_the_bounds_is_no_entry() {
 }
 
 #[test]
-fn the_largest_topic_fits_into_an_entry() {
+fn largest_topic_fits_in_an_entry() {
     let replicas: Vec<BrokerId> = (0..).take(limits::REPLICAS_PER_PARTITION_MAX).map(BrokerId).collect();
     let largest = (0..).take(limits::PARTITIONS_PER_REQUEST_MAX).map(|index| PartitionAssignment {
         index: PartitionIndex(index),
@@ -644,7 +642,7 @@ fn the_largest_topic_fits_into_an_entry() {
 }
 
 #[test]
-fn a_topic_is_created_with_the_configs_of_its_batch() {
+fn created_topic_includes_configs_from_same_entry() {
     let mut image = MetadataImage::default();
     let config = MetadataRecord::TopicConfig {
         topic_id: topic_id(1),
@@ -656,11 +654,11 @@ fn a_topic_is_created_with_the_configs_of_its_batch() {
         panic!("one change, not {:?}", delta.changes);
     };
     assert_eq!(created.configs()["cleanup.policy"], "compact");
-    assert!(Arc::ptr_eq(created, image.topic_by_name("a").expect("it was created")), "delta and image share the topic");
+    assert!(Arc::ptr_eq(created, image.topic_by_name("a").expect("it was created")), "the topic should not be copied");
 }
 
 #[test]
-fn of_two_additions_made_from_one_image_one_is_refused() {
+fn rejects_conflicting_partition_additions() {
     let mut image = MetadataImage::default();
     apply(&mut image, &[topic("a", 1, 2)]).expect("a topic is created");
     let delta = apply(&mut image, &[more(1, 2, 3)]).expect("partitions are added");
@@ -673,11 +671,11 @@ fn of_two_additions_made_from_one_image_one_is_refused() {
     assert_eq!(apply(&mut image, &[more(3, 2, 1)]), Err(ApplyError::UnknownTopicId(topic_id(3))));
     assert_eq!(image.partition_count(), 5);
     assert!(apply(&mut image, &[more(1, 5, 1), more(1, 6, 1), more(3, 0, 1)]).is_err());
-    assert_eq!(image.partition_count(), 5, "a refused entry leaves nothing");
+    assert_eq!(image.partition_count(), 5, "a rejected entry must be rolled back");
 }
 
 #[test]
-fn a_topic_has_its_most_partitions() {
+fn limits_partitions_per_topic() {
     let mut image = MetadataImage::default();
     apply(&mut image, &[topic("a", 1, 1)]).expect("a topic is created");
     let most = i32::try_from(limits::PARTITIONS_PER_TOPIC_MAX).expect("it fits");
@@ -687,7 +685,7 @@ fn a_topic_has_its_most_partitions() {
 }
 
 #[test]
-fn of_two_blocks_cut_from_one_image_one_is_refused() {
+fn rejects_overlapping_producer_id_blocks() {
     let mut image = MetadataImage::default();
     apply(&mut image, &[broker(1, 1)]).expect("a broker registers");
     let block = |next: i64| MetadataRecord::ProducerIdBlock {
@@ -701,7 +699,7 @@ fn of_two_blocks_cut_from_one_image_one_is_refused() {
 }
 
 #[test]
-fn a_name_that_changed_hands_is_given_back() {
+fn rollback_restores_reused_name() {
     let mut image = MetadataImage::default();
     apply(&mut image, &[topic("a.b", 1, 2)]).expect("a topic is created");
     let before = image.clone();
@@ -721,13 +719,13 @@ fn a_name_that_changed_hands_is_given_back() {
 }
 
 #[test]
-#[should_panic(expected = "without holes")]
-fn a_hole_in_the_log_is_a_broken_invariant() {
+#[should_panic(expected = "gap in the metadata log")]
+fn offset_gap_panics() {
     let _ = MetadataImage::default().apply(MetadataOffset(2), 1, &[]);
 }
 
 #[test]
-fn a_snapshot_that_contradicts_itself_is_refused() {
+fn rejects_inconsistent_snapshot() {
     let mut image = MetadataImage::default();
     apply(&mut image, &[topic("aaaaaaaaaaaaaaaa", 1, 1), topic("bbbbbbbbbbbbbbbb", 2, 1)]).expect("topics are created");
     let mut bytes = snapshot::to_bytes(&image);

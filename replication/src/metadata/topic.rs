@@ -1,7 +1,7 @@
-//! One topic of the image.
+//! Topic metadata.
 //!
-//! Invariant: it is sound from its making on. Partitions are numbered from 0 without holes, a leader is one of its
-//! partition's replicas, no broker holds two replicas of one.
+//! Invariants: partition indexes are contiguous from 0, and each partition has distinct replicas that include its
+//! leader.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -14,30 +14,30 @@ use super::topic_name;
 use crate::ids::{PartitionIndex, TopicId};
 use crate::limits;
 
-/// A topic.
+/// A topic's partitions and config overrides.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicImage {
     pub(super) name: Arc<str>,
     pub(super) id: TopicId,
-    /// Shared with the states of this topic that have the same partitions.
+    /// Reference-counted so that config changes do not copy the partitions.
     pub(super) partitions: Arc<Vec<PartitionAssignment>>,
     pub(super) configs: BTreeMap<String, String>,
 }
 
 impl TopicImage {
-    /// Its name.
+    /// The topic name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its id.
+    /// The topic id.
     #[must_use]
     pub fn id(&self) -> TopicId {
         self.id
     }
 
-    /// Its partitions, in the order of their indexes; never none.
+    /// The partitions in index order. Never empty.
     #[must_use]
     pub fn partitions(&self) -> &[PartitionAssignment] {
         &self.partitions
@@ -50,13 +50,13 @@ impl TopicImage {
         self.partitions.get(position)
     }
 
-    /// The configs that were set for this topic; what is not here has the default.
+    /// The config overrides.
     #[must_use]
     pub fn configs(&self) -> &BTreeMap<String, String> {
         &self.configs
     }
 
-    /// Builds a topic out of what a record or a snapshot says.
+    /// Validates and builds a topic from a record or snapshot.
     pub(super) fn new(
         name: &str,
         id: TopicId,
@@ -67,13 +67,12 @@ impl TopicImage {
             return Err(ApplyError::Malformed("the topic id is zero"));
         }
         if topic_name::validate(name).is_err() {
-            return Err(ApplyError::Malformed("the topic name is not one"));
+            return Err(ApplyError::Malformed("invalid topic name"));
         }
         check_partitions(0, &partitions)?;
         Ok(Self { name: Arc::from(name), id, partitions: Arc::new(partitions), configs })
     }
 
-    /// Puts more partitions behind those that there are.
     pub(super) fn add_partitions(&mut self, partitions: &[PartitionAssignment]) -> Result<(), ApplyError> {
         let present = self.partitions.len();
         if partitions.first().is_some_and(|first| usize::try_from(first.index.0) != Ok(present)) {
@@ -85,25 +84,25 @@ impl TopicImage {
     }
 }
 
-/// Whether these can follow so many others.
+/// Validates partitions to be appended after `present` existing ones.
 fn check_partitions(present: usize, partitions: &[PartitionAssignment]) -> Result<(), ApplyError> {
     if partitions.is_empty() || present.saturating_add(partitions.len()) > limits::PARTITIONS_PER_TOPIC_MAX {
-        return Err(ApplyError::Malformed("a topic has no partition, or too many"));
+        return Err(ApplyError::Malformed("invalid partition count"));
     }
     (present..).zip(partitions).try_for_each(|(position, partition)| check_partition(position, partition))
 }
 
 fn check_partition(position: usize, partition: &PartitionAssignment) -> Result<(), ApplyError> {
     if usize::try_from(partition.index.0)? != position {
-        return Err(ApplyError::Malformed("the partitions are not numbered from 0 without holes"));
+        return Err(ApplyError::Malformed("partition indexes are not contiguous from 0"));
     }
     let replicas = &partition.replicas;
     if replicas.is_empty() || replicas.len() > limits::REPLICAS_PER_PARTITION_MAX {
-        return Err(ApplyError::Malformed("a partition has no replica, or too many"));
+        return Err(ApplyError::Malformed("invalid replica count"));
     }
     for (at, replica) in replicas.iter().enumerate() {
         if replica.0 < 0 || replicas[..at].contains(replica) {
-            return Err(ApplyError::Malformed("a replica is negative or named twice"));
+            return Err(ApplyError::Malformed("negative or duplicate replica id"));
         }
     }
     if !replicas.contains(&partition.leader) {

@@ -1,40 +1,24 @@
-//! What Kafka accepts as the name of a topic, and when two names look alike.
+//! Topic name validation and collision detection.
 
 use alloc::string::String;
-use core::fmt;
 
 use crate::limits::TOPIC_NAME_BYTES_MAX;
 
-/// Why a name is refused; Kafka's code for all of them is INVALID_TOPIC_EXCEPTION.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// An invalid topic name. Maps to INVALID_TOPIC_EXCEPTION.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum TopicNameError {
-    /// It has no character.
+    #[error("Topic name is invalid: the empty string is not allowed")]
     Empty,
-    /// It is `.` or `..`.
+    #[error("Topic name is invalid: '.' or '..' is not allowed")]
     Dots,
-    /// It is longer than 249 characters.
+    #[error("Topic name is invalid: it is longer than the max allowed length {TOPIC_NAME_BYTES_MAX}")]
     TooLong,
-    /// It holds something besides ASCII letters, digits, `.`, `_` and `-`.
+    #[error("Topic name is invalid: it contains characters other than ASCII alphanumerics, '.', '_' and '-'")]
     Character,
 }
 
-impl fmt::Display for TopicNameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Empty => f.write_str("a topic needs a name"),
-            Self::Dots => f.write_str("'.' and '..' cannot name a topic"),
-            Self::TooLong => write!(f, "a topic name has {TOPIC_NAME_BYTES_MAX} characters at most"),
-            Self::Character => f.write_str("a topic name consists of ASCII letters, digits, '.', '_' and '-'"),
-        }
-    }
-}
-
-impl core::error::Error for TopicNameError {}
-
-/// Checks a name by Kafka's rules.
-///
-/// # Errors
-/// The rule that it breaks.
+/// Checks a name against Kafka's rules.
 pub fn validate(name: &str) -> Result<(), TopicNameError> {
     if name.is_empty() {
         return Err(TopicNameError::Empty);
@@ -51,8 +35,8 @@ pub fn validate(name: &str) -> Result<(), TopicNameError> {
     Ok(())
 }
 
-/// The form in which names that look alike are equal: every `.` made a `_`, as Kafka's metrics do it. `None` if the name
-/// holds neither, since nothing but itself looks like it then.
+/// Replaces `.` with `_`, as Kafka's metric names do. Names with equal keys collide. Returns `None` if the name
+/// contains neither character and so cannot collide.
 #[must_use]
 pub fn look_alike_key(name: &str) -> Option<String> {
     name.contains(['.', '_']).then(|| name.replace('.', "_"))
@@ -63,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refuses_what_kafka_refuses() {
+    fn rejects_invalid_names() {
         assert_eq!(validate(""), Err(TopicNameError::Empty));
         assert_eq!(validate("."), Err(TopicNameError::Dots));
         assert_eq!(validate(".."), Err(TopicNameError::Dots));
@@ -74,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn accepts_what_kafka_accepts() {
+    fn accepts_valid_names() {
         assert_eq!(validate(&"x".repeat(249)), Ok(()));
         for name in ["...", "a", "0", "-", "_", "A.b_c-9", "__consumer_offsets"] {
             assert_eq!(validate(name), Ok(()), "{name:?}");
@@ -82,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn dots_look_like_underscores() {
+    fn dots_collide_with_underscores() {
         assert_eq!(look_alike_key("a.b"), look_alike_key("a_b"));
         assert_ne!(look_alike_key("a.b"), look_alike_key("a.c"));
         assert_eq!(look_alike_key("a-b"), None);

@@ -1,7 +1,6 @@
-//! The log as raft sees it: in memory, what is behind the last snapshot.
+//! In-memory Raft [`Storage`] for the entries after the last snapshot.
 //!
-//! Invariants: offsets are without holes and begin behind the snapshot; terms never fall. What is here may not be on
-//! stable storage yet; raft is told so separately.
+//! Invariants: offsets are contiguous and terms never decrease. Entries here may not be durable yet.
 
 use alloc::collections::VecDeque;
 use alloc::vec;
@@ -14,7 +13,7 @@ use super::{LogEntry, RecoverError, Recovered, SnapshotMeta, decode_payload};
 use crate::ids::MetadataOffset;
 use crate::limits;
 
-/// The entries behind the last snapshot, the hard state, and who votes.
+/// Log entries, hard state and voter set.
 pub(super) struct Log {
     hard_state: HardState,
     voters: ConfState,
@@ -24,7 +23,7 @@ pub(super) struct Log {
 }
 
 impl Log {
-    /// Checks that what was recovered is a log that this node alone can have written.
+    /// Validates the recovered state and builds the log.
     pub(super) fn recover(raft_id: u64, recovered: Recovered) -> Result<Self, RecoverError> {
         let Recovered { hard_state, entries, snapshot } = recovered;
         let first_start = hard_state.is_none();
@@ -99,8 +98,8 @@ impl Log {
     }
 
     pub(super) fn set_hard_state(&mut self, hard_state: HardState) {
-        assert!(hard_state.term >= self.hard_state.term, "terms never fall");
-        assert!(hard_state.commit >= self.hard_state.commit, "what is committed stays so");
+        assert!(hard_state.term >= self.hard_state.term, "term decreased");
+        assert!(hard_state.commit >= self.hard_state.commit, "commit offset decreased");
         self.hard_state = hard_state;
     }
 
@@ -108,9 +107,9 @@ impl Log {
     pub(super) fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.hard_state.commit, "committed entries are never replaced");
-        assert!(first.index <= self.last_offset() + 1, "the log has no holes");
+        assert!(first.index <= self.last_offset() + 1, "gap in the log");
         while self.last_offset() >= first.index {
-            let replaced = self.entries.pop_back().expect("it is behind the snapshot");
+            let replaced = self.entries.pop_back().expect("uncommitted entries follow the snapshot");
             self.payload_bytes -= replaced.data.len();
         }
         for entry in entries {
@@ -118,13 +117,13 @@ impl Log {
         }
     }
 
-    /// Forgets what the snapshot holds.
+    /// Discards the entries covered by `snapshot`.
     pub(super) fn compact(&mut self, snapshot: SnapshotMeta) {
-        assert!(snapshot.offset >= self.snapshot.offset, "snapshots go forward");
+        assert!(snapshot.offset >= self.snapshot.offset, "snapshot offset decreased");
         let term = self.term_at(snapshot.offset.0).expect("the snapshot's last entry is in the log");
-        assert_eq!(term, snapshot.term, "the snapshot is one of this log");
+        assert_eq!(term, snapshot.term, "snapshot term does not match the log");
         while self.entries.front().is_some_and(|oldest| oldest.index <= snapshot.offset.0) {
-            let oldest = self.entries.pop_front().expect("it was just there");
+            let oldest = self.entries.pop_front().expect("checked above");
             self.payload_bytes -= oldest.data.len();
         }
         self.snapshot = snapshot;
@@ -139,8 +138,8 @@ impl Log {
     }
 
     fn push(&mut self, entry: Entry) {
-        assert_eq!(entry.index, self.last_offset() + 1, "the log has no holes");
-        assert!(entry.term >= self.last_term(), "terms never fall along the log");
+        assert_eq!(entry.index, self.last_offset() + 1, "gap in the log");
+        assert!(entry.term >= self.last_term(), "term decreased");
         self.payload_bytes += entry.data.len();
         self.entries.push_back(entry);
     }
@@ -191,7 +190,7 @@ impl Storage for Log {
         let mut entries = Vec::new();
         for entry in self.entries.range(low..high) {
             let size = entry.data.len() as u64;
-            // The first one always fits, or an entry above the bound would never be seen.
+            // Always return at least one entry, so that an oversized one cannot stall the log.
             if !entries.is_empty() && size > room {
                 break;
             }
@@ -214,7 +213,7 @@ impl Storage for Log {
     }
 
     fn snapshot(&self, _request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        // Raft asks for one to send to a follower that is too far behind; a quorum of one has none.
+        // Only needed for lagging followers, and a single-node quorum has none.
         Err(StorageError::SnapshotTemporarilyUnavailable.into())
     }
 }

@@ -1,6 +1,6 @@
-//! The bytes in which the log's entries and the hard state go to disk.
+//! On-disk encoding of Raft log entries and hard state.
 //!
-//! Little-endian; whoever stores them keeps length and checksum:
+//! Integers are little-endian. The caller adds the length and checksum.
 //!
 //! ```text
 //! hard state = u8 format (1), u64 term, u64 vote (0: none), u64 committed offset
@@ -8,7 +8,6 @@
 //! ```
 
 use alloc::vec::Vec;
-use core::fmt;
 
 use bytes::Bytes;
 use raft::eraftpb;
@@ -19,58 +18,45 @@ use crate::metadata::encoding::DecodeError;
 
 const FORMAT: u8 = 1;
 
-/// Bytes in front of an entry's payload.
 const ENTRY_HEADER_BYTES: usize = 17;
 
-/// What a node must not forget besides its log: its term and its vote.
+/// Raft's persistent state, apart from the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The latest term that the node has seen.
     pub term: u64,
-    /// The node that it voted for in this term, by raft's number (broker id plus one); 0 is "none".
+    /// The Raft id (broker id + 1) voted for in this term, or 0.
     pub vote: u64,
-    /// Up to here the log was known to be committed when this was written.
+    /// The commit offset at the time of writing.
     pub committed: MetadataOffset,
 }
 
 /// An entry of the metadata log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Its place in the log.
+    /// The log offset.
     pub offset: MetadataOffset,
     /// The term in which it was proposed.
     pub term: u64,
-    /// An encoded batch of records; empty for the entry with which a leader opens its term.
+    /// An encoded batch of records. Empty for a new leader's no-op entry.
     pub payload: Bytes,
 }
 
-/// Why bytes are not what was persisted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// An error decoding a hard state or log entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum PersistedError {
-    /// The format is another one.
+    #[error("unsupported metadata log format {0} (expected {FORMAT})")]
     UnknownFormat(u8),
-    /// The length is not right.
+    #[error("invalid length {0} in the metadata log")]
     Length(usize),
 }
-
-impl fmt::Display for PersistedError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::UnknownFormat(format) => {
-                write!(f, "metadata log content of format {format}; this release knows format {FORMAT}")
-            }
-            Self::Length(length) => write!(f, "metadata log content of {length} bytes cannot be"),
-        }
-    }
-}
-
-impl core::error::Error for PersistedError {}
 
 impl HardState {
     /// The length of an encoded hard state.
     pub const BYTES: usize = 25;
 
-    /// The bytes to persist.
+    /// Encodes the hard state.
     #[must_use]
     pub fn to_bytes(&self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
@@ -81,10 +67,7 @@ impl HardState {
         bytes
     }
 
-    /// Reads what [`HardState::to_bytes`] gave.
-    ///
-    /// # Errors
-    /// What is wrong with the bytes.
+    /// Decodes the output of [`HardState::to_bytes`].
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, PersistedError> {
         let mut numbers = split_format(bytes, Self::BYTES)?;
         if bytes.len() != Self::BYTES {
@@ -103,7 +86,7 @@ impl HardState {
 }
 
 impl LogEntry {
-    /// The bytes to persist.
+    /// Encodes the entry.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(ENTRY_HEADER_BYTES + self.payload.len());
@@ -114,10 +97,7 @@ impl LogEntry {
         bytes
     }
 
-    /// Reads what [`LogEntry::to_bytes`] gave; the payload is read by [`super::Quorum::new`].
-    ///
-    /// # Errors
-    /// What is wrong with the bytes.
+    /// Decodes the output of [`LogEntry::to_bytes`]. The payload is validated later, by [`super::Quorum::new`].
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, PersistedError> {
         let mut rest = split_format(bytes, ENTRY_HEADER_BYTES)?;
         let offset = MetadataOffset(take_u64(&mut rest));
@@ -125,16 +105,13 @@ impl LogEntry {
         Ok(Self { offset, term, payload: Bytes::copy_from_slice(rest) })
     }
 
-    /// What the entry says.
-    ///
-    /// # Errors
-    /// What is wrong with its payload; nothing, once a [`super::Quorum`] has taken it.
+    /// Decodes the payload. Cannot fail for an entry that a [`super::Quorum`] has accepted.
     pub fn records(&self) -> Result<Vec<MetadataRecord>, DecodeError> {
         super::decode_payload(&self.payload)
     }
 }
 
-/// What follows the format, of bytes that are `bytes_min` at least.
+/// Checks the format byte and minimum length, and returns the remaining bytes.
 fn split_format(bytes: &[u8], bytes_min: usize) -> Result<&[u8], PersistedError> {
     match bytes.split_first() {
         Some((&FORMAT, rest)) if bytes.len() >= bytes_min => Ok(rest),
@@ -156,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn released_bytes_stay_readable() {
+    fn format_is_stable() {
         let hard_state = HardState { term: 3, vote: 2, committed: MetadataOffset(258) };
         let bytes = [1, 3, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 2, 1, 0, 0, 0, 0, 0, 0];
         assert_eq!(hard_state.to_bytes(), bytes);
@@ -169,14 +146,14 @@ mod tests {
     }
 
     #[test]
-    fn names_an_unknown_format() {
+    fn reports_unknown_format() {
         assert_eq!(HardState::from_bytes(&[2; 25]), Err(PersistedError::UnknownFormat(2)));
         assert_eq!(LogEntry::from_bytes(&[0; 17]), Err(PersistedError::UnknownFormat(0)));
     }
 
     proptest! {
         #[test]
-        fn reads_back_what_it_wrote(
+        fn round_trip(
             term: u64, vote: u64, offset: u64, payload in prop::collection::vec(any::<u8>(), 0..64)
         ) {
             let hard_state = HardState { term, vote, committed: MetadataOffset(offset) };
@@ -186,7 +163,7 @@ mod tests {
         }
 
         #[test]
-        fn refuses_other_lengths(length in 0_usize..40) {
+        fn rejects_invalid_lengths(length in 0_usize..40) {
             let bytes = [FORMAT; 40];
             let bytes = &bytes[..length];
             prop_assert_eq!(HardState::from_bytes(bytes).is_ok(), length == HardState::BYTES);

@@ -1,4 +1,4 @@
-//! A quorum of one against a disk that keeps what was written and forgets what was not, cut off at any moment.
+//! Quorum tests against a simulated disk, with crashes at arbitrary points.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -15,7 +15,7 @@ use crate::metadata::{MetadataImage, PartitionAssignment, snapshot};
 const NODE: BrokerId = BrokerId(1);
 
 fn config(number: u64) -> Vec<MetadataRecord> {
-    // Two records, so that half an entry would show.
+    // Two records, so that a partially applied entry is detectable.
     let half = |side: &str| MetadataRecord::BrokerConfig {
         key: format!("{side}-{}", number % 7),
         value: Some(number.to_string()),
@@ -24,10 +24,10 @@ fn config(number: u64) -> Vec<MetadataRecord> {
 }
 
 fn fresh() -> Quorum {
-    Quorum::new(NODE, 0, Recovered::default()).expect("nothing is a sound log")
+    Quorum::new(NODE, 0, Recovered::default()).expect("an empty log is valid")
 }
 
-/// Persists all there is at once and applies it.
+/// Persists and applies everything pending.
 fn settle(quorum: &mut Quorum, disk: &mut Disk, image: &mut MetadataImage) -> Vec<Committed> {
     while let Some(ready) = quorum.poll_ready() {
         disk.write(&ready);
@@ -40,7 +40,7 @@ fn settle(quorum: &mut Quorum, disk: &mut Disk, image: &mut MetadataImage) -> Ve
     committed
 }
 
-/// Stable storage: what a start reads. Everything goes through its bytes.
+/// Simulated stable storage that holds encoded bytes.
 #[derive(Clone, Debug, Default)]
 struct Disk {
     hard_state: Option<Vec<u8>>,
@@ -53,7 +53,7 @@ impl Disk {
         self.write_part(ready, usize::MAX);
     }
 
-    /// Hard state and entries are writes of their own, in this order; only the first `writes` of them arrive.
+    /// Performs only the first `writes` writes: the hard state, then one per entry.
     fn write_part(&mut self, ready: &Ready, writes: usize) {
         let mut left = writes;
         if let Some(hard_state) = ready.hard_state.filter(|_| left > 0) {
@@ -66,7 +66,7 @@ impl Disk {
         }
     }
 
-    /// The snapshot, then the log without what it holds; a crash in between leaves more log than is needed.
+    /// Writes a snapshot. Without `trim`, simulates a crash before the log is truncated.
     fn compact(&mut self, image: &MetadataImage, trim: bool) {
         self.snapshot = Some(snapshot::to_bytes(image));
         if trim {
@@ -80,8 +80,15 @@ impl Disk {
             None => MetadataImage::default(),
         };
         let recovered = Recovered {
-            hard_state: self.hard_state.as_ref().map(|bytes| HardState::from_bytes(bytes).expect("it is ours")),
-            entries: self.entries.values().map(|bytes| LogEntry::from_bytes(bytes).expect("it is ours")).collect(),
+            hard_state: self
+                .hard_state
+                .as_ref()
+                .map(|bytes| HardState::from_bytes(bytes).expect("stored bytes decode")),
+            entries: self
+                .entries
+                .values()
+                .map(|bytes| LogEntry::from_bytes(bytes).expect("stored bytes decode"))
+                .collect(),
             snapshot: self.snapshot.as_ref().map(|_| meta(&image)),
         };
         (image, recovered)
@@ -93,7 +100,7 @@ fn meta(image: &MetadataImage) -> SnapshotMeta {
 }
 
 #[test]
-fn nothing_commits_before_it_is_persisted() {
+fn commits_only_after_persist() {
     let mut quorum = fresh();
     assert!(quorum.is_leader() && !quorum.caught_up());
     let first = quorum.poll_ready().expect("a new term is to be persisted");
@@ -113,7 +120,7 @@ fn nothing_commits_before_it_is_persisted() {
     assert_eq!((committed[0].offset, committed[0].term), (MetadataOffset(1), 1));
     assert!(committed[0].records.is_empty() && committed[0].proposal.is_none());
     assert!(quorum.caught_up());
-    assert_eq!(quorum.poll_ready(), None, "a commit offset alone is not worth a write");
+    assert_eq!(quorum.poll_ready(), None, "a commit offset change must not cause a write");
 
     quorum.persisted(second.number);
     let committed = quorum.take_committed();
@@ -125,10 +132,11 @@ fn nothing_commits_before_it_is_persisted() {
 }
 
 #[test]
-fn proposals_of_a_turn_leave_in_one_ready() {
+fn batches_proposals_into_one_ready() {
     let (mut quorum, mut disk, mut image) = (fresh(), Disk::default(), MetadataImage::default());
     settle(&mut quorum, &mut disk, &mut image);
-    let proposals: Vec<ProposalId> = (0..5).map(|number| quorum.propose(&config(number)).expect("taken")).collect();
+    let proposals: Vec<ProposalId> =
+        (0..5).map(|number| quorum.propose(&config(number)).expect("proposal is accepted")).collect();
     let ready = quorum.poll_ready().expect("they are to be persisted");
     assert_eq!(ready.entries.len(), 5);
     assert_eq!(ready.hard_state.map(|state| state.committed), Some(MetadataOffset(1)), "the commit goes along");
@@ -139,11 +147,11 @@ fn proposals_of_a_turn_leave_in_one_ready() {
 }
 
 #[test]
-fn a_later_ready_stands_for_those_before_it() {
+fn persisted_covers_earlier_readies() {
     let mut quorum = fresh();
     let mut readies = vec![quorum.poll_ready().expect("the first term")];
     for number in 0..3 {
-        quorum.propose(&config(number)).expect("taken");
+        quorum.propose(&config(number)).expect("proposal is accepted");
         readies.push(quorum.poll_ready().expect("one each"));
     }
     quorum.persisted(readies[2].number);
@@ -153,17 +161,17 @@ fn a_later_ready_stands_for_those_before_it() {
 }
 
 #[test]
-#[should_panic(expected = "not handed out")]
-fn what_was_not_polled_is_not_persisted() {
+#[should_panic(expected = "not polled")]
+fn persisting_unpolled_ready_panics() {
     let mut quorum = fresh();
     let ready = quorum.poll_ready().expect("the first term");
-    quorum.propose(&config(1)).expect("taken");
+    quorum.propose(&config(1)).expect("proposal is accepted");
     quorum.persisted(ReadyNumber(ready.number.0 + 1));
 }
 
 #[test]
-#[should_panic(expected = "reported once")]
-fn what_was_reported_is_not_reported_again() {
+#[should_panic(expected = "already reported")]
+fn persisting_twice_panics() {
     let mut quorum = fresh();
     let ready = quorum.poll_ready().expect("the first term");
     quorum.persisted(ready.number);
@@ -171,7 +179,7 @@ fn what_was_reported_is_not_reported_again() {
 }
 
 #[test]
-fn time_alone_makes_no_work() {
+fn idle_ticks_cause_no_writes() {
     let (mut quorum, mut disk, mut image) = (fresh(), Disk::default(), MetadataImage::default());
     settle(&mut quorum, &mut disk, &mut image);
     for _ in 0..1000 {
@@ -183,7 +191,7 @@ fn time_alone_makes_no_work() {
 }
 
 #[test]
-fn what_waits_for_its_commit_is_bounded() {
+fn limits_uncommitted_bytes() {
     let (mut quorum, mut disk, mut image) = (fresh(), Disk::default(), MetadataImage::default());
     settle(&mut quorum, &mut disk, &mut image);
     let value = Some("v".repeat(limits::STRING_BYTES_MAX));
@@ -198,7 +206,7 @@ fn what_waits_for_its_commit_is_bounded() {
     assert_eq!(refused, ProposeError::Overloaded);
     assert_eq!(taken, limits::UNCOMMITTED_BYTES_MAX / (31 * limits::STRING_BYTES_MAX));
     assert_eq!(settle(&mut quorum, &mut disk, &mut image).len(), taken);
-    assert!(quorum.propose(&large).is_ok(), "there is room again");
+    assert!(quorum.propose(&large).is_ok(), "committing frees capacity");
     assert!(quorum.snapshot_due());
     settle(&mut quorum, &mut disk, &mut image);
     quorum.compact(meta(&image));
@@ -209,19 +217,19 @@ fn what_waits_for_its_commit_is_bounded() {
 }
 
 #[test]
-fn a_start_goes_on_where_the_last_one_stopped() {
+fn recovers_after_restart() {
     let (mut quorum, mut disk, mut image) = (fresh(), Disk::default(), MetadataImage::default());
     for number in 0..20 {
-        quorum.propose(&config(number)).expect("taken");
+        quorum.propose(&config(number)).expect("proposal is accepted");
         settle(&mut quorum, &mut disk, &mut image);
     }
     for trim in [false, true] {
         let (mut again, recovered) = disk.recover();
-        let mut quorum = Quorum::new(NODE, 5, recovered).expect("the log is sound");
+        let mut quorum = Quorum::new(NODE, 5, recovered).expect("the log is valid");
         settle(&mut quorum, &mut disk, &mut again);
         assert!(quorum.caught_up());
         assert_eq!(again.broker_configs(), image.broker_configs());
-        assert!(again.offset() > image.offset() && again.term() > image.term(), "a start is a term");
+        assert!(again.offset() > image.offset() && again.term() > image.term(), "a restart begins a new term");
         image = again;
         quorum.compact(meta(&image));
         disk.compact(&image, trim);
@@ -229,7 +237,7 @@ fn a_start_goes_on_where_the_last_one_stopped() {
     // Nothing but the snapshot is left.
     assert!(disk.entries.is_empty());
     let (mut again, recovered) = disk.recover();
-    let mut quorum = Quorum::new(NODE, 5, recovered).expect("the log is sound");
+    let mut quorum = Quorum::new(NODE, 5, recovered).expect("the log is valid");
     assert_eq!(quorum.applied(), image.offset());
     settle(&mut quorum, &mut disk, &mut again);
     assert_eq!(again.broker_configs(), image.broker_configs());
@@ -237,7 +245,7 @@ fn a_start_goes_on_where_the_last_one_stopped() {
 }
 
 #[test]
-fn ten_thousand_topics_are_no_burden() {
+fn handles_ten_thousand_topics() {
     let (mut quorum, mut disk, mut image) = (fresh(), Disk::default(), MetadataImage::default());
     for number in 0..10_000_u32 {
         let mut id = [9; 16];
@@ -251,7 +259,7 @@ fn ten_thousand_topics_are_no_burden() {
         };
         let name = format!("topic-{number}");
         let topic = MetadataRecord::Topic { name, topic_id: TopicId(id), partitions: vec![partition] };
-        quorum.propose(&[topic]).expect("taken");
+        quorum.propose(&[topic]).expect("proposal is accepted");
     }
     assert_eq!(settle(&mut quorum, &mut disk, &mut image).len(), 10_001);
     assert_eq!(image.topics().len(), 10_000);
@@ -261,8 +269,8 @@ fn ten_thousand_topics_are_no_burden() {
     quorum.compact(meta(&image));
     let (mut again, recovered) = disk.recover();
     assert_eq!(again, image);
-    let mut quorum = Quorum::new(NODE, 0, recovered).expect("the log is sound");
-    quorum.propose(&[MetadataRecord::RaiseLeaderEpochs { broker_id: NODE }]).expect("taken");
+    let mut quorum = Quorum::new(NODE, 0, recovered).expect("the log is valid");
+    quorum.propose(&[MetadataRecord::RaiseLeaderEpochs { broker_id: NODE }]).expect("proposal is accepted");
     settle(&mut quorum, &mut disk, &mut again);
     assert!(again.topics().all(|topic| topic.partitions()[0].leader_epoch.0 == 1));
 }
@@ -282,7 +290,7 @@ fn refusal(hard_state: Option<HardState>, entries: Vec<LogEntry>, at: Option<(u6
 }
 
 #[test]
-fn a_log_that_lost_something_is_refused() {
+fn recovery_rejects_inconsistent_state() {
     let at = MetadataOffset;
     assert_eq!(refusal(state(2, 2), vec![entry(1, 1), entry(2, 2)], None), None);
     assert_eq!(refusal(state(2, 2), vec![entry(1, 1), entry(2, 2)], Some((1, 1))), None);
@@ -310,13 +318,13 @@ fn a_log_that_lost_something_is_refused() {
     assert_eq!(refusal(state(1, 0), vec![unreadable], None), Some(expected));
 }
 
-/// What may happen next.
+/// A simulation step.
 #[derive(Clone, Debug)]
 enum Step {
     Propose,
-    /// Take the next Ready; it is on its way to the disk then.
+    /// Polls a `Ready` and starts writing it.
     Poll,
-    /// So many of those on their way arrive, and the last one is reported.
+    /// Completes this many in-flight writes and reports the last.
     Persist(usize),
     Apply,
     Tick,
@@ -324,7 +332,7 @@ enum Step {
     Compact {
         trim: bool,
     },
-    /// The power goes: of the writes on their way so many arrive whole, and of the next one so many parts.
+    /// Power loss after `readies` complete writes and `parts` parts of the next.
     Crash {
         readies: usize,
         parts: usize,
@@ -343,7 +351,7 @@ fn any_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// One node, its disk, and everything that it ever said was committed.
+/// A node, its disk and the history of committed entries.
 struct World {
     quorum: Quorum,
     image: MetadataImage,
@@ -351,7 +359,7 @@ struct World {
     in_flight: VecDeque<Ready>,
     proposed: u64,
     waiting: BTreeMap<ProposalId, u64>,
-    /// By offset: what was committed there.
+    /// Term and records of every entry ever committed.
     committed: BTreeMap<MetadataOffset, (u64, Vec<MetadataRecord>)>,
 }
 
@@ -373,7 +381,7 @@ impl World {
             Step::Propose => {
                 self.proposed += 1;
                 let id = self.quorum.propose(&config(self.proposed)).expect("the leader takes proposals");
-                assert_eq!(self.waiting.insert(id, self.proposed), None, "a proposal has a number of its own");
+                assert_eq!(self.waiting.insert(id, self.proposed), None, "duplicate proposal id");
             }
             Step::Poll => self.in_flight.extend(self.quorum.poll_ready()),
             Step::Persist(count) => {
@@ -398,8 +406,8 @@ impl World {
 
     fn apply(&mut self) {
         for entry in self.quorum.take_committed() {
-            assert_eq!(entry.offset, self.image.offset().next(), "in order, without holes, each once");
-            let durable = self.disk.entries.get(&entry.offset).expect("what is committed is on the disk");
+            assert_eq!(entry.offset, self.image.offset().next(), "commits must be contiguous");
+            let durable = self.disk.entries.get(&entry.offset).expect("committed entries are durable");
             assert_eq!(LogEntry::from_bytes(durable).map(|durable| durable.term), Ok(entry.term));
             if let Some(id) = entry.proposal {
                 let number = self.waiting.remove(&id).expect("a proposal commits once");
@@ -407,9 +415,9 @@ impl World {
             }
             let fact = (entry.term, entry.records.clone());
             let known = self.committed.entry(entry.offset).or_insert_with(|| fact.clone());
-            assert_eq!(*known, fact, "what is committed never changes");
+            assert_eq!(*known, fact, "a committed entry changed");
             let whole = entry.records.is_empty() || (1..=self.proposed).any(|n| entry.records == config(n));
-            assert!(whole, "an entry is whole and was proposed");
+            assert!(whole, "partial or unknown entry");
             self.image.apply(entry.offset, entry.term, &entry.records).expect("configs always apply");
         }
     }
@@ -423,10 +431,10 @@ impl World {
         self.waiting.clear();
         let (image, recovered) = self.disk.recover();
         self.image = image;
-        self.quorum = Quorum::new(NODE, self.proposed, recovered).expect("a crash leaves a sound log");
+        self.quorum = Quorum::new(NODE, self.proposed, recovered).expect("a crash leaves a valid log");
     }
 
-    /// Brings everything to rest and checks that nothing committed is missing.
+    /// Runs until idle and checks that no committed entry was lost.
     fn settle(&mut self) {
         loop {
             self.apply();
@@ -441,7 +449,7 @@ impl World {
         for (offset, (term, records)) in &self.committed {
             from_start.apply(*offset, *term, records).expect("configs always apply");
         }
-        assert_eq!(from_start, self.image, "the image is what the whole log gives");
+        assert_eq!(from_start, self.image, "the image differs from a full replay");
     }
 }
 
@@ -449,7 +457,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 500, ..ProptestConfig::default() })]
 
     #[test]
-    fn no_crash_loses_or_halves_what_was_committed(steps in prop::collection::vec(any_step(), 0..120)) {
+    fn committed_entries_survive_crashes(steps in prop::collection::vec(any_step(), 0..120)) {
         let mut world = World::new();
         for step in &steps {
             world.step(step);

@@ -1,6 +1,6 @@
-//! AlterClientQuotas: changes the quotas of users, clients and addresses (KIP-546).
+//! AlterClientQuotas: alters quotas of users, client ids and IP addresses (KIP-546).
 //!
-//! - 1: flexible.
+//! - v1: flexible.
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -10,23 +10,23 @@ request!(AlterClientQuotas: AlterClientQuotasRequest<'a> => AlterClientQuotasRes
 message! {
     versions 0-1, flexible 1+;
 
-    /// Quotas to change.
+    /// The AlterClientQuotas request body.
     pub struct AlterClientQuotasRequest<'a> {
         /// The entities.
         entries: Array<'a, EntryData<'a>> [0+],
-        /// Whether the changes are only checked.
+        /// Whether to validate the request without applying it.
         validate_only: bool [0+],
     }
 
     /// The changes for one entity.
     pub struct EntryData<'a> {
-        /// The parts of the entity.
+        /// The entity's components.
         entity: Array<'a, EntityData<'a>> [0+],
         /// The changes.
         ops: Array<'a, OpData<'a>> [0+],
     }
 
-    /// A part of what an entity is.
+    /// One component of a quota entity.
     pub struct EntityData<'a> {
         /// `user`, `client-id` or `ip`.
         entity_type: &'a str [0+],
@@ -36,7 +36,7 @@ message! {
 
     /// The change of one quota.
     pub struct OpData<'a> {
-        /// What is limited.
+        /// The quota key.
         key: &'a str [0+],
         /// The new limit, unless it is removed.
         value: f64 [0+],
@@ -48,25 +48,25 @@ message! {
 message! {
     versions 0-1, flexible 1+;
 
-    /// What became of the quotas.
+    /// The AlterClientQuotas response body.
     pub struct AlterClientQuotasResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
-        /// The entities, in the order of the request.
+        /// The entities, in request order.
         entries: Array<'a, EntryResult<'a>> [0+],
     }
 
-    /// What became of the quotas of one entity.
+    /// The result for one entity.
     pub struct EntryResult<'a> {
-        /// Why nothing was changed, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
-        /// The parts of the entity.
+        /// The entity's components.
         entity: Array<'a, EntityResult<'a>> [0+],
     }
 
-    /// A part of what an entity is, in an answer.
+    /// One component of a quota entity.
     pub struct EntityResult<'a> {
         /// `user`, `client-id` or `ip`.
         entity_type: &'a str [0+],

@@ -1,7 +1,6 @@
-//! AlterConfigs: replaces all settings of topics, brokers and others. What is not named goes back to its default, which is
-//! why there is IncrementalAlterConfigs.
+//! AlterConfigs: replaces all configs of a resource. Omitted configs revert to their defaults.
 //!
-//! - 2: flexible.
+//! - v2: flexible.
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -11,29 +10,29 @@ request!(AlterConfigs: AlterConfigsRequest<'a> => AlterConfigsResponse<'r>);
 message! {
     versions 0-2, flexible 2+;
 
-    /// The new settings.
+    /// The AlterConfigs request body.
     pub struct AlterConfigsRequest<'a> {
         /// The resources.
         resources: Array<'a, AlterConfigsResource<'a>> [0+],
-        /// Whether only to check if the settings could be changed.
+        /// Whether to validate the request without applying it.
         validate_only: bool [0+],
     }
 
-    /// The new settings of a resource.
+    /// The new configs of a resource.
     pub struct AlterConfigsResource<'a> {
-        /// What it is: a resource type of [`super::describe_configs`].
+        /// A `*_RESOURCE` constant from [`super::describe_configs`].
         resource_type: i8 [0+],
-        /// Its name.
+        /// The name.
         resource_name: &'a str [0+],
-        /// Its settings, all of them.
+        /// The complete set of overrides.
         configs: Array<'a, AlterableConfig<'a>> [0+],
     }
 
-    /// A setting.
+    /// A config.
     pub struct AlterableConfig<'a> {
-        /// The setting's name.
+        /// The config name.
         name: &'a str [0+],
-        /// Its value, or null.
+        /// The value, or null.
         value: Option<&'a str> [0+, nullable 0+],
     }
 }
@@ -41,23 +40,23 @@ message! {
 message! {
     versions 0-2, flexible 2+;
 
-    /// What became of the settings.
+    /// The AlterConfigs response body.
     pub struct AlterConfigsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
         /// The resources.
         responses: Array<'a, AlterConfigsResourceResponse<'a>> [0+],
     }
 
-    /// What became of the settings of a resource.
+    /// The result for one resource.
     pub struct AlterConfigsResourceResponse<'a> {
-        /// Why they were not changed, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
-        /// What the resource is.
+        /// A `*_RESOURCE` constant from [`super::describe_configs`].
         resource_type: i8 [0+],
-        /// Its name.
+        /// The name.
         resource_name: &'a str [0+],
     }
 }

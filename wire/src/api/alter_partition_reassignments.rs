@@ -1,6 +1,6 @@
-//! AlterPartitionReassignments: moves partitions to other replicas, or calls that off (KIP-455).
+//! AlterPartitionReassignments: starts or cancels partition reassignments (KIP-455).
 //!
-//! - 1: the number of replicas may be kept (KIP-860).
+//! - v1: option to forbid replication factor changes (KIP-860).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -10,11 +10,11 @@ request!(AlterPartitionReassignments: AlterPartitionReassignmentsRequest<'a> => 
 message! {
     versions 0-1, flexible 0+;
 
-    /// Which partitions to move where.
+    /// The AlterPartitionReassignments request body.
     pub struct AlterPartitionReassignmentsRequest<'a> {
-        /// How long that may take, in milliseconds.
+        /// The request timeout in milliseconds.
         timeout_ms: i32 [0+],
-        /// Whether a partition may have another number of replicas afterwards.
+        /// Whether a reassignment may change the replication factor.
         allow_replication_factor_change: bool [1+, default true],
         /// The topics.
         topics: Array<'a, ReassignableTopic<'a>> [0+],
@@ -22,7 +22,7 @@ message! {
 
     /// Partitions of one topic to move.
     pub struct ReassignableTopic<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, ReassignablePartition<'a>> [0+],
@@ -32,7 +32,7 @@ message! {
     pub struct ReassignablePartition<'a> {
         /// The partition.
         partition_index: i32 [0+],
-        /// The brokers that are to have it; null calls off a move that is under way.
+        /// The target replicas, or null to cancel an ongoing reassignment.
         replicas: Option<Array<'a, i32>> [0+, nullable 0+],
     }
 }
@@ -40,35 +40,35 @@ message! {
 message! {
     versions 0-1, flexible 0+;
 
-    /// What became of the partitions.
+    /// The AlterPartitionReassignments response body.
     pub struct AlterPartitionReassignmentsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
-        /// Whether a partition may have another number of replicas afterwards.
+        /// Whether a reassignment may change the replication factor.
         allow_replication_factor_change: bool [1+, default true, ignorable],
-        /// Why nothing was done at all, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
         /// The topics.
         responses: Array<'a, ReassignableTopicResponse<'a>> [0+],
     }
 
-    /// What became of one topic.
+    /// The result for one topic.
     pub struct ReassignableTopicResponse<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, ReassignablePartitionResponse<'a>> [0+],
     }
 
-    /// What became of a partition.
+    /// The result for one partition.
     pub struct ReassignablePartitionResponse<'a> {
         /// The partition.
         partition_index: i32 [0+],
-        /// Why it does not move, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
     }
 }

@@ -1,7 +1,7 @@
-//! AlterReplicaLogDirs: moves replicas between the log directories of the broker that is asked (KIP-113).
+//! AlterReplicaLogDirs: moves replicas between a broker's log directories (KIP-113).
 //!
-//! - 1: throttled answers are sent at once (KIP-219).
-//! - 2: flexible.
+//! - v1: responses are sent before throttling (KIP-219).
+//! - v2: flexible.
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -11,15 +11,15 @@ request!(AlterReplicaLogDirs: AlterReplicaLogDirsRequest<'a> => AlterReplicaLogD
 message! {
     versions 1-2, flexible 2+;
 
-    /// Where replicas are to be.
+    /// The AlterReplicaLogDirs request body.
     pub struct AlterReplicaLogDirsRequest<'a> {
         /// The directories.
         dirs: Array<'a, AlterReplicaLogDir<'a>> [0+],
     }
 
-    /// A directory and the replicas that are to be in it.
+    /// A target log directory and the replicas to move to it.
     pub struct AlterReplicaLogDir<'a> {
-        /// Its absolute path.
+        /// The absolute path.
         path: &'a str [0+],
         /// The topics.
         topics: Array<'a, AlterReplicaLogDirTopic<'a>> [0+],
@@ -27,7 +27,7 @@ message! {
 
     /// Replicas of one topic.
     pub struct AlterReplicaLogDirTopic<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, i32> [0+],
@@ -37,27 +37,27 @@ message! {
 message! {
     versions 1-2, flexible 2+;
 
-    /// What became of the replicas.
+    /// The AlterReplicaLogDirs response body.
     pub struct AlterReplicaLogDirsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
         /// The topics.
         results: Array<'a, AlterReplicaLogDirTopicResult<'a>> [0+],
     }
 
-    /// What became of the replicas of one topic.
+    /// The result for one topic.
     pub struct AlterReplicaLogDirTopicResult<'a> {
-        /// The topic's name.
+        /// The topic name.
         topic_name: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, AlterReplicaLogDirPartitionResult> [0+],
     }
 
-    /// What became of a replica.
+    /// The result for one replica.
     pub struct AlterReplicaLogDirPartitionResult {
         /// The partition.
         partition_index: i32 [0+],
-        /// Why it stays where it is, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
     }
 }

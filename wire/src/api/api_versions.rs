@@ -1,12 +1,12 @@
-//! ApiVersions: which APIs and versions the broker has; the first request of a connection.
+//! ApiVersions: lists the supported APIs and versions. Clients send it first on a connection.
 //!
-//! A request of a version above ours is answered in version 0 with UNSUPPORTED_VERSION and our ranges (KIP-511): the
-//! header of the request can be read in any version, the header of the response is always version 0.
+//! A request with an unsupported version gets a v0 response with UNSUPPORTED_VERSION and the supported ranges
+//! (KIP-511). The response header is always version 0.
 //!
-//! - 1: throttle time.
-//! - 3: flexible; the client says what it is (KIP-511); features (KIP-584).
-//! - 4: supported features can have 0 as their lowest version.
-//! - 5: the client says whom it believes to talk to; the answer may be REBOOTSTRAP_REQUIRED (KIP-1242).
+//! - v1: throttle time.
+//! - v3: flexible; client software name and version (KIP-511); features (KIP-584).
+//! - v4: supported features can have 0 as their lowest version.
+//! - v5: expected cluster and node id; may return REBOOTSTRAP_REQUIRED (KIP-1242).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -16,15 +16,15 @@ request!(ApiVersions: ApiVersionsRequest<'a> => ApiVersionsResponse<'r>);
 message! {
     versions 0-5, flexible 3+;
 
-    /// Asks for the APIs.
+    /// The ApiVersions request body.
     pub struct ApiVersionsRequest<'a> {
         /// The client library's name.
         client_software_name: &'a str [3+, ignorable],
         /// The client library's version.
         client_software_version: &'a str [3+, ignorable],
-        /// The cluster the client believes to talk to, or null.
+        /// The cluster id that the client expects, or null.
         cluster_id: Option<&'a str> [5+, nullable 5+, ignorable],
-        /// The broker the client believes to talk to, or -1.
+        /// The broker id that the client expects, or -1.
         node_id: i32 [5+, default -1, ignorable],
     }
 }
@@ -32,19 +32,19 @@ message! {
 message! {
     versions 0-5, flexible 3+;
 
-    /// The APIs and features the broker has.
+    /// The ApiVersions response body.
     pub struct ApiVersionsResponse<'a> {
-        /// What was wrong with the request, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
         /// The APIs.
         api_keys: Array<'a, ApiVersion> [0+],
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [1+, ignorable],
-        /// Features the broker could have; up to version 3 without those whose lowest version is 0.
+        /// The supported features. Up to v3, omits those with a minimum version of 0.
         supported_features: Array<'a, SupportedFeatureKey<'a>> [3+, tag 0, ignorable],
-        /// The number of the last change to the finalized features, or -1.
+        /// The epoch of the finalized features, or -1.
         finalized_features_epoch: i64 [3+, tag 1, default -1, ignorable],
-        /// Features the cluster has.
+        /// The cluster's finalized features.
         finalized_features: Array<'a, FinalizedFeatureKey<'a>> [3+, tag 2, ignorable],
         /// Whether a migration from ZooKeeper could begin; always false here.
         zk_migration_ready: bool [3+, tag 3, ignorable],
@@ -54,15 +54,15 @@ message! {
     pub struct ApiVersion {
         /// The API.
         api_key: i16 [0+],
-        /// Its lowest version.
+        /// The lowest version.
         min_version: i16 [0+],
-        /// Its highest version.
+        /// The highest version.
         max_version: i16 [0+],
     }
 
-    /// A feature and the levels the broker could have.
+    /// A feature's supported level range.
     pub struct SupportedFeatureKey<'a> {
-        /// The feature's name.
+        /// The feature name.
         name: &'a str [3+],
         /// The lowest level.
         min_version: i16 [3+],
@@ -70,9 +70,9 @@ message! {
         max_version: i16 [3+],
     }
 
-    /// A feature and the levels the cluster has.
+    /// A feature's finalized level range.
     pub struct FinalizedFeatureKey<'a> {
-        /// The feature's name.
+        /// The feature name.
         name: &'a str [3+],
         /// The highest level.
         max_version_level: i16 [3+],

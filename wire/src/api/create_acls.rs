@@ -1,8 +1,8 @@
-//! CreateAcls: adds rules that say who may do what (KIP-140).
+//! CreateAcls: creates ACLs (KIP-140).
 //!
-//! - 1: pattern types (KIP-290).
-//! - 2: flexible.
-//! - 3: users as resources (KIP-373).
+//! - v1: pattern types (KIP-290).
+//! - v2: flexible.
+//! - v3: users as resources (KIP-373).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -12,27 +12,27 @@ request!(CreateAcls: CreateAclsRequest<'a> => CreateAclsResponse<'r>);
 message! {
     versions 1-3, flexible 2+;
 
-    /// Rules to add.
+    /// The CreateAcls request body.
     pub struct CreateAclsRequest<'a> {
-        /// The rules.
+        /// The ACLs.
         creations: Array<'a, AclCreation<'a>> [0+],
     }
 
-    /// A rule.
+    /// An ACL binding.
     pub struct AclCreation<'a> {
-        /// The kind of resource.
+        /// The resource type, as a Kafka type code.
         resource_type: i8 [0+],
-        /// The resource's name.
+        /// The resource name.
         resource_name: &'a str [0+],
-        /// Whether that is a name, or the beginning of names.
+        /// The pattern type: literal or prefixed.
         resource_pattern_type: i8 [1+],
-        /// Whom the rule is for.
+        /// The principal.
         principal: &'a str [0+],
-        /// From where.
+        /// The client host.
         host: &'a str [0+],
-        /// What is done.
+        /// The ACL operation.
         operation: i8 [0+],
-        /// Whether it is allowed or denied.
+        /// The permission type: allow or deny.
         permission_type: i8 [0+],
     }
 }
@@ -40,19 +40,19 @@ message! {
 message! {
     versions 1-3, flexible 2+;
 
-    /// What became of them.
+    /// The CreateAcls response body.
     pub struct CreateAclsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
-        /// The rules, in the order of the request.
+        /// The ACLs, in request order.
         results: Array<'a, AclCreationResult<'a>> [0+],
     }
 
-    /// What became of a rule.
+    /// The result for one ACL.
     pub struct AclCreationResult<'a> {
-        /// Why it was not added, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
     }
 }

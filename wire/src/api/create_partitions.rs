@@ -1,7 +1,7 @@
-//! CreatePartitions: gives topics more partitions (KIP-195).
+//! CreatePartitions: adds partitions to topics (KIP-195).
 //!
-//! - 2: flexible.
-//! - 3: THROTTLING_QUOTA_EXCEEDED may be answered (KIP-599).
+//! - v2: flexible.
+//! - v3: may return THROTTLING_QUOTA_EXCEEDED (KIP-599).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -11,27 +11,27 @@ request!(CreatePartitions: CreatePartitionsRequest<'a> => CreatePartitionsRespon
 message! {
     versions 0-3, flexible 2+;
 
-    /// Which topics are to have how many partitions.
+    /// The CreatePartitions request body.
     pub struct CreatePartitionsRequest<'a> {
         /// The topics.
         topics: Array<'a, CreatePartitionsTopic<'a>> [0+],
-        /// How long that may take, in milliseconds.
+        /// The request timeout in milliseconds.
         timeout_ms: i32 [0+],
-        /// Whether only to check if the partitions could be created.
+        /// Whether to validate the request without applying it.
         validate_only: bool [0+],
     }
 
-    /// A topic that is to have more partitions.
+    /// A topic to expand.
     pub struct CreatePartitionsTopic<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0+],
-        /// How many partitions it is to have, those that are there included.
+        /// The new total partition count.
         count: i32 [0+],
-        /// Where the new partitions are to be, in their order; null to leave it to the cluster.
+        /// The replicas of each new partition, or null for automatic placement.
         assignments: Option<Array<'a, CreatePartitionsAssignment<'a>>> [0+, nullable 0+],
     }
 
-    /// Where a new partition is to be.
+    /// The manual replica assignment of one partition.
     pub struct CreatePartitionsAssignment<'a> {
         /// The brokers, the preferred leader first.
         broker_ids: Array<'a, i32> [0+],
@@ -41,21 +41,21 @@ message! {
 message! {
     versions 0-3, flexible 2+;
 
-    /// What became of the topics.
+    /// The CreatePartitions response body.
     pub struct CreatePartitionsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
         /// The topics.
         results: Array<'a, CreatePartitionsTopicResult<'a>> [0+],
     }
 
-    /// What became of a topic.
+    /// The result for one topic.
     pub struct CreatePartitionsTopicResult<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0+],
-        /// Why it has no more partitions, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
     }
 }

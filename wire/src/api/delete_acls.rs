@@ -1,8 +1,8 @@
-//! DeleteAcls: removes rules that say who may do what (KIP-140).
+//! DeleteAcls: deletes ACLs (KIP-140).
 //!
-//! - 1: pattern types (KIP-290).
-//! - 2: flexible.
-//! - 3: users as resources (KIP-373).
+//! - v1: pattern types (KIP-290).
+//! - v2: flexible.
+//! - v3: users as resources (KIP-373).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -12,27 +12,27 @@ request!(DeleteAcls: DeleteAclsRequest<'a> => DeleteAclsResponse<'r>);
 message! {
     versions 1-3, flexible 2+;
 
-    /// Rules to remove.
+    /// The DeleteAcls request body.
     pub struct DeleteAclsRequest<'a> {
-        /// What the rules have to be: what fits any of these goes.
+        /// The filters. An ACL that matches any of them is deleted.
         filters: Array<'a, DeleteAclsFilter<'a>> [0+],
     }
 
-    /// What a rule has to be.
+    /// An ACL filter.
     pub struct DeleteAclsFilter<'a> {
-        /// The kind of resource.
+        /// The resource type, as a Kafka type code.
         resource_type_filter: i8 [0+],
-        /// The resource's name; null for every name.
+        /// The resource name; null for every name.
         resource_name_filter: Option<&'a str> [0+, nullable 0+],
-        /// How a rule's resource name has to be meant: literally, or as the beginning of names.
+        /// The pattern type to match.
         pattern_type_filter: i8 [1+],
-        /// Whom the rule is for; null for everybody.
+        /// The principal, or null to match any.
         principal_filter: Option<&'a str> [0+, nullable 0+],
-        /// From where; null for everywhere.
+        /// The host, or null to match any.
         host_filter: Option<&'a str> [0+, nullable 0+],
-        /// What is done.
+        /// The ACL operation.
         operation: i8 [0+],
-        /// Whether it is allowed or denied.
+        /// The permission type: allow or deny.
         permission_type: i8 [0+],
     }
 }
@@ -40,43 +40,43 @@ message! {
 message! {
     versions 1-3, flexible 2+;
 
-    /// What was removed.
+    /// The DeleteAcls response body.
     pub struct DeleteAclsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
-        /// The filters, in the order of the request.
+        /// The filters, in request order.
         filter_results: Array<'a, DeleteAclsFilterResult<'a>> [0+],
     }
 
-    /// What a filter has removed.
+    /// The result for one filter.
     pub struct DeleteAclsFilterResult<'a> {
-        /// Why nothing was removed, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
-        /// The rules that fit it.
+        /// The matching ACLs.
         matching_acls: Array<'a, DeleteAclsMatchingAcl<'a>> [0+],
     }
 
-    /// A rule.
+    /// An ACL binding.
     pub struct DeleteAclsMatchingAcl<'a> {
-        /// Why it was not removed, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
-        /// The kind of resource.
+        /// The resource type, as a Kafka type code.
         resource_type: i8 [0+],
-        /// The resource's name.
+        /// The resource name.
         resource_name: &'a str [0+],
-        /// Whether that is a name, or the beginning of names.
+        /// The pattern type: literal or prefixed.
         pattern_type: i8 [1+],
-        /// Whom it was for.
+        /// The principal.
         principal: &'a str [0+],
-        /// From where.
+        /// The client host.
         host: &'a str [0+],
-        /// What is done.
+        /// The ACL operation.
         operation: i8 [0+],
-        /// Whether it was allowed or denied.
+        /// The permission type: allow or deny.
         permission_type: i8 [0+],
     }
 }

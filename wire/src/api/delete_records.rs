@@ -1,14 +1,14 @@
-//! DeleteRecords: moves log start offsets up (KIP-107).
+//! DeleteRecords: advances log start offsets (KIP-107).
 //!
-//! - 2: flexible.
+//! - v2: flexible.
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
 
-/// In place of an offset: the partition's high watermark.
+/// Offset sentinel that selects the high watermark.
 pub const HIGH_WATERMARK: i64 = -1;
 
-/// In place of a low watermark: there is none, because of an error.
+/// The low watermark returned with an error.
 pub const LOW_WATERMARK_UNKNOWN: i64 = -1;
 
 request!(DeleteRecords: DeleteRecordsRequest<'a> => DeleteRecordsResponse<'r>);
@@ -16,17 +16,17 @@ request!(DeleteRecords: DeleteRecordsRequest<'a> => DeleteRecordsResponse<'r>);
 message! {
     versions 0-2, flexible 2+;
 
-    /// Up to where to delete records.
+    /// The DeleteRecords request body.
     pub struct DeleteRecordsRequest<'a> {
         /// The topics.
         topics: Array<'a, DeleteRecordsTopic<'a>> [0+],
-        /// How long all replicas may take, in milliseconds.
+        /// The time to wait for replication, in milliseconds.
         timeout_ms: i32 [0+],
     }
 
     /// Partitions of one topic.
     pub struct DeleteRecordsTopic<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, DeleteRecordsPartition> [0+],
@@ -36,7 +36,7 @@ message! {
     pub struct DeleteRecordsPartition {
         /// The partition.
         partition_index: i32 [0+],
-        /// The first offset that is to stay, or [`HIGH_WATERMARK`].
+        /// The new log start offset, or [`HIGH_WATERMARK`].
         offset: i64 [0+],
     }
 }
@@ -44,9 +44,9 @@ message! {
 message! {
     versions 0-2, flexible 2+;
 
-    /// Where the logs begin now.
+    /// The DeleteRecords response body.
     pub struct DeleteRecordsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
         /// The topics.
         topics: Array<'a, DeleteRecordsTopicResult<'a>> [0+],
@@ -54,7 +54,7 @@ message! {
 
     /// Partitions of one topic.
     pub struct DeleteRecordsTopicResult<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, DeleteRecordsPartitionResult> [0+],
@@ -64,9 +64,9 @@ message! {
     pub struct DeleteRecordsPartitionResult {
         /// The partition.
         partition_index: i32 [0+],
-        /// The lowest log start offset of its replicas that are alive, or [`LOW_WATERMARK_UNKNOWN`].
+        /// The lowest log start offset among live replicas, or [`LOW_WATERMARK_UNKNOWN`].
         low_watermark: i64 [0+],
-        /// Why nothing was deleted, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
     }
 }

@@ -1,8 +1,8 @@
-//! DescribeAcls: who may do what (KIP-140).
+//! DescribeAcls: lists the ACLs that match a filter (KIP-140).
 //!
-//! - 1: pattern types (KIP-290).
-//! - 2: flexible.
-//! - 3: users as resources (KIP-373).
+//! - v1: pattern types (KIP-290).
+//! - v2: flexible.
+//! - v3: users as resources (KIP-373).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -12,21 +12,21 @@ request!(DescribeAcls: DescribeAclsRequest<'a> => DescribeAclsResponse<'r>);
 message! {
     versions 1-3, flexible 2+;
 
-    /// Which rules to describe: those that fit all of it.
+    /// The DescribeAcls request body.
     pub struct DescribeAclsRequest<'a> {
-        /// The kind of resource.
+        /// The resource type, as a Kafka type code.
         resource_type_filter: i8 [0+],
-        /// The resource's name; null for every name.
+        /// The resource name; null for every name.
         resource_name_filter: Option<&'a str> [0+, nullable 0+],
-        /// How a rule's resource name has to be meant: literally, or as the beginning of names.
+        /// The pattern type to match.
         pattern_type_filter: i8 [1+],
-        /// Whom the rule is for; null for everybody.
+        /// The principal, or null to match any.
         principal_filter: Option<&'a str> [0+, nullable 0+],
-        /// From where; null for everywhere.
+        /// The host, or null to match any.
         host_filter: Option<&'a str> [0+, nullable 0+],
-        /// What is done.
+        /// The ACL operation.
         operation: i8 [0+],
-        /// Whether it is allowed or denied.
+        /// The permission type: allow or deny.
         permission_type: i8 [0+],
     }
 }
@@ -34,39 +34,39 @@ message! {
 message! {
     versions 1-3, flexible 2+;
 
-    /// The rules.
+    /// The DescribeAcls response body.
     pub struct DescribeAclsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
-        /// Why nothing is described, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
-        /// The resources that have rules.
+        /// The resources that have ACLs.
         resources: Array<'a, DescribeAclsResource<'a>> [0+],
     }
 
     /// A resource.
     pub struct DescribeAclsResource<'a> {
-        /// Its kind.
+        /// The resource type, as a Kafka type code.
         resource_type: i8 [0+],
-        /// Its name.
+        /// The name.
         resource_name: &'a str [0+],
-        /// Whether that is a name, or the beginning of names.
+        /// The pattern type: literal or prefixed.
         pattern_type: i8 [1+],
-        /// Its rules.
+        /// The ACLs.
         acls: Array<'a, AclDescription<'a>> [0+],
     }
 
-    /// A rule.
+    /// An ACL binding.
     pub struct AclDescription<'a> {
-        /// Whom it is for.
+        /// The principal.
         principal: &'a str [0+],
-        /// From where.
+        /// The client host.
         host: &'a str [0+],
-        /// What is done.
+        /// The ACL operation.
         operation: i8 [0+],
-        /// Whether it is allowed or denied.
+        /// The permission type: allow or deny.
         permission_type: i8 [0+],
     }
 }

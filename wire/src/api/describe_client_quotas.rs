@@ -1,6 +1,6 @@
 //! DescribeClientQuotas: the quotas of users, clients and addresses (KIP-546).
 //!
-//! - 1: flexible.
+//! - v1: flexible.
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -9,7 +9,7 @@ use crate::error_code::ErrorCode;
 pub const MATCH_EXACT: i8 = 0;
 /// The default entity of the type.
 pub const MATCH_DEFAULT: i8 = 1;
-/// Every entity that names the type at all.
+/// Any entity that has this type.
 pub const MATCH_ANY: i8 = 2;
 
 request!(DescribeClientQuotas: DescribeClientQuotasRequest<'a> => DescribeClientQuotasResponse<'r>);
@@ -17,15 +17,15 @@ request!(DescribeClientQuotas: DescribeClientQuotasRequest<'a> => DescribeClient
 message! {
     versions 0-1, flexible 1+;
 
-    /// Which quotas to describe: those of entities that every component fits.
+    /// The DescribeClientQuotas request body.
     pub struct DescribeClientQuotasRequest<'a> {
-        /// What entities have to be.
+        /// The filter components, all of which must match.
         components: Array<'a, ComponentData<'a>> [0+],
-        /// Whether entities are left out that have types of which no component speaks.
+        /// Whether to exclude entities that have additional components.
         strict: bool [0+],
     }
 
-    /// What an entity has to be.
+    /// A filter component.
     pub struct ComponentData<'a> {
         /// `user`, `client-id` or `ip`.
         entity_type: &'a str [0+],
@@ -39,13 +39,13 @@ message! {
 message! {
     versions 0-1, flexible 1+;
 
-    /// The quotas.
+    /// The DescribeClientQuotas response body.
     pub struct DescribeClientQuotasResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
-        /// Why nothing is described, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
         /// The entities; null if there is an error.
         entries: Option<Array<'a, EntryData<'a>>> [0+, nullable 0+],
@@ -53,13 +53,13 @@ message! {
 
     /// The quotas of one entity.
     pub struct EntryData<'a> {
-        /// The parts of the entity.
+        /// The entity's components.
         entity: Array<'a, EntityData<'a>> [0+],
-        /// Its quotas.
+        /// The quotas.
         values: Array<'a, ValueData<'a>> [0+],
     }
 
-    /// A part of what an entity is.
+    /// One component of a quota entity.
     pub struct EntityData<'a> {
         /// `user`, `client-id` or `ip`.
         entity_type: &'a str [0+],
@@ -69,7 +69,7 @@ message! {
 
     /// A quota.
     pub struct ValueData<'a> {
-        /// What is limited.
+        /// The quota key.
         key: &'a str [0+],
         /// The limit.
         value: f64 [0+],

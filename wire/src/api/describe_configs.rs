@@ -1,59 +1,59 @@
-//! DescribeConfigs: the settings of topics, brokers and others, and where each value comes from.
+//! DescribeConfigs: describes the configs of topics, brokers and other resources.
 //!
-//! - 1: where values come from, and synonyms (KIP-226).
-//! - 3: types and documentation (KIP-569).
-//! - 4: flexible.
+//! - v1: config sources and synonyms (KIP-226).
+//! - v3: types and documentation (KIP-569).
+//! - v4: flexible.
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
 
-/// A resource type: a topic, named.
+/// Resource type: a topic.
 pub const TOPIC_RESOURCE: i8 = 2;
-/// A resource type: a broker, named by its id in decimal; an empty name is the default of all brokers.
+/// Resource type: a broker, named by its id in decimal; an empty name is the default of all brokers.
 pub const BROKER_RESOURCE: i8 = 4;
-/// A resource type: the log levels of a broker, named by its id in decimal (KIP-412).
+/// Resource type: the log levels of a broker, named by its id in decimal (KIP-412).
 pub const BROKER_LOGGER_RESOURCE: i8 = 8;
-/// A resource type: a subscription to clients' metrics, named (KIP-714).
+/// Resource type: a client metrics subscription (KIP-714).
 pub const CLIENT_METRICS_RESOURCE: i8 = 16;
-/// A resource type: a group, named by its id (KIP-848).
+/// Resource type: a group, named by its id (KIP-848).
 pub const GROUP_RESOURCE: i8 = 32;
 
-/// A source: set for this topic.
+/// Config source: topic override.
 pub const TOPIC_SOURCE: i8 = 1;
-/// A source: set for this broker while it runs.
+/// Config source: dynamic per-broker config.
 pub const DYNAMIC_BROKER_SOURCE: i8 = 2;
-/// A source: set for all brokers while they run.
+/// Config source: dynamic cluster-wide default.
 pub const DYNAMIC_DEFAULT_BROKER_SOURCE: i8 = 3;
-/// A source: what the broker was started with.
+/// Config source: static broker config.
 pub const STATIC_BROKER_SOURCE: i8 = 4;
-/// A source: nobody set it.
+/// Config source: built-in default.
 pub const DEFAULT_SOURCE: i8 = 5;
-/// A source: set for this broker's log levels while it runs (KIP-412).
+/// Config source: dynamic broker logger config (KIP-412).
 pub const DYNAMIC_BROKER_LOGGER_SOURCE: i8 = 6;
-/// A source: set for this subscription to clients' metrics (KIP-714).
+/// Config source: client metrics subscription (KIP-714).
 pub const CLIENT_METRICS_SOURCE: i8 = 7;
-/// A source: set for this group (KIP-848).
+/// Config source: group override (KIP-848).
 pub const GROUP_SOURCE: i8 = 8;
 
-/// A setting's type: not known.
+/// Config type: unknown.
 pub const UNKNOWN_TYPE: i8 = 0;
-/// A setting's type: `true` or `false`.
+/// Config type: `true` or `false`.
 pub const BOOLEAN_TYPE: i8 = 1;
-/// A setting's type: text.
+/// Config type: text.
 pub const STRING_TYPE: i8 = 2;
-/// A setting's type: a number of 32 bits.
+/// Config type: a 32-bit integer.
 pub const INT_TYPE: i8 = 3;
-/// A setting's type: a number of 16 bits.
+/// Config type: a 16-bit integer.
 pub const SHORT_TYPE: i8 = 4;
-/// A setting's type: a number of 64 bits.
+/// Config type: a 64-bit integer.
 pub const LONG_TYPE: i8 = 5;
-/// A setting's type: a floating point number.
+/// Config type: a floating point number.
 pub const DOUBLE_TYPE: i8 = 6;
-/// A setting's type: texts with commas between them.
+/// Config type: a comma-separated list.
 pub const LIST_TYPE: i8 = 7;
-/// A setting's type: the name of a Java class.
+/// Config type: the name of a Java class.
 pub const CLASS_TYPE: i8 = 8;
-/// A setting's type: a secret.
+/// Config type: a secret.
 pub const PASSWORD_TYPE: i8 = 9;
 
 request!(DescribeConfigs: DescribeConfigsRequest<'a> => DescribeConfigsResponse<'r>);
@@ -61,23 +61,23 @@ request!(DescribeConfigs: DescribeConfigsRequest<'a> => DescribeConfigsResponse<
 message! {
     versions 1-4, flexible 4+;
 
-    /// Whose settings to describe.
+    /// The DescribeConfigs request body.
     pub struct DescribeConfigsRequest<'a> {
         /// The resources.
         resources: Array<'a, DescribeConfigsResource<'a>> [0+],
-        /// Whether to name every place that a value could come from.
+        /// Whether to return config synonyms.
         include_synonyms: bool [1+],
-        /// Whether to say what settings mean.
+        /// Whether to return config documentation.
         include_documentation: bool [3+],
     }
 
     /// A resource to describe.
     pub struct DescribeConfigsResource<'a> {
-        /// What it is: a constant of this file.
+        /// One of the `*_RESOURCE` constants.
         resource_type: i8 [0+],
-        /// Its name.
+        /// The name.
         resource_name: &'a str [0+],
-        /// The settings to describe; null for all of them.
+        /// The configs to describe; null for all.
         configuration_keys: Option<Array<'a, &'a str>> [0+, nullable 0+],
     }
 }
@@ -85,55 +85,55 @@ message! {
 message! {
     versions 1-4, flexible 4+;
 
-    /// The settings.
+    /// The DescribeConfigs response body.
     pub struct DescribeConfigsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
         /// The resources.
         results: Array<'a, DescribeConfigsResult<'a>> [0+],
     }
 
-    /// The settings of a resource.
+    /// The configs of a resource.
     pub struct DescribeConfigsResult<'a> {
-        /// Why it is not described, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
-        /// What it is.
+        /// A `*_RESOURCE` constant from [`super::describe_configs`].
         resource_type: i8 [0+],
-        /// Its name.
+        /// The name.
         resource_name: &'a str [0+],
-        /// Its settings.
+        /// The configs.
         configs: Array<'a, DescribeConfigsResourceResult<'a>> [0+],
     }
 
-    /// A setting.
+    /// A config.
     pub struct DescribeConfigsResourceResult<'a> {
-        /// The setting's name.
+        /// The config name.
         name: &'a str [0+],
-        /// Its value, or null; always null for a secret.
+        /// The value, or null; always null for a secret.
         value: Option<&'a str> [0+, nullable 0+],
-        /// Whether it cannot be changed.
+        /// Whether the config is read-only.
         read_only: bool [0+],
-        /// Where the value comes from: a constant of this file.
+        /// One of the `*_SOURCE` constants.
         config_source: i8 [1+, default -1, ignorable],
-        /// Whether it is a secret.
+        /// Whether the value is sensitive.
         is_sensitive: bool [0+],
-        /// The places that the value could come from and that have one, the strongest first.
+        /// The sources that define a value, highest precedence first.
         synonyms: Array<'a, DescribeConfigsSynonym<'a>> [1+, ignorable],
-        /// The setting's type: a constant of this file.
+        /// One of the `*_TYPE` constants.
         config_type: i8 [3+, ignorable],
-        /// What the setting means; null where that was not asked for.
+        /// The documentation, or null if not requested.
         documentation: Option<&'a str> [3+, nullable 0+, default Some(""), ignorable],
     }
 
-    /// A place that a value could come from.
+    /// A config's value in one source.
     pub struct DescribeConfigsSynonym<'a> {
-        /// What the setting is called there.
+        /// The config name in this source.
         name: &'a str [1+],
-        /// Its value there, or null.
+        /// The value in this source, or null.
         value: Option<&'a str> [1+, nullable 0+],
-        /// Which place that is: a constant of this file.
+        /// One of the `*_SOURCE` constants.
         source: i8 [1+],
     }
 }

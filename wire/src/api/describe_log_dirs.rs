@@ -1,14 +1,14 @@
-//! DescribeLogDirs: which replicas lie in a broker's log directories, and how large they are (KIP-113).
+//! DescribeLogDirs: describes a broker's log directories and replica sizes (KIP-113).
 //!
-//! - 2: flexible.
-//! - 3: an error of the whole response (KIP-784).
-//! - 4: size of and room on the volume (KIP-827).
-//! - 5: whether a directory takes no new replicas (KIP-1066).
+//! - v2: flexible.
+//! - v3: top-level error code (KIP-784).
+//! - v4: total and usable bytes (KIP-827).
+//! - v5: cordoned directories (KIP-1066).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
 
-/// The size of or the room on a volume, where it is not known.
+/// Sentinel for an unknown total or usable volume size.
 pub const VOLUME_BYTES_UNKNOWN: i64 = -1;
 
 request!(DescribeLogDirs: DescribeLogDirsRequest<'a> => DescribeLogDirsResponse<'r>);
@@ -16,15 +16,15 @@ request!(DescribeLogDirs: DescribeLogDirsRequest<'a> => DescribeLogDirsResponse<
 message! {
     versions 1-5, flexible 2+;
 
-    /// Which replicas to describe.
+    /// The DescribeLogDirs request body.
     pub struct DescribeLogDirsRequest<'a> {
-        /// The topics; null for all of them.
+        /// The topics; null for all.
         topics: Option<Array<'a, DescribableLogDirTopic<'a>>> [0+, nullable 0+],
     }
 
     /// Partitions of one topic to describe.
     pub struct DescribableLogDirTopic<'a> {
-        /// The topic's name.
+        /// The topic name.
         topic: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, i32> [0+],
@@ -34,11 +34,11 @@ message! {
 message! {
     versions 1-5, flexible 2+;
 
-    /// The log directories of the broker that was asked.
+    /// The DescribeLogDirs response body.
     pub struct DescribeLogDirsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
-        /// Why nothing is described, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [3+, ignorable],
         /// The log directories.
         results: Array<'a, DescribeLogDirsResult<'a>> [0+],
@@ -46,23 +46,23 @@ message! {
 
     /// A log directory.
     pub struct DescribeLogDirsResult<'a> {
-        /// What is wrong with it, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// Its absolute path.
+        /// The absolute path.
         log_dir: &'a str [0+],
         /// The topics.
         topics: Array<'a, DescribeLogDirsTopic<'a>> [0+],
-        /// The size of the volume it lies on, in bytes, or [`VOLUME_BYTES_UNKNOWN`].
+        /// The volume's total size in bytes, or [`VOLUME_BYTES_UNKNOWN`].
         total_bytes: i64 [4+, default -1, ignorable],
-        /// The room on that volume, in bytes, or [`VOLUME_BYTES_UNKNOWN`].
+        /// The volume's usable space in bytes, or [`VOLUME_BYTES_UNKNOWN`].
         usable_bytes: i64 [4+, default -1, ignorable],
-        /// Whether it takes no new replicas.
+        /// Whether the directory is closed to new replicas.
         is_cordoned: bool [5+, ignorable],
     }
 
     /// Replicas of one topic.
     pub struct DescribeLogDirsTopic<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, DescribeLogDirsPartition> [0+],
@@ -72,10 +72,10 @@ message! {
     pub struct DescribeLogDirsPartition {
         /// The partition.
         partition_index: i32 [0+],
-        /// How large its log is, in bytes.
+        /// The log size in bytes.
         partition_size: i64 [0+],
-        /// By how many offsets its log end lies behind the high watermark, or that of a future replica behind the log end
-        /// of the one it is to replace; -1 if that is not known.
+        /// The log end offset's lag relative to the high watermark or, for a future replica, to the current replica; -1
+        /// if unknown.
         offset_lag: i64 [0+],
         /// Whether it is a future replica: one that moves here from another directory of the same broker.
         is_future_key: bool [0+],

@@ -1,4 +1,4 @@
-//! DescribeProducers: the idempotent and transactional producers that partitions remember (KIP-664).
+//! DescribeProducers: describes the active producers of partitions (KIP-664).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -8,7 +8,7 @@ request!(DescribeProducers: DescribeProducersRequest<'a> => DescribeProducersRes
 message! {
     versions 0, flexible 0+;
 
-    /// The partitions whose producers to describe.
+    /// The DescribeProducers request body.
     pub struct DescribeProducersRequest<'a> {
         /// The topics.
         topics: Array<'a, TopicRequest<'a>> [0+],
@@ -16,7 +16,7 @@ message! {
 
     /// Partitions of one topic.
     pub struct TopicRequest<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0+],
         /// The partitions.
         partition_indexes: Array<'a, i32> [0+],
@@ -26,9 +26,9 @@ message! {
 message! {
     versions 0, flexible 0+;
 
-    /// The producers.
+    /// The DescribeProducers response body.
     pub struct DescribeProducersResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
         /// The topics.
         topics: Array<'a, TopicResponse<'a>> [0+],
@@ -36,7 +36,7 @@ message! {
 
     /// Partitions of one topic.
     pub struct TopicResponse<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, PartitionResponse<'a>> [0+],
@@ -46,9 +46,9 @@ message! {
     pub struct PartitionResponse<'a> {
         /// The partition.
         partition_index: i32 [0+],
-        /// Why they are not described, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
         /// The producers.
         active_producers: Array<'a, ProducerState> [0+],
@@ -56,17 +56,17 @@ message! {
 
     /// A producer.
     pub struct ProducerState {
-        /// Its id.
+        /// The id.
         producer_id: i64 [0+],
-        /// Its epoch.
+        /// The epoch.
         producer_epoch: i32 [0+],
         /// The sequence number of its last record; -1 if there is none.
         last_sequence: i32 [0+],
-        /// The timestamp of its last record, in milliseconds since 1970; -1 if there is none.
+        /// The timestamp of its last record, in Unix milliseconds; -1 if there is none.
         last_timestamp: i64 [0+],
         /// The epoch of the coordinator that wrote its last transaction marker; -1 if there is none.
         coordinator_epoch: i32 [0+],
-        /// Where its open transaction begins; -1 if none is open.
+        /// The first offset of the open transaction, or -1.
         current_txn_start_offset: i64 [0+],
     }
 }

@@ -1,7 +1,7 @@
-//! DescribeQuorum: leader and voters of the quorum that keeps the metadata (KIP-595).
+//! DescribeQuorum: describes the metadata quorum (KIP-595).
 //!
-//! - 1: when replicas fetched and were caught up (KIP-836).
-//! - 2: directory ids, endpoints, and errors in words (KIP-853).
+//! - v1: last fetch and caught-up timestamps (KIP-836).
+//! - v2: directory ids, endpoints, and error messages (KIP-853).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -12,7 +12,7 @@ request!(DescribeQuorum: DescribeQuorumRequest<'a> => DescribeQuorumResponse<'r>
 message! {
     versions 0-2, flexible 0+;
 
-    /// Which quorums to describe.
+    /// The DescribeQuorum request body.
     pub struct DescribeQuorumRequest<'a> {
         /// The topics.
         topics: Array<'a, TopicData<'a>> [0+],
@@ -20,7 +20,7 @@ message! {
 
     /// Partitions of one topic.
     pub struct TopicData<'a> {
-        /// The topic's name.
+        /// The topic name.
         topic_name: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, PartitionData> [0+],
@@ -36,11 +36,11 @@ message! {
 message! {
     versions 0-2, flexible 0+;
 
-    /// The quorums.
+    /// The DescribeQuorum response body.
     pub struct DescribeQuorumResponse<'a> {
-        /// Why nothing is described, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [2+, nullable 2+, default Some(""), ignorable],
         /// The topics.
         topics: Array<'a, TopicResult<'a>> [0+],
@@ -50,7 +50,7 @@ message! {
 
     /// The quorums of one topic.
     pub struct TopicResult<'a> {
-        /// The topic's name.
+        /// The topic name.
         topic_name: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, PartitionResult<'a>> [0+],
@@ -60,19 +60,19 @@ message! {
     pub struct PartitionResult<'a> {
         /// The partition.
         partition_index: i32 [0+],
-        /// What is wrong with the partition, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [2+, nullable 2+, default Some(""), ignorable],
         /// The leader; -1 if there is none.
         leader_id: i32 [0+],
         /// The highest leader epoch that is known.
         leader_epoch: i32 [0+],
-        /// The end of what is committed.
+        /// The high watermark.
         high_watermark: i64 [0+],
         /// The voters.
         current_voters: Array<'a, ReplicaState> [0+],
-        /// Those that follow without a vote.
+        /// The non-voting replicas.
         observers: Array<'a, ReplicaState> [0+],
     }
 
@@ -80,13 +80,13 @@ message! {
     pub struct ReplicaState {
         /// The node.
         replica_id: i32 [0+],
-        /// The directory in which its log is.
+        /// The replica's log directory id.
         replica_directory_id: DirectoryId [2+],
-        /// The end of its log; -1 if that is not known.
+        /// The log end offset, or -1 if unknown.
         log_end_offset: i64 [0+],
-        /// When it last fetched from the leader, in milliseconds since 1970; -1 if that is not known.
+        /// The time of the last fetch in Unix milliseconds, or -1.
         last_fetch_timestamp: i64 [1+, default -1, ignorable],
-        /// When it was last caught up with the leader, in milliseconds since 1970; -1 if that is not known.
+        /// The time the replica was last caught up, in Unix milliseconds, or -1.
         last_caught_up_timestamp: i64 [1+, default -1, ignorable],
     }
 
@@ -94,13 +94,13 @@ message! {
     pub struct Node<'a> {
         /// The node.
         node_id: i32 [2+],
-        /// Its endpoints.
+        /// The endpoints.
         listeners: Array<'a, Listener<'a>> [2+],
     }
 
     /// An endpoint of a node.
     pub struct Listener<'a> {
-        /// The listener's name.
+        /// The listener name.
         name: &'a str [2+],
         /// The host.
         host: &'a str [2+],

@@ -1,6 +1,6 @@
 //! DescribeTopicPartitions: describes topics and partitions, a page at a time (KIP-966).
 
-use crate::api::metadata::OPERATIONS_NOT_ASKED_FOR;
+use crate::api::metadata::AUTHORIZED_OPERATIONS_OMITTED;
 use crate::array::Array;
 use crate::error_code::ErrorCode;
 use crate::ids::TopicId;
@@ -10,25 +10,25 @@ request!(DescribeTopicPartitions: DescribeTopicPartitionsRequest<'a> => Describe
 message! {
     versions 0, flexible 0+;
 
-    /// Which topics to describe.
+    /// The DescribeTopicPartitions request body.
     pub struct DescribeTopicPartitionsRequest<'a> {
-        /// The topics; none for all of them.
+        /// The topics, or empty for all.
         topics: Array<'a, TopicRequest<'a>> [0+],
-        /// How many partitions the response may have.
+        /// The maximum number of partitions to return.
         response_partition_limit: i32 [0+, default 2_000],
-        /// Where to begin; null for the first topic.
+        /// The first partition to return, or null to start at the beginning.
         cursor: Option<Cursor<'a>> [0+, nullable 0+],
     }
 
     /// A topic to describe.
     pub struct TopicRequest<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0+],
     }
 
-    /// A place among the partitions, which are ordered by topic name and index.
+    /// A pagination cursor. Partitions are ordered by topic name, then index.
     pub struct Cursor<'a> {
-        /// The topic's name.
+        /// The topic name.
         topic_name: &'a str [0+],
         /// The partition.
         partition_index: i32 [0+],
@@ -38,35 +38,35 @@ message! {
 message! {
     versions 0, flexible 0+;
 
-    /// Topics and partitions.
+    /// The DescribeTopicPartitions response body.
     pub struct DescribeTopicPartitionsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+, ignorable],
         /// The topics.
         topics: Array<'a, DescribeTopicPartitionsResponseTopic<'a>> [0+],
-        /// Where the next request is to begin; null if this is the end.
+        /// The cursor for the next page, or null on the last page.
         next_cursor: Option<Cursor<'a>> [0+, nullable 0+],
     }
 
     /// A topic.
     pub struct DescribeTopicPartitionsResponseTopic<'a> {
-        /// Why the topic is not described, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The topic's name, or null.
+        /// The topic name, or null.
         name: Option<&'a str> [0+, nullable 0+],
-        /// The topic's id; zero for a name that is not known.
+        /// The topic id; zero for an unknown name.
         topic_id: TopicId [0+, ignorable],
-        /// Whether the topic is Kafka's own.
+        /// Whether the topic is internal.
         is_internal: bool [0+, ignorable],
         /// The partitions.
         partitions: Array<'a, DescribeTopicPartitionsResponsePartition<'a>> [0+],
-        /// What the client may do with the topic, a bit per operation.
-        topic_authorized_operations: i32 [0+, default OPERATIONS_NOT_ASKED_FOR],
+        /// A bit set of authorized operations.
+        topic_authorized_operations: i32 [0+, default AUTHORIZED_OPERATIONS_OMITTED],
     }
 
     /// A partition.
     pub struct DescribeTopicPartitionsResponsePartition<'a> {
-        /// What is wrong with the partition, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
         /// The partition.
         partition_index: i32 [0+],
@@ -76,13 +76,13 @@ message! {
         leader_epoch: i32 [0+, default -1, ignorable],
         /// The brokers that have a replica.
         replica_nodes: Array<'a, i32> [0+],
-        /// Those of them in sync with the leader.
+        /// The in-sync replicas.
         isr_nodes: Array<'a, i32> [0+],
-        /// Those of them outside the ISR that could lead without loss, or null.
+        /// The eligible leader replicas (ELR), or null.
         eligible_leader_replicas: Option<Array<'a, i32>> [0+, nullable 0+],
-        /// Those that were among the former until they went down uncleanly, or null.
+        /// Former ELR members that shut down uncleanly, or null.
         last_known_elr: Option<Array<'a, i32>> [0+, nullable 0+],
-        /// Those that are not there.
+        /// The offline replicas.
         offline_replicas: Array<'a, i32> [0+, ignorable],
     }
 }

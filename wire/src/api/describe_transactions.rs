@@ -8,7 +8,7 @@ request!(unserved DescribeTransactions: DescribeTransactionsRequest<'a> => Descr
 message! {
     versions 0, flexible 0+;
 
-    /// The transactional ids to describe.
+    /// The DescribeTransactions request body.
     pub struct DescribeTransactionsRequest<'a> {
         /// The transactional ids.
         transactional_ids: Array<'a, &'a str> [0+],
@@ -18,9 +18,9 @@ message! {
 message! {
     versions 0, flexible 0+;
 
-    /// The states.
+    /// The DescribeTransactions response body.
     pub struct DescribeTransactionsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
         /// The states, one for each id.
         transaction_states: Array<'a, TransactionState<'a>> [0+],
@@ -28,19 +28,19 @@ message! {
 
     /// The state of a transactional id.
     pub struct TransactionState<'a> {
-        /// Why it is not described, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
         /// The transactional id.
         transactional_id: &'a str [0+],
         /// The state's name.
         transaction_state: &'a str [0+],
-        /// How long a transaction may take, in milliseconds.
+        /// The transaction timeout in milliseconds.
         transaction_timeout_ms: i32 [0+],
-        /// When the open transaction began, in milliseconds since 1970; -1 if none is open.
+        /// The open transaction's start time in Unix milliseconds, or -1.
         transaction_start_time_ms: i64 [0+],
-        /// The producer's id.
+        /// The producer id.
         producer_id: i64 [0+],
-        /// The producer's epoch.
+        /// The producer epoch.
         producer_epoch: i16 [0+],
         /// The partitions that the open transaction has written to.
         topics: Array<'a, TopicData<'a>> [0+],
@@ -48,7 +48,7 @@ message! {
 
     /// Partitions of one topic.
     pub struct TopicData<'a> {
-        /// The topic's name.
+        /// The topic name.
         topic: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, i32> [0+],

@@ -1,4 +1,4 @@
-//! DescribeUserScramCredentials: which users can log in with SCRAM, and how (KIP-554).
+//! DescribeUserScramCredentials: describes users' SCRAM credentials (KIP-554).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -8,15 +8,15 @@ request!(DescribeUserScramCredentials: DescribeUserScramCredentialsRequest<'a> =
 message! {
     versions 0, flexible 0+;
 
-    /// The users to describe.
+    /// The DescribeUserScramCredentials request body.
     pub struct DescribeUserScramCredentialsRequest<'a> {
-        /// The users; null or none for all of them.
+        /// The users; null or empty for all.
         users: Option<Array<'a, UserName<'a>>> [0+, nullable 0+],
     }
 
     /// A user.
     pub struct UserName<'a> {
-        /// The user's name.
+        /// The user name.
         name: &'a str [0+],
     }
 }
@@ -24,13 +24,13 @@ message! {
 message! {
     versions 0, flexible 0+;
 
-    /// The users.
+    /// The DescribeUserScramCredentials response body.
     pub struct DescribeUserScramCredentialsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
-        /// Why nothing is described, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
         /// The users.
         results: Array<'a, DescribeUserScramCredentialsResult<'a>> [0+],
@@ -38,21 +38,21 @@ message! {
 
     /// A user.
     pub struct DescribeUserScramCredentialsResult<'a> {
-        /// The user's name.
+        /// The user name.
         user: &'a str [0+],
-        /// Why the user is not described, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
-        /// How the user can log in.
+        /// The user's credentials.
         credential_infos: Array<'a, CredentialInfo> [0+],
     }
 
-    /// A way to log in; nothing of it is secret.
+    /// The non-secret parameters of a credential.
     pub struct CredentialInfo {
         /// The mechanism: 1 for SCRAM-SHA-256, 2 for SCRAM-SHA-512.
         mechanism: i8 [0+],
-        /// How often the password is hashed.
+        /// The iteration count.
         iterations: i32 [0+],
     }
 }

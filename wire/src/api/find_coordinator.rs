@@ -1,19 +1,19 @@
-//! FindCoordinator: which brokers coordinate groups, transactions or share partitions.
+//! FindCoordinator: finds the coordinators of groups, transactions or share partitions.
 //!
-//! - 1: transactions, too; throttle time and errors in words.
-//! - 3: flexible.
-//! - 4: many keys at once (KIP-699).
-//! - 5: TRANSACTION_ABORTABLE may be answered (KIP-890).
-//! - 6: share partitions, too (KIP-932).
+//! - v1: transactions; throttle time and error messages.
+//! - v3: flexible.
+//! - v4: batched keys (KIP-699).
+//! - v5: may return TRANSACTION_ABORTABLE (KIP-890).
+//! - v6: share partitions (KIP-932).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
 
-/// A key type: group ids.
+/// Key type: group ids.
 pub const GROUP_KEY: i8 = 0;
-/// A key type: transactional ids.
+/// Key type: transactional ids.
 pub const TRANSACTION_KEY: i8 = 1;
-/// A key type: share partitions, each `group:topic id:partition` (KIP-932).
+/// Key type: share partitions, each `group:topic id:partition` (KIP-932).
 pub const SHARE_KEY: i8 = 2;
 
 request!(FindCoordinator: FindCoordinatorRequest<'a> => FindCoordinatorResponse<'r>);
@@ -21,11 +21,11 @@ request!(FindCoordinator: FindCoordinatorRequest<'a> => FindCoordinatorResponse<
 message! {
     versions 0-6, flexible 3+;
 
-    /// Whose coordinators to find.
+    /// The FindCoordinator request body.
     pub struct FindCoordinatorRequest<'a> {
         /// The key.
         key: &'a str [0-3],
-        /// What the keys are: a constant of this file.
+        /// One of the `*_KEY` constants.
         key_type: i8 [1+],
         /// The keys.
         coordinator_keys: Array<'a, &'a str> [4+],
@@ -35,19 +35,19 @@ message! {
 message! {
     versions 0-6, flexible 3+;
 
-    /// The coordinators.
+    /// The FindCoordinator response body.
     pub struct FindCoordinatorResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [1+, ignorable],
-        /// Why there is no coordinator, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0-3],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [1-3, nullable 1-3, default Some(""), ignorable],
-        /// The coordinator's broker id; -1 with an error.
+        /// The coordinator's broker id; -1 on error.
         node_id: i32 [0-3],
-        /// Its host name; empty with an error.
+        /// The host name; empty on error.
         host: &'a str [0-3],
-        /// Its port; -1 with an error.
+        /// The port; -1 on error.
         port: i32 [0-3],
         /// A coordinator for every key.
         coordinators: Array<'a, Coordinator<'a>> [4+],
@@ -57,15 +57,15 @@ message! {
     pub struct Coordinator<'a> {
         /// The key.
         key: &'a str [4+],
-        /// The coordinator's broker id; -1 with an error.
+        /// The coordinator's broker id; -1 on error.
         node_id: i32 [4+],
-        /// Its host name; empty with an error.
+        /// The host name; empty on error.
         host: &'a str [4+],
-        /// Its port; -1 with an error.
+        /// The port; -1 on error.
         port: i32 [4+],
-        /// Why there is no coordinator, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [4+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [4+, nullable 4+, ignorable],
     }
 }

@@ -1,8 +1,8 @@
-//! Heartbeat: says that a member is alive, and asks whether its group rebalances.
+//! Heartbeat: keeps a member's session alive and notifies it of rebalances.
 //!
-//! - 1: throttle time.
-//! - 3: static membership (KIP-345).
-//! - 4: flexible.
+//! - v1: throttle time.
+//! - v3: static membership (KIP-345).
+//! - v4: flexible.
 
 use crate::error_code::ErrorCode;
 
@@ -11,15 +11,15 @@ request!(Heartbeat: HeartbeatRequest<'a> => HeartbeatResponse);
 message! {
     versions 0-4, flexible 4+;
 
-    /// Which member is alive.
+    /// The Heartbeat request body.
     pub struct HeartbeatRequest<'a> {
         /// The group.
         group_id: &'a str [0+],
-        /// The generation that the member is in.
+        /// The member's generation id.
         generation_id: i32 [0+],
-        /// The member's id.
+        /// The member id.
         member_id: &'a str [0+],
-        /// The static member's own name, or null (KIP-345).
+        /// The static member's instance id, or null (KIP-345).
         group_instance_id: Option<&'a str> [3+, nullable 3+],
     }
 }
@@ -27,11 +27,11 @@ message! {
 message! {
     versions 0-4, flexible 4+;
 
-    /// Whether the member is still one.
+    /// The Heartbeat response body.
     pub struct HeartbeatResponse {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [1+, ignorable],
-        /// Why it is not, or must join again, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
     }
 }

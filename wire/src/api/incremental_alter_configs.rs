@@ -1,17 +1,17 @@
-//! IncrementalAlterConfigs: changes single settings of topics, brokers and others (KIP-339).
+//! IncrementalAlterConfigs: alters individual configs of a resource (KIP-339).
 //!
-//! - 1: flexible.
+//! - v1: flexible.
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
 
-/// An operation: gives the setting a value.
+/// Sets a config.
 pub const SET_OPERATION: i8 = 0;
-/// An operation: takes the value away, so that the default holds again.
+/// Reverts a config to its default.
 pub const DELETE_OPERATION: i8 = 1;
-/// An operation: adds elements to a setting that is a list.
+/// Adds elements to a list config.
 pub const APPEND_OPERATION: i8 = 2;
-/// An operation: takes elements from a setting that is a list.
+/// Removes elements from a list config.
 pub const SUBTRACT_OPERATION: i8 = 3;
 
 request!(IncrementalAlterConfigs: IncrementalAlterConfigsRequest<'a> => IncrementalAlterConfigsResponse<'r>);
@@ -19,31 +19,31 @@ request!(IncrementalAlterConfigs: IncrementalAlterConfigsRequest<'a> => Incremen
 message! {
     versions 0-1, flexible 1+;
 
-    /// The changes.
+    /// The IncrementalAlterConfigs request body.
     pub struct IncrementalAlterConfigsRequest<'a> {
         /// The resources.
         resources: Array<'a, AlterConfigsResource<'a>> [0+],
-        /// Whether only to check if the settings could be changed.
+        /// Whether to validate the request without applying it.
         validate_only: bool [0+],
     }
 
     /// The changes to a resource.
     pub struct AlterConfigsResource<'a> {
-        /// What it is: a resource type of [`super::describe_configs`].
+        /// A `*_RESOURCE` constant from [`super::describe_configs`].
         resource_type: i8 [0+],
-        /// Its name.
+        /// The name.
         resource_name: &'a str [0+],
-        /// The settings that change.
+        /// The configs that change.
         configs: Array<'a, AlterableConfig<'a>> [0+],
     }
 
-    /// A change to a setting.
+    /// A change to a config.
     pub struct AlterableConfig<'a> {
-        /// The setting's name.
+        /// The config name.
         name: &'a str [0+],
-        /// What to do with it: a constant of this file.
+        /// One of the `*_OPERATION` constants.
         config_operation: i8 [0+],
-        /// The value to do it with, or null.
+        /// The operand, or null.
         value: Option<&'a str> [0+, nullable 0+],
     }
 }
@@ -51,23 +51,23 @@ message! {
 message! {
     versions 0-1, flexible 1+;
 
-    /// What became of the changes.
+    /// The IncrementalAlterConfigs response body.
     pub struct IncrementalAlterConfigsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
         /// The resources.
         responses: Array<'a, AlterConfigsResourceResponse<'a>> [0+],
     }
 
-    /// What became of the changes to a resource.
+    /// The result for one resource.
     pub struct AlterConfigsResourceResponse<'a> {
-        /// Why nothing was changed, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
-        /// What the resource is.
+        /// A `*_RESOURCE` constant from [`super::describe_configs`].
         resource_type: i8 [0+],
-        /// Its name.
+        /// The name.
         resource_name: &'a str [0+],
     }
 }

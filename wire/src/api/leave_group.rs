@@ -1,9 +1,9 @@
-//! LeaveGroup: takes members out of a group.
+//! LeaveGroup: removes members from a group.
 //!
-//! - 1: throttle time.
-//! - 3: several members at once, static ones by their own names (KIP-345).
-//! - 4: flexible.
-//! - 5: why a member leaves (KIP-800).
+//! - v1: throttle time.
+//! - v3: batched members and group instance ids (KIP-345).
+//! - v4: flexible.
+//! - v5: leave reason (KIP-800).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -13,7 +13,7 @@ request!(LeaveGroup: LeaveGroupRequest<'a> => LeaveGroupResponse<'r>);
 message! {
     versions 0-5, flexible 4+;
 
-    /// Who leaves.
+    /// The LeaveGroup request body.
     pub struct LeaveGroupRequest<'a> {
         /// The group.
         group_id: &'a str [0+],
@@ -25,11 +25,11 @@ message! {
 
     /// A member that leaves.
     pub struct MemberIdentity<'a> {
-        /// Its id; may be empty where it has a name.
+        /// The member id; may be empty for a static member.
         member_id: &'a str [3+],
-        /// The static member's own name, or null.
+        /// The static member's instance id, or null (KIP-345).
         group_instance_id: Option<&'a str> [3+, nullable 3+],
-        /// Why it leaves, or null.
+        /// A free-form reason, or null.
         reason: Option<&'a str> [5+, nullable 5+, ignorable],
     }
 }
@@ -37,23 +37,23 @@ message! {
 message! {
     versions 0-5, flexible 4+;
 
-    /// What became of the members.
+    /// The LeaveGroup response body.
     pub struct LeaveGroupResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [1+, ignorable],
-        /// Why nobody left, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
         /// The members.
         members: Array<'a, MemberResponse<'a>> [3+],
     }
 
-    /// What became of one member.
+    /// The result for one member.
     pub struct MemberResponse<'a> {
-        /// Its id.
+        /// The id.
         member_id: &'a str [3+],
-        /// The static member's own name, or null.
+        /// The static member's instance id, or null (KIP-345).
         group_instance_id: Option<&'a str> [3+, nullable 3+],
-        /// Why it did not leave, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [3+],
     }
 }

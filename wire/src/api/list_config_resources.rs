@@ -1,6 +1,6 @@
-//! ListConfigResources: the resources that have settings (KIP-1142). Version 0 was ListClientMetricsResources (KIP-714).
+//! ListConfigResources: the resources that have configs (KIP-1142). Version 0 was ListClientMetricsResources (KIP-714).
 //!
-//! - 1: kinds of resources.
+//! - v1: resource types.
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -10,9 +10,9 @@ request!(ListConfigResources: ListConfigResourcesRequest<'a> => ListConfigResour
 message! {
     versions 0-1, flexible 0+;
 
-    /// Which resources to list.
+    /// The ListConfigResources request body.
     pub struct ListConfigResourcesRequest<'a> {
-        /// The kinds of resources; empty for every kind.
+        /// The resource types, or empty for all.
         resource_types: Array<'a, i8> [1+],
     }
 }
@@ -20,11 +20,11 @@ message! {
 message! {
     versions 0-1, flexible 0+;
 
-    /// The resources.
+    /// The ListConfigResources response body.
     pub struct ListConfigResourcesResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
-        /// Why nothing is listed, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
         /// The resources.
         config_resources: Array<'a, ConfigResource<'a>> [0+],
@@ -32,9 +32,9 @@ message! {
 
     /// A resource.
     pub struct ConfigResource<'a> {
-        /// Its name.
+        /// The name.
         resource_name: &'a str [0+],
-        /// Its kind.
+        /// The resource type, as a Kafka type code.
         resource_type: i8 [1+, default 16, ignorable],
     }
 }

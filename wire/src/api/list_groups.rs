@@ -1,9 +1,9 @@
-//! ListGroups: names the groups that a broker coordinates.
+//! ListGroups: lists the groups that a broker coordinates.
 //!
-//! - 1: throttle time.
-//! - 3: flexible.
-//! - 4: states, and a filter by them (KIP-518).
-//! - 5: types, and a filter by them (KIP-848).
+//! - v1: throttle time.
+//! - v3: flexible.
+//! - v4: group states and state filter (KIP-518).
+//! - v5: group types and type filter (KIP-848).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -13,7 +13,7 @@ request!(ListGroups: ListGroupsRequest<'a> => ListGroupsResponse<'r>);
 message! {
     versions 0-5, flexible 3+;
 
-    /// Which groups to name.
+    /// The ListGroups request body.
     pub struct ListGroupsRequest<'a> {
         /// Only groups in these states; empty for all.
         states_filter: Array<'a, &'a str> [4+],
@@ -25,11 +25,11 @@ message! {
 message! {
     versions 0-5, flexible 3+;
 
-    /// The groups.
+    /// The ListGroups response body.
     pub struct ListGroupsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [1+, ignorable],
-        /// Why no group is named, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
         /// The groups.
         groups: Array<'a, ListedGroup<'a>> [0+],
@@ -39,11 +39,11 @@ message! {
     pub struct ListedGroup<'a> {
         /// The group.
         group_id: &'a str [0+],
-        /// What kind of members it has, `consumer` for consumers; empty if it never had any.
+        /// The protocol type, such as `consumer`; empty if the group never had members.
         protocol_type: &'a str [0+],
-        /// Its state in Kafka's words, `Stable` for one.
+        /// The group state, such as `Stable`.
         group_state: &'a str [4+, ignorable],
-        /// Its type in Kafka's words, `classic` for one.
+        /// The group type, such as `classic`.
         group_type: &'a str [5+, ignorable],
     }
 }

@@ -1,4 +1,4 @@
-//! ListPartitionReassignments: the partitions that are being moved to other replicas (KIP-455).
+//! ListPartitionReassignments: lists ongoing partition reassignments (KIP-455).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -8,17 +8,17 @@ request!(ListPartitionReassignments: ListPartitionReassignmentsRequest<'a> => Li
 message! {
     versions 0, flexible 0+;
 
-    /// Which moves to list.
+    /// The ListPartitionReassignments request body.
     pub struct ListPartitionReassignmentsRequest<'a> {
-        /// How long that may take, in milliseconds.
+        /// The request timeout in milliseconds.
         timeout_ms: i32 [0+],
-        /// The topics; null for all of them.
+        /// The topics; null for all.
         topics: Option<Array<'a, ListPartitionReassignmentsTopics<'a>>> [0+, nullable 0+],
     }
 
     /// Partitions of one topic.
     pub struct ListPartitionReassignmentsTopics<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0+],
         /// The partitions.
         partition_indexes: Array<'a, i32> [0+],
@@ -28,35 +28,35 @@ message! {
 message! {
     versions 0, flexible 0+;
 
-    /// The moves that are under way.
+    /// The ListPartitionReassignments response body.
     pub struct ListPartitionReassignmentsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
-        /// Why nothing is listed, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
         /// The topics.
         topics: Array<'a, OngoingTopicReassignment<'a>> [0+],
     }
 
-    /// The moves of one topic.
+    /// The ongoing reassignments of one topic.
     pub struct OngoingTopicReassignment<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, OngoingPartitionReassignment<'a>> [0+],
     }
 
-    /// A move.
+    /// An ongoing reassignment.
     pub struct OngoingPartitionReassignment<'a> {
         /// The partition.
         partition_index: i32 [0+],
-        /// The brokers that have it now.
+        /// The current replicas.
         replicas: Array<'a, i32> [0+],
-        /// The brokers that are to have it and do not yet.
+        /// The replicas being added.
         adding_replicas: Array<'a, i32> [0+],
-        /// The brokers that have it and are not to any more.
+        /// The replicas being removed.
         removing_replicas: Array<'a, i32> [0+],
     }
 }

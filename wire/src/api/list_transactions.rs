@@ -1,7 +1,7 @@
 //! ListTransactions: the transactional producers that a broker coordinates (KIP-664).
 //!
-//! - 1: by how long they have been open (KIP-994).
-//! - 2: by a pattern of the transactional id (KIP-1152).
+//! - v1: duration filter (KIP-994).
+//! - v2: transactional id pattern filter (KIP-1152).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -11,7 +11,7 @@ request!(ListTransactions: ListTransactionsRequest<'a> => ListTransactionsRespon
 message! {
     versions 0-2, flexible 0+;
 
-    /// Which transactional ids to list.
+    /// The ListTransactions request body.
     pub struct ListTransactionsRequest<'a> {
         /// The states to list; all if it is empty.
         state_filters: Array<'a, &'a str> [0+],
@@ -27,13 +27,13 @@ message! {
 message! {
     versions 0-2, flexible 0+;
 
-    /// The transactional ids.
+    /// The ListTransactions response body.
     pub struct ListTransactionsResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
-        /// Why nothing is listed, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The states of the request that do not exist.
+        /// The state filters that were not recognized.
         unknown_state_filters: Array<'a, &'a str> [0+],
         /// The transactional ids.
         transaction_states: Array<'a, TransactionState<'a>> [0+],
@@ -43,7 +43,7 @@ message! {
     pub struct TransactionState<'a> {
         /// The transactional id.
         transactional_id: &'a str [0+],
-        /// The producer's id.
+        /// The producer id.
         producer_id: i64 [0+],
         /// The state's name.
         transaction_state: &'a str [0+],

@@ -1,4 +1,4 @@
-//! One file per API: the schema of its request and of its response.
+//! Request and response schemas, one module per API.
 //!
 //! Field and struct names are Kafka's. `wire/README.md` says how to add one.
 
@@ -60,7 +60,7 @@ macro_rules! api_table {
             /// Appends record batches to partitions.
             Produce = 0, versions 3-13, advertised from 0, flexible 9+;
                 produce ProduceRequest ProduceResponse;
-            /// Reads record batches of partitions, waiting for them if wanted.
+            /// Reads record batches from partitions.
             Fetch = 1, versions 4-18, advertised from 4, flexible 12+;
                 fetch FetchRequest FetchResponse;
             /// Finds offsets by timestamp.
@@ -69,34 +69,34 @@ macro_rules! api_table {
             /// Describes brokers, topics and partitions.
             Metadata = 3, versions 0-13, advertised from 0, flexible 9+;
                 metadata MetadataRequest MetadataResponse;
-            /// Keeps how far a group has read.
+            /// Commits a group's offsets.
             OffsetCommit = 8, versions 2-10, advertised from 2, flexible 8+;
                 offset_commit OffsetCommitRequest OffsetCommitResponse;
-            /// Tells how far groups have read.
+            /// Fetches committed offsets.
             OffsetFetch = 9, versions 1-10, advertised from 1, flexible 6+;
                 offset_fetch OffsetFetchRequest OffsetFetchResponse;
             /// Finds the brokers that coordinate groups, transactions or share partitions.
             FindCoordinator = 10, versions 0-6, advertised from 0, flexible 3+;
                 find_coordinator FindCoordinatorRequest FindCoordinatorResponse;
-            /// Makes a client a member of a group.
+            /// Joins a group.
             JoinGroup = 11, versions 0-9, advertised from 0, flexible 6+;
                 join_group JoinGroupRequest JoinGroupResponse;
-            /// Says that a member of a group is alive.
+            /// Keeps a group member's session alive.
             Heartbeat = 12, versions 0-4, advertised from 0, flexible 4+;
                 heartbeat HeartbeatRequest HeartbeatResponse;
-            /// Takes members out of a group.
+            /// Removes members from a group.
             LeaveGroup = 13, versions 0-5, advertised from 0, flexible 4+;
                 leave_group LeaveGroupRequest LeaveGroupResponse;
-            /// Brings a group's members their parts of the assignment.
+            /// Distributes the leader's assignment to group members.
             SyncGroup = 14, versions 0-5, advertised from 0, flexible 4+;
                 sync_group SyncGroupRequest SyncGroupResponse;
             /// Describes groups and their members.
             DescribeGroups = 15, versions 0-6, advertised from 0, flexible 5+;
                 describe_groups DescribeGroupsRequest DescribeGroupsResponse;
-            /// Names the groups that a broker coordinates.
+            /// Lists the groups that a broker coordinates.
             ListGroups = 16, versions 0-5, advertised from 0, flexible 3+;
                 list_groups ListGroupsRequest ListGroupsResponse;
-            /// Says which APIs and versions the broker has; the first request of a connection.
+            /// Lists the supported APIs and versions.
             ApiVersions = 18, versions 0-5, advertised from 0, flexible 3+;
                 api_versions ApiVersionsRequest ApiVersionsResponse;
             /// Creates topics.
@@ -105,28 +105,28 @@ macro_rules! api_table {
             /// Deletes topics.
             DeleteTopics = 20, versions 1-6, advertised from 1, flexible 4+;
                 delete_topics DeleteTopicsRequest DeleteTopicsResponse;
-            /// Moves log start offsets up.
+            /// Advances log start offsets.
             DeleteRecords = 21, versions 0-2, advertised from 0, flexible 2+;
                 delete_records DeleteRecordsRequest DeleteRecordsResponse;
             /// Gives a producer its id and epoch. Version 6 (KIP-939) is not stable in Kafka 4.4 and not advertised there.
             InitProducerId = 22, versions 0-5, advertised from 0, flexible 2+;
                 init_producer_id InitProducerIdRequest InitProducerIdResponse;
-            /// Finds the ends of leader epochs.
+            /// Finds the end offsets of leader epochs.
             OffsetForLeaderEpoch = 23, versions 2-4, advertised from 2, flexible 4+;
                 offset_for_leader_epoch OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse;
-            /// Describes the rules that say who may do what.
+            /// Describes ACLs.
             DescribeAcls = 29, versions 1-3, advertised from 1, flexible 2+;
                 describe_acls DescribeAclsRequest DescribeAclsResponse;
-            /// Adds such rules.
+            /// Creates ACLs.
             CreateAcls = 30, versions 1-3, advertised from 1, flexible 2+;
                 create_acls CreateAclsRequest CreateAclsResponse;
-            /// Removes such rules.
+            /// Deletes ACLs.
             DeleteAcls = 31, versions 1-3, advertised from 1, flexible 2+;
                 delete_acls DeleteAclsRequest DeleteAclsResponse;
-            /// Describes settings and where they come from.
+            /// Describes configs and their sources.
             DescribeConfigs = 32, versions 1-4, advertised from 1, flexible 4+;
                 describe_configs DescribeConfigsRequest DescribeConfigsResponse;
-            /// Replaces all settings of a resource.
+            /// Replaces all configs of a resource.
             AlterConfigs = 33, versions 0-2, advertised from 0, flexible 2+;
                 alter_configs AlterConfigsRequest AlterConfigsResponse;
             /// Moves replicas between the log directories of a broker.
@@ -135,7 +135,7 @@ macro_rules! api_table {
             /// Describes log directories and the replicas in them.
             DescribeLogDirs = 35, versions 1-5, advertised from 1, flexible 2+;
                 describe_log_dirs DescribeLogDirsRequest DescribeLogDirsResponse;
-            /// Gives topics more partitions.
+            /// Adds partitions to topics.
             CreatePartitions = 37, versions 0-3, advertised from 0, flexible 2+;
                 create_partitions CreatePartitionsRequest CreatePartitionsResponse;
             /// Deletes groups without members.
@@ -144,16 +144,16 @@ macro_rules! api_table {
             /// Elects leaders of partitions.
             ElectLeaders = 43, versions 0-2, advertised from 0, flexible 2+;
                 elect_leaders ElectLeadersRequest ElectLeadersResponse;
-            /// Changes single settings.
+            /// Alters individual configs.
             IncrementalAlterConfigs = 44, versions 0-1, advertised from 0, flexible 1+;
                 incremental_alter_configs IncrementalAlterConfigsRequest IncrementalAlterConfigsResponse;
-            /// Moves partitions to other replicas.
+            /// Starts or cancels partition reassignments.
             AlterPartitionReassignments = 45, versions 0-1, advertised from 0, flexible 0+;
                 alter_partition_reassignments AlterPartitionReassignmentsRequest AlterPartitionReassignmentsResponse;
-            /// Lists the partitions that are being moved.
+            /// Lists ongoing partition reassignments.
             ListPartitionReassignments = 46, versions 0-0, advertised from 0, flexible 0+;
                 list_partition_reassignments ListPartitionReassignmentsRequest ListPartitionReassignmentsResponse;
-            /// Forgets how far a group has read.
+            /// Deletes committed offsets.
             OffsetDelete = 47, versions 0-0, advertised from 0, flexible none;
                 offset_delete OffsetDeleteRequest OffsetDeleteResponse;
             /// Describes the quotas of clients.
@@ -162,10 +162,10 @@ macro_rules! api_table {
             /// Changes the quotas of clients.
             AlterClientQuotas = 49, versions 0-1, advertised from 0, flexible 1+;
                 alter_client_quotas AlterClientQuotasRequest AlterClientQuotasResponse;
-            /// Describes which users can log in with SCRAM.
+            /// Describes SCRAM credentials.
             DescribeUserScramCredentials = 50, versions 0-0, advertised from 0, flexible 0+;
                 describe_user_scram_credentials DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse;
-            /// Describes the quorum that keeps the metadata.
+            /// Describes the metadata quorum.
             DescribeQuorum = 55, versions 0-2, advertised from 0, flexible 0+;
                 describe_quorum DescribeQuorumRequest DescribeQuorumResponse;
             /// Changes the levels of features.
@@ -174,22 +174,22 @@ macro_rules! api_table {
             /// Describes the cluster.
             DescribeCluster = 60, versions 0-2, advertised from 0, flexible 0+;
                 describe_cluster DescribeClusterRequest DescribeClusterResponse;
-            /// Describes the producers that partitions remember.
+            /// Describes the active producers of partitions.
             DescribeProducers = 61, versions 0-0, advertised from 0, flexible 0+;
                 describe_producers DescribeProducersRequest DescribeProducersResponse;
-            /// Takes a broker out of the metadata.
+            /// Removes a broker's registration.
             UnregisterBroker = 64, versions 0-0, advertised from 0, flexible 0+;
                 unregister_broker UnregisterBrokerRequest UnregisterBrokerResponse;
             /// Lists transactional producers.
             ListTransactions = 66, versions 0-2, advertised from 0, flexible 0+;
                 list_transactions ListTransactionsRequest ListTransactionsResponse;
-            /// Says which metrics a client is to push.
+            /// Returns a client's metrics subscription.
             GetTelemetrySubscriptions = 71, versions 0-0, advertised from 0, flexible 0+;
                 get_telemetry_subscriptions GetTelemetrySubscriptionsRequest GetTelemetrySubscriptionsResponse;
-            /// Takes metrics of a client.
+            /// Pushes client metrics.
             PushTelemetry = 72, versions 0-0, advertised from 0, flexible 0+;
                 push_telemetry PushTelemetryRequest PushTelemetryResponse;
-            /// Lists the resources that have settings.
+            /// Lists config resources.
             ListConfigResources = 74, versions 0-1, advertised from 0, flexible 0+;
                 list_config_resources ListConfigResourcesRequest ListConfigResourcesResponse;
             /// Describes topics and partitions, a page at a time.

@@ -1,12 +1,12 @@
-//! OffsetCommit: keeps how far a group has read.
+//! OffsetCommit: commits a group's offsets.
 //!
-//! - 3: throttle time.
-//! - 5: no retention time; how long offsets are kept is the broker's setting.
-//! - 6: leader epochs (KIP-320).
-//! - 7: static membership (KIP-345).
-//! - 8: flexible.
-//! - 9: the consumer protocol, too (KIP-848); GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH may be answered.
-//! - 10: topic ids instead of names (KIP-848).
+//! - v3: throttle time.
+//! - v5: retention time removed.
+//! - v6: leader epochs (KIP-320).
+//! - v7: static membership (KIP-345).
+//! - v8: flexible.
+//! - v9: the consumer protocol (KIP-848); may return GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH.
+//! - v10: topic ids instead of names (KIP-848).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -17,17 +17,17 @@ request!(OffsetCommit: OffsetCommitRequest<'a> => OffsetCommitResponse<'r>);
 message! {
     versions 2-10, flexible 8+;
 
-    /// Offsets to keep.
+    /// The OffsetCommit request body.
     pub struct OffsetCommitRequest<'a> {
         /// The group.
         group_id: &'a str [0+],
-        /// The generation that the member is in, or its epoch; -1 from clients that are no members.
+        /// The generation id or member epoch; -1 for a non-member.
         generation_id_or_member_epoch: i32 [1+, default -1, ignorable],
         /// The member, or empty.
         member_id: &'a str [1+, ignorable],
-        /// The static member's own name, or null (KIP-345).
+        /// The static member's instance id, or null (KIP-345).
         group_instance_id: Option<&'a str> [7+, nullable 7+],
-        /// How long to keep the offsets, in milliseconds; -1 to leave it to the broker.
+        /// The offset retention time in milliseconds, or -1 for the broker's default.
         retention_time_ms: i64 [2-4, default -1, ignorable],
         /// The topics.
         topics: Array<'a, OffsetCommitRequestTopic<'a>> [0+],
@@ -35,9 +35,9 @@ message! {
 
     /// Offsets in one topic.
     pub struct OffsetCommitRequestTopic<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0-9, ignorable],
-        /// The topic's id.
+        /// The topic id.
         topic_id: TopicId [10+, ignorable],
         /// The partitions.
         partitions: Array<'a, OffsetCommitRequestPartition<'a>> [0+],
@@ -51,7 +51,7 @@ message! {
         committed_offset: i64 [0+],
         /// The leader epoch of the last record read, or -1.
         committed_leader_epoch: i32 [6+, default -1, ignorable],
-        /// What the client wants kept with the offset, or null.
+        /// Client-supplied metadata, or null.
         committed_metadata: Option<&'a str> [0+, nullable 0+],
     }
 }
@@ -59,29 +59,29 @@ message! {
 message! {
     versions 2-10, flexible 8+;
 
-    /// What became of the offsets.
+    /// The OffsetCommit response body.
     pub struct OffsetCommitResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [3+, ignorable],
         /// The topics.
         topics: Array<'a, OffsetCommitResponseTopic<'a>> [0+],
     }
 
-    /// What became of the offsets in one topic.
+    /// The result for one topic.
     pub struct OffsetCommitResponseTopic<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0-9, ignorable],
-        /// The topic's id.
+        /// The topic id.
         topic_id: TopicId [10+, ignorable],
         /// The partitions.
         partitions: Array<'a, OffsetCommitResponsePartition> [0+],
     }
 
-    /// What became of the offset in one partition.
+    /// The result for one partition.
     pub struct OffsetCommitResponsePartition {
         /// The partition.
         partition_index: i32 [0+],
-        /// Why the offset was not kept, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
     }
 }

@@ -1,4 +1,4 @@
-//! OffsetDelete: forgets how far a group has read in partitions that none of its members subscribes to (KIP-496).
+//! OffsetDelete: deletes committed offsets of topics that the group does not subscribe to (KIP-496).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -8,7 +8,7 @@ request!(OffsetDelete: OffsetDeleteRequest<'a> => OffsetDeleteResponse<'r>);
 message! {
     versions 0-0, flexible none;
 
-    /// Offsets to forget.
+    /// The OffsetDelete request body.
     pub struct OffsetDeleteRequest<'a> {
         /// The group.
         group_id: &'a str [0+],
@@ -18,7 +18,7 @@ message! {
 
     /// Partitions of one topic.
     pub struct OffsetDeleteRequestTopic<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, OffsetDeleteRequestPartition> [0+],
@@ -34,29 +34,29 @@ message! {
 message! {
     versions 0-0, flexible none;
 
-    /// What became of the offsets.
+    /// The OffsetDelete response body.
     pub struct OffsetDeleteResponse<'a> {
-        /// Why nothing was forgotten, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+, ignorable],
         /// The topics.
         topics: Array<'a, OffsetDeleteResponseTopic<'a>> [0+],
     }
 
-    /// What became of the offsets in one topic.
+    /// The result for one topic.
     pub struct OffsetDeleteResponseTopic<'a> {
-        /// The topic's name.
+        /// The topic name.
         name: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, OffsetDeleteResponsePartition> [0+],
     }
 
-    /// What became of the offset in one partition.
+    /// The result for one partition.
     pub struct OffsetDeleteResponsePartition {
         /// The partition.
         partition_index: i32 [0+],
-        /// Why the offset was not forgotten, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
     }
 }

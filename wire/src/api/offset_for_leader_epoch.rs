@@ -1,16 +1,16 @@
-//! OffsetForLeaderEpoch: where a leader epoch ends in the leader's log, for readers that look for the point up to which
-//! theirs agrees with it.
+//! OffsetForLeaderEpoch: returns the end offset of a leader epoch, so that followers and consumers can detect log
+//! divergence.
 //!
-//! - 2: the leader epoch the reader believes in (KIP-320); throttle time.
-//! - 3: who reads (KIP-392).
-//! - 4: flexible.
+//! - v2: current leader epoch (KIP-320); throttle time.
+//! - v3: replica id (KIP-392).
+//! - v4: flexible.
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
 
-/// In place of a leader epoch: there is none.
+/// Sentinel for an undefined leader epoch.
 pub const LEADER_EPOCH_UNDEFINED: i32 = -1;
-/// In place of the end of a leader epoch: there is none.
+/// Sentinel for an undefined end offset.
 pub const END_OFFSET_UNDEFINED: i64 = -1;
 
 request!(OffsetForLeaderEpoch: OffsetForLeaderEpochRequest<'a> => OffsetForLeaderEpochResponse<'r>);
@@ -18,7 +18,7 @@ request!(OffsetForLeaderEpoch: OffsetForLeaderEpochRequest<'a> => OffsetForLeade
 message! {
     versions 2-4, flexible 4+;
 
-    /// Which leader epochs to look up.
+    /// The OffsetForLeaderEpoch request body.
     pub struct OffsetForLeaderEpochRequest<'a> {
         /// The follower's broker id; -1 for a consumer, -2 for a reader that may see beyond the high watermark.
         replica_id: i32 [3+, default -2, ignorable],
@@ -28,7 +28,7 @@ message! {
 
     /// Leader epochs to look up in one topic.
     pub struct OffsetForLeaderTopic<'a> {
-        /// The topic's name.
+        /// The topic name.
         topic: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, OffsetForLeaderPartition> [0+],
@@ -38,8 +38,8 @@ message! {
     pub struct OffsetForLeaderPartition {
         /// The partition.
         partition: i32 [0+],
-        /// The leader epoch the reader believes in, or -1. FENCED_LEADER_EPOCH if the leader's is higher,
-        /// UNKNOWN_LEADER_EPOCH if it is lower.
+        /// The current leader epoch known to the client, or -1. Yields FENCED_LEADER_EPOCH if it is older than the
+        /// leader's and UNKNOWN_LEADER_EPOCH if it is newer.
         current_leader_epoch: i32 [2+, default -1, ignorable],
         /// The leader epoch to look up.
         leader_epoch: i32 [0+],
@@ -49,9 +49,9 @@ message! {
 message! {
     versions 2-4, flexible 4+;
 
-    /// The ends of the leader epochs.
+    /// The OffsetForLeaderEpoch response body.
     pub struct OffsetForLeaderEpochResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [2+, ignorable],
         /// The topics.
         topics: Array<'a, OffsetForLeaderTopicResult<'a>> [0+],
@@ -59,7 +59,7 @@ message! {
 
     /// The ends of leader epochs in one topic.
     pub struct OffsetForLeaderTopicResult<'a> {
-        /// The topic's name.
+        /// The topic name.
         topic: &'a str [0+],
         /// The partitions.
         partitions: Array<'a, EpochEndOffset> [0+],
@@ -67,13 +67,14 @@ message! {
 
     /// The end of a leader epoch.
     pub struct EpochEndOffset {
-        /// Why there is no offset, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
         /// The partition.
         partition: i32 [0+],
-        /// The leader epoch asked for, or the highest one below it that has records; otherwise [`LEADER_EPOCH_UNDEFINED`].
+        /// The leader epoch asked for, or the highest one below it that has records; otherwise
+        /// [`LEADER_EPOCH_UNDEFINED`].
         leader_epoch: i32 [1+, default -1, ignorable],
-        /// The offset behind its last record, or [`END_OFFSET_UNDEFINED`].
+        /// The epoch's exclusive end offset, or [`END_OFFSET_UNDEFINED`].
         end_offset: i64 [0+, default -1],
     }
 }

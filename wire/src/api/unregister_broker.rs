@@ -1,4 +1,4 @@
-//! UnregisterBroker: takes a broker that is gone out of the cluster's metadata (KIP-631).
+//! UnregisterBroker: removes a broker's registration (KIP-631).
 
 use crate::error_code::ErrorCode;
 
@@ -7,7 +7,7 @@ request!(UnregisterBroker: UnregisterBrokerRequest => UnregisterBrokerResponse<'
 message! {
     versions 0, flexible 0+;
 
-    /// The broker to take out.
+    /// The UnregisterBroker request body.
     pub struct UnregisterBrokerRequest {
         /// The broker.
         broker_id: i32 [0+],
@@ -17,13 +17,13 @@ message! {
 message! {
     versions 0, flexible 0+;
 
-    /// What became of it.
+    /// The UnregisterBroker response body.
     pub struct UnregisterBrokerResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
-        /// Why it is still there, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
     }
 }

@@ -1,16 +1,16 @@
 //! UpdateFeatures: changes the finalized levels of features (KIP-584).
 //!
-//! - 1: kinds of change, and checks alone (KIP-778).
-//! - 2: no results of single features any more (KIP-1022).
+//! - v1: upgrade types and `validate_only` (KIP-778).
+//! - v2: per-feature results removed (KIP-1022).
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
 
-/// The level may only rise.
+/// Allows only upgrades.
 pub const UPGRADE: i8 = 1;
-/// The level may fall where nothing is lost by it.
+/// Allows lossless downgrades.
 pub const SAFE_DOWNGRADE: i8 = 2;
-/// The level may fall, whatever is lost by it.
+/// Allows downgrades that may lose metadata.
 pub const UNSAFE_DOWNGRADE: i8 = 3;
 
 request!(UpdateFeatures: UpdateFeaturesRequest<'a> => UpdateFeaturesResponse<'r>);
@@ -18,23 +18,23 @@ request!(UpdateFeatures: UpdateFeaturesRequest<'a> => UpdateFeaturesResponse<'r>
 message! {
     versions 0-2, flexible 0+;
 
-    /// Levels to change.
+    /// The UpdateFeatures request body.
     pub struct UpdateFeaturesRequest<'a> {
-        /// How long that may take, in milliseconds.
+        /// The request timeout in milliseconds.
         timeout_ms: i32 [0+],
         /// The features.
         feature_updates: Array<'a, FeatureUpdateKey<'a>> [0+],
-        /// Whether the change is only checked.
+        /// Whether to validate the request without applying it.
         validate_only: bool [1+],
     }
 
     /// A feature and its new level.
     pub struct FeatureUpdateKey<'a> {
-        /// The feature's name.
+        /// The feature name.
         feature: &'a str [0+],
-        /// The new level; below 1 the feature is given up.
+        /// The new level. A value below 1 disables the feature.
         max_version_level: i16 [0+],
-        /// Whether the level may fall.
+        /// Whether a downgrade is allowed.
         allow_downgrade: bool [0],
         /// [`UPGRADE`], [`SAFE_DOWNGRADE`] or [`UNSAFE_DOWNGRADE`].
         upgrade_type: i8 [1+, default 1],
@@ -44,25 +44,25 @@ message! {
 message! {
     versions 0-2, flexible 0+;
 
-    /// What became of it.
+    /// The UpdateFeatures response body.
     pub struct UpdateFeaturesResponse<'a> {
-        /// How long the client was or should be held back because of a quota, in milliseconds.
+        /// The quota throttle time in milliseconds.
         throttle_time_ms: i32 [0+],
-        /// Why nothing was changed, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
         /// The features.
         results: Array<'a, UpdatableFeatureResult<'a>> [0-1, ignorable],
     }
 
-    /// What became of a feature.
+    /// The result for one feature.
     pub struct UpdatableFeatureResult<'a> {
-        /// The feature's name.
+        /// The feature name.
         feature: &'a str [0+],
-        /// Why it was not changed, or none.
+        /// The error code, or `NONE`.
         error_code: ErrorCode [0+],
-        /// The same in words, or null.
+        /// The error message, or null.
         error_message: Option<&'a str> [0+, nullable 0+],
     }
 }

@@ -1,8 +1,8 @@
-//! LZ4 in its frame format, one frame, as Kafka's clients write it: complete, nothing behind it, and no block that refers to
-//! the one before, which Java's consumers do not read.
+//! LZ4 framing. Accepts exactly one complete frame of independent blocks, because Java consumers do not support linked
+//! blocks.
 //!
-//! Only the blocks are left to the codec. Its own frame reader takes an early end for the end and more than one kind of frame, and
-//! it clears room for the largest block that a frame may have: for most batches many times what they hold.
+//! Only block decoding uses `lz4_flex`. Its frame reader accepts truncated input and other frame types, and zeroes a
+//! maximum-size block buffer, which is far larger than a typical batch.
 
 use alloc::vec::Vec;
 use core::hash::Hasher;
@@ -18,23 +18,23 @@ const FLAG_INDEPENDENT_BLOCKS: u8 = 0b0010_0000;
 const FLAG_BLOCK_CHECKSUM: u8 = 0b0001_0000;
 const FLAG_CONTENT_SIZE: u8 = 0b0000_1000;
 const FLAG_CONTENT_CHECKSUM: u8 = 0b0000_0100;
-/// A reserved bit, and a dictionary that nobody here has.
+/// The reserved bit and the dictionary id flag.
 const FLAGS_REFUSED: u8 = 0b0000_0011;
-/// The bits of the second byte that tell the length of blocks; no other is used.
+/// The block size bits of the BD byte. The others are reserved.
 const BLOCK_SIZE: u8 = 0b0111_0000;
-/// The bit of a block's length that says that the block is not compressed.
+/// Set in a block's length if the block is stored uncompressed.
 const BLOCK_IS_PLAIN: u32 = 1 << 31;
-/// What a block is first thought to unfold to, and by how much the room grows where that was too little.
+/// The assumed compression ratio, and the growth factor of the block buffer.
 const EXPANSION: usize = 4;
 
 pub(super) struct Decoder<'a> {
     flags: u8,
     block_len_max: usize,
-    /// What the header says of it, if it does.
+    /// The content size from the header, if present.
     content_len: Option<u64>,
-    /// The blocks that were not read yet, and what follows them.
+    /// The unread input.
     rest: &'a [u8],
-    /// The current block, decompressed: so many bytes of this, of which so many were read.
+    /// The current decompressed block. `read..len` is unread.
     block: Vec<u8>,
     len: usize,
     read: usize,
@@ -44,7 +44,7 @@ pub(super) struct Decoder<'a> {
 }
 
 impl<'a> Decoder<'a> {
-    /// `None` where `input` does not begin with a frame's header.
+    /// Parses the frame header. Returns `None` if it is invalid or unsupported.
     pub(super) fn new(input: &'a [u8]) -> Option<Self> {
         let mut rest = input;
         if take_u32(&mut rest)? != MAGIC {
@@ -82,7 +82,7 @@ impl<'a> Decoder<'a> {
         })
     }
 
-    /// Writes the next bytes into `out`; 0 at the end. `None` where the frame is corrupt, or not all there is.
+    /// Returns the number of bytes read, 0 at the end, or `None` if the input is invalid.
     pub(super) fn read(&mut self, out: &mut [u8]) -> Option<usize> {
         while self.read == self.len {
             if self.ended {
@@ -125,7 +125,7 @@ impl<'a> Decoder<'a> {
         Some(())
     }
 
-    /// Decompresses a block and returns its length, which stands nowhere: there is more room for it until it fits.
+    /// Decompresses a block and returns its length. The length is not stored, so the buffer grows until the block fits.
     fn decompress(&mut self, stored: &[u8]) -> Option<usize> {
         self.make_room(stored.len().saturating_mul(EXPANSION).min(self.block_len_max));
         loop {
@@ -145,7 +145,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Whether the frame ends as it says, and the input with it.
+    /// Verifies the content size and checksum, and that no input remains.
     fn check_end(&mut self) -> bool {
         let is_whole = self.content_len.is_none_or(|len| len == self.produced);
         let is_sound =
@@ -166,7 +166,7 @@ fn take_u32(rest: &mut &[u8]) -> Option<u32> {
     Some(u32::from_le_bytes(*bytes))
 }
 
-/// Writes one frame of independent blocks of up to 64 KiB, as Java's client does, behind `out`.
+/// Creates an encoder that appends one frame of independent 64 KiB blocks to `out`, like the Java client.
 pub(super) fn encoder(out: Vec<u8>) -> FrameEncoder<Vec<u8>> {
     let info = FrameInfo::new().block_mode(BlockMode::Independent).block_size(BlockSize::Max64KB);
     FrameEncoder::with_frame_info(info, out)

@@ -1,5 +1,5 @@
-//! Snappy in both framings that Kafka's clients write: one raw block (librdkafka), or the stream of snappy-java, a header
-//! of 16 bytes and then blocks, each behind its length in 4 bytes.
+//! Snappy framing: either a single raw block (librdkafka) or a snappy-java stream, which is a 16-byte header followed
+//! by length-prefixed blocks.
 
 use alloc::boxed::Box;
 use alloc::vec;
@@ -9,11 +9,11 @@ use snap::raw;
 
 /// The header of the stream: magic, version 1, compatible with version 1.
 const STREAM_HEADER: [u8; 16] = *b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
-/// The part of the header that tells a stream from a raw block.
+/// The length of the magic that distinguishes a stream from a raw block.
 const STREAM_MAGIC_LEN: usize = 8;
-/// How much goes into a block that we write, as in snappy-java.
+/// The uncompressed block size when encoding, as in snappy-java.
 const BLOCK_LEN: usize = 32 * 1024;
-/// The furthest that a byte can unfold: three bytes copy up to 64.
+/// The format's maximum compression ratio: a 3-byte copy yields up to 64 bytes.
 const EXPANSION_MAX: usize = 22;
 
 pub(super) enum Refusal {
@@ -24,13 +24,13 @@ pub(super) enum Refusal {
 pub(super) struct Decoder<'a> {
     rest: &'a [u8],
     is_stream: bool,
-    /// The current block, decompressed, and how far it was read.
+    /// The current decompressed block. `read..` is unread.
     block: Vec<u8>,
     read: usize,
 }
 
 impl<'a> Decoder<'a> {
-    /// `None` where the stream's header is cut off or asks for a later version.
+    /// Returns `None` if the stream header is truncated or has an unsupported version.
     pub(super) fn new(input: &'a [u8]) -> Option<Self> {
         let is_stream = input.starts_with(&STREAM_HEADER[..STREAM_MAGIC_LEN]);
         let rest = if is_stream { Self::skip_header(input)? } else { input };
@@ -43,7 +43,7 @@ impl<'a> Decoder<'a> {
         (compatible_version <= 1).then_some(rest)
     }
 
-    /// Writes the next bytes into `out`; 0 at the end. No block may unfold to more than `block_len_max`.
+    /// Returns the number of bytes read, or 0 at the end. `block_len_max` limits the decompressed block size.
     pub(super) fn read(&mut self, out: &mut [u8], block_len_max: usize) -> Result<usize, Refusal> {
         while self.read == self.block.len() {
             if self.rest.is_empty() {
@@ -88,13 +88,13 @@ impl<'a> Decoder<'a> {
 /// Writes a stream of snappy-java.
 pub(super) struct Encoder {
     raw: Box<raw::Encoder>,
-    /// What does not fill a block yet.
+    /// Input buffered until a block is full.
     block: Vec<u8>,
     out: Vec<u8>,
 }
 
 impl Encoder {
-    /// The stream comes behind `out`.
+    /// Creates an encoder that appends to `out`.
     pub(super) fn new(mut out: Vec<u8>) -> Self {
         out.extend_from_slice(&STREAM_HEADER);
         Self { raw: Box::new(raw::Encoder::new()), block: Vec::new(), out }

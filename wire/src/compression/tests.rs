@@ -22,12 +22,9 @@ fn sample(len: usize) -> Vec<u8> {
 }
 
 fn noise(len: usize) -> Vec<u8> {
-    let mut state = 1u64;
-    let bytes = core::iter::repeat_with(|| {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (state >> 56) as u8
-    });
-    bytes.take(len).collect()
+    let mut bytes = vec![0; len];
+    fastrand::Rng::with_seed(1).fill(&mut bytes);
+    bytes
 }
 
 #[test]
@@ -78,7 +75,7 @@ fn every_codec_round_trips_every_size() {
 }
 
 #[test]
-fn levels_are_brought_into_range() {
+fn levels_are_clamped() {
     let input = sample(10_000);
     for compression in Compression::ALL {
         for level in [i32::MIN, -1, 0, 1, 9, 22, i32::MAX] {
@@ -121,14 +118,14 @@ fn output_is_bounded() {
 }
 
 #[test]
-fn input_that_ends_early_or_goes_on_is_corrupt() {
+fn rejects_truncated_and_trailing_input() {
     let input = sample(40_000);
     for compression in CODECS {
         let bytes = compressed(compression, &input);
         let corrupt = Err(CompressionError::Corrupt(compression));
         for len in (0..200).chain((200..bytes.len()).step_by(97)).chain(bytes.len() - 40..bytes.len()) {
             let output = decompress(compression, &bytes[..len], input.len());
-            // Neither an empty input nor snappy's stream of blocks has an end of its own to miss.
+            // Empty input and snappy streams have no end marker.
             let lacks_end = len == 0 || compression == Compression::Snappy;
             if let Ok(output) = &output
                 && lacks_end
@@ -146,7 +143,7 @@ fn input_that_ends_early_or_goes_on_is_corrupt() {
 }
 
 #[test]
-fn members_and_frames_may_follow_each_other_where_consumers_read_them() {
+fn accepts_concatenated_frames_except_lz4() {
     for compression in [Compression::Gzip, Compression::Zstd] {
         let bytes = [compressed(compression, b"one "), compressed(compression, b"two")].concat();
         assert_eq!(decompress(compression, &bytes, 100).as_deref(), Ok(&b"one two"[..]));
@@ -157,23 +154,23 @@ fn members_and_frames_may_follow_each_other_where_consumers_read_them() {
 }
 
 #[test]
-fn a_batch_that_was_given_up_leaves_nothing_to_the_next() {
+fn readers_do_not_leak_state() {
     let input = sample(300_000);
     for compression in CODECS {
         let bytes = compressed(compression, &input);
         let is_read = || decompress(compression, &bytes, input.len()).as_deref() == Ok(&input[..]);
         let mut begun = Reader::new(compression, &bytes, input.len());
         assert_eq!(begun.read(&mut [0; 10]), Ok(10));
-        assert!(is_read(), "{compression}, beside another");
+        assert!(is_read(), "{compression}, with a concurrent reader");
         drop(begun);
-        assert!(is_read(), "{compression}, behind one that was not read to its end");
+        assert!(is_read(), "{compression}, after an abandoned reader");
         assert!(decompress(compression, &bytes[..bytes.len() - 1], input.len()).is_err());
-        assert!(is_read(), "{compression}, behind one that was cut off");
+        assert!(is_read(), "{compression}, after truncated input");
     }
 }
 
 #[test]
-fn a_zstd_frame_that_refers_beyond_its_window_is_corrupt_also_behind_one_with_a_larger_window() {
+fn zstd_window_is_enforced_after_context_reuse() {
     let input = noise(600_000).repeat(2);
     let mut frame = zstd::stream::encode_all(&input[..], 3).unwrap();
     assert!(frame.len() < 900_000, "the second half refers to the first");
@@ -185,8 +182,8 @@ fn a_zstd_frame_that_refers_beyond_its_window_is_corrupt_also_behind_one_with_a_
 }
 
 #[test]
-fn what_hardly_compresses_unfolds_whatever_its_size() {
-    // More than is made room for at once.
+fn large_incompressible_input_round_trips() {
+    // Larger than one growth step of the output buffer.
     let input = noise(DECOMPRESSED_PIECE_BYTES_MAX + MIB);
     for compression in Compression::ALL {
         let output = decompress(compression, &compressed(compression, &input), input.len());
@@ -195,7 +192,7 @@ fn what_hardly_compresses_unfolds_whatever_its_size() {
 }
 
 #[test]
-fn every_kind_of_lz4_frame_that_consumers_read_is_read() {
+fn lz4_frame_variants() {
     for (block_size, block_len) in [
         (BlockSize::Max64KB, 64 << 10),
         (BlockSize::Max256KB, 256 << 10),
@@ -228,7 +225,7 @@ fn every_kind_of_lz4_frame_that_consumers_read_is_read() {
 }
 
 #[test]
-fn a_snappy_block_cannot_claim_more_than_it_can_hold() {
+fn rejects_implausible_snappy_length() {
     // A raw block whose preamble says 4 GiB - 1, and the same inside a stream.
     let raw = b"\xff\xff\xff\xff\x0f\x10hello";
     let corrupt = Err(CompressionError::Corrupt(Compression::Snappy));
@@ -285,7 +282,7 @@ proptest! {
     }
 
     #[test]
-    fn damage_never_panics(
+    fn corrupt_input_never_panics(
         compression in any_codec(),
         len in 1usize..5000,
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..5),

@@ -1,4 +1,4 @@
-//! Compression piece by piece, so that a caller can stop in between.
+//! Streaming compression, which lets callers yield between chunks.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -9,7 +9,7 @@ use lz4_flex::frame::FrameEncoder;
 
 use super::{Compression, lz4, snappy, std};
 
-/// Compresses what is written into it.
+/// A streaming compressor.
 pub struct Writer(Encoder);
 
 enum Encoder {
@@ -27,8 +27,8 @@ impl fmt::Debug for Writer {
 }
 
 impl Writer {
-    /// What is compressed comes behind `out`, and will have `len` bytes before. `level` is the codec's own, brought into its
-    /// range; `None` is its default. Snappy and lz4 have one level only.
+    /// Creates a compressor that appends to `out`. `len` is the exact input size. `level` is clamped to the codec's
+    /// range and ignored by snappy and lz4; `None` selects the default.
     pub fn new(compression: Compression, level: Option<i32>, len: usize, out: Vec<u8>) -> Self {
         Self(match compression {
             Compression::None => Encoder::Plain(out),
@@ -44,14 +44,14 @@ impl Writer {
                 let range = zstd::compression_level_range();
                 let level = level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL).clamp(*range.start(), *range.end());
                 let mut encoder = zstd::stream::write::Encoder::new(out, level).expect("the level is in range");
-                // Otherwise it prepares for the longest input that there is: 750 MB of tables at the highest level.
+                // Without the size, zstd allocates tables for the largest input: 750 MB at the highest level.
                 encoder.set_pledged_src_size(Some(len as u64)).expect("nothing was written yet");
                 Encoder::Zstd(encoder)
             }
         })
     }
 
-    /// Takes in the next bytes.
+    /// Compresses the next chunk of input.
     pub fn write(&mut self, piece: &[u8]) {
         match &mut self.0 {
             Encoder::Plain(out) => {
@@ -69,7 +69,7 @@ impl Writer {
         .expect("writing to memory does not fail");
     }
 
-    /// Everything was written: what there was before, and what it was compressed to.
+    /// Ends the stream and returns the output buffer.
     pub fn finish(self) -> Vec<u8> {
         match self.0 {
             Encoder::Plain(out) => out,
@@ -88,7 +88,7 @@ mod tests {
     use alloc::vec;
 
     #[test]
-    fn pieces_make_the_same_as_the_whole_would() {
+    fn chunked_writes_round_trip() {
         let input: Vec<u8> = (0..200_000_u32).flat_map(|number| (number / 7).to_le_bytes()).collect();
         for compression in Compression::ALL {
             for piece in [1_000, 32 * 1024, 100_000, input.len()] {
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_counts() {
+    fn higher_level_compresses_better() {
         let input: Vec<u8> =
             (0..100_000_u32).flat_map(|number| (number.wrapping_mul(2_654_435_761) >> 20).to_le_bytes()).collect();
         for compression in [Compression::Gzip, Compression::Zstd] {

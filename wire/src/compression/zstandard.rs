@@ -1,10 +1,10 @@
-//! Zstandard: one frame or several in a row, each of them whole.
+//! Zstandard decompression of one or more complete frames.
 //!
-//! A thread keeps the codec's context from one batch to the next. A new one asks the processor what it can do, which in a
-//! virtual machine is an exit to the host and takes longer than a small batch does.
+//! The context is cached per thread. Creating one executes CPUID, which causes a VM exit and costs more than
+//! decompressing a small batch.
 //!
-//! Invariant: what a batch unfolds to never depends on those before it. So a context serves frames of one window only: with the
-//! memory of a larger one it would take a frame that refers further back than it says, which no consumer can read.
+//! A batch's result must not depend on earlier batches, so a context is reused only for the same window size. With a
+//! larger buffer it would accept references beyond the declared window, which consumers reject.
 
 use core::cell::Cell;
 
@@ -18,10 +18,10 @@ const FLAG_SINGLE_SEGMENT: u8 = 0b0010_0000;
 const FLAG_CONTENT_SIZE: u8 = 0b1100_0000;
 
 thread_local! {
-    static KEPT: Cell<Option<(Window, DCtx<'static>)>> = const { Cell::new(None) };
+    static CACHED: Cell<Option<(Window, DCtx<'static>)>> = const { Cell::new(None) };
 }
 
-/// How far back a frame says that it refers (RFC 8878, 3.1.1.1).
+/// A frame's declared window size (RFC 8878, 3.1.1.1).
 #[derive(Clone, Copy, PartialEq)]
 enum Window {
     WholeContent,
@@ -29,7 +29,7 @@ enum Window {
 }
 
 impl Window {
-    /// `None` unless the input is one frame, and nothing else in its header decides how much of it is remembered.
+    /// Returns `None` unless the input is a single frame whose buffer size depends only on its window.
     fn of(input: &[u8]) -> Option<Self> {
         let &[flags, descriptor] = input.strip_prefix(&MAGIC)?.first_chunk()?;
         let window = match (flags & FLAG_SINGLE_SEGMENT, flags & FLAG_CONTENT_SIZE) {
@@ -43,7 +43,7 @@ impl Window {
 
 pub(super) struct Decoder<'a> {
     window: Option<Window>,
-    /// Gone after an error: that one is not used again.
+    /// `None` after an error, so that a failed context is never reused.
     context: Option<DCtx<'static>>,
     input: InBuffer<'a>,
     is_behind_frame: bool,
@@ -52,11 +52,11 @@ pub(super) struct Decoder<'a> {
 impl<'a> Decoder<'a> {
     pub(super) fn new(input: &'a [u8]) -> Self {
         let window = Window::of(input);
-        let kept = KEPT.take().filter(|(served, _)| Some(*served) == window).map(|(_, context)| context);
+        let kept = CACHED.take().filter(|(served, _)| Some(*served) == window).map(|(_, context)| context);
         Self { window, context: kept.or_else(DCtx::try_create), input: InBuffer::around(input), is_behind_frame: false }
     }
 
-    /// Writes the next bytes into `out`, which is not empty; 0 at the end. `None` where a frame is corrupt or cut off.
+    /// Reads into the non-empty `out`. Returns the byte count, 0 at the end, or `None` if the input is invalid.
     pub(super) fn read(&mut self, out: &mut [u8]) -> Option<usize> {
         let mut context = self.context.take()?;
         let mut out = OutBuffer::around(out);
@@ -78,7 +78,7 @@ impl Drop for Decoder<'_> {
             && context.sizeof() <= ZSTD_CONTEXT_KEPT_BYTES_MAX
             && context.reset(ResetDirective::SessionOnly).is_ok()
         {
-            KEPT.set(Some((window, context)));
+            CACHED.set(Some((window, context)));
         }
     }
 }

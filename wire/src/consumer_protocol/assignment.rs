@@ -1,4 +1,4 @@
-//! An assignment: what a consumer is to read. Its versions are those of the subscription and differ in nothing.
+//! Consumer partition assignment. All versions have the same layout.
 
 use alloc::vec::Vec;
 
@@ -8,13 +8,13 @@ use crate::encoder::EncodeError;
 use crate::versioned;
 
 impl<'a> ConsumerProtocolAssignment<'a> {
-    /// Reads a member's part in SyncGroup. A leader that gives a member nothing can leave it without any bytes, which is
-    /// for the caller to tell: they are no assignment.
+    /// Decodes a SyncGroup assignment. A leader may send zero bytes for an unassigned member; the caller must handle
+    /// that case.
     pub fn from_bytes(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         versioned::read_known_part(bytes)
     }
 
-    /// Writes it in this version.
+    /// Encodes the assignment with a version prefix.
     pub fn to_bytes(&self, version: i16) -> Result<Vec<u8>, EncodeError> {
         versioned::write(version, version, self)
     }
@@ -23,11 +23,11 @@ impl<'a> ConsumerProtocolAssignment<'a> {
 message! {
     versions 0-3, flexible none;
 
-    /// What the leader of a group gives a consumer.
+    /// The partitions that the group leader assigned to a consumer.
     pub struct ConsumerProtocolAssignment<'a> {
-        /// The partitions that it is to read.
+        /// The assigned partitions.
         assigned_partitions: Array<'a, TopicPartition<'a>> [0+],
-        /// What the leader's assignor wants it to know, or null.
+        /// Opaque assignor data, or null.
         user_data: Option<&'a [u8]> [0+, nullable 0+],
     }
 

@@ -1,8 +1,8 @@
-//! A subscription: what a consumer wants to read, and what it has.
+//! Consumer subscription.
 //!
-//! - 1: the partitions it has, for cooperative rebalancing (KIP-429).
-//! - 2: the generation in which it got them (KIP-792).
-//! - 3: its rack (KIP-881).
+//! - v1: owned partitions, for cooperative rebalancing (KIP-429).
+//! - v2: generation id (KIP-792).
+//! - v3: rack (KIP-881).
 
 use alloc::vec::Vec;
 
@@ -17,14 +17,13 @@ impl<'a> ConsumerProtocolSubscription<'a> {
         versioned::read_known_part(bytes)
     }
 
-    /// Writes it in this version.
+    /// Encodes the subscription with a version prefix.
     pub fn to_bytes(&self, version: i16) -> Result<Vec<u8>, EncodeError> {
         versioned::write(version, version, self)
     }
 }
 
-/// The topics of a subscription of any version: of all that follows them only what is in version 0 is looked at, as
-/// Kafka's coordinator does it.
+/// Returns the topics of a subscription. Like Kafka's coordinator, decodes only the version 0 fields.
 pub fn subscribed_topics(subscription: &[u8]) -> Result<Array<'_, &str>, DecodeError> {
     versioned::read_first_version(subscription).map(|read: ConsumerProtocolSubscription<'_>| read.topics)
 }
@@ -32,17 +31,17 @@ pub fn subscribed_topics(subscription: &[u8]) -> Result<Array<'_, &str>, DecodeE
 message! {
     versions 0-3, flexible none;
 
-    /// What a consumer tells the leader of its group.
+    /// A consumer's JoinGroup metadata.
     pub struct ConsumerProtocolSubscription<'a> {
-        /// The topics that it wants to read.
+        /// The subscribed topics.
         topics: Array<'a, &'a str> [0+],
-        /// What its assignor wants the leader's to know, or null.
+        /// Opaque assignor data, or null.
         user_data: Option<&'a [u8]> [0+, nullable 0+],
-        /// The partitions that it has.
+        /// The currently owned partitions.
         owned_partitions: Array<'a, TopicPartition<'a>> [1+, ignorable],
-        /// The generation in which it got them, or -1.
+        /// The generation in which they were assigned, or -1.
         generation_id: i32 [2+, default -1, ignorable],
-        /// Its rack, or null.
+        /// The consumer's rack, or null.
         rack_id: Option<&'a str> [3+, nullable 3+, ignorable],
     }
 

@@ -9,13 +9,13 @@ const TRANSACTIONAL: i16 = 0x10;
 const CONTROL: i16 = 0x20;
 const DELETE_HORIZON: i16 = 0x40;
 
-/// Who gave the records of a batch their timestamps (`message.timestamp.type`).
+/// The source of a batch's timestamps (`message.timestamp.type`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub enum TimestampType {
-    /// The producer, record by record.
+    /// Set by the producer for each record.
     #[default]
     CreateTime,
-    /// The broker, when it appended the batch: the batch's max timestamp counts for all its records.
+    /// Set by the broker on append. The batch's max timestamp applies to all records.
     LogAppendTime,
 }
 
@@ -24,12 +24,12 @@ pub enum TimestampType {
 pub struct Attributes(pub i16);
 
 impl Attributes {
-    /// How the records are compressed. `None` where the bits stand for no known codec.
+    /// The codec, or `None` if its id is unknown.
     pub fn compression(self) -> Option<Compression> {
         Compression::from_id((self.0 & COMPRESSION) as u8)
     }
 
-    /// Who gave the timestamps.
+    /// The timestamp type.
     pub fn timestamp_type(self) -> TimestampType {
         if self.0 & LOG_APPEND_TIME == 0 { TimestampType::CreateTime } else { TimestampType::LogAppendTime }
     }
@@ -39,7 +39,7 @@ impl Attributes {
         self.0 & TRANSACTIONAL != 0
     }
 
-    /// Whether the records are not for applications: the end of a transaction, say.
+    /// Whether this is a control batch, such as a transaction marker.
     pub fn is_control(self) -> bool {
         self.0 & CONTROL != 0
     }
@@ -49,31 +49,31 @@ impl Attributes {
         self.0 & DELETE_HORIZON != 0
     }
 
-    /// These attributes with another codec.
+    /// Sets the codec.
     #[must_use]
     pub fn with_compression(self, compression: Compression) -> Self {
         Self(self.0 & !COMPRESSION | i16::from(compression.id()))
     }
 
-    /// These attributes with another timestamp type.
+    /// Sets the timestamp type.
     #[must_use]
     pub fn with_timestamp_type(self, timestamp_type: TimestampType) -> Self {
         self.with(LOG_APPEND_TIME, timestamp_type == TimestampType::LogAppendTime)
     }
 
-    /// These attributes with the transactional flag set or not.
+    /// Sets the transactional flag.
     #[must_use]
     pub fn with_transactional(self, on: bool) -> Self {
         self.with(TRANSACTIONAL, on)
     }
 
-    /// These attributes with the control flag set or not.
+    /// Sets the control flag.
     #[must_use]
     pub fn with_control(self, on: bool) -> Self {
         self.with(CONTROL, on)
     }
 
-    /// These attributes with the delete horizon flag set or not.
+    /// Sets the delete horizon flag.
     #[must_use]
     pub fn with_delete_horizon(self, on: bool) -> Self {
         self.with(DELETE_HORIZON, on)

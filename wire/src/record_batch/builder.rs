@@ -1,6 +1,6 @@
-//! Writes record batches: for the client, for control batches, for compaction, and for tests.
+//! Record batch builder.
 //!
-//! The records are written behind room for the header, so an uncompressed batch is built where it stands.
+//! Space for the header is reserved up front, so an uncompressed batch is built in place.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -16,7 +16,7 @@ use crate::compression::{Compression, compress};
 /// A record to write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NewRecord<'a> {
-    /// In ms since 1970, [`NO_TIMESTAMP`] for none.
+    /// In Unix milliseconds, [`NO_TIMESTAMP`] for none.
     pub timestamp: i64,
     /// The key.
     pub key: Option<&'a [u8]>,
@@ -44,7 +44,7 @@ pub struct BatchBuilder {
     delete_horizon: Option<i64>,
     record_count: i32,
     last_offset_delta: i32,
-    /// Room for the header, then the records.
+    /// A header placeholder followed by the records.
     bytes: Vec<u8>,
 }
 
@@ -90,7 +90,7 @@ impl BatchBuilder {
         self
     }
 
-    /// Sets the codec and, where it is not the codec's default, its level.
+    /// Sets the codec and level. `None` selects the default level.
     #[must_use]
     pub fn compression(mut self, compression: Compression, level: Option<i32>) -> Self {
         self.compression = compression;
@@ -121,18 +121,18 @@ impl BatchBuilder {
         self
     }
 
-    /// Makes the batch carry the broker's append time (ms since 1970) in place of the records' timestamps.
+    /// Uses LogAppendTime with this timestamp, in Unix milliseconds.
     #[must_use]
     pub fn log_append_time(mut self, append_time: i64) -> Self {
         self.append_time = Some(append_time);
         self
     }
 
-    /// Makes the batch say from when on (ms since 1970) compaction may drop its tombstones and markers (KIP-534). The first
-    /// record comes after this.
+    /// Sets the time in Unix milliseconds after which compaction may drop tombstones and markers (KIP-534). Must be
+    /// called before the first append.
     #[must_use]
     pub fn delete_horizon(mut self, horizon: i64) -> Self {
-        assert_eq!(self.record_count, 0, "timestamps count from the horizon");
+        assert_eq!(self.record_count, 0, "delete horizon must be set before appending");
         self.delete_horizon = Some(horizon);
         self
     }
@@ -143,8 +143,8 @@ impl BatchBuilder {
         self.append_at(next, record);
     }
 
-    /// Appends a record at an offset relative to the base offset, above that of the record before: for batches with
-    /// gaps, as compaction leaves them.
+    /// Appends a record at `offset_delta`, which must exceed the previous one. Allows the offset gaps that compaction
+    /// creates.
     pub fn append_at(&mut self, offset_delta: i32, record: &NewRecord<'_>) {
         assert!(offset_delta > self.last_offset_delta, "offsets increase within a batch");
         if self.record_count == 0 {
@@ -174,23 +174,23 @@ impl BatchBuilder {
             write_nullable(Some(key), out);
             write_nullable(*value, out);
         }
-        assert_eq!(out.len() - body_start, body_len, "a record is as long as was reckoned");
+        assert_eq!(out.len() - body_start, body_len, "record length was miscalculated");
     }
 
-    /// Makes the batch end at an offset relative to the base offset behind its last record, as after compaction.
+    /// Extends the batch's offset range past its last record, as compaction does.
     #[must_use]
     pub fn last_offset_delta(mut self, last_offset_delta: i32) -> Self {
-        assert!(last_offset_delta >= self.last_offset_delta, "a batch ends behind its last record");
+        assert!(last_offset_delta >= self.last_offset_delta, "last offset precedes the last record");
         self.last_offset_delta = last_offset_delta;
         self
     }
 
-    /// How many records there are.
+    /// The number of records appended.
     pub fn record_count(&self) -> i32 {
         self.record_count
     }
 
-    /// The size of the batch as it stands, before compression.
+    /// The current size in bytes before compression.
     pub fn uncompressed_size(&self) -> usize {
         self.bytes.len()
     }

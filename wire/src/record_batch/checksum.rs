@@ -1,13 +1,13 @@
-//! CRC32C of a batch, and of one whose header changed, without reading its payload again.
+//! CRC32C computation, and incremental updates after a header change.
 //!
-//! A CRC is linear: the CRCs of two messages of the same length that differ in their heads only differ by the
-//! difference of the heads' CRCs, multiplied by x to the power of the bits behind them, modulo the polynomial.
-//! Polynomials are bit-reversed here: the highest bit is the coefficient of x to the power of 0.
+//! A CRC is linear. For two equal-length messages that differ only in a prefix, the CRCs differ by the XOR of the
+//! prefix CRCs times x^n modulo the polynomial, where n is the number of bits after the prefix. Polynomials are
+//! bit-reversed: the top bit is the coefficient of x^0.
 
-/// From how many bytes on the instruction for CRCs is not the fastest way any more.
+/// The input size from which `crc_fast` outperforms the CRC32 instruction.
 const LONG_MIN: usize = 512;
 
-/// The CRC32C of bytes of any length: of a batch, or of whatever else may be long.
+/// Computes the CRC32C of `bytes` with the fastest implementation for their size.
 pub fn crc_of(bytes: &[u8]) -> u32 {
     if bytes.len() < LONG_MIN { crc32c::crc32c(bytes) } else { crc_fast::crc32_iscsi(bytes) }
 }
@@ -47,8 +47,8 @@ const fn multiply(a: u32, mut b: u32) -> u32 {
     product
 }
 
-/// The CRC32C of a message whose head is exchanged for another one of the same length: from the CRC of the old message,
-/// both heads, and the number of bytes behind the head (below 2 GiB).
+/// Updates `old_crc` after replacing a prefix with one of the same length. `tail_len` (below 2 GiB) bytes follow the
+/// prefix.
 pub(super) fn crc_with_new_head(old_crc: u32, old_head: &[u8], new_head: &[u8], tail_len: usize) -> u32 {
     assert_eq!(old_head.len(), new_head.len(), "the heads are of the same length");
     old_crc ^ shifted(crc32c::crc32c(old_head) ^ crc32c::crc32c(new_head), tail_len)
@@ -59,7 +59,7 @@ pub(super) fn crc_of_both(head: &[u8], tail_crc: u32, tail_len: usize) -> u32 {
     shifted(crc32c::crc32c(head), tail_len) ^ tail_crc
 }
 
-/// What a difference in the CRC of a head makes in the CRC of a message that goes on for so many bytes.
+/// Propagates a CRC difference through `tail_len` further bytes.
 fn shifted(mut difference: u32, tail_len: usize) -> u32 {
     assert!(tail_len >> BYTE_SHIFTS.len() == 0, "a batch is below 2 GiB");
     for (k, shift) in BYTE_SHIFTS.iter().enumerate() {
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_crc_follows_the_head_for_any_length_behind_it() {
+    fn incremental_crc_matches_full_crc() {
         let bytes: Vec<u8> = (0..200_000u32).map(|i| ((i * 31) >> 3) as u8).collect();
         for tail in (0..70).chain([127, 128, 129, 1000, 4095, 4096, 65_535, 65_536, 199_960]) {
             let mut message = bytes[..40 + tail].to_vec();
@@ -89,11 +89,7 @@ mod tests {
                 *byte = byte.wrapping_mul(7).wrapping_add(i as u8);
             }
             let new_crc = crc_with_new_head(old_crc, &bytes[..40], &message[..40], tail);
-            assert_eq!(
-                (new_crc, new_crc),
-                (crc32c::crc32c(&message), crc_of(&message)),
-                "{tail} bytes behind the head"
-            );
+            assert_eq!((new_crc, new_crc), (crc32c::crc32c(&message), crc_of(&message)), "tail length {tail}");
             assert_eq!(crc_of_both(&message[..40], crc32c::crc32c(&message[40..]), tail), new_crc);
         }
     }

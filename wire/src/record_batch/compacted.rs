@@ -1,7 +1,7 @@
-//! What compaction leaves of a batch: some of its records, or none, at their offsets (KIP-98, KIP-534).
+//! Batch rewriting for log compaction (KIP-98, KIP-534).
 //!
-//! Invariants: base offset, last offset, leader epoch, producer fields, flags and type of timestamps stay, so that the batch
-//! stands for the same offsets and sequence numbers as before.
+//! The base offset, last offset, leader epoch, producer fields, flags and timestamp type are preserved, so the batch
+//! covers the same offsets and sequence numbers.
 
 use alloc::vec::Vec;
 
@@ -10,15 +10,14 @@ use super::{
     MAX_TIMESTAMP_AT, NO_TIMESTAMP, NewRecord, RECORD_COUNT_AT, Record, RecordBatch, TimestampType,
 };
 
-/// Collects the records that stay.
+/// Builds a batch from the records that compaction retains.
 #[derive(Debug)]
 pub struct Compacted {
     builder: BatchBuilder,
 }
 
 impl Compacted {
-    /// Nothing is kept yet. With `delete_horizon_ms` the batch carries it in place of its base timestamp, also where it had
-    /// another one.
+    /// Starts an empty copy of `batch`. `delete_horizon_ms`, if given, replaces the base timestamp or previous horizon.
     pub fn new(batch: &RecordBatch<'_>, delete_horizon_ms: Option<i64>) -> Self {
         let attributes = batch.attributes();
         let mut builder = BatchBuilder::new()
@@ -36,7 +35,7 @@ impl Compacted {
         Self { builder }
     }
 
-    /// Keeps a record of the batch. Those that stay come in the order of their offsets.
+    /// Retains a record. Records must be added in offset order.
     pub fn keep(&mut self, batch: &RecordBatch<'_>, record: &Record<'_>) {
         let headers: Vec<_> = record.headers.collect();
         let delta =
@@ -45,14 +44,14 @@ impl Compacted {
         self.builder.append_at(delta, &NewRecord { timestamp, key, value, headers: &headers });
     }
 
-    /// The batch with what was kept, which is something, not compressed.
+    /// Returns the uncompressed batch. Panics if no record was retained.
     pub fn finish(self, batch: &RecordBatch<'_>) -> Vec<u8> {
-        assert!(self.builder.record_count() > 0, "something was kept");
+        assert!(self.builder.record_count() > 0, "no records were retained");
         self.builder.last_offset_delta(batch.last_offset_delta()).build()
     }
 }
 
-/// The batch without any record: its header stays for the offsets and the sequence numbers that it stands for.
+/// Returns `batch` with all records removed. The header preserves its offsets and sequence numbers.
 pub fn emptied(batch: &RecordBatch<'_>) -> [u8; HEADER_LEN] {
     let mut header = *batch.header();
     let before = batch.attributes();
@@ -109,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_is_as_it_was_and_the_batch_stands_for_the_same() {
+    fn preserves_retained_records_and_header() {
         for compression in Compression::ALL {
             for append_time in [None, Some(NOW + 99)] {
                 let source = batch(compression, append_time);
@@ -140,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn an_emptied_batch_keeps_its_offsets_and_its_sequences() {
+    fn empty_batch_preserves_offsets_and_sequences() {
         let source = batch(Compression::Zstd, None);
         let (before, _) = RecordBatch::split_from(&source).unwrap();
         let bytes = emptied(&before);

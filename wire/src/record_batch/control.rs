@@ -1,20 +1,20 @@
-//! Control records: what brokers write into partitions for brokers and consumers, never for applications.
+//! Control records, such as transaction markers.
 //!
-//! The key is version and type, 2 bytes each; the value of a transaction's end is version (2 bytes) and coordinator epoch
-//! (4 bytes). Longer keys and values come from later versions; what is known is read from their front.
+//! The key is a 2-byte version and a 2-byte type. A marker's value is a 2-byte version and a 4-byte coordinator epoch.
+//! Trailing bytes from newer versions are ignored.
 
 use alloc::vec::Vec;
 
 use super::{BatchBuilder, NO_SEQUENCE, NewRecord, Record};
 
-/// What a control record says. Types of Kafka's metadata log and unknown ones are kept as their number.
+/// The type of a control record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ControlType {
     /// A transaction was aborted.
     Abort,
     /// A transaction was committed.
     Commit,
-    /// Something else, to be skipped.
+    /// A KRaft or unknown type, which readers skip.
     Other(i16),
 }
 
@@ -41,14 +41,14 @@ impl ControlType {
 /// A control record, parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ControlRecord {
-    /// What it says.
+    /// The record type.
     pub control_type: ControlType,
-    /// The epoch of the transaction coordinator that wrote it; `None` where it ends no transaction.
+    /// The transaction coordinator's epoch, or `None` if this is not a transaction marker.
     pub coordinator_epoch: Option<i32>,
 }
 
 impl ControlRecord {
-    /// Reads a record of a control batch. `None` where it is malformed.
+    /// Reads a record of a control batch. `None` if it is malformed.
     pub fn parse(record: &Record<'_>) -> Option<Self> {
         let [version_high, version_low, type_high, type_low, ..] = record.key? else { return None };
         if i16::from_be_bytes([*version_high, *version_low]) < 0 {
@@ -74,7 +74,10 @@ pub fn end_transaction_marker(
     coordinator_epoch: i32,
     timestamp: i64,
 ) -> Vec<u8> {
-    assert!(matches!(control_type, ControlType::Abort | ControlType::Commit), "{control_type:?} ends no transaction");
+    assert!(
+        matches!(control_type, ControlType::Abort | ControlType::Commit),
+        "{control_type:?} is not a transaction marker"
+    );
     let mut key = [0; 4];
     key[2..].copy_from_slice(&control_type.id().to_be_bytes());
     let mut value = [0; 6];

@@ -1,4 +1,4 @@
-//! The header of a batch as values, to be written in front of records that are encoded already.
+//! Batch header encoding for pre-encoded records.
 
 use super::checksum::crc_of_both;
 use super::{
@@ -6,10 +6,9 @@ use super::{
     NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP,
 };
 
-/// All fields of a header but length and CRC, which follow from the records. The names are those of
-/// [`super::RecordBatch`].
+/// The header fields other than length and CRC. See the accessors of [`super::RecordBatch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the getters of RecordBatch say what each field is")]
+#[allow(missing_docs, reason = "documented on the RecordBatch accessors")]
 pub struct BatchHeader {
     pub base_offset: i64,
     pub leader_epoch: i32,
@@ -23,7 +22,7 @@ pub struct BatchHeader {
     pub record_count: i32,
 }
 
-/// That of a plain producer's batch without records.
+/// An empty, non-idempotent batch.
 impl Default for BatchHeader {
     fn default() -> Self {
         Self {
@@ -42,8 +41,8 @@ impl Default for BatchHeader {
 }
 
 impl BatchHeader {
-    /// The header in front of a payload of which only the length (below 2 GiB) and the CRC32C are known: so one payload can
-    /// be sent many times without being read again.
+    /// Encodes the header from the payload's length (below 2 GiB) and CRC32C, so that a payload can be reused without
+    /// rereading it.
     pub fn sealed(&self, payload_len: usize, payload_crc: u32) -> [u8; HEADER_LEN] {
         let mut header = self.unsealed(payload_len);
         let crc = crc_of_both(&header[ATTRIBUTES_AT..], payload_crc, payload_len);
@@ -69,7 +68,7 @@ impl BatchHeader {
         put(&mut rest, self.producer_epoch.to_be_bytes());
         put(&mut rest, self.base_sequence.to_be_bytes());
         put(&mut rest, self.record_count.to_be_bytes());
-        assert!(rest.is_empty(), "the header is written whole");
+        assert!(rest.is_empty(), "header is incomplete");
         header
     }
 }
@@ -86,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sealed_header_is_what_the_builder_writes() {
+    fn encoded_header_matches_builder() {
         let mut builder = BatchBuilder::new().producer(7, 1, 99);
         for value in [&b"one"[..], b"two", b"three"] {
             builder.append(&NewRecord { timestamp: 5, value: Some(value), ..Default::default() });

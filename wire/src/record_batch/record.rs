@@ -9,12 +9,11 @@ use super::{RecordBatch, RecordFault, RecordsError, TimestampType, advance_seque
 pub struct Record<'a> {
     /// The record's attributes; no bit has a meaning yet.
     pub attributes: i8,
-    /// In ms since 1970, [`super::NO_TIMESTAMP`] where it has none. The batch's max timestamp where the broker gave the
-    /// timestamps.
+    /// Unix milliseconds, or [`super::NO_TIMESTAMP`]. With LogAppendTime, the batch's max timestamp.
     pub timestamp: i64,
     /// The record's offset in the partition.
     pub offset: i64,
-    /// The producer's sequence number, [`super::NO_SEQUENCE`] where the batch has none.
+    /// The producer's sequence number, [`super::NO_SEQUENCE`] if the batch has none.
     pub sequence: i32,
     /// The key.
     pub key: Option<&'a [u8]>,
@@ -33,7 +32,7 @@ pub struct Headers<'a> {
 }
 
 impl Headers<'_> {
-    /// How many headers are left.
+    /// The number of remaining headers.
     pub fn len(&self) -> usize {
         self.count
     }

@@ -1,8 +1,7 @@
-//! Writes a batch anew with another codec: what `compression.type` of a topic asks a leader for.
+//! Incremental batch recompression, for topics that set `compression.type`.
 //!
-//! The records stay as they are, byte for byte, and so does everything in the header but the codec, the length and the
-//! CRC. Invariants: a caller decides how much is compressed at a time; the batch is one that [`super::validate`] has
-//! accepted, and the same in every call.
+//! Only the codec, length and CRC change. The batch must have passed [`super::validate`] and must be the same in every
+//! call.
 
 use alloc::vec::Vec;
 
@@ -10,22 +9,22 @@ use super::checksum::crc_of;
 use super::{ATTRIBUTES_AT, CRC_AT, HEADER_LEN, LENGTH_AT, LENGTH_OVERHEAD, RecordBatch};
 use crate::compression::{Compression, CompressionError, Writer, decompress};
 
-/// A batch on its way to another codec.
+/// The state of an incremental recompression.
 #[derive(Debug)]
 pub struct Reencoding {
     compression: Compression,
-    /// The records, where they were compressed.
+    /// The decompressed records, if the source is compressed.
     plain: Option<Vec<u8>>,
-    /// How far they are written.
+    /// The number of uncompressed bytes processed.
     at: usize,
     writer: Writer,
 }
 
 impl Reencoding {
-    /// Begins. Unfolds the batch if it is compressed, to at most `plain_bytes_max` bytes.
+    /// Starts recompression, decompressing the batch if necessary.
     ///
     /// # Errors
-    /// It unfolds to more, or not at all.
+    /// If the batch is corrupt or decompresses to more than `plain_bytes_max` bytes.
     pub fn new(
         batch: &RecordBatch<'_>,
         compression: Compression,
@@ -43,7 +42,7 @@ impl Reencoding {
         Ok(Self { compression, plain, at: 0, writer: Writer::new(compression, level, len, out) })
     }
 
-    /// Compresses up to `bytes_max` bytes more and returns how many; 0 when nothing is left.
+    /// Compresses up to `bytes_max` more bytes and returns the count, or 0 when done.
     pub fn step(&mut self, batch: &RecordBatch<'_>, bytes_max: usize) -> usize {
         let records = self.plain.as_deref().unwrap_or(batch.payload());
         let rest = &records[self.at..];
@@ -53,10 +52,10 @@ impl Reencoding {
         piece.len()
     }
 
-    /// The batch with the other codec. Everything has been compressed.
+    /// Returns the recompressed batch. Panics if input remains.
     pub fn finish(self, batch: &RecordBatch<'_>) -> Vec<u8> {
         let records = self.plain.as_ref().map_or(batch.payload().len(), Vec::len);
-        assert_eq!(self.at, records, "all records are written");
+        assert_eq!(self.at, records, "recompression is incomplete");
         let mut out = self.writer.finish();
         let length = i32::try_from(out.len() - LENGTH_OVERHEAD).expect("records of a frame stay below 2 GiB");
         out[LENGTH_AT..LENGTH_AT + 4].copy_from_slice(&length.to_be_bytes());
@@ -94,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn every_codec_becomes_every_other_and_nothing_else_changes() {
+    fn converts_between_all_codecs() {
         let plain = batch(Compression::None);
         for from in Compression::ALL {
             let source = batch(from);
@@ -109,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_made_is_as_valid_as_what_it_was_made_of() {
+    fn recompressed_batch_validates() {
         for timestamp_type in [TimestampType::CreateTime, TimestampType::LogAppendTime] {
             let rules = ProduceRules { now_ms: NOW, timestamp_type, ..ProduceRules::default() };
             let source = batch(Compression::Gzip);
@@ -122,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_unfolds_too_far_is_refused() {
+    fn rejects_oversized_and_corrupt_input() {
         let source = batch(Compression::Zstd);
         let (batch, _) = RecordBatch::split_from(&source).unwrap();
         let refused = Reencoding::new(&batch, Compression::Gzip, None, 100).err();

@@ -20,13 +20,13 @@ pub(super) fn parse(bytes: &[u8]) -> RecordBatch<'_> {
     batch
 }
 
-/// Writes the CRC that fits.
+/// Recomputes the CRC.
 pub(super) fn reseal(batch: &mut [u8]) {
     let crc = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
     batch[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
 }
 
-/// The batch with another payload, sealed.
+/// Replaces the payload and updates the length and CRC.
 pub(super) fn with_payload(batch: &[u8], payload: &[u8]) -> Vec<u8> {
     let mut batch = [&batch[..HEADER_LEN], payload].concat();
     let length = (batch.len() - LENGTH_OVERHEAD) as i32;
@@ -44,7 +44,7 @@ fn plain(timestamps: &[i64]) -> BatchBuilder {
 }
 
 #[test]
-fn the_known_batch_reads_as_it_was_written() {
+fn parses_known_batch() {
     let batch = parse(KNOWN);
     assert_eq!((batch.base_offset(), batch.last_offset(), batch.next_offset()), (42, 43, 44));
     assert_eq!((batch.batch_length(), batch.size(), batch.magic()), (69, 81, 2));
@@ -69,7 +69,7 @@ fn the_known_batch_reads_as_it_was_written() {
 }
 
 #[test]
-fn the_builder_writes_the_known_batch() {
+fn builds_known_batch() {
     let mut builder = BatchBuilder::new().base_offset(42).leader_epoch(7).producer(4711, 3, 9).transactional(true);
     let headers = &[(&b"h"[..], None)];
     builder.append(&NewRecord { timestamp: 1_700_000_000_000, key: Some(b"k"), value: Some(b"v1"), headers });
@@ -79,7 +79,7 @@ fn the_builder_writes_the_known_batch() {
 }
 
 #[test]
-fn a_span_needs_the_header_and_nothing_else() {
+fn span_needs_only_the_header() {
     let span = BatchSpan { base_offset: 42, last_offset: 43, leader_epoch: 7, record_count: 2, size: KNOWN.len() };
     assert_eq!(BatchSpan::read(KNOWN), Ok(span));
     assert_eq!(BatchSpan::read(&KNOWN[..HEADER_LEN]), Ok(span));
@@ -95,7 +95,7 @@ fn a_span_needs_the_header_and_nothing_else() {
 }
 
 #[test]
-fn malformed_starts_are_told_apart() {
+fn classifies_framing_errors() {
     for len in 0..KNOWN.len() {
         let needed = if len < LENGTH_OVERHEAD { MAGIC_AT + 1 } else { KNOWN.len() };
         assert_eq!(RecordBatch::split_from(&KNOWN[..len]).unwrap_err(), MalformedBatch::Incomplete(needed), "{len}");
@@ -116,7 +116,7 @@ fn malformed_starts_are_told_apart() {
 }
 
 #[test]
-fn batches_stop_at_a_partial_one_and_report_a_malformed_one() {
+fn iterator_stops_at_truncated_or_malformed_batch() {
     let first = plain(&[1, 2]).build();
     let second = plain(&[3]).base_offset(2).build();
     let both = [&first[..], &second[..]].concat();
@@ -143,7 +143,7 @@ fn batches_stop_at_a_partial_one_and_report_a_malformed_one() {
 }
 
 #[test]
-fn sequences_wrap_at_the_end_of_their_range() {
+fn sequences_wrap() {
     assert_eq!(advance_sequence(5, 3), 8);
     assert_eq!(advance_sequence(i32::MAX, 0), i32::MAX);
     assert_eq!(advance_sequence(i32::MAX, 1), 0);
@@ -158,7 +158,7 @@ fn sequences_wrap_at_the_end_of_their_range() {
 }
 
 #[test]
-fn patches_change_what_they_say_and_keep_the_crc_valid() {
+fn patches_keep_crc_valid() {
     let original = plain(&[5, 9, 7]).build();
     let batch = parse(&original);
     for timestamp in [None, Some((TimestampType::LogAppendTime, 123_456)), Some((TimestampType::CreateTime, 8))] {
@@ -198,7 +198,7 @@ fn patches_change_what_they_say_and_keep_the_crc_valid() {
 }
 
 #[test]
-fn the_records_iterator_refuses_what_does_not_add_up() {
+fn records_iterator_rejects_malformed_records() {
     let good = plain(&[1, 2]).build();
     let payload = parse(&good).payload().to_vec();
     let errors = |batch: &[u8]| {
@@ -237,7 +237,7 @@ fn the_records_iterator_refuses_what_does_not_add_up() {
 }
 
 #[test]
-fn an_empty_batch_after_compaction_is_legal() {
+fn reads_empty_batch() {
     let empty = BatchBuilder::new().base_offset(10).last_offset_delta(4).build();
     let batch = parse(&empty);
     assert_eq!((batch.size(), batch.next_offset(), batch.record_count()), (HEADER_LEN, 15, 0));
@@ -247,7 +247,7 @@ fn an_empty_batch_after_compaction_is_legal() {
 }
 
 #[test]
-fn lookups_by_timestamp_look_inside_every_codec() {
+fn timestamp_lookup_in_every_codec() {
     for compression in Compression::ALL {
         let mut builder = BatchBuilder::new().base_offset(100).compression(compression, None);
         for (offset_delta, timestamp) in [(0, 10), (3, 30), (4, 20), (9, 30), (12, NO_TIMESTAMP)] {
@@ -292,7 +292,7 @@ fn lookups_by_timestamp_look_inside_every_codec() {
 }
 
 #[test]
-fn transaction_markers_say_who_ended_what() {
+fn transaction_marker_round_trip() {
     for (control_type, id) in [(ControlType::Abort, 0), (ControlType::Commit, 1)] {
         let bytes = end_transaction_marker(control_type, 4711, 5, 12, 1000);
         let batch = parse(&bytes);
@@ -325,13 +325,13 @@ fn transaction_markers_say_who_ended_what() {
 
 #[test]
 #[should_panic(expected = "offsets increase")]
-fn the_builder_refuses_offsets_that_go_back() {
+fn non_increasing_offset_panics() {
     let mut builder = plain(&[1]);
     builder.append_at(0, &NewRecord::default());
 }
 
 #[test]
-fn a_batch_of_an_unknown_codec_is_an_error_to_read() {
+fn rejects_unknown_codec() {
     let mut bytes = plain(&[1]).build();
     bytes[ATTRIBUTES_AT + 1] |= 0x05;
     let batch = parse(&bytes);

@@ -1,11 +1,9 @@
-//! Looking inside a batch for a record by its timestamp, as ListOffsets wants it. Compressed batches are read through a
-//! window of fixed size.
+//! Timestamp search within a batch, for ListOffsets. Compressed batches are streamed through a fixed-size buffer.
 
 use super::walk::{TimestampSummary, Walk, walk};
 use super::{NO_TIMESTAMP, RecordBatch, RecordsError};
 
-/// The offset and timestamp of the first record from offset `from` on whose timestamp is `timestamp` or later. Decompresses
-/// at most `decompressed_bytes_max` bytes.
+/// Returns the offset and timestamp of the first record with an offset >= `from` and a timestamp >= `timestamp`.
 pub fn find_offset_by_timestamp(
     batch: &RecordBatch<'_>,
     timestamp: i64,
@@ -27,8 +25,8 @@ pub fn find_offset_by_timestamp(
     Ok(found)
 }
 
-/// The offset and timestamp of the first record with the greatest timestamp of those from offset `from` on (KIP-734).
-/// `None` where none of them has a timestamp. Decompresses at most `decompressed_bytes_max` bytes.
+/// Returns the offset and timestamp of the first record with the largest timestamp among offsets >= `from` (KIP-734),
+/// or `None` if none has a timestamp.
 pub fn find_max_timestamp(
     batch: &RecordBatch<'_>,
     from: i64,

@@ -1,18 +1,15 @@
-//! What a leader checks in a producer's batch before it stores it, and the answer where it does not.
+//! Validation of produced record batches, the equivalent of Kafka's `LogValidator`.
 //!
-//! The rules are Kafka's (produce request, log append and log validator), with two differences: offset deltas and
-//! lengths that no consumer can make sense of are refused, where Kafka stores them or, in a compressed batch, mends the
-//! deltas; and what a compressed batch unfolds to is bounded. Nothing but the header, the CRC and the records'
-//! structure is read; the CRC comes before everything that it covers, so that a batch damaged on its way is told apart
-//! from one that was built wrongly.
+//! It is stricter than Kafka in two ways: inconsistent offset deltas and lengths are rejected instead of stored or
+//! repaired, and the decompressed size is limited. The CRC is checked before the fields it covers, to distinguish
+//! corruption in transit from an invalid batch.
 //!
-//! A good batch is walked once and nothing is allocated for it but a codec's state. Only a refused batch is walked a
-//! second time, to name its bad records.
+//! A valid batch is scanned once and allocates only codec state. A rejected batch may be scanned again to list its
+//! invalid records. Error messages keep Kafka's key terms.
 
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::fmt;
 
 use super::walk::{Outline, TimestampSummary, Walk, walk};
 use super::{
@@ -28,10 +25,10 @@ const PRODUCE_VERSION_OF_FORMAT_V2: i16 = 3;
 /// The first version of Produce that may carry zstd (KIP-110).
 const PRODUCE_VERSION_OF_ZSTD: i16 = 7;
 
-/// How far [`validate`] looks into a batch.
+/// How much of a batch [`validate`] inspects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Depth {
-    /// The header and the CRC. What the header says about the records' timestamps is believed.
+    /// The header and CRC only. The header's max timestamp is trusted.
     Header,
     /// Also the structure of every record that is not compressed.
     PlainRecords,
@@ -39,35 +36,35 @@ pub enum Depth {
     AllRecords,
 }
 
-/// What a topic and a produce request allow in a batch.
+/// Validation parameters from the topic config and the produce request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProduceRules {
     /// The version of the produce request, which limits the format and the codecs.
     pub produce_version: i16,
-    /// How far to look. Where keys are required every record is looked at, whatever this says.
+    /// The validation depth. Ignored if `keys_required` is set, which checks every record.
     pub depth: Depth,
     /// Whether every record must have a key, as in a compacted topic.
     pub keys_required: bool,
     /// `message.timestamp.type` of the topic.
     pub timestamp_type: TimestampType,
-    /// The wall clock, in ms since 1970.
+    /// The wall clock, in Unix milliseconds.
     pub now_ms: i64,
-    /// `message.timestamp.before.max.ms`: how far a record's timestamp may lie in the past. Not negative.
+    /// `message.timestamp.before.max.ms`: the maximum age of a timestamp. Non-negative.
     pub timestamp_before_max_ms: i64,
-    /// `message.timestamp.after.max.ms`: how far it may lie in the future. Not negative.
+    /// `message.timestamp.after.max.ms`: how far a timestamp may be in the future. Non-negative.
     pub timestamp_after_max_ms: i64,
-    /// How many bytes a compressed batch may unfold to. More is refused as MESSAGE_TOO_LARGE, which makes Java's producer
-    /// split the batch and send it again.
+    /// The maximum decompressed batch size. Larger batches get MESSAGE_TOO_LARGE, which makes the Java producer split
+    /// and retry.
     pub decompressed_bytes_max: usize,
-    /// `max.decompressed.message.bytes` of the topic: how many bytes a record of a compressed batch may have behind its
-    /// length. More is refused as INVALID_RECORD.
+    /// `max.decompressed.message.bytes`: the maximum body size of a record in a compressed batch. Larger records get
+    /// INVALID_RECORD.
     pub decompressed_record_bytes_max: usize,
-    /// How many records a batch may have. More is refused as MESSAGE_TOO_LARGE.
+    /// The maximum record count. Larger batches get MESSAGE_TOO_LARGE.
     pub records_max: usize,
 }
 
 impl Default for ProduceRules {
-    /// Kafka's defaults for a topic, at the epoch. Everything is looked at; 64 MiB and a million records at most.
+    /// Kafka's topic defaults with full validation and `now_ms` set to 0.
     fn default() -> Self {
         Self {
             produce_version: i16::MAX,
@@ -84,44 +81,43 @@ impl Default for ProduceRules {
     }
 }
 
-/// What a leader needs to know of a batch that may be stored.
+/// A summary of a batch that passed validation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validated {
     /// The size of the batch in bytes.
     pub size: usize,
-    /// The CRC to store: the producer's, or the one that [`Validated::timestamp_patch`] makes of it.
+    /// The CRC after applying [`Validated::timestamp_patch`].
     pub crc: u32,
-    /// How many records there are, at least 1.
+    /// The record count, at least 1.
     pub record_count: i32,
     /// One less than the record count.
     pub last_offset_delta: i32,
-    /// The max timestamp to store, in ms since 1970: the greatest of the records, or now where the broker gives the
-    /// timestamps. [`NO_TIMESTAMP`] where no record has one.
+    /// The largest record timestamp, the append time with LogAppendTime, or [`NO_TIMESTAMP`].
     pub max_timestamp: i64,
-    /// The offset delta of the first record that has the max timestamp (KIP-734). The last offset delta where the
-    /// records were not looked at.
+    /// The offset delta of the first record with the max timestamp (KIP-734), or the last offset delta if the records
+    /// were not scanned.
     pub offset_delta_of_max_timestamp: i32,
-    /// What [`super::HeaderPatch::timestamp`] has to be: the topic wants the broker's timestamps, or the header's max
-    /// timestamp is not that of its records.
+    /// The value for [`super::HeaderPatch::timestamp`]. Set with LogAppendTime, or if the header's max timestamp is
+    /// wrong.
     pub timestamp_patch: Option<(TimestampType, i64)>,
     /// The codec.
     pub compression: Compression,
-    /// How many bytes the records have when they are unfolded, or as they are where they were not looked at.
+    /// The decompressed size of the records, or the payload size if they were not scanned.
     pub plain_bytes: usize,
-    /// [`NO_PRODUCER_ID`] where the producer is not idempotent.
+    /// [`NO_PRODUCER_ID`] if the producer is not idempotent.
     pub producer_id: i64,
-    /// The producer's epoch, not negative where there is a producer id.
+    /// The producer's epoch, not negative if there is a producer id.
     pub producer_epoch: i16,
-    /// The first record's sequence number, not negative where there is a producer id.
+    /// The first record's sequence number, not negative if there is a producer id.
     pub base_sequence: i32,
     /// The last record's sequence number.
     pub last_sequence: i32,
-    /// Whether the batch belongs to a transaction. It has a producer id then.
+    /// Whether the batch is transactional, which implies a producer id.
     pub is_transactional: bool,
 }
 
 impl Validated {
-    /// The same of `batch`, which has the same records with another codec.
+    /// Returns the summary for `batch`, a recompressed copy of the validated batch.
     #[must_use]
     pub fn reencoded(&self, batch: &RecordBatch<'_>) -> Self {
         Self {
@@ -133,35 +129,28 @@ impl Validated {
     }
 }
 
-/// One bad record, for the produce response (version 8, KIP-467).
+/// A per-record error in a Produce v8+ response (KIP-467).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordError {
-    /// The record's place in the batch, from 0.
+    /// The record's index in the batch.
     pub index: i32,
-    /// What is wrong with it.
+    /// The error message.
     pub message: String,
 }
 
-/// Why a batch is not stored.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A batch validation failure.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct BatchRejection {
     /// The error for the partition.
     pub code: ErrorCode,
-    /// What is wrong, for a person.
+    /// The error message for the client.
     pub message: String,
-    /// The bad records, where it is about single ones; the first [`RECORD_ERRORS_MAX`] at most.
+    /// Up to [`RECORD_ERRORS_MAX`] per-record errors.
     pub record_errors: Vec<RecordError>,
-    /// How many bytes of records were looked at, unfolded, to say so.
+    /// The uncompressed bytes scanned before the failure.
     pub walked_bytes: usize,
 }
-
-impl fmt::Display for BatchRejection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl core::error::Error for BatchRejection {}
 
 impl BatchRejection {
     #[cold]
@@ -175,13 +164,13 @@ impl BatchRejection {
     }
 }
 
-/// Checks what a producer sent for one partition: exactly one batch of format v2 that keeps `rules`. Its size is for the
-/// caller to check.
+/// Validates one partition's produce data, which must be exactly one v2 batch. The caller checks `max.message.bytes`.
 pub fn validate<'a>(records: &'a [u8], rules: &ProduceRules) -> Result<(RecordBatch<'a>, Validated), BatchRejection> {
     assert!(rules.timestamp_before_max_ms >= 0 && rules.timestamp_after_max_ms >= 0, "time bounds are not negative");
     let batch = only_batch(records, rules.produce_version)?;
     if !batch.has_valid_crc() {
-        let message = format!("the batch's CRC is {:#010x}, its content's {:#010x}", batch.crc(), batch.computed_crc());
+        let message =
+            format!("Record is corrupt (stored crc = {}, computed crc = {})", batch.crc(), batch.computed_crc());
         return Err(BatchRejection::new(ErrorCode::CORRUPT_MESSAGE, message));
     }
     let compression = check_attributes(&batch, rules.produce_version)?;
@@ -226,12 +215,13 @@ fn only_batch(records: &[u8], produce_version: i16) -> Result<RecordBatch<'_>, B
     let (batch, rest) = RecordBatch::split_from(records).map_err(|malformed| match malformed {
         MalformedBatch::Magic(magic @ 0..=1) if produce_version < PRODUCE_VERSION_OF_FORMAT_V2 => BatchRejection::new(
             ErrorCode::UNSUPPORTED_FOR_MESSAGE_FORMAT,
-            format!("message format {magic} is not supported, only format {MAGIC} is"),
+            format!("The message format version {magic} is not supported (expected {MAGIC})"),
         ),
         MalformedBatch::Magic(0..=1) => BatchRejection::invalid(format!(
-            "produce requests of version {produce_version} may only carry record batches of magic {MAGIC}"
+            "Produce requests with version {produce_version} require record batches with magic version \
+             {MAGIC}"
         )),
-        MalformedBatch::Incomplete(_) => BatchRejection::invalid("there is no whole record batch"),
+        MalformedBatch::Incomplete(_) => BatchRejection::invalid("Expected at least one record batch per partition"),
         malformed @ (MalformedBatch::Magic(_) | MalformedBatch::Length(_)) => {
             BatchRejection::new(ErrorCode::CORRUPT_MESSAGE, malformed.to_string())
         }
@@ -239,28 +229,28 @@ fn only_batch(records: &[u8], produce_version: i16) -> Result<RecordBatch<'_>, B
     if rest.is_empty() {
         Ok(batch)
     } else {
-        Err(BatchRejection::invalid("there must be exactly one record batch per partition, and nothing behind it"))
+        Err(BatchRejection::invalid("Expected exactly one record batch per partition"))
     }
 }
 
 fn check_attributes(batch: &RecordBatch<'_>, produce_version: i16) -> Result<Compression, BatchRejection> {
     let attributes = batch.attributes();
     let Some(compression) = attributes.compression() else {
-        let message = format!("unknown compression type in the attributes {:#06x}", attributes.0);
+        let message = format!("Unknown compression type in attributes {:#06x}", attributes.0);
         return Err(BatchRejection::new(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE, message));
     };
     if compression == Compression::Zstd && produce_version < PRODUCE_VERSION_OF_ZSTD {
-        let message = format!("produce requests of version {produce_version} may not carry zstd");
+        let message = format!("ZStandard compression is not allowed in Produce version {produce_version}");
         return Err(BatchRejection::new(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE, message));
     }
     if attributes.is_control() {
-        return Err(BatchRejection::invalid("clients may not write control records"));
+        return Err(BatchRejection::invalid("Clients are not allowed to write control records"));
     }
     if attributes.has_delete_horizon() {
-        return Err(BatchRejection::invalid("clients may not set a delete horizon"));
+        return Err(BatchRejection::invalid("Clients are not allowed to set a delete horizon"));
     }
     if attributes.timestamp_type() == TimestampType::LogAppendTime {
-        let message = "producers may not set the timestamp type to LogAppendTime";
+        let message = "Invalid timestamp type: producers must not set LogAppendTime";
         return Err(BatchRejection::new(ErrorCode::INVALID_TIMESTAMP, message));
     }
     Ok(compression)
@@ -270,17 +260,17 @@ fn check_offsets(batch: &RecordBatch<'_>, records_max: usize) -> Result<(), Batc
     let (base_offset, last_offset_delta, count) =
         (batch.base_offset(), batch.last_offset_delta(), batch.record_count());
     if base_offset != 0 {
-        return Err(BatchRejection::invalid(format!("the base offset must be 0, it is {base_offset}")));
+        return Err(BatchRejection::invalid(format!("The baseOffset should be 0, but it is {base_offset}")));
     }
     if count <= 0 {
-        return Err(BatchRejection::invalid(format!("invalid record count {count}")));
+        return Err(BatchRejection::invalid(format!("Invalid reported count for record batch: {count}")));
     }
     if last_offset_delta != count - 1 {
-        let message = format!("the last offset delta {last_offset_delta} does not fit the record count {count}");
+        let message = format!("Inconsistent batch offset range [0, {last_offset_delta}] and count of records {count}");
         return Err(BatchRejection::invalid(message));
     }
     if count as usize > records_max {
-        let message = format!("the batch has {count} records, at most {records_max} are allowed");
+        let message = format!("The record count {count} exceeds the maximum of {records_max}");
         return Err(BatchRejection::new(ErrorCode::MESSAGE_TOO_LARGE, message));
     }
     Ok(())
@@ -290,27 +280,27 @@ fn check_producer(batch: &RecordBatch<'_>) -> Result<(), BatchRejection> {
     let (producer_id, producer_epoch, base_sequence) =
         (batch.producer_id(), batch.producer_epoch(), batch.base_sequence());
     if producer_id < NO_PRODUCER_ID {
-        return Err(BatchRejection::invalid(format!("invalid producer id {producer_id}")));
+        return Err(BatchRejection::invalid(format!("Invalid producerId {producer_id}")));
     }
     if producer_id == NO_PRODUCER_ID {
         return if batch.attributes().is_transactional() {
-            Err(BatchRejection::invalid("a transactional batch needs a producer id"))
+            Err(BatchRejection::invalid("A transactional batch requires a producerId"))
         } else {
             Ok(())
         };
     }
     if producer_epoch < 0 {
-        let message = format!("invalid epoch {producer_epoch} of producer {producer_id}");
+        let message = format!("Invalid epoch {producer_epoch} for producerId {producer_id}");
         return Err(BatchRejection::invalid(message));
     }
     if base_sequence < 0 {
-        let message = format!("invalid base sequence {base_sequence} of producer {producer_id}");
+        let message = format!("Invalid sequence number {base_sequence} for producerId {producer_id}");
         return Err(BatchRejection::invalid(message));
     }
     Ok(())
 }
 
-/// Checks the records as far as the rules ask for it, and their timestamps. With the bytes of the records.
+/// Validates the records to the configured depth. Returns their timestamp summary and uncompressed size.
 fn check_records(
     batch: &RecordBatch<'_>,
     compression: Compression,
@@ -352,7 +342,7 @@ fn check_records(
     Ok((timestamps, plain_bytes))
 }
 
-/// The timestamps that a topic accepts; all of them where it does not use the producer's.
+/// The inclusive range of accepted timestamps. Unbounded with LogAppendTime.
 struct TimestampBounds {
     first: i64,
     last: i64,
@@ -394,7 +384,8 @@ fn reject_records(error: RecordsError) -> BatchRejection {
     BatchRejection { record_errors, ..BatchRejection::new(code, message) }
 }
 
-/// Names the records that lack a key or whose timestamp is out of bounds. So many bytes of them were looked at before.
+/// Rescans the batch to list records with a missing key or out-of-range timestamp. `scanned_bytes` is the cost of the
+/// first scan.
 #[cold]
 fn reject_single_records(
     batch: &RecordBatch<'_>,
@@ -414,9 +405,9 @@ fn reject_single_records(
         count += 1;
         if record_errors.len() < RECORD_ERRORS_MAX {
             let message = match lacks_key {
-                true => "a compacted topic does not accept a record without a key".to_string(),
+                true => "Compacted topic cannot accept message without key".to_string(),
                 false => {
-                    format!("the timestamp {} is not within [{}, {}]", record.timestamp, bounds.first, bounds.last)
+                    format!("Timestamp {} is out of range [{}, {}]", record.timestamp, bounds.first, bounds.last)
                 }
             };
             record_errors.push(RecordError { index: record.index, message });
@@ -425,15 +416,18 @@ fn reject_single_records(
     };
     let walked = walk(batch, rules.decompressed_bytes_max, &mut walked_bytes, judge);
     if walked.is_err() || count == 0 {
-        // The records were not looked at before, and now they do not bear out what the header says of them.
-        let message = format!("the batch's max timestamp {} is out of range", batch.max_timestamp());
+        // Only the header was checked before, and the records contradict it.
+        let message = format!("Timestamp {} in the batch header is out of range", batch.max_timestamp());
         return BatchRejection { walked_bytes, ..BatchRejection::new(ErrorCode::INVALID_TIMESTAMP, message) };
     }
     if wrong_timestamps {
-        let message = "one or more records have been rejected due to invalid timestamps";
+        let message = "One or more records have been rejected due to invalid timestamp";
         BatchRejection { record_errors, walked_bytes, ..BatchRejection::new(ErrorCode::INVALID_TIMESTAMP, message) }
     } else {
-        let message = format!("{count} records have been rejected, they need keys");
+        let message = format!(
+            "One or more records have been rejected due to {count} record errors: Compacted topic cannot \
+         accept message without key"
+        );
         BatchRejection { record_errors, walked_bytes, ..BatchRejection::invalid(message) }
     }
 }

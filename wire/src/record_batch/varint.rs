@@ -1,21 +1,20 @@
-//! The variable-length integers inside records: seven bits a byte, least significant first, zigzag.
+//! Zigzag varints used in records.
 //!
-//! At most five bytes for 32 bits and ten for 64; bits that do not fit the type are refused, superfluous zeros are not.
+//! At most 5 bytes for 32 bits and 10 for 64. Overflow is rejected; non-minimal encodings are accepted.
 
 use alloc::vec::Vec;
 
 use crate::limits::{VARINT32_BYTES_MAX, VARINT64_BYTES_MAX};
 
-/// Why bytes are not a variable-length integer.
+/// A varint decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Malformed {
-    /// They end before it does.
     Truncated,
-    /// It does not fit its type.
+    /// The value overflows its type.
     TooLong,
 }
 
-/// The integer at the start of `bytes` and its length.
+/// Decodes the varint at the start of `bytes` and returns it with its encoded length.
 #[inline(always)]
 pub(super) fn read_varint(bytes: &[u8]) -> Result<(i32, usize), Malformed> {
     match bytes {
@@ -65,22 +64,20 @@ fn read_long_varlong(bytes: &[u8]) -> Result<(i64, usize), Malformed> {
     Err(if bytes.len() < VARINT64_BYTES_MAX { Malformed::Truncated } else { Malformed::TooLong })
 }
 
-/// Appends `value`.
 pub(super) fn write_varint(value: i32, out: &mut Vec<u8>) {
     write_unsigned(u64::from(zigzag_32(value)), out);
 }
 
-/// Appends `value`.
 pub(super) fn write_varlong(value: i64, out: &mut Vec<u8>) {
     write_unsigned(zigzag_64(value), out);
 }
 
-/// How many bytes [`write_varint`] appends.
+/// The encoded length of `value`.
 pub(super) fn varint_len(value: i32) -> usize {
     unsigned_len(u64::from(zigzag_32(value)))
 }
 
-/// How many bytes [`write_varlong`] appends.
+/// The encoded length of `value`.
 pub(super) fn varlong_len(value: i64) -> usize {
     unsigned_len(zigzag_64(value))
 }
@@ -145,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_off_and_overlong_integers_are_refused() {
+    fn rejects_truncated_and_overflowing_input() {
         for len in 0..VARINT32_BYTES_MAX {
             assert_eq!(read_varint(&[0x80; VARINT32_BYTES_MAX][..len]), Err(Malformed::Truncated));
         }

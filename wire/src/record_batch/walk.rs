@@ -1,12 +1,10 @@
-//! The walk over a batch's records that reads only their structure: lengths, deltas, whether there is a key.
+//! Structural scan of a batch's records that skips keys, values and headers.
 //!
-//! Keys, values and headers are skipped. Over an uncompressed batch the walk is a handful of loads a record ([`usual`]); over a
-//! compressed one it reads from a window of fixed size that the codec refills, so its memory does not depend on what
-//! the batch decompresses to. Invariants:
-//! - Every record is consumed exactly as far as its length says, and the last one ends where the payload ends.
-//! - A declared count is believed only as far as there are bytes for it.
-
-use core::fmt;
+//! Uncompressed batches use a fast path ([`parse_fast`]). Compressed batches stream through a fixed-size buffer, so
+//! memory use is independent of the decompressed size.
+//!
+//! Each record must match its declared length, and the last must end the payload. Counts are checked against the
+//! available bytes.
 
 use super::varint::{Malformed, read_varint, read_varlong, unzigzag_32, unzigzag_64};
 use super::{NO_TIMESTAMP, RecordBatch, TimestampType};
@@ -16,75 +14,49 @@ use crate::limits::{RECORD_WINDOW_BYTES, VARINT64_BYTES_MAX};
 /// The smallest record: a byte each for length, attributes, two deltas, two null lengths and no headers.
 pub(super) const RECORD_LEN_MIN: usize = 7;
 
-/// What is wrong with a record.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The cause of a [`RecordsError`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum RecordFault {
-    /// The records end before the batch's record count is reached.
+    #[error("Incorrect declared batch size, premature EOF")]
     Truncated,
-    /// A length or delta does not fit its type.
+    #[error("Found invalid record structure: varint overflow")]
     IntegerTooLong,
-    /// A length below -1, or -1 where null is not allowed.
+    #[error("Invalid record size: {0} is negative")]
     NegativeLength(i32),
-    /// The header count is negative or needs more bytes than there are.
+    #[error("Found invalid number of record headers {0}")]
     HeaderCount(i32),
-    /// The record's content is not as long as its length says.
+    #[error("Invalid record size: the contents do not match the declared {0} bytes")]
     BodyLength(i32),
-    /// The offset delta is not the record's index. Only producers' batches are checked for this.
+    /// Checked only on produce.
+    #[error("Offset delta {0} does not match the record's index")]
     OffsetDelta(i32),
-    /// The record has so many bytes behind its length, more than a compressed batch may bring. Only producers' batches are
-    /// checked for this.
+    /// Checked only on produce.
+    #[error("Invalid record size: {0} exceeds the configured maximum record size")]
     TooLong(usize),
-    /// The batch's record count is negative.
+    #[error("Found invalid record count {0}")]
     NegativeCount(i32),
-    /// There are more bytes than the batch's record count accounts for.
+    #[error("Incorrect declared batch size, records still remaining")]
     TrailingBytes,
-    /// The records cannot be decompressed, or not within the bound that was given.
+    #[error(transparent)]
     Compression(CompressionError),
-    /// The attributes name no known codec.
+    #[error("Unknown compression type")]
     UnknownCompression,
 }
 
-impl fmt::Display for RecordFault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Truncated => f.write_str("the records end before the record count is reached"),
-            Self::IntegerTooLong => f.write_str("a length or delta does not fit its type"),
-            Self::NegativeLength(length) => write!(f, "invalid length {length}"),
-            Self::HeaderCount(count) => write!(f, "invalid header count {count}"),
-            Self::BodyLength(length) => write!(f, "the record's content is not as long as its length {length}"),
-            Self::OffsetDelta(delta) => write!(f, "the offset delta is {delta}, not the record's index"),
-            Self::TooLong(bytes) => write!(f, "the record has {bytes} bytes, which is more than the topic allows"),
-            Self::NegativeCount(count) => write!(f, "invalid record count {count}"),
-            Self::TrailingBytes => f.write_str("there are bytes behind the last record"),
-            Self::Compression(error) => error.fmt(f),
-            Self::UnknownCompression => f.write_str("unknown compression type"),
-        }
-    }
-}
-
-/// What is wrong with a batch's records, and with which.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// An error parsing a batch's records.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}{fault}", .index.map(|index| alloc::format!("record {index}: ")).unwrap_or_default())]
 pub struct RecordsError {
-    /// The index of the record, from 0; `None` where it is about all of them.
+    /// The record's index, or `None` for a batch-level error.
     pub index: Option<i32>,
-    /// What is wrong.
+    /// The cause.
     pub fault: RecordFault,
 }
 
 impl RecordsError {
     pub(super) const UNKNOWN_COMPRESSION: Self = Self { index: None, fault: RecordFault::UnknownCompression };
 }
-
-impl fmt::Display for RecordsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.index {
-            Some(index) => write!(f, "record {index}: {}", self.fault),
-            None => self.fault.fmt(f),
-        }
-    }
-}
-
-impl core::error::Error for RecordsError {}
 
 impl From<Malformed> for RecordFault {
     #[inline(always)]
@@ -99,25 +71,24 @@ impl From<Malformed> for RecordFault {
 /// The structure of one record.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Outline {
-    /// The place in the batch, from 0.
+    /// The index in the batch.
     pub(super) index: i32,
     pub(super) offset_delta: i32,
-    /// In ms since 1970. The batch's max timestamp where the broker gave the timestamps.
+    /// Unix milliseconds. With LogAppendTime, the batch's max timestamp.
     pub(super) timestamp: i64,
     pub(super) has_key: bool,
-    /// The bytes behind its length.
+    /// The record size, excluding its length prefix.
     pub(super) body_len: usize,
 }
 
-/// Whether a walk goes on after a record.
+/// Whether to continue after a record.
 pub(super) enum Walk {
     On,
     Stop,
 }
 
-/// Walks over the records of `batch` and shows each to `visit`. Reaches the end of the payload unless told to stop;
-/// decompresses at most `decompressed_bytes_max` bytes. Adds to `walked_bytes` how many bytes of records it came past, also where
-/// something is wrong with the next one.
+/// Calls `visit` for each record, decompressing at most `decompressed_bytes_max` bytes. Adds the bytes consumed to
+/// `scanned_bytes`, even on error.
 pub(super) fn walk(
     batch: &RecordBatch<'_>,
     decompressed_bytes_max: usize,
@@ -203,8 +174,8 @@ fn read_outline<S: Source>(
     Ok(Outline { index, offset_delta, timestamp, has_key: key_len >= 0, body_len })
 }
 
-/// A record as most are: without headers, and with numbers of at most two bytes. Its outline and its length, or `None` for
-/// whatever [`read_outline`] has to look at. It is the same as that, for a third of the instructions.
+/// Fast path for records with no headers and varints of at most two bytes. Returns the summary and encoded length, or
+/// `None` to fall back to [`read_summary`], which takes three times the instructions.
 #[inline(always)]
 fn usual(bytes: &[u8], index: i32, base_timestamp: i64, append_time: Option<i64>) -> Option<(Outline, usize)> {
     let (length, length_len) = short(u16::from_le_bytes(*bytes.first_chunk()?).into())?;
@@ -228,10 +199,10 @@ fn usual(bytes: &[u8], index: i32, base_timestamp: i64, append_time: Option<i64>
     Some((Outline { index, offset_delta: unzigzag_32(offset_delta as u32), timestamp, has_key, body_len }, end))
 }
 
-/// A length of -1, as it is written.
+/// The zigzag encoding of the null length, -1.
 const NULL: u64 = 1;
 
-/// The bits of a variable-length integer of one or two bytes at the lower end of `word`, and how many bytes it has.
+/// Reads a one- or two-byte varint from the low end of `word`. Returns its zigzag bits and length.
 #[inline(always)]
 fn short(word: u64) -> Option<(u64, usize)> {
     match (word & 0x80, word & 0x8000) {
@@ -241,7 +212,7 @@ fn short(word: u64) -> Option<(u64, usize)> {
     }
 }
 
-/// The length that these bits stand for, if it is not negative.
+/// Zigzag-decodes a length, or returns `None` if it is negative.
 #[inline(always)]
 fn unsigned(bits: u64) -> Option<usize> {
     (bits & 1 == 0).then_some((bits >> 1) as usize)
@@ -256,8 +227,7 @@ fn skip_nullable<S: Source>(source: &mut S, length: i32) -> Result<(), RecordFau
     }
 }
 
-/// Out of line: most records have no headers. A header has two bytes at least, so a count that the body cannot hold is
-/// refused before it is looped over.
+/// Not inlined because most records have no headers. Each header takes at least two bytes, which bounds the count.
 #[inline(never)]
 fn skip_headers<S: Source>(source: &mut S, count: i32, body_len: usize) -> Result<(), RecordFault> {
     if count < 0 || count as usize > body_len / 2 {
@@ -272,16 +242,16 @@ fn skip_headers<S: Source>(source: &mut S, count: i32, body_len: usize) -> Resul
     Ok(())
 }
 
-/// Where a walk reads from.
+/// The input of a scan: a slice or a decompression stream.
 trait Source {
     /// The next record.
     fn outline(&mut self, index: i32, base_timestamp: i64, append_time: Option<i64>) -> Result<Outline, RecordFault>;
     fn varint(&mut self) -> Result<i32, RecordFault>;
     fn varlong(&mut self) -> Result<i64, RecordFault>;
     fn skip(&mut self, count: usize) -> Result<(), RecordFault>;
-    /// The current place, to measure from.
+    /// An opaque position for [`Source::since`].
     fn mark(&self) -> usize;
-    /// How many bytes were read since `mark`.
+    /// The number of bytes read since `mark`.
     fn since(&self, mark: usize) -> usize;
     fn at_end(&mut self) -> Result<bool, RecordFault>;
 }
@@ -291,7 +261,7 @@ struct SliceSource<'a> {
 }
 
 impl SliceSource<'_> {
-    /// Out of line, so that the loop has its registers for itself.
+    /// Not inlined, to reduce register pressure in the fast path.
     #[inline(never)]
     fn unusual(&mut self, index: i32, base_timestamp: i64, append_time: Option<i64>) -> Result<Outline, RecordFault> {
         read_outline(self, index, base_timestamp, append_time)
@@ -351,12 +321,12 @@ struct StreamSource<'a, 'w> {
     /// The unread part of the window.
     start: usize,
     end: usize,
-    /// How many bytes were read in all.
+    /// The total bytes read.
     consumed: usize,
 }
 
 impl StreamSource<'_, '_> {
-    /// Makes sure that the longest integer is in the window, unless the stream ends before.
+    /// Buffers enough input for the longest varint, unless the stream ends first.
     #[inline(always)]
     fn fill_for_integer(&mut self) -> Result<(), RecordFault> {
         if self.end - self.start < VARINT64_BYTES_MAX { self.refill() } else { Ok(()) }
@@ -437,14 +407,14 @@ impl Source for StreamSource<'_, '_> {
     }
 }
 
-/// Adds up what validation and the lookups by timestamp need to know about a batch's timestamps.
+/// Timestamp aggregates of a batch, for validation and timestamp search.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TimestampSummary {
-    /// The greatest timestamp, [`NO_TIMESTAMP`] where no record has one.
+    /// The greatest timestamp, [`NO_TIMESTAMP`] if no record has one.
     pub(super) max: i64,
-    /// The offset delta of the first record with the greatest timestamp; that of the first record where none has one.
+    /// The offset delta of the first record with the greatest timestamp; that of the first record if none has one.
     pub(super) offset_delta_of_max: i32,
-    /// The least timestamp of those that have one, `i64::MAX` where none has.
+    /// The smallest timestamp other than [`NO_TIMESTAMP`], or `i64::MAX`.
     pub(super) min: i64,
 }
 
@@ -470,13 +440,13 @@ mod tests {
     use super::super::varint::{write_varint, write_varlong};
     use super::*;
 
-    /// Numbers around those where a byte more is needed, and now and then any.
+    /// Generates values mostly near varint length boundaries.
     fn number() -> impl Strategy<Value = i32> {
         prop_oneof![8 => -1..300, 2 => 8_150..8_250, 1 => any::<i32>()]
     }
 
     prop_compose! {
-        /// Mostly records, with something wrong in some.
+        /// Generates records, some of them malformed.
         fn record()(
             deltas in (prop_oneof![-70_i64..70, -8_300_i64..8_300, any::<i64>()], number()),
             lengths in (number(), number()),
@@ -504,7 +474,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_short_way_says_the_same(bytes in record(), append_time in prop::option::of(5_i64..6)) {
+        fn fast_path_matches_slow_path(bytes in record(), append_time in prop::option::of(5_i64..6)) {
             let mut careful = SliceSource { rest: &bytes };
             let told = read_outline(&mut careful, 3, 1_000, append_time);
             if let Some((outline, len)) = usual(&bytes, 3, 1_000, append_time) {
@@ -515,12 +485,12 @@ mod tests {
     }
 
     #[test]
-    fn most_records_go_the_short_way() {
+    fn typical_record_uses_fast_path() {
         // A key of three bytes, a value of 200.
         let mut record = alloc::vec![0xa6, 0x03, 0, 20, 0xc8, 0x01, 6, 1, 2, 3, 0x90, 0x03];
         record.resize(record.len() + 200, 9);
         record.push(0);
-        let (outline, len) = usual(&record, 100, 1_000, None).expect("there is nothing unusual about it");
+        let (outline, len) = usual(&record, 100, 1_000, None).expect("the fast path should apply");
         assert_eq!(len, record.len());
         assert_eq!((outline.timestamp, outline.offset_delta, outline.body_len), (1_010, 100, len - 2));
         assert!(outline.has_key);

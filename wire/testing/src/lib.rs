@@ -1,8 +1,8 @@
-//! Writes random messages from their schemas, byte by byte and without the crate's own encoder, so that tests compare
-//! two implementations of the wire format. Shared by tests and fuzz targets.
+//! Schema-driven random message generator for tests and fuzz targets. It does not use the production encoder, so it
+//! serves as an independent implementation.
 //!
-//! What comes out is canonical: tagged fields are there only with values other than their defaults, so that decoding
-//! and encoding again must give the same bytes.
+//! The output is canonical: tagged fields never have their default value, so decoding and re-encoding must reproduce
+//! it.
 
 #![allow(elided_lifetimes_in_paths, missing_docs)]
 
@@ -12,7 +12,7 @@ use corelog_wire::encoder::{EncodeError, Encoder};
 use corelog_wire::message::{FieldSchema, FieldType, Message, VersionRange};
 use corelog_wire::primitives::Field;
 
-/// An API whose messages the crate has.
+/// An API with message definitions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Api {
     pub key: i16,
@@ -53,14 +53,14 @@ impl From<UnservedApi> for Api {
     }
 }
 
-/// One side of an API, or a message that belongs to none.
+/// A request, response or standalone message type.
 pub struct Entry {
     pub name: &'static str,
-    /// Without name where there is none; its key is then what stands in front of a record's key, or -1.
+    /// For a standalone message, the name is empty and the key is its record type or -1.
     pub api: Api,
     pub is_request: bool,
     pub ty: FieldType,
-    /// Decodes, and does nothing else; how many bytes were left.
+    /// Decodes a message and returns the number of trailing bytes.
     pub decode: fn(&[u8], i16) -> Result<usize, DecodeError>,
     /// Decodes in one version and encodes in another.
     pub convert: Convert,
@@ -69,7 +69,7 @@ pub struct Entry {
 /// See [`Entry::convert`].
 pub type Convert = fn(&[u8], i16, i16) -> Result<Converted, DecodeError>;
 
-/// How many bytes were left behind the message, and what it was encoded to.
+/// The number of trailing bytes and the re-encoded message.
 pub type Converted = (usize, Result<Vec<u8>, EncodeError>);
 
 impl Entry {
@@ -82,11 +82,11 @@ impl Entry {
         !self.api.name.is_empty()
     }
 
-    /// Decodes all of `bytes` and encodes what was read again.
+    /// Decodes all of `bytes` and re-encodes the message.
     pub fn round_trip(&self, bytes: &[u8], version: i16) -> Result<Vec<u8>, DecodeError> {
         let (left, encoded) = (self.convert)(bytes, version, version)?;
         assert_eq!(left, 0, "{} version {version} leaves bytes", self.name());
-        Ok(encoded.expect("what was read can be written in its version"))
+        Ok(encoded.expect("a decoded message should re-encode"))
     }
 }
 
@@ -104,12 +104,12 @@ macro_rules! convert {
         |bytes: &[u8], from: i16, to: i16| {
             let mut decoder = corelog_wire::decoder::Decoder::new(bytes);
             let message = <$($message)* as corelog_wire::message::Message>::decode(&mut decoder, from)?;
-            // Every element is read again. NaN equals nothing, not even itself.
+            // Comparing decodes every array element again. NaN is not equal to itself.
             let copy = message;
             let is_same = copy == message;
             if !is_same || bytes.len().is_multiple_of(8) {
                 let shown = format!("{message:?}");
-                assert!(is_same || shown.contains("NaN"), "a copy is another message: {shown}");
+                assert!(is_same || shown.contains("NaN"), "message differs from its copy: {shown}");
             }
             Ok((decoder.remaining(), $crate::encode(&message, to)))
         }
@@ -153,7 +153,7 @@ macro_rules! entries {
     };
 }
 
-/// Both sides of every API, and the messages that belong to none.
+/// Returns all message types.
 pub fn entries() -> Vec<Entry> {
     let mut entries = corelog_wire::api_table!(entries);
     entries.extend(entries! {
@@ -176,7 +176,7 @@ pub fn every_version() -> impl Iterator<Item = (Entry, i16)> {
     })
 }
 
-/// Choices made by the bytes of a test case; zero when they run out.
+/// Test case bytes used as an entropy source. Yields zeros once exhausted.
 pub struct Choices<'a>(pub &'a [u8]);
 
 impl Choices<'_> {
@@ -213,12 +213,12 @@ pub struct Generator<'a> {
     pub choices: Choices<'a>,
     pub version: i16,
     pub flexible: bool,
-    /// Adds fields that no schema has to every section of tagged fields.
+    /// Whether to add unknown tags to every tagged field section.
     pub unknown_tags: bool,
     out: Vec<u8>,
 }
 
-/// A message of this type, made by `choices`.
+/// Generates an encoded message from `choices`.
 pub fn generate(entry: &Entry, version: i16, choices: &[u8], unknown_tags: bool) -> Vec<u8> {
     let mut generator = Generator {
         choices: Choices(choices),
@@ -310,7 +310,7 @@ impl Generator<'_> {
         let sent: Vec<_> = tagged.into_iter().filter(|_| self.choices.byte() % 2 == 1).collect();
         self.uvarint(sent.len() as u32 + 2 * u32::from(self.unknown_tags));
         for field in sent {
-            self.uvarint(field.tag.expect("it is among the tagged"));
+            self.uvarint(field.tag.expect("field is tagged"));
             let start = self.out.len();
             self.value(field.ty, field.nullable.contains(self.version), true);
             let body = self.out.split_off(start);

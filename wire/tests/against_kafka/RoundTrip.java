@@ -1,7 +1,7 @@
-// Has Kafka's own classes read every message in a folder, to the last byte, and write it again: the bytes must be the
-// same. Files are named <message>-<version>-<number>.
+// Checks that Kafka decodes every message in a directory completely and re-encodes it to the same bytes.
+// Files are named <message>-<version>-<number>.
 //
-// usage: java -cp KAFKA_JARS RoundTrip.java FOLDER
+// usage: java -cp KAFKA_JARS RoundTrip.java DIR
 
 import java.nio.ByteBuffer;
 import java.nio.file.Files;
@@ -15,7 +15,7 @@ import org.apache.kafka.common.protocol.MessageUtil;
 import org.apache.kafka.common.protocol.Readable;
 
 public class RoundTrip {
-    // The records of the group coordinator lie in its own package.
+    // Group coordinator records are in a separate package.
     private static Class<?> messageClass(String name) throws ClassNotFoundException {
         try {
             return Class.forName("org.apache.kafka.common.message." + name + "Data");

@@ -8,7 +8,7 @@ import re
 import sys
 import zipfile
 
-# Where this crate departs from Kafka on purpose: (field, column) -> why.
+# Intentional differences from Kafka: (field, column) -> reason.
 DEPARTURES = {
     ("InitProducerIdRequest", "versions"): "version 6 is not stable in Kafka 4.4",
     ("InitProducerIdResponse", "versions"): "version 6 is not stable in Kafka 4.4",
@@ -27,7 +27,7 @@ COLUMNS = ["type", "versions", "nullable", "tag", "ignorable", "default"]
 
 def snake(name):
     if name == "Match":
-        return "_match"  # a word that Rust keeps for itself
+        return "_match"  # Rust keyword
     return re.sub(r"(?<=[a-z0-9])([A-Z])", r"_\1", name).lower()
 
 
@@ -48,7 +48,7 @@ def normal_default(text):
     names = {
         "i32::MAX": 2**31 - 1,
         "i64::MAX": 2**63 - 1,
-        "OPERATIONS_NOT_ASKED_FOR": -(2**31),
+        "AUTHORIZED_OPERATIONS_OMITTED": -(2**31),
     }
     if text in names:
         return str(names[text])
@@ -70,7 +70,7 @@ def kafka_fields(path, fields, common, parent_from, out):
             versions_of(field.get("nullableVersions", "none")),
             str(field.get("tag", "none")),
             str(field.get("ignorable", False)).lower(),
-            # What a field that is always there defaults to does not show on the wire.
+            # The default of a field present in every version is not observable.
             default_of(field) if field_from > parent_from or "+" not in field["versions"] or "tag" in field else None,
         ]))
         if field.get("tag") is not None and field["taggedVersions"] != field["versions"]:
@@ -102,7 +102,7 @@ def main():
 
     for message, (key, versions, flexible) in messages:
         definition = json.loads(re.sub(r"^\s*//.*$", "", definitions[message], flags=re.M))
-        # What consumers say to each other has no key.
+        # Consumer protocol messages have no API key.
         if definition.get("apiKey", -1) != int(key):
             differ(message, "key", definition.get("apiKey", -1), key)
         if versions_of(definition["validVersions"]) != versions:

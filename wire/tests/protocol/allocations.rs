@@ -1,5 +1,5 @@
-//! Decoding allocates nothing, for good and bad bytes alike; encoding a response allocates a handful of times, however
-//! many record bytes it has.
+//! Allocation tests: decoding never allocates, and encoding allocates a bounded number of times regardless of record
+//! size.
 
 use bytes::Bytes;
 use corelog_wire::api::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
@@ -40,7 +40,7 @@ fn walk(api: &str, bytes: &[u8], version: i16) -> usize {
 
 #[test]
 fn decoding_allocates_nothing() {
-    // The allocator does count.
+    // Check that the allocation counter works.
     assert_eq!(allocations(|| drop(std::hint::black_box(vec![1_u8]))), 1);
     let mut walked = 0;
     for (entry, version) in corelog_wire_testing::every_version() {
@@ -59,11 +59,11 @@ fn decoding_allocates_nothing() {
             }
         }
     }
-    assert!(walked > 1000, "the messages have something in them");
+    assert!(walked > 1000, "generated messages are too small");
 }
 
 #[test]
-fn encoding_a_fetch_response_allocates_a_handful_of_times() {
+fn fetch_response_allocations_are_bounded() {
     let batches = vec![Bytes::from(vec![7; 1 << 20]); 3];
     let partitions: Vec<_> = (0..4)
         .map(|partition_index| PartitionData {

@@ -1,5 +1,4 @@
-//! Batches of real clients and brokers: what stands in the captured Produce requests is accepted as a leader accepts it,
-//! and what stands in the captured Fetch responses is read to the last record.
+//! Validates and parses the record batches in captured Produce requests and Fetch responses.
 
 use std::path::Path;
 
@@ -12,7 +11,7 @@ use corelog_wire::limits::DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
 use corelog_wire::message::Message;
 use corelog_wire::record_batch::{ProduceRules, batches, validate};
 
-/// The captured frames of a message, without the length in front, with their names and versions.
+/// Returns the file name, version and frame (without length prefix) of each matching capture.
 fn captured(message: &str, side: &str) -> Vec<(String, i16, Vec<u8>)> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
     let mut frames = Vec::new();
@@ -27,7 +26,7 @@ fn captured(message: &str, side: &str) -> Vec<(String, i16, Vec<u8>)> {
     frames
 }
 
-/// How many records the batches in `bytes` have; each is read.
+/// Parses every record in `bytes` and returns the count.
 fn count_records(name: &str, bytes: &[u8]) -> usize {
     let mut count = 0;
     for batch in batches(bytes) {

@@ -1,5 +1,4 @@
-//! Bytes of real clients and brokers: every file in `fixtures/` decodes, to the last byte, and encodes to the
-//! same bytes. `fixtures/README.md` says how they are named.
+//! Round-trip tests of frames captured from real clients and brokers. See `fixtures/README.md`.
 
 use std::path::Path;
 
@@ -39,7 +38,7 @@ fn check(fixture: &Fixture, bytes: &[u8]) {
         assert_eq!(header.api(), entry.api.served, "{name}");
         assert_eq!(header.request_api_version, *version, "{name}");
     } else {
-        let api = entry.api.served.unwrap_or_else(|| panic!("{name}: nobody can have answered this"));
+        let api = entry.api.served.unwrap_or_else(|| panic!("{name}: unsupported API"));
         ResponseHeader::decode(&mut decoder, api, *version).unwrap_or_else(|error| panic!("{name}: {error}"));
     }
     let written = entry.round_trip(decoder.rest(), *version).unwrap_or_else(|error| panic!("{name}: {error}"));
@@ -56,7 +55,7 @@ fn every_fixture_decodes() {
         if name == "README.md" {
             continue;
         }
-        let fixture = parse_name(&name).unwrap_or_else(|| panic!("{name} is not named as fixtures are"));
+        let fixture = parse_name(&name).unwrap_or_else(|| panic!("invalid fixture name {name}"));
         check(&fixture, &std::fs::read(file.path()).unwrap());
         checked += 1;
     }
@@ -64,7 +63,7 @@ fn every_fixture_decodes() {
 }
 
 #[test]
-fn names_say_what_is_inside() {
+fn parses_fixture_names() {
     let fixture = parse_name("confluent-kafka-2.16.1-ApiVersions-v3-response.bin").unwrap();
     assert_eq!((fixture.entry.name(), fixture.version), ("ApiVersionsResponse".into(), 3));
     for name in

@@ -1,4 +1,4 @@
-//! Whole frames: lengths, headers, splicing, nulls, defaults, tagged fields, and what is refused.
+//! Framing tests: lengths, headers, splicing, nulls, defaults and tagged fields.
 
 use bytes::Bytes;
 use corelog_wire::api::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
@@ -30,7 +30,7 @@ fn refused<'a>(message: &impl Message<'a>, version: i16) -> (EncodeErrorKind, &'
 }
 
 #[test]
-fn record_bytes_are_spliced_into_a_response_unless_they_are_few() {
+fn large_records_are_spliced() {
     let batches = [Bytes::from(vec![1; 5_000]), Bytes::new(), Bytes::from(vec![2; 1_025])];
     let other = [Bytes::from(vec![3; 1_024])];
     let partitions = [
@@ -67,7 +67,7 @@ fn record_bytes_are_spliced_into_a_response_unless_they_are_few() {
 }
 
 #[test]
-fn records_elsewhere_are_gaps_that_count_in_every_length() {
+fn gaps_count_toward_lengths() {
     let (first, second) = (Bytes::from(vec![1; 300]), Bytes::from(vec![2; 70_000]));
     let in_memory = [first.clone()];
     for version in [4, 11, 12, 16] {
@@ -96,14 +96,14 @@ fn records_elsewhere_are_gaps_that_count_in_every_length() {
         let in_one_piece = frame(Records::Slice(&second));
         let in_one_piece: Vec<_> = in_one_piece
             .into_iter()
-            .map(|segment| if let Segment::Bytes(bytes) = segment { bytes } else { panic!("no gap was asked for") })
+            .map(|segment| if let Segment::Bytes(bytes) = segment { bytes } else { panic!("unexpected gap") })
             .collect();
         assert_eq!(filled.concat(), in_one_piece.concat(), "version {version}");
     }
 }
 
 #[test]
-fn records_of_a_request_are_a_part_of_its_frame() {
+fn produce_records_borrow_from_frame() {
     let partition_data = [PartitionProduceData { index: 1, records: Some(b"a batch") }];
     let topic_data = [TopicProduceData { name: "t", partition_data: (&partition_data).into(), ..Default::default() }];
     let request = ProduceRequest { acks: -1, timeout_ms: 1000, topic_data: (&topic_data).into(), ..Default::default() };
@@ -116,12 +116,12 @@ fn records_of_a_request_are_a_part_of_its_frame() {
     let decoded = ProduceRequest::decode(&mut decoder, 9).unwrap();
     assert_eq!(decoded, request);
     let records = decoded.topic_data.first().unwrap().partition_data.first().unwrap().records.unwrap();
-    // `slice_ref` panics for bytes that do not lie in the frame.
+    // `slice_ref` panics if the slice is outside the frame.
     assert_eq!(frame.slice_ref(records), "a batch");
 }
 
 #[test]
-fn a_request_needs_a_header_of_its_api() {
+fn rejects_mismatched_header() {
     let header = RequestHeader { request_api_key: 1, request_api_version: 9, ..Default::default() };
     assert_eq!(encode_request(&header, &ProduceRequest::default()).unwrap_err().kind, EncodeErrorKind::WrongApi);
     let header = RequestHeader { request_api_key: 0, request_api_version: 14, ..Default::default() };
@@ -146,7 +146,7 @@ fn null_and_empty_arrays_differ() {
 }
 
 #[test]
-fn a_null_string_is_refused_where_the_version_has_none() {
+fn rejects_null_in_non_nullable_version() {
     let topics = [MetadataRequestTopic { topic_id: TopicId([1; 16]), name: None }];
     let request = MetadataRequest { topics: Some((&topics).into()), ..Default::default() };
     let bytes = encoded(&request, 12);
@@ -158,7 +158,7 @@ fn a_null_string_is_refused_where_the_version_has_none() {
 }
 
 #[test]
-fn a_field_that_a_version_lacks_is_dropped_only_if_it_may_be() {
+fn only_ignorable_fields_are_dropped() {
     let request =
         MetadataRequest { allow_auto_topic_creation: false, topics: Some(Array::EMPTY), ..Default::default() };
     assert_eq!(refused(&request, 3), (EncodeErrorKind::NotInVersion(3), "MetadataRequest.allow_auto_topic_creation"));
@@ -170,7 +170,7 @@ fn a_field_that_a_version_lacks_is_dropped_only_if_it_may_be() {
 }
 
 #[test]
-fn tagged_fields_are_sent_only_if_set_and_unknown_ones_are_skipped() {
+fn tagged_fields() {
     let plain = encoded(&FetchRequest::default(), 15);
     let replica_state = ReplicaState { replica_id: 1, replica_epoch: 2 };
     let tagged = encoded(&FetchRequest { replica_state, ..Default::default() }, 15);
@@ -178,7 +178,7 @@ fn tagged_fields_are_sent_only_if_set_and_unknown_ones_are_skipped() {
     assert_eq!(tagged.len(), plain.len() + 2 + 13);
     assert_eq!(FetchRequest::decode(&mut Decoder::new(&tagged), 15).unwrap().replica_state, replica_state);
 
-    // Behind the known one an unknown one: tag 200, three bytes.
+    // Append unknown tag 200 with three bytes of data.
     let mut unknown = tagged.clone();
     unknown[plain.len() - 1] = 2;
     unknown.extend([200, 1, 3, 0xaa, 0xbb, 0xcc]);
@@ -186,7 +186,7 @@ fn tagged_fields_are_sent_only_if_set_and_unknown_ones_are_skipped() {
     assert_eq!(FetchRequest::decode(&mut decoder, 15).unwrap().replica_state, replica_state);
     decoder.finish().unwrap();
 
-    // A known one with a byte too many.
+    // A known tag with a trailing byte.
     let mut long = tagged;
     long[plain.len() + 1] += 1;
     long.push(0);
@@ -202,8 +202,8 @@ fn tagged_fields_are_sent_only_if_set_and_unknown_ones_are_skipped() {
 }
 
 #[test]
-fn counts_beyond_the_frame_are_refused_before_anything_is_read() {
-    // Acks, timeout, and 2^31 - 1 topics in a frame that has no byte for one.
+fn rejects_counts_larger_than_frame() {
+    // Acks, timeout, and a topic count of 2^31 - 1 with no data.
     let bytes = [0xff, 0xff, 0, 1, 0, 0, 0, 0, 0x7f, 0xff, 0xff, 0xff];
     let error = ProduceRequest::decode(&mut Decoder::new(&bytes), 3).unwrap_err();
     let left = 0;
@@ -217,7 +217,7 @@ fn counts_beyond_the_frame_are_refused_before_anything_is_read() {
 }
 
 #[test]
-fn an_answer_to_an_api_versions_request_from_the_future() {
+fn responds_to_future_api_versions_request() {
     let header = [0, 18, 0, 9, 0, 0, 0, 1, 0, 1, b'c', 0, 0xde, 0xad];
     let mut decoder = Decoder::new(&header);
     let header = RequestHeader::decode(&mut decoder).unwrap();

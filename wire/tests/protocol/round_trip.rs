@@ -1,4 +1,4 @@
-//! Every API, both sides, every version: what is read can be written again, byte for byte, and no bytes do harm.
+//! Property tests of every message and version: round trips and malformed input.
 
 use corelog_wire::encoder::EncodeErrorKind;
 use corelog_wire::header::RequestHeader;
@@ -31,7 +31,7 @@ proptest! {
     }
 
     #[test]
-    fn a_message_that_is_cut_short_is_refused(choices in vec(any::<u8>(), 0..200)) {
+    fn rejects_truncated_messages(choices in vec(any::<u8>(), 0..200)) {
         for (entry, version) in every_version() {
             let bytes = generate(&entry, version, &choices, false);
             for cut in (0..bytes.len()).rev().take(40).chain(0..bytes.len().min(40)) {
@@ -42,14 +42,14 @@ proptest! {
     }
 
     #[test]
-    fn a_message_read_in_one_version_is_written_in_another_or_refused(choices in vec(any::<u8>(), 0..400)) {
+    fn converts_between_versions(choices in vec(any::<u8>(), 0..400)) {
         for (entry, from) in every_version() {
             let bytes = generate(&entry, from, &choices, false);
             for to in entry.api.versions.min..=entry.api.versions.max {
                 let (_, written) = (entry.convert)(&bytes, from, to).unwrap();
                 match written {
                     Ok(written) => {
-                        // What arrives there can differ (fields are missing), but it is a message of that version.
+                        // Fields may be dropped, but the result must be valid in the target version.
                         prop_assert_eq!(entry.round_trip(&written, to), Ok(written));
                     }
                     Err(error) => prop_assert!(
@@ -62,7 +62,7 @@ proptest! {
     }
 
     #[test]
-    fn changed_bytes_do_no_harm(
+    fn mutated_bytes_never_panic(
         choices in vec(any::<u8>(), 0..300),
         changes in vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
     ) {
@@ -74,24 +74,24 @@ proptest! {
                     bytes[index] = *byte;
                 }
             }
-            do_no_harm(&entry, version, &bytes)?;
+            check_reencodes(&entry, version, &bytes)?;
         }
     }
 
     #[test]
-    fn random_bytes_do_no_harm(bytes in vec(prop_oneof![any::<u8>(), Just(0), Just(1), Just(0xff)], 0..200)) {
+    fn random_bytes_never_panic(bytes in vec(prop_oneof![any::<u8>(), Just(0), Just(1), Just(0xff)], 0..200)) {
         for (entry, version) in every_version() {
-            do_no_harm(&entry, version, &bytes)?;
+            check_reencodes(&entry, version, &bytes)?;
         }
         let mut decoder = corelog_wire::decoder::Decoder::new(&bytes);
         let _ = RequestHeader::decode(&mut decoder);
     }
 }
 
-/// Whatever these bytes are read as can be written, and then reads as the same.
-fn do_no_harm(entry: &corelog_wire_testing::Entry, version: i16, bytes: &[u8]) -> Result<(), TestCaseError> {
+/// If `bytes` decode, checks that the message re-encodes and round-trips.
+fn check_reencodes(entry: &corelog_wire_testing::Entry, version: i16, bytes: &[u8]) -> Result<(), TestCaseError> {
     if let Ok((_, written)) = (entry.convert)(bytes, version, version) {
-        let written = written.expect("what was read can be written in its version");
+        let written = written.expect("a decoded message should re-encode");
         prop_assert_eq!(entry.round_trip(&written, version), Ok(written));
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! The wire format against two other implementations, generated from Kafka 4.1's definitions, in the versions that they
-//! have: what they read from our bytes is field by field what we read, and what they write we read as the same.
+//! Differential tests of message encoding against two crates generated from Kafka 4.1's schemas. Decoded fields and
+//! encoded bytes must match in every version they support.
 
 use bytes::{Bytes, BytesMut};
 use corelog_wire::array::Array;
@@ -22,7 +22,7 @@ macro_rules! differential {
             use ::$theirs::messages::{BrokerId, GroupId, ProducerId, TopicName, TransactionalId};
             use ::$theirs::protocol::{Decodable, Encodable, Message as _, StrBytes};
 
-            /// The same value in another crate's type.
+            /// Converts a value to the oracle crate's type.
             trait To<T> {
                 fn to(self) -> T;
             }
@@ -45,7 +45,7 @@ macro_rules! differential {
                 }
             }
 
-            /// Both crates have uuids of the crate `uuid`, which are made from vectors.
+            /// Both oracles use `uuid::Uuid`, which implements `TryFrom<Vec<u8>>`.
             impl<T: TryFrom<Vec<u8>>> To<T> for TopicId {
                 fn to(self) -> T {
                     T::try_from(self.0.to_vec()).ok().unwrap()
@@ -109,7 +109,7 @@ macro_rules! differential {
                         let bytes = corelog_wire_testing::generate(&entry, version, &choices, false);
                         match entry.name().as_str() {
                             $(stringify!($api) => $module(&bytes, version),)*
-                            // Kafka keeps these to itself; `against_kafka` covers them.
+                            // The oracles lack these internal records; `against_kafka` covers them.
                             "OffsetCommitKey" | "OffsetCommitValue" | "GroupMetadataKey" | "GroupMetadataValue" => {}
                             missing => panic!("{missing} is missing here"),
                         }
@@ -124,7 +124,7 @@ macro_rules! differential {
                     let expected: Theirs = ours.to();
                     let their_versions = Theirs::VERSIONS;
                     if version > their_versions.max {
-                        // The definitions grew after Kafka 4.1; `against_kafka` covers these.
+                        // These versions are newer than Kafka 4.1; `against_kafka` covers them.
                         let newer = [("ListOffsets", 11), ("ApiVersions", 5), ("DescribeLogDirs", 5), ("OffsetCommit", 10), ("OffsetFetch", 10), ("DeleteGroups", 3)];
                         assert!(newer.iter().any(|(api, newest)| stringify!($api).starts_with(api) && version == *newest));
                         return;
@@ -140,7 +140,7 @@ macro_rules! differential {
             )*
         }
     };
-    // A struct that has another name here says theirs.
+    // `Ours = Theirs` maps a struct whose name differs in the oracles.
     (@struct $theirs:ident $module:ident $ours:ident) => {
         ::$theirs::messages::$module::$ours
     };

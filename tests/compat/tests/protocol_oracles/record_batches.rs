@@ -15,7 +15,7 @@ struct OwnedRecord {
 
 fn any_record() -> impl Strategy<Value = OwnedRecord> {
     let bytes = || prop::option::of(prop::collection::vec(any::<u8>(), 0..300));
-    // The other implementations want text in header keys, and none of them twice.
+    // The oracles require unique UTF-8 header keys.
     let headers = prop::collection::btree_map("[a-z]{0,8}", bytes(), 0..4)
         .prop_map(|headers| headers.into_iter().map(|(key, value)| (key.into_bytes(), value)).collect());
     (0i64..4_000_000_000_000, bytes(), bytes(), headers).prop_map(|(timestamp, key, value, headers)| OwnedRecord {
@@ -52,7 +52,7 @@ fn read(bytes: &[u8]) -> Vec<OwnedRecord> {
     records.collect()
 }
 
-/// Checks against another implementation of the format; the crates share their types' names.
+/// Generates the tests for one oracle crate. Both crates use the same type names.
 macro_rules! differential {
     ($name:ident, $other:ident , $extra_field:ident: $extra_value:expr) => {
         mod $name {
@@ -97,7 +97,7 @@ macro_rules! differential {
                 #![proptest_config(ProptestConfig::with_cases(64))]
 
                 #[test]
-                fn what_we_write_the_other_reads(
+                fn oracle_decodes_our_batches(
                     records in prop::collection::vec(any_record(), 1..20),
                     compression in prop::sample::select(&Compression::ALL[..]),
                 ) {
@@ -113,7 +113,7 @@ macro_rules! differential {
                 }
 
                 #[test]
-                fn what_the_other_writes_we_accept_and_read(
+                fn accepts_oracle_batches(
                     records in prop::collection::vec(any_record(), 1..20),
                     compression in prop::sample::select(&Compression::ALL[..]),
                 ) {

@@ -26,7 +26,7 @@ fn good() -> Vec<u8> {
     batch_of(&[NOW, NOW + 2, NOW + 1]).build()
 }
 
-/// The batch with `bytes` written over it, sealed.
+/// Overwrites a field and updates the CRC.
 fn with_field(batch: &[u8], at: usize, bytes: &[u8]) -> Vec<u8> {
     let mut batch = batch.to_vec();
     batch[at..at + bytes.len()].copy_from_slice(bytes);
@@ -44,8 +44,36 @@ const TIMESTAMP: Option<ErrorCode> = Some(ErrorCode::INVALID_TIMESTAMP);
 const COMPRESSION: Option<ErrorCode> = Some(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE);
 const TOO_LARGE: Option<ErrorCode> = Some(ErrorCode::MESSAGE_TOO_LARGE);
 
+/// Scripts match on these fragments of Kafka 4.4.0's messages.
 #[test]
-fn a_good_batch_is_described() {
+fn messages_contain_kafka_terms() {
+    let rules = ProduceRules { produce_version: 6, keys_required: true, ..rules() };
+    let mut corrupt = good();
+    corrupt[CRC_AT] ^= 1;
+    let mut keyless = BatchBuilder::new();
+    keyless.append(&NewRecord::default());
+    for (batch, term) in [
+        (corrupt, "Record is corrupt"),
+        (Vec::new(), "at least one record batch"),
+        (good().repeat(2), "exactly one record batch"),
+        (with_field(&good(), MAGIC_AT, &[1]), "magic version 2"),
+        (with_field(&good(), ATTRIBUTES_AT, &[0, 4]), "ZStandard compression"),
+        (batch_of(&[NOW]).control(true).build(), "not allowed to write control records"),
+        (batch_of(&[NOW]).log_append_time(NOW).build(), "Invalid timestamp type"),
+        (batch_of(&[NOW]).base_offset(1).build(), "baseOffset"),
+        (batch_of(&[]).build(), "Invalid reported count"),
+        (batch_of(&[NOW]).last_offset_delta(5).build(), "Inconsistent batch offset range"),
+        (batch_of(&[NOW]).producer(1, 0, -1).build(), "Invalid sequence number"),
+        (batch_of(&[i64::MAX]).build(), "rejected due to invalid timestamp"),
+        (keyless.build(), "message without key"),
+    ] {
+        let message = validate(&batch, &rules).unwrap_err().message;
+        assert!(message.contains(term), "{message:?} lacks {term:?}");
+    }
+}
+
+#[test]
+fn summarizes_valid_batch() {
     let bytes = batch_of(&[NOW, NOW + 2, NOW + 1, NOW + 2]).producer(7, 1, i32::MAX - 1).transactional(true).build();
     let (batch, validated) = validate(&bytes, &rules()).unwrap();
     assert_eq!(batch.as_bytes(), bytes);
@@ -71,7 +99,7 @@ fn a_good_batch_is_described() {
 }
 
 #[test]
-fn there_is_exactly_one_whole_batch() {
+fn requires_exactly_one_batch() {
     let bytes = good();
     assert_eq!(code(&bytes, &rules()), None);
     for cut in 0..bytes.len() {
@@ -82,7 +110,7 @@ fn there_is_exactly_one_whole_batch() {
 }
 
 #[test]
-fn only_format_2_is_stored() {
+fn requires_magic_2() {
     let mut bytes = good();
     for (magic, version, expected) in [
         (0, 2, Some(ErrorCode::UNSUPPORTED_FOR_MESSAGE_FORMAT)),
@@ -100,7 +128,7 @@ fn only_format_2_is_stored() {
 }
 
 #[test]
-fn damage_on_the_way_is_told_from_a_wrong_batch() {
+fn crc_mismatch_is_corrupt_message() {
     let bytes = good();
     for at in CRC_AT..bytes.len() {
         let mut damaged = bytes.clone();
@@ -110,7 +138,7 @@ fn damage_on_the_way_is_told_from_a_wrong_batch() {
 }
 
 #[test]
-fn codecs_are_those_that_the_version_allows() {
+fn checks_codec_against_produce_version() {
     for compression in Compression::ALL {
         let bytes = batch_of(&[NOW; 5]).compression(compression, None).build();
         for produce_version in 3..=13 {
@@ -125,7 +153,7 @@ fn codecs_are_those_that_the_version_allows() {
 }
 
 #[test]
-fn attributes_are_a_clients() {
+fn rejects_broker_only_attributes() {
     let bytes = good();
     for (attributes, expected) in
         [(0x08u8, TIMESTAMP), (0x20, INVALID), (0x30, INVALID), (0x40, INVALID), (0x10, INVALID), (0x80, None)]
@@ -137,7 +165,7 @@ fn attributes_are_a_clients() {
 }
 
 #[test]
-fn offsets_and_counts_agree() {
+fn validates_offsets_and_counts() {
     let bytes = good();
     let with_counts = |last_offset_delta: i32, count: i32| {
         let bytes = with_field(&bytes, LAST_OFFSET_DELTA_AT, &last_offset_delta.to_be_bytes());
@@ -163,7 +191,7 @@ fn offsets_and_counts_agree() {
 }
 
 #[test]
-fn producers_fields_agree() {
+fn validates_producer_fields() {
     for (producer_id, producer_epoch, base_sequence, transactional, expected) in [
         (7, 0, 0, false, None),
         (7, 0, 0, true, None),
@@ -172,7 +200,7 @@ fn producers_fields_agree() {
         (0, i16::MAX, i32::MAX, false, None),
         (-2, 0, 0, false, INVALID),
         (-1, -1, -1, true, INVALID),
-        // Without a producer id nobody looks at the others; some clients leave zeros.
+        // Without a producer id the other fields are ignored; some clients send zeros.
         (-1, 0, 0, false, None),
     ] {
         let builder = batch_of(&[NOW]).producer(producer_id, producer_epoch, base_sequence);
@@ -182,7 +210,7 @@ fn producers_fields_agree() {
 }
 
 #[test]
-fn timestamps_lie_within_the_bounds_and_the_bad_ones_are_named() {
+fn reports_out_of_range_timestamps() {
     let rules = ProduceRules { timestamp_before_max_ms: 1000, timestamp_after_max_ms: HOUR, ..rules() };
     for compression in Compression::ALL {
         let validated = |timestamps: &[i64]| {
@@ -206,7 +234,7 @@ fn timestamps_lie_within_the_bounds_and_the_bad_ones_are_named() {
 }
 
 #[test]
-fn a_record_of_a_compressed_batch_has_a_bound_of_its_own() {
+fn limits_decompressed_record_size() {
     let rules = ProduceRules { decompressed_record_bytes_max: 1000, ..rules() };
     let batch_with = |value: usize, compression| {
         let mut builder = BatchBuilder::new();
@@ -217,7 +245,7 @@ fn a_record_of_a_compressed_batch_has_a_bound_of_its_own() {
         builder.compression(compression, None).build()
     };
     for compression in Compression::ALL {
-        // Seven bytes of a record are not its value.
+        // Each record has seven bytes of overhead.
         assert_eq!(code(&batch_with(993, compression), &rules), None, "{compression:?}");
         let result = validate(&batch_with(994, compression), &rules).map(|_| ());
         if compression == Compression::None {
@@ -231,7 +259,7 @@ fn a_record_of_a_compressed_batch_has_a_bound_of_its_own() {
 }
 
 #[test]
-fn the_header_is_believed_where_records_are_not_looked_at() {
+fn shallow_validation_trusts_header() {
     let rules = ProduceRules { depth: Depth::PlainRecords, ..rules() };
     let compressed = |timestamps: &[i64]| batch_of(timestamps).compression(Compression::Zstd, None).build();
     let bytes = compressed(&[NOW + 5, NOW]);
@@ -251,7 +279,7 @@ fn the_header_is_believed_where_records_are_not_looked_at() {
 }
 
 #[test]
-fn a_wrong_max_timestamp_is_put_right() {
+fn corrects_max_timestamp() {
     for wrong in [NO_TIMESTAMP, NOW + 3, NOW, i64::MAX] {
         let bytes = with_field(&good(), MAX_TIMESTAMP_AT, &wrong.to_be_bytes());
         let (batch, validated) = validate(&bytes, &rules()).unwrap();
@@ -266,7 +294,7 @@ fn a_wrong_max_timestamp_is_put_right() {
 }
 
 #[test]
-fn a_topic_with_append_times_takes_any_timestamp() {
+fn log_append_time_accepts_any_timestamp() {
     let rules = ProduceRules { timestamp_type: TimestampType::LogAppendTime, ..rules() };
     let bytes = batch_of(&[0, i64::MAX]).build();
     let (_, validated) = validate(&bytes, &rules).unwrap();
@@ -292,7 +320,7 @@ fn compacted_topics_need_keys_at_any_depth() {
     }
 }
 
-/// The payload of a plain batch, compressed with every codec; the outcomes must be the same.
+/// Validates `payload` under every codec and asserts that the results agree.
 fn code_in_every_codec(header: &[u8], payload: &[u8]) -> Option<ErrorCode> {
     let plain = code(&with_payload(header, payload), &rules());
     for compression in &Compression::ALL[1..] {
@@ -305,7 +333,7 @@ fn code_in_every_codec(header: &[u8], payload: &[u8]) -> Option<ErrorCode> {
 }
 
 #[test]
-fn records_that_do_not_add_up_are_refused_in_every_codec() {
+fn rejects_malformed_records_in_every_codec() {
     let batch = good();
     let payload = parse(&batch).payload().to_vec();
     assert_eq!(code_in_every_codec(&batch, &payload), None);
@@ -338,7 +366,7 @@ fn records_that_do_not_add_up_are_refused_in_every_codec() {
 }
 
 #[test]
-fn a_timestamp_beyond_64_bits_wraps_and_is_out_of_bounds() {
+fn rejects_overflowing_timestamp() {
     let bytes = with_field(&batch_of(&[NOW, NOW + 1]).build(), BASE_TIMESTAMP_AT, &i64::MAX.to_be_bytes());
     assert_eq!(parse(&bytes).records(parse(&bytes).payload()).last().unwrap().unwrap().timestamp, i64::MIN);
     assert_eq!(code(&bytes, &rules()), TIMESTAMP);
@@ -359,7 +387,7 @@ fn keys_values_and_headers_longer_than_the_window_are_skipped() {
 }
 
 #[test]
-fn what_unfolds_too_far_is_refused() {
+fn limits_decompressed_batch_size() {
     let zeros = alloc::vec![0; 300 << 10];
     for compression in &Compression::ALL[1..] {
         let mut builder = BatchBuilder::new().compression(*compression, None);
@@ -374,7 +402,7 @@ fn what_unfolds_too_far_is_refused() {
     }
 }
 
-/// What a reader that takes every record apart makes of the batch: the same judgement, by other code.
+/// Reference model: validates the batch with the full record parser.
 fn model_accepts(bytes: &[u8]) -> bool {
     let batch = parse(bytes);
     let mut records = batch.records(batch.payload()).enumerate();
@@ -383,7 +411,7 @@ fn model_accepts(bytes: &[u8]) -> bool {
 
 proptest! {
     #[test]
-    fn the_walk_agrees_with_a_full_reading_on_damaged_records(
+    fn scan_agrees_with_full_parser(
         records in prop::collection::vec((prop::option::of("[a-z]{0,20}"), prop::option::of("[a-z]{0,80}"), 0usize..3), 1..12),
         damage in prop::collection::vec((any::<prop::sample::Index>(), prop_oneof![0u8..16, any::<u8>()]), 0..3),
         codec in 1usize..5,
@@ -412,7 +440,7 @@ proptest! {
     }
 
     #[test]
-    fn sealed_noise_never_panics(header in prop::array::uniform32(any::<u8>()), payload: Vec<u8>, attributes in 0u8..8) {
+    fn random_batch_with_valid_crc_never_panics(header in prop::array::uniform32(any::<u8>()), payload: Vec<u8>, attributes in 0u8..8) {
         let mut bytes = good();
         bytes.truncate(HEADER_LEN);
         bytes[LAST_OFFSET_DELTA_AT..LAST_OFFSET_DELTA_AT + 32].copy_from_slice(&header);

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use corelog_wire::api::describe_cluster::{
     BROKER_ENDPOINTS, CONTROLLER_ENDPOINTS, DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
 };
-use corelog_wire::api::metadata::OPERATIONS_NOT_ASKED_FOR;
+use corelog_wire::api::metadata::AUTHORIZED_OPERATIONS_OMITTED;
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
@@ -53,7 +53,7 @@ pub(crate) fn handle(
         brokers: (&brokers).into(),
         cluster_authorized_operations: match request.include_cluster_authorized_operations {
             true => CLUSTER_OPERATIONS,
-            false => OPERATIONS_NOT_ASKED_FOR,
+            false => AUTHORIZED_OPERATIONS_OMITTED,
         },
         ..DescribeClusterResponse::default()
     }))

@@ -8,7 +8,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{self, ConfigChange, ConfigRules, Rejection};
+use corelog_replication::controller::{self, ConfigChange, ConfigRules, InvalidConfig, Rejection};
 use corelog_replication::ids::BrokerId;
 use corelog_replication::metadata::{ConfigResource, MetadataRecord};
 use corelog_replication::quorum::ProposalId;
@@ -240,12 +240,12 @@ impl ConfigRules for ResourceRules<'_> {
         }
     }
 
-    fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), String> {
+    fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), InvalidConfig> {
         let checked = match self.resource {
             ConfigResource::Group(_) => check_group(self.config, configs),
             ConfigResource::ClientMetrics(_) => ClientMetricsConfig::read(configs).map(|_| ()),
         };
-        checked.map_err(|error| error.client_message(configs))
+        checked.map_err(|error| error.client_message(configs).into())
     }
 }
 
@@ -258,8 +258,8 @@ impl ConfigRules for TopicRules<'_> {
         matches!(row.kind, Kind::List(_)).then_some(row.default.unwrap_or(""))
     }
 
-    fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), String> {
-        self.0.topic_defaults.with_overrides(configs).map(|_| ()).map_err(|error| error.client_message(configs))
+    fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), InvalidConfig> {
+        self.0.topic_defaults.with_overrides(configs).map(|_| ()).map_err(|error| error.client_message(configs).into())
     }
 }
 
@@ -275,12 +275,12 @@ impl ConfigRules for BrokerRules<'_> {
         broker_list_default(key)
     }
 
-    fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), String> {
+    fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), InvalidConfig> {
         let mut changed = self.config.clone();
         let (cluster, own) = if self.is_own { (&self.other, configs) } else { (configs, &self.other) };
         let refused = changed.set_dynamic(cluster, own);
         match refused.into_iter().find(|error| configs.contains_key(&error.key)) {
-            Some(error) => Err(error.client_message(configs)),
+            Some(error) => Err(error.client_message(configs).into()),
             None => Ok(()),
         }
     }

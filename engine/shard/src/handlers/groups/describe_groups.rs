@@ -8,7 +8,7 @@ use bytes::Bytes;
 use corelog_wire::api::describe_groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
 };
-use corelog_wire::api::metadata::OPERATIONS_NOT_ASKED_FOR;
+use corelog_wire::api::metadata::AUTHORIZED_OPERATIONS_OMITTED;
 use corelog_wire::error_code::ErrorCode;
 
 use super::routing::PerGroup;
@@ -151,7 +151,7 @@ impl Found {
             members: members.into(),
             authorized_operations: match with_operations && self.error.is_none() {
                 true => GROUP_OPERATIONS,
-                false => OPERATIONS_NOT_ASKED_FOR,
+                false => AUTHORIZED_OPERATIONS_OMITTED,
             },
         }
     }

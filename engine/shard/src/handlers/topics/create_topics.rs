@@ -7,7 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{self, CreatedTopic, NewAssignment, NewTopic, Rejection};
+use corelog_replication::controller::{self, CreatedTopic, InvalidConfig, NewAssignment, NewTopic, Rejection};
 use corelog_replication::quorum::ProposalId;
 use corelog_wire::api::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
@@ -142,9 +142,13 @@ fn set_configs(topic: &NewTopic<'_>) -> BTreeMap<String, String> {
 }
 
 /// Whether a topic may have these settings, together.
-pub(super) fn check_configs(config: &BrokerConfig, configs: &BTreeMap<&str, &str>) -> Result<(), String> {
+pub(super) fn check_configs(config: &BrokerConfig, configs: &BTreeMap<&str, &str>) -> Result<(), InvalidConfig> {
     let overrides = configs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-    config.topic_defaults.with_overrides(&overrides).map(|_| ()).map_err(|error| error.client_message(&overrides))
+    config
+        .topic_defaults
+        .with_overrides(&overrides)
+        .map(|_| ())
+        .map_err(|error| error.client_message(&overrides).into())
 }
 
 impl DelayedOperation for DelayedCreateTopics {

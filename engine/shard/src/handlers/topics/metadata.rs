@@ -15,8 +15,8 @@ use corelog_replication::limits::PARTITIONS_PER_REQUEST_MAX;
 use corelog_replication::metadata::{MetadataImage, PartitionAssignment, TopicImage, topic_name};
 use corelog_replication::quorum::ProposalId;
 use corelog_wire::api::metadata::{
-    MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
-    MetadataResponseTopic, OPERATIONS_NOT_ASKED_FOR,
+    AUTHORIZED_OPERATIONS_OMITTED, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
+    MetadataResponsePartition, MetadataResponseTopic,
 };
 use corelog_wire::array::Array;
 use corelog_wire::error_code::ErrorCode;
@@ -283,7 +283,7 @@ impl DelayedOperation for DelayedMetadata {
                 partitions: partitions.into(),
                 topic_authorized_operations: match self.with_topic_operations && topic.error().is_none() {
                     true => TOPIC_OPERATIONS,
-                    false => OPERATIONS_NOT_ASKED_FOR,
+                    false => AUTHORIZED_OPERATIONS_OMITTED,
                 },
             })
             .collect();
@@ -304,7 +304,7 @@ impl DelayedOperation for DelayedMetadata {
             topics: (&topics).into(),
             cluster_authorized_operations: match self.with_cluster_operations {
                 true => CLUSTER_OPERATIONS,
-                false => OPERATIONS_NOT_ASKED_FOR,
+                false => AUTHORIZED_OPERATIONS_OMITTED,
             },
             error_code: match self.wanted {
                 Wanted::Malformed(_) => ErrorCode::INVALID_REQUEST,
