@@ -1,5 +1,5 @@
-//! AlterReplicaLogDirs: a replica moves to another log directory (KIP-113). There is one directory, so nothing ever moves: a
-//! replica that is to be there is there already, and any other directory is refused.
+//! AlterReplicaLogDirs handler (KIP-113). The broker has one log directory: a move to it is a no-op, and any other
+//! target is rejected.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::handlers::subrequest::{Location, place};
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
-/// Answers at once. A partition that is named for several directories has one result, that of the last.
+/// If a partition is listed under several directories, the last one determines its result.
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
@@ -73,7 +73,7 @@ mod tests {
     const DIRECTORY: &str = "/data/corelog";
 
     #[test]
-    fn every_version_leaves_replicas_where_they_are() {
+    fn all_versions_accept_only_current_dir() {
         for shards in [1, 3] {
             let mut host = Host::with_shards(shards, |config| config.data_dir = DIRECTORY.to_string());
             host.create_topic("t", 3, &[]);
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_of_another_broker_is_not_available() {
+    fn remote_replica_is_not_available() {
         let mut host = Host::with(|config| config.data_dir = DIRECTORY.to_string());
         let topic = host.create_topic("t", 1, &[]);
         host.config().node_id += 1;

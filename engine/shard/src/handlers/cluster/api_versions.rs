@@ -1,11 +1,10 @@
-//! ApiVersions: tells a client which APIs and versions there are.
+//! ApiVersions handler.
 //!
-//! Nothing is advertised that does not work. Of features there is `metadata.version` alone, at the level of Kafka 4.3: what
-//! it promises is between Kafka's own brokers, no client acts on it, and tools take it for the version of the cluster.
-//! Kafka's other features promise clients something that is not there yet.
+//! Only implemented APIs and features are advertised. The sole feature is `metadata.version`, at Kafka 4.3's level: it
+//! does not affect clients, but tools display it as the cluster version.
 //!
-//! What clients push metrics with is advertised while somebody subscribes to any, as Kafka does it where something takes
-//! them: librdkafka would otherwise ask for it on every connection, and write a line about it.
+//! The telemetry APIs are advertised only while a client metrics subscription exists. Otherwise librdkafka would
+//! request subscriptions, and log that, on every connection.
 
 use crate::context::Context;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
@@ -19,17 +18,16 @@ use corelog_wire::api::api_versions::{
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 
-/// A client that does not say whom it believes to talk to.
+/// Node ID sent by a client that does not expect a particular broker.
 const NO_NODE: i32 = -1;
 
-/// The feature that there is.
+/// The only supported feature.
 pub(super) const METADATA_VERSION: &str = "metadata.version";
-/// Its levels as Kafka 4.3 has them, from that of Kafka 3.3 on. The highest is the one in force.
+/// Supported levels (Kafka 3.3 to 4.3). The highest is the finalized level.
 pub(super) const METADATA_LEVELS: RangeInclusive<i16> = 7..=30;
-/// Clients keep the features of the highest epoch that they have seen: it rises with every change of what is named here.
+/// Must be incremented whenever the finalized features change: clients keep those with the highest epoch.
 const FEATURES_EPOCH: i64 = 1;
 
-/// Answers at once.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -38,7 +36,7 @@ pub(crate) fn handle(
     let image = cx.metadata.image();
     let identity = &services.identity;
     if !ApiKey::ApiVersions.serves(call.to.version) {
-        // The client is newer than the broker and tries again with a version that it finds here (KIP-511).
+        // List the supported versions so that a newer client can retry with one of them (KIP-511).
         return Ok(refuse(&ReplyTo { version: 0, ..call.to }, ErrorCode::UNSUPPORTED_VERSION, &ranges(image)));
     }
     let request: ApiVersionsRequest<'_> = call.decode()?;
@@ -51,13 +49,13 @@ pub(crate) fn handle(
     }
     match (request.cluster_id, request.node_id) {
         (None, NO_NODE) => {}
-        // A client that believes to talk to somebody else has outdated addresses (KIP-1242).
+        // A mismatch means that the client's metadata is stale (KIP-1242).
         (Some(cluster_id), node_id) if node_id != NO_NODE => {
             if cluster_id != identity.cluster_id || node_id != identity.node_id {
                 return Ok(refuse(&call.to, ErrorCode::REBOOTSTRAP_REQUIRED, &[]));
             }
         }
-        // One without the other says nothing.
+        // Cluster ID and node ID must be set together.
         _ => return Ok(refuse(&call.to, ErrorCode::INVALID_REQUEST, &[])),
     }
     let (lowest, highest) = METADATA_LEVELS.into_inner();
@@ -102,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn software_names_are_kafkas() {
+    fn validates_software_names() {
         for good in ["a", "apache-kafka-java", "librdkafka", "2.11.0", "confluent-kafka-python.x-1"] {
             assert!(is_software_name(good), "{good}");
         }

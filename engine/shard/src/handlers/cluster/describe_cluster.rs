@@ -1,7 +1,7 @@
-//! DescribeCluster: the cluster as its brokers' clients see it, from the image as it is.
+//! DescribeCluster handler.
 //!
-//! What is asked here is a broker: whoever wants controllers is told that this is not one's listener (KIP-919). No broker
-//! is ever fenced yet, so asking for fenced ones, too (KIP-1073), changes nothing.
+//! Requests for controller endpoints are rejected (KIP-919). Brokers are never fenced yet, so `include_fenced_brokers`
+//! (KIP-1073) has no effect.
 
 use alloc::format;
 use alloc::string::String;
@@ -17,10 +17,9 @@ use crate::context::Context;
 use crate::handlers::topics::metadata::CLUSTER_OPERATIONS;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
-/// The controller, where none of those that are named is it.
+/// Controller ID reported when no listed broker is the controller.
 const NO_CONTROLLER: i32 = -1;
 
-/// Answers at once.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -59,15 +58,15 @@ pub(crate) fn handle(
     }))
 }
 
-/// Whether a client that wants such endpoints is at the right place.
 fn check_endpoint_type(endpoint_type: i8) -> Result<(), (ErrorCode, String)> {
     match endpoint_type {
         BROKER_ENDPOINTS => Ok(()),
         CONTROLLER_ENDPOINTS => {
-            let message = String::from("controllers are asked for at a listener of brokers");
+            let message =
+                String::from("request reached an endpoint of type BROKER, but wanted an endpoint of type CONTROLLER");
             Err((ErrorCode::MISMATCHED_ENDPOINT_TYPE, message))
         }
-        other => Err((ErrorCode::UNSUPPORTED_ENDPOINT_TYPE, format!("there are no endpoints of type {other}"))),
+        other => Err((ErrorCode::UNSUPPORTED_ENDPOINT_TYPE, format!("Unsupported endpoint type {other}"))),
     }
 }
 
@@ -115,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn only_brokers_are_here() {
+    fn rejects_non_broker_endpoint_types() {
         let mut host = Host::new();
         let id = host.open(1);
         for version in 1..=2 {

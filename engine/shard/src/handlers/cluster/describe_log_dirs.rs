@@ -1,8 +1,7 @@
-//! DescribeLogDirs: the data directory, as the one log directory that there is, and what the partitions in it take.
+//! DescribeLogDirs handler. Reports the data directory as the only log directory.
 //!
-//! What is asked for and is not here is left out, as Kafka does it. A partition takes what its segments take: the bytes of
-//! its batches from the log start's segment on, written back or not. Nothing ever moves between directories, so there are
-//! no future replicas, and the one replica never lags.
+//! As in Kafka, partitions not hosted here are omitted. A partition's size is the sum of its segment sizes, including
+//! batches not yet written back. There are no future replicas, and the offset lag is always 0.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -20,10 +19,10 @@ use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError,
 use crate::storage::Volume;
 use crate::types::ShardId;
 
-/// The partitions of the topics that are wanted.
+/// Partition descriptions by topic name.
 pub(crate) type Found = BTreeMap<String, Vec<DescribeLogDirsPartition>>;
 
-/// A request that waits for other shards.
+/// A DescribeLogDirs request waiting for sub-responses from other shards.
 #[derive(Debug)]
 pub(crate) struct DelayedDescribeLogDirs {
     to: ReplyTo,
@@ -31,7 +30,7 @@ pub(crate) struct DelayedDescribeLogDirs {
     awaits: Vec<ShardId>,
 }
 
-/// Answers at once what this shard knows.
+/// Describes the local partitions and gathers the rest from the other shards.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -106,7 +105,6 @@ impl TryComplete<Gathered<Self>> for DelayedDescribeLogDirs {
     }
 }
 
-/// As the protocol has it; what is larger than it can say is said as the largest, as Kafka does it.
 fn bytes(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }

@@ -1,5 +1,5 @@
-//! DescribeQuorum: the quorum that keeps the metadata (KIP-595, KIP-836, KIP-853). This node is all of it. Handled where the
-//! metadata log is.
+//! DescribeQuorum handler (KIP-595, KIP-836, KIP-853). Runs on the metadata shard and reports this node as the only
+//! voter.
 
 use crate::context::Context;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
@@ -12,16 +12,16 @@ use corelog_wire::api::describe_quorum::{
 };
 use corelog_wire::error_code::ErrorCode;
 
-/// The topic that stands for the metadata log, with one partition.
+/// Name of the single-partition metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
-/// What the one listener is called.
+/// Name of the only listener.
 const LISTENER: &str = "PLAINTEXT";
 
-/// What is wrong with a partition that no quorum keeps.
-const NO_QUORUM: &str = "only partition 0 of __cluster_metadata is kept by a quorum";
+/// Error message for any partition other than the metadata log.
+const NO_QUORUM: &str = "this server does not host this topic-partition in a quorum; use __cluster_metadata-0";
 
-/// Answers at once. Offsets are those of the metadata log, each the first behind what it is about.
+/// Reported offsets are exclusive end offsets in the metadata log.
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
@@ -39,7 +39,7 @@ pub(crate) fn handle(
     let offset = |offset: u64| i64::try_from(offset).unwrap_or(i64::MAX);
     let voters = [ReplicaState {
         replica_id: node,
-        // Older versions have no place for it.
+        // Added in version 2.
         replica_directory_id: broker
             .map(|broker| broker.directory_id)
             .filter(|_| call.to.version >= 2)
@@ -66,7 +66,7 @@ pub(crate) fn handle(
         error_code: ErrorCode::NONE,
         error_message: None,
         topics: (&topics).into(),
-        // Only newer versions have a place for them.
+        // Added in version 2.
         nodes: if call.to.version >= 2 { (&nodes).into() } else { Default::default() },
     }))
 }
@@ -106,7 +106,7 @@ mod tests {
     use crate::server::testing::{Host, NODE_ID, decode, on_shard};
 
     #[test]
-    fn every_version_tells_of_one_voter() {
+    fn all_versions_report_one_voter() {
         for shards in [1, 3] {
             let mut host = Host::with_shards(shards, |_| {});
             host.create_topic("t", 1, &[]);
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_else_is_kept_by_a_quorum() {
+    fn rejects_other_partitions() {
         let mut host = Host::new();
         let id = host.open(1);
         for (topic_name, index) in [("t", 0), (METADATA_TOPIC, 1)] {

@@ -1,5 +1,4 @@
-//! UnregisterBroker: a broker that is gone leaves the metadata (KIP-631). The only broker there is runs, or nobody would
-//! answer, so it is refused.
+//! UnregisterBroker handler (KIP-631). Always fails, because the cluster's only broker cannot be removed.
 
 use crate::context::Context;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
@@ -9,7 +8,6 @@ use corelog_replication::ids::BrokerId;
 use corelog_wire::api::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use corelog_wire::error_code::ErrorCode;
 
-/// Answers at once.
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
@@ -18,8 +16,8 @@ pub(crate) fn handle(
     let request: UnregisterBrokerRequest = call.decode()?;
     let id = request.broker_id;
     let (error_code, message) = match cx.metadata.image().brokers().contains_key(&BrokerId(id)) {
-        true => (ErrorCode::INVALID_REQUEST, format!("broker {id} is part of this cluster and stays in it")),
-        false => (ErrorCode::BROKER_ID_NOT_REGISTERED, format!("there is no broker {id}")),
+        true => (ErrorCode::INVALID_REQUEST, format!("Broker ID {id} is active and cannot be unregistered")),
+        false => (ErrorCode::BROKER_ID_NOT_REGISTERED, format!("Broker ID {id} is not currently registered")),
     };
     Ok(call.to.respond(&UnregisterBrokerResponse { error_code, error_message: Some(&message), ..Default::default() }))
 }
@@ -32,7 +30,7 @@ mod tests {
     use crate::server::testing::{Host, NODE_ID, decode};
 
     #[test]
-    fn the_broker_stays() {
+    fn always_fails() {
         let mut host = Host::new();
         let id = host.open(1);
         for (broker_id, expected) in [

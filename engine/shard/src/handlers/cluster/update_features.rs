@@ -1,6 +1,7 @@
-//! UpdateFeatures: finalized levels of features change (KIP-584, KIP-778, KIP-1022). There is one feature, as ApiVersions
-//! says, and it has its highest level: it can be given that level again, which changes nothing. All else is refused. Kafka,
-//! too, refuses to lower the level of its metadata.
+//! UpdateFeatures handler (KIP-584, KIP-778, KIP-1022).
+//!
+//! The only feature, `metadata.version`, is finalized at its highest level. Setting that level is a no-op; all other
+//! updates are rejected.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -17,7 +18,6 @@ use crate::context::Context;
 use crate::handlers::cluster::api_versions::{METADATA_LEVELS, METADATA_VERSION};
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
-/// Answers at once.
 pub(crate) fn handle(
     _: &mut Services,
     _: &mut Context<'_>,
@@ -29,16 +29,16 @@ pub(crate) fn handle(
     let twice = request.feature_updates.iter().find(|update| !names.insert(update.feature));
     let refused = match twice {
         Some(update) => {
-            let message = format!("the feature '{}' is named more than once", update.feature);
+            let message = format!("Duplicate feature '{}' in request", update.feature);
             Some((ErrorCode::INVALID_REQUEST, message))
         }
-        // One that cannot be is enough to refuse them all.
+        // One invalid update fails the whole request.
         None => {
             let mut refusals = request.feature_updates.iter().filter_map(|update| why_not(&update));
             refusals.next().map(|message| (ErrorCode::INVALID_UPDATE_VERSION, message))
         }
     };
-    // Single features are spoken of where nothing is wrong, up to version 1.
+    // Per-feature results (versions 0 and 1) are sent only on success.
     let updates = request.feature_updates.iter().filter(|_| refused.is_none());
     let results: Vec<_> =
         updates.map(|update| UpdatableFeatureResult { feature: update.feature, ..Default::default() }).collect();
@@ -50,26 +50,29 @@ pub(crate) fn handle(
     }))
 }
 
-/// What is wrong with a level, if anything is.
+/// Returns the error message if the update is invalid.
 fn why_not(update: &FeatureUpdateKey<'_>) -> Option<String> {
     let FeatureUpdateKey { feature, max_version_level: level, upgrade_type, .. } = *update;
     let (lowest, highest) = METADATA_LEVELS.into_inner();
     let why = if !matches!(upgrade_type, UPGRADE | SAFE_DOWNGRADE | UNSAFE_DOWNGRADE) {
-        format!("there is no change of type {upgrade_type}")
+        format!("The controller does not support the given upgrade type {upgrade_type}")
     } else if level < 0 {
-        "levels are not negative".into()
+        "The version cannot be less than 0".into()
     } else if feature != METADATA_VERSION {
-        "this broker does not have the feature".into()
+        "The controller does not support this feature".into()
     } else if !METADATA_LEVELS.contains(&level) {
-        format!("this broker has levels {lowest} to {highest}")
+        format!("The controller only supports versions {lowest}-{highest}")
     } else if level == highest {
         return None;
     } else if upgrade_type == UPGRADE {
-        format!("it has level {highest}, and an upgrade cannot lower it")
+        format!("Can't downgrade from {highest} unless the upgrade type is safe or unsafe downgrade")
     } else {
-        format!("it has level {highest}, and metadata could be lost below it")
+        format!(
+            "Unsupported metadata.version downgrade from {highest} to {level}: it might delete metadata \
+         information"
+        )
     };
-    Some(format!("feature '{feature}' cannot have level {level}: {why}"))
+    Some(format!("Invalid update version {level} for feature {feature}. {why}"))
 }
 
 #[cfg(test)]
@@ -84,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn every_version_refuses_all_but_the_level_that_there_is() {
+    fn all_versions_accept_only_current_level() {
         let mut host = Host::new();
         let id = host.open(1);
         let same = update("metadata.version", 30, UPGRADE);
@@ -114,16 +117,16 @@ mod tests {
     }
 
     #[test]
-    fn refusals_say_why() {
+    fn error_messages_state_reason() {
         let why = |feature, level, kind| why_not(&update(feature, level, kind));
         for kind in [UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE] {
             assert_eq!(why("metadata.version", 30, kind), None);
-            assert!(why("metadata.version", 6, kind).unwrap().ends_with("this broker has levels 7 to 30"));
-            assert!(why("group.version", 1, kind).unwrap().ends_with("this broker does not have the feature"));
+            assert!(why("metadata.version", 6, kind).unwrap().ends_with("only supports versions 7-30"));
+            assert!(why("group.version", 1, kind).unwrap().ends_with("does not support this feature"));
         }
-        assert!(why("metadata.version", 29, UPGRADE).unwrap().contains("an upgrade cannot lower it"));
-        assert!(why("metadata.version", 29, SAFE_DOWNGRADE).unwrap().contains("metadata could be lost"));
-        assert!(why("metadata.version", 29, UNSAFE_DOWNGRADE).unwrap().contains("metadata could be lost"));
+        assert!(why("metadata.version", 29, UPGRADE).unwrap().contains("Can't downgrade"));
+        assert!(why("metadata.version", 29, SAFE_DOWNGRADE).unwrap().contains("might delete metadata"));
+        assert!(why("metadata.version", 29, UNSAFE_DOWNGRADE).unwrap().contains("might delete metadata"));
         assert!(why("metadata.version", 30, 9).unwrap().contains("type 9"));
     }
 }

@@ -1,7 +1,7 @@
-//! AlterClientQuotas: limits of clients change (KIP-546). The rules are the controller's.
+//! AlterClientQuotas handler (KIP-546). The controller validates the changes.
 //!
-//! Invariants: the limits of an entity change all together or not at all, and every entity on its own; a change is answered
-//! when every shard has applied it.
+//! Each entity is updated atomically and independently of the others. The response is sent once every shard has applied
+//! the changes.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -21,7 +21,7 @@ use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, W
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
-/// A request whose changes are proposed.
+/// An AlterClientQuotas request waiting for its metadata proposals.
 #[derive(Debug)]
 pub(crate) struct DelayedAlterClientQuotas {
     to: ReplyTo,
@@ -29,14 +29,13 @@ pub(crate) struct DelayedAlterClientQuotas {
     waiting: BTreeMap<ProposalId, usize>,
 }
 
-/// What became of an entity: its parts, as the client named them.
+/// The result for one entity, with its components as given in the request.
 #[derive(Debug)]
 struct Altered {
     parts: Vec<(String, Option<String>)>,
     outcome: Result<(), Rejection>,
 }
 
-/// Proposes what is right, and answers when it is decided.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -64,7 +63,7 @@ pub(crate) fn handle(
         let outcome = alter(cx, &entry, &times, &mut added, request.validate_only);
         if let Ok(Some(proposal)) = outcome {
             let other = pending.waiting.insert(proposal, index);
-            assert!(other.is_none(), "a proposal is for one entity, and a request names an entity once");
+            assert!(other.is_none(), "each proposal belongs to one entity");
         }
         let part = |(kind, name): (&str, Option<&str>)| (kind.to_string(), name.map(ToString::to_string));
         let parts = parts(&entry).into_iter().map(part).collect();
@@ -82,7 +81,7 @@ fn parts<'a>(entry: &EntryData<'a>) -> Vec<(&'a str, Option<&'a str>)> {
     entry.entity.iter().map(|part| (part.entity_type, part.entity_name)).collect()
 }
 
-/// What to wait for, if for anything. `added` counts the entities of the request that had no limits.
+/// Returns the proposal to wait for, if any. `added` counts the entities that this request has created.
 fn alter(
     cx: &mut Context<'_>,
     entry: &EntryData<'_>,
@@ -92,7 +91,7 @@ fn alter(
 ) -> Result<Option<ProposalId>, Rejection> {
     let entity = quota_entity(&parts(entry))?;
     if times.get(&entity) != Some(&1) {
-        return Err(invalid_request("the request names this entity more than once".to_string()));
+        return Err(invalid_request("Ignoring duplicate entity in request".to_string()));
     }
     let changes: Vec<_> = entry.ops.iter().map(|op| (op.key, (!op.remove).then_some(op.value))).collect();
     let image = cx.metadata.image();

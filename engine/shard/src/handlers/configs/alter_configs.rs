@@ -1,5 +1,5 @@
-//! AlterConfigs: all settings of a topic or broker, those that are not named going back to their defaults. What is the same for
-//! IncrementalAlterConfigs is in [`super::config_changes`].
+//! AlterConfigs handler. Replaces all configs of a resource; omitted keys revert to their defaults. See
+//! [`super::config_changes`].
 
 use alloc::vec::Vec;
 
@@ -13,7 +13,6 @@ use crate::handlers::configs::config_changes::{self, Altered, Resource};
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
-/// Proposes what is right, and answers when it is decided.
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
@@ -40,7 +39,6 @@ fn change<'a>(resource: &AlterConfigsResource<'a>) -> Result<ConfigChange<'a>, R
     Ok(ConfigChange::Replacement(configs.collect()))
 }
 
-/// What became of every resource.
 fn respond(to: &ReplyTo, resources: &[Altered]) -> HandlerResult {
     let responses: Vec<_> = resources
         .iter()
@@ -99,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn every_version_replaces_all_that_there_was() {
+    fn all_versions_replace_configs() {
         let mut host = Host::new();
         let topic = host.create_topic("t", 1, &[("retention.ms", "5"), ("max.message.bytes", "7")]);
         let id = host.open(1);
@@ -123,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_changes_nothing() {
+    fn invalid_resources_change_nothing() {
         let mut host = Host::new();
         host.create_topic("t", 1, &[("retention.ms", "5")]);
         let id = host.open(1);

@@ -1,7 +1,7 @@
-//! What AlterConfigs and IncrementalAlterConfigs have in common: checks, proposals, and waiting for them.
+//! Validation and metadata proposals common to AlterConfigs and IncrementalAlterConfigs.
 //!
-//! Invariants: the settings of a resource change all together or not at all, and every resource on its own; a change is
-//! answered when every shard has applied it, so it is durable and acts.
+//! Each resource is updated atomically and independently of the others. The response is sent once the changes are
+//! durable and every shard has applied them.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -27,14 +27,14 @@ use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, W
 use crate::handlers::{Env, HandlerResult, ReplyTo, Services};
 use crate::limits;
 
-/// A resource of a request, and what is to become of it.
+/// A config resource and its requested change.
 pub(super) struct Resource<'a> {
     pub(super) kind: i8,
     pub(super) name: &'a str,
     pub(super) change: Result<ConfigChange<'a>, Rejection>,
 }
 
-/// A request whose changes are proposed.
+/// A config request waiting for its metadata proposals.
 #[derive(Debug)]
 pub(crate) struct DelayedConfigChanges {
     to: ReplyTo,
@@ -43,19 +43,19 @@ pub(crate) struct DelayedConfigChanges {
     waiting: BTreeMap<ProposalId, usize>,
 }
 
-/// The settings of all brokers, and those of one, as a request has changed them so far.
+/// Dynamic broker configs including this request's changes. The key `None` holds the cluster-wide defaults.
 type OfBrokers = BTreeMap<Option<BrokerId>, BTreeMap<String, String>>;
 
-/// What a request has proposed so far.
+/// Changes made by earlier resources of the same request.
 #[derive(Default)]
 struct Earlier {
     of_brokers: OfBrokers,
-    /// Groups and subscriptions that had no settings before, and how many of them are subscriptions.
+    /// Number of newly configured groups and subscriptions. `subscriptions` counts only the latter.
     added: usize,
     subscriptions: usize,
 }
 
-/// What became of a resource.
+/// The result for one resource.
 #[derive(Debug)]
 pub(super) struct Altered {
     pub(super) kind: i8,
@@ -73,7 +73,7 @@ impl Altered {
     }
 }
 
-/// Proposes the changes that are right, unless they are only to be checked, and answers when they are decided.
+/// Validates the changes and, unless `validate_only` is set, proposes the valid ones and waits for them.
 pub(super) fn alter(
     cx: &mut Context<'_>,
     to: ReplyTo,
@@ -91,11 +91,11 @@ pub(super) fn alter(
     for (index, resource) in resources.iter().enumerate() {
         let outcome = match times.get(&(resource.kind, resource.name)) {
             Some(1) => alter_resource(cx, resource, validate_only, &mut earlier),
-            _ => Err(invalid_request("the request names this resource more than once".to_string())),
+            _ => Err(invalid_request("Each resource must appear at most once.".to_string())),
         };
         if let Ok(Some(proposal)) = outcome {
             let other = pending.waiting.insert(proposal, index);
-            assert!(other.is_none(), "a proposal is for one resource, and a request names a resource once");
+            assert!(other.is_none(), "each proposal belongs to one resource");
         }
         let (kind, name) = (resource.kind, resource.name.to_string());
         pending.resources.push(Altered { kind, name, outcome: outcome.map(|_| ()) });
@@ -109,7 +109,7 @@ pub(super) fn alter(
     wait.delay(pending)
 }
 
-/// What to wait for, if for anything.
+/// Returns the proposal to wait for, if any.
 fn alter_resource(
     cx: &mut Context<'_>,
     resource: &Resource<'_>,
@@ -139,7 +139,7 @@ fn alter_resource(
             check_broker_id(cx, resource.name)?;
             match (change, first_key(change)) {
                 (ConfigChange::Replacement(_), _) => Err(unknown_resource(resource.kind)),
-                (_, Some(logger)) => Err(invalid_config(format!("there is no logger '{logger}'"))),
+                (_, Some(logger)) => Err(invalid_config(format!("Logger {logger} does not exist!"))),
                 (_, None) => Ok(None),
             }
         }
@@ -178,7 +178,6 @@ fn alter_brokers(
     Ok(proposal)
 }
 
-/// Of a group or a subscription to metrics.
 fn alter_other(
     cx: &mut Context<'_>,
     resource: ConfigResource,
@@ -191,12 +190,12 @@ fn alter_other(
     let before = image.resource_configs().get(&resource).unwrap_or(&none);
     let is_subscription = |resource: &ConfigResource| matches!(resource, ConfigResource::ClientMetrics(_));
     let subscriptions = || image.resource_configs().keys().filter(|of| is_subscription(of)).count();
-    // Before their patterns are looked at: that takes long.
+    // Check the limit first, because compiling the match patterns is expensive.
     if before.is_empty()
         && is_subscription(&resource)
         && subscriptions() + earlier.subscriptions >= limits::CLIENT_METRICS_MAX
     {
-        let message = format!("there are {} subscriptions to metrics, and no more can be", limits::CLIENT_METRICS_MAX);
+        let message = format!("limit of {} client metrics subscriptions reached", limits::CLIENT_METRICS_MAX);
         return Err(Rejection { code: ErrorCode::POLICY_VIOLATION, message });
     }
     let rules = ResourceRules { config: cx.config, resource: &resource };
@@ -214,7 +213,7 @@ fn alter_other(
     propose(cx, &altered.records, validate_only)
 }
 
-/// Proposes what changes, if anything does.
+/// Proposes `records` unless there are none or `validate_only` is set.
 fn propose(
     cx: &mut Context<'_>,
     records: &[MetadataRecord],
@@ -226,7 +225,7 @@ fn propose(
     Ok(Some(cx.metadata.propose(records)?))
 }
 
-/// The table of a group's or a subscription's keys.
+/// Validation rules for group and client metrics configs.
 struct ResourceRules<'a> {
     config: &'a BrokerConfig,
     resource: &'a ConfigResource,
@@ -249,7 +248,7 @@ impl ConfigRules for ResourceRules<'_> {
     }
 }
 
-/// The table of topics' keys, as the controller wants to know it.
+/// Validation rules for topic configs.
 struct TopicRules<'a>(&'a BrokerConfig);
 
 impl ConfigRules for TopicRules<'_> {
@@ -263,7 +262,8 @@ impl ConfigRules for TopicRules<'_> {
     }
 }
 
-/// The table of brokers' keys, with what was set in the other place: for all brokers, or for this one.
+/// Validation rules for dynamic broker configs. `other` holds the level (cluster-wide or per-broker) that is not being
+/// altered.
 struct BrokerRules<'a> {
     config: &'a BrokerConfig,
     other: BTreeMap<String, String>,
@@ -297,17 +297,17 @@ fn invalid_config(message: String) -> Rejection {
     Rejection { code: ErrorCode::INVALID_CONFIG, message }
 }
 
-/// Kafka's refusal of settings without a value.
+/// Fails with `INVALID_REQUEST` if `keys`, the keys with null values, is not empty.
 pub(super) fn null_values<'a>(keys: impl Iterator<Item = &'a str>) -> Result<(), Rejection> {
     let keys: Vec<&str> = keys.collect();
     match keys.is_empty() {
         true => Ok(()),
-        false => Err(invalid_request(format!("without a value: {}", keys.join(", ")))),
+        false => Err(invalid_request(format!("Null value not supported for : {}", keys.join(", ")))),
     }
 }
 
 impl DelayedConfigChanges {
-    /// Answers with what became of every resource.
+    /// Encodes the per-resource results.
     pub(crate) fn respond(self) -> HandlerResult {
         (self.encode)(&self.to, &self.resources)
     }
@@ -325,7 +325,7 @@ impl TryComplete<Decided> for DelayedConfigChanges {
             && let Err(mut rejection) = outcome
         {
             if rejection.code == ErrorCode::UNKNOWN_TOPIC_ID {
-                // It was named, and deleted meanwhile.
+                // The topic was deleted concurrently, and the client identified it by name.
                 rejection.code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
             }
             self.resources[index].outcome = Err(rejection);

@@ -1,5 +1,4 @@
-//! DescribeClientQuotas: the limits of clients (KIP-546), of those entities that a filter means. The rules are the
-//! controller's.
+//! DescribeClientQuotas handler (KIP-546). Returns the quotas of the entities that match a filter.
 
 use alloc::vec::Vec;
 
@@ -14,7 +13,6 @@ use crate::context::Context;
 use crate::handlers::configs::describe_configs::invalid_request;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
-/// Answers at once.
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
@@ -55,13 +53,15 @@ fn filter<'a>(request: &DescribeClientQuotasRequest<'a>) -> Result<QuotaFilter<'
     let component = |component: ComponentData<'a>| {
         let wanted = match (component.match_type, component._match) {
             (MATCH_EXACT, Some(name)) => QuotaMatch::Name(Some(name)),
-            (MATCH_EXACT, None) => return Err(invalid_request("an exact component needs a name".into())),
+            (MATCH_EXACT, None) => {
+                return Err(invalid_request("MATCH_TYPE_EXACT requires a non-null match string".into()));
+            }
             (MATCH_DEFAULT, None) => QuotaMatch::Name(None),
             (MATCH_ANY, None) => QuotaMatch::Any,
             (MATCH_DEFAULT | MATCH_ANY, Some(_)) => {
-                return Err(invalid_request("only an exact component has a name".into()));
+                return Err(invalid_request("MATCH_TYPE_DEFAULT and MATCH_TYPE_SPECIFIED take no match string".into()));
             }
-            (other, _) => return Err(invalid_request(alloc::format!("there is no match of type {other}"))),
+            (other, _) => return Err(invalid_request(alloc::format!("Unknown match type {other}"))),
         };
         Ok((component.entity_type, wanted))
     };

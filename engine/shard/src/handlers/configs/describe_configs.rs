@@ -1,7 +1,7 @@
-//! DescribeConfigs: settings of topics, of this broker, of groups and of subscriptions to metrics, each with its value, its source and what it means.
+//! DescribeConfigs handler for topics, brokers, groups and client metrics subscriptions.
 //!
-//! Every resource is described or refused on its own. The broker without a name stands for all brokers: it has what was set
-//! for all of them while they ran. A broker has no loggers whose levels could be set.
+//! Each resource succeeds or fails independently. An empty broker name selects the dynamic cluster-wide defaults. There
+//! are no configurable broker loggers.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -32,7 +32,6 @@ use crate::context::Context;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use crate::limits;
 
-/// Answers at once.
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
@@ -41,12 +40,12 @@ pub(crate) fn handle(
     let request: DescribeConfigsRequest<'_> = call.decode()?;
     let entries = |resource: DescribeConfigsResource<'_>| 1 + resource.configuration_keys.map_or(0, |keys| keys.len());
     call.check_entries(request.resources.iter().map(entries).sum())?;
-    // A tool may ask for all topics at once. So each resource becomes an answer of its own: what describes it takes many times
-    // as much memory, and is gone before the next one is described.
+    // Encode each resource immediately to bound memory: a request may list every topic, and descriptions are much
+    // larger than their encoding.
     let version = call.to.version;
     let mut left = limits::DESCRIBED_BYTES_MAX;
     let mut answers = Vec::with_capacity(request.resources.len());
-    // What describes one topic without settings of its own describes all of them, and most are.
+    // Topics without overrides have identical descriptions, so compute that one once.
     let mut usual: Option<Vec<ConfigDescription>> = None;
     for resource in request.resources {
         let is_usual = is_usual_topic(cx, &resource);
@@ -71,14 +70,14 @@ pub(crate) fn handle(
         }
     }
     let result = |answer| {
-        let answer = DescribeConfigsResponse::decode(&mut Decoder::new(answer), version).expect("it was just written");
-        answer.results.first().expect("it has one result")
+        let answer = DescribeConfigsResponse::decode(&mut Decoder::new(answer), version).expect("encoded above");
+        answer.results.first().expect("one result per resource")
     };
     let results: Vec<DescribeConfigsResult<'_>> = answers.iter().map(|answer| result(answer)).collect();
     Ok(call.to.respond(&DescribeConfigsResponse { results: (&results).into(), ..Default::default() }))
 }
 
-/// Whether it is a topic without settings of its own, and all of them are asked for.
+/// Returns whether `resource` requests all keys of a topic that has no overrides.
 fn is_usual_topic(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> bool {
     let topic = || cx.metadata.image().topic_by_name(resource.resource_name);
     resource.resource_type == TOPIC_RESOURCE
@@ -86,7 +85,7 @@ fn is_usual_topic(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> b
         && topic().is_some_and(|topic| topic.configs().is_empty())
 }
 
-/// The answer to a request for this resource alone.
+/// Encodes a response containing only this resource.
 fn answer_alone(
     request: &DescribeConfigsRequest<'_>,
     resource: &DescribeConfigsResource<'_>,
@@ -110,11 +109,11 @@ fn answer_alone(
     };
     let mut encoder = Encoder::new();
     DescribeConfigsResponse { results: (&[result]).into(), ..Default::default() }.encode(&mut encoder, version)?;
-    Ok(encoder.into_segments().into_iter().next().expect("a message has bytes, and nothing was spliced in"))
+    Ok(encoder.into_segments().into_iter().next().expect("the encoding is a single segment"))
 }
 
 fn describe(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> Result<Vec<ConfigDescription>, Rejection> {
-    // No keys at all mean every key, as null does.
+    // An empty list selects all keys, like null.
     let keys = resource.configuration_keys.filter(|keys| !keys.is_empty());
     let keys: Option<BTreeSet<&str>> = keys.map(|keys| keys.iter().collect());
     let wanted = |name: &str| keys.as_ref().is_none_or(|keys| keys.contains(name));
@@ -130,8 +129,9 @@ fn describe(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> Result<
             check_broker_id(cx, name)?;
             Ok(describe_broker(cx.config, wanted))
         }
-        GROUP_RESOURCE | CLIENT_METRICS_RESOURCE if name.is_empty() => {
-            Err(invalid_request("the resource has no name".to_string()))
+        GROUP_RESOURCE if name.is_empty() => Err(invalid_request("Group name must not be empty".to_string())),
+        CLIENT_METRICS_RESOURCE if name.is_empty() => {
+            Err(invalid_request("Client metrics subscription name must not be empty".to_string()))
         }
         GROUP_RESOURCE => {
             let own = own_configs(cx, &ConfigResource::Group(name.to_string()));
@@ -141,9 +141,9 @@ fn describe(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> Result<
             let own = own_configs(cx, &ConfigResource::ClientMetrics(name.to_string()));
             Ok(describe_client_metrics(cx.config, &own, wanted))
         }
-        // The log levels of a broker; it has none that can be set.
+        // There are no configurable loggers.
         BROKER_LOGGER_RESOURCE => check_broker_id(cx, name).map(|_| Vec::new()),
-        other => Err(unknown_resource(other)),
+        other => Err(invalid_request(format!("Unsupported resource type: {other}"))),
     }
 }
 
@@ -152,30 +152,30 @@ fn own_configs(cx: &Context<'_>, resource: &ConfigResource) -> BTreeMap<String, 
 }
 
 pub(super) fn unknown_topic(name: &str) -> Rejection {
-    Rejection { code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message: format!("there is no topic '{name}'") }
+    Rejection { code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message: format!("The topic '{name}' does not exist.") }
 }
 
 pub(super) fn unknown_resource(resource_type: i8) -> Rejection {
-    invalid_request(format!("there are no resources of type {resource_type}"))
+    invalid_request(format!("Unknown resource type {resource_type}"))
 }
 
 pub(super) fn invalid_request(message: String) -> Rejection {
     Rejection { code: ErrorCode::INVALID_REQUEST, message }
 }
 
-/// Whether a resource's name is that of this broker: a broker speaks for itself only.
+/// Parses a broker resource name, which must be this broker's ID.
 pub(super) fn check_broker_id(cx: &Context<'_>, name: &str) -> Result<BrokerId, Rejection> {
     let node = cx.config.node_id;
     match name.parse::<i32>() {
         Ok(id) if id == node => Ok(BrokerId(id)),
-        Ok(id) => Err(invalid_request(format!("this is broker {node}, not {id}"))),
-        Err(_) => Err(invalid_request(format!("a broker's id is a number, not '{name}'"))),
+        Ok(id) => Err(invalid_request(format!("Unexpected broker id, expected {node}, but received {id}"))),
+        Err(_) => Err(invalid_request(format!("Broker id must be an integer, but it is: {name}"))),
     }
 }
 
 fn too_many() -> Rejection {
     let max = limits::DESCRIBED_BYTES_MAX >> 20;
-    invalid_request(format!("an answer describes settings of {max} MiB; ask for fewer resources or keys at a time"))
+    invalid_request(format!("response exceeds {max} MiB; request fewer resources or keys"))
 }
 
 fn synonyms<'a>(config: &'a ConfigDescription) -> Vec<DescribeConfigsSynonym<'a>> {

@@ -1,5 +1,4 @@
-//! IncrementalAlterConfigs: single settings of topics and brokers. What is the same for AlterConfigs is in
-//! [`super::config_changes`].
+//! IncrementalAlterConfigs handler (KIP-339). Changes individual keys of a resource. See [`super::config_changes`].
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -16,7 +15,6 @@ use crate::handlers::configs::describe_configs::invalid_request;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
-/// Proposes what is right, and answers when it is decided.
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
@@ -46,14 +44,13 @@ fn change<'a>(resource: &AlterConfigsResource<'a>) -> Result<ConfigChange<'a>, R
             DELETE_OPERATION => ConfigOperation::Delete,
             APPEND_OPERATION => ConfigOperation::Append(value),
             SUBTRACT_OPERATION => ConfigOperation::Subtract(value),
-            other => return Err(invalid_request(format!("there is no operation {other}"))),
+            other => return Err(invalid_request(format!("Unknown operations type {other}"))),
         };
         Ok((config.name, operation))
     };
     Ok(ConfigChange::Incremental(resource.configs.iter().map(operation).collect::<Result<Vec<_>, _>>()?))
 }
 
-/// What became of every resource.
 fn respond(to: &ReplyTo, resources: &[Altered]) -> HandlerResult {
     let responses: Vec<_> = resources
         .iter()

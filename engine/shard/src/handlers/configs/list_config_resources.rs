@@ -1,5 +1,5 @@
-//! ListConfigResources: what has settings (KIP-1142): every topic and broker, and of groups and subscriptions to metrics
-//! those for which something was set. Version 0 is ListClientMetricsResources (KIP-714).
+//! ListConfigResources handler (KIP-1142). Lists all topics and brokers, and the groups and client metrics
+//! subscriptions that have configs. Version 0 is ListClientMetricsResources (KIP-714).
 
 use crate::context::Context;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
@@ -15,11 +15,10 @@ use corelog_wire::api::list_config_resources::{
 };
 use corelog_wire::error_code::ErrorCode;
 
-/// The kinds that there are.
+/// Supported resource types.
 const KINDS: [i8; 5] =
     [TOPIC_RESOURCE, BROKER_RESOURCE, BROKER_LOGGER_RESOURCE, CLIENT_METRICS_RESOURCE, GROUP_RESOURCE];
 
-/// Answers at once.
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
@@ -38,7 +37,7 @@ pub(crate) fn handle(
     let image = cx.metadata.image();
     let brokers: Vec<String> = image.brokers().keys().map(ToString::to_string).collect();
     let mut found: Vec<ConfigResource<'_>> = Vec::new();
-    // Each kind once, however often it is named.
+    // Duplicate types in the request are ignored.
     for kind in KINDS.into_iter().filter(|kind| wanted.contains(kind)) {
         let row = |name| ConfigResource { resource_name: name, resource_type: kind };
         match kind {

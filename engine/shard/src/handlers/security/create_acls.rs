@@ -1,5 +1,4 @@
-//! CreateAcls: rules that say who may do what (KIP-140). There is no authorization, so each of them is refused, as by a Kafka
-//! without an authorizer.
+//! CreateAcls handler (KIP-140). Every entry fails with `SECURITY_DISABLED`, as in Kafka without an authorizer.
 
 use crate::context::Context;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
@@ -8,10 +7,9 @@ use alloc::vec;
 use corelog_wire::api::create_acls::{AclCreationResult, CreateAclsRequest, CreateAclsResponse};
 use corelog_wire::error_code::ErrorCode;
 
-/// Why no rule can be added or removed.
+/// Error message of CreateAcls and DeleteAcls.
 pub(super) const NO_AUTHORIZER: &str = "No Authorizer is configured.";
 
-/// Answers at once.
 pub(crate) fn handle(
     _: &mut Services,
     _: &mut Context<'_>,
@@ -35,7 +33,7 @@ mod tests {
     use crate::server::testing::{Host, decode};
 
     #[test]
-    fn every_version_refuses_each_rule() {
+    fn all_versions_return_security_disabled() {
         let mut host = Host::new();
         let id = host.open(1);
         let rules = [AclCreation { resource_name: "t", principal: "User:a", host: "*", ..Default::default() }; 3];

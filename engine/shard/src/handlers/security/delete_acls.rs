@@ -1,5 +1,4 @@
-//! DeleteAcls: takes rules away that say who may do what (KIP-140). There is no authorization, so each filter is refused, as
-//! by a Kafka without an authorizer.
+//! DeleteAcls handler (KIP-140). Every filter fails with `SECURITY_DISABLED`, as in Kafka without an authorizer.
 
 use alloc::vec;
 
@@ -10,7 +9,6 @@ use crate::context::Context;
 use crate::handlers::security::create_acls::NO_AUTHORIZER;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
-/// Answers at once.
 pub(crate) fn handle(
     _: &mut Services,
     _: &mut Context<'_>,
@@ -38,7 +36,7 @@ mod tests {
     use crate::server::testing::{Host, decode};
 
     #[test]
-    fn every_version_refuses_each_filter() {
+    fn all_versions_return_security_disabled() {
         let mut host = Host::new();
         let id = host.open(1);
         let filters = [DeleteAclsFilter { resource_type_filter: 1, pattern_type_filter: 1, ..Default::default() }; 3];

@@ -1,12 +1,11 @@
-//! DescribeAcls: who may do what (KIP-140). There is no authorization, and the answer is that of a Kafka without an
-//! authorizer: MirrorMaker 2 takes it as "there are none to copy", and goes on.
+//! DescribeAcls handler (KIP-140). Returns `SECURITY_DISABLED`, as Kafka does without an authorizer. MirrorMaker 2 then
+//! skips ACL synchronization.
 
 use crate::context::Context;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use corelog_wire::api::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
 use corelog_wire::error_code::ErrorCode;
 
-/// Answers at once.
 pub(crate) fn handle(
     _: &mut Services,
     _: &mut Context<'_>,
@@ -28,7 +27,7 @@ mod tests {
     use crate::server::testing::{Host, decode};
 
     #[test]
-    fn every_version_says_that_there_is_no_authorizer() {
+    fn all_versions_return_security_disabled() {
         let mut host = Host::new();
         let id = host.open(1);
         for version in 1..=3 {

@@ -1,5 +1,4 @@
-//! DescribeUserScramCredentials: which users can log in with SCRAM (KIP-554). There are none, since nobody has to log in: who
-//! asks for all of them gets an empty list, and who names one hears that there is no such user.
+//! DescribeUserScramCredentials handler (KIP-554). SCRAM is not implemented, so no user has credentials.
 
 use crate::context::Context;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
@@ -13,7 +12,6 @@ use corelog_wire::api::describe_user_scram_credentials::{
 };
 use corelog_wire::error_code::ErrorCode;
 
-/// Answers at once.
 pub(crate) fn handle(
     _: &mut Services,
     _: &mut Context<'_>,
@@ -21,7 +19,7 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: DescribeUserScramCredentialsRequest<'_> = call.decode()?;
     call.check_entries(request.users.map_or(0, |users| users.len()))?;
-    // Whether each user is named once.
+    // Maps each user to whether it appears only once.
     let mut users: BTreeMap<&str, bool> = BTreeMap::new();
     for user in request.users.into_iter().flatten() {
         users.entry(user.name).and_modify(|is_once| *is_once = false).or_insert(true);
@@ -37,21 +35,24 @@ pub(crate) fn handle(
         })
         .collect();
     Ok(call.to.respond(&DescribeUserScramCredentialsResponse {
-        // As Kafka has it: empty, not null.
+        // Kafka sends an empty string, not null.
         error_message: Some(""),
         results: (&results).into(),
         ..Default::default()
     }))
 }
 
-/// Why a user is not described.
 fn refuse((user, is_once): (&str, bool)) -> (&str, ErrorCode, String) {
     match is_once {
         true => {
             let message = format!("Attempt to describe a user credential that does not exist: {user}");
             (user, ErrorCode::RESOURCE_NOT_FOUND, message)
         }
-        false => (user, ErrorCode::DUPLICATE_RESOURCE, format!("the user '{user}' is named more than once")),
+        false => (
+            user,
+            ErrorCode::DUPLICATE_RESOURCE,
+            format!("Cannot describe SCRAM credentials for the same user twice: {user}"),
+        ),
     }
 }
 
@@ -64,7 +65,7 @@ mod tests {
     use crate::server::testing::{Host, decode};
 
     #[test]
-    fn there_are_no_users() {
+    fn reports_no_credentials() {
         let mut host = Host::new();
         let id = host.open(1);
         let mut describe = |names: Option<&[&str]>| {

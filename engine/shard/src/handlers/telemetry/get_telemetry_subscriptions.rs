@@ -1,4 +1,4 @@
-//! GetTelemetrySubscriptions: which metrics a client is to push (KIP-714). The rules are [`crate::telemetry`]'s.
+//! GetTelemetrySubscriptions handler (KIP-714). See [`crate::telemetry`].
 
 use crate::context::Context;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
@@ -9,10 +9,10 @@ use corelog_wire::api::get_telemetry_subscriptions::{
 };
 use corelog_wire::error_code::ErrorCode;
 
-/// zstd, lz4, gzip, snappy and none, in the numbers of record batches.
+/// Accepted compression type IDs: zstd, lz4, gzip, snappy, none.
 const CODECS: [i8; 5] = [4, 3, 1, 2, 0];
 
-/// Answers at once. Returns the id that the client has from now on, too.
+/// Returns the client's subscription and associates its instance ID with the connection.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,

@@ -1,4 +1,4 @@
-//! PushTelemetry: metrics of a client (KIP-714). The rules are [`crate::telemetry`]'s; what is taken goes to the log.
+//! PushTelemetry handler (KIP-714). Logs the metrics that [`crate::telemetry`] accepts.
 
 use corelog_wire::api::push_telemetry::{PushTelemetryRequest, PushTelemetryResponse};
 use corelog_wire::error_code::ErrorCode;
@@ -8,7 +8,6 @@ use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 use crate::io::{Action, LogLevel};
 use crate::telemetry::Push;
 
-/// Answers at once.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,

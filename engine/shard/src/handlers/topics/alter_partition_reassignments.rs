@@ -1,5 +1,5 @@
-//! AlterPartitionReassignments: partitions move to other brokers (KIP-455). There is one broker: a partition that is to be on
-//! it is there already, and nothing ever moves that could be called off.
+//! AlterPartitionReassignments handler (KIP-455). With a single broker, only the current assignment is accepted and
+//! there is never a reassignment to cancel.
 
 use crate::context::Context;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
@@ -15,10 +15,9 @@ use corelog_wire::api::alter_partition_reassignments::{
 };
 use corelog_wire::error_code::ErrorCode;
 
-/// A partition, and why it is not moved.
+/// A partition index and its result.
 type OfPartition = (i32, Result<(), Rejection>);
 
-/// Answers at once.
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
@@ -63,7 +62,7 @@ pub(crate) fn handle(
     }))
 }
 
-/// Says nothing of the topic's name, which may be long, as there may be many partitions; the answer has it.
+/// Error messages omit the topic name, which would inflate the response once per partition.
 fn reassign(
     cx: &Context<'_>,
     topic: &str,
@@ -72,36 +71,39 @@ fn reassign(
 ) -> Result<(), Rejection> {
     let unknown = |message: String| Rejection { code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message };
     let image = cx.metadata.image();
-    let found = image.topic_by_name(topic).ok_or_else(|| unknown("there is no such topic".to_string()))?;
+    let found =
+        image.topic_by_name(topic).ok_or_else(|| unknown("Unable to find a topic with this name.".to_string()))?;
     let index = PartitionIndex(wanted.partition_index);
-    let partition = found.partition(index).ok_or_else(|| unknown(format!("the topic has no partition {index}")))?;
+    let partition = found.partition(index).ok_or_else(|| unknown(format!("Unable to find partition {index}.")))?;
     let Some(replicas) = wanted.replicas else {
-        let message = "the partition is not being moved".to_string();
+        let message = "No partition reassignment is in progress.".to_string();
         return Err(Rejection { code: ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, message });
     };
     let invalid = |message: String| Err(Rejection { code: ErrorCode::INVALID_REPLICA_ASSIGNMENT, message });
     let mut replicas: Vec<BrokerId> = replicas.iter().map(BrokerId).collect();
     if replicas.is_empty() {
-        return invalid("no broker is to have the partition".to_string());
+        return invalid("manual partition assignment includes an empty replica list".to_string());
     }
     if let Some(unknown) = replicas.iter().find(|id| !image.brokers().contains_key(id)) {
-        return invalid(format!("there is no broker {unknown}"));
+        return invalid(format!(
+            "manual partition assignment includes broker {unknown}, but no such broker is registered"
+        ));
     }
     let count = replicas.len();
     replicas.sort_unstable();
     replicas.dedup();
     if replicas.len() < count {
-        return invalid("a broker is named more than once".to_string());
+        return invalid("manual partition assignment includes the broker more than once".to_string());
     }
     if !may_grow && count != partition.replicas.len() {
-        let message = format!("the partition has {} replicas and is to keep so many", partition.replicas.len());
+        let message = format!("The replication factor is changed from {} to {count}", partition.replicas.len());
         return Err(Rejection { code: ErrorCode::INVALID_REPLICATION_FACTOR, message });
     }
     let mut current = partition.replicas.clone();
     current.sort_unstable();
     match current == replicas {
         true => Ok(()),
-        false => invalid("this broker is alone: partitions do not move".to_string()),
+        false => invalid("moving replicas between brokers is not supported".to_string()),
     }
 }
 
@@ -116,7 +118,7 @@ mod tests {
     use crate::server::testing::{Host, NODE_ID, decode};
 
     #[test]
-    fn every_version_leaves_partitions_where_they_are() {
+    fn all_versions_accept_only_current_assignment() {
         let mut host = Host::new();
         host.create_topic("t", 1, &[]);
         host.propose(&[MetadataRecord::RegisterBroker {
@@ -164,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_replicas_may_be_kept() {
+    fn accepts_unchanged_replication_factor() {
         let mut host = Host::new();
         host.create_topic("t", 1, &[]);
         let id = host.open(1);

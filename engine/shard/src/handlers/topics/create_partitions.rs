@@ -1,7 +1,7 @@
-//! CreatePartitions: every topic of a request succeeds or fails on its own.
+//! CreatePartitions handler.
 //!
-//! The decision is the controller's (`corelog-replication`). What may come is proposed, one entry of the metadata log per
-//! topic, and answered once this shard has applied it: who has the answer can use the partitions.
+//! The controller validates each topic independently, and each valid one becomes one metadata log entry. The response
+//! is sent after the entries are applied, so the partitions are immediately usable.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -22,10 +22,10 @@ use crate::handlers::write_permit::{WritePermit, permit_timed_out};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use corelog_replication::metadata::MetadataRecord;
 
-/// The first version whose clients know THROTTLING_QUOTA_EXCEEDED.
+/// First version that supports `THROTTLING_QUOTA_EXCEEDED`.
 const FIRST_WITH_THROTTLING: i16 = 3;
 
-/// A request whose partitions are being created.
+/// A CreatePartitions request waiting for its metadata proposals.
 #[derive(Debug)]
 pub(crate) struct DelayedCreatePartitions {
     to: ReplyTo,
@@ -40,7 +40,6 @@ struct Topic {
     outcome: Result<(), Rejection>,
 }
 
-/// Proposes the partitions that may be created.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -99,9 +98,10 @@ pub(crate) fn handle(
     Ok(wait.delay(pending))
 }
 
-/// Kafka lets it happen, and its coordinators lose sight of their groups with the next start.
+/// Coordinators map keys to partitions by the partition count, so changing it would orphan their state. Kafka permits
+/// the change.
 fn found_by_their_number() -> Rejection {
-    let message = "whose data is in which partition of this topic depends on their number, which stays".to_string();
+    let message = "the partition count of an internal topic cannot be changed".to_string();
     Rejection { code: ErrorCode::INVALID_PARTITIONS, message }
 }
 
@@ -139,10 +139,10 @@ impl TryComplete<Decided> for DelayedCreatePartitions {
 }
 
 impl TryComplete<Expired> for DelayedCreatePartitions {
-    /// The client waits no longer. Partitions that are not decided may come into being later.
+    /// Times out the pending topics. Their proposals may still be applied.
     fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
         for index in core::mem::take(&mut self.waiting).into_values() {
-            let message = "the partitions are still being created".to_string();
+            let message = "request timed out; the partitions may still be created".to_string();
             self.topics[index].outcome = Err(Rejection { code: ErrorCode::REQUEST_TIMED_OUT, message });
         }
         Status::Complete
@@ -154,7 +154,7 @@ impl Topic {
         let result = CreatePartitionsTopicResult { name: &self.name, error_code: ErrorCode::NONE, error_message: None };
         let Err(rejection) = &self.outcome else { return result };
         let error_code = match rejection.code {
-            // The topic was deleted meanwhile; it was named by its name.
+            // The topic was deleted concurrently, and the client identified it by name.
             ErrorCode::UNKNOWN_TOPIC_ID => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
             ErrorCode::THROTTLING_QUOTA_EXCEEDED if version < FIRST_WITH_THROTTLING => ErrorCode::REQUEST_TIMED_OUT,
             code => code,

@@ -1,7 +1,7 @@
-//! CreateTopics: every topic of a request succeeds or fails on its own.
+//! CreateTopics handler.
 //!
-//! The decision is the controller's (`corelog-replication`). What may be created is proposed, one entry of the metadata
-//! log per topic, and answered once this shard has applied it: who has the answer can use the topic.
+//! The controller validates each topic independently, and each valid one becomes one metadata log entry. The response
+//! is sent after the entries are applied, so the topics are immediately usable.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -25,13 +25,13 @@ use crate::handlers::write_permit::{WritePermit, permit_timed_out};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::ids::draw_topic_id;
 
-/// The first version whose clients know THROTTLING_QUOTA_EXCEEDED.
+/// First version that supports `THROTTLING_QUOTA_EXCEEDED`.
 const FIRST_WITH_THROTTLING: i16 = 6;
 
-/// The places where a broker's settings are, the strongest first.
+/// Broker config sources, highest precedence first.
 const BROKER_SOURCES: [i8; 3] = [DYNAMIC_BROKER_SOURCE, DYNAMIC_DEFAULT_BROKER_SOURCE, STATIC_BROKER_SOURCE];
 
-/// A request whose topics are being created.
+/// A CreateTopics request waiting for its metadata proposals.
 #[derive(Debug)]
 pub(crate) struct DelayedCreateTopics {
     to: ReplyTo,
@@ -48,7 +48,6 @@ struct Topic {
     configs: BTreeMap<String, String>,
 }
 
-/// Proposes the topics that may be created.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -116,9 +115,9 @@ pub(crate) fn handle(
     Ok(wait.delay(pending))
 }
 
-/// The client creates and deletes more partitions than it may.
+/// The error for a client over its controller mutation quota (KIP-599).
 pub(super) fn quota_exceeded() -> Rejection {
-    let message = "the quota on changes of topics is used up for now".to_string();
+    let message = "The throttling quota has been exceeded.".to_string();
     Rejection { code: ErrorCode::THROTTLING_QUOTA_EXCEEDED, message }
 }
 
@@ -141,7 +140,7 @@ fn set_configs(topic: &NewTopic<'_>) -> BTreeMap<String, String> {
     topic.configs.iter().filter_map(set).collect()
 }
 
-/// Whether a topic may have these settings, together.
+/// Validates topic overrides, including cross-key constraints.
 pub(super) fn check_configs(config: &BrokerConfig, configs: &BTreeMap<&str, &str>) -> Result<(), InvalidConfig> {
     let overrides = configs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
     config
@@ -184,10 +183,10 @@ impl TryComplete<Decided> for DelayedCreateTopics {
 }
 
 impl TryComplete<Expired> for DelayedCreateTopics {
-    /// The client waits no longer. Topics that are not decided may come into being later.
+    /// Times out the pending topics. Their proposals may still be applied.
     fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
         for index in core::mem::take(&mut self.waiting).into_values() {
-            let message = "the topic is still being created".to_string();
+            let message = "request timed out; the topic may still be created".to_string();
             self.topics[index].outcome = Err(Rejection { code: ErrorCode::REQUEST_TIMED_OUT, message });
         }
         Status::Complete
@@ -199,7 +198,7 @@ impl Topic {
         let result = CreatableTopicResult { name: &self.name, ..CreatableTopicResult::default() };
         match &self.outcome {
             Ok(created) => CreatableTopicResult {
-                // Also one that is only validated; nobody will ever have it.
+                // As in Kafka, `validate_only` also returns an ID, which is never used.
                 topic_id: created.topic_id,
                 num_partitions: created.num_partitions,
                 replication_factor: created.replication_factor,
@@ -219,7 +218,7 @@ impl Topic {
     }
 }
 
-/// A config of a new topic as it is in force.
+/// The effective value and source of a topic config.
 struct ConfigRow<'a> {
     name: &'a str,
     value: Option<String>,
@@ -238,7 +237,7 @@ impl ConfigRow<'_> {
     }
 }
 
-/// Every config that a topic has: its own value, the broker's, or Kafka's default.
+/// Resolves every topic config: topic override first, then broker config, then default.
 fn config_rows<'a>(broker: &BrokerConfig, own: &BTreeMap<String, String>) -> Vec<ConfigRow<'a>> {
     let row = |name: &'static str, value: Option<String>, source| ConfigRow { name, value, source };
     TOPIC_KEYS
@@ -256,7 +255,7 @@ fn config_rows<'a>(broker: &BrokerConfig, own: &BTreeMap<String, String>) -> Vec
         .collect()
 }
 
-/// What was set in a place for a broker's key, in the unit of the topic's key.
+/// Returns the value of a broker synonym at `source`, converted to the topic config's unit.
 fn broker_value(broker: &BrokerConfig, source: i8, synonym: &Synonym) -> Option<String> {
     let text = broker.value_at(source, synonym.name)?;
     match text.parse::<i64>() {

@@ -1,7 +1,7 @@
-//! DeleteTopics: every topic of a request succeeds or fails on its own.
+//! DeleteTopics handler.
 //!
-//! The decision is the controller's (`corelog-replication`). What may go is proposed, one entry of the metadata log per
-//! topic, and answered once this shard has applied it: who has the answer finds nothing of the topic, and its name is free.
+//! The controller validates each topic independently, and each deletion becomes one metadata log entry. The response is
+//! sent after the entries are applied, so the names are immediately reusable.
 
 use alloc::collections::BTreeMap;
 use alloc::string::ToString;
@@ -19,14 +19,14 @@ use crate::handlers::topics::create_topics::quota_exceeded;
 use crate::handlers::write_permit::{WritePermit, permit_timed_out};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
-/// The first version whose clients know TOPIC_DELETION_DISABLED.
+/// First version that supports `TOPIC_DELETION_DISABLED`.
 const FIRST_WITH_DISABLED: i16 = 3;
-/// The first version whose clients know THROTTLING_QUOTA_EXCEEDED.
+/// First version that supports `THROTTLING_QUOTA_EXCEEDED`.
 const FIRST_WITH_THROTTLING: i16 = 5;
 /// The first version in which a topic may be named by its id.
 const FIRST_WITH_IDS: i16 = 6;
 
-/// A request whose topics are being deleted.
+/// A DeleteTopics request waiting for its metadata proposals.
 #[derive(Debug)]
 pub(crate) struct DelayedDeleteTopics {
     to: ReplyTo,
@@ -35,7 +35,6 @@ pub(crate) struct DelayedDeleteTopics {
     throttle_ms: u32,
 }
 
-/// Proposes the deletions that may be.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -89,7 +88,7 @@ pub(crate) fn handle(
     Ok(wait.delay(pending))
 }
 
-/// Topics are not to be deleted here. Nothing is looked at: every entry is answered as it stands.
+/// Fails every entry, without validation, because `delete.topic.enable` is false.
 fn refuse_all<'a>(to: &ReplyTo, topics: &[TopicToDelete<'a>]) -> HandlerResult {
     let error_code = match to.version >= FIRST_WITH_DISABLED {
         true => ErrorCode::TOPIC_DELETION_DISABLED,
@@ -127,10 +126,10 @@ impl TryComplete<Decided> for DelayedDeleteTopics {
 }
 
 impl TryComplete<Expired> for DelayedDeleteTopics {
-    /// The client waits no longer. Topics that are not decided may go later.
+    /// Times out the pending topics. Their proposals may still be applied.
     fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
         for index in core::mem::take(&mut self.waiting).into_values() {
-            let message = "the topic is still being deleted".to_string();
+            let message = "request timed out; the topic may still be deleted".to_string();
             self.topics[index].outcome = Err(Rejection { code: ErrorCode::REQUEST_TIMED_OUT, message });
         }
         Status::Complete
@@ -146,7 +145,7 @@ fn response(version: i16, topic: &DeletionResult) -> DeletableTopicResult<'_> {
     };
     let Err(rejection) = &topic.outcome else { return result };
     let error_code = match rejection.code {
-        // Somebody else was faster. That there are ids is not known to these clients.
+        // The topic was deleted concurrently, and this version predates topic IDs.
         ErrorCode::UNKNOWN_TOPIC_ID if version < FIRST_WITH_IDS => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
         ErrorCode::THROTTLING_QUOTA_EXCEEDED if version < FIRST_WITH_THROTTLING => ErrorCode::REQUEST_TIMED_OUT,
         code => code,

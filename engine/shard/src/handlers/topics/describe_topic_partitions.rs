@@ -1,7 +1,7 @@
-//! DescribeTopicPartitions: topics and their partitions in the order of names and indexes, a page at a time (KIP-966).
+//! DescribeTopicPartitions handler (KIP-966). Results are paginated and sorted by topic name and partition index.
 //!
-//! A page ends where it has as many partitions as the client and `max.request.partition.size.limit` allow; the answer's
-//! cursor says where the next one begins. Topics that cannot be described take no room in a page.
+//! The page size is the lower of the client's limit and `max.request.partition.size.limit`. Unknown topics do not count
+//! towards it.
 
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
@@ -18,7 +18,6 @@ use crate::context::Context;
 use crate::handlers::topics::metadata::{Row, TOPIC_OPERATIONS, is_internal, why_unknown};
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
-/// Answers at once.
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
@@ -38,7 +37,7 @@ pub(crate) fn handle(
     let limit = request.response_partition_limit.min(cx.config.request_partitions_max).max(1);
     let mut page = Page {
         begin: request.cursor,
-        left: usize::try_from(limit).expect("it is positive"),
+        left: usize::try_from(limit).expect("limit is at least 1"),
         topics: Vec::new(),
         next: None,
     };
@@ -51,7 +50,7 @@ pub(crate) fn handle(
     Ok(page.respond(&call.to))
 }
 
-/// The cursor leads nowhere. There is no error for the whole, so it stands with each topic that was named.
+/// Reports an invalid cursor on every requested topic, because the response has no top-level error code.
 fn refuse(to: &ReplyTo, request: &DescribeTopicPartitionsRequest<'_>) -> HandlerResult {
     let refused = |name| DescribeTopicPartitionsResponseTopic {
         error_code: ErrorCode::INVALID_REQUEST,
@@ -62,7 +61,7 @@ fn refuse(to: &ReplyTo, request: &DescribeTopicPartitionsRequest<'_>) -> Handler
     to.respond(&DescribeTopicPartitionsResponse { topics: (&topics).into(), ..Default::default() })
 }
 
-/// A topic that is to be described.
+/// The result of looking up a requested topic.
 enum Found<'a> {
     Topic(&'a Arc<TopicImage>),
     Unknown(&'a str),
@@ -77,14 +76,14 @@ impl<'a> Found<'a> {
     }
 }
 
-/// What one answer describes.
+/// The contents of one response.
 struct Page<'a> {
-    /// Where it begins, if not with the first topic.
+    /// The request's cursor.
     begin: Option<Cursor<'a>>,
-    /// Partitions that there is still room for.
+    /// Number of partitions that still fit.
     left: usize,
     topics: Vec<(Found<'a>, Vec<Row>)>,
-    /// Where the next page begins.
+    /// Cursor of the next page.
     next: Option<Cursor<'a>>,
 }
 
@@ -137,7 +136,7 @@ fn topic<'r>(
         name: Some(name),
         is_internal: is_internal(name),
         partitions: partitions.into(),
-        // Always told here; this API has no flag for it.
+        // Unlike Metadata, this API always includes them.
         topic_authorized_operations: TOPIC_OPERATIONS,
         ..DescribeTopicPartitionsResponseTopic::default()
     };
@@ -147,7 +146,7 @@ fn topic<'r>(
     }
 }
 
-/// Without a leader a partition has none, which is no error here.
+/// Unlike in Metadata, a missing leader is not an error.
 fn partition(row: &Row) -> DescribeTopicPartitionsResponsePartition<'_> {
     DescribeTopicPartitionsResponsePartition {
         error_code: ErrorCode::NONE,

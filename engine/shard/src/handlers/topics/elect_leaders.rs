@@ -1,5 +1,5 @@
-//! ElectLeaders: leaders of partitions are elected by hand (KIP-183, KIP-460). On one node every partition is led by its one
-//! replica, so no election is ever needed.
+//! ElectLeaders handler (KIP-183, KIP-460). On a single node each partition is led by its only replica, so no election
+//! is needed.
 
 use crate::context::Context;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
@@ -15,10 +15,9 @@ use corelog_wire::api::elect_leaders::{
 };
 use corelog_wire::error_code::ErrorCode;
 
-/// Why there is no new leader, in a code and in words.
+/// Error code and message for one partition.
 type Refusal = (ErrorCode, String);
 
-/// Answers at once.
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
@@ -28,7 +27,7 @@ pub(crate) fn handle(
     let topics = || request.topic_partitions.into_iter().flatten();
     call.check_entries(topics().map(|topic| 1 + topic.partitions.len()).sum())?;
     let is_known = matches!(request.election_type, PREFERRED_ELECTION | UNCLEAN_ELECTION);
-    let unknown = || (ErrorCode::INVALID_REQUEST, format!("there is no election of type {}", request.election_type));
+    let unknown = || (ErrorCode::INVALID_REQUEST, format!("Unknown election type {}", request.election_type));
     let found: Vec<(&str, Vec<(i32, Refusal)>)> = match request.topic_partitions {
         Some(topics) => {
             let elect = |topic: &str, index| match is_known {
@@ -40,7 +39,7 @@ pub(crate) fn handle(
             });
             rows.collect()
         }
-        // Of all partitions only those are told that do not have the leader that is wanted.
+        // A request for all partitions reports only those that need an election.
         None if is_known => cx
             .metadata
             .image()
@@ -70,7 +69,7 @@ pub(crate) fn handle(
         .map(|(topic, partitions)| ReplicaElectionResult { topic, partition_result: partitions.into() })
         .collect();
     Ok(call.to.respond(&ElectLeadersResponse {
-        // The first version has no place for it.
+        // Version 0 has no top-level error code.
         error_code: if is_known || call.to.version == 0 { ErrorCode::NONE } else { ErrorCode::INVALID_REQUEST },
         replica_election_results: (&results).into(),
         ..Default::default()
@@ -82,20 +81,18 @@ fn has_leader(election_type: i8, partition: &PartitionAssignment) -> bool {
     election_type == UNCLEAN_ELECTION || partition.replicas.first() == Some(&partition.leader)
 }
 
-/// Says nothing of the topic's name, which may be long, as there may be many partitions; the answer has it.
+/// Error messages omit the topic name, which would inflate the response once per partition.
 fn elect(cx: &Context<'_>, election_type: i8, topic: &str, index: i32) -> Refusal {
     let unknown = |what: String| (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, what);
     let Some(found) = cx.metadata.image().topic_by_name(topic) else {
-        return unknown(String::from("there is no such topic"));
+        return unknown(String::from("No such topic"));
     };
     match found.partition(PartitionIndex(index)) {
-        None => unknown(format!("the topic has no partition {index}")),
+        None => unknown(format!("No such partition as {index}")),
         Some(partition) if has_leader(election_type, partition) => {
-            (ErrorCode::ELECTION_NOT_NEEDED, String::from("the partition has the leader that it is to have"))
+            (ErrorCode::ELECTION_NOT_NEEDED, String::from("Leader election not needed for topic partition."))
         }
-        Some(_) => {
-            (ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, String::from("the preferred replica is of another broker"))
-        }
+        Some(_) => (ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, String::from("The preferred leader was not available.")),
     }
 }
 
@@ -131,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn every_version_finds_the_leaders_right() {
+    fn all_versions_report_election_not_needed() {
         let mut host = Host::with_shards(3, |_| {});
         host.create_topic("t", 2, &[]);
         for version in 0..=2 {
@@ -153,13 +150,13 @@ mod tests {
                 ];
                 assert_eq!((error, found), (ErrorCode::NONE, expected));
                 let all = ask(&mut host, version, election_type, None);
-                assert_eq!(all, (ErrorCode::NONE, vec![(String::from("t"), vec![])]), "what is right is left out");
+                assert_eq!(all, (ErrorCode::NONE, vec![(String::from("t"), vec![])]), "no partition needs an election");
             }
         }
     }
 
     #[test]
-    fn an_unknown_election_is_refused() {
+    fn rejects_unknown_election_type() {
         let mut host = Host::with_shards(3, |_| {});
         host.create_topic("t", 1, &[]);
         let topics = [TopicPartitions { topic: "t", partitions: (&[0]).into() }];

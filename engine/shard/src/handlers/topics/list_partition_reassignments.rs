@@ -1,5 +1,5 @@
-//! ListPartitionReassignments: the partitions that are being moved (KIP-455). On one node none ever is; what does not exist
-//! is left out, as Kafka does it.
+//! ListPartitionReassignments handler (KIP-455). The list is always empty on a single node. As in Kafka, unknown
+//! partitions are not an error.
 
 use crate::context::Context;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
@@ -7,13 +7,12 @@ use corelog_wire::api::list_partition_reassignments::{
     ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
 };
 
-/// Answers at once.
 pub(crate) fn handle(
     _: &mut Services,
     _: &mut Context<'_>,
     call: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
-    // However many partitions are named: tools name all there are.
+    // No entry limit, because tools list every partition.
     call.decode::<ListPartitionReassignmentsRequest<'_>>()?;
     Ok(call.to.respond(&ListPartitionReassignmentsResponse { error_message: None, ..Default::default() }))
 }
@@ -28,7 +27,7 @@ mod tests {
     use crate::server::testing::{Host, decode};
 
     #[test]
-    fn nothing_moves() {
+    fn lists_no_reassignments() {
         let mut host = Host::new();
         host.create_topic("t", 1, &[]);
         let id = host.open(1);

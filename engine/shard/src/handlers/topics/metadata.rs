@@ -1,7 +1,6 @@
-//! Metadata: brokers, topics and who leads their partitions; creates topics that a client asks for by name.
+//! Metadata handler, including automatic topic creation.
 //!
-//! A topic that has to be created is answered when it can be used: its creation is durable and this shard has applied
-//! it. Kafka would answer with an error first and let the client come back.
+//! The response is delayed until auto-created topics are durable and applied. Kafka instead returns a retriable error.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::{String, ToString};
@@ -32,27 +31,28 @@ use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError,
 use crate::ids::draw_topic_id;
 use crate::types::METADATA_SHARD;
 
-/// The first version in which a topic may be named by its id; two earlier ones have the field and never used it.
+/// First version that supports lookup by topic ID. Versions 10 and 11 have the field but do not allow its use.
 const FIRST_WITH_IDS: i16 = 12;
-/// Without an authorizer everybody may do everything: read, write, create, delete, alter, describe, describe configs,
-/// alter configs. One bit per operation, by Kafka's numbers.
+/// Authorized topic operations without an authorizer, one bit per `AclOperation` code: read, write, create, delete,
+/// alter, describe, describe configs, alter configs.
 pub(super) const TOPIC_OPERATIONS: i32 = 0b1101_1111_1000;
-/// Create, alter, describe, cluster action, describe configs, alter configs, idempotent write.
+/// Authorized cluster operations: create, alter, describe, cluster action, describe configs, alter configs, idempotent
+/// write.
 pub(crate) const CLUSTER_OPERATIONS: i32 = 0b1_1111_1010_0000;
-/// Topics that coordinators write; clients hear that they are not ordinary ones.
+/// Topics owned by coordinators.
 const INTERNAL_TOPICS: [&str; 3] = [OFFSETS_TOPIC, "__transaction_state", "__share_group_state"];
 
-/// Whether a topic is one of Kafka's own.
+/// Returns whether `name` is an internal topic.
 pub(crate) fn is_internal(name: &str) -> bool {
     INTERNAL_TOPICS.contains(&name)
 }
 
-/// A request some of whose topics are being created.
+/// A Metadata request waiting for automatic topic creation.
 #[derive(Debug)]
 pub(crate) struct DelayedMetadata {
     to: ReplyTo,
     wanted: Wanted,
-    /// Why topics could not be created.
+    /// Creation errors by topic name.
     refused: BTreeMap<String, ErrorCode>,
     with_topic_operations: bool,
     with_cluster_operations: bool,
@@ -64,17 +64,17 @@ enum Wanted {
     All,
     Names(Vec<String>),
     Ids(Vec<TopicId>),
-    /// Topics named in a way that the request's version does not allow, as they stand there.
+    /// Entries that are invalid in this request version, kept to be echoed in the response.
     Malformed(Vec<(String, TopicId)>),
 }
 
-/// Creates topics because somebody asked for them.
+/// Creates topics on demand and holds the random state for topic IDs.
 #[derive(Debug)]
 pub(crate) struct TopicCreation {
     pub(super) random: u64,
 }
 
-/// Answers at once, unless topics have to be created.
+/// Responds immediately unless topics must be auto-created.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -114,12 +114,12 @@ pub(crate) fn handle(
     Ok(Wait::new(weight).proposals(proposals).delay(pending))
 }
 
-/// The topics that a request names.
+/// Validates and deduplicates the requested topics.
 fn named(version: i16, topics: Array<'_, MetadataRequestTopic<'_>>) -> Wanted {
     let has_id = |topic: MetadataRequestTopic<'_>| !topic.topic_id.is_zero();
     let by_id = topics.iter().any(has_id);
     if by_id && version >= FIRST_WITH_IDS {
-        // As in Kafka: once one topic is named by id, names are not looked at.
+        // As in Kafka, names are ignored if any topic has an ID.
         let ids: BTreeSet<TopicId> = topics.iter().filter(|topic| has_id(*topic)).map(|topic| topic.topic_id).collect();
         return Wanted::Ids(ids.into_iter().collect());
     }
@@ -133,22 +133,22 @@ fn named(version: i16, topics: Array<'_, MetadataRequestTopic<'_>>) -> Wanted {
 }
 
 impl TopicCreation {
-    /// The seed decides about topic ids.
+    /// `seed` determines the generated topic IDs.
     pub(crate) fn new(seed: u64) -> Self {
         Self { random: seed }
     }
 
-    /// Creates the topic of the group coordinators, as they want it.
+    /// Proposes the creation of `__consumer_offsets`.
     ///
     /// # Errors
-    /// Why it will not come into being.
+    /// Fails if the controller rejects the topic or the proposal cannot be queued.
     pub(crate) fn create_offsets_topic(&mut self, cx: &mut Context<'_>) -> Result<ProposalId, Rejection> {
         let groups = &cx.config.groups;
         let brokers = i16::try_from(cx.metadata.image().brokers().len()).unwrap_or(i16::MAX);
-        // Kafka takes any number for these at the start, and so do brokers that have the topic already.
+        // Clamp instead of failing: as in Kafka, these configs are not checked against topic limits at startup.
         let segment_bytes =
             groups.topic_segment_bytes.max(cx.config.topic_defaults.bounds.segment_bytes_min).to_string();
-        let partitions_max = i32::try_from(PARTITIONS_PER_REQUEST_MAX).expect("it fits");
+        let partitions_max = i32::try_from(PARTITIONS_PER_REQUEST_MAX).expect("limit fits in i32");
         let topic = NewTopic {
             name: OFFSETS_TOPIC,
             num_partitions: groups.topic_partitions.min(partitions_max),
@@ -192,7 +192,7 @@ impl TopicCreation {
     }
 }
 
-/// What holds for a topic that says nothing itself.
+/// Returns the broker's defaults and limits for new topics.
 pub(super) fn topic_defaults(config: &BrokerConfig) -> TopicDefaults {
     TopicDefaults {
         num_partitions: config.num_partitions,
@@ -202,14 +202,14 @@ pub(super) fn topic_defaults(config: &BrokerConfig) -> TopicDefaults {
 }
 
 impl DelayedMetadata {
-    /// Whether topics may have to be created.
+    /// Returns whether a requested topic is missing and eligible for auto-creation.
     fn misses_any(&self, cx: &Context<'_>) -> bool {
         let Wanted::Names(names) = &self.wanted else { return false };
         let may_be_created = |name: &String| name == OFFSETS_TOPIC || !is_internal(name);
         names.iter().any(|name| may_be_created(name) && cx.metadata.image().topic_by_name(name).is_none())
     }
 
-    /// Sets about creating the topics that do not exist.
+    /// Proposes the creation of the missing topics.
     fn create_missing(&mut self, services: &mut Services, cx: &mut Context<'_>) -> Vec<ProposalId> {
         let Wanted::Names(names) = &self.wanted else { return Vec::new() };
         let mut proposals = Vec::new();
@@ -226,7 +226,7 @@ impl DelayedMetadata {
                     }
                 }
             } else if !is_internal(name) {
-                // A coordinator's topic has to be made as the coordinator wants it; there is none for the others yet.
+                // The other internal topics are skipped: their coordinators are not implemented.
                 missing.push(name.as_str());
             }
         }
@@ -322,7 +322,7 @@ impl TryComplete<Decided> for DelayedMetadata {
     }
 }
 
-/// What became of a topic that was asked for.
+/// The result of looking up a requested topic.
 enum Found<'a> {
     Topic(&'a Arc<TopicImage>),
     NoName(&'a str, ErrorCode),
@@ -357,16 +357,16 @@ impl Found<'_> {
     }
 }
 
-/// The partitions of one topic, with the arrays that their descriptions point into.
+/// Owns the per-partition arrays that the response for one topic borrows.
 struct Rows {
     rows: Vec<Row>,
 }
 
-/// One partition.
+/// Leader and replica state of a partition.
 pub(super) struct Row {
     error: ErrorCode,
     pub(super) index: i32,
-    /// -1 where it is not there.
+    /// -1 if the leader is offline.
     pub(super) leader: i32,
     pub(super) leader_epoch: i32,
     pub(super) replicas: Vec<i32>,
@@ -413,7 +413,7 @@ impl Rows {
     }
 }
 
-/// What is wrong with the name of a topic that is not there.
+/// Returns the error for a missing topic, depending on whether its name is valid.
 pub(super) fn why_unknown(name: &str) -> ErrorCode {
     match topic_name::validate(name) {
         Ok(_) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
@@ -421,7 +421,7 @@ pub(super) fn why_unknown(name: &str) -> ErrorCode {
     }
 }
 
-/// What a client hears that only asked: it comes back for everything but names that never become topics.
+/// Maps a creation error to a Metadata error. All but an invalid name or replication factor become retriable.
 fn client_error(error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::INVALID_TOPIC_EXCEPTION | ErrorCode::INVALID_REPLICATION_FACTOR => error,

@@ -1,4 +1,4 @@
-//! What is in the data directory, what is left out, and that sizes are those of the segments.
+//! DescribeLogDirs tests.
 
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -19,7 +19,7 @@ fn host() -> Host {
     Host::with(|config| config.data_dir = DIRECTORY.to_string())
 }
 
-/// Topic, partition and size of each replica; and the volume's bytes, all and usable.
+/// `(topic, partition, size)` per replica, then the volume's total and usable bytes.
 type Described = (Vec<(String, i32, i64)>, i64, i64);
 
 fn describe(host: &mut Host, id: ConnectionId, version: i16, topics: Option<&[(&str, &[i32])]>) -> Described {
@@ -72,7 +72,7 @@ fn every_version_describes() {
     for version in 1..=NEWEST {
         let (rows, total, usable) = describe(&mut host, id, version, None);
         assert_eq!(rows, [row("s", 0, 0), row("t", 0, 0), row("t", 1, size)], "version {version}");
-        assert_eq!((total, usable), (-1, -1), "nobody has measured it yet");
+        assert_eq!((total, usable), (-1, -1), "volume size is not known yet");
     }
     host.event(Event::FreeSpace { bytes: 5 << 30, total_bytes: 7 << 30 });
     for version in 1..=NEWEST {
@@ -84,7 +84,7 @@ fn every_version_describes() {
 }
 
 #[test]
-fn only_what_is_asked_for_and_there_is_described() {
+fn omits_unrequested_and_unknown_partitions() {
     let mut host = host();
     let topic_id = host.create_topic("t", 3, &[]);
     host.create_topic("u", 1, &[]);
@@ -95,13 +95,17 @@ fn only_what_is_asked_for_and_there_is_described() {
     assert_eq!(rows(&[("t", &[2, 0, 2, 3, -1]), ("no", &[0])]), [row("t", 0, 0), row("t", 2, 0)]);
     assert_eq!(rows(&[("u", &[0]), ("t", &[1]), ("u", &[0])]), [row("t", 1, 0), row("u", 0, 0)]);
     host.lose_partition(topic_id, 1);
-    assert_eq!(describe(&mut host, id, NEWEST, Some(&[("t", &[0, 1])])).0, [row("t", 0, 0)], "others' are not here");
+    assert_eq!(
+        describe(&mut host, id, NEWEST, Some(&[("t", &[0, 1])])).0,
+        [row("t", 0, 0)],
+        "remote replica is omitted"
+    );
     host.delete_topic("t");
     assert_eq!(describe(&mut host, id, NEWEST, None).0, [row("u", 0, 0)]);
 }
 
 #[test]
-fn sizes_outlive_a_restart_and_shrink_with_the_log_start() {
+fn size_survives_restart_and_follows_log_start() {
     let mut host = host();
     let topic_id = host.create_topic("t", 1, &[SMALL_SEGMENTS]);
     let id = host.open(1);
@@ -118,5 +122,5 @@ fn sizes_outlive_a_restart_and_shrink_with_the_log_start() {
     host.turn();
     host.commit();
     let left = size - sizes[0];
-    assert_eq!(describe(&mut host, id, NEWEST, None).0, [row("t", 0, left)], "whole segments go");
+    assert_eq!(describe(&mut host, id, NEWEST, None).0, [row("t", 0, left)], "size shrinks by whole segments");
 }

@@ -1,4 +1,4 @@
-//! Who may have which limits, that changes are durable when they are answered, and that they are described as they are.
+//! AlterClientQuotas and DescribeClientQuotas tests.
 
 use alloc::vec;
 
@@ -124,7 +124,7 @@ fn every_version_changes_and_describes() {
 }
 
 #[test]
-fn what_is_wrong_changes_nothing() {
+fn invalid_entries_change_nothing() {
     let mut host = Host::new();
     let id = host.open(1);
     let client: &[Part<'_>] = &[("client-id", Some("c"))];
@@ -143,7 +143,7 @@ fn what_is_wrong_changes_nothing() {
     );
     assert_eq!(results(&mut host, id, 1), [ErrorCode::INVALID_REQUEST; 5]);
     send(&mut host, id, 1, true, &[(client, &[("producer_byte_rate", Some(5.0))])]);
-    assert_eq!(results(&mut host, id, 1), [ErrorCode::NONE], "a check alone");
+    assert_eq!(results(&mut host, id, 1), [ErrorCode::NONE], "validate only");
     assert_eq!(host.apply_metadata(), 0);
     for (wanted, expected) in [
         (("client-id", MATCH_EXACT, None), ErrorCode::INVALID_REQUEST),
@@ -156,14 +156,14 @@ fn what_is_wrong_changes_nothing() {
 }
 
 #[test]
-fn a_change_is_decided_on_what_those_before_it_make() {
+fn concurrent_changes_apply_in_order() {
     let mut host = Host::new();
     let (first, second) = (host.open(1), host.open(2));
     let client: &[Part<'_>] = &[("client-id", Some("c"))];
     send(&mut host, first, 1, false, &[(client, &[("producer_byte_rate", Some(5.0))])]);
     send(&mut host, second, 1, false, &[(client, &[("producer_byte_rate", None)])]);
     send(&mut host, first, 1, false, &[(client, &[("producer_byte_rate", None)])]);
-    assert_eq!((host.try_reply(first), host.try_reply(second)), (None, None), "also who changes nothing waits");
+    assert_eq!((host.try_reply(first), host.try_reply(second)), (None, None), "a no-op waits for earlier changes");
     host.apply_metadata();
     assert_eq!(results(&mut host, first, 1), [ErrorCode::NONE]);
     assert_eq!(results(&mut host, second, 1), [ErrorCode::NONE]);
@@ -172,7 +172,7 @@ fn a_change_is_decided_on_what_those_before_it_make() {
 }
 
 #[test]
-fn all_entities_of_a_request_count_towards_the_bound() {
+fn entity_limit_counts_whole_request() {
     let mut host = Host::new();
     let record = |name: usize| MetadataRecord::ClientQuota {
         entity: QuotaEntity { client_id: Some(QuotaName::Named(name.to_string())), ..Default::default() },
@@ -197,5 +197,5 @@ fn all_entities_of_a_request_count_towards_the_bound() {
     assert_eq!(results(&mut host, id, 1), [ErrorCode::NONE]);
     send(&mut host, id, 1, false, &[(&b, changes)]);
     host.apply_metadata();
-    assert_eq!(results(&mut host, id, 1), [ErrorCode::NONE], "there is room again");
+    assert_eq!(results(&mut host, id, 1), [ErrorCode::NONE], "below the limit again");
 }

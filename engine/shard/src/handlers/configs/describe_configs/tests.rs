@@ -1,4 +1,4 @@
-//! Resources, filters and versions, through a whole shard.
+//! DescribeConfigs tests.
 
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -69,7 +69,7 @@ fn every_version_describes_topics_and_this_broker() {
 }
 
 #[test]
-fn every_place_of_a_value_is_named_and_secrets_are_not_told() {
+fn lists_synonyms_and_hides_secrets() {
     let mut host = Host::with(|config| {
         config.set("message.max.bytes", "2000").unwrap();
         config.set("ssl.key.password", "hush").unwrap();
@@ -113,7 +113,7 @@ fn every_place_of_a_value_is_named_and_secrets_are_not_told() {
 }
 
 #[test]
-fn only_what_was_asked_for_is_told() {
+fn filters_by_key() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -127,11 +127,11 @@ fn only_what_was_asked_for_is_told() {
     let names: Vec<_> = results[0].configs.iter().map(|row| row.name).collect();
     assert_eq!(names, ["retention.ms", "segment.bytes"]);
     assert!(results[0].configs.iter().all(|row| row.synonyms.is_empty() && row.documentation.is_none()));
-    assert_eq!(results[1].configs.len(), TOPIC_KEYS.len(), "no keys are all keys");
+    assert_eq!(results[1].configs.len(), TOPIC_KEYS.len(), "an empty list selects all keys");
 }
 
 #[test]
-fn resources_are_refused_on_their_own() {
+fn resources_fail_independently() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -165,7 +165,7 @@ fn resources_are_refused_on_their_own() {
 }
 
 #[test]
-fn an_answer_is_bounded() {
+fn response_size_is_limited() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);

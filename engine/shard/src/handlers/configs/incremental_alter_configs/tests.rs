@@ -1,4 +1,4 @@
-//! Changes through a whole shard: what they do, what they wait for, and that none is lost.
+//! IncrementalAlterConfigs tests.
 
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -55,7 +55,7 @@ fn config(host: &mut Host, topic: &str, key: &str) -> Option<String> {
 }
 
 #[test]
-fn every_version_alters_at_once_durably_and_for_good() {
+fn all_versions_apply_and_persist() {
     let mut host = Host::new();
     let topic = host.create_topic("t", 1, &[("retention.ms", "5")]);
     let id = host.open(1);
@@ -84,7 +84,7 @@ fn every_version_alters_at_once_durably_and_for_good() {
 }
 
 #[test]
-fn resources_succeed_and_fail_on_their_own_and_as_a_whole() {
+fn resources_are_atomic_and_independent() {
     let mut host = Host::new();
     for name in ["good", "half", "twice", "null", "same"] {
         host.create_topic(name, 1, &[]);
@@ -117,7 +117,7 @@ fn resources_succeed_and_fail_on_their_own_and_as_a_whole() {
     ];
     let resources: Vec<_> = cases.iter().map(|(kind, name, changes, _)| (*kind, *name, *changes)).collect();
     send(&mut host, id, 1, false, &resources);
-    assert_eq!(host.apply_metadata(), 1, "one is right");
+    assert_eq!(host.apply_metadata(), 1, "only one change is valid");
     let expected: Vec<_> = cases.iter().map(|(_, name, _, code)| (name.to_string(), *code)).collect();
     assert_eq!(results(&mut host, id, 1), expected);
     assert_eq!(config(&mut host, "good", "segment.ms").as_deref(), Some("7"));
@@ -127,7 +127,7 @@ fn resources_succeed_and_fail_on_their_own_and_as_a_whole() {
 }
 
 #[test]
-fn brokers_settings_act_at_once_on_topics_without_their_own_and_survive() {
+fn broker_defaults_apply_to_topics_and_persist() {
     let mut host = Host::with(|config| config.set("log.retention.ms", "1").unwrap());
     let plain = host.create_topic("plain", 1, &[]);
     let own = host.create_topic("own", 1, &[("retention.ms", "5")]);
@@ -162,7 +162,7 @@ fn brokers_settings_act_at_once_on_topics_without_their_own_and_survive() {
 }
 
 #[test]
-fn of_a_brokers_settings_only_those_change_that_can() {
+fn only_dynamic_broker_configs_change() {
     let mut host = Host::with(|config| config.set("message.max.bytes", "200000").unwrap());
     let id = host.open(1);
     let node = NODE_ID.to_string();
@@ -213,9 +213,9 @@ fn of_a_brokers_settings_only_those_change_that_can() {
     assert!(host.messages.iter().any(|(_, message)| refuses(message)), "longer batches are refused");
 }
 
-/// What is set in one place is checked together with what is on its way to the other.
+/// Per-broker changes are validated against in-flight cluster-wide changes.
 #[test]
-fn of_brokers_changes_that_come_at_once_none_is_lost() {
+fn concurrent_broker_changes_all_apply() {
     let mut host = Host::new();
     let ids: Vec<_> = (1..=3).map(|number| host.open(number)).collect();
     let node = NODE_ID.to_string();
@@ -229,7 +229,7 @@ fn of_brokers_changes_that_come_at_once_none_is_lost() {
         assert_eq!(results(&mut host, id, 1), [(name.to_string(), ErrorCode::NONE)]);
     }
     let connections = host.config().connections.clone();
-    assert_eq!(connections, host.bounds, "the host knows");
+    assert_eq!(connections, host.bounds, "limits were passed to the host");
     assert_eq!((connections.per_ip_max, connections.per_ip_overrides), (0, vec![("127.0.0.1".to_string(), 5)]));
     assert_eq!(host.image().own_broker_configs().len(), 2);
 }
@@ -247,9 +247,9 @@ fn validate_only_changes_nothing() {
     assert_eq!(config(&mut host, "t", "retention.ms"), None);
 }
 
-/// The second is decided while the first is on its way to the disk.
+/// Later requests arrive before the first is durable.
 #[test]
-fn of_changes_that_come_at_once_none_is_lost() {
+fn concurrent_topic_changes_all_apply() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let key = "leader.replication.throttled.replicas";
@@ -257,14 +257,14 @@ fn of_changes_that_come_at_once_none_is_lost() {
     for (id, value) in ids.iter().zip(["0:1", "0:2", "0:2"]) {
         let changes = [(key, APPEND_OPERATION, Some(value))];
         send(&mut host, *id, 1, false, &[(TOPIC_RESOURCE, "t", &changes)]);
-        assert_eq!(host.try_reply(*id), None, "also what changes nothing waits for what it builds on");
+        assert_eq!(host.try_reply(*id), None, "a no-op waits for earlier changes");
     }
     host.apply_metadata();
     for id in ids {
         assert_eq!(results(&mut host, id, 1), [("t".to_string(), ErrorCode::NONE)]);
     }
     assert_eq!(config(&mut host, "t", key).as_deref(), Some("0:1,0:2"));
-    // Nothing is remembered of it.
+    // Completed changes leave no pending state.
     let id = host.open(9);
     send(&mut host, id, 1, false, &[(TOPIC_RESOURCE, "t", &[(key, SUBTRACT_OPERATION, Some("0:1"))])]);
     host.apply_metadata();
@@ -275,7 +275,7 @@ fn of_changes_that_come_at_once_none_is_lost() {
 }
 
 #[test]
-fn a_topic_that_is_deleted_meanwhile_is_unknown() {
+fn concurrently_deleted_topic_is_unknown() {
     let mut host = Host::new();
     let topic_id = host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -286,7 +286,7 @@ fn a_topic_that_is_deleted_meanwhile_is_unknown() {
 }
 
 #[test]
-fn the_broker_says_so_when_it_cannot() {
+fn metadata_overload_is_reported() {
     let mut host = Host::with_large_metadata();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -296,7 +296,7 @@ fn the_broker_says_so_when_it_cannot() {
 }
 
 #[test]
-fn groups_and_subscriptions_keep_what_is_set_for_them() {
+fn group_and_subscription_configs_persist() {
     for shards in [1, 3] {
         let mut host = Host::with_shards(shards, |_| {});
         let id = host.open(on_shard(shards as u16 - 1, 1));
@@ -319,6 +319,6 @@ fn groups_and_subscriptions_keep_what_is_set_for_them() {
         let id = host.open(on_shard(shards as u16 - 1, 2));
         send(&mut host, id, 1, false, &[(CLIENT_METRICS_RESOURCE, "m", &[("metrics", DELETE_OPERATION, None)])]);
         host.apply_metadata();
-        assert!(!host.image().resource_configs().contains_key(&subscription), "what has no settings is gone");
+        assert!(!host.image().resource_configs().contains_key(&subscription), "empty resource is removed");
     }
 }

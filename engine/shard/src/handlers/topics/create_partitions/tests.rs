@@ -1,4 +1,4 @@
-//! Results per topic, that they wait for what was proposed, and that the new partitions take records at once.
+//! CreatePartitions tests.
 
 use alloc::vec;
 
@@ -42,7 +42,7 @@ fn count(host: &mut Host, name: &str) -> usize {
     host.image().topic_by_name(name).map_or(0, |topic| topic.partitions().len())
 }
 
-/// Error and offset of a record for a partition.
+/// Produces one record and returns the error code and base offset.
 fn produce(host: &mut Host, id: ConnectionId, index: i32) -> (ErrorCode, i64) {
     let records = batch(&["value"]);
     let partitions = [PartitionProduceData { index, records: Some(&records) }];
@@ -82,7 +82,7 @@ fn every_version_adds() {
 }
 
 #[test]
-fn new_partitions_take_records_and_outlive_a_restart() {
+fn new_partitions_are_writable_and_persist() {
     let mut host = Host::new();
     let topic_id = host.create_topic("t", 1, &[("retention.ms", "-1"), ("max.message.bytes", "5000")]);
     let id = host.open(1);
@@ -94,7 +94,7 @@ fn new_partitions_take_records_and_outlive_a_restart() {
     for index in 0..3 {
         assert_eq!(produce(&mut host, id, index), (ErrorCode::NONE, i64::from(index == 0)));
         let found = host.logs().find(topic_id, index).unwrap();
-        assert_eq!(host.logs().partition(found).config.max_message_bytes, 5_000, "they have the topic's own settings");
+        assert_eq!(host.logs().partition(found).config.max_message_bytes, 5_000, "topic overrides apply");
     }
     host.restart();
     let id = host.open(1);
@@ -103,7 +103,7 @@ fn new_partitions_take_records_and_outlive_a_restart() {
 }
 
 #[test]
-fn to_validate_changes_nothing() {
+fn validate_only_changes_nothing() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -116,7 +116,7 @@ fn to_validate_changes_nothing() {
 }
 
 #[test]
-fn assignments_are_taken_and_checked() {
+fn validates_manual_assignments() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -139,7 +139,7 @@ fn assignments_are_taken_and_checked() {
 }
 
 #[test]
-fn what_is_named_twice_stays_as_it_is() {
+fn rejects_duplicate_topics() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -149,7 +149,7 @@ fn what_is_named_twice_stays_as_it_is() {
 }
 
 #[test]
-fn of_two_that_add_the_same_one_is_first() {
+fn first_concurrent_request_wins() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let ids = [host.open(1), host.open(2)];
@@ -163,7 +163,7 @@ fn of_two_that_add_the_same_one_is_first() {
 }
 
 #[test]
-fn a_topic_that_is_deleted_first_is_not_known() {
+fn concurrently_deleted_topic_is_unknown() {
     let mut host = Host::new();
     let topic_id = host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -174,7 +174,7 @@ fn a_topic_that_is_deleted_first_is_not_known() {
 }
 
 #[test]
-fn a_request_times_out() {
+fn times_out() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -185,12 +185,12 @@ fn a_request_times_out() {
     let expected = [row("t", ErrorCode::REQUEST_TIMED_OUT), row("no", ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)];
     assert_eq!(results(&mut host, id, NEWEST), expected);
     host.apply_metadata();
-    assert_eq!(count(&mut host, "t"), 2, "they come nevertheless");
+    assert_eq!(count(&mut host, "t"), 2, "applied despite the timeout");
     assert!(host.server().is_idle());
 }
 
 #[test]
-fn the_broker_says_so_when_it_cannot() {
+fn metadata_overload_is_reported() {
     let mut host = Host::with_large_metadata();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -202,7 +202,7 @@ fn the_broker_says_so_when_it_cannot() {
 }
 
 #[test]
-fn more_than_a_request_may_create_is_refused() {
+fn rejects_out_of_range_counts() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -217,7 +217,7 @@ fn more_than_a_request_may_create_is_refused() {
 }
 
 #[test]
-fn topics_of_coordinators_keep_their_number() {
+fn rejects_internal_topics() {
     let mut host = Host::new();
     let id = host.open(1);
     host.create_topic(OFFSETS_TOPIC, 2, &[]);
@@ -226,5 +226,5 @@ fn topics_of_coordinators_keep_their_number() {
         assert_eq!(results(&mut host, id, NEWEST), [row(OFFSETS_TOPIC, ErrorCode::INVALID_PARTITIONS)]);
     }
     assert_eq!(host.apply_metadata(), 0);
-    assert_eq!(count(&mut host, OFFSETS_TOPIC), 2, "every group is where it was");
+    assert_eq!(count(&mut host, OFFSETS_TOPIC), 2, "partition count is unchanged");
 }

@@ -1,4 +1,4 @@
-//! Results per topic, and that they wait for what was proposed.
+//! CreateTopics tests.
 
 use alloc::vec;
 
@@ -64,7 +64,7 @@ fn every_version_creates() {
 }
 
 #[test]
-fn topics_succeed_and_fail_on_their_own() {
+fn topics_fail_independently() {
     let mut host = Host::new();
     host.create_topic("there", 1, &[]);
     let id = host.open(1);
@@ -121,7 +121,7 @@ fn validate_only_creates_nothing() {
         [("new".to_string(), ErrorCode::NONE, 3), ("there".to_string(), ErrorCode::TOPIC_ALREADY_EXISTS, -1)];
     assert_eq!(results(&mut host, id, 7), expected);
     assert_eq!(host.apply_metadata(), 0);
-    // Kafka gives an id to what it does not create, too.
+    // As in Kafka, `validate_only` returns a topic ID.
     send(&mut host, id, 7, true, &[topic("new", 3)]);
     let reply = host.reply(id);
     let response: CreateTopicsResponse<'_> = decode(ApiKey::CreateTopics, 7, &reply);
@@ -129,7 +129,7 @@ fn validate_only_creates_nothing() {
 }
 
 #[test]
-fn two_requests_for_one_name() {
+fn first_concurrent_request_wins() {
     let mut host = Host::new();
     let (first, second) = (host.open(1), host.open(2));
     send(&mut host, first, 7, false, &[topic("t", 1)]);
@@ -141,7 +141,7 @@ fn two_requests_for_one_name() {
 }
 
 #[test]
-fn a_request_times_out() {
+fn times_out() {
     let mut host = Host::new();
     let id = host.open(1);
     send(&mut host, id, 7, false, &[topic("t", 1), topic("bad/name", 1)]);
@@ -154,12 +154,12 @@ fn a_request_times_out() {
     ];
     assert_eq!(results(&mut host, id, 7), expected);
     host.apply_metadata();
-    assert!(host.image().topic_by_name("t").is_some(), "it comes into being nevertheless");
+    assert!(host.image().topic_by_name("t").is_some(), "created despite the timeout");
     assert!(host.server().is_idle());
 }
 
 #[test]
-fn configs_are_told_with_their_source() {
+fn reports_config_sources() {
     let mut host = Host::with(|config| config.set("log.retention.hours", "2").unwrap());
     host.propose(&[MetadataRecord::BrokerConfig {
         key: "log.segment.bytes".to_string(),
@@ -187,7 +187,7 @@ fn configs_are_told_with_their_source() {
 }
 
 #[test]
-fn configs_are_checked_together() {
+fn checks_cross_key_constraints() {
     let mut host = Host::with(|config| config.set("log.cleaner.min.compaction.lag.ms", "5000").unwrap());
     let id = host.open(1);
     for (name, min, max, error) in [("a", "6000", "5", ErrorCode::INVALID_CONFIG), ("b", "1", "1000", ErrorCode::NONE)]
@@ -201,7 +201,7 @@ fn configs_are_checked_together() {
 }
 
 #[test]
-fn the_broker_says_so_when_it_cannot() {
+fn metadata_overload_is_reported() {
     let mut host = Host::with_large_metadata();
     let id = host.open(1);
     host.overload_metadata();
@@ -210,12 +210,12 @@ fn the_broker_says_so_when_it_cannot() {
     assert_eq!(results(&mut host, id, 7), refused);
 }
 
-/// Metrics could not tell them apart. The image knows neither when the second is proposed.
+/// Names that differ only in `.` and `_` collide, even while neither is in the metadata image yet.
 #[test]
-fn of_two_that_look_alike_one_is_created_whoever_asks_when() {
+fn only_one_colliding_name_is_created() {
     let mut host = Host::new();
     let ids = [host.open(1), host.open(2)];
-    // Pipelined by one, beside another, and both in one request.
+    // Collisions within a pipeline, across connections and within a request.
     let requests: [(usize, &[&str]); 5] =
         [(0, &["a.b"]), (0, &["a_b"]), (1, &["a_b", "c.d"]), (1, &["c_d", "e.f"]), (0, &["e_f", "e.f"])];
     for (connection, names) in requests {

@@ -1,4 +1,4 @@
-//! Results per topic, that they wait for what was proposed, and that nothing of a deleted topic is left.
+//! DeleteTopics tests.
 
 use alloc::string::String;
 
@@ -52,7 +52,7 @@ fn results(host: &mut Host, id: ConnectionId, version: i16) -> Vec<(Option<Strin
     response.responses.iter().map(row).collect()
 }
 
-/// The row of a topic that is named in an answer of this version.
+/// The expected result for a topic in the given response version.
 fn row(version: i16, name: &str, id: TopicId, error: ErrorCode) -> (Option<String>, TopicId, ErrorCode) {
     (Some(name.into()), if version >= FIRST_WITH_IDS { id } else { TopicId::ZERO }, error)
 }
@@ -139,7 +139,7 @@ fn topics_are_deleted_by_id() {
 }
 
 #[test]
-fn what_is_named_twice_stays() {
+fn rejects_duplicate_topics() {
     let mut host = Host::new();
     let (a, b) = (host.create_topic("a", 1, &[]), host.create_topic("b", 1, &[]));
     let id = host.open(1);
@@ -155,7 +155,7 @@ fn what_is_named_twice_stays() {
 }
 
 #[test]
-fn nothing_is_deleted_where_deletion_is_disabled() {
+fn fails_when_deletion_is_disabled() {
     let mut host = Host::with(|config| config.set("delete.topic.enable", "false").unwrap());
     let topic_id = host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -171,7 +171,7 @@ fn nothing_is_deleted_where_deletion_is_disabled() {
 }
 
 #[test]
-fn of_two_that_delete_one_is_first() {
+fn first_concurrent_request_wins() {
     let mut host = Host::new();
     let ids = [host.open(1), host.open(2), host.open(3)];
     let topic_id = host.create_topic("t", 1, &[]);
@@ -186,7 +186,7 @@ fn of_two_that_delete_one_is_first() {
 }
 
 #[test]
-fn a_request_times_out() {
+fn times_out() {
     let mut host = Host::new();
     let topic_id = host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -200,12 +200,12 @@ fn a_request_times_out() {
     ];
     assert_eq!(results(&mut host, id, NEWEST), expected);
     host.apply_metadata();
-    assert!(host.image().topic_by_name("t").is_none(), "it goes nevertheless");
+    assert!(host.image().topic_by_name("t").is_none(), "deleted despite the timeout");
     assert!(host.server().is_idle());
 }
 
 #[test]
-fn the_broker_says_so_when_it_cannot() {
+fn metadata_overload_is_reported() {
     let mut host = Host::with_large_metadata();
     let topic_id = host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -217,7 +217,7 @@ fn the_broker_says_so_when_it_cannot() {
 }
 
 #[test]
-fn who_waits_for_a_deleted_topic_hears_of_it() {
+fn deletion_fails_delayed_fetch() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let [admin, consumer, producer] = [host.open(1), host.open(2), host.open(3)];
@@ -232,9 +232,9 @@ fn who_waits_for_a_deleted_topic_hears_of_it() {
     assert!(host.server().is_idle());
 }
 
-/// A record is visible at once here, and the deletion is applied before the consumer has heard of it.
+/// With memory durability the record is visible immediately, but the deletion is applied before the fetch completes.
 #[test]
-fn records_and_a_deletion_in_one_turn() {
+fn produce_and_delete_in_same_iteration() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[("corelog.durability", "memory")]);
     let [admin, consumer, producer] = [host.open(1), host.open(2), host.open(3)];
@@ -250,7 +250,7 @@ fn records_and_a_deletion_in_one_turn() {
 }
 
 #[test]
-fn the_name_is_free_at_once_and_nothing_old_comes_back() {
+fn recreated_topic_starts_empty() {
     let mut host = Host::new();
     let old = host.create_topic("t", 1, &[("retention.ms", "1000")]);
     let id = host.open(1);
@@ -259,7 +259,7 @@ fn the_name_is_free_at_once_and_nothing_old_comes_back() {
     host.commit();
     assert_eq!(produced(&mut host, id), (ErrorCode::NONE, 0));
 
-    // The answer to the deletion is what the client waits for, no more: the folder may still be on its way out.
+    // Wait only for the response; directory removal may still be in progress.
     send_names(&mut host, id, NEWEST, &["t"]);
     while host.step() && host.image().topic_by_name("t").is_some() {}
     assert_eq!(results(&mut host, id, NEWEST)[0].2, ErrorCode::NONE);
@@ -290,7 +290,7 @@ fn the_name_is_free_at_once_and_nothing_old_comes_back() {
 }
 
 #[test]
-fn a_client_that_leaves_does_not_keep_its_topics() {
+fn deletion_completes_after_disconnect() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);

@@ -1,4 +1,4 @@
-//! Pages, cursors, and topics that are not there.
+//! DescribeTopicPartitions tests.
 
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -11,7 +11,7 @@ use super::*;
 use crate::server::testing::{Host, NODE_ID, decode};
 use crate::types::ConnectionId;
 
-/// Topics with error and partitions, and where to go on.
+/// `(name, error, partitions)` per topic, and the next cursor.
 type Answer = (Vec<(String, ErrorCode, Vec<i32>)>, Option<(String, i32)>);
 
 fn describe(host: &mut Host, id: ConnectionId, names: &[&str], limit: i32, cursor: Option<(&str, i32)>) -> Answer {
@@ -67,7 +67,7 @@ fn host() -> (Host, ConnectionId) {
 }
 
 #[test]
-fn topics_come_in_the_order_of_their_names() {
+fn topics_are_sorted_by_name() {
     let (mut host, id) = host();
     let all = vec![found("__consumer_offsets", 0..1), found("a", 0..2), found("b", 0..3), found("c", 0..1)];
     assert_eq!(describe(&mut host, id, &[], 2000, None), (all, None));
@@ -91,7 +91,7 @@ fn a_page_ends_at_the_limit() {
     }
     let expected = [vec![found("a", 0..2)], vec![found("b", 0..2)], vec![found("b", 2..3), found("c", 0..1)]];
     assert_eq!(pages, expected);
-    // All topics, from a place between two of them: one was deleted meanwhile.
+    // The cursor points at a topic that no longer exists.
     let (topics, next) = describe(&mut host, id, &[], 4, Some(("aa", 7)));
     assert_eq!((topics, next), (vec![found("b", 0..3), found("c", 0..1)], None));
     assert_eq!(describe(&mut host, id, &[], 1, Some(("b", 2))), (vec![found("b", 2..3)], at("c", 0)));
@@ -103,7 +103,7 @@ fn a_page_ends_at_the_limit() {
 }
 
 #[test]
-fn a_cursor_behind_the_last_partition() {
+fn cursor_past_last_partition() {
     let (mut host, id) = host();
     for index in [3, i32::MAX] {
         let answer = describe(&mut host, id, &["b", "c"], 2000, Some(("b", index)));
@@ -112,25 +112,25 @@ fn a_cursor_behind_the_last_partition() {
 }
 
 #[test]
-fn unknown_topics_take_no_room() {
+fn unknown_topics_do_not_count_towards_limit() {
     let (mut host, id) = host();
     let unknown = failed("ab", ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     let invalid = failed("a/b", ErrorCode::INVALID_TOPIC_EXCEPTION);
     let (topics, next) = describe(&mut host, id, &["c", "ab", "a/b"], 1, None);
     assert_eq!((topics, next), (vec![invalid, unknown, found("c", 0..1)], None));
-    // Where a page is full, the next one begins with whatever comes.
+    // The next cursor may point at an unknown topic.
     assert_eq!(describe(&mut host, id, &["a", "ab"], 2, None), (vec![found("a", 0..2)], at("ab", 0)));
     let unknown = failed("ab", ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     assert_eq!(describe(&mut host, id, &["a", "ab"], 2, Some(("ab", 0))), (vec![unknown], None));
-    assert_eq!(host.apply_metadata(), 0, "nothing comes into being");
+    assert_eq!(host.apply_metadata(), 0, "no topic is auto-created");
 }
 
 #[test]
-fn a_cursor_that_leads_nowhere_is_refused() {
+fn rejects_invalid_cursor() {
     let (mut host, id) = host();
     let refused = |name| failed(name, ErrorCode::INVALID_REQUEST);
     let all = vec![refused("b"), refused("a")];
-    assert_eq!(describe(&mut host, id, &["b", "a"], 2000, Some(("aa", 0))), (all.clone(), None), "not among them");
+    assert_eq!(describe(&mut host, id, &["b", "a"], 2000, Some(("aa", 0))), (all.clone(), None), "not requested");
     assert_eq!(describe(&mut host, id, &["b", "a"], 2000, Some(("a", -1))), (all, None));
-    assert_eq!(describe(&mut host, id, &[], 2000, Some(("a", -1))), (vec![], None), "there is no place for an error");
+    assert_eq!(describe(&mut host, id, &[], 2000, Some(("a", -1))), (vec![], None), "no topic to carry the error");
 }

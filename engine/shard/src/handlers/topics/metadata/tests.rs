@@ -1,4 +1,4 @@
-//! Every version, every way to name topics, and topics that come into being by being asked for.
+//! Metadata tests.
 
 use alloc::string::String;
 use alloc::vec;
@@ -12,7 +12,7 @@ use crate::types::ConnectionId;
 
 const NEWEST: i16 = 13;
 
-/// A topic of an answer.
+/// One topic of a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Answer {
     error: ErrorCode,
@@ -114,13 +114,13 @@ fn topics_are_found_by_id_from_version_12_on() {
         let by_both = MetadataRequestTopic { topic_id: a, name: Some("a") };
         send(&mut host, id, version, Some(&[by_both, by_id(missing)]), true);
         let refused = |name: &str, id| Answer { id, ..unknown(name, ErrorCode::INVALID_REQUEST) };
-        assert_eq!(answer(&mut host, id, version), [refused("a", a), refused("", missing)], "as they were asked for");
+        assert_eq!(answer(&mut host, id, version), [refused("a", a), refused("", missing)], "entries are echoed");
         assert_eq!(host.apply_metadata(), 0);
     }
 }
 
 #[test]
-fn a_topic_that_is_not_named_at_all_is_refused() {
+fn rejects_topic_without_name_or_id() {
     let mut host = Host::new();
     let id = host.open(1);
     for version in 10..=NEWEST {
@@ -130,7 +130,7 @@ fn a_topic_that_is_not_named_at_all_is_refused() {
         let response: MetadataResponse<'_> = decode(ApiKey::Metadata, version, &reply);
         let whole = if version >= 13 { ErrorCode::INVALID_REQUEST } else { ErrorCode::NONE };
         assert_eq!(response.error_code, whole);
-        let topic = response.topics.first().expect("an answer for each topic");
+        let topic = response.topics.first().expect("one result per topic");
         assert_eq!((topic.error_code, topic.name), (ErrorCode::INVALID_REQUEST, Some("")), "version {version}");
     }
 }
@@ -154,7 +154,7 @@ fn unknown_topics_without_creation() {
 }
 
 #[test]
-fn asking_creates_and_the_answer_waits() {
+fn response_waits_for_auto_creation() {
     let mut host = Host::with(|config| config.num_partitions = 3);
     let there = host.create_topic("there", 1, &[]);
     let (first, second) = (host.open(1), host.open(2));
@@ -163,7 +163,7 @@ fn asking_creates_and_the_answer_waits() {
         send(&mut host, first, version, Some(&named(&[&name, "there", "bad/name"])), true);
         send(&mut host, second, version, Some(&named(&[&name])), true);
         assert_eq!((host.try_reply(first), host.try_reply(second)), (None, None));
-        assert_eq!(host.apply_metadata(), 1, "the second joins the first");
+        assert_eq!(host.apply_metadata(), 1, "the topic is created once");
         let topic_id = host.image().topic_by_name(&name).unwrap().id();
         let created = found(version, &name, topic_id, 3);
         let expected = [
@@ -179,7 +179,7 @@ fn asking_creates_and_the_answer_waits() {
 }
 
 #[test]
-fn of_the_internal_topics_asking_creates_only_that_of_groups() {
+fn offsets_topic_is_only_auto_created_internal_topic() {
     let mut host = Host::new();
     let id = host.open(1);
     let names = ["__transaction_state", "__share_group_state"];
@@ -196,7 +196,7 @@ fn of_the_internal_topics_asking_creates_only_that_of_groups() {
 }
 
 #[test]
-fn creation_that_fails_sends_the_client_back() {
+fn reports_auto_creation_errors() {
     let mut host = Host::with_large_metadata();
     let id = host.open(1);
     host.overload_metadata();
@@ -212,11 +212,11 @@ fn creation_that_fails_sends_the_client_back() {
     answer(&mut host, id, 9);
     send(&mut host, id, 9, Some(&named(&["a_b"])), true);
     let clash = unknown("a_b", ErrorCode::INVALID_TOPIC_EXCEPTION);
-    assert_eq!(answer(&mut host, id, 9), [clash], "metrics could not tell it from a.b");
+    assert_eq!(answer(&mut host, id, 9), [clash], "collides with a.b");
 }
 
 #[test]
-fn somebody_else_may_be_faster() {
+fn first_concurrent_creation_wins() {
     let mut host = Host::new();
     let id = host.open(1);
     send(&mut host, id, 12, Some(&named(&["t"])), true);
@@ -232,7 +232,7 @@ fn somebody_else_may_be_faster() {
 }
 
 #[test]
-fn authorized_operations_are_told_where_asked_for() {
+fn reports_authorized_operations_on_request() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
