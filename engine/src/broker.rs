@@ -139,7 +139,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         log(*level, line);
     }
     for finding in &report.findings {
-        tracing::debug!("the start found {finding}");
+        tracing::debug!("recovery event: {finding}");
     }
     let recovery = begun.elapsed();
     let files = files.split(shards.len()).map_err(|error| BrokerError::Directory(directory, error))?;
@@ -186,7 +186,7 @@ fn select_features(choice: BackendChoice, shards: u32) -> Result<Features, Broke
     wanted.supported().map_err(|error| BrokerError::System("cannot set up the I/O backend", error))
 }
 
-/// Starts to answer operators, if they want to be.
+/// Starts the admin HTTP server, if enabled.
 fn start_metrics(endpoint: Option<&Endpoint>, cores: u32) -> Result<Option<(Panel, AdminServer)>, BrokerError> {
     let Some(endpoint) = endpoint else { return Ok(None) };
     let out_of_descriptors = |error| BrokerError::Metrics(AdminError::System(error));

@@ -565,7 +565,7 @@ impl<D: Decide> Host<D> {
                 }
                 Action::Send { to } => match &mut self.company {
                     Company::Node { post, .. } => post.send(to, self.decide.take_message()),
-                    Company::Alone { .. } => panic!("a shard that is alone has nobody to send to"),
+                    Company::Alone { .. } => panic!("a single shard cannot send messages"),
                 },
                 Action::PauseInput(connection) => self.connections.pause(connection),
                 Action::ResumeInput(connection) => self.connections.resume(&mut self.ring, connection, now_us),

@@ -268,13 +268,13 @@ impl Deref for FrameBuffer {
     type Target = AlignedBuf;
 
     fn deref(&self) -> &AlignedBuf {
-        self.memory.as_ref().expect("a lent buffer has memory until it is dropped")
+        self.memory.as_ref().expect("memory is present until drop")
     }
 }
 
 impl DerefMut for FrameBuffer {
     fn deref_mut(&mut self) -> &mut AlignedBuf {
-        self.memory.as_mut().expect("a lent buffer has memory until it is dropped")
+        self.memory.as_mut().expect("memory is present until drop")
     }
 }
 

@@ -41,7 +41,7 @@ fn pipeline(server: &EchoServer, frames: &[Vec<u8>]) {
             sender.0.write_all(&bytes).unwrap();
         });
         for (index, frame) in frames.iter().enumerate() {
-            assert!(client.receive() == *frame, "answer {index} of {} bytes", frame.len());
+            assert!(client.receive() == *frame, "response {index} of {} bytes", frame.len());
         }
     });
 }
