@@ -46,7 +46,7 @@ pub fn data_directory(input: &[u8]) {
 
 /// Scans a corrupted journal, which must yield only intact entries. The first byte selects the fixture.
 pub fn journal(input: &[u8]) {
-    static FOLDERS: LazyLock<Vec<Files>> = LazyLock::new(|| ["v1", "v1-counts"].map(Files::of_format).into());
+    static FOLDERS: LazyLock<Vec<Files>> = LazyLock::new(|| ["v2-journal"].map(Files::of_format).into());
     let Some((how, edits)) = input.split_first() else { return };
     let mut files = FOLDERS[usize::from(how % 2)].clone();
     files.edit(edits);
@@ -213,7 +213,7 @@ pub fn segment_index(input: &[u8]) {
 /// Extracts seeds from the format fixtures, as (target, name, input).
 pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut seeds = Vec::new();
-    for folder in ["v1", "v1-counts", "v2-killed", "v2-stopped"] {
+    for folder in ["v2-journal", "v2-killed", "v2-stopped"] {
         for (path, content) in Files::of_format(folder).files {
             let name = format!("{folder}-{}", path.replace('/', "-"));
             // The payload of an A/B file.

@@ -31,9 +31,7 @@ const SHORT: (TopicId, &str) = (TopicId([2; 16]), "short");
 const PLAIN_RECORDS: i64 = 12;
 const SHORT_RECORDS: i64 = 40;
 /// All fixtures, oldest first.
-const FOLDERS: [&str; 2] = ["v2-stopped", "v2-killed"];
-/// The fixtures of the current format.
-const NEWEST: [&str; 2] = ["v2-stopped", "v2-killed"];
+const FIXTURES: [&str; 2] = ["v2-stopped", "v2-killed"];
 
 fn config() -> BrokerConfig {
     let mut config = BrokerConfig::default();
@@ -240,7 +238,7 @@ fn load(folder: &Path, below: &str, disk: &mut FaultDisk) {
 #[test]
 fn current_format_round_trips() {
     let disks = write();
-    for (disk, name) in disks.iter().zip(NEWEST) {
+    for (disk, name) in disks.iter().zip(FIXTURES) {
         for part in ["shard-0/checkpoint-", "metadata/snapshot-", "metadata/journal-", ".log", ".index", ".timeindex"] {
             assert!(disk.paths().iter().any(|path| path.contains(part)), "{name} has a {part}: {:?}", disk.paths());
         }
@@ -256,8 +254,8 @@ fn current_format_round_trips() {
 }
 
 #[test]
-fn released_directories_open() {
-    for name in FOLDERS {
+fn fixtures_open() {
+    for name in FIXTURES {
         let mut disk = FaultDisk::new(BLOCK, 0);
         load(&folder(name), "", &mut disk);
         holds(disk);

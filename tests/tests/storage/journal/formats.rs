@@ -1,6 +1,4 @@
-//! Journal and superblock format stability: all fixtures open, and current code reproduces the newest byte for byte.
-//!
-//! In `v1`, the fields added by `v1-counts` are zero, meaning unknown. See `formats/README.md`.
+//! Journal and superblock format stability: the fixture opens, and current code reproduces it byte for byte.
 
 use std::path::{Path, PathBuf};
 
@@ -18,11 +16,8 @@ use crate::journal::world::{BLOCK, batch, kept};
 const FILES: [&str; 5] =
     ["superblock-a", "superblock-b", "shard-0/journal-0000", "shard-0/journal-0001", "shard-0/journal-0002"];
 
-/// Fixture directories, oldest first.
-const FOLDERS: [&str; 4] = ["v1", "v1-counts", "v2-journal", "v2-clean"];
-
-fn folder(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("formats").join(name)
+fn fixture() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("formats/v2-journal")
 }
 
 fn geometry(superblock: &Superblock) -> Geometry {
@@ -127,7 +122,7 @@ fn write() -> FaultDisk {
 }
 
 #[test]
-fn output_matches_newest_fixture() {
+fn output_matches_fixture() {
     let disk = write();
     if let Some(folder) = std::env::var_os("CORELOG_WRITE_FORMATS") {
         for path in FILES {
@@ -137,30 +132,22 @@ fn output_matches_newest_fixture() {
         }
     }
     for path in FILES {
-        let kept = std::fs::read(folder(FOLDERS[3]).join(path)).unwrap();
+        let kept = std::fs::read(fixture().join(path)).unwrap();
         assert!(disk.bytes(path).unwrap() == kept, "{path} differs from the fixture");
     }
 }
 
 #[test]
-fn all_versions_open() {
-    for (name, counts) in FOLDERS.into_iter().zip([(0, 0, 0), (2, 3, 7), (2, 3, 7), (2, 3, 7)]) {
-        opens(name, counts);
-    }
-}
-
-/// `counts`: journal files, files of the metadata log, generation of the checkpoint.
-fn opens(name: &str, counts: (u32, u32, u32)) {
+fn fixture_opens() {
     let mut disk = FaultDisk::new(BLOCK, 0);
-    // The oldest fixture lacks the last preallocated file.
-    for path in FILES.into_iter().filter(|path| folder(name).join(path).exists()) {
-        disk.replace(path, &std::fs::read(folder(name).join(path)).unwrap());
+    for path in FILES {
+        disk.replace(path, &std::fs::read(fixture().join(path)).unwrap());
     }
     let mut ids = Ids::new();
     let mut superblock = Superblock::read(&mut disk, &mut ids).unwrap().unwrap();
     let contents = *superblock.contents();
     assert_eq!((contents.incarnation, contents.node_id, contents.shards, contents.clean), (1, 7, 1, true));
-    assert_eq!(contents.clean_incarnation, u64::from(name == FOLDERS[3]));
+    assert_eq!(contents.clean_incarnation, 1);
     assert_eq!((contents.cluster_id, contents.directory_id), (*b"cluster id of 16", *b"directory id, 16"));
 
     let files = Files::open(&mut disk, geometry(&superblock), &mut ids).unwrap();
@@ -174,20 +161,18 @@ fn opens(name: &str, counts: (u32, u32, u32)) {
             found.push((header.kind, header.level, header.base_offset, entry.payload.len(), entry.metadata_offset));
         })
         .unwrap();
-    let mut expected = vec![
+    let expected = [
         (EntryKind::Records, Durability::Fsync, 1000, 100, 77),
         (EntryKind::CarriedRecords, Durability::Write, 1001, 101, 77),
         (EntryKind::LogStart, Durability::Memory, 1002, 0, 77),
         (EntryKind::RaftEntries, Durability::Fsync, 1003, 4, 78),
         (EntryKind::RaftHardState, Durability::Fsync, 1004, 4, 78),
+        (EntryKind::Records, Durability::Fsync, 1005, 6_000, 78),
     ];
-    if FOLDERS[2..].contains(&name) {
-        expected.push((EntryKind::Records, Durability::Fsync, 1005, 6_000, 78));
-    }
     assert_eq!(found, expected);
     assert_eq!((recovered.end, recovered.metadata_offset, recovered.incarnation), (3, 79, 1));
     assert_eq!(recovered.damage, []);
-    assert_eq!((contents.journal_files, contents.metadata_files, recovered.copy_generation), counts);
+    assert_eq!((contents.journal_files, contents.metadata_files, recovered.copy_generation), (2, 3, 7));
 
     // The recovered journal must be writable.
     superblock.begin_incarnation(&mut disk, &mut ids).unwrap();
@@ -195,11 +180,11 @@ fn opens(name: &str, counts: (u32, u32, u32)) {
 }
 
 #[test]
-fn inspect_version_1() {
-    let parts = inspect(&std::fs::read(folder(FOLDERS[0]).join(FILES[2])).unwrap(), BLOCK);
+fn inspect_fixture() {
+    let parts = inspect(&std::fs::read(fixture().join(FILES[2])).unwrap(), BLOCK);
     let lines: Vec<String> = parts.iter().map(ToString::to_string).collect();
     assert!(lines[0].starts_with("file: Shard journal, shard 0, slot 0 of 2, ordinal 1, incarnation 1"), "{lines:#?}");
-    assert_eq!(parts.iter().filter(|part| matches!(part, Part::Entry(..))).count(), 5);
+    assert_eq!(parts.iter().filter(|part| matches!(part, Part::Entry(..))).count(), 6);
     assert!(lines.iter().any(|line| line.contains("closing, 0 entries")), "{lines:#?}");
     assert!(!lines.iter().any(|line| line.contains("CORRUPT")), "{lines:#?}");
 }

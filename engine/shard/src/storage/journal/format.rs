@@ -447,7 +447,7 @@ fn open(bytes: &[u8], len: usize, magic: [u8; 4]) -> Result<&[u8], FormatError> 
         return Err(FormatError::Checksum);
     }
     match u16_at(bytes, 8) {
-        1..=VERSION => Ok(bytes),
+        VERSION => Ok(bytes),
         found => Err(FormatError::Version { found }),
     }
 }
