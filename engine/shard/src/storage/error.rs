@@ -26,7 +26,7 @@ pub enum AppendError {
     #[error("Out of order sequence number for producer {id}: expected {1}, got {got}", id = .0.producer_id, got = .0.base_sequence)]
     OutOfOrderSequence(ProducerBatch, i32),
     /// There is no space for this batch, or still none for the producer's preceding one.
-    #[error("the data directory's file system is full")]
+    #[error("Disk error: the data directory's file system is full")]
     DiskFull,
 }
 

@@ -1,4 +1,4 @@
-//! DeleteGroups: groups without members go, with their offsets. The answer leaves when that is durable.
+//! DeleteGroups handler: deletes empty groups and their offsets, and responds once the tombstones are durable.
 
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
@@ -22,7 +22,6 @@ pub(crate) struct DelayedDeleteGroups {
     unwritten: BTreeSet<usize>,
 }
 
-/// Has the tombstones written.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -102,7 +101,7 @@ impl TryComplete<Gathered<Self>> for DelayedDeleteGroups {
 }
 
 impl TryComplete<Expired> for DelayedDeleteGroups {
-    /// It takes too long. The tombstones may become durable later.
+    /// Fails the pending groups, although their tombstones may still become durable.
     fn try_complete(&mut self, _: &mut Env<'_>, _: Expired) -> Status {
         for entry in core::mem::take(&mut self.unwritten) {
             self.groups.result_mut(entry).1 = ErrorCode::COORDINATOR_NOT_AVAILABLE;

@@ -1,4 +1,4 @@
-//! DescribeGroups: the state of groups, and their members.
+//! DescribeGroups handler.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -18,13 +18,13 @@ use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, 
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::limits;
 
-/// The first version in which clients know that a group may not exist (KIP-1043).
+/// The first version that returns `GROUP_ID_NOT_FOUND` (KIP-1043).
 const FIRST_WITH_GROUP_ID_NOT_FOUND: i16 = 6;
-/// Without an authorizer everybody may do everything: read, delete, describe, describe configs, alter configs. One bit per
-/// operation, by Kafka's numbers.
+/// ACL operation bits for READ, DELETE, DESCRIBE, DESCRIBE_CONFIGS and ALTER_CONFIGS. Without an authorizer, all are
+/// allowed.
 const GROUP_OPERATIONS: i32 = 0b1101_0100_1000;
 
-/// A request while other shards have not told of their groups.
+/// A request waiting for sub-responses.
 #[derive(Debug)]
 pub(crate) struct DelayedDescribeGroups {
     to: ReplyTo,
@@ -32,7 +32,6 @@ pub(crate) struct DelayedDescribeGroups {
     groups: PerGroup<Found>,
 }
 
-/// What is told of a group.
 #[derive(Debug)]
 pub(crate) struct Found {
     group: String,
@@ -54,7 +53,6 @@ struct Member {
     assignment: Bytes,
 }
 
-/// Answers at once, unless other shards have some of the groups.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -82,7 +80,7 @@ pub(crate) fn handle(
                         Found::of(group, &described)
                     }
                     None => {
-                        // Looking at members is most of the work, whether they are told or not.
+                        // Skip the remaining groups: sizing one costs almost as much as describing it.
                         left = 0;
                         Found::refused(group, ErrorCode::UNKNOWN_SERVER_ERROR)
                     }
@@ -98,7 +96,7 @@ pub(crate) fn handle(
     Ok(wait.delay(pending))
 }
 
-/// What the members of a group take in an answer, about.
+/// Estimates the response bytes for a group's members.
 fn bytes_of(described: &Described<'_>) -> usize {
     const MEMBER_BYTES: usize = 256;
     let texts = |it: &DescribedMember<'_>| it.member_id.len() + it.client_id.len() + it.client_host.len();

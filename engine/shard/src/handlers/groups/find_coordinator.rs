@@ -1,7 +1,6 @@
-//! FindCoordinator: one node coordinates everything, so the answer is this broker for every key that can be one.
+//! FindCoordinator handler: returns this broker for every valid key.
 //!
-//! The first question for a group creates the topic that the coordinators write, and is answered when it can be used. Kafka
-//! would answer with an error first and let the client come back.
+//! The first group lookup creates `__consumer_offsets` and waits for it, whereas Kafka returns a retriable error.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -21,15 +20,15 @@ use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::types::METADATA_SHARD;
 
-/// The first version that asks for several keys at once.
+/// The first version with batched keys (KIP-699).
 const FIRST_WITH_KEYS: i16 = 4;
-/// The first version that knows share partitions.
+/// The first version with share coordinator keys (KIP-932).
 const FIRST_WITH_SHARES: i16 = 6;
 
-/// What Kafka says where nothing is wrong, up to version 3.
+/// Kafka's error message on success, up to version 3.
 const NO_ERROR_MESSAGE: &str = "NONE";
 
-/// A request, which may wait for the topic of the coordinators.
+/// A request waiting for the creation of the offsets topic.
 #[derive(Debug)]
 pub(crate) struct DelayedFindCoordinator {
     to: ReplyTo,
@@ -37,7 +36,6 @@ pub(crate) struct DelayedFindCoordinator {
     keys: Vec<String>,
 }
 
-/// Answers at once, unless the topic of the group coordinators has to be created.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -101,7 +99,7 @@ impl TryComplete<Decided> for DelayedFindCoordinator {
     }
 }
 
-/// This broker, or why no broker coordinates the key.
+/// Builds the response entry for `key`.
 fn coordinator<'a>(
     here: Option<&'a BrokerImage>,
     has_topic: bool,
@@ -119,17 +117,20 @@ fn coordinator<'a>(
     };
     match key_type {
         GROUP_KEY if !has_topic => {
-            return nobody(ErrorCode::COORDINATOR_NOT_AVAILABLE, "the topic of committed offsets could not be created");
+            return nobody(
+                ErrorCode::COORDINATOR_NOT_AVAILABLE,
+                "The coordinator is not available: failed to create __consumer_offsets",
+            );
         }
         GROUP_KEY | TRANSACTION_KEY => {}
         SHARE_KEY if version < FIRST_WITH_SHARES => {
-            return nobody(ErrorCode::INVALID_REQUEST, "this version does not know share partitions");
+            return nobody(ErrorCode::INVALID_REQUEST, "Share coordinator keys require FindCoordinator version 6");
         }
         SHARE_KEY if is_share_partition(key) => {}
         SHARE_KEY => {
-            return nobody(ErrorCode::INVALID_REQUEST, "a share partition is written GROUP:TOPIC_ID:PARTITION");
+            return nobody(ErrorCode::INVALID_REQUEST, "Invalid key format: expected groupId:topicId:partition");
         }
-        _ => return nobody(ErrorCode::INVALID_REQUEST, "there are no coordinators for this type of key"),
+        _ => return nobody(ErrorCode::INVALID_REQUEST, "Unknown coordinator type"),
     }
     match here {
         Some(BrokerImage { id, host, port, .. }) => Coordinator {
@@ -140,12 +141,15 @@ fn coordinator<'a>(
             error_code: ErrorCode::NONE,
             error_message: Some(""),
         },
-        None => nobody(ErrorCode::COORDINATOR_NOT_AVAILABLE, "this broker has not registered yet"),
+        None => nobody(
+            ErrorCode::COORDINATOR_NOT_AVAILABLE,
+            "The coordinator is not available: the broker is not registered yet",
+        ),
     }
 }
 
-/// Whether a key is a group, a topic id and a partition, as Kafka reads it: a group may hold colons, colons at the end
-/// count for nothing, and any number is a partition.
+/// Whether `key` is `groupId:topicId:partition`. As in Kafka, the group may contain colons, trailing colons are ignored
+/// and the partition may be any `i32`.
 fn is_share_partition(key: &str) -> bool {
     let mut parts = key.trim_end_matches(':').rsplitn(3, ':');
     let (Some(partition), Some(topic_id), Some(group)) = (parts.next(), parts.next(), parts.next()) else {
@@ -166,7 +170,7 @@ mod tests {
     use crate::server::testing::{Host, NODE_ID, decode};
     use crate::types::ConnectionId;
 
-    /// Key, error and broker of each answer.
+    /// Checks the returned broker and returns the error code for each key.
     fn ask(host: &mut Host, id: ConnectionId, version: i16, key_type: i8, keys: &[&str]) -> Vec<(String, ErrorCode)> {
         let (key, coordinator_keys) = match version {
             0..FIRST_WITH_KEYS => (keys[0], [].as_slice().into()),
@@ -199,7 +203,7 @@ mod tests {
         let id = host.open(1);
         host.create_topic(OFFSETS_TOPIC, 1, &[]);
         for version in 0..=6 {
-            // Version 0 knows groups only.
+            // Version 0 has no key type.
             let types: &[_] = match version {
                 0 => &[(GROUP_KEY, ErrorCode::NONE)],
                 _ => &[(GROUP_KEY, ErrorCode::NONE), (TRANSACTION_KEY, ErrorCode::NONE)],
@@ -219,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn other_types_of_keys_are_refused() {
+    fn rejects_unsupported_key_types() {
         let mut host = Host::new();
         let id = host.open(1);
         let share = "g:AAAAAAAAAAAAAAAAAAAAAQ:0";
@@ -236,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_share_partitions_are_kafkas() {
+    fn share_key_validation_matches_kafka() {
         for (key, expected) in [
             ("g:AAAAAAAAAAAAAAAAAAAAAQ:0", true),
             ("g:AAAAAAAAAAAAAAAAAAAAAA:0", true),

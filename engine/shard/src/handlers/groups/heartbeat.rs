@@ -1,4 +1,4 @@
-//! Heartbeat: a member is alive, and hears whether its group rebalances.
+//! Heartbeat handler: renews a member's session and signals rebalances.
 
 use crate::context::Context;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
@@ -7,7 +7,6 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::routing::{locate_named, not_here};
 
-/// Answers at once.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -19,7 +18,7 @@ pub(crate) fn handle(
     let index = match locate_named(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
         Err(reason) => {
-            // As in Kafka: whoever the group consists of will be known soon, and nobody has to join again for that.
+            // As in Kafka, heartbeats succeed while the coordinator loads, so that members need not rejoin.
             let loading = |error| error == ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
             return Ok(not_here(reason, |error| answer(if loading(error) { ErrorCode::NONE } else { error })));
         }

@@ -1,4 +1,4 @@
-//! JoinGroup: the answer leaves when the group's next generation is complete, or at once with an error.
+//! JoinGroup handler: responds when the join phase of the rebalance completes.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -12,21 +12,20 @@ use crate::coordinator::group::classic::{JoinAnswer, Joining};
 use crate::handlers::delayed::{DelayedOperation, GroupJoined, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
-/// The first version in which dynamic members are told their id before they join (KIP-394).
+/// The first version that returns `MEMBER_ID_REQUIRED` to new dynamic members (KIP-394).
 const FIRST_WITH_KNOWN_IDS: i16 = 4;
-/// The first version whose answer may have no protocol.
+/// The first version with a nullable protocol name.
 const FIRST_WITHOUT_PROTOCOL: i16 = 7;
-/// The first version in which a leader may be told that there is nothing to assign (KIP-814).
+/// The first version with `skip_assignment` (KIP-814).
 const FIRST_WITH_SKIPPED_ASSIGNMENT: i16 = 9;
 
-/// A member that waits for its group.
+/// A request waiting for the join phase to complete.
 #[derive(Debug)]
 pub(crate) struct DelayedJoinGroup {
     to: ReplyTo,
     result: Option<JoinAnswer>,
 }
 
-/// Joins.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -103,7 +102,7 @@ impl DelayedOperation for DelayedJoinGroup {
             protocol_type: result.protocol_type.as_deref(),
             protocol_name: self.name(result.protocol_name.as_deref()),
             leader: &result.leader,
-            // Earlier versions have no room for it, and it is never set for them.
+            // Never set for versions that lack the field.
             skip_assignment: result.skip_assignment,
             member_id: &result.member_id,
             members: (&members).into(),

@@ -1,4 +1,4 @@
-//! LeaveGroup: takes members out of their group.
+//! LeaveGroup handler.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -14,7 +14,6 @@ use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 /// The first version in which several members leave at once.
 const FIRST_WITH_MEMBERS: i16 = 3;
 
-/// Answers at once.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,

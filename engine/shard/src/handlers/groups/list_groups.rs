@@ -1,4 +1,4 @@
-//! ListGroups: the groups of all shards, by state and type where that is asked for.
+//! ListGroups handler: gathers groups from all shards, filtered by state and type.
 
 use alloc::vec::Vec;
 
@@ -11,10 +11,10 @@ use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, 
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::types::ShardId;
 
-/// The only type of groups that there is here.
+/// The only supported group type.
 const TYPE: &str = "classic";
 
-/// A request while other shards have not told of their groups.
+/// A request waiting for sub-responses.
 #[derive(Debug)]
 pub(crate) struct DelayedListGroups {
     to: ReplyTo,
@@ -22,7 +22,6 @@ pub(crate) struct DelayedListGroups {
     found: Result<Vec<Listed>, ErrorCode>,
 }
 
-/// Answers at once where there are no other shards.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,

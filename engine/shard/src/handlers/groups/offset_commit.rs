@@ -1,7 +1,6 @@
-//! OffsetCommit: how far a group has read is kept. The answer leaves when that is durable.
+//! OffsetCommit handler: responds once the offsets are durable.
 //!
-//! Every partition succeeds or fails on its own as long as the topic and the text with the offset are concerned; the group
-//! takes all the others or none.
+//! Partition existence and metadata size are checked per partition. The valid offsets are committed atomically.
 
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -25,11 +24,11 @@ use crate::coordinator::requests::{Committer, Written};
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline_us};
 
-/// The first version in which clients know that a group may not exist (KIP-848).
+/// The first version that returns `GROUP_ID_NOT_FOUND` (KIP-848).
 const FIRST_WITH_GROUP_ID_NOT_FOUND: i16 = 9;
 /// The first version that names topics by id.
 const FIRST_WITH_IDS: i16 = 10;
-/// A client that leaves it to the broker how long its offsets are kept.
+/// Selects the broker's `offsets.retention.minutes`.
 const RETENTION_OF_BROKER: i64 = -1;
 
 /// A request whose offsets are being written.
@@ -48,14 +47,12 @@ struct Topic {
     partitions: Range<usize>,
 }
 
-/// How the answer names a topic.
 #[derive(Debug)]
 enum Name {
     Known(Arc<TopicImage>),
     Unknown(String, TopicId),
 }
 
-/// Has the offsets written.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -111,7 +108,7 @@ pub(crate) fn handle(
         pending.topics.push(Topic { name, partitions: first..pending.partitions.len() });
     }
     if !is_about_any {
-        // As in Kafka, the group is not looked at then.
+        // As in Kafka, skip group validation if no partition exists.
         return Ok(pending.respond(Ok(())));
     }
     let index = match locate(coordinator, cx, call, request.group_id) {
@@ -147,22 +144,22 @@ fn find(cx: &Context<'_>, by_id: bool, topic: &OffsetCommitRequestTopic<'_>) -> 
     }
 }
 
-/// Whether a text is longer than allowed, counted as Java counts.
+/// Whether `text` exceeds `max` UTF-16 code units, Kafka's measure of length.
 fn is_too_long(text: &str, max: usize) -> bool {
     text.len() > max && text.encode_utf16().count() > max
 }
 
-/// When an offset expires whatever the broker's settings say, or -1.
+/// Returns the explicit expiration timestamp, or -1 for the default retention.
 fn expire_ms(now_ms: i64, retention_ms: i64) -> i64 {
     match retention_ms {
         RETENTION_OF_BROKER => -1,
-        // Nonsense is at the beginning of time at the earliest.
+        // Clamp so that a negative retention cannot yield the -1 sentinel.
         ms => now_ms.saturating_add(ms).max(0),
     }
 }
 
 impl DelayedOffsetCommit {
-    /// The offsets are durable, or will not be.
+    /// Builds the response. A group-level error applies to every existing partition.
     pub(crate) fn respond(mut self, result: Result<(), ErrorCode>) -> HandlerResult {
         if let Err(error) = result {
             let concerned = self.partitions.iter_mut().filter(|partition| {

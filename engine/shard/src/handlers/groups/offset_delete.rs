@@ -1,4 +1,4 @@
-//! OffsetDelete: a group forgets how far it has read. The answer leaves when that is durable (KIP-496).
+//! OffsetDelete handler (KIP-496): deletes committed offsets and responds once the tombstones are durable.
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -27,7 +27,6 @@ pub(crate) struct DelayedOffsetDelete {
     partitions: Vec<OffsetDeleteResponsePartition>,
 }
 
-/// Has the tombstones written.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -43,7 +42,7 @@ pub(crate) fn handle(
         topics: Vec::with_capacity(request.topics.len()),
         partitions: Vec::with_capacity(count),
     };
-    // The entries of the answer that the group decides about.
+    // The existing partitions and their indexes in the response.
     let (mut wanted, mut entries) = (Vec::with_capacity(count), Vec::with_capacity(count));
     for topic in request.topics {
         let first = pending.partitions.len();
@@ -82,7 +81,6 @@ pub(crate) fn handle(
 }
 
 impl DelayedOffsetDelete {
-    /// The tombstones are durable, or will not be.
     pub(crate) fn respond(self, result: Result<(), ErrorCode>) -> HandlerResult {
         if let Err(error_code) = result {
             return self.to.respond(&OffsetDeleteResponse { error_code, ..OffsetDeleteResponse::default() });

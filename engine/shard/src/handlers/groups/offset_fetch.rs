@@ -1,8 +1,7 @@
-//! OffsetFetch: how far groups have read, as far as it is durable.
+//! OffsetFetch handler: returns durable committed offsets, gathered from the shards that coordinate the groups.
 //!
-//! Several groups may be asked for; each shard tells what it has of those that it coordinates. Who wants stable offsets is
-//! answered when the commits before are durable, as in Kafka; there are no transactions yet that could be open. Members' ids
-//! and epochs count for groups of the new protocols only.
+//! With `require_stable` (KIP-447), the request first waits for in-flight commits. Member ID and epoch do not apply to
+//! classic groups and are ignored.
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -26,31 +25,29 @@ use crate::handlers::{
 };
 use crate::limits;
 
-/// The first version with an error for the whole answer.
+/// The first version with a top-level error code.
 const FIRST_WITH_ERROR: i16 = 2;
-/// The first version that asks for several groups.
+/// The first version with batched groups (KIP-709).
 const FIRST_WITH_GROUPS: i16 = 8;
 /// The first version that names topics by id.
 const FIRST_WITH_IDS: i16 = 10;
-/// What is told where nothing was committed.
 const NONE: i64 = -1;
 
-/// A request while other shards have not told of their groups.
+/// A request waiting for sub-responses.
 #[derive(Debug)]
 pub(crate) struct DelayedOffsetFetch {
     to: ReplyTo,
     groups: PerGroup<Found>,
 }
 
-/// A request that is answered when commits are durable: it is taken up again then.
+/// A `require_stable` request, retried once in-flight commits are durable.
 #[derive(Debug)]
 pub(crate) struct DelayedStableOffsets {
     request: Request,
-    /// Writes that are not durable.
+    /// Number of outstanding writes.
     left: usize,
 }
 
-/// What is told of a group.
 #[derive(Debug)]
 pub(crate) struct Found {
     group: String,
@@ -74,7 +71,6 @@ struct Partition {
     error: ErrorCode,
 }
 
-/// A topic that is asked for.
 #[derive(Clone, Copy)]
 struct Wanted<'a, P> {
     name: &'a str,
@@ -82,7 +78,6 @@ struct Wanted<'a, P> {
     partitions: P,
 }
 
-/// Answers at once, unless other shards have some of the groups, or commits are to become durable before.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -111,7 +106,7 @@ pub(crate) fn handle(
     look(Some(coordinator), cx, call)
 }
 
-/// Tells what is known, or that nobody coordinates any group.
+/// Looks up the offsets. Without a `coordinator`, fails every group with `NOT_COORDINATOR`.
 fn look(
     mut coordinator: Option<&mut Coordinator>,
     cx: &mut Context<'_>,
@@ -148,7 +143,7 @@ fn look(
 }
 
 impl DelayedOffsetFetch {
-    /// Adds what is known here of a group: of these topics, or of all.
+    /// Adds a group's offsets for `topics`, or for all topics if `None`.
     fn find<'a, P>(
         &mut self,
         coordinator: &mut Option<&mut Coordinator>,
@@ -162,7 +157,8 @@ impl DelayedOffsetFetch {
         let by_id = self.to.version >= FIRST_WITH_IDS;
         let carries_errors = self.to.version < FIRST_WITH_ERROR;
         let found = match coordinator {
-            // Java's consumers before 3.9 end for what is said while a broker stops; this makes them look for another one.
+            // During shutdown, return NOT_COORDINATOR, on which Java consumers before 3.9 also rediscover the
+            // coordinator.
             Some(coordinator) => coordinator.locate(cx, group).map_err(|reason| match reason {
                 NotHere::Refused(ErrorCode::COORDINATOR_NOT_AVAILABLE) => NotHere::Refused(ErrorCode::NOT_COORDINATOR),
                 reason => reason,
@@ -192,14 +188,14 @@ impl DelayedOffsetFetch {
         });
     }
 
-    /// Answers the client, or the shard whose request it is.
+    /// Responds to the client, or to the origin shard of a sub-request.
     pub(crate) fn respond(self) -> HandlerResult {
         let groups = match self.groups.finish() {
             Ok(groups) => groups,
             Err(ours) => return HandlerResult::SubResponse(SubResponse::OffsetFetch(ours)),
         };
         if self.to.version < FIRST_WITH_GROUPS {
-            let group = groups.first().expect("one group is asked for");
+            let group = groups.first().expect("requests before v8 have one group");
             let rows: Vec<Vec<_>> =
                 group.topics.iter().map(|it| it.partitions.iter().map(Partition::of_one_group).collect()).collect();
             let named = group.topics.iter().zip(&rows);
@@ -218,7 +214,11 @@ impl DelayedOffsetFetch {
         let rows: Vec<Vec<Vec<_>>> = groups
             .iter()
             .map(|group| {
-                group.topics.iter().map(|it| it.partitions.iter().map(Partition::of_groups).collect()).collect()
+                group
+                    .topics
+                    .iter()
+                    .map(|it| it.partitions.iter().map(Partition::to_batched_response).collect())
+                    .collect()
             })
             .collect();
         let topics: Vec<Vec<_>> = groups
@@ -280,7 +280,7 @@ impl TryComplete<Expired> for DelayedStableOffsets {
 }
 
 impl<P: IntoIterator<Item = i32>> Wanted<'_, P> {
-    /// What is known of the topic; without offsets, that nothing is. Takes from the bytes that are left for the answer.
+    /// Looks up the topic's committed offsets, charging them to the response size budget.
     fn find(self, cx: &Context<'_>, by_id: bool, offsets: Option<&Offsets>, left: &mut usize) -> Topic {
         let image = cx.metadata.image();
         let topic = match by_id {
@@ -310,7 +310,7 @@ impl<P: IntoIterator<Item = i32>> Wanted<'_, P> {
     }
 }
 
-/// All that a group has committed, but for topics that the client could not name.
+/// Returns all of a group's offsets. With `by_id`, omits topics that no longer exist.
 fn all(cx: &Context<'_>, by_id: bool, offsets: &Offsets) -> Vec<Topic> {
     let image = cx.metadata.image();
     let topic = |(name, of): (&alloc::sync::Arc<str>, &alloc::collections::BTreeMap<i32, Committed>)| {
@@ -353,7 +353,7 @@ impl Partition {
         }
     }
 
-    fn of_groups(&self) -> OffsetFetchResponsePartitions<'_> {
+    fn to_batched_response(&self) -> OffsetFetchResponsePartitions<'_> {
         OffsetFetchResponsePartitions {
             partition_index: self.index,
             committed_offset: self.offset,

@@ -1,4 +1,4 @@
-//! SyncGroup: the answer leaves when the leader's assignment is durable.
+//! SyncGroup handler: responds once the leader's assignment is durable.
 
 use corelog_wire::api::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use corelog_wire::error_code::ErrorCode;
@@ -9,7 +9,7 @@ use crate::coordinator::group::classic::{SyncAnswer, Syncing};
 use crate::handlers::delayed::{DelayedOperation, GroupSynced, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
-/// The first version that names the protocol's type and name, and has to (KIP-559).
+/// The first version that requires the protocol type and name (KIP-559).
 const FIRST_WITH_PROTOCOL: i16 = 5;
 
 /// A member that waits for its assignment.
@@ -19,7 +19,6 @@ pub(crate) struct DelayedSyncGroup {
     result: Option<SyncAnswer>,
 }
 
-/// Brings the leader's assignment, or asks for one's own.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -37,7 +36,7 @@ pub(crate) fn handle(
     let index = match locate_named(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
         Err(reason) => {
-            // Clients do not expect to hear here that groups are being loaded. Kafka had them join again up to 3.x.
+            // Clients do not expect COORDINATOR_LOAD_IN_PROGRESS here. Make them rejoin, as Kafka 3.x does.
             return Ok(not_here(reason, |error| match error {
                 ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => refuse(ErrorCode::REBALANCE_IN_PROGRESS),
                 error => refuse(error),

@@ -1,7 +1,6 @@
-//! DeleteRecords: the log of a partition begins further on (KIP-107).
+//! DeleteRecords handler (KIP-107): advances log start offsets.
 //!
-//! Answered once every new log start is durable and in force: it never falls back, and who reads below it from then on is
-//! out of range. Every partition succeeds or fails on its own.
+//! Responds once the new offsets are durable and visible to fetches. Partitions succeed or fail independently.
 
 use alloc::vec::Vec;
 
@@ -21,25 +20,24 @@ use crate::limits;
 use crate::partition::replica;
 use crate::storage::{AckPoint, PartitionId};
 
-/// A request whose log starts are in the journal.
+/// A request waiting for durability or for sub-responses.
 #[derive(Debug)]
 pub(crate) struct DelayedDeleteRecords {
     to: ReplyTo,
     partitions: PerPartition<Deletion>,
-    /// What this shard has to delete counts as deleted.
+    /// Whether all local log start offsets are durable.
     is_acknowledged: bool,
 }
 
-/// What becomes of one partition.
+/// Per-partition deletion state.
 #[derive(Debug)]
 enum Deletion {
-    /// The log start is in the journal of this shard.
+    /// The new log start offset was appended to the local journal.
     Begun { index: i32, id: PartitionId, ack: AckPoint },
-    /// It has come to its end, as far as is known.
+    /// The final result, or a placeholder for a remote partition.
     Ended(DeleteRecordsPartitionResult),
 }
 
-/// Writes the new log starts into the journal.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -56,7 +54,7 @@ pub(crate) fn handle(
             let found = find(cx, topic.name, index);
             let deletion = match found {
                 Err(error) => Deletion::ended(index, Err(error)),
-                // So it stays if the other shard does not say anything in time.
+                // Placeholder, replaced if the sub-response arrives in time.
                 Ok(Location::Remote(_) | Location::NotLeader) => {
                     Deletion::ended(index, Err(ErrorCode::REQUEST_TIMED_OUT))
                 }
@@ -106,7 +104,7 @@ fn delete(cx: &mut Context<'_>, id: PartitionId, offset: i64) -> Result<AckPoint
     if offset < 0 || offset > replica::high_watermark(partition) {
         return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
     }
-    // Without room in the journal the client asks again, once what is written back has made some.
+    // If the journal is full, return a retriable error; write-back will free space.
     cx.logs.try_begin_log_start(id, offset).ok_or(ErrorCode::REQUEST_TIMED_OUT)
 }
 

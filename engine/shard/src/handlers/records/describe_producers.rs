@@ -1,5 +1,5 @@
-//! DescribeProducers: the idempotent producers that partitions remember (KIP-664), as they are at the log end. No transaction
-//! is ever open, and no coordinator of transactions has written a marker.
+//! DescribeProducers handler (KIP-664): returns idempotent producer state as of the log end offset. Transaction fields
+//! are always -1.
 
 use alloc::vec::Vec;
 
@@ -17,7 +17,7 @@ use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError,
 use crate::limits;
 use crate::storage::PartitionId;
 
-/// What there is in those fields where nothing is.
+/// Sentinel for an absent sequence, epoch or offset.
 const NONE: i32 = -1;
 
 /// The producers of one partition.
@@ -34,7 +34,6 @@ pub(crate) struct DelayedDescribeProducers {
     partitions: PerPartition<Described>,
 }
 
-/// Answers at once what this shard knows.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,

@@ -1,13 +1,11 @@
-//! Fetch: record batches go from the log to a consumer, as they are.
+//! Fetch handler for consumers. Follower fetches are rejected.
 //!
-//! A fetch goes through three stages. It *waits* until there are enough bytes, its time is up, or something is wrong;
-//! then it is *due*, and reads when its answer is the next to leave its connection; and it is *reading* while the disk
-//! brings what is not in memory. Only the last stage holds records.
+//! A fetch is *waiting* until `min_bytes` are available, it times out or a partition fails. It is then *ready*, and
+//! starts *reading* once its response is next on the connection. Partitions on other shards are read through
+//! [`sub_fetch`].
 //!
-//! Invariants: an answer is as large as the client's limits and the broker's own say, but for the first batch, which
-//! comes whole whatever its size, so that no consumer gets stuck; nothing at or above the high watermark is sent.
-//!
-//! Followers do not fetch here: they have a listener of their own. Partitions of other shards: [`sub_fetch`].
+//! Responses respect the client's and broker's size limits, except that the first batch is always returned so that
+//! consumers make progress (KIP-74). Records at or above the high watermark are never returned.
 
 pub(crate) mod sub_fetch;
 
@@ -48,68 +46,67 @@ use sub_fetch::{InboundSubFetch, OutboundSubFetch};
 
 /// The first version that names topics by id.
 const FIRST_WITH_IDS: i16 = 13;
-/// The first version whose answer can say where leaders are (KIP-951).
+/// The first version that returns leader endpoints (KIP-951).
 const FIRST_WITH_ENDPOINTS: i16 = 16;
 /// The first version with an error for the whole request.
 const FIRST_WITH_ERROR: i16 = 7;
-/// The isolation level "read committed".
 const READ_COMMITTED: i8 = 1;
 /// No offset.
 const NONE: i64 = -1;
-/// The leader epoch of a client that does not say which one it knows.
+/// Sent by clients to skip leader epoch validation.
 const UNKNOWN_EPOCH: i32 = -1;
 
-/// A fetch on its way through its stages.
+/// A fetch request in progress.
 #[derive(Debug)]
 pub(crate) struct DelayedFetch {
     id: RequestId,
     to: ReplyTo,
     context: FetchContext,
     partitions: FetchPartitions,
-    /// What is known of each of them.
+    /// Parallel to `partitions`.
     found: SmallVec<[Found; 1]>,
     min_bytes: u64,
     max_bytes: usize,
     is_read_committed: bool,
-    /// Bytes that could be sent, as counted while waiting.
+    /// Bytes counted towards `min_bytes`.
     available: u64,
     stage: Stage,
-    /// What other shards have to bring.
+    /// Sub-fetches sent to other shards.
     outbound: Vec<OutboundSubFetch>,
-    /// Bytes of records that they brought.
+    /// Record bytes received from other shards.
     gathered_bytes: usize,
-    /// It is a share of another shard's fetch.
+    /// Set if this is a sub-fetch from another shard.
     inbound: Option<InboundSubFetch>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Waiting,
-    /// `is_fresh`: what was found still holds.
+    /// The long poll is over. Unless `is_fresh`, partitions must be resolved again before reading.
     Due {
         is_fresh: bool,
     },
-    /// So many reads did not end yet; those that did brought at most so many bytes.
+    /// `outstanding` reads are in flight; completed reads hold at most `held_bytes`.
     Reading {
         outstanding: usize,
         held_bytes: usize,
     },
 }
 
-/// A partition of a fetch, as far as it is known.
+/// Per-partition state and result of a fetch.
 #[derive(Debug)]
 pub(crate) struct Found {
     id: Option<PartitionId>,
-    /// The other shard that has it.
+    /// The owning shard, if the partition is remote.
     there: Option<ShardId>,
     error: ErrorCode,
-    /// Bytes counted as available.
+    /// Bytes counted towards `min_bytes`.
     counted: u64,
     high_watermark: i64,
     log_start_offset: i64,
-    /// Where the client's log and ours part: epoch and its end offset.
+    /// The diverging epoch and its end offset.
     diverging: Option<(i32, i64)>,
-    /// Who leads the partition, where the client has it wrong.
+    /// Leader ID and epoch, if the client's metadata is stale.
     leader: Option<(i32, i32)>,
     records: Fetched,
 }
@@ -136,7 +133,7 @@ impl Found {
         }
     }
 
-    /// Whether waiting may help: clients that ask for what does not exist are not answered faster than others.
+    /// Whether the topic or partition is unknown. Unlike other errors, this does not end a long poll.
     fn is_unknown(&self) -> bool {
         matches!(self.error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID)
     }
@@ -156,7 +153,7 @@ impl Found {
     }
 }
 
-/// Finds the partitions and decides whether to wait.
+/// Resolves the fetch session and partitions, and starts the long poll.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -171,7 +168,7 @@ pub(crate) fn handle(
         .chain(request.forgotten_topics_data.iter().map(|topic| topic.topic))
         .any(|name| name.len() > TOPIC_NAME_BYTES_MAX)
     {
-        // Nobody was ever told of one, and a session would keep it.
+        // No such topic can exist, and a fetch session would retain the name.
         return Err(RequestError::TopicNameTooLong);
     }
     let to = call.to;
@@ -190,7 +187,7 @@ pub(crate) fn handle(
         Ok(context) => context,
         Err(error) => return Ok(refuse(&to, error, NO_SESSION)),
     };
-    // More than the client's quota allows in all windows but one could never be sent.
+    // Cap the size at the quota's burst limit: a larger response would always be throttled.
     let quota_bytes_max = cx.quotas.fetch_bytes_max(to.client).unwrap_or(usize::MAX);
     let max_bytes = usize::try_from(request.max_bytes).unwrap_or(0).min(cx.config.fetch_bytes_max).min(quota_bytes_max);
     let pending = DelayedFetch {
@@ -246,12 +243,12 @@ fn topic_key(name: &str, id: TopicId, uses_topic_ids: bool) -> TopicKey {
     if uses_topic_ids { TopicKey::Id(id) } else { TopicKey::Name(Arc::from(name)) }
 }
 
-/// An answer without partitions.
+/// Responds with a top-level error.
 fn refuse(to: &ReplyTo, error_code: ErrorCode, session_id: i32) -> HandlerResult {
     to.respond(&FetchResponse { error_code, session_id, ..FetchResponse::default() })
 }
 
-/// What the broker knows of a partition that a client wants, before any record is read.
+/// Locates a partition and validates the requested epochs and offset.
 fn find(cx: &Context<'_>, wanted: &FetchPartition) -> Found {
     let image = cx.metadata.image();
     let topic = match find_topic(image, &wanted.topic) {
@@ -267,9 +264,9 @@ fn find(cx: &Context<'_>, wanted: &FetchPartition) -> Found {
         Location::Remote(shard) => return Found { there: Some(shard), ..Found::refused(ErrorCode::NONE) },
         Location::NotLeader => return Found { leader, ..Found::refused(ErrorCode::NOT_LEADER_OR_FOLLOWER) },
     };
-    // Every negative epoch says nothing here; in ListOffsets only -1 does.
+    // Any negative epoch skips validation here; in ListOffsets only -1 does.
     if let Err(error) = check_leader_epoch(cx, id, wanted.current_leader_epoch.max(UNKNOWN_EPOCH)) {
-        // Only a client that is behind has to hear who leads.
+        // Only clients with a stale epoch need the current leader.
         let leader = leader.filter(|_| error == ErrorCode::FENCED_LEADER_EPOCH);
         return Found { leader, ..Found::refused(error) };
     }
@@ -301,11 +298,10 @@ fn find_topic<'i>(image: &'i MetadataImage, key: &TopicKey) -> Result<&'i Arc<To
     }
 }
 
-/// Where the client's log and ours part, if the epoch that it fetched last says that they do (KIP-595).
+/// Returns the diverging epoch and its end offset, if the client's log has diverged (KIP-595).
 ///
 /// # Errors
-/// OFFSET_OUT_OF_RANGE for an offset below the log start, whatever the epochs say, and for an epoch above ours, whose end
-/// nobody here knows.
+/// `OFFSET_OUT_OF_RANGE` if the fetch offset precedes the log start or the last fetched epoch exceeds the leader epoch.
 fn diverging_epoch(
     cx: &Context<'_>,
     id: PartitionId,
@@ -321,27 +317,27 @@ fn diverging_epoch(
     }
     let starts = partition.epochs.starts();
     let after = starts.partition_point(|start| start.epoch <= fetched_epoch);
-    // The last epoch that is not above the client's, and where it ends in our log. The client's own, where ours are all
-    // above it: it ended before the first of them began.
+    // Take the largest epoch not above the client's. If there is none, the client's epoch ends where the first one
+    // starts.
     let epoch = after.checked_sub(1).map_or(fetched_epoch, |index| starts[index].epoch);
     let end_offset = starts.get(after).map_or(partition.log_end, |next| next.start_offset);
     let diverges = epoch < fetched_epoch || end_offset < wanted.fetch_offset;
     Ok(diverges.then_some((epoch, end_offset)))
 }
 
-/// What a partition counts towards the bytes a client waits for.
+/// Returns the bytes a partition contributes towards `min_bytes`.
 fn count(logs: &Logs, found: &Found, wanted: &FetchPartition, min_bytes: u64) -> u64 {
     let Some(id) = found.id.filter(|_| found.diverging.is_none()) else { return 0 };
     if wanted.fetch_offset >= replica::high_watermark(logs.partition(id)) {
         return 0;
     }
-    // The partition's own limit does not count below what is waited for: the first batch comes whole anyway.
+    // Ignore a partition limit below `min_bytes`: the first batch may exceed it.
     let limit = u64::try_from(wanted.max_bytes).unwrap_or(0).max(min_bytes);
     replica::available_bytes(logs, id, wanted.fetch_offset).min(limit)
 }
 
 impl DelayedFetch {
-    /// Waits, at most until the deadline, or is due at once.
+    /// Starts the long poll, or marks the fetch ready if it need not wait.
     fn begin(mut self, cx: &Context<'_>, is_due: bool, deadline_us: Option<u64>) -> HandlerResult {
         self.find_all(cx);
         self.plan_subrequests();
@@ -371,7 +367,7 @@ impl DelayedFetch {
                 _ => find(cx, wanted),
             };
             if found.there.is_some() && (self.inbound.is_some() || !is_first) {
-                // Another topic has taken the name: the client learns of it.
+                // The topic was recreated on another shard. Make the client refresh its metadata.
                 found = Found::refused(ErrorCode::NOT_LEADER_OR_FOLLOWER);
             }
             found.counted = count(cx.logs, &found, wanted, self.min_bytes);
@@ -401,19 +397,18 @@ impl DelayedFetch {
         Status::ReadyToRead
     }
 
-    /// Whether everything is read that it was to read.
     fn has_read_all(&self) -> bool {
         matches!(self.stage, Stage::Reading { outstanding: 0, .. })
     }
 
-    /// Reads what is in memory and asks the disk for the rest: reads, with the entry and the most bytes of each. So many
-    /// of them may leave their batches in place.
+    /// Reads in-memory records and starts disk reads for the rest, at most `zero_copy_max` of them zero-copy. Returns
+    /// the ID, entry index and expected size of each disk read.
     fn read(&mut self, cx: &mut Context<'_>, bytes_max: usize, mut in_place_max: usize) -> Vec<(ReadId, usize, usize)> {
         if self.stage != (Stage::Due { is_fresh: true }) {
             self.find_all(cx);
         }
         let mut left = self.per_shard_bytes(self.max_bytes.min(bytes_max));
-        // One batch is read, however long, unless there is no memory at all: then others have brought something.
+        // Read at least one batch. A zero budget means other shards have already returned records.
         let mut whole_first = bytes_max > 0;
         let mut reads = Vec::new();
         for (index, (wanted, found)) in self.partitions.iter().zip(&mut self.found).enumerate() {
@@ -445,25 +440,23 @@ impl DelayedFetch {
         reads
     }
 
-    /// What was read and is in files that are open for it. They belong to the answer if that names them.
+    /// Returns the open file ranges of zero-copy reads.
     fn in_place(&self) -> Vec<SegmentRange> {
         self.found.iter().filter_map(Found::in_place).collect()
     }
 
-    /// How many bytes of records it has found.
     fn record_bytes(&self) -> usize {
         self.found.iter().map(|found| found.records.len()).sum()
     }
 
-    /// Answers a client that has fetched more than it may: with nothing but how long it is held back. Its session stays as it
-    /// is (KIP-219).
+    /// Sends an empty response with the throttle time, leaving the fetch session unchanged (KIP-219).
     fn throttle(self, throttle_ms: u32) -> HandlerResult {
         let session_id = self.session_id();
         let throttle_time_ms = i32::try_from(throttle_ms).unwrap_or(i32::MAX);
         self.to.respond_throttled(&FetchResponse { session_id, throttle_time_ms, ..Default::default() }, throttle_ms)
     }
 
-    /// Answers with what was read: the client, or the shard whose fetch it is.
+    /// Updates the fetch session and responds with the records read.
     fn respond(mut self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         self.keep_within_limit();
         let news: SmallVec<[News; 1]> = self.found.iter().map(Found::news).collect();
@@ -480,7 +473,7 @@ impl DelayedFetch {
         let mut first = 0;
         let mut keys: SmallVec<[&TopicKey; 8]> = SmallVec::with_capacity(news.len());
         keys.extend(sent().map(|(wanted, _)| &wanted.topic));
-        // Partitions of a topic that stand together are sent together; their order says who comes first next time.
+        // Group only adjacent partitions by topic: their order determines fairness in the next fetch.
         for run in keys.chunk_by(|a, b| a == b) {
             let (topic, topic_id) = match run[0] {
                 TopicKey::Id(id) => ("", *id),
@@ -534,13 +527,13 @@ impl DelayedFetch {
         }
     }
 
-    /// Null, but for what is read committed, where nothing is ever aborted, and, as in Kafka, for what does not exist.
+    /// As in Kafka: empty for `read_committed` reads and unknown partitions, otherwise null.
     fn aborted_transactions(&self, found: &Found) -> Option<Array<'static, AbortedTransaction>> {
         let is_read = found.error.is_none() && found.diverging.is_none();
         (is_read && self.is_read_committed || found.is_unknown()).then_some(Array::EMPTY)
     }
 
-    /// Clients before version 6 do not know the error of a disk, and come back after this one.
+    /// Maps `KAFKA_STORAGE_ERROR`, unknown before version 6, to another retriable error.
     fn error_for_client(&self, error: ErrorCode) -> ErrorCode {
         match error {
             ErrorCode::KAFKA_STORAGE_ERROR if self.to.version < 6 => ErrorCode::NOT_LEADER_OR_FOLLOWER,
@@ -548,7 +541,7 @@ impl DelayedFetch {
         }
     }
 
-    /// Where the leaders are that the answer names.
+    /// Returns the endpoints of the leaders referenced in the response (KIP-951).
     fn endpoints<'c>(&self, image: &'c MetadataImage) -> Vec<NodeEndpoint<'c>> {
         if self.to.version < FIRST_WITH_ENDPOINTS || self.found.iter().all(|found| found.leader.is_none()) {
             return Vec::new();

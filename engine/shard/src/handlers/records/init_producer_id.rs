@@ -1,8 +1,7 @@
-//! InitProducerId: identities for idempotent producers.
+//! InitProducerId handler for idempotent producers. Transactional producers are rejected.
 //!
-//! Ids come in blocks from the metadata log; none is given out before its block has committed. The next block is asked
-//! for before the last one is used up, so that hardly any producer waits. Transactional producers are refused: there is
-//! no transaction coordinator yet.
+//! IDs are allocated in blocks through the metadata log and issued only after the block commits. The next block is
+//! prefetched.
 
 use corelog_replication::controller::{self, PRODUCER_ID_BLOCK_LENGTH, Rejection};
 use corelog_replication::ids::BrokerId;
@@ -15,7 +14,6 @@ use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, W
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::limits;
 
-/// "None", for an id and for an epoch.
 const NO_PRODUCER_ID: i64 = -1;
 const NO_PRODUCER_EPOCH: i16 = -1;
 
@@ -25,7 +23,7 @@ pub(crate) struct DelayedInitProducerId {
     to: ReplyTo,
 }
 
-/// The ids that this broker may give out.
+/// Producer ID allocator.
 #[derive(Debug, Default)]
 pub(crate) struct ProducerIds {
     current: Block,
@@ -33,14 +31,13 @@ pub(crate) struct ProducerIds {
     asked_for: Option<(ProposalId, Block)>,
 }
 
-/// Ids from `first` up to, without, `end`.
+/// The ID range `first..end`.
 #[derive(Clone, Copy, Debug, Default)]
 struct Block {
     first: i64,
     end: i64,
 }
 
-/// Answers at once if there are ids.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -52,9 +49,9 @@ pub(crate) fn handle(
     Ok(match request.transactional_id {
         _ if has_half => pending.refuse(ErrorCode::INVALID_REQUEST),
         Some("") => pending.refuse(ErrorCode::INVALID_REQUEST),
-        // What Kafka answers where a feature that a request needs is not there.
+        // Kafka's error for an unavailable feature.
         Some(_) => pending.refuse(ErrorCode::UNSUPPORTED_VERSION),
-        // An idempotent producer always gets a new id, whatever it had.
+        // An idempotent producer always gets a new ID.
         None => pending.on_complete(services, cx),
     })
 }
@@ -81,7 +78,7 @@ impl DelayedOperation for DelayedInitProducerId {
                 let wait = Wait::new(0).proposals([proposal].into());
                 wait.delay(self)
             }
-            // Java's producers before 3.3 take other errors for their end, also such as pass.
+            // For compatibility with Java producers before 3.3, which do not retry other codes here.
             Err(rejection) if rejection.code.is_retriable() => self.refuse(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
             Err(rejection) => self.refuse(rejection.code),
         }
@@ -95,7 +92,7 @@ impl TryComplete<Decided> for DelayedInitProducerId {
 }
 
 impl ProducerIds {
-    /// An id, or what to wait for.
+    /// Returns the next ID, or the block proposal to wait for.
     fn take(&mut self, cx: &mut Context<'_>, node: BrokerId) -> Result<Result<i64, ProposalId>, Rejection> {
         if self.current.left() == 0 {
             self.current = core::mem::take(&mut self.next);
@@ -106,14 +103,14 @@ impl ProducerIds {
             Ok(None)
         };
         if self.current.left() == 0 {
-            return Ok(Err(asked?.expect("without ids, some are asked for")));
+            return Ok(Err(asked?.expect("a block is requested when IDs run out")));
         }
         let id = self.current.first;
         self.current.first += 1;
         Ok(Ok(id))
     }
 
-    /// Asks for a block, unless one is on its way.
+    /// Proposes a new block unless one is pending.
     fn ask(&mut self, cx: &mut Context<'_>, node: BrokerId) -> Result<Option<ProposalId>, Rejection> {
         if let Some((proposal, _)) = self.asked_for {
             return Ok(Some(proposal));
@@ -125,11 +122,11 @@ impl ProducerIds {
         Ok(Some(proposal))
     }
 
-    /// A proposal was decided; perhaps it was ours.
+    /// Installs the pending block if `proposal` committed it. Ignores unrelated proposals.
     pub(crate) fn decided(&mut self, proposal: ProposalId, outcome: &Result<(), Rejection>) {
         let Some((_, block)) = self.asked_for.take_if(|(asked_for, _)| *asked_for == proposal) else { return };
         if outcome.is_ok() {
-            assert!(self.next.left() == 0, "one block is asked for at a time");
+            assert!(self.next.left() == 0, "at most one block is prefetched");
             self.next = block;
         }
     }

@@ -1,4 +1,4 @@
-//! ListOffsets: offsets by timestamp, and the ends of partitions.
+//! ListOffsets handler: earliest, latest and timestamp-based offset lookups.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -18,22 +18,20 @@ use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError,
 use crate::partition::replica;
 use crate::storage::{FoundOffset, Lookup, PartitionId, ReadId, TimestampTarget};
 
-/// The first version that speaks of leader epochs (KIP-320).
+/// The first version with leader epochs (KIP-320).
 const FIRST_WITH_EPOCHS: i16 = 4;
-/// "Not known" in every field of a partition's answer.
+/// Unknown offset or timestamp.
 const UNKNOWN: i64 = -1;
 const UNKNOWN_EPOCH: i32 = -1;
 
-/// A request of which some lookups wait for the disk, or for other shards.
+/// A request waiting for disk lookups or sub-responses.
 #[derive(Debug)]
 pub(crate) struct DelayedListOffsets {
     to: ReplyTo,
     partitions: PerPartition<ListOffsetsPartitionResponse>,
-    /// Lookups that have not ended.
     waiting: usize,
 }
 
-/// Looks up what the request asks for.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,
@@ -100,7 +98,7 @@ fn repeated<'a>(request: &ListOffsetsRequest<'a>) -> BTreeSet<(&'a str, i32)> {
     repeated
 }
 
-/// Whether a version knows what a negative timestamp means.
+/// Whether `version` supports `timestamp`. Negative timestamps are sentinels.
 fn is_supported(timestamp: i64, version: i16) -> bool {
     let since = match timestamp {
         0.. | LATEST_TIMESTAMP | EARLIEST_TIMESTAMP => 1,
@@ -124,7 +122,7 @@ fn find(cx: &Context<'_>, topic: &str, wanted: &ListOffsetsPartition) -> Result<
     }
 }
 
-/// Compares the leader epoch that a client believes in, -1 if it does not say (KIP-320).
+/// Validates the client's leader epoch; -1 skips the check (KIP-320).
 pub(super) fn check_leader_epoch(cx: &Context<'_>, id: PartitionId, believed: i32) -> Result<(), ErrorCode> {
     let leader_epoch = cx.logs.leader_epoch(id);
     match believed {
@@ -135,7 +133,7 @@ pub(super) fn check_leader_epoch(cx: &Context<'_>, id: PartitionId, believed: i3
     }
 }
 
-/// Fills in the answer, or tells what it has to wait for.
+/// Fills in the response, or returns the disk read to wait for.
 fn look_up(
     cx: &mut Context<'_>,
     id: PartitionId,
@@ -152,7 +150,7 @@ fn look_up(
             answer.leader_epoch = cx.logs.leader_epoch(id);
             return None;
         }
-        // Nothing is ever elsewhere than here.
+        // Identical without tiered storage.
         EARLIEST_TIMESTAMP | EARLIEST_LOCAL_TIMESTAMP => {
             answer.offset = cx.logs.log_start_offset(id);
             answer.leader_epoch = epoch_at(cx, id, answer.offset);

@@ -1,8 +1,6 @@
-//! ListTransactions: the transactional ids that this broker coordinates (KIP-664, KIP-994, KIP-1152). No producer is ever
-//! given a transactional id, so the list is empty, and that is the whole truth; what a tool asks wrongly is still told.
+//! ListTransactions handler (KIP-664, KIP-994, KIP-1152).
 //!
-//! DescribeTransactions is not served before there are transactions: its client first looks for a coordinator, and would do
-//! so until its time is up.
+//! Transactions are unsupported, so the list is always empty. Filters are still validated.
 
 use alloc::vec::Vec;
 
@@ -25,7 +23,6 @@ const STATES: [&str; 8] = [
     "PrepareEpochFence",
 ];
 
-/// Answers at once.
 pub(crate) fn handle(
     _: &mut Services,
     _: &mut Context<'_>,

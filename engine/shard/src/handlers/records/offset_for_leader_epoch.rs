@@ -1,7 +1,6 @@
-//! OffsetForLeaderEpoch: where leader epochs end (KIP-101, KIP-320).
+//! OffsetForLeaderEpoch handler (KIP-101, KIP-320).
 //!
-//! A consumer that was somewhere else, or slept, finds out with it whether what it read is still there. So no end is above
-//! the high watermark: what is behind it may be gone tomorrow.
+//! Consumers use it to detect log truncation, so end offsets are capped at the high watermark.
 
 use alloc::vec::Vec;
 
@@ -19,14 +18,12 @@ use crate::handlers::subrequest::{Location, PerPartition, place};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::partition::replica;
 
-/// A request that waits for other shards.
 #[derive(Debug)]
 pub(crate) struct DelayedOffsetForLeaderEpoch {
     to: ReplyTo,
     partitions: PerPartition<EpochEndOffset>,
 }
 
-/// Answers at once what this shard knows.
 pub(crate) fn handle(
     services: &mut Services,
     cx: &mut Context<'_>,

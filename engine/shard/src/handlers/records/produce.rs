@@ -1,9 +1,8 @@
-//! Produce: record batches go from a request's frame into the log; the answer leaves when they are durable.
+//! Produce handler: validates and appends record batches, and responds once they reach the topic's durability level.
 //!
-//! Every partition succeeds or fails on its own. A request whose records the log has no room for waits in the middle and
-//! goes on with the next partition, so that no request is too large for the journal. Records are looked at where they lie
-//! in the frame and handed to the log as a slice of it; nothing is allocated per record. Transactions are not there yet:
-//! what belongs to one is refused.
+//! Partitions succeed or fail independently. Under backpressure a request is suspended and later resumed at the same
+//! partition, so it may be larger than the journal. Batches are validated in the request frame, without per-record
+//! allocation. Transactional batches are rejected.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -38,16 +37,16 @@ use crate::quota::Kind;
 use crate::storage::{AckPoint, PartitionId};
 use crate::types::ShardId;
 
-/// Kafka's admin client; it alone may write to internal topics.
+/// The only client ID allowed to write to internal topics, as in Kafka.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
 /// The first version that names topics by id (KIP-516).
 const FIRST_WITH_IDS: i16 = 13;
-/// The first version whose answer can say where leaders are (KIP-951).
+/// The first version that returns leader endpoints (KIP-951).
 const FIRST_WITH_ENDPOINTS: i16 = 10;
-/// The offset and the times of a partition that did not get its records.
+/// Offset and timestamp of a failed append.
 const NONE: i64 = -1;
 
-/// A request whose records are in the log, as far as it got, and not durable yet.
+/// A produce request waiting for durability or for sub-responses.
 #[derive(Debug)]
 pub(crate) struct DelayedProduce {
     to: ReplyTo,
@@ -56,11 +55,11 @@ pub(crate) struct DelayedProduce {
     topics: SmallVec<[TopicResult; 1]>,
     /// The partitions of all topics.
     partitions: SmallVec<[PartitionResult; 1]>,
-    /// Other shards that have not answered for their partitions.
+    /// Shards with an outstanding sub-request.
     awaits: Vec<ShardId>,
-    /// What this shard appended counts as acknowledged.
+    /// Whether all local appends have reached their durability level.
     is_acknowledged: bool,
-    /// So many bad records may still be named.
+    /// Remaining budget of per-record errors in the response.
     record_errors_left: usize,
 }
 
@@ -70,49 +69,47 @@ struct TopicResult {
     partitions: Range<usize>,
 }
 
-/// How the answer names a topic.
 #[derive(Debug)]
 enum TopicName {
     Known(Arc<TopicImage>),
     Unknown { name: String, id: TopicId },
 }
 
-/// What became of the records of one partition.
+/// The append result for one partition.
 #[derive(Debug)]
 pub(crate) struct PartitionResult {
     index: i32,
-    /// The other shard that has, or had, to say so.
+    /// The owning shard, if the partition is remote.
     there: Option<ShardId>,
-    /// This shard has the partition.
     is_ours: bool,
     error: ErrorCode,
     base_offset: i64,
     log_append_time_ms: i64,
     log_start_offset: i64,
     ack: AckPoint,
-    /// Who leads the partition, where it is somebody else.
+    /// Leader ID and epoch, if another broker leads the partition.
     leader: Option<(i32, i32)>,
     refusal: Option<Box<Refusal>>,
 }
 
-/// Why a partition did not get its records.
+/// Error message and per-record errors of a rejected batch (KIP-467).
 #[derive(Debug)]
 struct Refusal {
     message: String,
     record_errors: Vec<RecordError>,
 }
 
-/// A request for whose next partition the log has no room, or the turn no time.
+/// A produce request suspended until there is log capacity or CPU budget for its next partition.
 #[derive(Debug)]
 pub(crate) struct SuspendedProduce {
     pending: DelayedProduce,
-    /// Bytes that the log must have room for.
+    /// Log capacity required to resume.
     pub(crate) next_bytes: usize,
-    /// What is begun of that partition.
+    /// Recompression in progress for the next partition.
     work: Option<Box<Work>>,
 }
 
-/// A batch that is being brought into the topic's codec.
+/// A batch being recompressed with the topic's `compression.type`.
 #[derive(Debug)]
 struct Work {
     validated: Validated,
@@ -120,15 +117,15 @@ struct Work {
 }
 
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "it is in a box already")]
+#[expect(clippy::large_enum_variant, reason = "always boxed")]
 enum Reencoded {
     InPart(Reencoding),
-    /// The log has no room for it, which may be more than the producer has sent.
+    /// Waiting for log capacity. The result may be larger than the original batch.
     Whole(Vec<u8>),
 }
 
 impl Work {
-    /// Bytes that the log must have room for, if the producer has sent `len`.
+    /// Returns the log capacity required, given the original batch size `len`.
     fn bytes(&self, len: usize) -> usize {
         match &self.batch {
             Reencoded::InPart(_) => len,
@@ -137,14 +134,14 @@ impl Work {
     }
 }
 
-/// What became of a partition of a request for now.
+/// The outcome of one append attempt.
 enum Step {
     Done(PartitionResult),
-    /// The turn has no time for the rest.
+    /// Out of log capacity, or of CPU budget for this iteration.
     Later(Box<Work>),
 }
 
-/// What holds for all partitions of a request.
+/// Request fields common to all partitions.
 struct Terms<'a> {
     version: i16,
     client_id: Option<&'a str>,
@@ -152,7 +149,6 @@ struct Terms<'a> {
     acks: i16,
 }
 
-/// Appends what the request brings.
 pub(crate) fn handle(
     _: &mut Services,
     cx: &mut Context<'_>,
@@ -175,13 +171,13 @@ pub(crate) fn handle(
 }
 
 impl SuspendedProduce {
-    /// There may be room now. `call` is the same request again.
+    /// Continues appending. `call` must be the original request.
     pub(crate) fn resume(self, cx: &mut Context<'_>, call: &RequestContext<'_>) -> Result<HandlerResult, RequestError> {
         Ok(self.pending.append(cx, call, &call.decode()?, self.work))
     }
 }
 
-/// Validates and appends the records of one partition. `work` is what an earlier turn has begun of it.
+/// Validates and appends one partition's batch, resuming `work` if it was suspended.
 fn append(
     cx: &mut Context<'_>,
     terms: &Terms<'_>,
@@ -204,23 +200,23 @@ fn append(
             let (batch, validated) = match record_batch::validate(records, &rules) {
                 Ok(validated) => validated,
                 Err(rejection) => {
-                    // A codec may unfold a whole block before anything is seen of it.
+                    // Charge a fixed cost too: a codec may decompress a whole block before yielding output.
                     let walked = rejection.walked_bytes / limits::UNFOLDED_BYTES_PER_REENCODED;
                     cx.logs.note_reencoded(limits::REFUSED_BATCH_BYTES + records.len() + walked);
                     return refused(result.rejected(rejection));
                 }
             };
-            // What is longer stays as it is: nobody would unfold it again.
+            // Batches above the decompression limit are stored as received.
             let may_unfold = validated.plain_bytes <= DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
             let codec = config.reencodes(validated.compression).filter(|_| may_unfold);
             let plain_bytes_max = config.reencoded_bytes_max();
             if validated.compression != Compression::None {
-                // Blocks may take long and unfold to nothing.
+                // Compressed input costs CPU time regardless of its decompressed size.
                 let unfolded = validated.plain_bytes / limits::UNFOLDED_BYTES_PER_REENCODED;
                 cx.logs.note_reencoded(unfolded.max(records.len() / limits::COMPRESSED_BYTES_PER_REENCODED));
             }
             if validated.is_transactional {
-                let why = "this broker has no transactions yet";
+                let why = "Transactions are not supported by this broker";
                 return Step::Done(result.refused_because(ErrorCode::INVALID_TXN_STATE, why));
             }
             match codec {
@@ -234,7 +230,7 @@ fn append(
             }
         }
     };
-    let (source, _) = RecordBatch::split_from(records).expect("it was validated");
+    let (source, _) = RecordBatch::split_from(records).expect("batch was validated");
     while let Reencoded::InPart(reencoding) = &mut work.batch {
         let may = cx.logs.may_reencode();
         if may == 0 {
@@ -257,11 +253,12 @@ fn append(
     if !cx.logs.has_room(bytes.len()) {
         return Step::Later(Box::new(Work { validated, batch: Reencoded::Whole(bytes) }));
     }
-    let (batch, _) = RecordBatch::split_from(&bytes).expect("it was just written");
+    let (batch, _) = RecordBatch::split_from(&bytes).expect("encoder produces a valid batch");
     Step::Done(append_batch(cx, id, result, &batch, &validated.reencoded(&batch)))
 }
 
-/// Whether the records may go to the log of that partition, and where it is.
+/// Resolves the partition and runs the checks that need no parsing. `Err` holds a failed result, or a placeholder for a
+/// remote partition.
 fn admit<'r>(
     cx: &Context<'_>,
     terms: &Terms<'_>,
@@ -291,27 +288,36 @@ fn admit<'r>(
         }
     };
     if !matches!(terms.acks, -1..=1) {
-        let message = format!("acks is {}, not 0, 1 or -1 (all)", terms.acks);
+        let message = format!(
+            "Produce request specified an invalid value for required acks: {} (expected 0, 1 or -1)",
+            terms.acks
+        );
         return Err(Box::new(result.refused_because(ErrorCode::INVALID_REQUIRED_ACKS, message)));
     }
     if terms.has_transactional_id {
         return Err(Box::new(
-            result.refused_because(ErrorCode::INVALID_TXN_STATE, "this broker has no transactions yet"),
+            result.refused_because(ErrorCode::INVALID_TXN_STATE, "Transactions are not supported by this broker"),
         ));
     }
     if metadata::is_internal(topic.name()) && terms.client_id != Some(ADMIN_CLIENT_ID) {
-        return Err(Box::new(
-            result.refused_because(ErrorCode::INVALID_TOPIC_EXCEPTION, "clients may not write to internal topics"),
-        ));
+        let message = format!("Cannot append to internal topic {}", topic.name());
+        return Err(Box::new(result.refused_because(ErrorCode::INVALID_TOPIC_EXCEPTION, message)));
     }
     let Some(records) = records else {
-        return Err(Box::new(result.refused_because(ErrorCode::INVALID_RECORD, "the records are null")));
+        return Err(Box::new(result.refused_because(
+            ErrorCode::INVALID_RECORD,
+            "Produce requests must have at least one record batch per partition",
+        )));
     };
     let config = &cx.logs.partition(id).config;
-    // As in Kafka, a partition never needs more replicas in sync than it has. Those in sync are this one alone so far.
+    // As in Kafka, `min.insync.replicas` is capped at the replication factor. The ISR contains only the leader.
     let needed = assignment.replicas.len().min(usize::try_from(config.min_insync_replicas).unwrap_or(usize::MAX));
     if terms.acks == -1 && needed > 1 {
-        let message = format!("one replica is in sync, min.insync.replicas asks for {needed}");
+        let message = format!(
+            "There are fewer in-sync replicas than required: an ISR of 1 is insufficient to \
+             satisfy the \
+         min.isr requirement of {needed} (min.insync.replicas)"
+        );
         return Err(Box::new(result.refused_because(ErrorCode::NOT_ENOUGH_REPLICAS, message)));
     }
     match check_size(config, records.len()) {
@@ -320,22 +326,29 @@ fn admit<'r>(
     }
 }
 
-/// Whether a topic takes a batch of that size.
+/// Checks a batch size against `max.message.bytes`, the broker's limit and `segment.bytes`.
 fn check_size(config: &TopicConfig, size: usize) -> Result<(), (ErrorCode, String)> {
     let max = config.message_bytes_max();
     if size > max {
         let message = match config.max_message_bytes > max {
             true => {
                 let why = config.bounds.message_bytes_reason();
-                format!("the record batch has {size} bytes, this broker takes up to {max}, {why}")
+                format!(
+                    "The record batch ({size} bytes) is larger than the max message size: the broker limit is \
+                 {max}, {why}"
+                )
             }
-            false => format!("the record batch has {size} bytes, max.message.bytes of the topic is {max}"),
+            false => format!(
+                "The record batch ({size} bytes) is larger than the max message size: max.message.bytes is {max}"
+            ),
         };
         return Err((ErrorCode::MESSAGE_TOO_LARGE, message));
     }
     let max = config.segment_bytes;
     if size as u64 > max {
-        let message = format!("the record batch has {size} bytes, segment.bytes of the topic is {max}");
+        let message = format!(
+            "The message batch ({size} bytes) is larger than the configured segment size: segment.bytes is {max}"
+        );
         return Err((ErrorCode::RECORD_LIST_TOO_LARGE, message));
     }
     Ok(())
@@ -382,7 +395,7 @@ fn rules(produce_version: i16, config: &TopicConfig, now_ms: i64) -> ProduceRule
         timestamp_before_max_ms: config.timestamp_before_max_ms,
         timestamp_after_max_ms: config.timestamp_after_max_ms,
         decompressed_record_bytes_max: config.max_decompressed_record_bytes,
-        // The cleaner unfolds batches in memory, too.
+        // Both recompression and the log cleaner decompress whole batches in memory.
         decompressed_bytes_max: match config.compression.is_some() || config.cleanup_policy.compact {
             true => config.reencoded_bytes_max().min(defaults.decompressed_bytes_max),
             false => defaults.decompressed_bytes_max,
@@ -392,7 +405,7 @@ fn rules(produce_version: i16, config: &TopicConfig, now_ms: i64) -> ProduceRule
 }
 
 impl DelayedProduce {
-    /// Appends what is not appended yet.
+    /// Appends the remaining partitions.
     fn append(
         mut self,
         cx: &mut Context<'_>,
@@ -425,7 +438,7 @@ impl DelayedProduce {
             }
             for partition in topic.partition_data.iter().skip(self.partitions.len() - first) {
                 let len = partition.records.map_or(0, <[u8]>::len);
-                // What is longer than any topic takes is refused, and needs no room for that: there might never be so much.
+                // An oversized batch will be rejected, so it must not wait for capacity.
                 let is_too_long = len as u64 > cx.config.topic_defaults.bounds.message_bytes_max();
                 let next_bytes = match &work {
                     Some(work) => work.bytes(len),
@@ -459,7 +472,7 @@ impl DelayedProduce {
         self.after_append(cx, request)
     }
 
-    /// Everything of this shard is appended: answers at once where nothing has to become durable first.
+    /// Responds, or delays the request until local appends are durable and all sub-responses have arrived.
     fn after_append(mut self, cx: &mut Context<'_>, request: &ProduceRequest<'_>) -> HandlerResult {
         self.plan_subrequests();
         let ack = self.partitions.iter().fold(AckPoint::NOW, |ack, partition| ack.and(partition.ack));
@@ -470,14 +483,14 @@ impl DelayedProduce {
         let wait_ms = i64::from(request.timeout_ms).max(limits::PRODUCE_WAIT_MS_MIN as i64);
         let weight = core::mem::size_of::<PartitionResult>() * self.partitions.len();
         let wait = Wait::new(weight)
-            // Kafka's leader does not let a client wait for itself, only for followers.
+            // As in Kafka, the timeout applies only to acks=all.
             .deadline_us((request.acks == -1 && !self.is_subrequest).then(|| deadline_us(cx.now.monotonic_us, wait_ms)))
             .ack((!self.is_acknowledged).then_some(ack))
             .shards(self.awaits.clone());
         wait.delay(self)
     }
 
-    /// Other shards own some of the partitions. In a share they are nobody's business here.
+    /// Collects the shards that own remote partitions. Sub-requests do not fan out further.
     fn plan_subrequests(&mut self) {
         if !self.is_subrequest {
             self.awaits.extend(self.partitions.iter().filter_map(|partition| partition.there));
@@ -490,14 +503,14 @@ impl DelayedProduce {
         self.is_acknowledged && self.awaits.is_empty()
     }
 
-    /// Answers the client, or the shard whose request it is.
+    /// Responds to the client, or to the origin shard of a sub-request.
     pub(crate) fn respond(self, cx: &mut Context<'_>) -> HandlerResult {
         if self.is_subrequest {
             let ours = self.partitions.into_iter().enumerate().filter(|(_, partition)| partition.is_ours);
             return HandlerResult::SubResponse(SubResponse::Produce(ours.collect()));
         }
         if self.acks == 0 {
-            // Nobody listens to an answer: a closed connection is how a client learns of an error (as in Kafka).
+            // As in Kafka, acks=0 errors are signalled by closing the connection.
             return match self.partitions.iter().find(|partition| !partition.error.is_none()) {
                 Some(first) => HandlerResult::Close(RequestError::ProduceWithoutAcks(first.error)),
                 None => HandlerResult::NoResponse,
@@ -537,7 +550,7 @@ impl DelayedProduce {
         self.to.respond_in(cx.answers, &response, throttle_ms)
     }
 
-    /// Where the leaders are that the answer names (KIP-951).
+    /// Returns the endpoints of the leaders referenced in the response (KIP-951).
     fn endpoints<'c>(&self, image: &'c MetadataImage) -> Vec<NodeEndpoint<'c>> {
         let named =
             |id| self.partitions.iter().any(|partition| partition.leader.is_some_and(|(leader, _)| leader == id));
@@ -573,11 +586,11 @@ impl TryComplete<Gathered<Self>> for DelayedProduce {
     fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
         self.awaits.retain(|shard| *shard != from);
         for partition in self.partitions.iter_mut().filter(|partition| partition.there == Some(from)) {
-            // The topic was deleted meanwhile, unless there is a result.
+            // A partition missing from the sub-response was deleted concurrently.
             partition.error = unknown_topic(self.to.version);
         }
         for (entry, result) in results {
-            // Its acknowledgement has been waited for there.
+            // The owning shard has already waited for durability.
             self.partitions[entry] = PartitionResult { ack: AckPoint::NOW, there: Some(from), ..result };
         }
         Status::complete_if(self.is_complete())
@@ -585,7 +598,7 @@ impl TryComplete<Gathered<Self>> for DelayedProduce {
 }
 
 impl TryComplete<Expired> for DelayedProduce {
-    /// The client waits no longer: what is not durable now counts as timed out. It is in the log nevertheless.
+    /// Fails unacknowledged partitions with `REQUEST_TIMED_OUT`. Their batches stay in the log.
     fn try_complete(&mut self, env: &mut Env<'_>, _: Expired) -> Status {
         for partition in &mut self.partitions {
             let is_done = match partition.there {
@@ -647,7 +660,7 @@ impl PartitionResult {
         Self { error: code, refusal: Some(Box::new(Refusal { message, record_errors })), ..self }
     }
 
-    /// Says which records are bad if an answer may still name so many.
+    /// Charges the per-record errors to the budget, or drops them if they exceed it.
     fn name_bad_records(&mut self, left: &mut usize) {
         let Some(refusal) = &mut self.refusal else { return };
         match left.checked_sub(refusal.record_errors.len()) {

@@ -1,4 +1,4 @@
-//! Who may delete what, that answers wait for the journal, and what is gone then.
+//! DeleteRecords handler tests.
 
 use alloc::vec;
 
@@ -63,7 +63,7 @@ fn delete(host: &mut Host, id: ConnectionId, offset: i64) -> (ErrorCode, i64) {
     answers(host, id, 2)[0]
 }
 
-/// The error of a fetch, and where the log begins.
+/// Fetches and returns the error code and log start offset.
 fn fetch(host: &mut Host, id: ConnectionId, offset: i64) -> (ErrorCode, i64) {
     let partitions =
         [FetchPartition { partition: 0, fetch_offset: offset, partition_max_bytes: 1_000, ..Default::default() }];
@@ -104,7 +104,7 @@ fn every_version_deletes_once_it_is_durable() {
 }
 
 #[test]
-fn up_to_the_high_watermark_and_never_back() {
+fn log_start_is_monotonic_and_bounded() {
     let (mut host, id) = host();
     assert_eq!(delete(&mut host, id, 5), (ErrorCode::NONE, 5));
     // Below the log start there is nothing to do.
@@ -125,7 +125,7 @@ fn up_to_the_high_watermark_and_never_back() {
 }
 
 #[test]
-fn partitions_fail_on_their_own() {
+fn per_partition_errors() {
     let (mut host, id) = host();
     host.create_topic("compacted", 1, &[("cleanup.policy", "compact")]);
     host.create_topic("both", 1, &[("cleanup.policy", "compact,delete")]);
@@ -166,7 +166,7 @@ fn partitions_fail_on_their_own() {
 }
 
 #[test]
-fn who_asks_for_the_same_waits_for_the_same() {
+fn concurrent_deletions_wait_for_durability() {
     let (mut host, id) = host();
     let other = host.open(2);
     send(&mut host, id, 2, &[("t", 0, 6)]);
@@ -178,13 +178,13 @@ fn who_asks_for_the_same_waits_for_the_same() {
 }
 
 #[test]
-fn a_request_times_out_and_a_topic_goes() {
+fn timeout_and_partition_removal() {
     let (mut host, id) = host();
     send(&mut host, id, 2, &[("t", 0, 6), ("t", 0, 0)]);
     host.advance_ms(5_000);
     assert_eq!(answers(&mut host, id, 2), [(ErrorCode::REQUEST_TIMED_OUT, -1), (ErrorCode::NONE, 0)]);
     host.commit();
-    assert_eq!(fetch(&mut host, id, 6), (ErrorCode::NONE, 6), "it happens nevertheless");
+    assert_eq!(fetch(&mut host, id, 6), (ErrorCode::NONE, 6), "deletion applies despite the timeout");
     send(&mut host, id, 2, &[("t", 0, 7)]);
     host.lose_partition(TopicId([1; 16]), 0);
     host.commit();
@@ -193,7 +193,7 @@ fn a_request_times_out_and_a_topic_goes() {
 }
 
 #[test]
-fn segments_below_go() {
+fn removes_segments_below_log_start() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[SMALL_SEGMENTS, ("retention.ms", "-1")]);
     let id = host.open(1);

@@ -1,4 +1,4 @@
-//! Versions, sessions, limits, long polling, epochs and reads from disk.
+//! Fetch handler tests.
 
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -15,7 +15,6 @@ use crate::types::ConnectionId;
 
 const NEWEST: i16 = 18;
 
-/// A partition of an answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Answer {
     topic: String,
@@ -25,7 +24,7 @@ struct Answer {
     high_watermark: i64,
     last_stable_offset: i64,
     log_start_offset: i64,
-    /// `None` for null, else how many.
+    /// Number of aborted transactions, or `None` for null.
     aborted: Option<usize>,
     /// Base offset and last offset of each batch.
     batches: Vec<(i64, i64)>,
@@ -91,7 +90,7 @@ impl Fetcher {
         }
     }
 
-    /// Writes a batch and waits until it is durable; its size.
+    /// Appends a batch durably and returns its size.
     fn write(&mut self, topic: &str, partition: i32, values: &[&str]) -> usize {
         let writer = self.host.open(99);
         let size = self.append(writer, topic, partition, values);
@@ -109,7 +108,7 @@ impl Fetcher {
         records.len()
     }
 
-    /// What partition 0 has is on disk only.
+    /// Rolls partition 0 and restarts, so that its records must be read from disk.
     fn restart(&mut self) {
         self.write("t", 0, &[&filler()]);
         self.host.restart();
@@ -161,7 +160,7 @@ impl Fetcher {
         self.host.send(self.id, self.version, &request);
     }
 
-    /// The next answer: error, session id, partitions.
+    /// Returns the error, session ID and partitions of the next response.
     fn answer(&mut self) -> (ErrorCode, i32, Vec<Answer>) {
         let reply = self.host.reply(self.id);
         let response: FetchResponse<'_> = decode(ApiKey::Fetch, self.version, &reply);
@@ -195,12 +194,12 @@ impl Fetcher {
 
     fn has_answer(&mut self) -> bool {
         match self.host.try_reply(self.id) {
-            Some(_) => panic!("an answer came too early, or was not looked at"),
+            Some(_) => panic!("unexpected response"),
             None => false,
         }
     }
 
-    /// Fetches without waiting and without an error of the whole request.
+    /// Fetches, expecting an immediate response without a top-level error.
     fn fetch(&mut self, wants: &[Want<'_>]) -> Vec<Answer> {
         self.send(wants);
         let (error, _, answers) = self.answer();
@@ -241,17 +240,17 @@ fn every_version_reads() {
 }
 
 #[test]
-fn read_committed_has_an_empty_list_of_aborted_transactions() {
+fn read_committed_has_no_aborted_transactions() {
     let mut fetcher = Fetcher::new();
     fetcher.isolation_level = READ_COMMITTED;
     assert_eq!(fetcher.fetch_one(Want::default()).aborted, Some(0));
 }
 
 #[test]
-fn nothing_at_or_above_the_high_watermark_is_sent() {
+fn stops_at_high_watermark() {
     let mut fetcher = Fetcher::new();
     fetcher.write("t", 0, &["a"]);
-    // A record that is not durable yet: its offset exists and has nothing.
+    // Not yet durable: the offset is in range, but the record is invisible.
     let writer = fetcher.host.open(98);
     fetcher.append(writer, "t", 0, &["b"]);
     for (offset, error, batches) in [
@@ -282,7 +281,7 @@ fn offsets_below_the_log_start_are_out_of_range() {
 }
 
 #[test]
-fn limits_hold_but_for_the_first_batch() {
+fn only_first_batch_exceeds_limits() {
     let mut fetcher = Fetcher::new();
     let size = fetcher.write("t", 0, &["aaaa"]);
     for partition in [0, 0, 1, 1, 1] {
@@ -299,7 +298,7 @@ fn limits_hold_but_for_the_first_batch() {
     };
     let large = 100 * size;
     assert_eq!(two(&mut fetcher, large, large, large), (3, 3));
-    assert_eq!(two(&mut fetcher, 2 * size, 1, large), (2, 0), "only the first batch of all comes whole");
+    assert_eq!(two(&mut fetcher, 2 * size, 1, large), (2, 0), "only the first batch may exceed a limit");
     assert_eq!(two(&mut fetcher, 1, large, large), (1, 3));
     assert_eq!(two(&mut fetcher, 0, 0, 0), (1, 0));
     assert_eq!(two(&mut fetcher, large, large, 4 * size), (3, 1));
@@ -311,7 +310,7 @@ fn limits_hold_but_for_the_first_batch() {
 }
 
 #[test]
-fn the_first_partition_with_records_is_the_first() {
+fn min_one_batch_skips_empty_partitions() {
     let mut fetcher = Fetcher::new();
     fetcher.write("t", 1, &["aaaa"]);
     fetcher.max_bytes = 1;
@@ -337,7 +336,7 @@ fn long_polls_end_with_enough_bytes() {
 }
 
 #[test]
-fn long_polls_end_in_time() {
+fn long_poll_times_out() {
     let mut fetcher = Fetcher::new();
     fetcher.min_bytes = 1 << 20;
     fetcher.max_wait_ms = 500;
@@ -348,7 +347,7 @@ fn long_polls_end_in_time() {
     fetcher.host.advance_ms(499);
     assert!(!fetcher.has_answer());
     fetcher.host.advance_ms(1);
-    assert_eq!(fetcher.answer().2[0].batches, [(0, 0)], "what there is comes");
+    assert_eq!(fetcher.answer().2[0].batches, [(0, 0)], "returns the available records");
 }
 
 #[test]
@@ -361,15 +360,15 @@ fn a_batch_above_the_partition_limit_ends_a_long_poll() {
 }
 
 #[test]
-fn long_polls_do_not_wait_for_errors_but_for_unknown_topics() {
+fn errors_end_long_poll_except_unknown_topic() {
     let mut fetcher = Fetcher::new();
     fetcher.min_bytes = 1;
     fetcher.max_wait_ms = 500;
     let unknown = || Want { id: TopicId([9; 16]), ..Default::default() };
-    // Something is wrong with a partition that exists: the client has to act.
+    // An error on an existing partition ends the long poll.
     fetcher.send(&[Want { offset: 7, ..Default::default() }, Want { partition: 1, ..Default::default() }]);
     assert_eq!(fetcher.answer().2[0].error, ErrorCode::OFFSET_OUT_OF_RANGE);
-    // A client that asks for nothing that exists is answered at once, otherwise like everybody.
+    // Unknown topics end it only if no requested partition exists.
     fetcher.send(&[unknown()]);
     assert_eq!(fetcher.answer().2[0].error, ErrorCode::UNKNOWN_TOPIC_ID);
     fetcher.send(&[]);
@@ -437,7 +436,7 @@ fn leader_epochs_are_compared() {
 }
 
 #[test]
-fn divergence_is_told() {
+fn reports_diverging_epoch() {
     let mut fetcher = Fetcher::new();
     let partition = fetcher.host.partition(TopicId([1; 16]), 0);
     fetcher.write("t", 0, &["a", "b"]);
@@ -460,13 +459,13 @@ fn divergence_is_told() {
 }
 
 #[test]
-fn epochs_that_the_log_cannot_judge() {
+fn last_fetched_epoch_outside_log() {
     let mut fetcher = Fetcher::new();
     let partition = fetcher.host.partition(TopicId([1; 16]), 0);
     fetcher.host.logs().set_leader_epoch(partition, 3);
     fetcher.write("t", 0, &["a", "b"]);
     fetcher.isolation_level = 1;
-    // The log begins with epoch 3: who believes that something before offset 1 is older is told otherwise.
+    // The log starts at epoch 3, so an older epoch diverges at offset 0.
     fetcher.send(&[Want { offset: 1, last_fetched_epoch: 1, ..Default::default() }]);
     let reply = fetcher.host.reply(fetcher.id);
     let response: FetchResponse<'_> = decode(ApiKey::Fetch, NEWEST, &reply);
@@ -481,7 +480,7 @@ fn epochs_that_the_log_cannot_judge() {
 }
 
 #[test]
-fn names_that_no_topic_can_have_are_kept_by_nobody() {
+fn overlong_topic_name_closes_connection() {
     for (letters, is_closed) in [(249, false), (250, true)] {
         let mut fetcher = Fetcher::new();
         (fetcher.version, fetcher.session) = (12, (0, 0));
@@ -492,7 +491,7 @@ fn names_that_no_topic_can_have_are_kept_by_nobody() {
 }
 
 #[test]
-fn followers_are_refused() {
+fn rejects_follower_fetch() {
     let mut fetcher = Fetcher::new();
     let state = ReplicaState { replica_id: 2, replica_epoch: 1 };
     let request = FetchRequest { replica_state: state, session_epoch: -1, ..Default::default() };
@@ -522,7 +521,7 @@ fn reads_from_disk_and_memory_are_joined() {
 }
 
 #[test]
-fn a_disk_that_fails_is_told() {
+fn reports_storage_error() {
     let mut fetcher = Fetcher::new();
     fetcher.write("t", 0, &["a"]);
     fetcher.restart();
@@ -536,7 +535,7 @@ fn a_disk_that_fails_is_told() {
 }
 
 #[test]
-fn what_waits_for_its_turn_is_looked_up_again() {
+fn queued_fetch_resolves_partitions_again() {
     let mut fetcher = Fetcher::new();
     fetcher.write("t", 0, &["a"]);
     let blocker = fetcher.host.create_topic("blocker", 1, &[]);
@@ -571,7 +570,7 @@ fn sessions_send_only_what_changed() {
         let told: Vec<_> = answers.iter().map(|answer| (answer.partition, answer.batches.len())).collect();
         assert_eq!(told, [(1, 1)]);
 
-        // The client moves on, and forgets the other one.
+        // Advance partition 1 and remove partition 0 from the session.
         fetcher.session = (session_id, 3);
         fetcher.forgotten = vec![(TopicId([1; 16]), 0)];
         fetcher.send(&[Want { partition: 1, offset: 1, ..Default::default() }]);
@@ -594,7 +593,7 @@ fn sessions_send_only_what_changed() {
 }
 
 #[test]
-fn sessions_take_turns() {
+fn session_rotates_partitions() {
     let mut fetcher = Fetcher::new();
     for partition in [0, 1] {
         fetcher.write("t", partition, &["aaaa"]);
@@ -614,7 +613,7 @@ fn sessions_take_turns() {
 }
 
 #[test]
-fn a_topic_that_comes_into_being_appears_in_its_session() {
+fn session_picks_up_created_topic() {
     let mut fetcher = Fetcher::new();
     fetcher.version = 12;
     fetcher.session = (0, 0);

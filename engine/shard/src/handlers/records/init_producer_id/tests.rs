@@ -1,4 +1,4 @@
-//! Ids are unique, wait for their block, and are asked for ahead.
+//! InitProducerId handler tests.
 
 use alloc::collections::BTreeSet;
 use alloc::vec;
@@ -25,7 +25,7 @@ fn ids_wait_for_their_block_and_are_unique() {
         host.send(id, version, &IDEMPOTENT);
     }
     assert_eq!(host.try_reply(id), None, "the block is not committed");
-    assert_eq!(host.apply_metadata(), 1, "one block serves all who wait");
+    assert_eq!(host.apply_metadata(), 1, "one block serves all waiters");
     for version in 0..=5 {
         let reply = host.reply(id);
         let (error, producer_id, epoch) = answer(version, &reply);
@@ -35,7 +35,7 @@ fn ids_wait_for_their_block_and_are_unique() {
     let mut blocks = 0;
     for _ in 0..3 * i64::from(PRODUCER_ID_BLOCK_LENGTH) {
         let reply = host.ask(id, 5, &IDEMPOTENT);
-        assert!(seen.insert(answer(5, &reply).1), "asked for ahead, so nobody waits");
+        assert!(seen.insert(answer(5, &reply).1), "duplicate producer ID");
         blocks += host.apply_metadata();
     }
     assert_eq!(blocks, 3);
@@ -43,7 +43,7 @@ fn ids_wait_for_their_block_and_are_unique() {
 }
 
 #[test]
-fn a_block_that_is_late_makes_producers_wait() {
+fn waits_for_next_block() {
     let mut host = Host::new();
     let id = host.open(1);
     host.send(id, 5, &IDEMPOTENT);
@@ -59,7 +59,7 @@ fn a_block_that_is_late_makes_producers_wait() {
 }
 
 #[test]
-fn a_block_that_somebody_else_took_is_asked_for_again() {
+fn retries_conflicting_allocation() {
     let mut host = Host::new();
     let id = host.open(1);
     let other = controller::allocate_producer_ids(host.image(), BrokerId(1), 10).unwrap();
@@ -81,7 +81,7 @@ fn a_producer_that_resumes_gets_a_new_id() {
 }
 
 #[test]
-fn refusals() {
+fn rejects_invalid_requests() {
     let mut host = Host::with_large_metadata();
     let id = host.open(1);
     let cases = vec![

@@ -1,4 +1,4 @@
-//! Every special timestamp in every version, searches against a scan over everything, epochs and lookups from disk.
+//! ListOffsets handler tests.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -96,7 +96,7 @@ fn special_timestamps_in_every_version() {
 }
 
 #[test]
-fn the_ends_of_an_empty_partition() {
+fn empty_partition() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -115,7 +115,7 @@ fn latest_is_the_high_watermark() {
 }
 
 #[test]
-fn partitions_fail_on_their_own() {
+fn per_partition_errors() {
     let (mut host, id) = host();
     let epoch = |current_leader_epoch| ListOffsetsPartition { current_leader_epoch, ..at(-1) };
     let elsewhere = ListOffsetsPartition { partition_index: 1, ..at(-1) };
@@ -136,7 +136,7 @@ fn partitions_fail_on_their_own() {
 }
 
 #[test]
-fn partitions_that_are_named_twice_are_refused() {
+fn rejects_duplicate_partitions() {
     let (mut host, id) = host();
     send(&mut host, id, 6, &[("t", at(-1)), ("t", at(-2))]);
     let refused = (ErrorCode::INVALID_REQUEST, -1, -1, -1);
@@ -144,8 +144,8 @@ fn partitions_that_are_named_twice_are_refused() {
 }
 
 #[test]
-fn many_partitions_are_searched_in_several_turns() {
-    // For a time, and for the newest record where the newest of all was deleted.
+fn lookups_yield_between_partitions() {
+    // Both cases need decompression: a timestamp lookup, and MAX_TIMESTAMP after the newest record was deleted.
     for (timestamps, log_start, asked) in [([T0, T0 + 5], 0, T0 + 1), ([T0 + 5, T0], 1, MAX_TIMESTAMP)] {
         let (mut host, id) = host();
         let topics = ["a", "b", "c"];
@@ -167,9 +167,9 @@ fn many_partitions_are_searched_in_several_turns() {
                 None => host.turn(),
             }
             turns += 1;
-            assert!(turns < 5, "they are never found");
+            assert!(turns < 5, "no response");
         };
-        assert!(turns > 0, "all were unfolded at once");
+        assert!(turns > 0, "lookups did not yield");
         let response: ListOffsetsResponse<'_> = decode(ApiKey::ListOffsets, 7, &reply);
         let found = response.topics.iter().map(|topic| topic.partitions.first().expect("one each").offset);
         assert_eq!(found.collect::<Vec<_>>(), [1; 3]);
@@ -203,13 +203,13 @@ fn lookups_from_disk_are_waited_for() {
 }
 
 #[test]
-fn records_are_found_by_time_whether_the_disk_has_them_yet_or_not() {
+fn timestamp_lookup_spans_disk_and_memory() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[("index.interval.bytes", "100"), ("retention.ms", "-1")]);
     let value = "v".repeat(1_000);
     for (round, offsets) in [0..20, 20..40].into_iter().enumerate() {
         if round > 0 {
-            // What is written before it is in the segment, but for the last block; what comes behind it, in memory.
+            // Earlier records end up in the segment file (except the last block); later ones stay in memory.
             host.restart();
         }
         let id = host.open(round as u64 + 1);
@@ -230,10 +230,10 @@ fn records_are_found_by_time_whether_the_disk_has_them_yet_or_not() {
     }
 }
 
-/// A record as a scan over the whole log sees it: offset and timestamp.
+/// A record's offset and timestamp.
 type Scanned = (i64, i64);
 
-/// What a scan finds: the first visible record at or after a time, or, for -3, the first of those with the latest.
+/// Reference implementation of timestamp lookup by linear scan.
 fn scan(log: &[Scanned], log_start: i64, timestamp: i64) -> Option<Scanned> {
     let mut visible = log.iter().copied().filter(|(offset, _)| *offset >= log_start);
     match timestamp {
@@ -245,16 +245,15 @@ fn scan(log: &[Scanned], log_start: i64, timestamp: i64) -> Option<Scanned> {
     }
 }
 
-/// What happens to a partition.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A batch whose records have these times, after [`T0`], with a codec and a value as long as that.
+    /// Appends a batch: timestamps relative to [`T0`], codec, value length.
     Batch(Vec<i64>, Option<Compression>, usize),
-    /// Time passes: records of topics with `LogAppendTime` get another one.
+    /// Advances the clock, in milliseconds.
     Pass(u64),
-    /// The log begins behind so many per cent of it.
+    /// Moves the log start offset to this percentage of the log.
     DeleteRecords(u8),
-    /// A clean stop and a start: what is in whole segments is on disk only.
+    /// Restarts cleanly, so that closed segments must be read from disk.
     Restart,
 }
 
@@ -278,7 +277,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
     #[test]
-    fn lookups_find_what_a_scan_finds(steps in collection::vec(any_step(), 1..40), append_time: bool) {
+    fn lookups_match_linear_scan(steps in collection::vec(any_step(), 1..40), append_time: bool) {
         let kind = if append_time { "LogAppendTime" } else { "CreateTime" };
         let mut host = Host::new();
         let interval = ("index.interval.bytes", "100");

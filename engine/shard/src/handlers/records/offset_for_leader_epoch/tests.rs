@@ -1,4 +1,4 @@
-//! Ends of known, unknown, past and coming epochs, in every version, and who is refused.
+//! OffsetForLeaderEpoch handler tests.
 
 use corelog_wire::api::offset_for_leader_epoch::OffsetForLeaderTopic;
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
@@ -71,7 +71,7 @@ fn every_version_finds_ends() {
         for (wanted, expected) in [
             // Not an epoch.
             (-1, (-1, -1)),
-            // Without records of its own: the one before it.
+            // An epoch without records resolves to the preceding epoch.
             (0, (0, 2)),
             (1, (0, 2)),
             (2, (2, 5)),
@@ -79,7 +79,7 @@ fn every_version_finds_ends() {
             (4, (2, 5)),
             // The current one.
             (5, (5, 6)),
-            // Yet to come.
+            // Future epochs.
             (6, (-1, -1)),
             (i32::MAX, (-1, -1)),
         ] {
@@ -94,7 +94,7 @@ fn every_version_finds_ends() {
 }
 
 #[test]
-fn an_epoch_counts_from_its_leader_on_and_not_from_its_first_record() {
+fn epoch_starts_at_leader_change() {
     let (mut host, id, partition) = host();
     host.logs().set_leader_epoch(partition, 8);
     for (wanted, expected) in [(5, (5, 6)), (7, (5, 6)), (8, (8, 6)), (9, (-1, -1))] {
@@ -103,7 +103,7 @@ fn an_epoch_counts_from_its_leader_on_and_not_from_its_first_record() {
 }
 
 #[test]
-fn a_log_without_records_has_its_leaders_epoch() {
+fn empty_log_uses_current_epoch() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -116,7 +116,7 @@ fn a_log_without_records_has_its_leaders_epoch() {
 }
 
 #[test]
-fn epochs_below_the_log_start_end_there() {
+fn deleted_epochs_end_at_log_start() {
     let (mut host, id, partition) = host();
     host.logs().begin_log_start(partition, 4);
     host.turn();
@@ -130,13 +130,13 @@ fn epochs_below_the_log_start_end_there() {
     host.restart();
     let id = host.open(1);
     let partition = host.partition(TopicId([1; 16]), 0);
-    // The metadata of this test know nothing of the epochs.
+    // The epochs were never written to the metadata log.
     host.logs().set_leader_epoch(partition, 5);
     check(&mut host, id);
 }
 
 #[test]
-fn no_end_is_above_what_consumers_see() {
+fn end_offset_is_capped_at_high_watermark() {
     let (mut host, id, _) = host();
     produce(&mut host, id, &["not durable"]);
     let other = host.open(2);
@@ -146,7 +146,7 @@ fn no_end_is_above_what_consumers_see() {
 }
 
 #[test]
-fn partitions_fail_on_their_own() {
+fn per_partition_errors() {
     let (mut host, id, _) = host();
     let believed = |current_leader_epoch| OffsetForLeaderPartition { current_leader_epoch, ..epoch(2) };
     let elsewhere = OffsetForLeaderPartition { partition: 1, ..epoch(2) };

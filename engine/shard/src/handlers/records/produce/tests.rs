@@ -1,4 +1,4 @@
-//! Every version, every way to be refused, and when the answer leaves.
+//! Produce handler tests.
 
 use alloc::string::{String, ToString};
 use alloc::vec;
@@ -19,7 +19,6 @@ use crate::server::testing::{Host, NODE_ID, batch, decode};
 use crate::storage::Durability;
 use crate::types::ConnectionId;
 
-/// What became of a partition, with all that the version says about it.
 #[derive(Debug, PartialEq, Eq)]
 struct Answer {
     error: ErrorCode,
@@ -90,7 +89,7 @@ fn answer(version: i16, reply: &[u8]) -> Answer {
     }
 }
 
-/// Sends a request and commits; the answer.
+/// Sends a request, commits the journal and returns the response.
 fn produce(host: &mut Host, id: ConnectionId, request: &Request<'_>) -> Answer {
     send(host, id, request);
     host.commit();
@@ -118,7 +117,7 @@ fn every_version_appends() {
 }
 
 #[test]
-fn the_answer_names_what_the_request_named() {
+fn response_echoes_topic_name_or_id() {
     let mut host = Host::new();
     let topic_id = host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -134,7 +133,7 @@ fn the_answer_names_what_the_request_named() {
 }
 
 #[test]
-fn partitions_succeed_and_fail_on_their_own() {
+fn per_partition_errors() {
     let mut host = Host::new();
     host.create_topic("a", 2, &[]);
     host.create_topic("b", 1, &[]);
@@ -182,7 +181,7 @@ fn partitions_succeed_and_fail_on_their_own() {
 }
 
 #[test]
-fn refusals() {
+fn rejects_invalid_requests() {
     let mut host = Host::new();
     let topic_id = host.create_topic("t", 1, &[("max.message.bytes", "200")]);
     host.create_topic("compacted", 1, &[("cleanup.policy", "compact")]);
@@ -237,7 +236,7 @@ fn refusals() {
 }
 
 #[test]
-fn bad_records_are_named_from_version_8_on() {
+fn record_errors_since_v8() {
     let mut host = Host::new();
     host.create_topic("compacted", 1, &[("cleanup.policy", "compact")]);
     let id = host.open(1);
@@ -255,7 +254,7 @@ fn bad_records_are_named_from_version_8_on() {
     }
 }
 
-/// An answer to the same records for one partition again and again, and how many turns it took.
+/// Repeats an invalid batch in one request. Returns the record error count per entry and the iterations taken.
 fn produce_repeatedly(host: &mut Host, id: ConnectionId, records: &[u8], times: usize) -> (Vec<usize>, usize) {
     let partitions = vec![PartitionProduceData { index: 0, records: Some(records) }; times];
     let topics = [TopicProduceData { name: "t", partition_data: (&partitions).into(), ..Default::default() }];
@@ -267,7 +266,7 @@ fn produce_repeatedly(host: &mut Host, id: ConnectionId, records: &[u8], times: 
             None => host.turn(),
         }
         turns += 1;
-        assert!(turns < 10_000, "it is never answered");
+        assert!(turns < 10_000, "no response");
     };
     let response: ProduceResponse<'_> = decode(ApiKey::Produce, 12, &reply);
     let answers = response.responses.first().unwrap().partition_responses;
@@ -276,7 +275,7 @@ fn produce_repeatedly(host: &mut Host, id: ConnectionId, records: &[u8], times: 
 }
 
 #[test]
-fn many_refusals_in_one_request_are_short_and_soon_done() {
+fn rejection_cost_is_bounded() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -293,11 +292,11 @@ fn many_refusals_in_one_request_are_short_and_soon_done() {
     let crc = crc32c::crc32c(&garbage[21..]);
     garbage[17..21].copy_from_slice(&crc.to_be_bytes());
     let (_, turns) = produce_repeatedly(&mut host, id, &garbage, 2_000);
-    assert!((2..50).contains(&turns), "{turns} turns");
+    assert!((2..50).contains(&turns), "{turns} iterations");
 }
 
 #[test]
-fn the_answer_waits_for_the_commit_at_the_level_of_the_topic() {
+fn waits_for_topic_durability_level() {
     let mut host = Host::new();
     host.create_topic("fsync", 1, &[]);
     host.create_topic("memory", 1, &[("corelog.durability", "memory")]);
@@ -316,7 +315,7 @@ fn the_answer_waits_for_the_commit_at_the_level_of_the_topic() {
 }
 
 #[test]
-fn acks_0_has_no_answer_and_an_error_closes() {
+fn acks_0_sends_nothing_and_closes_on_error() {
     let mut host = Host::new();
     let topic_id = host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -347,7 +346,7 @@ fn acks_all_times_out_and_acks_1_does_not() {
     host.advance_ms(1);
     let reply = host.reply(id);
     assert_eq!(answer(12, &reply).error, ErrorCode::REQUEST_TIMED_OUT);
-    // A client without patience is no worse off than with Kafka, which would not have waited.
+    // Short timeouts are raised to a minimum, because Kafka would succeed here without waiting for fsync.
     send(&mut host, id, &Request { timeout_ms: 0, records: Some(&records), ..Default::default() });
     host.advance_ms(limits::PRODUCE_WAIT_MS_MIN - 1);
     host.commit();
@@ -362,7 +361,7 @@ fn acks_all_times_out_and_acks_1_does_not() {
 }
 
 #[test]
-fn log_append_time_is_told() {
+fn returns_log_append_time() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[("message.timestamp.type", "LogAppendTime")]);
     let id = host.open(1);
@@ -372,7 +371,7 @@ fn log_append_time_is_told() {
 }
 
 #[test]
-fn compressed_records_are_bounded_by_the_topic() {
+fn enforces_decompressed_size_limit() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[("max.decompressed.message.bytes", "100")]);
     let id = host.open(1);
@@ -391,7 +390,7 @@ fn compressed_records_are_bounded_by_the_topic() {
 }
 
 #[test]
-fn a_partition_led_elsewhere_is_named_with_its_leader() {
+fn not_leader_returns_current_leader() {
     let mut host = Host::new();
     let topic_id = host.create_topic("t", 1, &[]);
     host.lose_partition(topic_id, 0);
@@ -426,7 +425,7 @@ fn batch_of(compression: Compression, base_sequence: i32, records: usize) -> Vec
 }
 
 #[test]
-fn what_has_room_does_not_overtake_what_had_none() {
+fn disk_full_preserves_sequence_order() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
@@ -437,17 +436,17 @@ fn what_has_room_does_not_overtake_what_had_none() {
     };
     let refused = (ErrorCode::KAFKA_STORAGE_ERROR, -1);
     host.logs().set_disk_room(1_000);
-    assert_eq!(send(&mut host, &batch_of(Compression::None, 52, 50)), refused, "a later one may be heard of first");
+    assert_eq!(send(&mut host, &batch_of(Compression::None, 52, 50)), refused, "a later batch may arrive first");
     assert_eq!([send(&mut host, &first), send(&mut host, &second)], [refused; 2], "the second would fit");
     host.logs().set_disk_room(1 << 30);
-    assert_eq!(send(&mut host, &second), (ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, -1), "the first has still to come");
+    assert_eq!(send(&mut host, &second), (ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, -1), "the first batch is missing");
     assert_eq!(send(&mut host, &first), (ErrorCode::NONE, 0));
     assert_eq!(send(&mut host, &second), (ErrorCode::NONE, 50));
     host.logs().set_disk_room(0);
-    assert_eq!(send(&mut host, &second), (ErrorCode::NONE, 50), "what is stored needs no room");
+    assert_eq!(send(&mut host, &second), (ErrorCode::NONE, 50), "duplicates need no disk space");
 }
 
-/// What the log has of a partition, batch by batch.
+/// Fetches the batches of partition 0.
 fn stored(host: &mut Host, topic: &str) -> Vec<Vec<u8>> {
     let id = host.open(1_000);
     let partition =
@@ -478,7 +477,7 @@ fn stored(host: &mut Host, topic: &str) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn records_are_kept_in_the_codec_of_the_topic() {
+fn recompresses_to_topic_codec() {
     for (name, kept) in [
         ("producer", None),
         ("uncompressed", Some(Compression::None)),
@@ -494,7 +493,7 @@ fn records_are_kept_in_the_codec_of_the_topic() {
             (0..).step_by(50).zip(Compression::ALL).map(|(at, from)| batch_of(from, at, 50)).collect();
         for (count, source) in sources.iter().enumerate() {
             for _ in 0..2 {
-                // Sent again it is known again.
+                // The retry is deduplicated.
                 let answer = produce(&mut host, id, &Request { records: Some(source), ..Default::default() });
                 assert_eq!((answer.error, answer.base_offset), (ErrorCode::NONE, 50 * count as i64), "{name}");
             }
@@ -519,7 +518,7 @@ fn records_are_kept_in_the_codec_of_the_topic() {
 }
 
 #[test]
-fn the_brokers_time_goes_with_the_topics_codec() {
+fn recompression_keeps_log_append_time() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[("compression.type", "zstd"), ("message.timestamp.type", "LogAppendTime")]);
     let id = host.open(1);
@@ -534,7 +533,7 @@ fn the_brokers_time_goes_with_the_topics_codec() {
 }
 
 #[test]
-fn another_codec_is_made_turn_by_turn_while_others_are_served() {
+fn recompression_yields_to_other_requests() {
     let mut host = Host::with(|config| config.set("corelog.journal.file.bytes", "4194304").unwrap());
     host.create_topic("slow", 1, &[("compression.type", "gzip")]);
     host.create_topic("fast", 1, &[]);
@@ -546,7 +545,7 @@ fn another_codec_is_made_turn_by_turn_while_others_are_served() {
     let small = batch(&["a"]);
     send(&mut host, ids[1], &Request { topic: "fast", records: Some(&small), ..Default::default() });
     for _ in 2..turns {
-        assert!(host.has_more(), "it goes on by itself");
+        assert!(host.has_more(), "work should be pending");
         host.ask(ids[2], 4, &ApiVersionsRequest::default());
         assert_eq!((host.try_reply(ids[0]), host.try_reply(ids[1])), (None, None));
     }
@@ -556,7 +555,7 @@ fn another_codec_is_made_turn_by_turn_while_others_are_served() {
         assert_eq!(answer(12, &reply).error, ErrorCode::NONE, "{topic}");
     }
     assert!(stored(&mut host, "slow")[0].len() < large.len() / 4);
-    // Whoever leaves in the middle leaves nothing behind.
+    // Disconnecting during recompression releases the request.
     send(&mut host, ids[0], &Request { topic: "slow", records: Some(&large), ..Default::default() });
     host.disconnect(ids[0]);
     host.commit();
@@ -564,14 +563,14 @@ fn another_codec_is_made_turn_by_turn_while_others_are_served() {
 }
 
 #[test]
-fn what_unfolds_far_is_checked_turn_by_turn_while_others_are_served() {
+fn validation_yields_to_other_requests() {
     let mut host = Host::with(|config| config.set("corelog.journal.file.bytes", "4194304").unwrap());
     host.create_topic("t", 1, &[]);
     let (id, other) = (host.open(1), host.open(2));
     let mut builder = BatchBuilder::new();
     builder.append(&NewRecord { timestamp: 0, key: None, value: Some(&vec![0; 4 << 20]), headers: &[] });
     let good = builder.compression(Compression::Zstd, None).build();
-    // Nothing but the number of records tells that it is wrong.
+    // Only the record count is wrong, so validation must decompress the whole batch.
     let mut bad = good.clone();
     bad[23..27].copy_from_slice(&1_i32.to_be_bytes());
     bad[57..61].copy_from_slice(&2_i32.to_be_bytes());
@@ -584,7 +583,7 @@ fn what_unfolds_far_is_checked_turn_by_turn_while_others_are_served() {
             ProduceRequest { acks: -1, timeout_ms: 30_000, topic_data: (&topics).into(), ..Default::default() };
         host.send(id, 12, &request);
         for _ in 0..3 {
-            assert!(host.has_more(), "it goes on by itself");
+            assert!(host.has_more(), "work should be pending");
             host.ask(other, 4, &ApiVersionsRequest::default());
             assert_eq!(host.try_reply(id), None);
         }
@@ -597,7 +596,7 @@ fn what_unfolds_far_is_checked_turn_by_turn_while_others_are_served() {
 }
 
 #[test]
-fn what_is_too_large_in_the_topics_codec_is_refused() {
+fn rejects_batch_too_large_after_recompression() {
     let mut host = Host::with(|config| config.set("corelog.memory.bytes", "67108864").unwrap());
     host.create_topic("plain", 1, &[("compression.type", "uncompressed"), ("max.message.bytes", "5000")]);
     host.create_topic("gzip", 1, &[("compression.type", "gzip")]);
@@ -615,7 +614,7 @@ fn what_is_too_large_in_the_topics_codec_is_refused() {
 }
 
 #[test]
-fn a_topic_may_allow_more_than_the_broker_takes() {
+fn broker_limit_caps_max_message_bytes() {
     let mut host = Host::with(|config| {
         config.set("corelog.memory.bytes", "67108864").unwrap();
         config.set("corelog.journal.file.bytes", "16777216").unwrap();
@@ -639,12 +638,12 @@ fn a_topic_may_allow_more_than_the_broker_takes() {
         let answer = produce(&mut host, id, &Request { topic, records: Some(&above), ..Default::default() });
         assert_eq!((answer.error, answer.base_offset), (ErrorCode::MESSAGE_TOO_LARGE, -1), "{topic}");
         let why = answer.message.unwrap();
-        assert!(why.contains("takes up to 2097152") && why.contains("start the broker with more memory"), "{why}");
+        assert!(why.contains("broker limit is 2097152") && why.contains("raise --memory"), "{why}");
     }
 }
 
 #[test]
-fn replicas_in_sync_are_asked_for_as_far_as_there_are_replicas() {
+fn min_isr_is_capped_at_replication_factor() {
     let mut host = Host::new();
     host.create_topic("one", 1, &[("min.insync.replicas", "2")]);
     let topic_id = TopicId([5; 16]);
@@ -672,7 +671,7 @@ fn replicas_in_sync_are_asked_for_as_far_as_there_are_replicas() {
 }
 
 #[test]
-fn the_flush_settings_are_a_floor_under_the_level() {
+fn flush_settings_raise_durability() {
     let mut host = Host::new();
     let memory = ("corelog.durability", "memory");
     host.create_topic("third", 1, &[memory, ("flush.messages", "3")]);
@@ -697,20 +696,20 @@ fn the_flush_settings_are_a_floor_under_the_level() {
         let last = (1..).take_while(written).last().unwrap();
         host.logs().reached(AckPoint::of(last, Durability::Fsync))
     };
-    // What nobody waits for is written a moment later.
+    // Writes without waiters are deferred briefly.
     host.advance_ms(1);
     host.commit();
     assert!(!is_flushed(&mut host));
     host.advance_ms(48);
     host.commit();
-    assert!(!is_flushed(&mut host), "an idle journal is closed later still");
+    assert!(!is_flushed(&mut host), "flush.ms has not elapsed");
     host.advance_ms(1);
     host.commit();
     assert!(is_flushed(&mut host));
 }
 
 #[test]
-fn what_is_acknowledged_is_shown_also_behind_a_batch_that_waits_longer() {
+fn ack_waits_for_preceding_flush() {
     let mut host = Host::new();
     host.create_topic("t", 1, &[("corelog.durability", "memory"), ("flush.messages", "2")]);
     let id = host.open(1);
@@ -720,7 +719,7 @@ fn what_is_acknowledged_is_shown_also_behind_a_batch_that_waits_longer() {
     assert_eq!(answer(12, &host.reply(id)).error, ErrorCode::NONE);
     for _ in 0..2 {
         send(&mut host, id, &request);
-        assert!(host.try_reply(id).is_none(), "the second record is flushed, and the third stands behind it");
+        assert!(host.try_reply(id).is_none(), "records 2 and 3 wait for the flush of record 2");
     }
     host.commit();
     for _ in 0..2 {
