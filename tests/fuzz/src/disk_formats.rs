@@ -44,11 +44,10 @@ pub fn data_directory(input: &[u8]) {
     }
 }
 
-/// Scans a corrupted journal, which must yield only intact entries. The first byte selects the fixture.
-pub fn journal(input: &[u8]) {
-    static FOLDERS: LazyLock<Vec<Files>> = LazyLock::new(|| ["v2-journal"].map(Files::of_format).into());
-    let Some((how, edits)) = input.split_first() else { return };
-    let mut files = FOLDERS[usize::from(how % 2)].clone();
+/// Scans a corrupted journal, which must yield only intact entries.
+pub fn journal(edits: &[u8]) {
+    static FIXTURE: LazyLock<Files> = LazyLock::new(|| Files::of_format("v2-journal"));
+    let mut files = FIXTURE.clone();
     files.edit(edits);
     seal(&mut files.files);
     let (mut disk, mut ids) = (on_disk(&files), Ids::new());

@@ -7,7 +7,7 @@ use super::SLOTS_MAX;
 pub use crate::types::Durability;
 use corelog_wire::record_batch::crc_of;
 
-/// Current format version. Version 1 is the subset in which every entry's `gap` is zero.
+/// Current format version.
 pub const VERSION: u16 = 2;
 /// The length of a file header in bytes. It is alone in block 0.
 pub const FILE_HEADER_LEN: usize = 96;
