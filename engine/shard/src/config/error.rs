@@ -94,6 +94,9 @@ impl ConfigError {
             reason[..1].make_ascii_uppercase();
         }
         match (kind, configs.get(key)) {
+            (ConfigErrorKind::UnknownKey("client metrics", hint), _) => {
+                format!("Unknown client metrics configuration: {key:.256}{hint}")
+            }
             (ConfigErrorKind::UnknownKey(resource, hint), _) => {
                 format!("Unknown {resource} config name: {key:.256}{hint}")
             }

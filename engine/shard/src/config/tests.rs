@@ -180,7 +180,7 @@ fn invalid_topic_configs_are_rejected() {
         refused("corelog.durability", "none"),
         "corelog.durability: string must be one of: fsync, write, memory; got \"none\""
     );
-    assert!(refused("remote.storage.enable", "true").contains("no remote storage"));
+    assert!(refused("remote.storage.enable", "true").contains("Tiered Storage functionality is disabled"));
     assert!(refused("max.message.bytes", "2147483648").contains("must be no more than 2147483647"));
 }
 

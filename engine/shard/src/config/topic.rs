@@ -307,7 +307,9 @@ impl TopicConfig {
         if let Some(key) = ["min.compaction.lag.ms", "max.compaction.lag.ms"].into_iter().find(|key| chosen(key))
             && min_ms > max_ms
         {
-            let message = format!("min.compaction.lag.ms ({min_ms}) is above max.compaction.lag.ms ({max_ms})");
+            let message = format!(
+                "conflict topic config setting min.compaction.lag.ms ({min_ms}) > max.compaction.lag.ms ({max_ms})"
+            );
             return Err(ConfigError::new(key, message));
         }
         Ok(())

@@ -98,11 +98,12 @@ impl MatchField {
 fn read_match(text: &str) -> Result<(MatchField, Pattern), ConfigErrorKind> {
     let mut parts = text.split('=');
     let (Some(name), Some(pattern), None) = (parts.next(), parts.next(), parts.next()) else {
-        return Err(ConfigErrorKind::Malformed(text.into(), "SELECTOR=PATTERN"));
+        return Err(format!("Illegal client matching pattern: \"{text}\" is not SELECTOR=PATTERN").into());
     };
     let field = MatchField::read(name.trim())
-        .ok_or_else(|| format!("illegal client matching pattern: unknown selector \"{}\"", name.trim()))?;
-    let pattern = Pattern::new(pattern.trim()).map_err(|error| format!("\"{}\": {error}", pattern.trim()))?;
+        .ok_or_else(|| format!("Illegal client matching pattern: unknown selector \"{}\"", name.trim()))?;
+    let pattern = Pattern::new(pattern.trim())
+        .map_err(|error| format!("Illegal client matching pattern: \"{}\": {error}", pattern.trim()))?;
     Ok((field, pattern))
 }
 

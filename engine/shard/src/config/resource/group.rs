@@ -85,7 +85,9 @@ pub(super) fn check(name: &str, value: &Value) -> Result<(), ConfigErrorKind> {
             text if text.strip_prefix("by_duration:").is_some_and(is_duration) => Ok(()),
             _ => Err("must be latest, earliest or by_duration:PnDTnHnMn.nS".into()),
         },
-        "errors.deadletterqueue.topic.name" if value.text().starts_with("__") => Err("must not begin with __".into()),
+        "errors.deadletterqueue.topic.name" if value.text().starts_with("__") => {
+            Err("DLQ topic name must not start with '__'".into())
+        }
         _ => Ok(()),
     }
 }

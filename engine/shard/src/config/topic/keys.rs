@@ -337,7 +337,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         doc: "Whether tiered storage is enabled. Only false is supported.",
         effect: Effect::Field(|_, value| match value.boolean() {
             false => Ok(()),
-            true => Err("this broker has no remote storage; leave it at false".into()),
+            true => Err("Tiered Storage functionality is disabled in the broker".into()),
         }),
     },
     ConfigKey {

@@ -207,7 +207,7 @@ fn alter_other(
         && !ClientMetricsConfig::read(&altered.configs).is_ok_and(|config| config.has_sound_interval())
     {
         return Err(invalid_request(
-            "Invalid value for configuration interval.ms: must be between 100 and 3600000".to_string(),
+            "Invalid value for configuration interval.ms: interval must be between 100 and 3600000".to_string(),
         ));
     }
     propose(cx, &altered.records, validate_only)
