@@ -315,8 +315,7 @@ fn admit<'r>(
     if terms.acks == -1 && needed > 1 {
         let message = format!(
             "There are fewer in-sync replicas than required: an ISR of 1 is insufficient to \
-             satisfy the \
-         min.isr requirement of {needed} (min.insync.replicas)"
+             satisfy the min.isr requirement of {needed} (min.insync.replicas)"
         );
         return Err(Box::new(result.refused_because(ErrorCode::NOT_ENOUGH_REPLICAS, message)));
     }
