@@ -353,7 +353,7 @@ impl Decide for Shard {
     }
 
     fn next_deadline_us(&self) -> Option<u64> {
-        Shard::next_deadline_us(self)
+        Shard::next_deadline(self).map(|at| at.0)
     }
 
     fn measures_time(&self) -> bool {
@@ -361,7 +361,7 @@ impl Decide for Shard {
     }
 
     fn time_passed(&mut self, now: Now, took_us: u64) {
-        Shard::time_passed(self, now, took_us);
+        Shard::time_passed(self, now, corelog_shard::types::Micros(took_us));
     }
 
     fn figures(&self) -> Figures {

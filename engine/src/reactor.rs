@@ -283,7 +283,7 @@ impl<D: Decide> Host<D> {
         match &mut self.company {
             Company::Alone { acceptor, stop, .. } => {
                 self.ring.poll_readable(stop.descriptor().as_raw_fd(), Token::Stop);
-                acceptor.start(&mut self.ring, self.now.monotonic_us);
+                acceptor.start(&mut self.ring, self.now.monotonic.0);
             }
             Company::Node { reception, .. } => self.ring.watch(reception.bell().descriptor(), Token::Bell),
         }
@@ -302,7 +302,7 @@ impl<D: Decide> Host<D> {
                     return Ok(Exit::Fatal { message });
                 }
                 State::LastAnswers { until_us } => {
-                    if self.connections.len() == 0 || self.now.monotonic_us >= *until_us {
+                    if self.connections.len() == 0 || self.now.monotonic.0 >= *until_us {
                         return Ok(self.finish());
                     }
                 }
@@ -312,7 +312,7 @@ impl<D: Decide> Host<D> {
                 }
                 State::Running | State::Stopping => {}
             }
-            let took_us = clock::monotonic_us().saturating_sub(self.now.monotonic_us);
+            let took_us = clock::monotonic_us().saturating_sub(self.now.monotonic.0);
             self.counts.slow_turns += u64::from(took_us > SLOW_TURN_US);
             self.end_turn()?;
         }
@@ -329,7 +329,7 @@ impl<D: Decide> Host<D> {
             self.completed(&completion);
         }
         self.completions = completions;
-        let now_us = self.now.monotonic_us;
+        let now_us = self.now.monotonic.0;
         self.look_around();
         self.connections.sweep(&mut self.ring, now_us);
         if now_us >= self.free_space_at_us {
@@ -354,7 +354,7 @@ impl<D: Decide> Host<D> {
     }
 
     fn completed(&mut self, completion: &Completion) {
-        let now_us = self.now.monotonic_us;
+        let now_us = self.now.monotonic.0;
         match completion.token {
             Token::File(place) => self.files.completed(&mut self.ring, place, completion.outcome()),
             Token::Receive(place) => self.connections.received(&mut self.ring, place, completion, now_us),
@@ -385,7 +385,7 @@ impl<D: Decide> Host<D> {
         let Company::Alone { acceptor, gate, .. } = &mut self.company else {
             unreachable!("only a single-shard reactor accepts")
         };
-        let now_us = self.now.monotonic_us;
+        let now_us = self.now.monotonic.0;
         match acceptor.accepted(completion, now_us) {
             Accepted::Connection(stream, peer) if matches!(self.state, State::Running) => {
                 self.connections.open(&mut self.ring, Arrival::at(gate, (stream, peer), now_us), now_us);
@@ -415,7 +415,7 @@ impl<D: Decide> Host<D> {
 
     /// Rearms the acceptor, or collects connections, messages and commands from other threads.
     fn look_around(&mut self) {
-        let now_us = self.now.monotonic_us;
+        let now_us = self.now.monotonic.0;
         let (reception, post) = match &mut self.company {
             Company::Alone { acceptor, .. } => return acceptor.start(&mut self.ring, now_us),
             Company::Node { reception, post } => (reception, post),
@@ -500,7 +500,7 @@ impl<D: Decide> Host<D> {
 
     /// Delivers file completions and connection events.
     fn tell_what_happened(&mut self) {
-        let now_us = self.now.monotonic_us;
+        let now_us = self.now.monotonic.0;
         // Chains that finish synchronously during this loop wait for the next iteration, which bounds its length.
         for _ in 0..self.files.finished() {
             let Some(finished) = self.files.take_finished() else { break };
@@ -523,7 +523,7 @@ impl<D: Decide> Host<D> {
     }
 
     fn tell_free_space(&mut self) {
-        self.free_space_at_us = self.now.monotonic_us + FREE_SPACE_US;
+        self.free_space_at_us = self.now.monotonic.0 + FREE_SPACE_US;
         match self.files.free_bytes() {
             Ok((bytes, total_bytes)) => self.tell(Event::FreeSpace { bytes, total_bytes }),
             Err(errno) => tracing::warn!("cannot read the free space of the data directory: {}", errno.desc()),
@@ -554,7 +554,7 @@ impl<D: Decide> Host<D> {
 
     /// Executes the pending actions.
     fn act(&mut self) {
-        let now_us = self.now.monotonic_us;
+        let now_us = self.now.monotonic.0;
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
             match action {

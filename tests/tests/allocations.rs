@@ -10,7 +10,7 @@ use std::cell::Cell;
 use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::{BrokerConfig, MemoryBudget};
-use corelog_shard::types::{ConnectionId, Now};
+use corelog_shard::types::{ConnectionId, Instant, Now};
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::{Node, decode};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
@@ -61,7 +61,7 @@ impl Bench {
         }
         config.validate().unwrap();
         config.memory = MemoryBudget::from_total(64 << 20);
-        let now = Now { monotonic_us: 1_000_000, wall_ms: 1_700_000_000_000 };
+        let now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 };
         let (mut node, _) =
             Node::start(FaultDisk::new(4096, 1), &config, now, false).map_err(|(_, error)| error).unwrap();
         let broker = BrokerId(config.node_id);

@@ -36,7 +36,7 @@ use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::io::{Action, LogLevel};
 use crate::limits;
-use crate::types::RequestId;
+use crate::types::{Instant, RequestId};
 
 /// The internal topic that stores group metadata and committed offsets.
 pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -72,7 +72,7 @@ pub(crate) struct Coordinator {
     loads: Loads,
     sweeps: Sweeps,
     /// Group timers as (deadline, partition, group id). At most one per group; it may fire early.
-    deadlines: BTreeSet<(u64, i32, Arc<str>)>,
+    deadlines: BTreeSet<(Instant, i32, Arc<str>)>,
     replies: VecDeque<Reply>,
     /// Number of groups in all partitions.
     groups: usize,
@@ -80,7 +80,7 @@ pub(crate) struct Coordinator {
     memory: usize,
     members_memory: usize,
     /// Rate limit for the memory warning.
-    quiet_until_us: u64,
+    next_warning: Instant,
     random: u64,
     is_stopping: bool,
 }
@@ -100,7 +100,7 @@ impl Coordinator {
             groups: 0,
             memory: 0,
             members_memory: 0,
-            quiet_until_us: 0,
+            next_warning: Instant::ZERO,
             random: seed ^ 0x6772_6f75_7073,
             is_stopping: false,
         }
@@ -192,9 +192,9 @@ impl Coordinator {
     }
 
     /// Returns the monotonic deadline for [`Self::poll`], or 0 if work is pending.
-    pub(crate) fn next_deadline_us(&self) -> Option<u64> {
-        let timer = self.deadlines.first().map(|(at_us, ..)| *at_us);
-        [self.loads.next_deadline_us(), self.sweeps.next_deadline_us(), timer].into_iter().flatten().min()
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let timer = self.deadlines.first().map(|(at, ..)| *at);
+        [self.loads.next_deadline(), self.sweeps.next_deadline(), timer].into_iter().flatten().min()
     }
 
     pub(crate) fn next_reply(&mut self) -> Option<Reply> {
@@ -342,12 +342,12 @@ impl Coordinator {
     /// Fires due group timers.
     fn expire(&mut self, cx: &mut Context<'_>) {
         for _ in 0..limits::GROUP_TIMERS_PER_TURN {
-            if self.deadlines.first().is_none_or(|(at_us, ..)| *at_us > cx.now.monotonic_us) {
+            if self.deadlines.first().is_none_or(|(at, ..)| *at > cx.now.monotonic) {
                 break;
             }
             let (_, index, name) = self.deadlines.pop_first().expect("checked above");
             let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(&name)) else { continue };
-            entry.timer_us = None;
+            entry.timer = None;
             let mut effects = Vec::new();
             entry.group.expire(cx.now, &mut effects);
             self.act(cx, index, &name, effects);
@@ -357,16 +357,16 @@ impl Coordinator {
     /// Schedules a group's timer. A postponed deadline is not rescheduled; the timer just fires early once.
     fn set_timer(&mut self, index: i32, name: &Arc<str>) {
         let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(name)) else { return };
-        let Some(at_us) = entry.group.next_deadline_us() else { return };
-        match entry.timer_us {
-            Some(timer_us) if timer_us <= at_us => return,
-            Some(timer_us) => {
-                self.deadlines.remove(&(timer_us, index, Arc::clone(name)));
+        let Some(at) = entry.group.next_deadline() else { return };
+        match entry.timer {
+            Some(timer) if timer <= at => return,
+            Some(timer) => {
+                self.deadlines.remove(&(timer, index, Arc::clone(name)));
             }
             None => {}
         }
-        entry.timer_us = Some(at_us);
-        self.deadlines.insert((at_us, index, Arc::clone(name)));
+        entry.timer = Some(at);
+        self.deadlines.insert((at, index, Arc::clone(name)));
     }
 
     fn forget(&mut self, index: i32, name: &Arc<str>) {
@@ -374,8 +374,8 @@ impl Coordinator {
         self.groups -= 1;
         self.memory -= entry.memory();
         self.members_memory -= entry.members_memory;
-        if let Some(timer_us) = entry.timer_us {
-            self.deadlines.remove(&(timer_us, index, Arc::clone(name)));
+        if let Some(timer) = entry.timer {
+            self.deadlines.remove(&(timer, index, Arc::clone(name)));
         }
     }
 
@@ -421,10 +421,10 @@ impl Coordinator {
 
     /// Logs a rate-limited warning, since the error that clients see does not reveal the cause.
     fn warn_of_memory(&mut self, cx: &mut Context<'_>) {
-        if cx.now.monotonic_us < self.quiet_until_us {
+        if cx.now.monotonic < self.next_warning {
             return;
         }
-        self.quiet_until_us = cx.now.monotonic_us + limits::GROUPS_FULL_WARNING_INTERVAL_US;
+        self.next_warning = cx.now.monotonic + limits::GROUPS_FULL_WARNING_INTERVAL;
         let (groups, offsets, members) = (self.groups, self.memory >> 10, self.members_memory >> 10);
         let message = format!(
             "group coordinator memory is full, rejecting consumers: {groups} groups use {offsets} KiB and \

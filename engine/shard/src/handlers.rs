@@ -99,7 +99,7 @@ use corelog_wire::error_code::ErrorCode;
 use crate::context::Context;
 use crate::coordinator::requests::Listed;
 use crate::limits;
-use crate::types::ShardId;
+use crate::types::{Instant, Micros, ShardId};
 use delayed::{
     DelayedOperation, Gather, Gathered, ReadBudget, ReadStatus, Registrations, Routed, Status, Trigger, TryComplete,
     delayed_operations,
@@ -129,7 +129,7 @@ pub(crate) enum HandlerResult {
     /// Put the operation in the purgatory. Built by [`delayed::Wait`].
     Delay(Delayed, Registrations),
     /// Wait for earlier metadata writes, at most until the monotonic deadline.
-    QueuedForMetadata(write_permit::QueuedWrite, Option<u64>),
+    QueuedForMetadata(write_permit::QueuedWrite, Option<Instant>),
     /// Invoke the handler again.
     Retry(Request, Attempt),
     /// Resume when the log has capacity, ahead of later Produce requests.
@@ -278,9 +278,9 @@ delayed_operations! {
 }
 
 /// Converts a client's timeout into a monotonic deadline, clamping it to `0..=WAIT_MS_MAX`.
-pub(crate) fn deadline_us(now_us: u64, wait_ms: i64) -> u64 {
+pub(crate) fn deadline(now: Instant, wait_ms: i64) -> Instant {
     let wait_ms = u64::try_from(wait_ms).unwrap_or(0).min(limits::WAIT_MS_MAX);
-    now_us.saturating_add(wait_ms * 1_000)
+    now.saturating_add(Micros::from_millis(wait_ms))
 }
 
 /// The key, minimum version and maximum version that tests expect ApiVersions to advertise by default.

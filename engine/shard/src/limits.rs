@@ -2,6 +2,8 @@
 //!
 //! Configurable limits are in `config`.
 
+use crate::types::Micros;
+
 /// In-flight requests per connection before reading pauses. Large, because librdkafka pipelines deeply and one group
 /// commit completes hundreds of small requests.
 pub const PIPELINED_REQUESTS_MAX: usize = 256;
@@ -39,7 +41,7 @@ pub const CREATION_WAIT_MS_MIN: u64 = 1_000;
 pub const WAIT_MS_MAX: u64 = 86_400_000;
 
 /// Minimum interval between warnings about bad-request disconnects. Others are logged at INFO.
-pub const CLOSE_WARNING_INTERVAL_US: u64 = 60_000_000;
+pub const CLOSE_WARNING_INTERVAL: Micros = Micros::from_secs(60);
 
 /// Recompression budget per event loop iteration. Produce requests beyond it resume in the next iteration.
 pub const REENCODED_BYTES_PER_TURN: usize = 64 << 10;
@@ -96,7 +98,7 @@ pub const LENT_FRAMES_SHARE: u64 = 8;
 pub const LENT_FRAMES_BYTES_MIN: usize = 32 << 10;
 
 /// Timeout of a read on another shard, so that a stalled shard does not block the rest of a fetch.
-pub const SHARE_WAIT_US: u64 = 5_000_000;
+pub const SUBREQUEST_TIMEOUT: Micros = Micros::from_secs(5);
 
 /// Read size granted to a fetch while slow clients hold the read budget.
 pub const SMALL_READ_BYTES: usize = 64 << 10;
@@ -148,7 +150,7 @@ pub const OFFSETS_MEMORY_SHARE: u64 = 8;
 pub const MEMBERS_MEMORY_SHARE: u64 = 16;
 
 /// Minimum interval between warnings that group memory is exhausted.
-pub const GROUPS_FULL_WARNING_INTERVAL_US: u64 = 60_000_000;
+pub const GROUPS_FULL_WARNING_INTERVAL: Micros = Micros::from_secs(60);
 
 /// Coordinator records that may wait for log capacity. Further writes get a retriable error.
 pub const UNWRITTEN_GROUP_BYTES_MAX: usize = 8 << 20;

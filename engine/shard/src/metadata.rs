@@ -7,8 +7,8 @@ use crate::ids::Ids;
 use crate::io::{Action, FileId, IoError, LogLevel, OpId, OpOwner, Step, may_pass};
 use crate::storage::ab_file::{Copy, Kind};
 use crate::storage::journal::{Durability, EntryKind, Journal, JournalError, NewEntry};
-use crate::types::Now;
 use crate::types::ShardId;
+use crate::types::{Instant, Micros, Now};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -132,7 +132,7 @@ enum SnapshotStage {
     },
     /// Waiting to retry the same slot, since the other holds the only valid snapshot. The next poll sets the deadline.
     Waiting {
-        until_us: Option<u64>,
+        until: Option<Instant>,
     },
 }
 
@@ -270,9 +270,9 @@ impl Metadata {
         self.log_mut().is_none_or(|log| log.close(now, actions))
     }
 
-    /// Returns the next timer deadline in monotonic microseconds.
-    pub fn next_deadline_us(&self) -> Option<u64> {
-        self.log().and_then(MetadataLog::next_deadline_us)
+    /// Returns the next timer deadline.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.log().and_then(MetadataLog::next_deadline)
     }
 }
 
@@ -303,7 +303,7 @@ struct Proposed {
 }
 
 /// Delay before retrying a failed snapshot.
-const SNAPSHOT_AGAIN_AFTER_US: u64 = 1_000_000;
+const SNAPSHOT_RETRY: Micros = Micros::from_secs(1);
 
 /// Upper bound on an entry's framing, in bytes.
 const ENTRY_OVERHEAD: usize = 64;
@@ -378,7 +378,7 @@ impl MetadataLog {
                 self.persist(ready.number, ready.hard_state, &ready.entries);
             }
             self.proposed = Proposed::default();
-            self.journal.cut(now.monotonic_us, self.image.offset().0, &mut self.ids, actions);
+            self.journal.cut(now.monotonic, self.image.offset().0, &mut self.ids, actions);
             let durable = self.journal.durable_sequence();
             while let Some((number, _)) = self.persisting.pop_front_if(|(_, sequence)| *sequence <= durable) {
                 self.quorum.persisted(number);
@@ -394,8 +394,8 @@ impl MetadataLog {
         }
         self.snapshot_turn(now, actions);
         // Submit a snapshot's hard state now: nothing else would trigger another poll.
-        self.journal.cut(now.monotonic_us, self.image.offset().0, &mut self.ids, actions);
-        self.journal.close_if_idle(now.monotonic_us, self.image.offset().0, &mut self.ids, actions);
+        self.journal.cut(now.monotonic, self.image.offset().0, &mut self.ids, actions);
+        self.journal.close_if_idle(now.monotonic, self.image.offset().0, &mut self.ids, actions);
     }
 
     fn persist(&mut self, number: ReadyNumber, hard_state: Option<HardState>, entries: &[LogEntry]) {
@@ -429,8 +429,8 @@ impl MetadataLog {
         if let Some(snapshot) = &mut self.snapshot {
             let is_next = match &mut snapshot.stage {
                 SnapshotStage::HardState { sequence } => *sequence <= self.journal.durable_sequence(),
-                SnapshotStage::Waiting { until_us } => {
-                    now.monotonic_us >= *until_us.get_or_insert(now.monotonic_us + SNAPSHOT_AGAIN_AFTER_US)
+                SnapshotStage::Waiting { until } => {
+                    now.monotonic >= *until.get_or_insert(now.monotonic + SNAPSHOT_RETRY)
                 }
                 SnapshotStage::Writing { .. } => false,
             };
@@ -492,7 +492,7 @@ impl MetadataLog {
                         actions.push(Action::Io { op, steps: vec![Step::Close { file }].into() });
                         self.closing = Some(op);
                     }
-                    let stage = SnapshotStage::Waiting { until_us: None };
+                    let stage = SnapshotStage::Waiting { until: None };
                     self.snapshot = Some(SnapshotInFlight { stage, ..snapshot });
                     Ok(true)
                 }
@@ -508,14 +508,14 @@ impl MetadataLog {
     }
 
     fn close(&mut self, now: Now, actions: &mut Vec<Action>) -> bool {
-        self.is_quiet() && self.journal.close(now.monotonic_us, self.image.offset().0, &mut self.ids, actions)
+        self.is_quiet() && self.journal.close(now.monotonic, self.image.offset().0, &mut self.ids, actions)
     }
 
-    fn next_deadline_us(&self) -> Option<u64> {
+    fn next_deadline(&self) -> Option<Instant> {
         let again = self.snapshot.as_ref().and_then(|snapshot| match snapshot.stage {
-            SnapshotStage::Waiting { until_us } => Some(until_us.unwrap_or(0)),
+            SnapshotStage::Waiting { until } => Some(until.unwrap_or(Instant::ZERO)),
             _ => None,
         });
-        [self.journal.next_deadline_us(), again].into_iter().flatten().min()
+        [self.journal.next_deadline(), again].into_iter().flatten().min()
     }
 }

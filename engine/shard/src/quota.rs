@@ -1,7 +1,7 @@
 //! Client quotas (KIP-13, KIP-124, KIP-599): usage tracking and throttle times.
 //!
 //! Each shard measures its own connections. To enforce limits node-wide, shards broadcast new usage every
-//! [`EXCHANGE_US`] and count reported usage as their own. A client can overshoot for one such interval; the excess is
+//! [`EXCHANGE_INTERVAL`] and count reported usage as their own. A client can overshoot for one such interval; the excess is
 //! then counted, so the average rate holds.
 //!
 //! Invariants:
@@ -21,12 +21,13 @@ use corelog_replication::metadata::{MetadataImage, QuotaEntity, QuotaLimit};
 
 use crate::config::BrokerConfig;
 use crate::limits;
+use crate::types::{Instant, Micros};
 use rate::{Rate, TokenBucket, Windows};
 pub(crate) use rules::Kind;
 use rules::{Level, Rules};
 
 /// Delay before new usage is reported to the other shards.
-pub(crate) const EXCHANGE_US: u64 = 100_000;
+pub(crate) const EXCHANGE_INTERVAL: Micros = Micros::from_millis(100);
 
 /// Idle time after which a client may be evicted. Same as in Kafka.
 const IDLE_MS: u64 = 3_600_000;
@@ -76,7 +77,7 @@ pub(crate) struct Quotas {
     user: Meters,
     is_alone: bool,
     /// Time of the next usage report; `None` if there is no new usage.
-    exchange_at_us: Option<u64>,
+    exchange_at: Option<Instant>,
     untold_user: Usage,
     untold: BTreeSet<u32>,
     /// Clients of the requests dispatched since request time was last charged.
@@ -116,7 +117,7 @@ impl Quotas {
             by_last_used: BTreeSet::new(),
             user: Meters::default(),
             is_alone: shards == 1,
-            exchange_at_us: None,
+            exchange_at: None,
             untold_user: [0.0; RATES],
             untold: BTreeSet::new(),
             taken_up: Vec::new(),
@@ -217,10 +218,10 @@ impl Quotas {
     }
 
     /// Records usage. A negative `amount` is a refund.
-    pub(crate) fn record(&mut self, client: Client, kind: Kind, amount: f64, now_us: u64) {
+    pub(crate) fn record(&mut self, client: Client, kind: Kind, amount: f64, now: Instant) {
         let Some((level, _)) = self.limit(client, kind) else { return };
         let (windows, is_alone) = (self.windows, self.is_alone);
-        let now_ms = now_us / 1_000;
+        let now_ms = now.as_millis();
         match level {
             Level::User => {
                 self.user.rates[kind as usize].record(windows, amount, now_ms);
@@ -236,7 +237,7 @@ impl Quotas {
             }
         }
         if !is_alone {
-            self.exchange_at_us.get_or_insert(now_us + EXCHANGE_US);
+            self.exchange_at.get_or_insert(now + EXCHANGE_INTERVAL);
         }
     }
 
@@ -251,10 +252,10 @@ impl Quotas {
     }
 
     /// Returns the client's current throttle time; 0 if it is within its quota.
-    pub(crate) fn throttle_ms(&mut self, client: Client, kind: Kind, now_us: u64) -> u32 {
+    pub(crate) fn throttle_ms(&mut self, client: Client, kind: Kind, now: Instant) -> u32 {
         let windows = self.windows;
         let Some((rate, limit)) = self.rate(client, kind) else { return 0 };
-        let excess_ms = rate.excess_ms(windows, limit, now_us / 1_000);
+        let excess_ms = rate.excess_ms(windows, limit, now.as_millis());
         let most_ms = if kind == Kind::Request { windows.length_ms } else { i32::MAX as u64 };
         u32::try_from(excess_ms.min(most_ms)).unwrap_or(i32::MAX as u32)
     }
@@ -264,16 +265,16 @@ impl Quotas {
     /// As in Kafka, a response over quota is refunded and sent empty. The exception is a client with no other usage: it
     /// gets the records and is throttled afterwards, because a batch larger than the whole allowance could otherwise
     /// never be fetched.
-    pub(crate) fn take_fetch(&mut self, client: Client, bytes: usize, now_us: u64) -> Fetching {
-        let request_ms = self.throttle_ms(client, Kind::Request, now_us);
+    pub(crate) fn take_fetch(&mut self, client: Client, bytes: usize, now: Instant) -> Fetching {
+        let request_ms = self.throttle_ms(client, Kind::Request, now);
         let windows = self.windows;
-        let has_used = self.rate(client, Kind::Fetch).is_some_and(|(rate, _)| rate.is_used(windows, now_us / 1_000));
-        self.record(client, Kind::Fetch, bytes as f64, now_us);
-        let fetch_ms = self.throttle_ms(client, Kind::Fetch, now_us);
+        let has_used = self.rate(client, Kind::Fetch).is_some_and(|(rate, _)| rate.is_used(windows, now.as_millis()));
+        self.record(client, Kind::Fetch, bytes as f64, now);
+        let fetch_ms = self.throttle_ms(client, Kind::Fetch, now);
         let throttle_ms = fetch_ms.max(request_ms);
         let is_sent = request_ms == 0 && (fetch_ms == 0 || !has_used);
         if !is_sent {
-            self.record(client, Kind::Fetch, -(bytes as f64), now_us);
+            self.record(client, Kind::Fetch, -(bytes as f64), now);
         }
         Fetching { is_sent, throttle_ms }
     }
@@ -286,14 +287,20 @@ impl Quotas {
     }
 
     /// Charges the creation or deletion of `partitions`. If `strict`, rejects it while the quota is exhausted.
-    pub(crate) fn take_mutations(&mut self, client: Client, partitions: usize, strict: bool, now_us: u64) -> Mutations {
+    pub(crate) fn take_mutations(
+        &mut self,
+        client: Client,
+        partitions: usize,
+        strict: bool,
+        now: Instant,
+    ) -> Mutations {
         let Some((level, limit)) = self.limit(client, Kind::Mutation) else { return Mutations::default() };
         let windows = self.mutation_windows;
         let bucket = match level {
             Level::User => &mut self.user.mutations,
             Level::Client => &mut self.clients[client.place as usize].meters.mutations,
         };
-        let (given, wait_ms) = bucket.take(windows, limit, partitions as f64, strict, now_us / 1_000);
+        let (given, wait_ms) = bucket.take(windows, limit, partitions as f64, strict, now.as_millis());
         let throttle_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX).min(i32::MAX as u32);
         Mutations { refused: !given, throttle_ms }
     }
@@ -310,24 +317,24 @@ impl Quotas {
         }
     }
 
-    /// Divides `took_us` evenly among the requests dispatched since the previous call.
-    pub(crate) fn time_passed(&mut self, took_us: u64, now_us: u64) {
+    /// Divides `elapsed` evenly among the requests dispatched since the previous call.
+    pub(crate) fn time_passed(&mut self, elapsed: Micros, now: Instant) {
         let taken_up = core::mem::take(&mut self.taken_up);
-        let share = took_us as f64 / taken_up.len().max(1) as f64;
+        let share = elapsed.0 as f64 / taken_up.len().max(1) as f64;
         // Convert microseconds to percent of a second.
-        taken_up.iter().for_each(|client| self.record(*client, Kind::Request, share / 10_000.0, now_us));
+        taken_up.iter().for_each(|client| self.record(*client, Kind::Request, share / 10_000.0, now));
         self.taken_up = taken_up;
         self.taken_up.clear();
     }
 
     /// Returns the monotonic time of the next usage report.
-    pub(crate) fn next_deadline_us(&self) -> Option<u64> {
-        self.exchange_at_us
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.exchange_at
     }
 
     /// Takes the usage report for the other shards, if it is due.
-    pub(crate) fn take_untold(&mut self, now_us: u64) -> Option<Used> {
-        self.exchange_at_us.take_if(|at_us| *at_us <= now_us)?;
+    pub(crate) fn take_untold(&mut self, now: Instant) -> Option<Used> {
+        self.exchange_at.take_if(|at| *at <= now)?;
         let user = core::mem::take(&mut self.untold_user);
         let mut clients = Vec::with_capacity(self.untold.len());
         for place in core::mem::take(&mut self.untold) {
@@ -338,8 +345,8 @@ impl Quotas {
     }
 
     /// Records the usage reported by another shard.
-    pub(crate) fn told(&mut self, used: &Used, now_us: u64) {
-        let now_ms = now_us / 1_000;
+    pub(crate) fn told(&mut self, used: &Used, now: Instant) {
+        let now_ms = now.as_millis();
         let windows = self.windows;
         let count = |meters: &mut Meters, usage: &Usage| {
             for (rate, amount) in meters.rates.iter_mut().zip(usage).filter(|(_, amount)| **amount != 0.0) {

@@ -7,7 +7,7 @@
 //! Invariants:
 //! - The requests of a connection are dispatched in order. Each completes once or is cancelled when the connection closes.
 //! - Records are read only when the response is the next to be sent on its connection and read memory is available.
-//! - Each call does bounded work. If more remains, [`KafkaServer::next_deadline_us`] returns 0.
+//! - Each call does bounded work. If more remains, [`KafkaServer::next_deadline`] returns [`Instant::ZERO`].
 
 mod connection;
 mod connections;
@@ -41,7 +41,7 @@ use crate::metrics::{FrontFigures, Requests};
 use crate::partition::purgatory::{AwaitedRead, Purgatory};
 use crate::quota::Kind;
 use crate::storage::{Fetched, Progress};
-use crate::types::{ConnectionId, METADATA_SHARD, RequestId, Session, ShardId};
+use crate::types::{ConnectionId, Instant, METADATA_SHARD, RequestId, Session, ShardId};
 use connection::Connection;
 use connections::Connections;
 use metadata_writes::MetadataWriteQueue;
@@ -64,7 +64,7 @@ pub(crate) struct KafkaServer {
     requests: Requests,
     is_stopping: bool,
     /// Until this monotonic time, disconnects for bad requests are logged at INFO instead of WARN.
-    quiet_until_us: u64,
+    next_warning: Instant,
     /// The session passed to each handler invocation.
     #[cfg(test)]
     seen_sessions: Vec<Session>,
@@ -106,7 +106,7 @@ impl KafkaServer {
 
     pub(crate) fn handle_frame(&mut self, env: &mut Env<'_>, id: ConnectionId, frame: Bytes) {
         let Some(connection) = self.connections.get_open(id).filter(|_| !self.is_stopping) else { return };
-        connection.touch(env.cx.now.monotonic_us);
+        connection.touch(env.cx.now.monotonic);
         let had_backlog = connection.has_backlog();
         if !connection.push_frame(frame) {
             let reason = format_args!("more than {} requests received while paused", limits::BACKLOG_FRAMES_MAX);
@@ -209,10 +209,10 @@ impl KafkaServer {
 
     /// Expires delayed operations, ends throttling and closes idle connections.
     pub(crate) fn handle_timeouts(&mut self, env: &mut Env<'_>) {
-        while let Some(id) = self.purgatory.next_expired(env.cx.now.monotonic_us) {
+        while let Some(id) = self.purgatory.next_expired(env.cx.now.monotonic) {
             self.trigger(env, id, Trigger::Expired(Expired));
         }
-        while let Some(id) = self.connections.poll_unthrottled(env.cx.now.monotonic_us) {
+        while let Some(id) = self.connections.poll_unthrottled(env.cx.now.monotonic) {
             self.flush(env, id);
         }
         while let Some(id) = self.connections.poll_idle(&env.cx) {
@@ -262,11 +262,11 @@ impl KafkaServer {
     }
 
     /// Returns the monotonic time by which the next iteration must run.
-    pub(crate) fn next_deadline_us(&self) -> Option<u64> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         if self.scheduler.has_ready() || !self.purgatory.awaits_proposals() && !self.metadata_writes.is_empty() {
-            return Some(0);
+            return Some(Instant::ZERO);
         }
-        self.purgatory.next_deadline_us().into_iter().chain(self.connections.next_deadline_us()).min()
+        self.purgatory.next_deadline().into_iter().chain(self.connections.next_deadline()).min()
     }
 
     /// Whether no request is in flight.
@@ -308,7 +308,7 @@ impl KafkaServer {
     fn dispatch(&mut self, env: &mut Env<'_>, request: &Request) {
         let may_write = !self.purgatory.awaits_proposals() && self.metadata_writes.is_empty();
         let permit = if may_write { WritePermit::Granted } else { WritePermit::Deferred };
-        self.invoke(env, request, Attempt { permit, since_us: env.cx.now.monotonic_us, has_waited: false });
+        self.invoke(env, request, Attempt { permit, since: env.cx.now.monotonic, has_waited: false });
         self.deliver_service_triggers(env);
     }
 
@@ -328,13 +328,13 @@ impl KafkaServer {
 
     /// Resolves the request's quota entity and charges the request to it.
     fn record_usage(&mut self, cx: &mut Context<'_>, api: &ApiSpec, call: &mut RequestContext<'_>) {
-        let now_us = cx.now.monotonic_us;
+        let now = cx.now.monotonic;
         // The origin shard charges everything except the processing time spent here.
         let is_time_only = call.is_subrequest && api.routing != Routing::MetadataShard;
         if is_time_only && !cx.quotas.measures_time() {
             return;
         }
-        let client = cx.quotas.client(call.client_id, now_us / 1_000);
+        let client = cx.quotas.client(call.client_id, now.as_millis());
         cx.quotas.taken_up(client);
         if is_time_only {
             return;
@@ -343,7 +343,7 @@ impl KafkaServer {
         if let Some(connection) = self.connections.get(call.request.id.connection) {
             connection.client = client;
             if api.appends_records {
-                cx.quotas.record(client, Kind::Produce, call.request.frame.len() as f64, now_us);
+                cx.quotas.record(client, Kind::Produce, call.request.frame.len() as f64, now);
             }
         }
     }
@@ -369,25 +369,25 @@ impl KafkaServer {
             return;
         }
         let original = || request.expect("only handlers forward or suspend a request");
-        let now_us = env.cx.now.monotonic_us;
+        let now = env.cx.now.monotonic;
         match result {
             HandlerResult::Respond(mut response) => {
                 let Some(connection) = connection else {
                     return env.send_response(id, ShardResponse::Complete(SubResponse::Forwarded(response)));
                 };
-                response.throttle(env.cx.quotas.throttle_ms(connection.client, Kind::Request, now_us));
+                response.throttle(env.cx.quotas.throttle_ms(connection.client, Kind::Request, now));
                 let throttle_ms = response.throttle_ms();
                 if connection.is_preparing_splice() && !connection.set_spliced(response.spliced) {
                     self.memory.splicing -= 1;
                 }
                 connection.complete(id.number, response.pieces);
-                self.connections.throttle(id.connection, now_us, throttle_ms);
+                self.connections.throttle(id.connection, now, throttle_ms);
             }
             HandlerResult::NoResponse => {
                 let connection = connection.expect("sub-requests always respond");
-                let throttle_ms = env.cx.quotas.throttle_ms(connection.client, Kind::Produce, now_us);
+                let throttle_ms = env.cx.quotas.throttle_ms(connection.client, Kind::Produce, now);
                 connection.complete(id.number, Pieces::new());
-                self.connections.throttle(id.connection, now_us, throttle_ms);
+                self.connections.throttle(id.connection, now, throttle_ms);
             }
             HandlerResult::SubResponse(results) => {
                 assert!(connection.is_none(), "sub-response to a local request");
@@ -409,12 +409,12 @@ impl KafkaServer {
                         self.forwarded.forward(env, *shard, original());
                     }
                 }
-                self.purgatory.park(id, operation, registrations.deadline_us);
+                self.purgatory.park(id, operation, registrations.deadline);
                 self.register(id, registrations);
             }
-            HandlerResult::QueuedForMetadata(write, deadline_us) => {
+            HandlerResult::QueuedForMetadata(write, deadline) => {
                 self.metadata_writes.push(id);
-                let delayed = Wait::new(write.request.frame.len()).deadline_us(deadline_us).delay(write);
+                let delayed = Wait::new(write.request.frame.len()).deadline(deadline).delay(write);
                 self.apply_result(env, id, request, delayed);
             }
             HandlerResult::Retry(request, attempt) => {
@@ -488,9 +488,9 @@ impl KafkaServer {
             ReadStatus::Idle => {}
             ReadStatus::NeedsMemory if self.memory.waiting.contains(&id) => {}
             ReadStatus::NeedsMemory => self.memory.waiting.push_back(id),
-            ReadStatus::Started { reads, deadline_us } => {
-                if let Some(deadline_us) = deadline_us {
-                    self.purgatory.set_deadline(id, deadline_us);
+            ReadStatus::Started { reads, deadline } => {
+                if let Some(deadline) = deadline {
+                    self.purgatory.set_deadline(id, deadline);
                 }
                 if budget.may_splice {
                     self.connections.get(id.connection).expect("only local requests splice").begin_splice();
@@ -528,8 +528,8 @@ impl KafkaServer {
         loop {
             let Some(connection) = self.connections.get_open(id) else { return };
             while let Some(pieces) = connection.pop_response() {
-                self.requests.answered(connection.last_completed(), env.cx.now.monotonic_us);
-                connection.touch(env.cx.now.monotonic_us);
+                self.requests.answered(connection.last_completed(), env.cx.now.monotonic);
+                connection.touch(env.cx.now.monotonic);
                 if !pieces.is_empty() {
                     self.memory.used_bytes += connection.charge_unsent(&pieces);
                     env.cx.actions.push(Action::Reply { connection: id, pieces });
@@ -551,9 +551,9 @@ impl KafkaServer {
 
     /// Closes a connection after a bad request. Warnings are rate-limited, because clients reconnect and retry.
     fn reject(&mut self, env: &mut Env<'_>, id: ConnectionId, error: &RequestError) {
-        let is_quiet = env.cx.now.monotonic_us < self.quiet_until_us;
+        let is_quiet = env.cx.now.monotonic < self.next_warning;
         if !is_quiet {
-            self.quiet_until_us = env.cx.now.monotonic_us + limits::CLOSE_WARNING_INTERVAL_US;
+            self.next_warning = env.cx.now.monotonic + limits::CLOSE_WARNING_INTERVAL;
         }
         self.log_and_close(env, id, if is_quiet { LogLevel::Info } else { LogLevel::Warn }, error);
     }

@@ -21,7 +21,7 @@ use crate::quota::Quotas;
 use crate::server::KafkaServer;
 use crate::storage::superblock::Superblock;
 use crate::storage::{Logs, Volume};
-use crate::types::{METADATA_SHARD, Now, Session, ShardId, ShardTopology};
+use crate::types::{Instant, METADATA_SHARD, Micros, Now, Session, ShardId, ShardTopology};
 use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -46,7 +46,7 @@ const ROUNDS_MAX: usize = 8;
 /// One shard of a broker.
 ///
 /// In each iteration, the reactor calls [`Self::handle`] for every event and then [`Self::poll`], executes the actions,
-/// and waits for more events or for [`Self::next_deadline_us`].
+/// and waits for more events or for [`Self::next_deadline`].
 pub struct Shard {
     seat: ShardTopology,
     config: BrokerConfig,
@@ -183,7 +183,7 @@ impl Shard {
                 break;
             }
         }
-        if let Some(used) = self.quotas.take_untold(now.monotonic_us) {
+        if let Some(used) = self.quotas.take_untold(now.monotonic) {
             for to in self.seat.others() {
                 self.services.outbox.send(to, Body::QuotaUsage(used.clone()), actions);
             }
@@ -206,22 +206,22 @@ impl Shard {
     }
 
     /// Charges the duration of the previous call to the clients whose requests it dispatched.
-    pub fn time_passed(&mut self, now: Now, took_us: u64) {
-        self.quotas.time_passed(took_us, now.monotonic_us);
+    pub fn time_passed(&mut self, now: Now, elapsed: Micros) {
+        self.quotas.time_passed(elapsed, now.monotonic);
     }
 
-    /// Returns the monotonic time in microseconds by which [`Self::poll`] must be called.
-    pub fn next_deadline_us(&self) -> Option<u64> {
+    /// Returns the monotonic time by which [`Self::poll`] must be called.
+    pub fn next_deadline(&self) -> Option<Instant> {
         if self.has_more {
-            return Some(0);
+            return Some(Instant::ZERO);
         }
         let parts = [
-            self.server.next_deadline_us(),
-            self.quotas.next_deadline_us(),
-            self.logs.next_deadline_us(),
-            self.metadata.next_deadline_us(),
-            self.services.coordinator.next_deadline_us(),
-            self.shutdown.next_deadline_us(),
+            self.server.next_deadline(),
+            self.quotas.next_deadline(),
+            self.logs.next_deadline(),
+            self.metadata.next_deadline(),
+            self.services.coordinator.next_deadline(),
+            self.shutdown.next_deadline(),
         ];
         parts.into_iter().flatten().min()
     }
@@ -289,7 +289,7 @@ impl Shard {
                 }
             }
             Body::MetadataApplied(offset) => self.handle_applied(now, from, offset, actions),
-            Body::QuotaUsage(used) => self.quotas.told(&used, now.monotonic_us),
+            Body::QuotaUsage(used) => self.quotas.told(&used, now.monotonic),
             Body::Idle | Body::WriteBack => self.shutdown.handle_drained(),
             Body::WrittenBack => self.shutdown.handle_written_back(),
         }

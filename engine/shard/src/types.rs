@@ -4,6 +4,8 @@ use alloc::sync::Arc;
 use core::fmt;
 use core::net::SocketAddr;
 
+use core::ops::{Add, AddAssign};
+
 use corelog_wire::ids::TopicId;
 
 /// The shard that hosts the node's metadata log.
@@ -72,11 +74,89 @@ impl ShardTopology {
     }
 }
 
+/// A reading of the monotonic clock, in microseconds since an arbitrary origin.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Instant(pub u64);
+
+impl Instant {
+    /// The clock's origin. As a deadline, it is always due.
+    pub const ZERO: Self = Self(0);
+    /// A deadline that is never due.
+    pub const MAX: Self = Self(u64::MAX);
+
+    /// Adds a duration, saturating at [`Self::MAX`].
+    #[inline]
+    pub const fn saturating_add(self, duration: Micros) -> Self {
+        Self(self.0.saturating_add(duration.0))
+    }
+
+    /// Returns the time elapsed since `earlier`, or zero if that is later.
+    #[inline]
+    pub const fn saturating_duration_since(self, earlier: Self) -> Micros {
+        Micros(self.0.saturating_sub(earlier.0))
+    }
+
+    /// Returns the whole milliseconds since the clock's origin.
+    #[inline]
+    pub const fn as_millis(self) -> u64 {
+        self.0 / 1_000
+    }
+}
+
+impl Add<Micros> for Instant {
+    type Output = Self;
+
+    #[inline]
+    fn add(self, duration: Micros) -> Self {
+        Self(self.0 + duration.0)
+    }
+}
+
+impl AddAssign<Micros> for Instant {
+    #[inline]
+    fn add_assign(&mut self, duration: Micros) {
+        self.0 += duration.0;
+    }
+}
+
+/// A duration in microseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Micros(pub u64);
+
+impl Micros {
+    /// The empty duration.
+    pub const ZERO: Self = Self(0);
+
+    /// Converts from milliseconds, saturating on overflow.
+    #[inline]
+    pub const fn from_millis(millis: u64) -> Self {
+        Self(millis.saturating_mul(1_000))
+    }
+
+    /// Converts from seconds, saturating on overflow.
+    #[inline]
+    pub const fn from_secs(secs: u64) -> Self {
+        Self(secs.saturating_mul(1_000_000))
+    }
+
+    /// Returns the number of whole milliseconds.
+    #[inline]
+    pub const fn as_millis(self) -> u64 {
+        self.0 / 1_000
+    }
+
+    /// Subtracts a duration, saturating at zero.
+    #[inline]
+    pub const fn saturating_sub(self, other: Self) -> Self {
+        Self(self.0.saturating_sub(other.0))
+    }
+}
+
 /// The time at which the reactor delivered an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// Monotonic clock in microseconds, for deadlines.
-    pub monotonic_us: u64,
+    /// Monotonic clock, for deadlines.
+    pub monotonic: Instant,
     /// Milliseconds since the Unix epoch, for timestamps and retention. May jump in either direction.
     pub wall_ms: i64,
 }

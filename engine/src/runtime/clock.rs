@@ -1,6 +1,6 @@
 //! Monotonic, wall and thread CPU clocks.
 
-use corelog_shard::types::Now;
+use corelog_shard::types::{Instant, Now};
 use nix::time::{ClockId, clock_gettime};
 
 /// Reads the monotonic clock and the wall clock.
@@ -9,7 +9,7 @@ pub fn now() -> Now {
     let wall_ms = wall.tv_sec() * 1_000 + wall.tv_nsec() / 1_000_000;
     #[cfg(feature = "crash-points")]
     let wall_ms = wall_ms + super::crash_points::clock_offset_ms();
-    Now { monotonic_us: monotonic_us(), wall_ms }
+    Now { monotonic: Instant(monotonic_us()), wall_ms }
 }
 
 /// Microseconds of `CLOCK_MONOTONIC`.
@@ -33,7 +33,7 @@ mod tests {
     fn clocks_are_plausible() {
         let first = now();
         let second = now();
-        assert!(second.monotonic_us >= first.monotonic_us);
+        assert!(second.monotonic.0 >= first.monotonic.0);
         assert!(first.wall_ms > 1_600_000_000_000);
     }
 }

@@ -80,7 +80,7 @@ impl Echo {
             b'P' => {
                 Self::reply(actions, connection, vec![frame]);
                 actions.push(Action::PauseInput(connection));
-                self.paused.insert(connection, now.monotonic_us + 10_000);
+                self.paused.insert(connection, now.monotonic.0 + 10_000);
             }
             // Echo at shutdown.
             b'H' => self.held.push((connection, frame)),
@@ -160,7 +160,7 @@ impl Decide for Echo {
             Event::FreeSpace { bytes, .. } => self.free = bytes,
             Event::Tick => {
                 let due: Vec<_> =
-                    self.paused.iter().filter(|(_, at)| **at <= now.monotonic_us).map(|(id, _)| *id).collect();
+                    self.paused.iter().filter(|(_, at)| **at <= now.monotonic.0).map(|(id, _)| *id).collect();
                 for connection in due {
                     self.paused.remove(&connection);
                     actions.push(Action::ResumeInput(connection));

@@ -12,7 +12,7 @@ use corelog_shard::io::{Action, DirEntry, Disk, ENOENT, IoError, OpId, Piece, Pi
 use corelog_shard::recovery::{StartOptions, recover, start};
 use corelog_shard::shard::{Event, Shard};
 use corelog_shard::storage::{Logs, Volume};
-use corelog_shard::types::{ConnectionId, Now};
+use corelog_shard::types::{ConnectionId, Instant, Now};
 use corelog_wire::frame::encode_request;
 use corelog_wire::header::RequestHeader;
 use corelog_wire::message::Request;
@@ -25,7 +25,7 @@ const BLOCK_BYTES: usize = 4096;
 const DISK_BYTES: u64 = 1 << 40;
 
 /// Initial clock value.
-pub const START: Now = Now { monotonic_us: 1_000_000, wall_ms: 1_700_000_000_000 };
+pub const START: Now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 };
 
 /// A single shard without real I/O.
 pub struct Broker {
@@ -75,7 +75,7 @@ impl Broker {
 
     /// Advances the clock. Expired timers fire in the next iteration.
     pub fn advance_ms(&mut self, ms: u64) {
-        self.now.monotonic_us += ms * 1_000;
+        self.now.monotonic.0 += ms * 1_000;
         self.now.wall_ms += ms as i64;
     }
 
@@ -114,7 +114,7 @@ impl Broker {
                     _ => {}
                 }
             }
-            let is_due = self.shard.next_deadline_us().is_some_and(|at_us| at_us <= self.now.monotonic_us);
+            let is_due = self.shard.next_deadline().map(|at| at.0).is_some_and(|at_us| at_us <= self.now.monotonic.0);
             if self.completed.is_empty() && self.replies.len() == responded && !is_due {
                 return;
             }

@@ -2,7 +2,7 @@
 
 use corelog_shard::config::{BrokerConfig, MemoryBudget};
 use corelog_shard::shard::Event;
-use corelog_shard::types::Now;
+use corelog_shard::types::{Instant, Now};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use corelog_wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
@@ -11,7 +11,7 @@ use crate::disk::MemoryDisk;
 type Node = corelog_tests::sim::node::Node<MemoryDisk>;
 
 /// Shortly after the fixtures in `tests/formats` were written.
-const NOW: Now = Now { monotonic_us: 1_000_000, wall_ms: 1_700_000_000_100 };
+const NOW: Now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_100 };
 
 /// The configuration with which the fixtures were written.
 fn config() -> BrokerConfig {

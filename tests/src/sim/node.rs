@@ -204,8 +204,8 @@ impl<D: NodeDisk> Node<D> {
             assert!(empty < EMPTY_TURNS_MAX, "shard is busy-looping");
             self.act(to, &mut actions);
             self.actions = actions;
-            let deadline = self.shards[usize::from(to.0)].next_deadline_us();
-            if deadline.is_none_or(|at_us| at_us > self.now.monotonic_us) {
+            let deadline = self.shards[usize::from(to.0)].next_deadline().map(|at| at.0);
+            if deadline.is_none_or(|at_us| at_us > self.now.monotonic.0) {
                 break;
             }
         }
@@ -294,7 +294,7 @@ impl<D: NodeDisk> Node<D> {
 
     /// Advances the clock and ticks every shard.
     pub fn pass_us(&mut self, us: u64) {
-        self.now.monotonic_us += us;
+        self.now.monotonic.0 += us;
         self.now.wall_ms += (us / 1_000) as i64;
         self.everywhere(|| Event::Tick);
     }

@@ -73,13 +73,13 @@ impl Core {
         while let Some(event) = self.inbox.pop_front() {
             self.shard.handle(now, event, actions);
         }
-        if self.deadline_us.is_some_and(|at| at <= now.monotonic_us) {
+        if self.deadline_us.is_some_and(|at| at <= now.monotonic.0) {
             self.shard.handle(now, Event::Tick, actions);
         }
         self.shard.end_of_turn(now, actions);
-        let next = self.shard.next_deadline_us();
+        let next = self.shard.next_deadline().map(|at| at.0);
         self.deadline_us = next;
-        let is_empty = !had_events && actions.len() == before && next.is_some_and(|at| at <= now.monotonic_us);
+        let is_empty = !had_events && actions.len() == before && next.is_some_and(|at| at <= now.monotonic.0);
         self.empty_turns = if is_empty { self.empty_turns + 1 } else { 0 };
         match self.empty_turns < EMPTY_TURNS_MAX {
             true => Ok(next),

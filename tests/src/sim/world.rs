@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::time::Duration;
 
 use corelog_shard::io::Action;
-use corelog_shard::types::{ConnectionId, Now, ShardId};
+use corelog_shard::types::{ConnectionId, Instant, Now, ShardId};
 
 use super::disk::FaultDisk;
 use super::history::{End, History};
@@ -247,7 +247,7 @@ impl World {
     }
 
     fn now(&self) -> Now {
-        Now { monotonic_us: self.now_us, wall_ms: self.wall_ms() }
+        Now { monotonic: Instant(self.now_us), wall_ms: self.wall_ms() }
     }
 
     fn wall_ms(&self) -> i64 {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionIndex};
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::{BrokerConfig, MemoryBudget};
-use corelog_shard::types::{ConnectionId, Now};
+use corelog_shard::types::{ConnectionId, Instant, Now};
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::{Node, decode};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
@@ -23,7 +23,7 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch, batches};
 
 const BLOCK: usize = 4096;
 const VERSION: i16 = 13;
-const NOW: Now = Now { monotonic_us: 1_000_000, wall_ms: 1_700_000_000_000 };
+const NOW: Now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 };
 /// Topic with an idempotent producer and no deletions.
 const PLAIN: (TopicId, &str) = (TopicId([1; 16]), "plain");
 /// Topic trimmed by retention.

@@ -10,7 +10,7 @@ use corelog_shard::io::{Disk, Step};
 use corelog_shard::recovery::StartReport;
 use corelog_shard::shard::{StartError, StartErrorKind};
 use corelog_shard::storage::journal::format::FileHeader;
-use corelog_shard::types::{ConnectionId, Now};
+use corelog_shard::types::{ConnectionId, Instant, Now};
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::{Node, decode};
 use corelog_wire::api::delete_records::{
@@ -22,7 +22,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
-const NOW: Now = Now { monotonic_us: 1_000_000, wall_ms: 1_700_000_000_000 };
+const NOW: Now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 };
 const TOPIC: TopicId = TopicId([1; 16]);
 const VERSION: i16 = 13;
 

@@ -8,7 +8,7 @@ use core::ops::Bound;
 use super::group::classic::{Group, GroupSettings, GroupState, StoredGroup};
 use super::offsets::Offsets;
 use crate::storage::PartitionId;
-use crate::types::{Now, RequestId};
+use crate::types::{Instant, Now, RequestId};
 
 /// A group with its offsets and the coordinator's bookkeeping.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(super) struct Entry {
     /// Number of changes that are not durable yet.
     pub(super) pending: usize,
     /// The group's key in the coordinator's timer set.
-    pub(super) timer_us: Option<u64>,
+    pub(super) timer: Option<Instant>,
     /// Bytes accounted to the group, excluding offsets and members.
     pub(super) group_memory: usize,
     pub(super) members_memory: usize,
@@ -37,7 +37,7 @@ impl Entry {
             stored: None,
             is_stored: false,
             pending: 0,
-            timer_us: None,
+            timer: None,
             group_memory: 0,
             members_memory: 0,
         }

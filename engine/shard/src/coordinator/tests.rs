@@ -34,7 +34,7 @@ use super::OFFSETS_TOPIC;
 use crate::config::BrokerConfig;
 use crate::server::testing::{Host, batch, decode, on_shard};
 use crate::shard::Event;
-use crate::types::ConnectionId;
+use crate::types::{ConnectionId, Micros};
 
 mod fixtures;
 mod offset_removal;
@@ -446,9 +446,9 @@ fn shutdown_fails_joins_and_completes_commits() {
         host.commit();
         let reply = host.reply(id);
         assert_eq!(commit_errors(8, &reply), [ErrorCode::NONE]);
-        let before = host.now.monotonic_us;
+        let before = host.now.monotonic;
         host.restart();
-        assert!(host.now.monotonic_us < before + 1_000_000, "shutdown was not delayed");
+        assert!(host.now.monotonic < before + Micros::from_secs(1), "shutdown was not delayed");
         host.commit();
         let id = open(&mut host, shards);
         assert_eq!(offsets(&mut host, id, "g"), [(0, 10)]);

@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::coordinator::group::classic::{JoinAnswer, SyncAnswer};
 use crate::limits;
 use crate::storage::{AckPoint, Fetched, FoundOffset, PartitionId, ReadId};
-use crate::types::ShardId;
+use crate::types::{Instant, ShardId};
 
 /// A request that cannot complete immediately. Ends with exactly one of `on_complete` and `on_cancel`.
 pub(crate) trait DelayedOperation: Sized {
@@ -115,7 +115,7 @@ pub(crate) enum ReadStatus {
     /// Waits for other shards, until the deadline, and for disk reads, each with its entry index and maximum size.
     Started {
         reads: Vec<(ReadId, usize, usize)>,
-        deadline_us: Option<u64>,
+        deadline: Option<Instant>,
     },
     Complete,
 }
@@ -177,7 +177,7 @@ pub(crate) enum Trigger {
 #[derive(Debug, Default)]
 pub(crate) struct Registrations {
     /// On the monotonic clock.
-    pub(crate) deadline_us: Option<u64>,
+    pub(crate) deadline: Option<Instant>,
     pub(crate) ack: Option<AckPoint>,
     /// Partitions to watch, each with its entry index in the request.
     pub(crate) partitions: Vec<(PartitionId, usize)>,
@@ -209,7 +209,7 @@ impl<T: Into<Delayed>> Wait<T> {
     }
 
     registrations! {
-        deadline_us: Option<u64> where T: [TryComplete<Expired>];
+        deadline: Option<Instant> where T: [TryComplete<Expired>];
         ack: Option<AckPoint> where T: [TryComplete<Acknowledged>];
         partitions: Vec<(PartitionId, usize)> where T: [TryComplete<NewRecords> + TryComplete<Interrupted>];
         lookups: Vec<(ReadId, usize)> where T: [TryComplete<LookupDone>];

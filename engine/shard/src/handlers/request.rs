@@ -14,7 +14,7 @@ use super::write_permit::WritePermit;
 use crate::context::Context;
 use crate::limits::REQUEST_ENTRIES_MAX;
 use crate::quota::Client;
-use crate::types::{RequestId, Session};
+use crate::types::{Instant, RequestId, Session};
 
 /// A failure that cannot be reported in a response. The connection is closed.
 #[derive(Debug, thiserror::Error)]
@@ -53,7 +53,7 @@ pub(crate) struct Request {
 pub(crate) struct Attempt {
     pub(crate) permit: WritePermit,
     /// Monotonic time of the first invocation.
-    pub(crate) since_us: u64,
+    pub(crate) since: Instant,
     /// Whether the request has already waited for earlier writes to become durable.
     pub(crate) has_waited: bool,
 }

@@ -9,9 +9,10 @@ use corelog_replication::controller::Rejection;
 use corelog_wire::error_code::ErrorCode;
 
 use super::delayed::{DelayedOperation, Expired, Status, TryComplete};
-use super::{Attempt, Env, HandlerResult, Request, RequestContext, Services, deadline_us};
+use super::{Attempt, Env, HandlerResult, Request, RequestContext, Services, deadline};
 use crate::context::Context;
 use crate::limits;
+use crate::types::Instant;
 
 /// Whether a request may propose metadata changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,14 +48,14 @@ impl TryComplete<Expired> for QueuedWrite {
 
 impl RequestContext<'_> {
     /// Queues the request until its permit is granted or the monotonic deadline passes.
-    pub(super) fn queue_for_metadata(&self, deadline_us: Option<u64>) -> HandlerResult {
+    pub(super) fn queue_for_metadata(&self, deadline: Option<Instant>) -> HandlerResult {
         let attempt = Attempt { permit: WritePermit::Granted, ..self.attempt };
-        HandlerResult::QueuedForMetadata(QueuedWrite { request: self.request.clone(), attempt }, deadline_us)
+        HandlerResult::QueuedForMetadata(QueuedWrite { request: self.request.clone(), attempt }, deadline)
     }
 
     /// Returns the deadline of a metadata write. Time spent in the queue counts towards `timeout_ms`.
-    pub(super) fn write_deadline_us(&self, timeout_ms: i32) -> u64 {
-        deadline_us(self.attempt.since_us, i64::from(timeout_ms).max(limits::CREATION_WAIT_MS_MIN as i64))
+    pub(super) fn write_deadline(&self, timeout_ms: i32) -> Instant {
+        deadline(self.attempt.since, i64::from(timeout_ms).max(limits::CREATION_WAIT_MS_MIN as i64))
     }
 }
 

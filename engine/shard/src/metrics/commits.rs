@@ -6,12 +6,13 @@
 use alloc::collections::VecDeque;
 
 use super::Histogram;
+use crate::types::Instant;
 
 /// Journal commit statistics of one shard.
 #[derive(Clone, Debug, Default)]
 pub struct Commits {
     /// Last sequence and submission time of each iteration whose commits are not yet durable.
-    in_flight: VecDeque<(u64, u64)>,
+    in_flight: VecDeque<(u64, Instant)>,
     submitted: u64,
     count: u64,
     latency: Histogram,
@@ -24,18 +25,18 @@ impl Commits {
     }
 
     /// Records that commits up to `sequence` were submitted.
-    pub fn submitted(&mut self, sequence: u64, now_us: u64) {
+    pub fn submitted(&mut self, sequence: u64, now: Instant) {
         if sequence > self.submitted {
             self.count += sequence - self.submitted;
             self.submitted = sequence;
-            self.in_flight.push_back((sequence, now_us));
+            self.in_flight.push_back((sequence, now));
         }
     }
 
     /// Records that commits up to `sequence` are durable.
-    pub fn durable(&mut self, sequence: u64, now_us: u64) {
-        while let Some((_, at_us)) = self.in_flight.pop_front_if(|(last, _)| *last <= sequence) {
-            self.latency.record(now_us.saturating_sub(at_us));
+    pub fn durable(&mut self, sequence: u64, now: Instant) {
+        while let Some((_, at)) = self.in_flight.pop_front_if(|(last, _)| *last <= sequence) {
+            self.latency.record(now.saturating_duration_since(at).0);
         }
     }
 
@@ -57,13 +58,13 @@ mod tests {
     #[test]
     fn latency_is_sampled_per_iteration() {
         let mut commits = Commits::new(7);
-        commits.submitted(7, 100);
-        commits.submitted(9, 100);
-        commits.submitted(9, 150);
-        commits.submitted(10, 200);
-        commits.durable(8, 300);
+        commits.submitted(7, Instant(100));
+        commits.submitted(9, Instant(100));
+        commits.submitted(9, Instant(150));
+        commits.submitted(10, Instant(200));
+        commits.durable(8, Instant(300));
         assert_eq!((commits.count(), commits.latency().count()), (3, 0));
-        commits.durable(10, 500);
+        commits.durable(10, Instant(500));
         assert_eq!((commits.latency().count(), commits.latency().sum_us()), (2, 700));
     }
 }

@@ -6,6 +6,7 @@ use alloc::vec;
 use corelog_wire::api_key::ApiKey;
 
 use super::Histogram;
+use crate::types::Instant;
 
 /// Upper bound (exclusive) on API versions.
 pub const VERSIONS_MAX: usize = 24;
@@ -31,24 +32,20 @@ const PLACES: [u8; KEYS] = {
 /// API, version and arrival time of a request whose header is not yet validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Received {
-    at_us: u64,
+    at: Instant,
     place: u8,
     version: u8,
 }
 
 impl Received {
     /// Reads the API key and version from the start of `frame`.
-    pub(crate) fn new(frame: &[u8], at_us: u64) -> Self {
+    pub(crate) fn new(frame: &[u8], at: Instant) -> Self {
         let Some([key, key_low, version, version_low]) = frame.first_chunk().copied() else {
-            return Self { at_us, place: NONE, version: 0 };
+            return Self { at, place: NONE, version: 0 };
         };
         let key = usize::from(u16::from_be_bytes([key, key_low]));
         let version = u16::from_be_bytes([version, version_low]);
-        Self {
-            at_us,
-            place: PLACES.get(key).copied().unwrap_or(NONE),
-            version: u8::try_from(version).unwrap_or(u8::MAX),
-        }
+        Self { at, place: PLACES.get(key).copied().unwrap_or(NONE), version: u8::try_from(version).unwrap_or(u8::MAX) }
     }
 }
 
@@ -76,13 +73,13 @@ impl Default for Requests {
 
 impl Requests {
     /// Records a completed request.
-    pub(crate) fn answered(&mut self, request: Received, now_us: u64) {
+    pub(crate) fn answered(&mut self, request: Received, now: Instant) {
         let Some(api) = self.apis.get_mut(usize::from(request.place)) else { return };
         // ApiVersions gets a response even for an unknown version.
         if let Some(version) = api.versions.get_mut(usize::from(request.version)) {
             *version += 1;
         }
-        api.latency.record(now_us.saturating_sub(request.at_us));
+        api.latency.record(now.saturating_duration_since(request.at).0);
     }
 
     /// Adds the statistics of another shard.
@@ -117,7 +114,7 @@ mod tests {
     #[test]
     fn counts_by_api_and_version() {
         let mut requests = Requests::default();
-        for (frame, now_us) in [
+        for (frame, now) in [
             (&frame(0, 9)[..], 1_500),
             (&frame(0, 13), 1_100),
             (&frame(18, 3), 1_000),
@@ -129,7 +126,7 @@ mod tests {
             (&frame(0, 9)[..3], 1_000),
             (&[], 1_000),
         ] {
-            requests.answered(Received::new(frame, 1_000), now_us);
+            requests.answered(Received::new(frame, Instant(1_000)), Instant(now));
         }
         let counted: alloc::vec::Vec<_> = requests
             .iter()

@@ -13,7 +13,7 @@ use corelog_replication::quorum::ProposalId;
 use slab::Slab;
 
 use crate::storage::{AckPoint, PartitionId, ReadId};
-use crate::types::{ConnectionId, RequestId};
+use crate::types::{ConnectionId, Instant, RequestId};
 
 /// The delayed operations of a shard, of type `T`.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub(crate) struct Purgatory<T> {
     /// Keys into `entries`. Operations are too large to store in tree nodes.
     parked: BTreeMap<RequestId, usize>,
     entries: Slab<Entry<T>>,
-    deadlines: BTreeSet<(u64, RequestId)>,
+    deadlines: BTreeSet<(Instant, RequestId)>,
     /// Waiters for journal progress in append order: index 1 if they need a sync, 0 otherwise. Each queue is nearly
     /// sorted, so only its head is checked.
     acks: [VecDeque<(AckPoint, RequestId)>; 2],
@@ -44,7 +44,7 @@ pub(crate) struct AwaitedRead {
 #[derive(Debug)]
 struct Entry<T> {
     request: T,
-    deadline_us: Option<u64>,
+    deadline: Option<Instant>,
     watched: Vec<PartitionId>,
 }
 
@@ -72,11 +72,11 @@ impl<T> Purgatory<T> {
     }
 
     /// Adds an operation with an optional monotonic deadline.
-    pub(crate) fn park(&mut self, id: RequestId, request: T, deadline_us: Option<u64>) {
-        if let Some(deadline_us) = deadline_us {
-            self.deadlines.insert((deadline_us, id));
+    pub(crate) fn park(&mut self, id: RequestId, request: T, deadline: Option<Instant>) {
+        if let Some(deadline) = deadline {
+            self.deadlines.insert((deadline, id));
         }
-        let place = self.entries.insert(Entry { request, deadline_us, watched: Vec::new() });
+        let place = self.entries.insert(Entry { request, deadline, watched: Vec::new() });
         let before = self.parked.insert(id, place);
         assert!(before.is_none(), "operation inserted twice");
     }
@@ -123,11 +123,11 @@ impl<T> Purgatory<T> {
     }
 
     /// Sets the deadline of an operation that has none.
-    pub(crate) fn set_deadline(&mut self, id: RequestId, deadline_us: u64) {
+    pub(crate) fn set_deadline(&mut self, id: RequestId, deadline: Instant) {
         let entry = self.entry(id).expect("operation is in the purgatory");
-        assert!(entry.deadline_us.is_none(), "operation already has a deadline");
-        entry.deadline_us = Some(deadline_us);
-        self.deadlines.insert((deadline_us, id));
+        assert!(entry.deadline.is_none(), "operation already has a deadline");
+        entry.deadline = Some(deadline);
+        self.deadlines.insert((deadline, id));
     }
 
     /// Returns the operations that watch a partition, each with its entry index.
@@ -161,18 +161,18 @@ impl<T> Purgatory<T> {
     }
 
     /// Clears the next expired deadline and returns its operation, which stays in the purgatory.
-    pub(crate) fn next_expired(&mut self, now_us: u64) -> Option<RequestId> {
-        let &(deadline_us, id) = self.deadlines.first()?;
-        if deadline_us > now_us {
+    pub(crate) fn next_expired(&mut self, now: Instant) -> Option<RequestId> {
+        let &(deadline, id) = self.deadlines.first()?;
+        if deadline > now {
             return None;
         }
         self.deadlines.pop_first();
-        self.entry(id).expect("deadlines are removed with their operation").deadline_us = None;
+        self.entry(id).expect("deadlines are removed with their operation").deadline = None;
         Some(id)
     }
 
-    pub(crate) fn next_deadline_us(&self) -> Option<u64> {
-        self.deadlines.first().map(|(deadline_us, _)| *deadline_us)
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
     /// Removes the oldest operation of a connection.
@@ -191,13 +191,13 @@ impl<T> Purgatory<T> {
     }
 
     fn forget(
-        deadlines: &mut BTreeSet<(u64, RequestId)>,
+        deadlines: &mut BTreeSet<(Instant, RequestId)>,
         watches: &mut BTreeMap<(PartitionId, RequestId), usize>,
         id: RequestId,
         entry: &mut Entry<T>,
     ) {
-        if let Some(deadline_us) = entry.deadline_us.take() {
-            deadlines.remove(&(deadline_us, id));
+        if let Some(deadline) = entry.deadline.take() {
+            deadlines.remove(&(deadline, id));
         }
         for partition in entry.watched.drain(..) {
             watches.remove(&(partition, id));
@@ -227,17 +227,17 @@ mod tests {
     #[test]
     fn deadlines_pass_in_order_and_once() {
         let mut purgatory = Purgatory::default();
-        purgatory.park(id(1, 0), "late", Some(20));
-        purgatory.park(id(1, 1), "early", Some(10));
+        purgatory.park(id(1, 0), "late", Some(Instant(20)));
+        purgatory.park(id(1, 1), "early", Some(Instant(10)));
         purgatory.park(id(1, 2), "never", None);
-        assert_eq!(purgatory.next_deadline_us(), Some(10));
-        assert_eq!(purgatory.next_expired(9), None);
-        assert_eq!(purgatory.next_expired(30), Some(id(1, 1)));
+        assert_eq!(purgatory.next_deadline(), Some(Instant(10)));
+        assert_eq!(purgatory.next_expired(Instant(9)), None);
+        assert_eq!(purgatory.next_expired(Instant(30)), Some(id(1, 1)));
         assert_eq!(purgatory.take(id(1, 1)), Some("early"));
         assert_eq!(purgatory.take(id(1, 1)), None);
         purgatory.take(id(1, 0));
-        assert_eq!(purgatory.next_expired(30), None);
-        assert_eq!(purgatory.next_deadline_us(), None);
+        assert_eq!(purgatory.next_expired(Instant(30)), None);
+        assert_eq!(purgatory.next_deadline(), None);
         assert!(!purgatory.is_empty());
     }
 
@@ -263,7 +263,7 @@ mod tests {
         let mut purgatory = Purgatory::default();
         let (hot, cold) = (PartitionId(7), PartitionId(8));
         for number in 0..3 {
-            purgatory.park(id(number, 0), number, Some(100));
+            purgatory.park(id(number, 0), number, Some(Instant(100)));
             purgatory.watch(id(number, 0), hot, 4);
         }
         purgatory.watch(id(1, 0), cold, 5);

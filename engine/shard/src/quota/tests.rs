@@ -1,6 +1,7 @@
 //! Tests of cross-shard usage reports, client eviction and request time accounting.
 
 use super::*;
+use crate::types::Instant;
 use alloc::format;
 use corelog_replication::controller::{CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE};
 use corelog_replication::metadata::QuotaName;
@@ -22,10 +23,10 @@ fn limit(quotas: &mut Quotas, of_user: bool, key: &str, value: f64) {
 fn nothing_is_tracked_without_quotas() {
     let mut quotas = quotas(2);
     assert_eq!(quotas.client(Some("a"), 0), Client::NOBODY);
-    quotas.record(Client::NOBODY, Kind::Produce, 1e9, 0);
-    assert_eq!(quotas.throttle_ms(Client::NOBODY, Kind::Produce, 0), 0);
-    assert_eq!((quotas.len(), quotas.next_deadline_us(), quotas.measures_time()), (0, None, false));
-    assert_eq!(quotas.take_mutations(Client::NOBODY, 7, true, 0), Mutations::default());
+    quotas.record(Client::NOBODY, Kind::Produce, 1e9, Instant::ZERO);
+    assert_eq!(quotas.throttle_ms(Client::NOBODY, Kind::Produce, Instant::ZERO), 0);
+    assert_eq!((quotas.len(), quotas.next_deadline(), quotas.measures_time()), (0, None, false));
+    assert_eq!(quotas.take_mutations(Client::NOBODY, 7, true, Instant::ZERO), Mutations::default());
 }
 
 #[test]
@@ -35,23 +36,23 @@ fn limits_are_node_wide() {
         for shard in [&mut here, &mut there] {
             limit(shard, of_user, PRODUCER_BYTE_RATE, 1_000.0);
         }
-        let now_us = 5_000_000;
-        let a = here.client(Some("a"), now_us / 1_000);
-        let b = there.client(Some("a"), now_us / 1_000);
-        here.record(a, Kind::Produce, 8_000.0, now_us);
-        there.record(b, Kind::Produce, 8_000.0, now_us);
-        assert_eq!((here.throttle_ms(a, Kind::Produce, now_us), there.throttle_ms(b, Kind::Produce, now_us)), (0, 0));
-        assert_eq!(here.next_deadline_us(), Some(now_us + EXCHANGE_US));
-        assert!(here.take_untold(now_us).is_none(), "not yet");
-        let used = here.take_untold(now_us + EXCHANGE_US).unwrap();
-        assert_eq!(here.next_deadline_us(), None, "once");
-        there.told(&used, now_us + EXCHANGE_US);
-        let held = there.throttle_ms(b, Kind::Produce, now_us + EXCHANGE_US);
+        let now = Instant(5_000_000);
+        let a = here.client(Some("a"), now.as_millis());
+        let b = there.client(Some("a"), now.as_millis());
+        here.record(a, Kind::Produce, 8_000.0, now);
+        there.record(b, Kind::Produce, 8_000.0, now);
+        assert_eq!((here.throttle_ms(a, Kind::Produce, now), there.throttle_ms(b, Kind::Produce, now)), (0, 0));
+        assert_eq!(here.next_deadline(), Some(now + EXCHANGE_INTERVAL));
+        assert!(here.take_untold(now).is_none(), "not yet");
+        let used = here.take_untold(now + EXCHANGE_INTERVAL).unwrap();
+        assert_eq!(here.next_deadline(), None, "once");
+        there.told(&used, now + EXCHANGE_INTERVAL);
+        let held = there.throttle_ms(b, Kind::Produce, now + EXCHANGE_INTERVAL);
         assert_eq!(held, 5_900, "16,000 bytes, of which 10.1 s allow 10,100");
-        let back = there.take_untold(now_us + EXCHANGE_US).unwrap();
-        here.told(&back, now_us + EXCHANGE_US);
+        let back = there.take_untold(now + EXCHANGE_INTERVAL).unwrap();
+        here.told(&back, now + EXCHANGE_INTERVAL);
         assert_eq!(
-            here.throttle_ms(a, Kind::Produce, now_us + EXCHANGE_US),
+            here.throttle_ms(a, Kind::Produce, now + EXCHANGE_INTERVAL),
             5_900,
             "reported usage is not echoed back"
         );
@@ -63,12 +64,12 @@ fn changes_apply_immediately() {
     let mut quotas = quotas(1);
     limit(&mut quotas, false, CONSUMER_BYTE_RATE, 1_000.0);
     let client = quotas.client(Some("a"), 0);
-    quotas.record(client, Kind::Fetch, 20_000.0, 0);
-    assert_eq!(quotas.throttle_ms(client, Kind::Fetch, 0), 10_000);
+    quotas.record(client, Kind::Fetch, 20_000.0, Instant::ZERO);
+    assert_eq!(quotas.throttle_ms(client, Kind::Fetch, Instant::ZERO), 10_000);
     assert_eq!(quotas.fetch_bytes_max(client), Some(10_000));
     limit(&mut quotas, false, CONSUMER_BYTE_RATE, 4_000.0);
     let client = quotas.client(Some("a"), 0);
-    assert_eq!(quotas.throttle_ms(client, Kind::Fetch, 0), 0);
+    assert_eq!(quotas.throttle_ms(client, Kind::Fetch, Instant::ZERO), 0);
     let entity = QuotaEntity { client_id: Some(QuotaName::Default), ..Default::default() };
     quotas.set(&entity, &BTreeMap::new());
     assert_eq!(quotas.client(Some("a"), 0), Client::NOBODY);
@@ -79,12 +80,12 @@ fn tracked_clients_are_bounded() {
     let mut quotas = quotas(1);
     limit(&mut quotas, false, PRODUCER_BYTE_RATE, 1_000.0);
     let first = quotas.client(Some("first"), 0);
-    quotas.record(first, Kind::Produce, 1e6, 0);
+    quotas.record(first, Kind::Produce, 1e6, Instant::ZERO);
     for number in 0..limits::QUOTA_CLIENTS_MAX {
         quotas.client(Some(&format!("c{number}")), 2_000 + number as u64);
     }
     assert_eq!(quotas.len(), limits::QUOTA_CLIENTS_MAX);
-    assert_eq!(quotas.throttle_ms(first, Kind::Produce, 2_000_000), 0, "evicted handle has no quota");
+    assert_eq!(quotas.throttle_ms(first, Kind::Produce, Instant(2_000_000)), 0, "evicted handle has no quota");
     let again = quotas.client(Some("first"), 20_000);
     assert_ne!(again, first);
     quotas.client(Some("late"), 20_000 + IDLE_MS);
@@ -100,8 +101,8 @@ fn client_id_memory_is_bounded() {
     let most = limits::QUOTA_NAMES_BYTES_MAX / longest;
     for number in 0..2 * most {
         let client = quotas.client(Some(&name(number)), number as u64);
-        quotas.record(client, Kind::Produce, 1e6, number as u64 * 1_000);
-        assert!(quotas.throttle_ms(client, Kind::Produce, number as u64 * 1_000) > 0);
+        quotas.record(client, Kind::Produce, 1e6, Instant(number as u64 * 1_000));
+        assert!(quotas.throttle_ms(client, Kind::Produce, Instant(number as u64 * 1_000)) > 0);
         assert!(quotas.len() <= most);
     }
     assert_eq!(quotas.len(), most);
@@ -114,13 +115,13 @@ fn request_time_is_split_among_clients() {
     assert!(quotas.measures_time());
     let (a, b) = (quotas.client(Some("a"), 0), quotas.client(Some("b"), 0));
     quotas.taken_up(a);
-    quotas.time_passed(90_000, 0);
-    assert_eq!(quotas.throttle_ms(a, Kind::Request, 0), 0, "0.9 percent of ten seconds");
+    quotas.time_passed(Micros(90_000), Instant::ZERO);
+    assert_eq!(quotas.throttle_ms(a, Kind::Request, Instant::ZERO), 0, "0.9 percent of ten seconds");
     quotas.taken_up(a);
     quotas.taken_up(b);
-    quotas.time_passed(60_000, 0);
-    assert_eq!(quotas.throttle_ms(a, Kind::Request, 0), 1_000, "a window at most");
-    assert_eq!(quotas.throttle_ms(b, Kind::Request, 0), 0);
-    quotas.time_passed(1_000_000, 0);
-    assert_eq!(quotas.throttle_ms(b, Kind::Request, 0), 0, "time without requests is not charged");
+    quotas.time_passed(Micros(60_000), Instant::ZERO);
+    assert_eq!(quotas.throttle_ms(a, Kind::Request, Instant::ZERO), 1_000, "a window at most");
+    assert_eq!(quotas.throttle_ms(b, Kind::Request, Instant::ZERO), 0);
+    quotas.time_passed(Micros(1_000_000), Instant::ZERO);
+    assert_eq!(quotas.throttle_ms(b, Kind::Request, Instant::ZERO), 0, "time without requests is not charged");
 }

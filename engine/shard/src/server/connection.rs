@@ -20,7 +20,7 @@ use crate::limits;
 use crate::metrics::Received;
 use crate::quota::Client;
 use crate::storage::SegmentRange;
-use crate::types::Session;
+use crate::types::{Instant, Session};
 
 /// Maximum capacity that an empty backlog retains.
 const BACKLOG_RETAINED: usize = 16;
@@ -29,9 +29,9 @@ const BACKLOG_RETAINED: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Connection {
     session: Session,
-    last_active_us: u64,
+    last_active: Instant,
     /// Monotonic time of the next idle check; 0 if none is scheduled.
-    pub(super) idle_check_us: u64,
+    pub(super) idle_check: Instant,
     /// Request number of the first slot.
     first: u64,
     /// One slot per in-flight request, in request order.
@@ -39,7 +39,7 @@ pub(crate) struct Connection {
     /// Bytes held by delayed requests and by responses queued behind them.
     held_bytes: usize,
     /// Frames not yet dispatched, with their arrival times.
-    backlog: VecDeque<(Bytes, u64)>,
+    backlog: VecDeque<(Bytes, Instant)>,
     backlog_bytes: usize,
     /// API key shared by all in-flight requests.
     api: [u8; 2],
@@ -57,7 +57,7 @@ pub(crate) struct Connection {
     /// Whether a suspended Produce request blocks the backlog.
     blocked: bool,
     /// Monotonic time at which quota throttling ends; 0 if not throttled.
-    pub(super) throttled_until_us: u64,
+    pub(super) throttled_until: Instant,
     /// Quota entity of the latest request.
     pub(super) client: Client,
     closing: bool,
@@ -84,26 +84,26 @@ enum Slot {
 }
 
 impl Connection {
-    pub(crate) fn new(session: Session, now_us: u64) -> Self {
+    pub(crate) fn new(session: Session, now: Instant) -> Self {
         Self {
             session,
-            last_active_us: now_us,
-            idle_check_us: 0,
+            last_active: now,
+            idle_check: Instant::ZERO,
             first: 0,
             slots: VecDeque::new(),
             held_bytes: 0,
             backlog: VecDeque::new(),
             backlog_bytes: 0,
             api: [0; 2],
-            last_dispatched: Received::new(&[], now_us),
-            last_completed: Received::new(&[], now_us),
+            last_dispatched: Received::new(&[], now),
+            last_completed: Received::new(&[], now),
             sending_bytes: 0,
             uncounted_bytes: 0,
             splice: SpliceState::Idle,
             paused: false,
             queued: false,
             blocked: false,
-            throttled_until_us: 0,
+            throttled_until: Instant::ZERO,
             client: Client::NOBODY,
             closing: false,
         }
@@ -114,13 +114,13 @@ impl Connection {
     }
 
     /// Monotonic time of the last request or response.
-    pub(crate) fn last_active_us(&self) -> u64 {
-        self.last_active_us
+    pub(crate) fn last_active(&self) -> Instant {
+        self.last_active
     }
 
     /// Records activity for the idle timeout.
-    pub(crate) fn touch(&mut self, now_us: u64) {
-        self.last_active_us = now_us;
+    pub(crate) fn touch(&mut self, now: Instant) {
+        self.last_active = now;
     }
 
     /// Whether no request is in flight or in the backlog.
@@ -130,7 +130,7 @@ impl Connection {
 
     /// Whether the connection is throttled and has no request in flight.
     pub(crate) fn is_only_throttled(&self) -> bool {
-        self.throttled_until_us > 0 && self.slots.is_empty()
+        self.throttled_until > Instant::ZERO && self.slots.is_empty()
     }
 
     /// Whether the connection is closing, so that further frames are dropped.
@@ -173,7 +173,7 @@ impl Connection {
     /// Appends a frame to the backlog. Returns `false` on overflow, in which case the connection must be closed.
     pub(crate) fn push_frame(&mut self, frame: Bytes) -> bool {
         self.backlog_bytes += frame.len();
-        self.backlog.push_back((frame, self.last_active_us));
+        self.backlog.push_back((frame, self.last_active));
         self.backlog.len() <= limits::BACKLOG_FRAMES_MAX
     }
 
@@ -192,8 +192,8 @@ impl Connection {
 
     /// Removes the next frame from the backlog.
     pub(crate) fn take_frame(&mut self) -> Option<Bytes> {
-        let (frame, at_us) = self.backlog.pop_front()?;
-        self.last_dispatched = Received::new(&frame, at_us);
+        let (frame, at) = self.backlog.pop_front()?;
+        self.last_dispatched = Received::new(&frame, at);
         self.api = frame.first_chunk().copied().unwrap_or_default();
         self.backlog_bytes -= frame.len();
         if self.backlog.is_empty() && self.backlog.capacity() > BACKLOG_RETAINED {
@@ -337,14 +337,14 @@ impl Connection {
     /// Whether dispatch must pause.
     fn is_full(&self) -> bool {
         self.blocked
-            || self.throttled_until_us > 0
+            || self.throttled_until > Instant::ZERO
             || self.slots.len() >= limits::PIPELINED_REQUESTS_MAX
             || self.held_bytes >= limits::PIPELINED_BYTES_MAX
     }
 
     fn can_resume(&self) -> bool {
         !self.blocked
-            && self.throttled_until_us == 0
+            && self.throttled_until == Instant::ZERO
             && self.slots.len() <= limits::PIPELINED_REQUESTS_MAX / 2
             && self.held_bytes <= limits::PIPELINED_BYTES_MAX / 2
     }
@@ -370,7 +370,7 @@ mod tests {
     use crate::storage::PartitionId;
 
     fn connection() -> Connection {
-        Connection::new(Session::anonymous(SocketAddr::from((Ipv4Addr::LOCALHOST, 1))), 0)
+        Connection::new(Session::anonymous(SocketAddr::from((Ipv4Addr::LOCALHOST, 1))), Instant::ZERO)
     }
 
     fn piece(bytes: &[u8]) -> Piece {

@@ -6,10 +6,10 @@ use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::connection::Connection;
 use crate::context::Context;
-use crate::types::{ConnectionId, Session};
+use crate::types::{ConnectionId, Instant, Micros, Session};
 
-/// Connections ordered by a monotonic deadline in microseconds.
-type Timers = BTreeSet<(u64, ConnectionId)>;
+/// Connections ordered by a monotonic deadline.
+type Timers = BTreeSet<(Instant, ConnectionId)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Connections {
@@ -21,18 +21,18 @@ pub(super) struct Connections {
 
 impl Connections {
     pub(super) fn insert(&mut self, cx: &Context<'_>, id: ConnectionId, session: Session) {
-        let mut connection = Connection::new(session, cx.now.monotonic_us);
-        if let Some(timeout_us) = idle_timeout_us(cx) {
-            connection.idle_check_us = cx.now.monotonic_us.saturating_add(timeout_us);
-            self.idle_checks.insert((connection.idle_check_us, id));
+        let mut connection = Connection::new(session, cx.now.monotonic);
+        if let Some(timeout) = idle_timeout(cx) {
+            connection.idle_check = cx.now.monotonic.saturating_add(timeout);
+            self.idle_checks.insert((connection.idle_check, id));
         }
         assert!(self.by_id.insert(id, connection).is_none(), "duplicate connection id");
     }
 
     pub(super) fn remove(&mut self, id: ConnectionId) -> Option<Connection> {
         let connection = self.by_id.remove(&id)?;
-        self.throttled.remove(&(connection.throttled_until_us, id));
-        self.idle_checks.remove(&(connection.idle_check_us, id));
+        self.throttled.remove(&(connection.throttled_until, id));
+        self.idle_checks.remove(&(connection.idle_check, id));
         Some(connection)
     }
 
@@ -50,53 +50,53 @@ impl Connections {
     }
 
     /// Stops dispatching the connection's requests for at least `throttle_ms` (KIP-219).
-    pub(super) fn throttle(&mut self, id: ConnectionId, now_us: u64, throttle_ms: u32) {
-        let until_us = now_us.saturating_add(u64::from(throttle_ms) * 1_000);
+    pub(super) fn throttle(&mut self, id: ConnectionId, now: Instant, throttle_ms: u32) {
+        let until = now.saturating_add(Micros::from_millis(u64::from(throttle_ms)));
         if throttle_ms > 0
             && let Some(connection) = self.by_id.get_mut(&id)
-            && until_us > connection.throttled_until_us
+            && until > connection.throttled_until
         {
-            self.throttled.remove(&(connection.throttled_until_us, id));
-            self.throttled.insert((until_us, id));
-            connection.throttled_until_us = until_us;
+            self.throttled.remove(&(connection.throttled_until, id));
+            self.throttled.insert((until, id));
+            connection.throttled_until = until;
         }
     }
 
     /// Unthrottles and returns the next connection whose throttle time has elapsed.
-    pub(super) fn poll_unthrottled(&mut self, now_us: u64) -> Option<ConnectionId> {
-        let id = pop_due(&mut self.throttled, now_us)?;
-        self.get(id).expect("timers are removed with their connection").throttled_until_us = 0;
+    pub(super) fn poll_unthrottled(&mut self, now: Instant) -> Option<ConnectionId> {
+        let id = pop_due(&mut self.throttled, now)?;
+        self.get(id).expect("timers are removed with their connection").throttled_until = Instant::ZERO;
         Some(id)
     }
 
     /// Returns the next connection that has exceeded `connections.max.idle.ms`.
     pub(super) fn poll_idle(&mut self, cx: &Context<'_>) -> Option<ConnectionId> {
-        let (now_us, timeout_us) = (cx.now.monotonic_us, idle_timeout_us(cx)?);
+        let (now, timeout) = (cx.now.monotonic, idle_timeout(cx)?);
         loop {
-            let id = pop_due(&mut self.idle_checks, now_us)?;
+            let id = pop_due(&mut self.idle_checks, now)?;
             let Some(connection) = self.get_open(id) else { continue };
             // A throttled socket is not read, so only this timeout notices that its client has disconnected.
             let is_idle = connection.is_idle() || connection.is_only_throttled();
-            let last_active_us = if is_idle { connection.last_active_us() } else { now_us };
-            let deadline_us = last_active_us.saturating_add(timeout_us);
-            if deadline_us <= now_us {
+            let last_active = if is_idle { connection.last_active() } else { now };
+            let deadline = last_active.saturating_add(timeout);
+            if deadline <= now {
                 return Some(id);
             }
-            connection.idle_check_us = deadline_us;
-            self.idle_checks.insert((deadline_us, id));
+            connection.idle_check = deadline;
+            self.idle_checks.insert((deadline, id));
         }
     }
 
-    pub(super) fn next_deadline_us(&self) -> Option<u64> {
-        self.idle_checks.first().into_iter().chain(self.throttled.first()).map(|(at_us, _)| *at_us).min()
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.idle_checks.first().into_iter().chain(self.throttled.first()).map(|(at, _)| *at).min()
     }
 }
 
-fn pop_due(timers: &mut Timers, now_us: u64) -> Option<ConnectionId> {
-    timers.first().filter(|(at_us, _)| *at_us <= now_us)?;
+fn pop_due(timers: &mut Timers, now: Instant) -> Option<ConnectionId> {
+    timers.first().filter(|(at, _)| *at <= now)?;
     timers.pop_first().map(|(_, id)| id)
 }
 
-fn idle_timeout_us(cx: &Context<'_>) -> Option<u64> {
-    Some(cx.config.connections_idle_ms_max?.saturating_mul(1_000))
+fn idle_timeout(cx: &Context<'_>) -> Option<Micros> {
+    Some(Micros::from_millis(cx.config.connections_idle_ms_max?))
 }

@@ -28,7 +28,7 @@ use crate::io::{
     Steps,
 };
 use crate::shard::Event;
-use crate::types::Session;
+use crate::types::{Instant, Micros, Session};
 
 use crate::metadata::Metadata;
 use crate::recovery::{StartOptions, run_chain, start};
@@ -101,7 +101,7 @@ impl Host {
     }
 
     fn start(mut disk: MemoryDisk, config: BrokerConfig, shards: u32) -> Self {
-        let now = Now { monotonic_us: 1_000_000, wall_ms: 1_700_000_000_000 };
+        let now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 };
         let options = StartOptions {
             now,
             seed: 7,
@@ -161,8 +161,8 @@ impl Host {
         self.commit();
         for _ in 0..100 {
             // Shutdown also waits for timers.
-            let Some(at_us) = self.next_deadline_us().filter(|_| !self.has_stopped()) else { break };
-            self.now.monotonic_us = self.now.monotonic_us.max(at_us);
+            let Some(at) = self.next_deadline().filter(|_| !self.has_stopped()) else { break };
+            self.now.monotonic = self.now.monotonic.max(at);
             self.turn();
             self.commit();
         }
@@ -177,10 +177,10 @@ impl Host {
         self.shards.iter().map(|shard| shard.seat().me).collect()
     }
 
-    fn next_deadline_us(&self) -> Option<u64> {
+    fn next_deadline(&self) -> Option<Instant> {
         let stands = |seat| self.stopped.contains(&seat) || self.stalled.contains(&seat);
         let running = self.shards.iter().filter(|shard| !stands(shard.seat().me));
-        running.filter_map(Shard::next_deadline_us).min()
+        running.filter_map(Shard::next_deadline).min()
     }
 
     pub(crate) fn open_session(&mut self, id: ConnectionId, session: Session) {
@@ -247,9 +247,9 @@ impl Host {
     }
 
     /// Reports processing time to shard 0, for request quotas.
-    pub(crate) fn took(&mut self, took_us: u64) {
+    pub(crate) fn took(&mut self, elapsed: Micros) {
         assert!(self.shards[0].measures_time());
-        self.shards[0].time_passed(self.now, took_us);
+        self.shards[0].time_passed(self.now, elapsed);
     }
 
     /// Delivers all messages except those for stalled or delayed shards.
@@ -448,7 +448,7 @@ impl Host {
 
     /// Whether a shard needs another iteration immediately.
     pub(crate) fn has_more(&self) -> bool {
-        self.next_deadline_us().is_some_and(|at_us| at_us <= self.now.monotonic_us)
+        self.next_deadline().is_some_and(|at| at <= self.now.monotonic)
     }
 
     /// Like [`Self::commit`], but all reads fail.
@@ -516,7 +516,7 @@ impl Host {
 
     /// Advances both clocks and runs an iteration.
     pub(crate) fn advance_ms(&mut self, ms: u64) {
-        self.now.monotonic_us += ms * 1_000;
+        self.now.monotonic += Micros::from_millis(ms);
         self.now.wall_ms += ms as i64;
         self.turn();
     }

@@ -14,7 +14,7 @@ use super::testing::{CLUSTER_ID, Host, NODE_ID, SMALL_SEGMENTS, batch, decode, f
 use crate::io::LogLevel;
 use crate::limits;
 use crate::shard::Event;
-use crate::types::ConnectionId;
+use crate::types::{ConnectionId, Instant};
 
 mod quotas;
 mod splicing;
@@ -69,7 +69,7 @@ fn responses_follow_request_order() {
     let third = fetch(&mut host, id, "t", 0, 1, 60_000);
     let fourth = produce(&mut host, id, "t", &["b"]);
     assert_eq!(host.try_reply(id), None, "nothing is durable");
-    assert!(host.server().next_deadline_us().is_some_and(|at_us| at_us > 0));
+    assert!(host.server().next_deadline().is_some_and(|at| at > Instant::ZERO));
     host.commit();
     let order: Vec<i32> = core::iter::from_fn(|| host.try_reply(id)).map(|reply| correlation_id(&reply)).collect();
     assert_eq!(order, [first, second, third, fourth]);
@@ -332,7 +332,7 @@ fn idle_connections_are_closed() {
     assert_eq!(host.closed, [idle, polling].into());
     host.disconnect(idle);
     host.disconnect(polling);
-    assert_eq!(host.server().next_deadline_us(), None);
+    assert_eq!(host.server().next_deadline(), None);
 }
 
 #[test]

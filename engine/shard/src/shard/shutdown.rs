@@ -13,19 +13,19 @@ use crate::io::{Action, IoError, LogLevel, OpId, OpOwner};
 use crate::partition::replica;
 use crate::server::KafkaServer;
 use crate::storage::superblock::Superblock;
-use crate::types::METADATA_SHARD;
+use crate::types::{Instant, METADATA_SHARD, Micros};
 
 /// Time allowed for in-flight requests to complete.
-const DRAIN_TIMEOUT_US: u64 = 5_000_000;
+const DRAIN_TIMEOUT: Micros = Micros::from_secs(5);
 /// Time for which write-back is retried on a full disk.
-const DISK_FULL_TIMEOUT_US: u64 = 5_000_000;
+const DISK_FULL_TIMEOUT: Micros = Micros::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Running,
-    Draining { until_us: u64 },
+    Draining { until: Instant },
     OthersDraining,
-    WritingBack { since_us: u64 },
+    WritingBack { since: Instant },
     OthersWritingBack,
     ClosingMetadata,
     MarkingClean { op: OpId },
@@ -58,7 +58,7 @@ impl Shutdown {
 
     pub(super) fn begin(&mut self, env: &mut Env<'_>, server: &mut KafkaServer) {
         if !self.has_begun() {
-            self.phase = Phase::Draining { until_us: env.cx.now.monotonic_us + DRAIN_TIMEOUT_US };
+            self.phase = Phase::Draining { until: env.cx.now.monotonic + DRAIN_TIMEOUT };
             env.services.coordinator.stop(&mut env.cx);
             server.handle_stop(env);
         }
@@ -83,15 +83,15 @@ impl Shutdown {
         actions.push(Action::Stopped);
     }
 
-    pub(super) fn next_deadline_us(&self) -> Option<u64> {
-        if let Phase::Draining { until_us } = self.phase { Some(until_us) } else { None }
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        if let Phase::Draining { until } = self.phase { Some(until) } else { None }
     }
 
     /// Advances through as many phases as possible.
     pub(super) fn poll(&mut self, Env { services, cx }: &mut Env<'_>, server: &mut KafkaServer) {
-        let (now_us, is_metadata_shard, others) = (cx.now.monotonic_us, cx.seat.is_first(), cx.seat.shards - 1);
-        if let Phase::Draining { until_us } = self.phase
-            && (server.is_idle() || now_us >= until_us)
+        let (now, is_metadata_shard, others) = (cx.now.monotonic, cx.seat.is_first(), cx.seat.shards - 1);
+        if let Phase::Draining { until } = self.phase
+            && (server.is_idle() || now >= until)
         {
             self.phase = Phase::OthersDraining;
             if !is_metadata_shard {
@@ -105,13 +105,13 @@ impl Shutdown {
             }
             server.abandon_metadata_writes();
             cx.logs.begin_stop();
-            self.phase = Phase::WritingBack { since_us: now_us };
+            self.phase = Phase::WritingBack { since: now };
             cx.logs.poll(cx.now, &replica::high_watermark, cx.actions);
         }
-        if let Phase::WritingBack { since_us } = self.phase {
+        if let Phase::WritingBack { since } = self.phase {
             if cx.logs.is_stopped() {
                 self.phase = Phase::OthersWritingBack;
-            } else if cx.logs.is_out_of_space() && now_us >= since_us + DISK_FULL_TIMEOUT_US {
+            } else if cx.logs.is_out_of_space() && now >= since + DISK_FULL_TIMEOUT {
                 self.phase = Phase::Done;
                 let message = "stopped without writing everything back: the disk is full or a path is blocked (see \
                     earlier messages); the remaining records will be recovered from the journal at the next startup";

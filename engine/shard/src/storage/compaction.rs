@@ -35,7 +35,7 @@ use crate::storage::submit::Io;
 use crate::storage::tail_cache::TailCache;
 use crate::storage::writeback::WriteBack;
 use crate::storage::{Bound, PartitionId, Progress, StorageError};
-use crate::types::Now;
+use crate::types::{Instant, Micros, Now};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -54,10 +54,10 @@ const CHUNK_BYTES_MAX: u64 = 512 << 10;
 /// Partitions scanned per poll.
 const PARTITIONS_PER_TURN: usize = 1_000;
 /// Delay before a blocked step is retried.
-const RETRY_US: u64 = 100_000;
+const RETRY_DELAY: Micros = Micros::from_millis(100);
 /// Checkpoints requested per `log.cleaner.backoff.ms` to get dirty segments into both slots, and the wait after each.
 const CHECKPOINTS_MAX: u32 = 2;
-const CHECKPOINT_US: u64 = 1_000_000;
+const CHECKPOINT_INTERVAL: Micros = Micros::from_secs(1);
 
 /// A job starts if its worst-case output divided by this fits on disk. The actual output is usually small.
 const WORTH_A_TRY: u64 = 8;
@@ -71,12 +71,12 @@ pub(super) struct Cleaner {
     keys_bytes_max: u64,
     secret: (u64, u64),
     /// Time of the next scan.
-    due_us: u64,
+    due_at: Instant,
     look: Option<Look>,
     job: Option<Box<Job>>,
     pacer: Pacer,
     checkpoints_left: u32,
-    checkpoints_reset_us: u64,
+    checkpoints_reset_at: Instant,
 }
 
 /// Settings, rate limit, timers and counters, which outlive individual jobs.
@@ -85,9 +85,9 @@ struct Pacer {
     config: CleanerConfig,
     throttle: Throttle,
     /// Earliest retry of a failed swap.
-    retry_us: u64,
+    retry_at: Instant,
     /// Time of the next poll, if no completion will trigger one.
-    again_us: Option<u64>,
+    wake_at: Option<Instant>,
     stats: CleanerStats,
 }
 
@@ -122,12 +122,12 @@ impl Pacer {
         (self.config.buffer_bytes / 2).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX)
     }
 
-    fn backoff_us(&self) -> u64 {
-        self.config.backoff_ms.saturating_mul(1_000).max(RETRY_US)
+    fn backoff(&self) -> Micros {
+        Micros::from_millis(self.config.backoff_ms).max(RETRY_DELAY)
     }
 
-    fn again(&mut self, at_us: u64) {
-        self.again_us = Some(self.again_us.map_or(at_us, |again| again.min(at_us)));
+    fn again(&mut self, at: Instant) {
+        self.wake_at = Some(self.wake_at.map_or(at, |again| again.min(at)));
     }
 }
 
@@ -138,12 +138,12 @@ impl Cleaner {
         Self {
             keys_bytes_max,
             secret: (seed.rotate_left(32) ^ 0x7365_676d_656e_7473, seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
-            due_us: 0,
+            due_at: Instant::ZERO,
             look: None,
             job: None,
-            pacer: Pacer { config, throttle, retry_us: 0, again_us: None, stats },
+            pacer: Pacer { config, throttle, retry_at: Instant::ZERO, wake_at: None, stats },
             checkpoints_left: CHECKPOINTS_MAX,
-            checkpoints_reset_us: 0,
+            checkpoints_reset_at: Instant::ZERO,
         }
     }
 
@@ -168,9 +168,9 @@ impl Cleaner {
         matches!(self.job.as_ref().map(|job| &job.stage), Some(Stage::Announced { .. } | Stage::Switching { .. }))
     }
 
-    pub(super) fn next_deadline_us(&self) -> Option<u64> {
-        let due = (self.pacer.config.is_enabled && self.job.is_none()).then_some(self.due_us);
-        [self.pacer.again_us, due].into_iter().flatten().min()
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let due = (self.pacer.config.is_enabled && self.job.is_none()).then_some(self.due_at);
+        [self.pacer.wake_at, due].into_iter().flatten().min()
     }
 
     /// Handles the completion of the job's one operation in flight.
@@ -191,7 +191,7 @@ impl Cleaner {
     /// Advances the current job or scan. Only offsets below `bound` are compacted.
     #[inline]
     pub(super) fn poll(&mut self, now: Now, bound: Bound<'_>, cx: &mut CompactionContext<'_>) {
-        self.pacer.again_us = None;
+        self.pacer.wake_at = None;
         if let Some(job) = self.job.take() {
             return self.go_on_cleaning(now, job, cx);
         }
@@ -199,11 +199,11 @@ impl Cleaner {
             self.look = None;
             if cx.slots.is_stopping {
                 // Cancel the scan timer.
-                self.due_us = u64::MAX;
+                self.due_at = Instant::MAX;
             }
             return;
         }
-        if self.look.is_none() && now.monotonic_us >= self.due_us {
+        if self.look.is_none() && now.monotonic >= self.due_at {
             self.look = Some(Look::default());
         }
         if let Some(look) = self.look.take() {
@@ -242,22 +242,22 @@ impl Cleaner {
         if let Some(next) = next {
             look.next = next;
             self.look = Some(look);
-            return self.pacer.again(0);
+            return self.pacer.again(Instant::ZERO);
         }
         self.pacer.stats.cleanable_partitions = look.cleanable;
         self.pacer.stats.uncleanable_partitions = look.uncleanable;
         self.pacer.stats.max_dirty_ratio = look.dirtiest.share();
-        self.due_us = now.monotonic_us.saturating_add(self.pacer.backoff_us());
-        if now.monotonic_us >= self.checkpoints_reset_us {
+        self.due_at = now.monotonic.saturating_add(self.pacer.backoff());
+        if now.monotonic >= self.checkpoints_reset_at {
             self.checkpoints_left = CHECKPOINTS_MAX;
-            self.checkpoints_reset_us = self.due_us;
+            self.checkpoints_reset_at = self.due_at;
         }
         if look.is_unsettled && self.checkpoints_left > 0 {
             self.checkpoints_left -= 1;
-            self.due_us = self.due_us.min(now.monotonic_us + CHECKPOINT_US);
+            self.due_at = self.due_at.min(now.monotonic + CHECKPOINT_INTERVAL);
             cx.write_back.want_checkpoint();
             // Poll again so that the checkpoint starts promptly.
-            self.pacer.again(0);
+            self.pacer.again(Instant::ZERO);
         }
         if let Some((_, id)) = look.best {
             self.begin_cleaning(now, bound, id, cx);
@@ -321,7 +321,7 @@ impl Cleaner {
                 stats.cleanings += 1;
                 stats.last_cleaned_ms = now.wall_ms;
                 // Skip the backoff: more partitions may be due.
-                self.due_us = now.monotonic_us;
+                self.due_at = now.monotonic;
                 let message = format!(
                     "cleaned {}-{} up to offset {}: {:?}, {} bytes read, {} written",
                     p.topic, p.index, p.cleaning.first_dirty, job.keys, job.bytes_read, job.bytes_written
@@ -334,7 +334,7 @@ impl Cleaner {
                 cx.io.log(LogLevel::Error, message);
             }
             // Back off, since the cause of the abort may persist.
-            _ => self.due_us = now.monotonic_us.saturating_add(self.pacer.backoff_us()),
+            _ => self.due_at = now.monotonic.saturating_add(self.pacer.backoff()),
         }
     }
 }

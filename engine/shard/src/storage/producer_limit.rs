@@ -6,12 +6,12 @@
 use crate::io::{Action, LogLevel};
 use crate::limits::{KNOWN_PRODUCERS_ALWAYS, KNOWN_PRODUCERS_MEMORY_SHARE, PRODUCER_STATE_BYTES};
 use crate::storage::partitions::Partitions;
-use crate::types::Now;
+use crate::types::{Instant, Micros, Now};
 use alloc::format;
 use alloc::vec::Vec;
 
 /// Minimum interval between eviction warnings.
-const TELL_US: u64 = 60_000_000;
+const WARNING_INTERVAL: Micros = Micros::from_secs(60);
 
 /// Counts producers across partitions and evicts the excess.
 #[derive(Debug)]
@@ -19,14 +19,14 @@ pub(super) struct KnownProducers {
     pub(super) most: usize,
     /// Upper bound on the number of producers; recounted only when it exceeds the limit.
     count: usize,
-    quiet_until_us: u64,
+    next_warning: Instant,
 }
 
 impl KnownProducers {
     /// Derives the limit from the tail cache size, which is half of the shard's memory.
     pub(super) fn new(tail_bytes: usize) -> Self {
         let most = 2 * tail_bytes / KNOWN_PRODUCERS_MEMORY_SHARE / PRODUCER_STATE_BYTES;
-        Self { most: most.max(KNOWN_PRODUCERS_ALWAYS), count: 0, quiet_until_us: 0 }
+        Self { most: most.max(KNOWN_PRODUCERS_ALWAYS), count: 0, next_warning: Instant::ZERO }
     }
 
     pub(super) fn add(&mut self, producers: usize) {
@@ -57,8 +57,8 @@ impl KnownProducers {
             left += p.producers.len();
         }
         self.count = left;
-        if now.monotonic_us >= self.quiet_until_us {
-            self.quiet_until_us = now.monotonic_us.saturating_add(TELL_US);
+        if now.monotonic >= self.next_warning {
+            self.next_warning = now.monotonic.saturating_add(WARNING_INTERVAL);
             let message = format!(
                 "{count} idempotent producers exceed the limit of {most}: evicted the {} least recently \
                  active, whose retries may be duplicated; increase --memory to raise the limit",

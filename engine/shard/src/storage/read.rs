@@ -31,6 +31,7 @@ use crate::storage::{
     Bound, Fetched, FoundOffset, Lookup, PartitionId, Progress, ReadId, ReadRequest, SegmentRange, Slices, paths,
 };
 use crate::storage::{Read, TimestampTarget};
+use crate::types::Instant;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
@@ -254,8 +255,8 @@ impl Reads {
         self.searched_bytes = 0;
     }
 
-    pub(super) fn next_deadline_us(&self) -> Option<u64> {
-        (!self.lookups.is_empty()).then_some(0)
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        (!self.lookups.is_empty()).then_some(Instant::ZERO)
     }
 
     fn new_id(&mut self) -> ReadId {

@@ -13,7 +13,7 @@ use crate::storage::submit::Io;
 use crate::storage::tail_cache::TailCache;
 use crate::storage::writeback::steps::removal_steps;
 use crate::storage::{AckPoint, Bound, Durability, PartitionId};
-use crate::types::Now;
+use crate::types::{Instant, Micros, Now};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -30,7 +30,7 @@ pub(super) struct RetentionContext<'a> {
 pub(super) struct Retention {
     check_interval_ms: u64,
     pub(super) producer_expiration_ms: u64,
-    next_check_us: u64,
+    next_check: Instant,
     /// Log start offsets that are not yet durable: commit sequence, partition, offset.
     pending: VecDeque<(u64, PartitionId, i64)>,
     /// Partitions whose segments are deleted once their running job ends.
@@ -42,22 +42,22 @@ impl Retention {
         Self { check_interval_ms, producer_expiration_ms, ..Self::default() }
     }
 
-    pub(super) fn next_deadline_us(&self) -> Option<u64> {
-        Some(self.next_check_us)
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        Some(self.next_check)
     }
 
     /// Cancels further checks, so that no deletion starts after the final write-back pass.
     pub(super) fn stop(&mut self) {
-        self.next_check_us = u64::MAX;
+        self.next_check = Instant::MAX;
     }
 
     /// Runs the periodic check if it is due. Only offsets below `bound` are deleted.
     #[inline]
     pub(super) fn poll(&mut self, now: Now, bound: Bound<'_>, partitions: &mut Partitions, journal: &mut Journal) {
-        if now.monotonic_us < self.next_check_us {
+        if now.monotonic < self.next_check {
             return;
         }
-        self.next_check_us = now.monotonic_us.saturating_add(self.check_interval_ms.saturating_mul(1_000));
+        self.next_check = now.monotonic.saturating_add(Micros::from_millis(self.check_interval_ms));
         let expired_ms = now.wall_ms.saturating_sub_unsigned(self.producer_expiration_ms);
         for log in partitions.iter_mut() {
             log.expire_producers(expired_ms);

@@ -28,7 +28,7 @@ use crate::storage::{
     AckPoint, AppendError, Appended, Bound, Durability, LogLimits, Lookup, PartitionId, Progress, Reached, Read,
     ReadRequest, Slices, StorageError, TimestampTarget, Volume,
 };
-use crate::types::Now;
+use crate::types::{Instant, Micros, Now};
 use alloc::collections::VecDeque;
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -58,7 +58,7 @@ pub struct Logs {
     /// Scratch buffer, empty between appends.
     shared: Vec<Bytes>,
     /// Deadline for the journal sync required by `flush.ms`.
-    flush_due_us: Option<u64>,
+    flush_due: Option<Instant>,
     /// Bytes recompressed in this iteration.
     reencoded_bytes: usize,
     tails: TailCache,
@@ -118,7 +118,7 @@ impl Logs {
             known_producers: KnownProducers::new(limits.tail_bytes),
             retention: Retention::new(limits.retention_check_ms, limits.producer_expiration_ms),
             removals: Removals::default(),
-            flush_due_us: None,
+            flush_due: None,
             reencoded_bytes: 0,
             write_back,
             reads: Reads::new(limits.read_bytes),
@@ -386,8 +386,8 @@ impl Logs {
         }
         let level = partition.level_of(v.record_count.unsigned_abs().into());
         if level != Durability::Fsync && partition.config.flush_ms < u64::MAX / 2_000 {
-            let due_us = now.monotonic_us + partition.config.flush_ms * 1_000;
-            self.flush_due_us = Some(self.flush_due_us.map_or(due_us, |due| due.min(due_us)));
+            let due_at = now.monotonic + Micros::from_millis(partition.config.flush_ms);
+            self.flush_due = Some(self.flush_due.map_or(due_at, |due| due.min(due_at)));
         }
         let entry = NewEntry {
             kind: EntryKind::Records,
@@ -611,12 +611,12 @@ impl Logs {
                 && self.reads.is_idle(),
         };
         self.write_back.poll(now, status, context!(WriteBack, self, actions));
-        if self.flush_due_us.take_if(|due_us| *due_us <= now.monotonic_us).is_some() {
+        if self.flush_due.take_if(|due_at| *due_at <= now.monotonic).is_some() {
             self.journal.request_sync(&mut self.ids, actions);
         }
-        self.journal.cut(now.monotonic_us, self.metadata_offset, &mut self.ids, actions);
-        self.commits.submitted(self.journal.submitted_sequence(), now.monotonic_us);
-        self.journal.close_if_idle(now.monotonic_us, self.metadata_offset, &mut self.ids, actions);
+        self.journal.cut(now.monotonic, self.metadata_offset, &mut self.ids, actions);
+        self.commits.submitted(self.journal.submitted_sequence(), now.monotonic);
+        self.journal.close_if_idle(now.monotonic, self.metadata_offset, &mut self.ids, actions);
         self.note_reached(now, actions);
         self.tails.evict(&mut self.partitions);
         self.repair.poll(context!(Repair, self, actions));
@@ -630,7 +630,7 @@ impl Logs {
             return;
         }
         self.reached = reached;
-        self.commits.durable(reached.durable, now.monotonic_us);
+        self.commits.durable(reached.durable, now.monotonic);
         self.progress.acks = true;
         while let Some((_, id)) = self.awaiting_durable.pop_front_if(|(sequence, _)| *sequence <= reached.durable) {
             self.advance(id);
@@ -675,12 +675,12 @@ impl Logs {
         }
     }
 
-    /// Returns the monotonic time by which [`Self::poll`] must be called, in microseconds.
-    pub fn next_deadline_us(&self) -> Option<u64> {
-        let journal = self.journal.next_deadline_us();
-        let (write_back, cleaner) = (self.write_back.next_deadline_us(), self.cleaner.next_deadline_us());
-        let (retention, reads) = (self.retention.next_deadline_us(), self.reads.next_deadline_us());
-        [retention, journal, write_back, cleaner, self.flush_due_us, reads].into_iter().flatten().min()
+    /// Returns the monotonic time by which [`Self::poll`] must be called.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let journal = self.journal.next_deadline();
+        let (write_back, cleaner) = (self.write_back.next_deadline(), self.cleaner.next_deadline());
+        let (retention, reads) = (self.retention.next_deadline(), self.reads.next_deadline());
+        [retention, journal, write_back, cleaner, self.flush_due, reads].into_iter().flatten().min()
     }
 
     /// Journals a log start offset that recovery advanced.

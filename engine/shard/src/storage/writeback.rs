@@ -35,7 +35,7 @@ use crate::storage::writeback::steps::{
 };
 use crate::storage::writeback::syncfs::{SyncedTogether, Written};
 use crate::storage::{Durability, PartitionId, StorageError, checkpoint};
-use crate::types::Now;
+use crate::types::{Instant, Micros, Now};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -54,9 +54,9 @@ const CARRIED_AT_ONCE_BYTES: u64 = 4 << 20;
 /// Index entries buffered in memory before an active segment's index files are appended to.
 const INDEX_ENTRIES_GATHERED: usize = 256;
 /// Retry delay after a transient error such as a full disk.
-const RETRY_US: u64 = 1_000_000;
+const RETRY_DELAY: Micros = Micros::from_secs(1);
 /// Retry delay while another shard removes the directory of a deleted topic with the same name.
-const RETRY_FOLDER_US: u64 = 10_000;
+const DIR_RETRY_DELAY: Micros = Micros::from_millis(10);
 
 #[derive(Debug)]
 enum Job {
@@ -170,7 +170,7 @@ pub struct WriteBack {
     checkpoint_wanted: bool,
     /// The `target` of the last pass.
     last_target: u64,
-    retry_at_us: Option<u64>,
+    retry_at: Option<Instant>,
     /// The last write-back found no space.
     out_of_space: bool,
     foreign_folder: ForeignFolder,
@@ -198,7 +198,7 @@ impl WriteBack {
             are_many: false,
             checkpoint_wanted: false,
             last_target: 0,
-            retry_at_us: None,
+            retry_at: None,
             out_of_space: false,
             foreign_folder: ForeignFolder::default(),
             stop: Stop::Running,
@@ -214,8 +214,8 @@ impl WriteBack {
         self.jobs.values().filter(|(job, _)| matches!(job, Job::Checkpoint { .. } | Job::SyncTogether { .. })).count()
     }
 
-    pub(super) fn next_deadline_us(&self) -> Option<u64> {
-        self.retry_at_us
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.retry_at
     }
 
     /// Requests a pass, which ends in a checkpoint.
@@ -261,10 +261,10 @@ impl WriteBack {
 
     /// Starts or advances a pass, and shutdown.
     pub(super) fn poll(&mut self, now: Now, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
-        if self.retry_at_us.is_some_and(|at| at > now.monotonic_us) {
+        if self.retry_at.is_some_and(|at| at > now.monotonic) {
             return;
         }
-        self.retry_at_us = None;
+        self.retry_at = None;
         // Loop over transitions that need no I/O, since no completion would trigger the next poll.
         loop {
             let step = |wb: &WriteBack| (discriminant(&wb.pass), wb.stop);
@@ -528,11 +528,11 @@ impl WriteBack {
         }
         cx.io.close(opened);
         self.out_of_space |= is_full(error);
-        self.retry_at_us = Some(now.monotonic_us + if is_in_the_way { RETRY_FOLDER_US } else { RETRY_US });
+        self.retry_at = Some(now.monotonic + if is_in_the_way { DIR_RETRY_DELAY } else { RETRY_DELAY });
         if let (true, Job::WriteBack { what: Written { id, .. }, .. } | Job::Settle { id }) = (is_in_the_way, &job) {
             cx.removals.folders.not_made(*id);
             let is_over = |id: PartitionId| cx.partitions.get(id).is_none_or(|p| p.has_folder);
-            if self.foreign_folder.is_met(*id, now.monotonic_us, is_over) {
+            if self.foreign_folder.is_met(*id, now.monotonic, is_over) {
                 cx.io.log(
                     LogLevel::Error,
                     format!("{error}: the path exists and does not belong to this broker; move it away"),
@@ -658,7 +658,7 @@ impl WriteBack {
             }
             Stop::Settling => self.settle(status, cx),
             Stop::Closing => {
-                if cx.journal.close(now.monotonic_us, status.metadata_offset, cx.io.ids, cx.io.actions) {
+                if cx.journal.close(now.monotonic, status.metadata_offset, cx.io.ids, cx.io.actions) {
                     self.stop = Stop::Done;
                 }
             }

@@ -4,6 +4,7 @@ use crate::journal::world::{BLOCK, FILE_LEN, Told, World, geometry, scan};
 use corelog_shard::ids::Ids;
 use corelog_shard::io::{EIO, ENOSPC};
 use corelog_shard::storage::journal::{Durability, Files, Journal, OpenError};
+use corelog_shard::types::Instant;
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 
 /// Builds a closed journal of three files whose entries are all acknowledged and not yet checkpointed.
@@ -20,7 +21,7 @@ fn acknowledged(seed: u64) -> World {
     world.close_if_idle();
     assert_eq!(world.closings, 1);
     world.settle();
-    assert!(world.journal.next_deadline_us().is_none(), "a closed journal stays closed");
+    assert!(world.journal.next_deadline().is_none(), "a closed journal stays closed");
     world
 }
 
@@ -144,7 +145,7 @@ fn corrupt_file_header_loses_no_entries() {
         let mut ids = scanned.ids;
         let mut journal = Journal::start(&mut disk, scanned.recovered, 2, &mut ids).unwrap();
         let mut actions = Vec::new();
-        journal.close_if_idle(1 << 40, 0, &mut ids, &mut actions);
+        journal.close_if_idle(Instant(1 << 40), 0, &mut ids, &mut actions);
         assert_eq!(scan(&mut disk.restart(1), 1).unwrap().entries, world.told, "{path}");
     }
 }
@@ -269,7 +270,7 @@ fn full_disk_only_stops_growth() {
         now_us += 2_000_000;
         let placed = journal.append(entry, &[]);
         let mut actions = Vec::new();
-        journal.cut(now_us, 0, &mut ids, &mut actions);
+        journal.cut(Instant(now_us), 0, &mut ids, &mut actions);
         while !actions.is_empty() || disk.in_flight() > 0 {
             for action in actions.drain(..) {
                 match action {
@@ -303,7 +304,7 @@ fn io_error_stops_acknowledgements() {
         let mut actions = Vec::new();
         world.append(level, 100).unwrap();
         world.journal.request_sync(&mut ids, &mut actions);
-        world.journal.cut(1, 1, &mut ids, &mut actions);
+        world.journal.cut(Instant(1), 1, &mut ids, &mut actions);
         if kind == StepKind::Sync {
             // This level uses a plain write followed by a separate sync.
             world.append(Durability::Write, 100).unwrap();
@@ -321,7 +322,7 @@ fn io_error_stops_acknowledgements() {
                     Err(error) => failure = Some(error),
                 }
             }
-            world.journal.cut(1, 1, &mut ids, &mut actions);
+            world.journal.cut(Instant(1), 1, &mut ids, &mut actions);
             if failure.is_none() && kind == StepKind::Sync {
                 world.journal.request_sync(&mut ids, &mut actions);
             }

@@ -7,6 +7,7 @@ use corelog_shard::io::{Action, Disk, FileId, OpenMode, Step};
 use corelog_shard::storage::journal::inspect::{Part, inspect};
 use corelog_shard::storage::journal::{Durability, EntryKind, Files, Geometry, Journal, JournalKind, NewEntry};
 use corelog_shard::storage::superblock::Superblock;
+use corelog_shard::types::Instant;
 use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;
 
@@ -107,13 +108,13 @@ fn write() -> FaultDisk {
             journal.append(entry, &[&payload]);
         }
         if number == 2 {
-            journal.cut(1, 77, &mut ids, &mut actions);
+            journal.cut(Instant(1), 77, &mut ids, &mut actions);
             run(&mut disk, &mut journal, &mut ids, &mut actions);
         }
     }
-    journal.cut(2, 78, &mut ids, &mut actions);
+    journal.cut(Instant(2), 78, &mut ids, &mut actions);
     run(&mut disk, &mut journal, &mut ids, &mut actions);
-    assert!(!journal.close(3, 79, &mut ids, &mut actions), "a closing commit must be in flight");
+    assert!(!journal.close(Instant(3), 79, &mut ids, &mut actions), "a closing commit must be in flight");
     run(&mut disk, &mut journal, &mut ids, &mut actions);
     for step in superblock.mark_clean(&mut ids) {
         disk.run(step).unwrap();

@@ -6,6 +6,7 @@ use corelog_shard::io::Action;
 use corelog_shard::storage::journal::{
     Damage, Durability, EntryKind, Files, Geometry, Journal, JournalKind, NewEntry, OpenError, Placed,
 };
+use corelog_shard::types::Instant;
 use corelog_tests::harness::env_number;
 use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;
@@ -208,13 +209,13 @@ impl World {
     pub(crate) fn cut(&mut self) {
         let mut actions = Vec::new();
         self.metadata_offset += 1;
-        self.journal.cut(self.now_us, self.metadata_offset, &mut self.ids, &mut actions);
+        self.journal.cut(Instant(self.now_us), self.metadata_offset, &mut self.ids, &mut actions);
         self.submit(actions);
     }
 
     pub(crate) fn close_if_idle(&mut self) {
         let mut actions = Vec::new();
-        self.journal.close_if_idle(self.now_us, self.metadata_offset, &mut self.ids, &mut actions);
+        self.journal.close_if_idle(Instant(self.now_us), self.metadata_offset, &mut self.ids, &mut actions);
         self.closings += actions.len();
         self.submit(actions);
     }
@@ -262,7 +263,7 @@ impl World {
                 if self.journal.is_idle() {
                     return;
                 }
-                self.now_us = self.journal.next_deadline_us().expect("a busy journal has a deadline");
+                self.now_us = self.journal.next_deadline().expect("a busy journal has a deadline").0;
             }
         }
     }

@@ -7,11 +7,11 @@ use corelog_shard::config::BrokerConfig;
 use corelog_shard::io::{DirEntry, Disk, FileId, IoError, Step};
 use corelog_shard::recovery::{Parts, StartOptions, StartReport, recover};
 use corelog_shard::shard::StartError;
-use corelog_shard::types::Now;
+use corelog_shard::types::{Instant, Now};
 use corelog_tests::sim::disk::FaultDisk;
 
 pub(crate) const BLOCK: usize = 4096;
-pub(crate) const NOW: Now = Now { monotonic_us: 1_000_000, wall_ms: 1_700_000_000_000 };
+pub(crate) const NOW: Now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 };
 
 pub(crate) fn config() -> BrokerConfig {
     let mut config = BrokerConfig::default();

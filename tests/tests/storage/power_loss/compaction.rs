@@ -16,7 +16,7 @@ use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionI
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::BrokerConfig;
 use corelog_shard::io::{EIO, ENOSPC, LogLevel};
-use corelog_shard::types::{ConnectionId, Now};
+use corelog_shard::types::{ConnectionId, Instant, Now};
 use corelog_tests::harness::broker::binary;
 use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
@@ -460,7 +460,7 @@ fn resharding_during_compaction() {
             broker.advance(&mut |_, _| {});
         }
         let disk = if round % 2 == 0 { broker.node.disk.restart(7) } else { broker.node.disk.kill(7) };
-        let now = Now { monotonic_us: broker.model.now.monotonic_us + 1_000, ..broker.model.now };
+        let now = Now { monotonic: Instant(broker.model.now.monotonic.0 + 1_000), ..broker.model.now };
         let (mut node, _) = Node::start_with(disk, &broker.model.config, now, false, shards)
             .unwrap_or_else(|(_, error)| panic!("{}", error.message));
         assert!(!node.disk.paths().iter().any(|path| path.ends_with(".cleaned")));

@@ -3,7 +3,7 @@
 use corelog_replication::metadata::MetadataRecord;
 use corelog_shard::io::{EIO, ENOSPC, LogLevel};
 use corelog_shard::shard::{Event, StartErrorKind};
-use corelog_shard::types::{Durability, Now};
+use corelog_shard::types::{Durability, Instant, Now};
 use corelog_tests::harness::env_number;
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_tests::sim::node::Node;
@@ -288,7 +288,7 @@ fn startup_on_full_disk_is_read_only() {
 fn metadata_writes_need_no_free_space() {
     let config = config(JOURNAL_FILE, JOURNAL_FILE * 16);
     let mut disk = FaultDisk::new(BLOCK, 3);
-    let now = Now { monotonic_us: 1_000_000, wall_ms: 1_700_000_000_000 };
+    let now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 };
     for start in 0..12 {
         let started = Node::start(disk, &config, now, false);
         let (mut node, _) = started.unwrap_or_else(|(_, error)| panic!("start {start}: {}", error.message));

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use corelog_shard::config::BrokerConfig;
-use corelog_shard::types::{ConnectionId, Now};
+use corelog_shard::types::{ConnectionId, Instant, Now};
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::{Node, decode};
 use corelog_tests::sim::random::Random;
@@ -63,7 +63,7 @@ fn settings() -> BrokerConfig {
 impl World {
     fn new(seed: u64, shards: u32) -> Self {
         let config = settings();
-        let now = Now { monotonic_us: 1_000_000, wall_ms: 1_700_000_000_000 };
+        let now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 };
         let disk = FaultDisk::new(BLOCK, seed);
         let started = Node::start_with(disk, &config, now, false, shards);
         let (mut node, _) = started.map_err(|(_, error)| error).unwrap();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use corelog_shard::config::{BrokerConfig, MemoryBudget};
 use corelog_shard::io::LogLevel;
-use corelog_shard::types::{ConnectionId, Durability, Now};
+use corelog_shard::types::{ConnectionId, Durability, Instant, Now};
 use corelog_tests::sim::disk::FaultDisk;
 use corelog_tests::sim::node::{Node, decode};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
@@ -122,7 +122,7 @@ impl Ledger {
         Self {
             config,
             shards: 1,
-            now: Now { monotonic_us: 1_000_000, wall_ms: 1_700_000_000_000 },
+            now: Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 },
             topics: BTreeMap::new(),
             deleted: BTreeSet::new(),
             acknowledged: 0,
@@ -293,7 +293,7 @@ impl Ledger {
 
     /// Recovers a node from `disk`, verifies it, and adopts the recovered state as the new baseline.
     pub(crate) fn restart(&mut self, disk: FaultDisk, end: End) -> Node {
-        self.now.monotonic_us += 1_000;
+        self.now.monotonic.0 += 1_000;
         let (node, report) = Node::start_with(disk, &self.config, self.now, false, self.shards)
             .unwrap_or_else(|(_, error)| panic!("startup failed: {}", error.message));
         assert!(report.was_clean || end != End::Clean, "clean shutdown was not detected");

@@ -39,7 +39,7 @@ pub(crate) use effects::{Effect, JoinAnswer, JoinedMember, PersistTicket, SyncAn
 pub(crate) use requests::{GroupSettings, Joining, Leaving, MemberSuffix, Syncing};
 pub(crate) use stored::{StoredGroup, StoredMember};
 
-use crate::types::Now;
+use crate::types::{Instant, Now};
 
 /// A member id, assigned by the coordinator.
 pub(crate) type MemberId = Arc<str>;
@@ -130,7 +130,7 @@ pub(crate) struct Group<T> {
     /// Set in PreparingRebalance.
     join_phase: Option<JoinPhase>,
     /// Members that have not sent SyncGroup by this time are removed.
-    sync_ends_us: Option<u64>,
+    sync_deadline: Option<Instant>,
     last_ticket: PersistTicket,
     /// In-flight write of this generation's assignment.
     assigning: Option<PersistTicket>,
@@ -155,7 +155,7 @@ impl<T> Group<T> {
             subscribed_topics: None,
             assigned_bytes: 0,
             join_phase: None,
-            sync_ends_us: None,
+            sync_deadline: None,
             last_ticket: PersistTicket(0),
             assigning: None,
             replacing: None,
@@ -165,7 +165,7 @@ impl<T> Group<T> {
     }
 
     /// Restores a persisted group and starts new sessions for its members. An oversized group begins a rebalance, so
-    /// that members can commit before being evicted. Check [`Self::next_deadline_us`] afterwards.
+    /// that members can commit before being evicted. Check [`Self::next_deadline`] afterwards.
     pub(crate) fn restore(now: Now, settings: &GroupSettings, id: String, stored: StoredGroup) -> Self {
         let mut group = Self::new(now, id);
         group.state_since_ms = stored.current_state_timestamp_ms;
@@ -206,7 +206,7 @@ impl<T> Group<T> {
             protocols: [Protocol { name: Arc::clone(protocol), metadata: stored.subscription }].into(),
         };
         self.members.insert(&stored.member_id, Member::new(stored.instance_id, profile, stored.assignment));
-        self.members.begin_session(now.monotonic_us, &stored.member_id);
+        self.members.begin_session(now.monotonic, &stored.member_id);
         self.members.get_mut(&stored.member_id).expect("just added").is_unheard = true;
     }
 
@@ -234,9 +234,9 @@ impl<T> Group<T> {
     }
 
     /// Returns the monotonic deadline for [`Self::expire`]. It may be early.
-    pub(crate) fn next_deadline_us(&self) -> Option<u64> {
-        let join_ends_us = self.join_phase.as_ref().map(|phase| phase.ends_us);
-        [join_ends_us, self.sync_ends_us, self.members.next_timer_us()].into_iter().flatten().min()
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let join_deadline = self.join_phase.as_ref().map(|phase| phase.deadline);
+        [join_deadline, self.sync_deadline, self.members.next_timer()].into_iter().flatten().min()
     }
 
     pub(crate) fn state(&self) -> GroupState {
@@ -363,7 +363,7 @@ impl<T> Group<T> {
         self.assigned_bytes = 0;
         self.leader = None;
         self.join_phase = None;
-        self.sync_ends_us = None;
+        self.sync_deadline = None;
         self.forget_persists();
     }
 }

@@ -17,12 +17,13 @@ use crate::coordinator::offsets::Committed;
 use crate::coordinator::partition::Entry;
 use crate::coordinator::runtime::writes::{Change, ChangeSet};
 use crate::limits;
+use crate::types::{Instant, Micros};
 
 /// Schedule and progress of expiration scans.
 #[derive(Debug, Default)]
 pub(crate) struct Sweeps {
     /// Time of the next retention scan.
-    due_us: Option<u64>,
+    due_at: Option<Instant>,
     /// The running scan, followed by queued ones.
     queue: VecDeque<Sweep>,
     /// Whether the running scan waits for loading or for log capacity.
@@ -61,8 +62,8 @@ impl Sweeps {
         }
     }
 
-    pub(crate) fn next_deadline_us(&self) -> Option<u64> {
-        if self.queue.is_empty() || self.is_held_up { self.due_us } else { Some(0) }
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        if self.queue.is_empty() || self.is_held_up { self.due_at } else { Some(Instant::ZERO) }
     }
 }
 
@@ -78,10 +79,10 @@ impl Coordinator {
             self.sweeps = Sweeps::default();
             return;
         }
-        let interval_us = cx.config.groups.offsets_check_interval_ms.saturating_mul(1_000);
-        let due_us = *self.sweeps.due_us.get_or_insert(cx.now.monotonic_us.saturating_add(interval_us));
-        if due_us <= cx.now.monotonic_us {
-            self.sweeps.due_us = Some(cx.now.monotonic_us.saturating_add(interval_us));
+        let interval = Micros::from_millis(cx.config.groups.offsets_check_interval_ms);
+        let due_at = *self.sweeps.due_at.get_or_insert(cx.now.monotonic.saturating_add(interval));
+        if due_at <= cx.now.monotonic {
+            self.sweeps.due_at = Some(cx.now.monotonic.saturating_add(interval));
             if !self.sweeps.queue.iter().any(|scan| matches!(scan.what, What::Outdated)) {
                 self.sweeps.queue.push_back(Sweep { what: What::Outdated, after: None });
             }

@@ -19,10 +19,11 @@ use crate::io::{Action, LogLevel};
 use crate::limits;
 use crate::partition::replica;
 use crate::storage::{Fetched, Read, ReadId};
+use crate::types::{Instant, Micros};
 use corelog_wire::error_code::ErrorCode;
 
 /// Delay before retrying a failed read.
-const RETRY_US: u64 = 1_000_000;
+const RETRY_DELAY: Micros = Micros::from_secs(1);
 
 /// Decompression limit per batch, far above anything that Kafka writes.
 const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
@@ -43,7 +44,7 @@ enum Stage {
     /// A disk read is in flight.
     Reading,
     /// Backing off after a read that failed or reached the high watermark.
-    Waiting { until_us: u64 },
+    Waiting { until: Instant },
     /// Replay is complete; groups up to and including `after` are restored.
     Restoring { after: Option<Arc<str>> },
 }
@@ -64,12 +65,12 @@ impl Loads {
         self.stages.is_empty()
     }
 
-    pub(crate) fn next_deadline_us(&self) -> Option<u64> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         if !self.ready.is_empty() && self.reads.len() < limits::GROUP_LOADS_MAX {
-            return Some(0);
+            return Some(Instant::ZERO);
         }
         let until = |stage: &Stage| match stage {
-            Stage::Waiting { until_us } => Some(*until_us),
+            Stage::Waiting { until } => Some(*until),
             _ => None,
         };
         self.stages.values().filter_map(until).min()
@@ -82,9 +83,9 @@ impl Coordinator {
         if self.loads.is_empty() {
             return;
         }
-        let now_us = cx.now.monotonic_us;
+        let now = cx.now.monotonic;
         for (index, stage) in &mut self.loads.stages {
-            if matches!(stage, Stage::Waiting { until_us } if *until_us <= now_us) {
+            if matches!(stage, Stage::Waiting { until } if *until <= now) {
                 *stage = Stage::Ready;
                 self.loads.ready.push_back(*index);
             }
@@ -127,8 +128,8 @@ impl Coordinator {
             }
             // The rest of the log is not durable yet.
             Read::Records { .. } | Read::OutOfRange => {
-                let until_us = cx.now.monotonic_us.saturating_add(RETRY_US / 100);
-                self.set_stage(index, Stage::Waiting { until_us });
+                let until = cx.now.monotonic.saturating_add(Micros(RETRY_DELAY.0 / 100));
+                self.set_stage(index, Stage::Waiting { until });
                 0
             }
             Read::Pending(read) => {
@@ -161,8 +162,8 @@ impl Coordinator {
         let message =
             format!("failed to load groups from {}-{index}, retrying: {error}", crate::coordinator::OFFSETS_TOPIC);
         cx.actions.push(Action::Log { level: LogLevel::Error, message });
-        let until_us = cx.now.monotonic_us.saturating_add(RETRY_US);
-        self.set_stage(index, Stage::Waiting { until_us });
+        let until = cx.now.monotonic.saturating_add(RETRY_DELAY);
+        self.set_stage(index, Stage::Waiting { until });
     }
 
     fn set_stage(&mut self, index: i32, stage: Stage) {

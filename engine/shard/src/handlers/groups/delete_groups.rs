@@ -11,7 +11,7 @@ use super::routing::PerGroup;
 use crate::context::Context;
 use crate::coordinator::Waiter;
 use crate::handlers::delayed::{DelayedOperation, Expired, Gathered, GroupWritten, Status, TryComplete, Wait};
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline_us};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
 
 /// A request whose tombstones are being written.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ pub(crate) fn handle(
         return Ok(pending.on_complete(services, cx));
     }
     let wait = Wait::new(call.body.remaining() * 2)
-        .deadline_us(Some(deadline_us(cx.now.monotonic_us, cx.config.groups.commit_timeout_ms)))
+        .deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)))
         .shards(shards);
     Ok(wait.delay(pending))
 }

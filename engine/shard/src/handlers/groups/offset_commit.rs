@@ -22,7 +22,7 @@ use crate::coordinator::Waiter;
 use crate::coordinator::offsets::Committed;
 use crate::coordinator::requests::{Committer, Written};
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline_us};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 
 /// The first version that returns `GROUP_ID_NOT_FOUND` (KIP-848).
 const FIRST_WITH_GROUP_ID_NOT_FOUND: i16 = 9;
@@ -129,7 +129,7 @@ pub(crate) fn handle(
         Ok(Written::Nothing) => Ok(pending.respond(Ok(()))),
         Ok(Written::Later) => {
             let wait = Wait::new(call.body.remaining() * 2)
-                .deadline_us(Some(deadline_us(cx.now.monotonic_us, cx.config.groups.commit_timeout_ms)));
+                .deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)));
             Ok(wait.delay(pending))
         }
         Err(error) => Ok(pending.respond(Err(error))),

@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::coordinator::Waiter;
 use crate::coordinator::requests::Written;
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline_us};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 
 /// A request whose tombstones are being written.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ pub(crate) fn handle(
                 return Ok(pending.respond(Ok(())));
             }
             let wait = Wait::new(call.body.remaining() * 2)
-                .deadline_us(Some(deadline_us(cx.now.monotonic_us, cx.config.groups.commit_timeout_ms)));
+                .deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)));
             Ok(wait.delay(pending))
         }
         Err(error) => Ok(pending.respond(Err(error))),

@@ -21,7 +21,7 @@ use crate::coordinator::requests::NotHere;
 use crate::coordinator::{Coordinator, Waiter};
 use crate::handlers::delayed::{DelayedOperation, Expired, Gathered, GroupWritten, Status, TryComplete, Wait};
 use crate::handlers::{
-    Attempt, Env, HandlerResult, ReplyTo, Request, RequestContext, RequestError, Services, SubResponse, deadline_us,
+    Attempt, Env, HandlerResult, ReplyTo, Request, RequestContext, RequestError, Services, SubResponse, deadline,
 };
 use crate::limits;
 
@@ -99,7 +99,7 @@ pub(crate) fn handle(
         if left > 0 {
             let unstable = DelayedStableOffsets { request: call.request.clone(), left };
             let wait = Wait::new(call.request.frame.len())
-                .deadline_us(Some(deadline_us(cx.now.monotonic_us, cx.config.groups.commit_timeout_ms)));
+                .deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)));
             return Ok(wait.delay(unstable));
         }
     }

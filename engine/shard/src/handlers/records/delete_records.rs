@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::handlers::delayed::{Acknowledged, DelayedOperation, Expired, Gathered, Status, TryComplete, Wait};
 use crate::handlers::subrequest::{Location, PerPartition, place};
 use crate::handlers::topics::metadata;
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline_us};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
 use crate::limits;
 use crate::partition::replica;
 use crate::storage::{AckPoint, PartitionId};
@@ -76,7 +76,7 @@ pub(crate) fn handle(
     }
     let wait_ms = i64::from(request.timeout_ms).max(limits::CREATION_WAIT_MS_MIN as i64);
     let wait = Wait::new(call.body.remaining() * 2)
-        .deadline_us(Some(deadline_us(cx.now.monotonic_us, wait_ms)))
+        .deadline(Some(deadline(cx.now.monotonic, wait_ms)))
         .ack((!pending.is_acknowledged).then_some(last))
         .shards(pending.partitions.awaits().to_vec());
     Ok(wait.delay(pending))

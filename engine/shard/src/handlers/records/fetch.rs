@@ -31,7 +31,7 @@ use crate::handlers::delayed::{
 use crate::handlers::messages::{ShardRequest, ShardResponse};
 use crate::handlers::records::list_offsets::check_leader_epoch;
 use crate::handlers::subrequest::{Location, place};
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline_us};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 use crate::io::{FileRange, Piece};
 use crate::limits;
 use crate::partition::fetch_session::{
@@ -40,7 +40,7 @@ use crate::partition::fetch_session::{
 use crate::partition::replica;
 use crate::quota::Fetching;
 use crate::storage::{Fetched, Logs, PartitionId, Read, ReadId, SegmentRange};
-use crate::types::{RequestId, ShardId};
+use crate::types::{Instant, RequestId, ShardId};
 use smallvec::{SmallVec, smallvec};
 use sub_fetch::{InboundSubFetch, OutboundSubFetch};
 
@@ -205,12 +205,12 @@ pub(crate) fn handle(
         gathered_bytes: 0,
         inbound: None,
     };
-    let deadline_us = deadline_us(cx.now.monotonic_us, request.max_wait_ms.into());
-    Ok(pending.begin(cx, request.max_wait_ms <= 0, Some(deadline_us)))
+    let deadline = deadline(cx.now.monotonic, request.max_wait_ms.into());
+    Ok(pending.begin(cx, request.max_wait_ms <= 0, Some(deadline)))
 }
 
 fn now_ms(cx: &Context<'_>) -> u64 {
-    cx.now.monotonic_us / 1_000
+    cx.now.monotonic.as_millis()
 }
 
 fn wanted_partitions(request: &FetchRequest<'_>, count: usize, uses_topic_ids: bool) -> FetchPartitions {
@@ -338,7 +338,7 @@ fn count(logs: &Logs, found: &Found, wanted: &FetchPartition, min_bytes: u64) ->
 
 impl DelayedFetch {
     /// Starts the long poll, or marks the fetch ready if it need not wait.
-    fn begin(mut self, cx: &Context<'_>, is_due: bool, deadline_us: Option<u64>) -> HandlerResult {
+    fn begin(mut self, cx: &Context<'_>, is_due: bool, deadline: Option<Instant>) -> HandlerResult {
         self.find_all(cx);
         self.plan_subrequests();
         let has_anything = self.found.iter().any(|found| !found.is_unknown());
@@ -350,7 +350,7 @@ impl DelayedFetch {
             return wait.delay(self);
         }
         let watched = self.found.iter().enumerate().filter_map(|(index, found)| Some((found.id?, index)));
-        wait.deadline_us(deadline_us).partitions(watched.collect()).delay(self)
+        wait.deadline(deadline).partitions(watched.collect()).delay(self)
     }
 
     fn find_all(&mut self, cx: &Context<'_>) {
@@ -565,7 +565,7 @@ impl DelayedOperation for DelayedFetch {
         }
         let mut ranges = self.in_place();
         let Fetching { is_sent, throttle_ms } =
-            cx.quotas.take_fetch(self.to.client, self.record_bytes(), cx.now.monotonic_us);
+            cx.quotas.take_fetch(self.to.client, self.record_bytes(), cx.now.monotonic);
         let mut result = if is_sent { self.respond(services, cx) } else { self.throttle(throttle_ms) };
         // The reactor closes the files that the response refers to. Close the others here.
         let pieces = if let HandlerResult::Respond(response) = &result { &response.pieces[..] } else { &[] };
@@ -613,8 +613,8 @@ impl DelayedOperation for DelayedFetch {
             // Disables the origin's timeout. Not sent while waiting for memory, which the origin itself may be holding up.
             env.send_response(self.id, ShardResponse::Reading);
         }
-        let deadline_us = self.awaited().next().map(|_| env.cx.now.monotonic_us.saturating_add(limits::SHARE_WAIT_US));
-        ReadStatus::Started { reads, deadline_us }
+        let deadline = self.awaited().next().map(|_| env.cx.now.monotonic.saturating_add(limits::SUBREQUEST_TIMEOUT));
+        ReadStatus::Started { reads, deadline }
     }
 
     fn held_bytes(&self) -> usize {

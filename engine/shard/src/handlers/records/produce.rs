@@ -31,7 +31,7 @@ use crate::context::Context;
 use crate::handlers::delayed::{Acknowledged, DelayedOperation, Expired, Gathered, Status, TryComplete, Wait};
 use crate::handlers::subrequest::{Location, place};
 use crate::handlers::topics::metadata;
-use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline_us};
+use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse, deadline};
 use crate::limits;
 use crate::quota::Kind;
 use crate::storage::{AckPoint, PartitionId};
@@ -483,7 +483,7 @@ impl DelayedProduce {
         let weight = core::mem::size_of::<PartitionResult>() * self.partitions.len();
         let wait = Wait::new(weight)
             // As in Kafka, the timeout applies only to acks=all.
-            .deadline_us((request.acks == -1 && !self.is_subrequest).then(|| deadline_us(cx.now.monotonic_us, wait_ms)))
+            .deadline((request.acks == -1 && !self.is_subrequest).then(|| deadline(cx.now.monotonic, wait_ms)))
             .ack((!self.is_acknowledged).then_some(ack))
             .shards(self.awaits.clone());
         wait.delay(self)
@@ -519,12 +519,9 @@ impl DelayedProduce {
     }
 
     fn answer_client(self, cx: &mut Context<'_>) -> HandlerResult {
-        let (client, now_us) = (self.to.client, cx.now.monotonic_us);
-        let throttle_ms = cx.quotas.throttle_ms(client, Kind::Produce, now_us).max(cx.quotas.throttle_ms(
-            client,
-            Kind::Request,
-            now_us,
-        ));
+        let (client, now) = (self.to.client, cx.now.monotonic);
+        let throttle_ms =
+            cx.quotas.throttle_ms(client, Kind::Produce, now).max(cx.quotas.throttle_ms(client, Kind::Request, now));
         let record_errors: SmallVec<[Vec<BatchIndexAndErrorMessage<'_>>; 1]> =
             self.partitions.iter().map(PartitionResult::record_errors).collect();
         let version = self.to.version;

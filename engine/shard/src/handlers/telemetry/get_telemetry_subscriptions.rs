@@ -23,7 +23,7 @@ pub(crate) fn handle(
     let wanted = match services.telemetry.subscribe(
         request.client_instance_id,
         &client.source(call),
-        cx.now.monotonic_us / 1_000,
+        cx.now.monotonic.as_millis(),
     ) {
         Ok(wanted) => wanted,
         Err(error_code) => {

@@ -21,7 +21,7 @@ pub(crate) fn handle(
         codec: request.compression_type,
         metrics: request.metrics,
     };
-    let now_ms = cx.now.monotonic_us / 1_000;
+    let now_ms = cx.now.monotonic.as_millis();
     let client = services.clients.entry(call.request.id.connection).or_default();
     let error_code = match services.telemetry.push(&push, &client.source(call), cx.config.telemetry_bytes_max, now_ms) {
         Ok(said) => {

@@ -51,9 +51,9 @@ pub(crate) fn handle(
         1 + assignments.iter().map(|assignment| 1 + assignment.broker_ids.len()).sum::<usize>()
     };
     call.check_entries(request.topics.iter().map(replicas).sum())?;
-    let deadline_us = call.write_deadline_us(request.timeout_ms);
+    let deadline = call.write_deadline(request.timeout_ms);
     if call.attempt.permit == WritePermit::Deferred {
-        return Ok(call.queue_for_metadata(Some(deadline_us)));
+        return Ok(call.queue_for_metadata(Some(deadline)));
     }
     let topics: Vec<MorePartitions<'_>> = request.topics.iter().map(more_partitions).collect();
     let results = controller::create_partitions(cx.metadata.image(), &topics, cx.config.partitions_max());
@@ -74,7 +74,7 @@ pub(crate) fn handle(
         {
             let strict = call.to.version >= FIRST_WITH_THROTTLING;
             let partitions = records.iter().map(new_partitions).sum();
-            let taken = cx.quotas.take_mutations(call.to.client, partitions, strict, cx.now.monotonic_us);
+            let taken = cx.quotas.take_mutations(call.to.client, partitions, strict, cx.now.monotonic);
             pending.throttle_ms = pending.throttle_ms.max(taken.throttle_ms);
             if taken.refused {
                 outcome = Err(quota_exceeded());
@@ -93,7 +93,7 @@ pub(crate) fn handle(
         return Ok(pending.on_complete(services, cx));
     }
     let wait = Wait::new(call.body.remaining() * 2)
-        .deadline_us(Some(deadline_us))
+        .deadline(Some(deadline))
         .proposals(pending.waiting.keys().copied().collect());
     Ok(wait.delay(pending))
 }

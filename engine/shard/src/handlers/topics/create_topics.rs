@@ -59,9 +59,9 @@ pub(crate) fn handle(
         1 + topic.configs.len() + replicas
     };
     call.check_entries(request.topics.iter().map(entries).sum())?;
-    let deadline_us = call.write_deadline_us(request.timeout_ms);
+    let deadline = call.write_deadline(request.timeout_ms);
     if call.attempt.permit == WritePermit::Deferred {
-        return Ok(call.queue_for_metadata(Some(deadline_us)));
+        return Ok(call.queue_for_metadata(Some(deadline)));
     }
     let topics: Vec<NewTopic<'_>> = request.topics.iter().map(new_topic).collect();
     let config = cx.config;
@@ -87,7 +87,7 @@ pub(crate) fn handle(
         let partitions = result.outcome.as_ref().map_or(0, |created| created.num_partitions);
         if partitions > 0 && !request.validate_only {
             let strict = call.to.version >= FIRST_WITH_THROTTLING;
-            let taken = cx.quotas.take_mutations(call.to.client, partitions as usize, strict, cx.now.monotonic_us);
+            let taken = cx.quotas.take_mutations(call.to.client, partitions as usize, strict, cx.now.monotonic);
             pending.throttle_ms = pending.throttle_ms.max(taken.throttle_ms);
             if taken.refused {
                 result.outcome = Err(quota_exceeded());
@@ -110,7 +110,7 @@ pub(crate) fn handle(
         return Ok(pending.on_complete(services, cx));
     }
     let wait = Wait::new(call.body.remaining() * 2)
-        .deadline_us(Some(deadline_us))
+        .deadline(Some(deadline))
         .proposals(pending.waiting.keys().copied().collect());
     Ok(wait.delay(pending))
 }

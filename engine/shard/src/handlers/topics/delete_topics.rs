@@ -50,9 +50,9 @@ pub(crate) fn handle(
     if !cx.config.delete_topics {
         return Ok(refuse_all(&call.to, &topics));
     }
-    let deadline_us = call.write_deadline_us(request.timeout_ms);
+    let deadline = call.write_deadline(request.timeout_ms);
     if call.attempt.permit == WritePermit::Deferred {
-        return Ok(call.queue_for_metadata(Some(deadline_us)));
+        return Ok(call.queue_for_metadata(Some(deadline)));
     }
     let topics = controller::delete_topics(cx.metadata.image(), &topics);
     let mut pending = DelayedDeleteTopics { to: call.to, topics, waiting: BTreeMap::new(), throttle_ms: 0 };
@@ -64,7 +64,7 @@ pub(crate) fn handle(
             let strict = call.to.version >= FIRST_WITH_THROTTLING;
             let found = cx.metadata.image().topic_by_id(topic.topic_id);
             let partitions = found.map_or(0, |topic| topic.partitions().len());
-            let taken = cx.quotas.take_mutations(call.to.client, partitions, strict, cx.now.monotonic_us);
+            let taken = cx.quotas.take_mutations(call.to.client, partitions, strict, cx.now.monotonic);
             pending.throttle_ms = pending.throttle_ms.max(taken.throttle_ms);
             if taken.refused {
                 topic.outcome = Err(quota_exceeded());
@@ -83,7 +83,7 @@ pub(crate) fn handle(
         return Ok(pending.on_complete(services, cx));
     }
     let wait = Wait::new(call.body.remaining() * 2)
-        .deadline_us(Some(deadline_us))
+        .deadline(Some(deadline))
         .proposals(pending.waiting.keys().copied().collect());
     Ok(wait.delay(pending))
 }

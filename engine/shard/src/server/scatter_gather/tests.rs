@@ -187,7 +187,7 @@ fn stalled_shard_delays_only_its_partitions() {
     // A fetch of both partitions times out with a retriable error for the remote one.
     fetch(&mut host, id, &[(there, 0), (here, 0)], &AT_ONCE);
     assert_eq!(host.try_reply(id), None);
-    host.advance_ms(limits::SHARE_WAIT_US / 1_000);
+    host.advance_ms(limits::SUBREQUEST_TIMEOUT.as_millis());
     let answer = fetched(&mut host, id);
     assert_eq!(answer[0].1, ErrorCode::NOT_LEADER_OR_FOLLOWER);
     assert_eq!(answer[1].3, [0, 1]);
@@ -316,7 +316,7 @@ fn every_shard_reads_from_disk() {
     let wanted: Vec<_> = ALL.iter().map(|index| (*index, 0)).collect();
     fetch(&mut host, id, &wanted, &Wait { max_bytes: 1 << 20, ..LONG });
     assert_eq!(host.try_reply(id), None, "it has to be read");
-    host.advance_ms(3 * limits::SHARE_WAIT_US / 1_000);
+    host.advance_ms(3 * limits::SUBREQUEST_TIMEOUT.as_millis());
     assert_eq!(host.try_reply(id), None, "a shard that is reading must not time out");
     host.commit();
     let answer = fetched(&mut host, id);

@@ -24,6 +24,7 @@ use corelog_wire::ids::ClientInstanceId;
 
 use crate::server::testing::{Host, batch, decode, on_shard};
 use crate::types::ConnectionId;
+use crate::types::Micros;
 
 /// Sets a quota for the default user or for the client id "test".
 fn limit(host: &mut Host, of_user: bool, key: &str, value: f64) {
@@ -180,9 +181,9 @@ fn request_quota_sets_throttle_time() {
         response.throttle_time_ms
     };
     assert_eq!(describe(&mut host), 0);
-    host.took(90_000);
+    host.took(Micros(90_000));
     assert_eq!(describe(&mut host), 0);
-    host.took(60_000);
+    host.took(Micros(60_000));
     assert_eq!(describe(&mut host), 1_000, "a window at most");
     assert!(host.paused.contains(&id));
     host.advance_ms(1_000);
@@ -209,7 +210,7 @@ fn request_time_is_charged_on_every_shard() {
     );
     host.commit();
     assert!(host.try_reply(id).is_some());
-    host.took(500_000);
+    host.took(Micros(500_000));
     host.advance_ms(100);
     let reply = host.ask(id, 1, &DescribeClusterRequest { endpoint_type: 1, ..Default::default() });
     let response: DescribeClusterResponse<'_> = decode(ApiKey::DescribeCluster, 1, &reply);

@@ -7,14 +7,14 @@ use crate::storage::compaction::output::Output;
 use crate::storage::compaction::replacement::Replacement;
 use crate::storage::compaction::source::{Next, Source};
 use crate::storage::compaction::transactions::Transactions;
-use crate::storage::compaction::{CompactionContext, Pacer, RETRY_US, filter, replacement, selection};
+use crate::storage::compaction::{CompactionContext, Pacer, RETRY_DELAY, filter, replacement, selection};
 use crate::storage::journal::{EntryKind, NewEntry};
 use crate::storage::log::partition_log::Partition;
 use crate::storage::read::ReadContext;
 use crate::storage::submit::{Io, opened_files};
 use crate::storage::writeback::is_retried;
 use crate::storage::{Durability, PartitionId, StorageError};
-use crate::types::Now;
+use crate::types::{Instant, Now};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -121,12 +121,12 @@ impl Job {
         let enabled = pacer.config.is_enabled;
         let p = cx.partitions.get(self.id).filter(may_go_on).filter(|_| enabled);
         let Some(p) = p else { return Turn::GivenUp };
-        if let Some(at_us) = pacer.throttle.wait_until_us(now.monotonic_us) {
-            pacer.again(at_us);
+        if let Some(at) = pacer.throttle.wait_until(now.monotonic) {
+            pacer.again(at);
             return Turn::Wait;
         }
         if *budget <= 0 {
-            pacer.again(0);
+            pacer.again(Instant::ZERO);
             return Turn::Wait;
         }
         match &mut self.stage {
@@ -191,7 +191,7 @@ impl Job {
             .begin_read(len, cx.io.read(StorageTask::Compaction, p.segment_path(segment), position, position + len));
         self.bytes_read += len;
         pacer.stats.bytes_read += len;
-        pacer.throttle.note(len, pacer.config.bytes_per_second, now.monotonic_us);
+        pacer.throttle.note(len, pacer.config.bytes_per_second, now.monotonic);
         Turn::Wait
     }
 
@@ -248,7 +248,7 @@ impl Job {
     /// Writes the buffered output. With `last`, also finishes and syncs the segment.
     fn write_cleaned(&mut self, now: Now, last: bool, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> Turn {
         if cx.partitions[self.id].busy || !cx.slots.has_capacity() {
-            pacer.again(now.monotonic_us + RETRY_US);
+            pacer.again(now.monotonic + RETRY_DELAY);
             return Turn::Wait;
         }
         let Stage::Copying { mut output, at, .. } = core::mem::replace(&mut self.stage, Stage::Mapping) else {
@@ -277,7 +277,7 @@ impl Job {
         };
         self.bytes_written += bytes;
         pacer.stats.bytes_written += bytes;
-        pacer.throttle.note(bytes, pacer.config.bytes_per_second, now.monotonic_us);
+        pacer.throttle.note(bytes, pacer.config.bytes_per_second, now.monotonic);
         cx.slots.acquire(&mut cx.partitions[self.id]);
         self.writing = Some(submit_write(bytes, steps, cx));
         self.stage = Stage::Writing { output, at, last };
@@ -306,7 +306,7 @@ impl Job {
         let payload = replacement.encode();
         let is_free = !p.busy && cx.slots.has_capacity();
         if !is_free || !cx.journal.has_reserve(payload.len()) || cx.write_back.is_before_checkpoint() {
-            pacer.again(now.monotonic_us + RETRY_US);
+            pacer.again(now.monotonic + RETRY_DELAY);
             return Turn::Wait;
         }
         let entry = NewEntry {
@@ -341,9 +341,9 @@ impl Job {
         if *sequence > cx.journal.durable_sequence() {
             return Turn::Wait;
         }
-        if now.monotonic_us < pacer.retry_us {
-            let retry_us = pacer.retry_us;
-            pacer.again(retry_us);
+        if now.monotonic < pacer.retry_at {
+            let retry_at = pacer.retry_at;
+            pacer.again(retry_at);
             return Turn::Wait;
         }
         p.cleaning.switching = true;
@@ -408,7 +408,7 @@ impl Job {
                 let Some(p) = cx.partitions.get_mut(self.id) else { return Ok(Turn::GivenUp) };
                 cx.slots.acquire(p);
                 self.stage = Stage::Announced { sequence, replacement, gone, done: done + error.step };
-                pacer.retry_us = now.monotonic_us + RETRY_US;
+                pacer.retry_at = now.monotonic + RETRY_DELAY;
             }
             (Stage::Mapping | Stage::Copying { .. } | Stage::Written(_) | Stage::Announced { .. }, _) => {
                 unreachable!("no write is in flight in this stage")

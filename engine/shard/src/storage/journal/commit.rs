@@ -12,6 +12,7 @@ use smallvec::SmallVec;
 use super::COMMIT_BYTES_MAX;
 use super::format::{COMMIT_HEADER_LEN, CommitHeader, ENTRY_HEADER_LEN, EntryHeader, FileHeader, next_entry};
 use crate::io::Buffers;
+use crate::types::Instant;
 
 /// Pool of standard-size commit buffers. A buffer is reused only when it has no other references.
 pub(super) struct Pool {
@@ -89,7 +90,7 @@ pub(super) struct PendingCommit {
     /// Whether an acknowledgement waits for the write.
     pub(super) awaited: bool,
     /// Submission deadline if no acknowledgement waits.
-    pub(super) gathers_until_us: Option<u64>,
+    pub(super) linger_deadline: Option<Instant>,
 }
 
 /// Location of a commit in the ring.
@@ -136,7 +137,7 @@ impl PendingCommit {
             offset: place.offset - header_at as u64,
             durable: false,
             awaited: false,
-            gathers_until_us: None,
+            linger_deadline: None,
         }
     }
 

@@ -32,6 +32,7 @@ use alloc::format;
 use alloc::string::String;
 
 use crate::io::IoError;
+use crate::types::Micros;
 
 /// Maximum commit size in bytes, unless a single entry is larger.
 pub const COMMIT_BYTES_MAX: usize = 1 << 20;
@@ -42,9 +43,9 @@ pub const GATHER_BYTES_MAX: usize = 128 << 10;
 /// Default for [`Geometry::zero_copy_bytes`]. Below it, copying is cheaper than an extra iovec.
 pub const SHARE_BYTES_MIN: usize = 16 << 10;
 /// Maximum time a small commit waits for more entries when all of its entries have `memory` durability.
-pub const GATHER_US_MAX: u64 = 1_000;
+pub const LINGER: Micros = Micros::from_millis(1);
 /// Idle time after which a closing commit is written.
-pub const CLOSE_AFTER_US: u64 = 100_000;
+pub const CLOSE_AFTER: Micros = Micros::from_millis(100);
 /// Maximum number of files in a ring. File names have four digits.
 pub const SLOTS_MAX: u32 = 10_000;
 /// Maximum file size in bytes. Preparing a file takes one I/O step per MiB.
@@ -54,7 +55,7 @@ pub const DEPTH: usize = 4;
 /// Number of written but unsynced commits that forces a sync.
 pub const UNSYNCED_COMMITS_MAX: usize = 1024;
 /// Delay before retrying file preparation after running out of space.
-pub const PREPARE_AGAIN_AFTER_US: u64 = 10_000_000;
+pub const PREPARE_RETRY: Micros = Micros::from_secs(10);
 
 /// Size and identity of a journal. Fixed for the life of a data directory, except for `files_max` and `depth`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,9 +10,10 @@ use bytes::Bytes;
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use smallvec::smallvec;
 
-use super::{Geometry, JournalError, JournalKind, PREPARE_AGAIN_AFTER_US};
+use super::{Geometry, JournalError, JournalKind, PREPARE_RETRY};
 use crate::ids::Ids;
 use crate::io::{Action, FileId, IoError, LogLevel, OpId, OpenMode, Step, may_pass};
+use crate::types::Instant;
 
 /// Size of each write when zero-filling a file.
 const PREPARE_PIECE: usize = 1 << 20;
@@ -61,7 +62,7 @@ pub(super) struct Ring {
     released_below: u64,
     preparing: Option<Preparing>,
     out_of_space: bool,
-    prepare_again_at_us: u64,
+    prepare_retry_at: Instant,
     /// Whether new files may be created.
     may_grow: bool,
 }
@@ -81,7 +82,7 @@ impl Ring {
             released_below,
             preparing: None,
             out_of_space: false,
-            prepare_again_at_us: 0,
+            prepare_retry_at: Instant::ZERO,
             may_grow: true,
         }
     }
@@ -148,13 +149,13 @@ impl Ring {
 
     /// Starts preparing a file if only the reserve is left. The small metadata journal grows to full size eagerly,
     /// because startup must be able to write to it on a full disk.
-    pub(super) fn prepare_ahead(&mut self, now_us: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
+    pub(super) fn prepare_ahead(&mut self, now: Instant, ids: &mut Ids, actions: &mut Vec<Action>) {
         if self.out_of_space {
             self.out_of_space = false;
-            self.prepare_again_at_us = now_us + PREPARE_AGAIN_AFTER_US;
+            self.prepare_retry_at = now + PREPARE_RETRY;
         }
         let has_enough = self.spare() >= 2 && self.geometry.kind == JournalKind::Shard;
-        if self.preparing.is_some() || has_enough || now_us < self.prepare_again_at_us {
+        if self.preparing.is_some() || has_enough || now < self.prepare_retry_at {
             return;
         }
         let ready = self.slots.iter().filter(|slot| matches!(slot, Slot::Ready(_))).count();
@@ -204,12 +205,12 @@ impl Ring {
 
     /// Returns whether lack of disk space prevents preparing a needed file.
     pub(super) fn is_short(&self) -> bool {
-        self.spare() < 2 && (self.out_of_space || self.prepare_again_at_us > 0 || !self.may_prepare())
+        self.spare() < 2 && (self.out_of_space || self.prepare_retry_at > Instant::ZERO || !self.may_prepare())
     }
 
     /// Returns the time of the next preparation retry, if one is needed.
-    pub(super) fn prepare_again_at_us(&self) -> Option<u64> {
-        (self.is_short() && self.preparing.is_none() && self.may_prepare()).then_some(self.prepare_again_at_us)
+    pub(super) fn prepare_retry_at(&self) -> Option<Instant> {
+        (self.is_short() && self.preparing.is_none() && self.may_prepare()).then_some(self.prepare_retry_at)
     }
 
     /// Marks the next slot as being prepared and returns the I/O steps.
@@ -233,7 +234,7 @@ impl Ring {
         let Slot::Preparing(file) = self.slots[slot as usize] else { panic!("journal file {slot} was not prepared") };
         self.slots[slot as usize] = Slot::Ready(file);
         self.free.push_back(slot);
-        self.prepare_again_at_us = 0;
+        self.prepare_retry_at = Instant::ZERO;
     }
 
     /// Records a failed preparation. The next attempt rewrites the whole file.

@@ -18,11 +18,10 @@ use super::format::{
     COMMIT_HEADER_LEN, CommitHeader, Durability, ENTRY_HEADER_LEN, EntryHeader, EntryKind, FLAG_CLOSING, FileHeader,
 };
 use super::ring::Ring;
-use super::{
-    CLOSE_AFTER_US, COMMIT_BYTES_MAX, GATHER_US_MAX, Geometry, JournalError, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX,
-};
+use super::{CLOSE_AFTER, COMMIT_BYTES_MAX, Geometry, JournalError, LINGER, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX};
 use crate::ids::Ids;
 use crate::io::{Action, IoError, OpId, Step};
+use crate::types::Instant;
 
 /// An entry to be appended; the journal adds sequence, incarnation and the payload's length.
 #[derive(Clone, Copy, Debug)]
@@ -140,7 +139,7 @@ pub struct Journal {
     /// The last durable commit that carries entries.
     durable_entries: u64,
     marked: u64,
-    last_cut_us: u64,
+    last_submit: Instant,
     /// The generation of the newest checkpoint or snapshot that is durable.
     copy_generation: u32,
     /// Number of full-length files found by recovery.
@@ -176,7 +175,7 @@ impl Journal {
             durable_ordinal: origin.end_ordinal,
             durable_entries: origin.end,
             marked: origin.marked,
-            last_cut_us: 0,
+            last_submit: Instant::ZERO,
             copy_generation: 0,
             files_found: origin.files,
             closed: false,
@@ -448,22 +447,22 @@ impl Journal {
     }
 
     /// Submits pending commits until `depth` are in flight. Call at the end of each iteration and after completions.
-    pub fn cut(&mut self, now_us: u64, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
+    pub fn cut(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
         if self.failed {
             return;
         }
         if self.open.is_some() || !self.full.is_empty() {
-            self.last_cut_us = now_us;
+            self.last_submit = now;
         }
         // Even with nothing to write: producers may be blocked waiting for a file.
         if !self.closed {
-            self.ring.prepare_ahead(now_us, ids, actions);
+            self.ring.prepare_ahead(now, ids, actions);
         }
         while self.writes.len() < self.geometry.depth {
             if self.full.is_empty() {
                 // Group commit: let a small commit grow until the in-flight write completes.
                 let small = self.open.as_ref().is_some_and(|open| open.write_len() < self.geometry.gather_bytes);
-                if small && (!self.writes.is_empty() || self.gathers(now_us)) {
+                if small && (!self.writes.is_empty() || self.gathers(now)) {
                     break;
                 }
                 self.close_open();
@@ -474,9 +473,9 @@ impl Journal {
     }
 
     /// Returns whether the open commit may wait for more entries because no acknowledgement depends on it.
-    fn gathers(&mut self, now_us: u64) -> bool {
+    fn gathers(&mut self, now: Instant) -> bool {
         let waiting = self.open.as_mut().filter(|open| !open.durable && !open.awaited && !open.is_empty());
-        waiting.is_some_and(|open| now_us < *open.gathers_until_us.get_or_insert(now_us + GATHER_US_MAX))
+        waiting.is_some_and(|open| now < *open.linger_deadline.get_or_insert(now + LINGER))
     }
 
     fn submit(&mut self, pending: PendingCommit, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
@@ -681,15 +680,15 @@ impl Journal {
     }
 
     /// Returns when [`Self::close_if_idle`] or [`Self::submit_pending`] must next be called.
-    pub fn next_deadline_us(&self) -> Option<u64> {
-        let prepare = if self.failed || self.closed { None } else { self.ring.prepare_again_at_us() };
+    pub fn next_deadline(&self) -> Option<Instant> {
+        let prepare = if self.failed || self.closed { None } else { self.ring.prepare_retry_at() };
         // An in-flight write triggers the next submission when it completes.
-        let gathered = self.open.as_ref().filter(|_| self.writes.is_empty()).and_then(|open| open.gathers_until_us);
-        self.closing_due_us().into_iter().chain(prepare).chain(gathered).min()
+        let gathered = self.open.as_ref().filter(|_| self.writes.is_empty()).and_then(|open| open.linger_deadline);
+        self.closing_due().into_iter().chain(prepare).chain(gathered).min()
     }
 
-    fn closing_due_us(&self) -> Option<u64> {
-        self.wants_closing().then_some(self.last_cut_us + CLOSE_AFTER_US)
+    fn closing_due(&self) -> Option<Instant> {
+        self.wants_closing().then_some(self.last_submit + CLOSE_AFTER)
     }
 
     /// Returns whether the journal is idle with durable entries that no durability mark on disk covers.
@@ -703,28 +702,28 @@ impl Journal {
         self.position.is_some_and(|at| at.offset + len <= self.geometry.file_len) || self.ring.free() > 0
     }
 
-    /// Writes a closing commit when the journal has been idle for [`CLOSE_AFTER_US`] and needs one.
-    pub fn close_if_idle(&mut self, now_us: u64, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
-        if self.closing_due_us().is_some_and(|deadline| deadline <= now_us) {
-            self.write_closing(now_us, metadata_offset, ids, actions);
+    /// Writes a closing commit when the journal has been idle for [`CLOSE_AFTER`] and needs one.
+    pub fn close_if_idle(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
+        if self.closing_due().is_some_and(|deadline| deadline <= now) {
+            self.write_closing(now, metadata_offset, ids, actions);
         }
     }
 
     /// Closes the journal for a clean shutdown, writing a closing commit if needed. Call repeatedly until it returns
     /// true, which means that no I/O is in flight and no further file will be prepared.
-    pub fn close(&mut self, now_us: u64, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) -> bool {
+    pub fn close(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) -> bool {
         if self.wants_closing() {
-            self.write_closing(now_us, metadata_offset, ids, actions);
+            self.write_closing(now, metadata_offset, ids, actions);
         }
         self.closed = !self.failed && self.is_idle() && !self.ring.is_preparing();
         self.closed
     }
 
-    fn write_closing(&mut self, now_us: u64, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
+    fn write_closing(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
         // Each file keeps its last block for this.
         let place = self.place(self.geometry.block as u64, 0);
         self.open_commit(place, 0, 0);
         self.open.as_mut().expect("a commit was just opened").durable = true;
-        self.cut(now_us, metadata_offset, ids, actions);
+        self.cut(now, metadata_offset, ids, actions);
     }
 }

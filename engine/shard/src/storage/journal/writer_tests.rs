@@ -11,11 +11,10 @@ use super::format::{CommitHeader, Durability, EntryKind, FLAG_CLOSING, FileHeade
 use super::inspect::{Part, inspect};
 use super::ring::{Ring, Slot};
 use super::writer::{Journal, NewEntry, Origin};
-use super::{
-    COMMIT_BYTES_MAX, GATHER_US_MAX, Geometry, PREPARE_AGAIN_AFTER_US, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX,
-};
+use super::{COMMIT_BYTES_MAX, Geometry, LINGER, PREPARE_RETRY, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX};
 use crate::ids::Ids;
 use crate::io::{Action, EIO, ENOSPC, FileId, IoError, OpId, Step, Steps};
+use crate::types::Instant;
 
 const BLOCK: usize = 4096;
 
@@ -82,12 +81,12 @@ impl Bench {
     }
 
     fn cut(&mut self) {
-        self.cut_at(0);
+        self.cut_at(Instant::ZERO);
     }
 
-    fn cut_at(&mut self, now_us: u64) {
+    fn cut_at(&mut self, now: Instant) {
         let mut actions = Vec::new();
-        self.journal.cut(now_us, 0, &mut self.ids, &mut actions);
+        self.journal.cut(now, 0, &mut self.ids, &mut actions);
         self.take(actions);
     }
 
@@ -219,24 +218,24 @@ fn request_sync_covers_buffered_entries() {
 fn memory_level_commit_lingers() {
     let mut bench = Bench::gathering(4 * BLOCK, 3, 3, 16);
     bench.append(Durability::Memory, 10);
-    bench.cut_at(100);
+    bench.cut_at(Instant(100));
     bench.append(Durability::Memory, 10);
-    bench.cut_at(100 + GATHER_US_MAX - 1);
+    bench.cut_at(Instant(99) + LINGER);
     assert!(bench.asked.is_empty());
-    assert_eq!(bench.journal.next_deadline_us(), Some(100 + GATHER_US_MAX));
-    bench.cut_at(100 + GATHER_US_MAX);
+    assert_eq!(bench.journal.next_deadline(), Some(Instant(100) + LINGER));
+    bench.cut_at(Instant(100) + LINGER);
     assert_eq!((bench.asked.len(), bench.journal.submitted_sequence()), (1, 1), "both went in one write");
     bench.complete(0);
 
     bench.append(Durability::Memory, 10);
-    bench.cut_at(5_000);
+    bench.cut_at(Instant(5_000));
     bench.append(Durability::Write, 10);
-    bench.cut_at(5_000);
+    bench.cut_at(Instant(5_000));
     assert_eq!(bench.asked.len(), 1, "an awaited entry ends the linger");
     bench.complete(0);
 
     bench.append(Durability::Memory, 4 * BLOCK);
-    bench.cut_at(6_000);
+    bench.cut_at(Instant(6_000));
     assert_eq!(bench.asked.len(), 1, "a large commit does not linger");
 }
 
@@ -343,13 +342,13 @@ fn producers_cannot_use_reserve_file() {
 #[test]
 fn idle_journal_writes_one_closing_commit() {
     let mut bench = Bench::new(3, 4);
-    assert_eq!(bench.journal.next_deadline_us(), None, "there is nothing to mark");
+    assert_eq!(bench.journal.next_deadline(), None, "there is nothing to mark");
     bench.turn(Durability::Fsync, 10);
-    assert_eq!(bench.journal.next_deadline_us(), None, "it is not idle");
+    assert_eq!(bench.journal.next_deadline(), None, "it is not idle");
     bench.complete(0);
-    let deadline = bench.journal.next_deadline_us().unwrap();
+    let deadline = bench.journal.next_deadline().unwrap();
     let mut actions = Vec::new();
-    bench.journal.close_if_idle(deadline - 1, 9, &mut bench.ids, &mut actions);
+    bench.journal.close_if_idle(Instant(deadline.0 - 1), 9, &mut bench.ids, &mut actions);
     assert!(actions.is_empty());
     bench.journal.close_if_idle(deadline, 9, &mut bench.ids, &mut actions);
     bench.take(actions);
@@ -358,7 +357,7 @@ fn idle_journal_writes_one_closing_commit() {
     assert!(durable && offset == 2 * BLOCK as u64 && header.flags == FLAG_CLOSING && header.entries == 0);
     assert_eq!((header.durable_sequence, header.metadata_offset), (1, 9));
     bench.complete(0);
-    assert_eq!(bench.journal.next_deadline_us(), None);
+    assert_eq!(bench.journal.next_deadline(), None);
 
     // The last block of each file is reserved for a closing commit.
     bench.turn(Durability::Fsync, 10);
@@ -380,13 +379,13 @@ fn closed_journal_prepares_no_file() {
     bench.complete_all();
 
     let mut actions = Vec::new();
-    assert!(!bench.journal.close(1, 0, &mut bench.ids, &mut actions), "closing commit is in flight");
+    assert!(!bench.journal.close(Instant(1), 0, &mut bench.ids, &mut actions), "closing commit is in flight");
     bench.take(actions);
     bench.complete_all();
     let mut actions = Vec::new();
-    assert!(bench.journal.close(2, 0, &mut bench.ids, &mut actions));
-    assert_eq!(bench.journal.next_deadline_us(), None);
-    bench.journal.cut(2 * PREPARE_AGAIN_AFTER_US, 0, &mut bench.ids, &mut actions);
+    assert!(bench.journal.close(Instant(2), 0, &mut bench.ids, &mut actions));
+    assert_eq!(bench.journal.next_deadline(), None);
+    bench.journal.cut(Instant(2 * PREPARE_RETRY.0), 0, &mut bench.ids, &mut actions);
     assert!(actions.is_empty(), "I/O after close: {actions:?}");
 }
 

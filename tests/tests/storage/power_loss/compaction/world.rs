@@ -1,6 +1,7 @@
 //! A simulated broker with a compacted topic, and its model.
 
 use super::*;
+use corelog_shard::types::Instant;
 
 pub(super) const VERSION: i16 = 13;
 pub(super) const TOPIC: TopicId = TopicId([9; 16]);
@@ -62,7 +63,7 @@ impl Model {
         config.set("log.cleaner.io.buffer.size", "16384").unwrap();
         let reads = if seed.is_multiple_of(2) { "direct" } else { "splice" };
         config.set("corelog.segment.reads", reads).unwrap();
-        let now = Now { monotonic_us: 1_000_000, wall_ms: 1_700_000_000_000 };
+        let now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 };
         Self { config, now, partitions: vec![Partition::default(); PARTITIONS], next_value: 0 }
     }
 
@@ -133,7 +134,7 @@ pub(super) type Probe<'a> = dyn FnMut(&FaultDisk, &Model) + 'a;
 
 impl Broker {
     pub(super) fn start(disk: FaultDisk, mut model: Model, seed: u64) -> Self {
-        model.now.monotonic_us += 1_000;
+        model.now.monotonic.0 += 1_000;
         let (mut node, _) = Node::start(disk, &model.config, model.now, false)
             .unwrap_or_else(|(_, error)| panic!("startup failed: {}", error.message));
         let left: Vec<String> = node.disk.paths().into_iter().filter(|path| path.contains("cleaned")).collect();

@@ -6,14 +6,14 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_wire::error_code::ErrorCode;
 
-use super::members::{Member, Profile, Protocol, millis_to_us};
+use super::members::{Member, Profile, Protocol, timeout_from_millis};
 use super::requests::{GroupSettings, Joining, Short};
 use super::{Effect, Group, GroupState, JoinAnswer, JoinedMember, MemberId, SyncAnswer};
 use crate::limits;
-use crate::types::Now;
+use crate::types::{Micros, Now};
 
 /// Time a new member may wait for its first generation, as in Kafka. It cannot heartbeat yet and may have died.
-const NEW_MEMBER_WAIT_US: u64 = 5 * 60 * 1_000_000;
+const NEW_MEMBER_JOIN_TIMEOUT: Micros = Micros::from_secs(300);
 
 /// A static member that rejoined a Stable group and got a new id.
 #[derive(Debug)]
@@ -119,8 +119,8 @@ impl<T> Group<T> {
         match joining.instance_id.map(|instance_id| self.members.static_id(instance_id)) {
             Some(Some(old_id)) => Verdict::Replace(MemberId::clone(old_id), new_id),
             None if joining.requires_known_member_id => {
-                let until_us = now.monotonic_us.saturating_add(millis_to_us(joining.session_timeout_ms));
-                self.members.add_pending(&new_id, until_us, limits::GROUP_PENDING_MEMBERS_MAX);
+                let until = now.monotonic.saturating_add(timeout_from_millis(joining.session_timeout_ms));
+                self.members.add_pending(&new_id, until, limits::GROUP_PENDING_MEMBERS_MAX);
                 Verdict::Answer(JoinAnswer::refused(ErrorCode::MEMBER_ID_REQUIRED, &new_id))
             }
             _ => Verdict::Add(new_id),
@@ -167,7 +167,7 @@ impl<T> Group<T> {
         member.is_new = true;
         self.members.insert(id, member);
         self.members.wait_to_join(id, waiter);
-        self.members.end_session_at(now.monotonic_us.saturating_add(NEW_MEMBER_WAIT_US), id);
+        self.members.end_session_at(now.monotonic.saturating_add(NEW_MEMBER_JOIN_TIMEOUT), id);
         self.leader.get_or_insert_with(|| MemberId::clone(id));
         if self.state == GroupState::Empty {
             self.begin_first_rebalance(now, settings.initial_rebalance_delay_ms, out);
@@ -212,7 +212,7 @@ impl<T> Group<T> {
         let old_profile = self.rename(old_id, new_id, out);
         self.members.update(new_id, profile_of(joining));
         self.members.wait_to_join(new_id, waiter);
-        self.members.renew_session(now.monotonic_us, new_id);
+        self.members.renew_session(now.monotonic, new_id);
         match self.state {
             GroupState::Stable if self.keeps_protocol(&old_profile, new_id) => {
                 assert!(!was_leader || self.is_leader(new_id), "leadership follows the new id");
@@ -268,7 +268,7 @@ impl<T> Group<T> {
             let Some(waiter) = self.members.take_joining(id) else {
                 continue;
             };
-            self.members.renew_session(now.monotonic_us, id);
+            self.members.renew_session(now.monotonic, id);
             let mut answer = self.joined(id);
             if self.is_leader(id) {
                 if replacement.supports_skip_assignment {
@@ -292,7 +292,7 @@ impl<T> Group<T> {
             out.push(Effect::Join { waiter, answer: JoinAnswer::refused(error, "") });
             self.rename(&replacement.new_id, &replacement.old_id, out);
             self.members.update(&replacement.old_id, replacement.old_profile);
-            self.members.renew_session(now.monotonic_us, &replacement.old_id);
+            self.members.renew_session(now.monotonic, &replacement.old_id);
         }
     }
 

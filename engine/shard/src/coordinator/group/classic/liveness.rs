@@ -9,7 +9,7 @@ use super::members::Expired;
 use super::requests::{Leaving, Short};
 use super::{Effect, Group, GroupState, JoinAnswer, SyncAnswer};
 use crate::io::LogLevel;
-use crate::types::Now;
+use crate::types::{Instant, Now};
 
 impl<T> Group<T> {
     /// Handles a Heartbeat request.
@@ -26,7 +26,7 @@ impl<T> Group<T> {
         if let Err(error) = self.check_generation(member_id, instance_id, generation) {
             return error;
         }
-        self.members.renew_session(now.monotonic_us, member_id);
+        self.members.renew_session(now.monotonic, member_id);
         match self.state {
             GroupState::PreparingRebalance => ErrorCode::REBALANCE_IN_PROGRESS,
             _ => ErrorCode::NONE,
@@ -57,7 +57,7 @@ impl<T> Group<T> {
         match self.state {
             _ if is_transactional => {}
             GroupState::CompletingRebalance => return Err(ErrorCode::REBALANCE_IN_PROGRESS),
-            _ => self.members.renew_session(now.monotonic_us, member_id),
+            _ => self.members.renew_session(now.monotonic, member_id),
         }
         Ok(())
     }
@@ -122,15 +122,15 @@ impl<T> Group<T> {
         true
     }
 
-    /// Fires all due timers. Call when [`Self::next_deadline_us`] has passed.
+    /// Fires all due timers. Call when [`Self::next_deadline`] has passed.
     pub(crate) fn expire(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
-        let is_over = |ends_us: Option<u64>| ends_us.is_some_and(|ends_us| ends_us <= now.monotonic_us);
+        let is_over = |deadline: Option<Instant>| deadline.is_some_and(|deadline| deadline <= now.monotonic);
         loop {
-            if let Some(expired) = self.members.next_expired(now.monotonic_us) {
+            if let Some(expired) = self.members.next_expired(now.monotonic) {
                 self.give_up(now, &expired, out);
-            } else if is_over(self.join_phase.as_ref().map(|phase| phase.ends_us)) {
+            } else if is_over(self.join_phase.as_ref().map(|phase| phase.deadline)) {
                 self.join_timed_out(now, out);
-            } else if is_over(self.sync_ends_us) {
+            } else if is_over(self.sync_deadline) {
                 self.sync_timed_out(now, out);
             } else {
                 break;

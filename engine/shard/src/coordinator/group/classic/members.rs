@@ -16,6 +16,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::{MemberId, subscription};
 use crate::limits;
+use crate::types::{Instant, Micros};
 
 /// Estimated fixed memory per member.
 const MEMBER_BYTES: usize = 512;
@@ -42,8 +43,8 @@ pub(super) struct Member<T> {
     syncing: Option<T>,
     owes_sync: bool,
     /// `None` if the session lapsed while a request was waiting. The response restarts it.
-    session_ends_us: Option<u64>,
-    timer_us: Option<u64>,
+    session_deadline: Option<Instant>,
+    timer: Option<Instant>,
 }
 
 /// Member attributes from its latest JoinGroup request.
@@ -80,12 +81,12 @@ pub(super) struct Members<T> {
     by_id: BTreeMap<MemberId, Member<T>>,
     static_ids: BTreeMap<Arc<str>, MemberId>,
     /// Deadline of each pending member.
-    pending: BTreeMap<MemberId, u64>,
-    pending_timers: BTreeSet<(u64, MemberId)>,
+    pending: BTreeMap<MemberId, Instant>,
+    pending_timers: BTreeSet<(Instant, MemberId)>,
     supporters: BTreeMap<Arc<str>, usize>,
     joining: usize,
     owing_sync: usize,
-    timers: BTreeSet<(u64, MemberId)>,
+    timers: BTreeSet<(Instant, MemberId)>,
     memory: usize,
     /// Number of members iterated over, for complexity tests.
     #[cfg(test)]
@@ -104,8 +105,8 @@ impl<T> Member<T> {
             joining: None,
             syncing: None,
             owes_sync: false,
-            session_ends_us: None,
-            timer_us: None,
+            session_deadline: None,
+            timer: None,
         }
     }
 
@@ -242,7 +243,7 @@ impl<T> Members<T> {
 
     /// Adds a member, replacing any pending member with that id.
     pub(super) fn insert(&mut self, id: &MemberId, member: Member<T>) {
-        assert!(member.joining.is_none() && member.syncing.is_none() && member.timer_us.is_none());
+        assert!(member.joining.is_none() && member.syncing.is_none() && member.timer.is_none());
         self.remove_pending(id);
         if let Some(instance_id) = &member.instance_id {
             let before = self.static_ids.insert(Arc::clone(instance_id), MemberId::clone(id));
@@ -264,11 +265,11 @@ impl<T> Members<T> {
             self.static_ids.remove(instance_id);
         }
         self.memory -= MEMBER_BYTES + id.len() + member.profile.memory();
-        if let Some(timer_us) = member.timer_us {
-            self.timers.remove(&(timer_us, id));
+        if let Some(timer) = member.timer {
+            self.timers.remove(&(timer, id));
         }
         Self::withdraw(&mut self.supporters, &member.profile);
-        Some((Member { timer_us: None, session_ends_us: None, ..member }, joining, syncing))
+        Some((Member { timer: None, session_deadline: None, ..member }, joining, syncing))
     }
 
     /// Replaces a member's profile.
@@ -298,9 +299,9 @@ impl<T> Members<T> {
     }
 
     /// Returns the members' largest rebalance timeout, at least 1 ms.
-    pub(super) fn rebalance_timeout_us(&self) -> u64 {
+    pub(super) fn rebalance_timeout(&self) -> Micros {
         let longest_ms = self.iter().map(|(_, member)| member.profile.rebalance_timeout_ms).max();
-        millis_to_us(longest_ms.unwrap_or(0)).max(1_000)
+        timeout_from_millis(longest_ms.unwrap_or(0)).max(Micros::from_millis(1))
     }
 
     /// Returns the union of all subscriptions, or `None` if one is malformed or there are too many topics.
@@ -393,15 +394,15 @@ impl<T> Members<T> {
     }
 
     /// Adds a pending member. At `len_max`, evicts the one with the earliest deadline.
-    pub(super) fn add_pending(&mut self, id: &MemberId, until_us: u64, len_max: usize) {
+    pub(super) fn add_pending(&mut self, id: &MemberId, until: Instant, len_max: usize) {
         while self.pending.len() >= len_max {
             let (_, id) = self.pending_timers.first().cloned().expect("each pending one has a timer");
             self.remove_pending(&id);
         }
         assert!(!self.by_id.contains_key(id), "already a member");
         self.memory += PENDING_BYTES + id.len();
-        self.pending.insert(MemberId::clone(id), until_us);
-        self.pending_timers.insert((until_us, MemberId::clone(id)));
+        self.pending.insert(MemberId::clone(id), until);
+        self.pending_timers.insert((until, MemberId::clone(id)));
     }
 
     /// Returns a pending member's interned id.
@@ -414,63 +415,63 @@ impl<T> Members<T> {
     }
 
     pub(super) fn remove_pending(&mut self, id: &str) -> bool {
-        let Some((id, until_us)) = self.pending.remove_entry(id) else {
+        let Some((id, until)) = self.pending.remove_entry(id) else {
             return false;
         };
         self.memory -= PENDING_BYTES + id.len();
-        self.pending_timers.remove(&(until_us, id));
+        self.pending_timers.remove(&(until, id));
         true
     }
 
     /// Restarts the session timeout and confirms that the member is alive.
-    pub(super) fn renew_session(&mut self, now_us: u64, id: &str) {
-        self.begin_session(now_us, id);
+    pub(super) fn renew_session(&mut self, now: Instant, id: &str) {
+        self.begin_session(now, id);
         self.by_id.get_mut(id).expect("just found").is_unheard = false;
     }
 
     /// Restarts the session timeout without confirming the member.
-    pub(super) fn begin_session(&mut self, now_us: u64, id: &str) {
+    pub(super) fn begin_session(&mut self, now: Instant, id: &str) {
         let member = self.by_id.get(id).expect("only members have sessions");
-        let ends_us = now_us.saturating_add(millis_to_us(member.profile.session_timeout_ms));
-        self.end_session_at(ends_us, id);
+        let deadline = now.saturating_add(timeout_from_millis(member.profile.session_timeout_ms));
+        self.end_session_at(deadline, id);
     }
 
-    pub(super) fn end_session_at(&mut self, ends_us: u64, id: &str) {
+    pub(super) fn end_session_at(&mut self, deadline: Instant, id: &str) {
         let (id, _) = self.by_id.get_key_value(id).expect("only members have sessions");
         let id = MemberId::clone(id);
         let member = self.by_id.get_mut(&id).expect("just found");
-        member.session_ends_us = Some(ends_us);
-        if member.timer_us.is_none_or(|timer_us| timer_us > ends_us) {
-            if let Some(timer_us) = member.timer_us.replace(ends_us) {
-                self.timers.remove(&(timer_us, MemberId::clone(&id)));
+        member.session_deadline = Some(deadline);
+        if member.timer.is_none_or(|timer| timer > deadline) {
+            if let Some(timer) = member.timer.replace(deadline) {
+                self.timers.remove(&(timer, MemberId::clone(&id)));
             }
-            self.timers.insert((ends_us, id));
+            self.timers.insert((deadline, id));
         }
     }
 
     /// Returns the earliest time at which [`Self::next_expired`] can yield.
-    pub(super) fn next_timer_us(&self) -> Option<u64> {
+    pub(super) fn next_timer(&self) -> Option<Instant> {
         let firsts = [self.timers.first(), self.pending_timers.first()];
-        firsts.into_iter().flatten().map(|(at_us, _)| *at_us).min()
+        firsts.into_iter().flatten().map(|(at, _)| *at).min()
     }
 
     /// Returns the next expiration. A pending member is removed here; the caller removes a full member.
-    pub(super) fn next_expired(&mut self, now_us: u64) -> Option<Expired> {
-        if let Some((_, id)) = self.pending_timers.first().filter(|(at_us, _)| *at_us <= now_us).cloned() {
+    pub(super) fn next_expired(&mut self, now: Instant) -> Option<Expired> {
+        if let Some((_, id)) = self.pending_timers.first().filter(|(at, _)| *at <= now).cloned() {
             self.remove_pending(&id);
             return Some(Expired::Pending(id));
         }
-        while self.timers.first().is_some_and(|(at_us, _)| *at_us <= now_us) {
+        while self.timers.first().is_some_and(|(at, _)| *at <= now) {
             let (_, id) = self.timers.pop_first().expect("just seen");
             let member = self.by_id.get_mut(&id).expect("timers belong to members");
-            member.timer_us = None;
-            match member.session_ends_us {
-                Some(ends_us) if ends_us > now_us => {
-                    member.timer_us = Some(ends_us);
-                    self.timers.insert((ends_us, id));
+            member.timer = None;
+            match member.session_deadline {
+                Some(deadline) if deadline > now => {
+                    member.timer = Some(deadline);
+                    self.timers.insert((deadline, id));
                 }
                 Some(_) => {
-                    member.session_ends_us = None;
+                    member.session_deadline = None;
                     // A member awaiting a response cannot heartbeat. The response restarts its session.
                     if member.is_new || !(member.is_joining() || member.is_syncing()) {
                         return Some(Expired::Member(id));
@@ -505,8 +506,8 @@ impl<T> Members<T> {
 }
 
 /// Converts a timeout to microseconds, treating negative values as zero.
-pub(super) fn millis_to_us(millis: i32) -> u64 {
-    u64::try_from(millis).unwrap_or(0) * 1_000
+pub(super) fn timeout_from_millis(millis: i32) -> Micros {
+    Micros::from_millis(u64::try_from(millis).unwrap_or(0))
 }
 
 #[cfg(test)]
@@ -527,14 +528,13 @@ impl<T> Members<T> {
             joining += usize::from(member.joining.is_some());
             syncing += usize::from(member.syncing.is_some());
             owing_sync += usize::from(member.owes_sync);
-            assert!(member.session_ends_us.is_some() || member.joining.is_some() || member.syncing.is_some());
+            assert!(member.session_deadline.is_some() || member.joining.is_some() || member.syncing.is_some());
             assert!(
-                member.session_ends_us.is_none()
-                    || member.timer_us.is_some_and(|at| Some(at) <= member.session_ends_us)
+                member.session_deadline.is_none() || member.timer.is_some_and(|at| Some(at) <= member.session_deadline)
             );
-            if let Some(timer_us) = member.timer_us {
+            if let Some(timer) = member.timer {
                 timers += 1;
-                assert!(self.timers.contains(&(timer_us, MemberId::clone(id))));
+                assert!(self.timers.contains(&(timer, MemberId::clone(id))));
             }
             if let Some(instance_id) = &member.instance_id {
                 assert_eq!(self.static_ids.get(instance_id), Some(id));

@@ -8,19 +8,19 @@ use bytes::Bytes;
 use corelog_wire::error_code::ErrorCode;
 
 use super::effects::PersistTicket;
-use super::members::{Member, millis_to_us};
+use super::members::{Member, timeout_from_millis};
 use super::requests::Short;
 use super::{Effect, Group, GroupState, MemberId, StoredGroup, StoredMember, SyncAnswer};
 use crate::io::LogLevel;
-use crate::types::Now;
+use crate::types::{Instant, Micros, Now};
 
 /// Minimum extension of a join phase that no member has joined.
-const ABSENT_WAIT_US_MIN: u64 = 1_000_000;
+const JOIN_EXTENSION_MIN: Micros = Micros::from_secs(1);
 
 /// State of the PreparingRebalance phase.
 #[derive(Debug)]
 pub(super) struct JoinPhase {
-    pub(super) ends_us: u64,
+    pub(super) deadline: Instant,
     /// Set if the group was Empty. The phase then continues even after all known members have joined.
     pub(super) initial: Option<InitialDelay>,
     /// Whether the phase has already timed out with no member joined.
@@ -30,8 +30,8 @@ pub(super) struct JoinPhase {
 /// Initial rebalance delay of a new group (KIP-134).
 #[derive(Debug)]
 pub(super) struct InitialDelay {
-    delay_us: u64,
-    remaining_us: u64,
+    delay: Micros,
+    remaining: Micros,
     /// Whether a member joined during the current delay.
     pub(super) has_grown: bool,
 }
@@ -39,13 +39,13 @@ pub(super) struct InitialDelay {
 impl<T> Group<T> {
     /// Starts the initial rebalance delay when an Empty group gets a member.
     pub(super) fn begin_first_rebalance(&mut self, now: Now, delay_ms: i32, out: &mut Vec<Effect<T>>) {
-        let delay_us = millis_to_us(delay_ms);
+        let delay = timeout_from_millis(delay_ms);
         self.enter(now, GroupState::PreparingRebalance);
         self.join_phase = Some(JoinPhase {
-            ends_us: now.monotonic_us.saturating_add(delay_us),
+            deadline: now.monotonic.saturating_add(delay),
             initial: Some(InitialDelay {
-                delay_us,
-                remaining_us: self.members.rebalance_timeout_us().saturating_sub(delay_us),
+                delay,
+                remaining: self.members.rebalance_timeout().saturating_sub(delay),
                 has_grown: false,
             }),
             is_prolonged: false,
@@ -68,12 +68,12 @@ impl<T> Group<T> {
             self.take_back_assignment(now, ErrorCode::REBALANCE_IN_PROGRESS, out);
         }
         self.members.take_owing_sync();
-        self.sync_ends_us = None;
+        self.sync_deadline = None;
         self.forget_persists();
         self.enter(now, GroupState::PreparingRebalance);
         self.log(LogLevel::Info, format_args!("is rebalancing after generation {}: {reason}", self.generation), out);
-        let ends_us = now.monotonic_us.saturating_add(self.members.rebalance_timeout_us());
-        self.join_phase = Some(JoinPhase { ends_us, initial: None, is_prolonged: false });
+        let deadline = now.monotonic.saturating_add(self.members.rebalance_timeout());
+        self.join_phase = Some(JoinPhase { deadline, initial: None, is_prolonged: false });
         self.maybe_complete_join(now, out);
     }
 
@@ -89,11 +89,11 @@ impl<T> Group<T> {
         let phase = self.join_phase.as_mut().expect("group is in the join phase");
         if let Some(initial) = &mut phase.initial
             && core::mem::take(&mut initial.has_grown)
-            && initial.remaining_us > 0
+            && initial.remaining > Micros::ZERO
         {
-            let delay_us = initial.delay_us.min(initial.remaining_us);
-            initial.remaining_us -= delay_us;
-            phase.ends_us = now.monotonic_us.saturating_add(delay_us);
+            let delay = initial.delay.min(initial.remaining);
+            initial.remaining = initial.remaining.saturating_sub(delay);
+            phase.deadline = now.monotonic.saturating_add(delay);
             return;
         }
         self.complete_join(now, out);
@@ -106,9 +106,9 @@ impl<T> Group<T> {
         if !self.members.is_empty() && !self.elect_joined_leader() {
             // Only absent static members remain; wait for their sessions to expire. The minimum avoids spinning on a
             // zero rebalance timeout.
-            let wait_us = self.members.rebalance_timeout_us().max(ABSENT_WAIT_US_MIN);
-            let ends_us = now.monotonic_us.saturating_add(wait_us);
-            let before = self.join_phase.replace(JoinPhase { ends_us, initial: None, is_prolonged: true });
+            let wait = self.members.rebalance_timeout().max(JOIN_EXTENSION_MIN);
+            let deadline = now.monotonic.saturating_add(wait);
+            let before = self.join_phase.replace(JoinPhase { deadline, initial: None, is_prolonged: true });
             if !before.is_some_and(|phase| phase.is_prolonged) {
                 self.log(LogLevel::Warn, format_args!("cannot rebalance: no member has joined"), out);
             }
@@ -165,20 +165,20 @@ impl<T> Group<T> {
         let away = self.members.not_joining(|_| true);
         for (id, waiter) in self.members.take_all_joining() {
             out.push(Effect::Join { waiter, answer: self.joined(&id) });
-            self.members.renew_session(now.monotonic_us, &id);
+            self.members.renew_session(now.monotonic, &id);
             self.members.set_owes_sync(&id, true);
             self.members.get_mut(&id).expect("it has joined").is_new = false;
         }
         for id in away {
-            self.members.begin_session(now.monotonic_us, &id);
+            self.members.begin_session(now.monotonic, &id);
             self.members.set_owes_sync(&id, true);
         }
-        self.sync_ends_us = Some(now.monotonic_us.saturating_add(self.members.rebalance_timeout_us()));
+        self.sync_deadline = Some(now.monotonic.saturating_add(self.members.rebalance_timeout()));
     }
 
     /// Removes the members that did not send SyncGroup in time.
     pub(super) fn sync_timed_out(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
-        self.sync_ends_us = None;
+        self.sync_deadline = None;
         let late = self.members.take_owing_sync();
         for id in &late {
             self.remove_member(id, out);
@@ -197,7 +197,7 @@ impl<T> Group<T> {
         self.enter(now, GroupState::Stable);
         for (id, waiter) in self.members.take_all_syncing() {
             out.push(Effect::Sync { waiter, answer: self.synced(&id) });
-            self.members.renew_session(now.monotonic_us, &id);
+            self.members.renew_session(now.monotonic, &id);
         }
     }
 
@@ -210,7 +210,7 @@ impl<T> Group<T> {
         self.assigned_bytes = 0;
         for (id, waiter) in self.members.take_all_syncing() {
             out.push(Effect::Sync { waiter, answer: SyncAnswer::refused(error) });
-            self.members.renew_session(now.monotonic_us, &id);
+            self.members.renew_session(now.monotonic, &id);
         }
     }
 

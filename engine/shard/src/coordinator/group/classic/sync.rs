@@ -20,9 +20,9 @@ impl<T> Group<T> {
         let id = syncing.member_id;
         self.members.set_owes_sync(id, false);
         if self.members.have_all_synced() {
-            self.sync_ends_us = None;
+            self.sync_deadline = None;
         }
-        self.members.renew_session(now.monotonic_us, id);
+        self.members.renew_session(now.monotonic, id);
         if self.state == GroupState::Stable {
             out.push(Effect::Sync { waiter, answer: self.synced(id) });
             return;

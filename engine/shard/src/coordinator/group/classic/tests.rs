@@ -16,6 +16,7 @@ use alloc::vec::Vec;
 use corelog_wire::error_code::ErrorCode;
 
 use super::*;
+use crate::types::{Instant, Micros};
 
 const SETTINGS: GroupSettings = GroupSettings {
     min_session_timeout_ms: 1_000,
@@ -107,7 +108,7 @@ fn subscription(topics: &[&str]) -> Vec<u8> {
 
 impl Bench {
     fn new() -> Self {
-        let now = Now { monotonic_us: 1_000_000, wall_ms: 1_700_000_000_000 };
+        let now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 };
         Self::of(now, Group::new(now, "g".into()))
     }
 
@@ -230,21 +231,21 @@ impl Bench {
 
     /// Advances the clock, firing each timer at its deadline.
     fn pass_ms(&mut self, ms: u64) {
-        let until_us = self.now.monotonic_us + ms * 1_000;
-        while let Some(at_us) = self.group.next_deadline_us().filter(|at_us| *at_us <= until_us) {
-            self.pass_to(at_us.max(self.now.monotonic_us));
+        let until = self.now.monotonic + Micros::from_millis(ms);
+        while let Some(at) = self.group.next_deadline().filter(|at| *at <= until) {
+            self.pass_to(at.max(self.now.monotonic));
         }
-        self.pass_to(until_us);
+        self.pass_to(until);
     }
 
-    fn pass_to(&mut self, at_us: u64) {
-        let passed_us = at_us - self.now.monotonic_us;
-        self.now.monotonic_us = at_us;
-        self.now.wall_ms += i64::try_from(passed_us / 1_000).unwrap();
+    fn pass_to(&mut self, at: Instant) {
+        let passed = at.saturating_duration_since(self.now.monotonic);
+        self.now.monotonic = at;
+        self.now.wall_ms += i64::try_from(passed.as_millis()).unwrap();
         let mut out = Vec::new();
         self.group.expire(self.now, &mut out);
         self.take(out);
-        assert!(self.group.next_deadline_us().is_none_or(|next_us| next_us > at_us), "all due timers fired");
+        assert!(self.group.next_deadline().is_none_or(|next| next > at), "all due timers fired");
     }
 
     /// Advances the clock while `ids` heartbeat every second.

@@ -11,7 +11,7 @@ use corelog_wire::record_batch;
 
 use super::*;
 use crate::server::testing::{Host, SMALL_SEGMENTS, batch, decode, filler};
-use crate::types::ConnectionId;
+use crate::types::{ConnectionId, Micros};
 
 const NEWEST: i16 = 18;
 
@@ -342,8 +342,8 @@ fn long_poll_times_out() {
     fetcher.max_wait_ms = 500;
     fetcher.write("t", 0, &["a"]);
     fetcher.send(&[Want::default()]);
-    let deadline_us = fetcher.host.server().next_deadline_us();
-    assert_eq!(deadline_us, Some(fetcher.host.now.monotonic_us + 500_000));
+    let deadline = fetcher.host.server().next_deadline();
+    assert_eq!(deadline, Some(fetcher.host.now.monotonic + Micros::from_millis(500)));
     fetcher.host.advance_ms(499);
     assert!(!fetcher.has_answer());
     fetcher.host.advance_ms(1);

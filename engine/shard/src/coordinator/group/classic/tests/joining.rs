@@ -68,7 +68,7 @@ fn zero_initial_delay_completes_on_next_tick() {
     bench.settings.initial_rebalance_delay_ms = 0;
     let first = bench.join(&client());
     assert!(!bench.is_answered(first));
-    assert_eq!(bench.group.next_deadline_us(), Some(bench.now.monotonic_us));
+    assert_eq!(bench.group.next_deadline(), Some(bench.now.monotonic));
     bench.pass_ms(0);
     assert_eq!(bench.join_answer(first).generation, 1);
 }
@@ -105,7 +105,7 @@ fn pending_member_expires_after_session_timeout() {
     assert!(!bench.group.is_empty_and_idle());
     bench.pass_ms(1);
     assert!(bench.group.is_empty_and_idle());
-    assert_eq!(bench.group.next_deadline_us(), None);
+    assert_eq!(bench.group.next_deadline(), None);
     assert_eq!(bench.join_error(&client().with_id(&told.member_id)), ErrorCode::UNKNOWN_MEMBER_ID);
 }
 
@@ -332,7 +332,7 @@ fn dead_group_returns_coordinator_not_available() {
     let waiter = bench.sync(&ids[0], &[]);
     assert_eq!(bench.sync_answer(waiter).error, ErrorCode::COORDINATOR_NOT_AVAILABLE);
     assert_eq!(bench.heartbeat(&ids[0]), ErrorCode::COORDINATOR_NOT_AVAILABLE);
-    assert_eq!(bench.group.next_deadline_us(), None);
+    assert_eq!(bench.group.next_deadline(), None);
 }
 
 #[test]

@@ -238,14 +238,14 @@ impl World {
         let leader = group.leader.as_ref().map(|id| group.members.get(id).is_some());
         assert_eq!(leader, if group.members.is_empty() { None } else { Some(true) });
         assert_eq!(group.join_phase.is_some(), group.state() == GroupState::PreparingRebalance);
-        assert!(owed == 0 || group.next_deadline_us().is_some() || !bench.persists.is_empty());
+        assert!(owed == 0 || group.next_deadline().is_some() || !bench.persists.is_empty());
         let members = || group.members.by_id_for_tests();
         match group.state() {
             GroupState::Empty => assert!(group.members.is_empty()),
             GroupState::PreparingRebalance => assert!(members().all(|(_, member)| !member.is_syncing())),
             GroupState::CompletingRebalance => {
                 assert!(members().all(|(_, member)| !member.is_joining()));
-                assert!(group.assigning.is_some() || group.sync_ends_us.is_some(), "a write or timer must be pending");
+                assert!(group.assigning.is_some() || group.sync_deadline.is_some(), "a write or timer must be pending");
             }
             GroupState::Stable => {
                 let prefix = format!("{}:", group.generation);
@@ -303,7 +303,7 @@ impl World {
         }
         assert_eq!(self.bench.group.members.check(), 0, "no request is waiting");
         assert!(self.bench.group.is_empty_and_idle());
-        assert_eq!(self.bench.group.next_deadline_us(), None);
+        assert_eq!(self.bench.group.next_deadline(), None);
     }
 }
 

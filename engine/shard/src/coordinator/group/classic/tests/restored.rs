@@ -1,6 +1,8 @@
 //! Tests of groups restored from the log.
 
 use super::*;
+use crate::types::Instant;
+use crate::types::Micros;
 
 fn restored(bench: &Bench, settings: &GroupSettings) -> Bench {
     let stored = bench.log.last().unwrap().clone();
@@ -39,7 +41,7 @@ fn empty_group_keeps_generation() {
     let mut bench = restored(&before, &SETTINGS);
     assert_eq!((bench.state(), bench.group.generation), (GroupState::Empty, 2));
     assert_eq!(bench.group.offset_expiry(), OffsetExpiry::SinceEmpty(since_ms));
-    assert_eq!(bench.group.next_deadline_us(), None);
+    assert_eq!(bench.group.next_deadline(), None);
     bench.settle_with(&[client()]);
     assert_eq!(bench.group.generation, 3);
 }
@@ -77,12 +79,12 @@ fn tolerates_inconsistent_record() {
         current_state_timestamp_ms: None,
         members: vec![member("a", Some("i")), member("b", Some("i")), member("c", None), member("c", Some("j"))],
     };
-    let now = Now { monotonic_us: 0, wall_ms: 0 };
+    let now = Now { monotonic: Instant::ZERO, wall_ms: 0 };
     let mut bench = Bench::of(now, Group::restore(now, &SETTINGS, "g".into(), stored));
     assert_eq!(bench.ids(), ["b", "c"]);
     assert_eq!(bench.group.leader.as_deref(), Some("b"));
     assert_eq!(bench.group.protocol_type(), None);
-    assert_eq!(bench.group.members.rebalance_timeout_us(), 6_000_000, "falls back to the session timeout");
+    assert_eq!(bench.group.members.rebalance_timeout(), Micros(6_000_000), "falls back to the session timeout");
     let waiter = bench.sync("c", &[]);
     assert_eq!(bench.sync_answer(waiter).error, OK);
     bench.pass_ms(6_000);
