@@ -44,9 +44,10 @@ pub fn data_directory(input: &[u8]) {
     }
 }
 
-/// Scans a corrupted journal, which must yield only intact entries.
-pub fn journal(edits: &[u8]) {
+/// Scans a corrupted journal, which must yield only intact entries. The first byte selects the first file needed.
+pub fn journal(input: &[u8]) {
     static FIXTURE: LazyLock<Files> = LazyLock::new(|| Files::of_format("v2-journal"));
+    let Some((how, edits)) = input.split_first() else { return };
     let mut files = FIXTURE.clone();
     files.edit(edits);
     seal(&mut files.files);
