@@ -239,7 +239,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     for how in 0..64_u8 {
         let edits = [[0, 0, how, 0, how, 0, 0, 0], [4, 130, 0, how, 1, 0, 0, 0]].concat();
         seeds.push(("data_directory", format!("{how}"), [&[how], &edits[..]].concat()));
-        seeds.push(("journal", format!("{how}"), [&[how], &edits[..]].concat()));
+        seeds.push(("journal", format!("{how}"), edits.to_vec()));
     }
     seeds
 }
