@@ -132,7 +132,7 @@ fn object(path: &str) -> &'static str {
         "index" => "index",
         "timeindex" => "time index",
         "snapshot" => "producers",
-        "metadata" => "partition's identity",
+        "metadata" => "partition metadata",
         "leader-epoch-checkpoint" => "leader epochs",
         "superblock-a" => "superblock a",
         "superblock-b" => "superblock b",
@@ -148,11 +148,11 @@ fn object(path: &str) -> &'static str {
 fn folder(path: &str) -> &'static str {
     match path.split_once('/') {
         None if path.is_empty() => "data directory",
-        None if path == "topics" => "topics' folder",
-        None if path == "metadata" => "metadata's folder",
-        None if path.starts_with("shard-") => "shard's folder",
-        Some(("topics", name)) if name.ends_with("-delete") => "deleted partition's folder",
-        Some(("topics", _)) => "partition's folder",
-        _ => "unknown folder",
+        None if path == "topics" => "topics directory",
+        None if path == "metadata" => "metadata directory",
+        None if path.starts_with("shard-") => "shard directory",
+        Some(("topics", name)) if name.ends_with("-delete") => "deleted partition directory",
+        Some(("topics", _)) => "partition directory",
+        _ => "unknown directory",
     }
 }

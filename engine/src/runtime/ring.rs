@@ -398,7 +398,7 @@ mod tests {
 
     #[test]
     fn wait_ends_on_completion_or_deadline() {
-        for wanted in Features::ALL {
+        let check = |wanted| {
             let mut ring = Ring::new(wanted, 4).unwrap();
             let start = monotonic_us();
             assert!(ring.submit_and_wait_until(Some(start + 10_000)).unwrap());
@@ -410,6 +410,11 @@ mod tests {
             assert!(!ring.submit_and_wait_until(None).unwrap(), "there is a completion to drain");
             assert_eq!(wait(&mut ring)[0].token, Token::File(2));
             writing.join().unwrap();
+        };
+        // Closing an io_uring instance later interrupts the thread that used it, so probe here and wait on new threads.
+        Features::NEWEST.usable_backend();
+        for wanted in Features::ALL {
+            std::thread::spawn(move || check(wanted)).join().unwrap();
         }
     }
 

@@ -24,22 +24,22 @@ const DEEDS: &[&str] = &[
     "write superblock b",
     "sync superblock b",
     "sync data directory",
-    "create metadata's folder",
-    "create topics' folder",
-    "create shard's folder",
+    "create metadata directory",
+    "create topics directory",
+    "create shard directory",
     // Journal files are preallocated, written, and synced during recovery.
     "open journal",
     "allocate journal",
     "write journal",
     "write journal durably",
     "sync journal",
-    "sync shard's folder",
+    "sync shard directory",
     "open metadata journal",
     "allocate metadata journal",
     "write metadata journal",
     "write metadata journal durably",
     "sync metadata journal",
-    "sync metadata's folder",
+    "sync metadata directory",
     // Checkpoints and snapshots, which release journal files.
     "open checkpoint",
     "write checkpoint",
@@ -49,9 +49,9 @@ const DEEDS: &[&str] = &[
     "write metadata snapshot",
     "sync metadata snapshot",
     // Segments are written back, sealed, and removed.
-    "create partition's folder",
-    "sync partition's folder",
-    "sync topics' folder",
+    "create partition directory",
+    "sync partition directory",
+    "sync topics directory",
     "open segment",
     "write segment",
     "write segment durably",
@@ -78,10 +78,10 @@ const DEEDS: &[&str] = &[
     "write leader epochs",
     "cut leader epochs",
     "sync leader epochs",
-    "open partition's identity",
-    "write partition's identity",
-    "cut partition's identity",
-    "sync partition's identity",
+    "open partition metadata",
+    "write partition metadata",
+    "cut partition metadata",
+    "sync partition metadata",
     // Compaction.
     "open cleaned segment",
     "write cleaned segment",
@@ -96,18 +96,18 @@ const DEEDS: &[&str] = &[
     "rename index of a cleaned segment",
     "remove index of a cleaned segment",
     // A topic is deleted; the number of shards changes.
-    "rename partition's folder",
-    "remove deleted partition's folder",
-    "remove shard's folder",
+    "rename partition directory",
+    "remove deleted partition directory",
+    "remove shard directory",
 ];
 
 /// Operations that occur only after specific crashes and cannot be triggered reliably.
-const RARE: &[&str] = &["remove partition's folder"];
+const RARE: &[&str] = &["remove partition directory"];
 
 /// The names of all points.
 fn points() -> impl Iterator<Item = String> {
     let around = DEEDS.iter().flat_map(|deed| ["before", "after"].map(|moment| format!("{moment} {deed}")));
-    around.chain(["amid remove deleted partition's folder".to_owned()])
+    around.chain(["amid remove deleted partition directory".to_owned()])
 }
 
 /// Rounds of load per attempt to reach a point, multiplied by the attempt number.

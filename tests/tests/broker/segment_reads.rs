@@ -208,7 +208,7 @@ fn truncated_segment_is_reported() -> Result<()> {
     let mut client = Client::connect(spliced.address())?;
     client.send_fetch(TOPIC, 0, 0, 10_000_000, 0)?;
     assert!(client.is_closed_by_broker(), "an incomplete response must close the connection");
-    wait_until("the file is named", || spliced.stderr().contains(&format!("the truncation is logged")));
+    wait_until("the truncation is logged", || spliced.stderr().contains(&format!("{name} ends at byte")));
     let mut client = Client::connect(spliced.address())?;
     let last = {
         // Batches before the corrupt one are still served.
