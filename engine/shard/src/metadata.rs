@@ -7,8 +7,7 @@ use crate::ids::Ids;
 use crate::io::{Action, FileId, IoError, LogLevel, OpId, OpOwner, Step, may_pass};
 use crate::storage::ab_file::{Copy, Kind};
 use crate::storage::journal::{Durability, EntryKind, Journal, JournalError, NewEntry};
-use crate::types::ShardId;
-use crate::types::{Instant, Micros, Now};
+use crate::types::{Instant, LeaderEpoch, Micros, Now, Offset, ShardId};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -416,10 +415,10 @@ impl MetadataLog {
             level: Durability::Fsync,
             topic_id: [0; 16],
             partition: 0,
-            leader_epoch: 0,
-            base_offset: 0,
-            last_offset: 0,
-            segment_base_offset: 0,
+            leader_epoch: LeaderEpoch(0),
+            base_offset: Offset(0),
+            last_offset: Offset(0),
+            segment_base_offset: Offset(0),
             payload_crc: crc32c::crc32c(payload),
         };
         self.journal.append(entry, &[payload]).sequence

@@ -3,10 +3,12 @@
 use alloc::sync::Arc;
 use core::fmt;
 use core::net::SocketAddr;
-
-use core::ops::{Add, AddAssign};
+use core::ops::{Add, AddAssign, Sub};
 
 use corelog_wire::ids::TopicId;
+use rkyv::{Archive, Deserialize, Serialize};
+
+pub use corelog_replication::ids::LeaderEpoch;
 
 /// The shard that hosts the node's metadata log.
 pub const METADATA_SHARD: ShardId = ShardId(0);
@@ -220,6 +222,62 @@ pub(crate) struct RequestId {
     pub(crate) connection: ConnectionId,
     /// Zero-based sequence number on the connection.
     pub(crate) number: u64,
+}
+
+/// The position of a record in a partition's log. The difference of two offsets is a plain `i64`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
+pub struct Offset(pub i64);
+
+impl Offset {
+    /// The protocol's value for an absent or unknown offset.
+    pub const NONE: Self = Self(-1);
+    /// A lower bound of all offsets.
+    pub const MIN: Self = Self(i64::MIN);
+    /// An upper bound of all offsets.
+    pub const MAX: Self = Self(i64::MAX);
+}
+
+impl Add<i64> for Offset {
+    type Output = Self;
+
+    #[inline]
+    fn add(self, rhs: i64) -> Self {
+        Self(self.0 + rhs)
+    }
+}
+
+impl Sub<i64> for Offset {
+    type Output = Self;
+
+    #[inline]
+    fn sub(self, rhs: i64) -> Self {
+        Self(self.0 - rhs)
+    }
+}
+
+impl Sub for Offset {
+    type Output = i64;
+
+    #[inline]
+    fn sub(self, rhs: Self) -> i64 {
+        self.0 - rhs.0
+    }
+}
+
+impl fmt::Display for Offset {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The generation of a producer id. A higher epoch fences all lower ones (KIP-98).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Archive, Serialize, Deserialize)]
+pub struct ProducerEpoch(pub i16);
+
+impl fmt::Display for ProducerEpoch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
 }
 
 /// The level of persistence a record must reach before it is acknowledged.

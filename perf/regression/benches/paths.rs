@@ -175,7 +175,7 @@ type Appending = (Logs, PartitionId, Vec<u8>, Validated, usize);
 
 fn validated(batches: usize) -> Appending {
     let mut logs = logs();
-    let id = logs.create(TOPIC, "hot", 0, 0, TopicConfig::default());
+    let id = logs.create(TOPIC, "hot", 0, LeaderEpoch(0), TopicConfig::default());
     let records = batch(10);
     let (_, validated) = validate(&records, &rules()).expect("valid batch");
     (logs, id, records, validated, batches)

@@ -1,5 +1,6 @@
 //! Checks producer snapshots against their segments after a clean shutdown.
 
+use corelog_shard::types::{Offset, ProducerEpoch};
 use std::collections::BTreeMap;
 
 use corelog_shard::storage::log::producer_snapshot::{ProducerEntry, decode};
@@ -29,7 +30,7 @@ pub fn check(disk: &FaultDisk, is_compacted: impl Fn(&str) -> bool) -> Found {
     let mut folders: BTreeMap<String, Folder> = BTreeMap::new();
     for path in disk.paths().into_iter().filter(|path| path.starts_with("topics/")) {
         let (folder, name) = path.rsplit_once('/').expect("path has a directory");
-        let Some((offset, extension)) = corelog_shard::storage::paths::parse_name(name) else { continue };
+        let Some((Offset(offset), extension)) = corelog_shard::storage::paths::parse_name(name) else { continue };
         let folder = folders.entry(folder.to_owned()).or_default();
         let bytes = disk.bytes(&path).expect("listed file exists");
         match extension {
@@ -54,9 +55,9 @@ fn check_compacted(name: &str, folder: &Folder) {
     let (Some(first), Some(last)) = (folder.logs.keys().next(), batches.last()) else { return };
     let Some(snapshot) = folder.snapshots.get(&last.next_offset()) else { return };
     let producers = decode(snapshot).unwrap_or_else(|error| panic!("{name}: the last snapshot: {error}"));
-    for producer in producers.iter().filter(|producer| producer.last_offset >= *first) {
+    for producer in producers.iter().filter(|producer| producer.last_offset.0 >= *first) {
         let is_last = |batch: &RecordBatch<'_>| {
-            batch.producer_id() == producer.producer_id && batch.last_offset() == producer.last_offset
+            batch.producer_id() == producer.producer_id && batch.last_offset() == producer.last_offset.0
         };
         assert!(batches.iter().any(is_last), "{name}: missing last batch of {producer:?}");
     }
@@ -94,7 +95,10 @@ fn check_folder(name: &str, folder: &Folder, found: &mut Found) {
         // Producers that are absent from the log must have last written before its start.
         let (there, before): (Vec<&ProducerEntry>, Vec<&ProducerEntry>) =
             producers.iter().partition(|p| expected.contains_key(&p.producer_id));
-        assert!(before.iter().all(|p| p.last_offset < first), "{what} has unknown producers: {before:?}, {expected:?}");
+        assert!(
+            before.iter().all(|p| p.last_offset.0 < first),
+            "{what} has unknown producers: {before:?}, {expected:?}"
+        );
         assert_eq!(there, expected.values().collect::<Vec<_>>(), "{what} does not match the log");
     }
 }
@@ -115,13 +119,13 @@ fn add_producers(producers: &mut BTreeMap<i64, ProducerEntry>, batches: &[Record
     for batch in batches.iter().filter(|batch| batch.producer_id() >= 0) {
         let entry = ProducerEntry {
             producer_id: batch.producer_id(),
-            producer_epoch: batch.producer_epoch(),
+            producer_epoch: ProducerEpoch(batch.producer_epoch()),
             last_sequence: batch.last_sequence(),
-            last_offset: batch.last_offset(),
+            last_offset: Offset(batch.last_offset()),
             offset_delta: batch.last_offset_delta(),
             timestamp_ms: batch.max_timestamp(),
             coordinator_epoch: -1,
-            transaction_first_offset: -1,
+            transaction_first_offset: Offset::NONE,
         };
         producers.insert(batch.producer_id(), entry);
     }

@@ -8,6 +8,7 @@
 //! The journals are idle before the broker stops, so closing commits mark all acknowledged data as durable. Without
 //! them a corrupt last commit is indistinguishable from a torn write; `corrupt_journal_tail` covers that case.
 
+use corelog_shard::types::Offset;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -610,13 +611,13 @@ fn new_commits(prepared: &Prepared, first: i64) -> (Vec<NewCommit>, i64, u64) {
                     mark = mark.max(header.durable_sequence);
                     here = (header.sequence, at as usize);
                 }
-                Part::Entry(_, entry) if entry.kind == EntryKind::Records && entry.last_offset >= first => {
+                Part::Entry(_, entry) if entry.kind == EntryKind::Records && entry.last_offset >= Offset(first) => {
                     let (sequence, at) = here;
                     let offset = entry.base_offset;
-                    let batch = bytes[at..].windows(8).position(|field| field == offset.to_be_bytes());
+                    let batch = bytes[at..].windows(8).position(|field| field == offset.0.to_be_bytes());
                     let batch = at + batch.expect("a batch begins with its offset");
-                    commits.push(NewCommit { sequence, file: file.clone(), at, offset, batch });
-                    end = end.max(entry.last_offset + 1);
+                    commits.push(NewCommit { sequence, file: file.clone(), at, offset: offset.0, batch });
+                    end = end.max(entry.last_offset.0 + 1);
                 }
                 _ => {}
             }

@@ -124,7 +124,7 @@ impl Broker {
     /// Verifies every record. Returns the log start and end offsets.
     fn read(&mut self, topic: (TopicId, &str)) -> (i64, i64) {
         let logs = self.node.shard().logs();
-        let log_start = logs.log_start_offset(logs.find(topic.0, 0).unwrap());
+        let log_start = logs.log_start_offset(logs.find(topic.0, 0).unwrap()).0;
         let mut next = log_start;
         loop {
             let partitions = [FetchPartition { fetch_offset: next, partition_max_bytes: 10_000, ..Default::default() }];

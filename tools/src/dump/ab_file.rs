@@ -4,6 +4,7 @@ use super::{DumpError, Options, Report};
 use bytes::Bytes;
 use corelog_shard::storage::ab_file::{CONTENT_BYTES_MAX, Copy, HEADER_BYTES, Kind};
 use corelog_shard::storage::checkpoint::{self, Checkpoint};
+use corelog_shard::types::Offset;
 use corelog_wire::ids::TopicId;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -94,7 +95,7 @@ pub(super) fn dump_checkpoint(
                 s.max_timestamp_ms
             ))?;
         }
-        if p.first_dirty > 0 {
+        if p.first_dirty > Offset(0) {
             report.line(format_args!(
                 "    compacted up to offset {}, last replacement number {}",
                 p.first_dirty, p.cleanings

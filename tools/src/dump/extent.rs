@@ -10,6 +10,7 @@ use corelog_shard::storage::journal::format::{ENTRY_HEADER_LEN, EntryHeader, Ent
 use corelog_shard::storage::journal::inspect::{Part, inspect};
 use corelog_shard::storage::paths::{parse_cleaned_name, parse_name};
 use corelog_shard::storage::superblock::BLOCK_MIN;
+use corelog_shard::types::Offset;
 use std::path::{Path, PathBuf};
 
 /// The part of a segment that must be valid.
@@ -68,7 +69,7 @@ impl Extent {
 }
 
 /// Returns the extent of the `len`-byte segment at `path`.
-pub(super) fn extent_of(path: &Path, len: u64, base: Option<i64>) -> Extent {
+pub(super) fn extent_of(path: &Path, len: u64, base: Option<Offset>) -> Extent {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let Some((folder, base)) = path.parent().zip(base) else { return Extent::Last };
     let number = path.file_name().and_then(|name| Some(parse_cleaned_name(name.to_str()?)?.2));
@@ -80,7 +81,7 @@ pub(super) fn extent_of(path: &Path, len: u64, base: Option<i64>) -> Extent {
 
 /// Looks the segment up in the shard checkpoints. `number` is set for compaction output that has not been renamed yet,
 /// which is live only once its replacement is journaled.
-fn by_checkpoint(folder: &Path, base: i64, number: Option<u64>, len: u64) -> Option<Extent> {
+fn by_checkpoint(folder: &Path, base: Offset, number: Option<u64>, len: u64) -> Option<Extent> {
     let name = folder.file_name()?.to_str()?;
     let topics = folder.parent().filter(|topics| topics.file_name().is_some_and(|name| name == "topics"))?;
     let mut known = None;
@@ -114,7 +115,7 @@ fn by_checkpoint(folder: &Path, base: i64, number: Option<u64>, len: u64) -> Opt
 }
 
 /// Returns the latest compaction replacement at `base` journaled after the checkpoint.
-fn newest_replacement(shard: &Path, partition: &PartitionCheckpoint, base: i64) -> Option<Replacement> {
+fn newest_replacement(shard: &Path, partition: &PartitionCheckpoint, base: Offset) -> Option<Replacement> {
     let ours = |entry: &EntryHeader| {
         entry.kind == EntryKind::Replaced
             && (entry.topic_id, entry.partition, entry.base_offset) == (partition.topic_id, partition.index, base)
@@ -134,7 +135,7 @@ fn newest_replacement(shard: &Path, partition: &PartitionCheckpoint, base: i64) 
     newest
 }
 
-fn is_last(folder: &Path, base: i64) -> bool {
+fn is_last(folder: &Path, base: Offset) -> bool {
     let Ok(entries) = folder.read_dir() else { return true };
     !entries.flatten().any(|entry| {
         let path = entry.path();
@@ -143,7 +144,7 @@ fn is_last(folder: &Path, base: i64) -> bool {
 }
 
 /// Parses the base offset from a segment file name.
-pub(super) fn base_offset(path: &Path) -> Option<i64> {
+pub(super) fn base_offset(path: &Path) -> Option<Offset> {
     Some(parse_name(path.file_name()?.to_str()?)?.0)
 }
 

@@ -74,7 +74,7 @@ fn context(path: &Path, report: &mut Report<'_>) -> Result<(i64, Option<Vec<Batc
     if base.is_none() {
         report.line(format_args!("  no base offset in the file name; offsets are relative"))?;
     }
-    Ok((base.unwrap_or(0), batches))
+    Ok((base.map_or(0, |base| base.0), batches))
 }
 
 /// Dumps an `.index` file.

@@ -58,7 +58,7 @@ pub(super) fn dump(
 ) -> Result<(), DumpError> {
     let extent = extent_of(path, len, base_offset(path));
     report.line(format_args!("  {}", extent.explain()))?;
-    let next_offset = base_offset(path);
+    let next_offset = base_offset(path).map(|base| base.0);
     if next_offset.is_none() {
         report.line(format_args!("  no base offset in the file name; the first offset is not checked"))?;
     }

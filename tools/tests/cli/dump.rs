@@ -7,6 +7,7 @@ use corelog_shard::storage::journal::format::{CommitHeader, FileHeader};
 use corelog_shard::storage::journal::{Durability, EntryHeader, EntryKind, JournalKind};
 use corelog_shard::storage::log::index::{OffsetEntry, TimeEntry, encode_offsets, encode_times};
 use corelog_shard::storage::log::producer_snapshot::{self, ProducerEntry};
+use corelog_shard::types::{LeaderEpoch, Offset, ProducerEpoch};
 use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
 use std::path::{Path, PathBuf};
@@ -87,11 +88,11 @@ impl Folder {
     /// Writes a checkpoint with a sealed segment at offset 0 and an active one at 40.
     fn checkpoint(&self, generation: u64, sealed_len: usize, position: usize, batches_end: usize) -> PathBuf {
         let sealed = SealedSegment {
-            base_offset: 0,
-            next_offset: 40,
+            base_offset: Offset(0),
+            next_offset: Offset(40),
             len: sealed_len as u64,
             max_timestamp_ms: 4_009,
-            offset_of_max_timestamp: 39,
+            offset_of_max_timestamp: Offset(39),
             created_ms: 1,
             first_timestamp_ms: -1,
             cleaned: 0,
@@ -100,21 +101,21 @@ impl Folder {
             topic_id: [9; 16],
             topic: "orders".into(),
             index: 0,
-            log_start: 0,
+            log_start: Offset(0),
             has_folder: true,
-            flushed_segment: 40,
+            flushed_segment: Offset(40),
             flushed_position: position as u64,
-            flushed_offset: 60,
+            flushed_offset: Offset(60),
             flushed_offset_position: batches_end as u64,
             first_timestamp_ms: 1,
             max_timestamp_ms: 2,
-            offset_of_max_timestamp: 3,
+            offset_of_max_timestamp: Offset(3),
             created_ms: 4,
             sealed: vec![sealed],
-            epochs: vec![(2, 0)],
+            epochs: vec![(2, Offset(0))],
             producers: Vec::new(),
             cleanings: 0,
-            first_dirty: 0,
+            first_dirty: Offset(0),
         };
         let content = Checkpoint { metadata_offset: 5, partitions: vec![partition] }.to_bytes();
         let copy = Copy { version: checkpoint::KIND.version, generation, first_ordinal: 7, incarnation: 3, content };
@@ -143,23 +144,31 @@ fn producer_snapshots() {
     let folder = Folder::new();
     let producer = |producer_id, last_offset| ProducerEntry {
         producer_id,
-        producer_epoch: 3,
+        producer_epoch: ProducerEpoch(3),
         last_sequence: 14,
         last_offset,
         offset_delta: 4,
         timestamp_ms: 1_000,
         coordinator_epoch: -1,
-        transaction_first_offset: -1,
+        transaction_first_offset: Offset::NONE,
     };
     let write = |bytes: &[u8]| folder.write("topics/orders-0/00000000000000000040.snapshot", bytes);
-    let whole = producer_snapshot::encode(&[producer(7, 19), producer(9, 39)]);
+    let whole = producer_snapshot::encode(&[producer(7, Offset(19)), producer(9, Offset(39))]);
     let said = sound(&write(&whole), "2 producers");
     assert!(
         said.contains("  producer 7 epoch 3, last sequence 14, last offset 19 (delta 4), timestamp 1000"),
         "{said}"
     );
-    corrupt(&write(&producer_snapshot::encode(&[producer(7, 19), producer(9, 40)])), 10 + 46, "beyond the snapshot");
-    corrupt(&write(&producer_snapshot::encode(&[producer(7, 19), producer(7, 20)])), 10 + 46, "duplicate producer id");
+    corrupt(
+        &write(&producer_snapshot::encode(&[producer(7, Offset(19)), producer(9, Offset(40))])),
+        10 + 46,
+        "beyond the snapshot",
+    );
+    corrupt(
+        &write(&producer_snapshot::encode(&[producer(7, Offset(19)), producer(7, Offset(20))])),
+        10 + 46,
+        "duplicate producer id",
+    );
     let mut bad = whole.clone();
     bad[30] ^= 1;
     corrupt(&write(&bad), 2, "CRC mismatch");
@@ -351,10 +360,10 @@ fn journal(durable_sequence_of_the_last: u64) -> (Vec<u8>, Vec<usize>) {
             incarnation: 2,
             topic_id: [9; 16],
             partition: 0,
-            leader_epoch: 2,
-            base_offset: view.base_offset(),
-            last_offset: view.last_offset(),
-            segment_base_offset: 0,
+            leader_epoch: LeaderEpoch(2),
+            base_offset: Offset(view.base_offset()),
+            last_offset: Offset(view.last_offset()),
+            segment_base_offset: Offset(0),
             gap: 0,
         };
         let entry = entry.encode();

@@ -2,6 +2,7 @@
 
 pub(super) mod expiration;
 
+use crate::types::{LeaderEpoch, Offset};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -12,9 +13,9 @@ use corelog_wire::ids::TopicId;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Committed {
     /// The next offset to consume.
-    pub(crate) offset: i64,
+    pub(crate) offset: Offset,
     /// Leader epoch of the last consumed record, or -1.
-    pub(crate) leader_epoch: i32,
+    pub(crate) leader_epoch: LeaderEpoch,
     /// Opaque client metadata.
     pub(crate) metadata: Box<str>,
     /// Commit time in Unix milliseconds.
@@ -116,8 +117,8 @@ mod tests {
 
     fn at(offset: i64) -> Committed {
         Committed {
-            offset,
-            leader_epoch: -1,
+            offset: Offset(offset),
+            leader_epoch: LeaderEpoch(-1),
             metadata: "".into(),
             commit_ms: 1,
             expire_ms: -1,
@@ -135,7 +136,7 @@ mod tests {
         assert_eq!(offsets.set(&b, 3, at(8)), None);
         assert_eq!(offsets.len(), 3);
         let all: Vec<_> = offsets.iter().map(|(topic, index, it)| (&**topic, index, it.offset)).collect();
-        assert_eq!(all, [("a", 0, 7), ("a", 1, 6), ("b", 3, 8)]);
+        assert_eq!(all, [("a", 0, Offset(7)), ("a", 1, Offset(6)), ("b", 3, Offset(8))]);
         assert_eq!(offsets.remove("a", 9), None);
         assert_eq!(offsets.remove("b", 3), Some(at(8)));
         assert!(offsets.topic_name("b").is_none());

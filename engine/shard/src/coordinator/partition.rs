@@ -8,7 +8,7 @@ use core::ops::Bound;
 use super::group::classic::{Group, GroupSettings, GroupState, StoredGroup};
 use super::offsets::Offsets;
 use crate::storage::PartitionId;
-use crate::types::{Instant, Now, RequestId};
+use crate::types::{Instant, Now, Offset, RequestId};
 
 /// A group with its offsets and the coordinator's bookkeeping.
 #[derive(Debug)]
@@ -71,12 +71,12 @@ pub(super) struct Partition {
     pub(super) log: PartitionId,
     pub(super) is_loaded: bool,
     /// Next offset to load.
-    pub(super) next_offset: i64,
+    pub(super) next_offset: Offset,
     groups: BTreeMap<Arc<str>, Entry>,
 }
 
 impl Partition {
-    pub(super) fn new(log: PartitionId, log_start: i64) -> Self {
+    pub(super) fn new(log: PartitionId, log_start: Offset) -> Self {
         Self { log, is_loaded: false, next_offset: log_start, groups: BTreeMap::new() }
     }
 

@@ -1,5 +1,6 @@
 //! Encoding of `__consumer_offsets` records, byte-identical to Kafka 4.4 so that its tools can read them.
 
+use crate::types::{LeaderEpoch, Offset};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -43,8 +44,8 @@ pub(super) fn offset(
 ) -> Result<NewRecord, EncodeError> {
     let value = |it: &Committed| {
         let value = OffsetCommitValue {
-            offset: it.offset,
-            leader_epoch: it.leader_epoch,
+            offset: it.offset.0,
+            leader_epoch: it.leader_epoch.0,
             metadata: &it.metadata,
             commit_timestamp: it.commit_ms,
             expire_timestamp: it.expire_ms,
@@ -123,8 +124,8 @@ pub(super) fn read<'a>(key: &'a [u8], value: Option<&'a [u8]>) -> Result<Said<'a
 fn committed(value: &[u8]) -> Result<Committed, DecodeError> {
     let value = OffsetCommitValue::from_bytes(value)?;
     Ok(Committed {
-        offset: value.offset,
-        leader_epoch: value.leader_epoch,
+        offset: Offset(value.offset),
+        leader_epoch: LeaderEpoch(value.leader_epoch),
         metadata: value.metadata.into(),
         commit_ms: value.commit_timestamp,
         expire_ms: value.expire_timestamp,
@@ -163,8 +164,8 @@ mod tests {
     #[test]
     fn offset_record_round_trips() {
         let committed = Committed {
-            offset: 7,
-            leader_epoch: 3,
+            offset: Offset(7),
+            leader_epoch: LeaderEpoch(3),
             metadata: "m".into(),
             commit_ms: 11,
             expire_ms: -1,
@@ -179,7 +180,7 @@ mod tests {
         let record = offset("g", "t", 5, Some(&expiring)).unwrap();
         assert_eq!(record.value.as_ref().unwrap()[..2], [0, 1], "the version that has an expiry");
         let said = read(&record.key, record.value.as_deref()).unwrap();
-        let kept = Committed { leader_epoch: -1, topic_id: TopicId::ZERO, ..expiring };
+        let kept = Committed { leader_epoch: LeaderEpoch(-1), topic_id: TopicId::ZERO, ..expiring };
         assert_eq!(said, Said::Offset { group: "g", topic: "t", partition: 5, committed: Some(kept) });
 
         let gone = offset("g", "t", 5, None).unwrap();

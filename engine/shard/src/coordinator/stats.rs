@@ -2,6 +2,7 @@
 
 use super::Coordinator;
 use super::partition::Entry;
+use crate::types::Offset;
 
 /// Read-only statistics of one group.
 #[derive(Clone, Copy, Debug)]
@@ -18,7 +19,7 @@ pub struct CommittedOffset<'a> {
     /// The partition.
     pub partition: i32,
     /// The next offset to consume.
-    pub offset: i64,
+    pub offset: Offset,
 }
 
 impl<'a> GroupNumbers<'a> {

@@ -1,5 +1,6 @@
 //! Point-in-time copies of a shard's metrics.
 
+use crate::types::Offset;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -132,11 +133,11 @@ pub struct PartitionFigures {
     /// Number of segments.
     pub segments: u64,
     /// First offset of the log.
-    pub log_start_offset: i64,
+    pub log_start_offset: Offset,
     /// Offset of the next record.
-    pub log_end_offset: i64,
+    pub log_end_offset: Offset,
     /// Offsets below it are visible.
-    pub high_watermark: i64,
+    pub high_watermark: Offset,
 }
 
 /// State and committed offsets of one consumer group.
@@ -149,7 +150,7 @@ pub struct GroupFigures {
     /// Number of members.
     pub members: u64,
     /// Committed offsets as (topic, partition, offset).
-    pub committed: Vec<(String, i32, i64)>,
+    pub committed: Vec<(String, i32, Offset)>,
 }
 
 /// Log compaction counters, and gauges as of the last check.

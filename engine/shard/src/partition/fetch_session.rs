@@ -7,6 +7,7 @@
 //!   small `max_bytes`.
 //! - Sessions and cached partitions are bounded. Clients beyond the limits are served without a session.
 
+use crate::types::{LeaderEpoch, Offset};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
@@ -40,20 +41,20 @@ pub(crate) type FetchPartitions = SmallVec<[FetchPartition; 1]>;
 pub(crate) struct FetchPartition {
     pub(crate) topic: TopicKey,
     pub(crate) partition: i32,
-    pub(crate) fetch_offset: i64,
+    pub(crate) fetch_offset: Offset,
     pub(crate) max_bytes: i32,
     /// The leader epoch known to the client, or -1.
-    pub(crate) current_leader_epoch: i32,
+    pub(crate) current_leader_epoch: LeaderEpoch,
     /// The leader epoch of the client's last fetched record, or -1.
-    pub(crate) last_fetched_epoch: i32,
+    pub(crate) last_fetched_epoch: LeaderEpoch,
 }
 
 /// The response fields that determine whether an incremental response includes a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct News {
     pub(crate) error: ErrorCode,
-    pub(crate) high_watermark: i64,
-    pub(crate) log_start_offset: i64,
+    pub(crate) high_watermark: Offset,
+    pub(crate) log_start_offset: Offset,
     pub(crate) has_records: bool,
     /// Whether the response has a diverging epoch.
     pub(crate) diverges: bool,
@@ -118,8 +119,8 @@ struct Session {
 struct Cached {
     wanted: FetchPartition,
     /// The value last sent; -1 initially and after an error.
-    high_watermark: i64,
-    log_start_offset: i64,
+    high_watermark: Offset,
+    log_start_offset: Offset,
 }
 
 impl FetchSessions {
@@ -307,8 +308,8 @@ impl Session {
                 None => {
                     let nothing = News {
                         error: ErrorCode::NONE,
-                        high_watermark: -1,
-                        log_start_offset: -1,
+                        high_watermark: Offset::NONE,
+                        log_start_offset: Offset::NONE,
                         has_records: false,
                         diverges: false,
                     };
@@ -325,7 +326,7 @@ impl Session {
 
     /// Appends a partition with the state last sent for it, replacing any earlier entry.
     fn add(&mut self, wanted: FetchPartition, news: News) {
-        let high_watermark = if news.error.is_none() { news.high_watermark } else { -1 };
+        let high_watermark = if news.error.is_none() { news.high_watermark } else { Offset::NONE };
         if let Some(place) = self.places.insert(key(&wanted), self.next_place) {
             self.order.remove(&place);
         }
@@ -345,7 +346,7 @@ impl Session {
             || cached.high_watermark != news.high_watermark
             || cached.log_start_offset != news.log_start_offset;
         // Ensures that the first response after an error includes the partition.
-        cached.high_watermark = if is_error { -1 } else { news.high_watermark };
+        cached.high_watermark = if is_error { Offset::NONE } else { news.high_watermark };
         cached.log_start_offset = news.log_start_offset;
         // Failing partitions rotate too, or they would use up the byte limit of every fetch.
         if news.has_records || is_error {

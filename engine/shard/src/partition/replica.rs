@@ -5,11 +5,12 @@
 use crate::io::Action;
 use crate::storage::log::partition_log::Partition;
 use crate::storage::{Logs, Lookup, PartitionId, Read, ReadRequest, TimestampTarget};
+use crate::types::Offset;
 use alloc::vec::Vec;
 
 /// Returns the offset below which records are committed: the minimum durable end offset over the in-sync replicas.
 /// The local replica is currently the only one.
-pub(crate) fn high_watermark(log: &Partition) -> i64 {
+pub(crate) fn high_watermark(log: &Partition) -> Offset {
     log.durable_end
 }
 
@@ -17,7 +18,7 @@ pub(crate) fn high_watermark(log: &Partition) -> i64 {
 pub(crate) fn read(
     logs: &mut Logs,
     id: PartitionId,
-    from: i64,
+    from: Offset,
     max_bytes: usize,
     whole_first: bool,
     in_place: bool,
@@ -38,7 +39,7 @@ pub(crate) fn lookup_timestamp(
 }
 
 /// Estimates the bytes between offset `from` and the high watermark.
-pub(crate) fn available_bytes(logs: &Logs, id: PartitionId, from: i64) -> u64 {
+pub(crate) fn available_bytes(logs: &Logs, id: PartitionId, from: Offset) -> u64 {
     let log = logs.partition(id);
     log.available_bytes(from, high_watermark(log))
 }

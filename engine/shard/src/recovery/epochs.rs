@@ -55,7 +55,7 @@ pub(super) fn adopt(image: &MetadataImage, logs: &mut [(ShardTopology, Logs)]) {
         for (id, topic, index) in all {
             let topic = image.topic_by_id(topic).expect("logs were created from the image");
             let partition = topic.partition(index).expect("logs were created from the image");
-            logs.set_leader_epoch(id, partition.leader_epoch.0);
+            logs.set_leader_epoch(id, partition.leader_epoch);
         }
         logs.set_metadata_offset(image.offset().0);
     }
@@ -63,7 +63,8 @@ pub(super) fn adopt(image: &MetadataImage, logs: &mut [(ShardTopology, Logs)]) {
 
 /// Returns the number of bumps that puts every leader epoch at least `margin` above that of the last record.
 fn lost_epochs(logs: &[(ShardTopology, Logs)], margin: i64) -> i64 {
-    let lost =
-        |p: &Partition| p.epochs.latest().map_or(0, |latest| i64::from(latest) + margin - i64::from(p.leader_epoch));
+    let lost = |p: &Partition| {
+        p.epochs.latest().map_or(0, |latest| i64::from(latest.0) + margin - i64::from(p.leader_epoch.0))
+    };
     logs.iter().flat_map(|(_, logs)| logs.iter()).map(lost).max().unwrap_or(0).max(0)
 }

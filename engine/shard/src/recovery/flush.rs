@@ -13,6 +13,7 @@ use crate::storage::paths;
 use crate::storage::writeback::steps::{
     leave_out_syncs, note_index, note_written_back, removal_steps, write_back_steps,
 };
+use crate::types::Offset;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -45,7 +46,7 @@ pub(crate) fn flush(disk: &mut dyn Disk, p: &mut Partition, block: usize, ids: &
 }
 
 /// Reads a segment's index files, treating unreadable ones as empty.
-fn read_index(disk: &mut dyn Disk, p: &Partition, base_offset: i64, ids: &mut Ids) -> Vec<Bytes> {
+fn read_index(disk: &mut dyn Disk, p: &Partition, base_offset: Offset, ids: &mut Ids) -> Vec<Bytes> {
     let current = &p.segments[p.segment_of(base_offset)];
     let steps = index_files::reads(&paths::folder(&p.topic, p.index), current, ids);
     let opened = steps.iter().filter_map(|s| if let Step::Open { file, .. } = s { Some(*file) } else { None });
@@ -66,6 +67,7 @@ mod tests {
     use crate::storage::log::partition_log::{NewBatch, Place};
     use crate::storage::log::tail::ChunkPool;
     use crate::storage::{Durability, Flushed, PartitionId};
+    use crate::types::LeaderEpoch;
     use alloc::string::String;
     use alloc::vec;
     use corelog_wire::ids::TopicId;
@@ -79,7 +81,7 @@ mod tests {
             crc: 0,
             producer: None,
         };
-        let place = Place { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: 0 };
+        let place = Place { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(0) };
         p.append(&new, place, &[&vec![7; size as usize]], 0, &mut ChunkPool::default());
     }
 
@@ -87,10 +89,10 @@ mod tests {
     fn flushed_within_a_batch(offset: i64, offset_position: u64, position: u64) -> Partition {
         let topic = String::from("t");
         let mut p = Partition::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default());
-        p.flushed = Flushed { offset, offset_position, position, ..Flushed::begin(0) };
-        p.log_end = offset;
+        p.flushed = Flushed { offset: Offset(offset), offset_position, position, ..Flushed::begin(Offset(0)) };
+        p.log_end = Offset(offset);
         let segment = p.segments.back_mut().unwrap();
-        (segment.len, segment.next_offset) = (offset_position, offset);
+        (segment.len, segment.next_offset) = (offset_position, Offset(offset));
         p
     }
 
@@ -100,13 +102,13 @@ mod tests {
         p.cut_lost();
         append(&mut p, 100);
         let plan = p.plan_write_back(u64::MAX, 4_096).expect("the segment is sealed");
-        assert_eq!((plan.segment, plan.seal, plan.from, plan.to), (0, Some(3_000), 8_192, 8_192));
+        assert_eq!((plan.segment, plan.seal, plan.from, plan.to), (Offset(0), Some(3_000), 8_192, 8_192));
         p.written_back(plan.after);
-        assert_eq!((p.active().base_offset, p.flushed), (3, Flushed::begin(3)));
+        assert_eq!((p.active().base_offset, p.flushed), (Offset(3), Flushed::begin(Offset(3))));
 
         let mut first = flushed_within_a_batch(0, 0, 8_192);
         first.cut_lost();
-        assert_eq!(first.flushed, Flushed::begin(0), "its segment is written from the beginning");
+        assert_eq!(first.flushed, Flushed::begin(Offset(0)), "its segment is written from the beginning");
 
         let mut whole = flushed_within_a_batch(3, 3_000, 8_192);
         append(&mut whole, 6_000);

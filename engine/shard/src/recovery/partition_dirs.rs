@@ -13,6 +13,7 @@ use crate::storage::log::partition_log::Partition;
 use crate::storage::log::tail::ChunkPool;
 use crate::storage::paths;
 use crate::storage::paths::{DOOMED, TOPICS};
+use crate::types::Offset;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
@@ -75,7 +76,7 @@ impl Unclaimed {
         }
         if folder_topic(run.disk, &path, &mut run.ids)? != Some(p.topic_id) {
             self.put_away(run, path, p.deleted_dir())?;
-        } else if p.log_end == 0 && has_records(run.disk, &path)? {
+        } else if p.log_end == Offset(0) && has_records(run.disk, &path)? {
             // An accepted loss took the record of how much of these segments is valid.
             self.keep(run, path)?;
         } else {
@@ -146,7 +147,7 @@ fn has_segment_to_write(run: &mut Run<'_>, p: &Partition, folder: &str) -> Resul
 }
 
 /// Returns the end offset of the last segment that has data on disk.
-fn written_end(p: &Partition) -> i64 {
+fn written_end(p: &Partition) -> Offset {
     match p.flushed.position {
         0 => p.flushed.segment,
         _ => p.segments[p.segment_of(p.flushed.segment)].next_offset,

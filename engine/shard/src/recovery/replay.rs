@@ -11,6 +11,7 @@ use crate::storage::log::partition_log::{NewBatch, Partition, Place};
 use crate::storage::log::producer_state::ProducerBatch;
 use crate::storage::log::segment::can_span;
 use crate::storage::log::tail::ChunkPool;
+use crate::types::{LeaderEpoch, Offset, ProducerEpoch};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use bytes::Bytes;
@@ -42,8 +43,8 @@ struct ReplayEntry {
 /// Checkpoint state and journal entries, grouped by partition.
 #[derive(Default)]
 pub(super) struct Replay {
-    records: BTreeMap<(TopicId, i32), BTreeMap<i64, ReplayEntry>>,
-    log_starts: BTreeMap<(TopicId, i32), i64>,
+    records: BTreeMap<(TopicId, i32), BTreeMap<Offset, ReplayEntry>>,
+    log_starts: BTreeMap<(TopicId, i32), Offset>,
     /// Keyed by compaction number.
     replacements: BTreeMap<(TopicId, i32), BTreeMap<u64, Bytes>>,
     saved: BTreeMap<(TopicId, i32), PartitionCheckpoint>,
@@ -75,11 +76,11 @@ impl Replay {
                 self.records.entry(key).or_default().insert(header.base_offset, entry);
             }
             EntryKind::LogStart => {
-                let log_start = self.log_starts.entry(key).or_insert(0);
+                let log_start = self.log_starts.entry(key).or_insert(Offset(0));
                 *log_start = (*log_start).max(header.base_offset);
             }
             EntryKind::Replaced => {
-                let number = header.last_offset.unsigned_abs();
+                let number = header.last_offset.0.unsigned_abs();
                 self.replacements.entry(key).or_default().insert(number, payload);
             }
             EntryKind::RaftEntries | EntryKind::RaftHardState => {}
@@ -103,7 +104,7 @@ impl Replay {
                 replay_replacement(partition, &payload, run)?;
             }
         }
-        let log_start = self.log_starts.remove(&key).unwrap_or(0).max(partition.log_start);
+        let log_start = self.log_starts.remove(&key).unwrap_or(Offset(0)).max(partition.log_start);
         if log_start > partition.log_start {
             run.report.findings.insert(Finding::LogStart);
         }
@@ -147,7 +148,7 @@ fn replay_replacement(partition: &mut Partition, payload: &[u8], run: &mut Run<'
 }
 
 /// Handles missing acknowledged records before `base_offset`.
-fn note_gap(partition: &Partition, base_offset: i64, run: &mut Run<'_>) -> Result<(), StartError> {
+fn note_gap(partition: &Partition, base_offset: Offset, run: &mut Run<'_>) -> Result<(), StartError> {
     let lost = format!("{}-{}: offsets {} to {}", partition.topic, partition.index, partition.log_end, base_offset - 1);
     run.accept_loss(format!("acknowledged records are lost (missing from the journal): {lost}"))
 }
@@ -155,16 +156,19 @@ fn note_gap(partition: &Partition, base_offset: i64, run: &mut Run<'_>) -> Resul
 fn replay_batch(partition: &mut Partition, entry: &ReplayEntry, now_ms: i64) -> Result<(), InvalidBatch> {
     let header = &entry.header;
     let (batch, rest) = RecordBatch::split_from(&entry.payload).map_err(InvalidBatch::Malformed)?;
-    if !rest.is_empty() || batch.base_offset() != header.base_offset || batch.last_offset() != header.last_offset {
+    if !rest.is_empty()
+        || Offset(batch.base_offset()) != header.base_offset
+        || Offset(batch.last_offset()) != header.last_offset
+    {
         return Err(InvalidBatch::OffsetMismatch);
     }
-    if header.leader_epoch < partition.epochs.latest().unwrap_or(0) {
+    if header.leader_epoch < partition.epochs.latest().unwrap_or(LeaderEpoch(0)) {
         return Err(InvalidBatch::EpochRegression);
     }
     if header.segment_base_offset != partition.active().base_offset && partition.active().len > 0 {
         partition.roll(now_ms);
     }
-    if batch.last_offset_delta() < 0 || !can_span(partition.active().base_offset, batch.next_offset()) {
+    if batch.last_offset_delta() < 0 || !can_span(partition.active().base_offset, Offset(batch.next_offset())) {
         return Err(InvalidBatch::OffsetOutOfRange);
     }
     let largest = find_max_timestamp(&batch, batch.base_offset(), DECOMPRESSED_BYTES_MAX).ok().flatten();
@@ -176,7 +180,7 @@ fn replay_batch(partition: &mut Partition, entry: &ReplayEntry, now_ms: i64) -> 
         max_timestamp_ms: batch.max_timestamp(),
         max_timestamp_delta: delta,
         crc: batch.crc(),
-        producer: ProducerBatch::new(id, epoch, sequence, batch.last_offset_delta()),
+        producer: ProducerBatch::new(id, ProducerEpoch(epoch), sequence, batch.last_offset_delta()),
     };
     let EntryHeader { sequence, level, leader_epoch, .. } = *header;
     let place = Place { ordinal: entry.ordinal, sequence, level, leader_epoch };

@@ -159,7 +159,7 @@ fn judge_damage(
     let elsewhere = |entry: &EntryHeader| {
         let written_back = replay.saved(entry).is_some_and(|p| match entry.kind {
             EntryKind::LogStart => p.log_start >= entry.base_offset,
-            EntryKind::Replaced => p.cleanings >= entry.last_offset.unsigned_abs(),
+            EntryKind::Replaced => p.cleanings >= entry.last_offset.0.unsigned_abs(),
             _ => p.flushed_offset > entry.last_offset,
         });
         written_back || image.topic_by_id(TopicId(entry.topic_id)).is_none()

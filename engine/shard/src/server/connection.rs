@@ -358,6 +358,7 @@ impl Connection {
 
 #[cfg(test)]
 mod tests {
+    use crate::types::Offset;
     use alloc::vec;
     use core::net::{Ipv4Addr, SocketAddr};
 
@@ -477,7 +478,7 @@ mod tests {
     fn one_spliced_response_at_a_time() {
         let mut connection = connection();
         let range = FileRange { file: FileId(7), position: 3, len: 5 };
-        let spliced = SegmentRange { range, partition: PartitionId(1), segment: 40 };
+        let spliced = SegmentRange { range, partition: PartitionId(1), segment: Offset(40) };
         connection.begin_splice();
         assert!(connection.is_splicing());
         assert!(!connection.end_splice(), "the drain was for an earlier response");

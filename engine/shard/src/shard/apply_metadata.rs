@@ -71,7 +71,7 @@ impl Shard {
                 }
                 MetadataChange::LeaderEpochsRaised { topic, partitions } => {
                     for index in partitions {
-                        let epoch = topic.partition(*index).map(|p| p.leader_epoch.0);
+                        let epoch = topic.partition(*index).map(|p| p.leader_epoch);
                         if let (Some(id), Some(epoch)) = (self.logs.find(topic.id(), index.0), epoch) {
                             self.logs.set_leader_epoch(id, epoch);
                         }
@@ -201,6 +201,6 @@ pub(crate) fn create_partitions(
 ) {
     let is_ours = |index: PartitionIndex| index >= first && seat.owns(topic.id(), index.0);
     for partition in topic.partitions().iter().filter(|p| p.leader == node && is_ours(p.index)) {
-        logs.create(topic.id(), topic.name(), partition.index.0, partition.leader_epoch.0, config.clone());
+        logs.create(topic.id(), topic.name(), partition.index.0, partition.leader_epoch, config.clone());
     }
 }

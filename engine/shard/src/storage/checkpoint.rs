@@ -13,6 +13,7 @@ use crate::storage::log::leader_epochs::EpochStart;
 use crate::storage::log::partition_log::Partition;
 use crate::storage::log::producer_state::{AppendedBatch, Producer, ProducerState};
 use crate::storage::log::segment::{OFFSET_MAX, SEGMENT_BYTES_MAX, Segment, can_span};
+use crate::types::{LeaderEpoch, Offset, ProducerEpoch};
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -40,15 +41,15 @@ pub struct PartitionCheckpoint {
     /// Index within the topic.
     pub index: i32,
     /// First offset of the log.
-    pub log_start: i64,
+    pub log_start: Offset,
     /// Whether the partition directory exists.
     pub has_folder: bool,
     /// Base offset of the segment that was being written back.
-    pub flushed_segment: i64,
+    pub flushed_segment: Offset,
     /// Durable length of that segment, in bytes.
     pub flushed_position: u64,
     /// First offset that recovery must replay from the journal.
-    pub flushed_offset: i64,
+    pub flushed_offset: Offset,
     /// Byte position of the batch at the flushed offset.
     pub flushed_offset_position: u64,
     /// Largest timestamp of the segment's first batch, or -1.
@@ -56,34 +57,34 @@ pub struct PartitionCheckpoint {
     /// Largest timestamp below the flushed offset, or -1.
     pub max_timestamp_ms: i64,
     /// Offset of the record with that timestamp, or -1.
-    pub offset_of_max_timestamp: i64,
+    pub offset_of_max_timestamp: Offset,
     /// Wall clock at the creation of the segment.
     pub created_ms: i64,
     /// The sealed segments, oldest first.
     pub sealed: Vec<SealedSegment>,
     /// Leader epochs that began before the flushed offset: epoch and start offset.
-    pub epochs: Vec<(i32, i64)>,
+    pub epochs: Vec<(i32, Offset)>,
     /// Producers at the flushed offset.
     pub producers: Vec<ProducerCheckpoint>,
     /// Number of the last segment replacement, or 0.
     pub cleanings: u64,
     /// First offset that has not been compacted.
-    pub first_dirty: i64,
+    pub first_dirty: Offset,
 }
 
 /// A segment that is complete on disk.
 #[derive(Clone, Debug, PartialEq, Archive, Serialize, Deserialize)]
 pub struct SealedSegment {
     /// Base offset.
-    pub base_offset: i64,
+    pub base_offset: Offset,
     /// End offset (exclusive).
-    pub next_offset: i64,
+    pub next_offset: Offset,
     /// Length in bytes.
     pub len: u64,
     /// Largest timestamp, or -1.
     pub max_timestamp_ms: i64,
     /// Offset of the record with that timestamp, or -1.
-    pub offset_of_max_timestamp: i64,
+    pub offset_of_max_timestamp: Offset,
     /// Wall-clock creation time.
     pub created_ms: i64,
     /// Largest timestamp of its first batch, or -1.
@@ -98,11 +99,11 @@ pub struct ProducerCheckpoint {
     /// Producer id.
     pub id: i64,
     /// Producer epoch.
-    pub epoch: i16,
+    pub epoch: ProducerEpoch,
     /// Largest timestamp of the last batch.
     pub last_timestamp_ms: i64,
     /// Base sequence, last sequence, base offset, last offset, timestamp of its last batches, oldest first.
-    pub batches: Vec<(i32, i32, i64, i64, i64)>,
+    pub batches: Vec<(i32, i32, Offset, Offset, i64)>,
 }
 
 impl PartitionCheckpoint {
@@ -111,7 +112,11 @@ impl PartitionCheckpoint {
         let flushed = partition.flushed;
         let segments = &partition.segments;
         let current = partition.segment_of(flushed.segment);
-        if flushed == Flushed::begin(0) && partition.log_start == 0 && !partition.has_folder && current == 0 {
+        if flushed == Flushed::begin(Offset(0))
+            && partition.log_start == Offset(0)
+            && !partition.has_folder
+            && current == 0
+        {
             return None;
         }
         Some(Self {
@@ -131,7 +136,7 @@ impl PartitionCheckpoint {
             sealed: segments.range(..current).map(SealedSegment::of).collect(),
             epochs: (partition.epochs.starts().iter())
                 .filter(|s| s.start_offset < flushed.offset)
-                .map(|s| (s.epoch, s.start_offset))
+                .map(|s| (s.epoch.0, s.start_offset))
                 .collect(),
             producers: partition.flushed_producers.iter().map(|(id, p)| ProducerCheckpoint::of(id, p)).collect(),
             cleanings: partition.cleaning.cleanings,
@@ -141,7 +146,7 @@ impl PartitionCheckpoint {
 
     /// Validates the invariants that [`Self::restore`] relies on.
     fn check(&self) -> Result<(), &'static str> {
-        let is_offset = |offset: i64| (0..=OFFSET_MAX).contains(&offset);
+        let is_offset = |offset: Offset| (Offset(0)..=OFFSET_MAX).contains(&offset);
         if !is_offset(self.log_start) || !is_offset(self.first_dirty) || self.cleanings > COUNT_MAX {
             return Err("an offset or counter is out of range");
         }
@@ -151,7 +156,7 @@ impl PartitionCheckpoint {
         {
             return Err("the flushed offset is outside its segment");
         }
-        let mut end = 0;
+        let mut end = Offset(0);
         for segment in &self.sealed {
             if segment.base_offset < end || !segment.is_possible() {
                 return Err("segments overlap or are out of order");
@@ -161,7 +166,7 @@ impl PartitionCheckpoint {
         if end > self.flushed_segment {
             return Err("sealed segments overlap the flushed segment");
         }
-        let mut before = (-1, -1);
+        let mut before = (-1, Offset::NONE);
         for &(epoch, start_offset) in &self.epochs {
             if epoch <= before.0 || start_offset <= before.1 || start_offset > self.flushed_offset {
                 return Err("leader epochs are out of order");
@@ -210,7 +215,10 @@ impl PartitionCheckpoint {
             ..Segment::new(flushed.segment, self.created_ms)
         });
         partition.epochs = crate::storage::log::leader_epochs::LeaderEpochs::restore(
-            self.epochs.iter().map(|&(epoch, start_offset)| EpochStart { epoch, start_offset }).collect(),
+            self.epochs
+                .iter()
+                .map(|&(epoch, start_offset)| EpochStart { epoch: LeaderEpoch(epoch), start_offset })
+                .collect(),
         );
         let mut producers = ProducerState::default();
         self.producers.iter().for_each(|p| producers.restore(p.id, p.producer()));
@@ -266,10 +274,15 @@ impl ProducerCheckpoint {
     }
 
     fn producer(&self) -> Producer {
-        let batch =
-            |&(base_sequence, last_sequence, base_offset, last_offset, timestamp_ms): &(i32, i32, i64, i64, i64)| {
-                AppendedBatch { base_sequence, last_sequence, base_offset, last_offset, timestamp_ms, sequence: 0 }
-            };
+        let batch = |&(base_sequence, last_sequence, base_offset, last_offset, timestamp_ms): &(
+            i32,
+            i32,
+            Offset,
+            Offset,
+            i64,
+        )| {
+            AppendedBatch { base_sequence, last_sequence, base_offset, last_offset, timestamp_ms, sequence: 0 }
+        };
         Producer {
             epoch: self.epoch,
             batches: self.batches.iter().take(crate::storage::log::producer_state::BATCHES_KEPT).map(batch).collect(),
@@ -321,35 +334,35 @@ mod tests {
             topic_id: [7; 16],
             topic: String::from("orders"),
             index: 3,
-            log_start: 5,
+            log_start: Offset(5),
             has_folder: true,
-            flushed_segment: 100,
+            flushed_segment: Offset(100),
             flushed_position: 8_192,
-            flushed_offset: 120,
+            flushed_offset: Offset(120),
             flushed_offset_position: 8_000,
             first_timestamp_ms: 1,
             max_timestamp_ms: 2,
-            offset_of_max_timestamp: 110,
+            offset_of_max_timestamp: Offset(110),
             created_ms: 9,
             sealed: vec![SealedSegment {
-                base_offset: 0,
-                next_offset: 100,
+                base_offset: Offset(0),
+                next_offset: Offset(100),
                 len: 4_000,
                 max_timestamp_ms: 1,
-                offset_of_max_timestamp: 4,
+                offset_of_max_timestamp: Offset(4),
                 created_ms: 3,
                 first_timestamp_ms: 0,
                 cleaned: 2,
             }],
-            epochs: vec![(0, 0), (2, 50)],
+            epochs: vec![(0, Offset(0)), (2, Offset(50))],
             producers: vec![ProducerCheckpoint {
                 id: 1,
-                epoch: 2,
+                epoch: ProducerEpoch(2),
                 last_timestamp_ms: 3,
-                batches: vec![(0, 9, 0, 9, 4)],
+                batches: vec![(0, 9, Offset(0), Offset(9), 4)],
             }],
             cleanings: 2,
-            first_dirty: 90,
+            first_dirty: Offset(90),
         };
         Checkpoint { metadata_offset: 12, partitions: vec![partition] }
     }
@@ -371,15 +384,15 @@ mod tests {
     #[test]
     fn rejects_inconsistent_state() {
         let changes: [fn(&mut PartitionCheckpoint); 9] = [
-            |p| p.log_start = -1,
-            |p| p.flushed_offset = 99,
-            |p| p.flushed_offset = i64::MAX,
+            |p| p.log_start = Offset::NONE,
+            |p| p.flushed_offset = Offset(99),
+            |p| p.flushed_offset = Offset::MAX,
             |p| p.flushed_offset_position = 8_193,
-            |p| p.sealed[0].next_offset = 101,
+            |p| p.sealed[0].next_offset = Offset(101),
             |p| p.sealed[0].len = u64::MAX,
-            |p| p.epochs = vec![(2, 0), (2, 50)],
-            |p| p.epochs = vec![(0, 50), (2, 50)],
-            |p| p.producers[0].batches = vec![(0, 9, 9, 0, 4)],
+            |p| p.epochs = vec![(2, Offset(0)), (2, Offset(50))],
+            |p| p.epochs = vec![(0, Offset(50)), (2, Offset(50))],
+            |p| p.producers[0].batches = vec![(0, 9, Offset(9), Offset(0), 4)],
         ];
         for (number, change) in changes.into_iter().enumerate() {
             let mut checkpoint = sample();

@@ -5,6 +5,7 @@ use crate::storage::journal::Journal;
 use crate::storage::log::partition_log::Partition;
 use crate::storage::log::producer_state::ProducerBatch;
 use crate::storage::{AppendError, Volume};
+use crate::types::ProducerEpoch;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -26,7 +27,7 @@ pub(super) struct DiskSpace {
     ///
     /// An unknown producer may start at any sequence, so a pipelined successor would otherwise be accepted, and librdkafka
     /// would then consider the rejected batch written.
-    rejected_first: BTreeMap<(TopicId, i32, i64), (i16, i32)>,
+    rejected_first: BTreeMap<(TopicId, i32, i64), (ProducerEpoch, i32)>,
 }
 
 impl DiskSpace {

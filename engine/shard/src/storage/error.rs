@@ -3,6 +3,7 @@
 use crate::io::IoError;
 use crate::storage::journal::JournalError;
 use crate::storage::log::producer_state::ProducerBatch;
+use crate::types::ProducerEpoch;
 use corelog_wire::error_code::ErrorCode;
 
 /// A failure that leaves the on-disk state unknown. The process must exit.
@@ -21,7 +22,7 @@ pub enum StorageError {
 pub enum AppendError {
     /// The batch's producer epoch is older than the given current one.
     #[error("Epoch of producer {id} is {epoch}, which is smaller than the last seen epoch {1}", id = .0.producer_id, epoch = .0.producer_epoch)]
-    StaleEpoch(ProducerBatch, i16),
+    StaleEpoch(ProducerBatch, ProducerEpoch),
     /// The batch does not start at the given expected sequence.
     #[error("Out of order sequence number for producer {id}: expected {1}, got {got}", id = .0.producer_id, got = .0.base_sequence)]
     OutOfOrderSequence(ProducerBatch, i32),

@@ -15,6 +15,7 @@ use crate::storage::partitions::Partitions;
 use crate::storage::read::Reads;
 use crate::storage::removal::Removals;
 use crate::storage::submit::{Io, opened_files};
+use crate::types::Offset;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
@@ -29,10 +30,10 @@ const WAITING_MAX: usize = 1_024;
 /// The repair queue and the rebuild in progress.
 #[derive(Debug, Default)]
 pub(super) struct IndexRepair {
-    waiting: BTreeSet<(PartitionId, i64)>,
+    waiting: BTreeSet<(PartitionId, Offset)>,
     job: Option<Job>,
     /// Index writes in flight: partition, segment base offset and opened files.
-    writes: BTreeMap<OpId, (PartitionId, i64, Vec<FileId>)>,
+    writes: BTreeMap<OpId, (PartitionId, Offset, Vec<FileId>)>,
 }
 
 /// The parts of the store that index repair borrows.
@@ -218,9 +219,9 @@ fn take(rebuilt: &mut Segment, target: &Segment, data: &[u8], asked: u64, limits
             }
             Err(error) => return Next::Damaged(format!("the batch at byte {}: {error}", rebuilt.len)),
         };
-        let follows = target.can_go_on(rebuilt.next_offset, batch.base_offset())
+        let follows = target.can_go_on(rebuilt.next_offset, Offset(batch.base_offset()))
             && batch.last_offset_delta() >= 0
-            && batch.next_offset() <= target.next_offset;
+            && Offset(batch.next_offset()) <= target.next_offset;
         if !follows || rebuilt.len + batch.size() as u64 > target.len || !batch.has_valid_crc() {
             return Next::Damaged(format!(
                 "the batch at byte {} has an invalid offset, length or checksum",
@@ -230,12 +231,12 @@ fn take(rebuilt: &mut Segment, target: &Segment, data: &[u8], asked: u64, limits
         let full = (rebuilt.index_entries() as u64 + 1) * crate::storage::log::index::OFFSET_ENTRY_BYTES as u64
             > limits.index_bytes;
         let appended = AppendedToSegment {
-            base_offset: batch.base_offset(),
-            last_offset: batch.last_offset(),
+            base_offset: Offset(batch.base_offset()),
+            last_offset: Offset(batch.last_offset()),
             size: batch.size() as u64,
             // An emptied batch retains the timestamp of its removed records.
             max_timestamp_ms: if batch.record_count() == 0 { -1 } else { batch.max_timestamp() },
-            offset_of_max_timestamp: batch.last_offset(),
+            offset_of_max_timestamp: Offset(batch.last_offset()),
         };
         rebuilt.append(appended, if full { u64::MAX } else { limits.interval_bytes });
         left = &left[batch.size()..];
@@ -257,10 +258,10 @@ mod tests {
 
     /// Builds a segment of batches with 1 to 3 records each, and its file contents.
     fn segment(batches: usize) -> (Segment, Vec<u8>) {
-        let mut segment = Segment::new(500, 0);
+        let mut segment = Segment::new(Offset(500), 0);
         let mut bytes = Vec::new();
         for number in 0..batches {
-            let mut builder = BatchBuilder::new().base_offset(segment.next_offset);
+            let mut builder = BatchBuilder::new().base_offset(segment.next_offset.0);
             let timestamp = 1_000 + (number as i64 * 7) % 900;
             for _ in 0..=number % 3 {
                 let value = vec![7; 100 + number % 900];
@@ -270,11 +271,11 @@ mod tests {
             let (batch, _) = RecordBatch::split_from(&built).unwrap();
             segment.append(
                 AppendedToSegment {
-                    base_offset: batch.base_offset(),
-                    last_offset: batch.last_offset(),
+                    base_offset: Offset(batch.base_offset()),
+                    last_offset: Offset(batch.last_offset()),
                     size: built.len() as u64,
                     max_timestamp_ms: timestamp,
-                    offset_of_max_timestamp: batch.base_offset(),
+                    offset_of_max_timestamp: Offset(batch.base_offset()),
                 },
                 LIMITS.interval_bytes,
             );
@@ -333,7 +334,7 @@ mod tests {
             assert!(judge(&bad), "byte {at}");
         }
         let mut other = target.clone();
-        other.next_offset += 1;
+        other.next_offset.0 += 1;
         assert!(matches!(rebuild(&other, &bytes, 1 << 20).1, Next::Damaged(_)), "an offset is missing at its end");
     }
 }

@@ -32,13 +32,14 @@ pub use store::Logs;
 
 use crate::config::CleanerConfig;
 use crate::io::FileRange;
+use crate::types::{LeaderEpoch, Offset};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_wire::error_code::ErrorCode;
 use smallvec::SmallVec;
 
 /// Maps a partition to the exclusive upper bound of the offsets that a task may touch. Supplied by the replica layer.
-pub type Bound<'a> = &'a dyn Fn(&log::partition_log::Partition) -> i64;
+pub type Bound<'a> = &'a dyn Fn(&log::partition_log::Partition) -> Offset;
 
 /// Shard-local id of a partition. Ids are dense and not reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -101,11 +102,11 @@ impl Reached {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Flushed {
     /// Base offset of the segment that is being written back; those before it are sealed.
-    pub segment: i64,
+    pub segment: Offset,
     /// Durable length of the segment file, a multiple of the block size.
     pub position: u64,
     /// Base offset of the first batch that is not entirely below `position`.
-    pub offset: i64,
+    pub offset: Offset,
     /// Byte position of that batch.
     pub offset_position: u64,
     /// Largest timestamp of the segment's first batch, or -1 while none is below `offset`.
@@ -113,12 +114,12 @@ pub struct Flushed {
     /// Largest timestamp of the segment's batches below `offset`, or -1.
     pub max_timestamp_ms: i64,
     /// Offset of the record with that timestamp, or -1.
-    pub offset_of_max_timestamp: i64,
+    pub offset_of_max_timestamp: Offset,
 }
 
 impl Flushed {
     /// Returns the point at the start of a segment.
-    pub fn begin(base_offset: i64) -> Self {
+    pub fn begin(base_offset: Offset) -> Self {
         Self {
             segment: base_offset,
             position: 0,
@@ -126,7 +127,7 @@ impl Flushed {
             offset_position: 0,
             first_timestamp_ms: -1,
             max_timestamp_ms: -1,
-            offset_of_max_timestamp: -1,
+            offset_of_max_timestamp: Offset::NONE,
         }
     }
 
@@ -183,18 +184,18 @@ pub struct SegmentRange {
     /// The partition.
     pub partition: PartitionId,
     /// The base offset of their segment.
-    pub segment: i64,
+    pub segment: Offset,
 }
 
 /// A record found by its timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FoundOffset {
     /// The record's offset.
-    pub offset: i64,
+    pub offset: Offset,
     /// The record's timestamp in milliseconds.
     pub timestamp_ms: i64,
     /// The leader epoch of its batch.
-    pub leader_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
 }
 
 /// Events that may complete delayed operations.
@@ -263,11 +264,11 @@ pub struct Volume {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
     /// Offset of the first record; for a duplicate, that of the original.
-    pub base_offset: i64,
+    pub base_offset: Offset,
     /// The broker's timestamp in milliseconds for `LogAppendTime` topics, otherwise -1.
     pub log_append_time_ms: i64,
     /// First offset of the log.
-    pub log_start_offset: i64,
+    pub log_start_offset: Offset,
     /// The journal position at which the append may be acknowledged.
     pub ack: AckPoint,
 }
@@ -276,9 +277,9 @@ pub struct Appended {
 #[derive(Clone, Copy, Debug)]
 pub struct ReadRequest {
     /// The read starts with the batch containing this offset.
-    pub from: i64,
+    pub from: Offset,
     /// Exclusive upper bound: only batches entirely below it are returned.
-    pub end: i64,
+    pub end: Offset,
     /// Size limit of the result.
     pub max_bytes: usize,
     /// Return the first batch even if it exceeds `max_bytes` (KIP-74).

@@ -1,5 +1,6 @@
 //! Names of partition directories and segment files, relative to the data directory. They match Kafka's.
 
+use crate::types::Offset;
 use alloc::format;
 use alloc::string::String;
 
@@ -25,27 +26,27 @@ pub fn is_folder(name: &str) -> bool {
 }
 
 /// Returns the path of a segment file. `extension` is `log`, `index`, `timeindex` or `snapshot`.
-pub fn file(dir: &str, base_offset: i64, extension: &str) -> String {
+pub fn file(dir: &str, base_offset: Offset, extension: &str) -> String {
     format!("{dir}/{base_offset:020}.{extension}")
 }
 
 /// Returns the temporary path of a file written by compaction `number`.
-pub fn cleaned_file(dir: &str, base_offset: i64, extension: &str, number: u64) -> String {
+pub fn cleaned_file(dir: &str, base_offset: Offset, extension: &str, number: u64) -> String {
     format!("{dir}/{base_offset:020}.{extension}.{number}.cleaned")
 }
 
 /// Parses the name of a [`cleaned_file`] into base offset, extension and compaction number.
-pub fn parse_cleaned_name(name: &str) -> Option<(i64, &str, u64)> {
+pub fn parse_cleaned_name(name: &str) -> Option<(Offset, &str, u64)> {
     let (base_offset, rest) = parse_name(name)?;
     let (extension, number) = rest.strip_suffix(".cleaned")?.split_once('.')?;
     Some((base_offset, extension, number.parse().ok()?))
 }
 
 /// Parses the name of a segment file into base offset and extension.
-pub fn parse_name(name: &str) -> Option<(i64, &str)> {
+pub fn parse_name(name: &str) -> Option<(Offset, &str)> {
     let (digits, extension) = name.split_once('.')?;
     (digits.len() == 20 && digits.bytes().all(|b| b.is_ascii_digit())).then_some(())?;
-    Some((digits.parse().ok()?, extension))
+    Some((Offset(digits.parse().ok()?), extension))
 }
 
 #[cfg(test)]
@@ -55,13 +56,13 @@ mod tests {
     #[test]
     fn names_round_trip() {
         assert_eq!(folder("a.b", 3), "topics/a.b-3");
-        let path = file("topics/a-0", 42, "log");
+        let path = file("topics/a-0", Offset(42), "log");
         assert_eq!(path, "topics/a-0/00000000000000000042.log");
-        assert_eq!(parse_name("00000000000000000042.log"), Some((42, "log")));
+        assert_eq!(parse_name("00000000000000000042.log"), Some((Offset(42), "log")));
         assert_eq!(parse_name("partition.metadata"), None);
-        let path = cleaned_file("topics/a-0", 42, "timeindex", 7);
+        let path = cleaned_file("topics/a-0", Offset(42), "timeindex", 7);
         assert_eq!(path, "topics/a-0/00000000000000000042.timeindex.7.cleaned");
-        assert_eq!(parse_cleaned_name("00000000000000000042.timeindex.7.cleaned"), Some((42, "timeindex", 7)));
+        assert_eq!(parse_cleaned_name("00000000000000000042.timeindex.7.cleaned"), Some((Offset(42), "timeindex", 7)));
         assert_eq!(parse_cleaned_name("00000000000000000042.timeindex"), None);
     }
 }

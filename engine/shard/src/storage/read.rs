@@ -31,7 +31,7 @@ use crate::storage::{
     Bound, Fetched, FoundOffset, Lookup, PartitionId, Progress, ReadId, ReadRequest, SegmentRange, Slices, paths,
 };
 use crate::storage::{Read, TimestampTarget};
-use crate::types::Instant;
+use crate::types::{Instant, Offset};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
@@ -47,7 +47,7 @@ const SEARCHED_BYTES_PER_TURN: usize = 64 << 10;
 #[derive(Clone, Copy, Debug)]
 enum Purpose {
     Fetch {
-        from: i64,
+        from: Offset,
         max_bytes: usize,
         whole_first: bool,
     },
@@ -56,7 +56,7 @@ enum Purpose {
     },
     /// The largest timestamp in the on-disk part of one segment, at or after offset `from`.
     Latest {
-        from: i64,
+        from: Offset,
         best: Option<FoundOffset>,
     },
 }
@@ -83,14 +83,14 @@ struct Job {
     partition: PartitionId,
     purpose: Purpose,
     /// Exclusive upper bound on the offsets returned.
-    end: i64,
-    segment: i64,
+    end: Offset,
+    segment: Offset,
     stage: Stage,
-    expected: Option<i64>,
+    expected: Option<Offset>,
     /// Last offset of the first batch, according to the offset index.
-    led_to: Option<i64>,
+    led_to: Option<Offset>,
     /// Last offset and largest timestamp of a batch at or after the start position, according to the time index.
-    claimed: Option<(i64, i64)>,
+    claimed: Option<(Offset, i64)>,
     reserved: usize,
     /// The partition's file generation when the job started.
     switches: u64,
@@ -116,7 +116,7 @@ struct Lead {
     /// `None` means the start of the segment.
     entry: Option<OffsetEntry>,
     /// See [`Job::claimed`].
-    claimed: Option<(i64, i64)>,
+    claimed: Option<(Offset, i64)>,
 }
 
 /// An operation in flight whose partition was removed.
@@ -148,13 +148,13 @@ pub(super) struct Reads {
     /// Index reads in flight whose files have since been written.
     outdated: BTreeSet<OpId>,
     /// Segments with missing or corrupt index files.
-    suspects: Vec<(PartitionId, i64)>,
+    suspects: Vec<(PartitionId, Offset)>,
     /// Timestamp lookups deferred by the scan budget.
     lookups: VecDeque<(ReadId, PartitionId, TimestampTarget)>,
     /// Scan budget used in this iteration.
     searched_bytes: usize,
     /// Segments excluded from zero-copy reads after a failed send.
-    distrusted: BTreeSet<(PartitionId, i64)>,
+    distrusted: BTreeSet<(PartitionId, Offset)>,
 }
 
 impl Reads {
@@ -203,7 +203,7 @@ impl Reads {
         &mut self,
         p: &Partition,
         target: TimestampTarget,
-        end: i64,
+        end: Offset,
         cx: &mut ReadContext<'_>,
     ) -> Lookup {
         let id = self.new_id();
@@ -219,7 +219,7 @@ impl Reads {
         id: ReadId,
         partition: &Partition,
         target: TimestampTarget,
-        end: i64,
+        end: Offset,
         cx: &mut ReadContext<'_>,
     ) -> Lookup {
         let (purpose, segment) = match target {
@@ -264,7 +264,14 @@ impl Reads {
         ReadId(self.next_id)
     }
 
-    fn new_job(id: ReadId, partition: &Partition, purpose: Purpose, end: i64, segment: i64, in_place: bool) -> Job {
+    fn new_job(
+        id: ReadId,
+        partition: &Partition,
+        purpose: Purpose,
+        end: Offset,
+        segment: Offset,
+        in_place: bool,
+    ) -> Job {
         Job {
             id,
             partition: partition.id,
@@ -303,7 +310,7 @@ impl Reads {
 
     /// Looks up the start of a scan in the unwritten index entries, then in the cached index files. Returns `None` if
     /// the files must be loaded first.
-    fn indexed_position(&self, p: &Partition, base_offset: i64, purpose: &Purpose) -> Option<Lead> {
+    fn indexed_position(&self, p: &Partition, base_offset: Offset, purpose: &Purpose) -> Option<Lead> {
         let segment = &p.segments[p.segment_of(base_offset)];
         let nothing = SegmentIndex::default();
         let in_files = !segment.index_loaded || segment.index_written != (0, 0);
@@ -446,7 +453,7 @@ impl Reads {
     }
 
     /// Continues a fetch at offset `at` of another segment, which may be in the tail cache.
-    fn fetch_on(&mut self, p: &Partition, mut job: Job, at: i64, cx: &mut ReadContext<'_>) {
+    fn fetch_on(&mut self, p: &Partition, mut job: Job, at: Offset, cx: &mut ReadContext<'_>) {
         let Purpose::Fetch { max_bytes, whole_first, .. } = job.purpose else { unreachable!("the job is a fetch") };
         if let Some((pieces, _)) = p.read_tail(at, job.end, max_bytes, whole_first) {
             return finish(&job, Ok(Found::Batches(pieces)), cx.progress);
@@ -639,24 +646,24 @@ impl Reads {
     }
 
     /// Takes the segments whose index files were found missing or corrupt.
-    pub(super) fn take_suspects(&mut self) -> Vec<(PartitionId, i64)> {
+    pub(super) fn take_suspects(&mut self) -> Vec<(PartitionId, Offset)> {
         core::mem::take(&mut self.suspects)
     }
 
     /// Invalidates the cached index of a segment, and any reads of it in flight.
-    pub(super) fn index_written(&mut self, partition: PartitionId, segment: i64) {
+    pub(super) fn index_written(&mut self, partition: PartitionId, segment: Offset) {
         self.cache.forget_index(partition, segment);
         let reading = |j: &Job| j.partition == partition && j.segment == segment && j.stage == Stage::Index;
         self.outdated.extend(self.jobs.iter().filter(|(_, j)| reading(j)).map(|(op, _)| *op));
     }
 
     /// Excludes a segment from zero-copy reads.
-    pub(super) fn distrust(&mut self, partition: PartitionId, segment: i64) {
+    pub(super) fn distrust(&mut self, partition: PartitionId, segment: Offset) {
         self.distrusted.insert((partition, segment));
     }
 
     /// Drops the state of a removed segment.
-    pub(super) fn segment_removed(&mut self, partition: PartitionId, segment: i64) {
+    pub(super) fn segment_removed(&mut self, partition: PartitionId, segment: Offset) {
         self.cache.forget_segment(partition, segment);
         self.distrusted.remove(&(partition, segment));
     }
@@ -728,24 +735,24 @@ fn wanted_len(purpose: &Purpose, block: usize) -> u64 {
 }
 
 /// Returns the first non-empty segment that ends after `from`, skipping gaps and segments emptied by compaction.
-pub(super) fn segment_for(p: &Partition, from: i64) -> &Segment {
+pub(super) fn segment_for(p: &Partition, from: Offset) -> &Segment {
     let at = p.segment_of(from);
     let found = p.segments.range(at..).find(|s| s.next_offset > from && s.len > 0);
     found.unwrap_or(&p.segments[at])
 }
 
 /// Whether the partition no longer has the segment that begins at `base_offset`.
-fn is_gone(p: &Partition, base_offset: i64) -> bool {
+fn is_gone(p: &Partition, base_offset: Offset) -> bool {
     p.segments[p.segment_of(base_offset)].base_offset != base_offset
 }
 
 /// Bytes of whole batches that the file of a segment holds.
-fn on_disk_len(p: &Partition, base_offset: i64) -> u64 {
+fn on_disk_len(p: &Partition, base_offset: Offset) -> u64 {
     if base_offset == p.flushed.segment { p.flushed.offset_position } else { p.segments[p.segment_of(base_offset)].len }
 }
 
 /// Returns whether a sealed segment's index is incomplete: it lacks the largest timestamp or has a large gap.
-fn is_damaged(p: &Partition, base_offset: i64, index: &SegmentIndex) -> bool {
+fn is_damaged(p: &Partition, base_offset: Offset, index: &SegmentIndex) -> bool {
     /// Gaps between index entries up to this size never count as corruption.
     const GAP_BYTES_MIN: u64 = 4 << 20;
     let Some(segment) = p.sealed(base_offset) else { return false };

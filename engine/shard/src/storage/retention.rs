@@ -13,7 +13,7 @@ use crate::storage::submit::Io;
 use crate::storage::tail_cache::TailCache;
 use crate::storage::writeback::steps::removal_steps;
 use crate::storage::{AckPoint, Bound, Durability, PartitionId};
-use crate::types::{Instant, Micros, Now};
+use crate::types::{Instant, Micros, Now, Offset};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -32,7 +32,7 @@ pub(super) struct Retention {
     pub(super) producer_expiration_ms: u64,
     next_check: Instant,
     /// Log start offsets that are not yet durable: commit sequence, partition, offset.
-    pending: VecDeque<(u64, PartitionId, i64)>,
+    pending: VecDeque<(u64, PartitionId, Offset)>,
     /// Partitions whose segments are deleted once their running job ends.
     deferred: Vec<PartitionId>,
 }
@@ -69,7 +69,7 @@ impl Retention {
     }
 
     /// Journals a new log start offset, unless the current or a pending one already covers it.
-    pub(super) fn begin_log_start(&mut self, log: &mut Partition, offset: i64, journal: &mut Journal) -> AckPoint {
+    pub(super) fn begin_log_start(&mut self, log: &mut Partition, offset: Offset, journal: &mut Journal) -> AckPoint {
         assert!(offset <= log.durable_end, "the log start does not exceed the durable end");
         if offset <= log.log_start {
             return AckPoint::NOW;
@@ -126,7 +126,9 @@ impl Retention {
     /// Schedules the deletions that a crash interrupted. An affected active segment is rolled first, because its file may
     /// already be gone.
     pub(super) fn resume_trims(&mut self, partitions: &mut Partitions, tails: &mut TailCache) {
-        for log in partitions.iter_mut().filter(|log| log.segments[0].next_offset <= log.log_start && log.log_start > 0)
+        for log in partitions
+            .iter_mut()
+            .filter(|log| log.segments[0].next_offset <= log.log_start && log.log_start > Offset(0))
         {
             if log.active().len > 0 && log.active().next_offset <= log.log_start {
                 let dirty = log.dirty_bytes();
@@ -138,7 +140,7 @@ impl Retention {
     }
 }
 
-pub(super) fn log_start_entry(partition: &Partition, offset: i64) -> NewEntry {
+pub(super) fn log_start_entry(partition: &Partition, offset: Offset) -> NewEntry {
     NewEntry {
         kind: EntryKind::LogStart,
         level: Durability::Fsync,

@@ -28,7 +28,7 @@ use crate::storage::{
     AckPoint, AppendError, Appended, Bound, Durability, LogLimits, Lookup, PartitionId, Progress, Reached, Read,
     ReadRequest, Slices, StorageError, TimestampTarget, Volume,
 };
-use crate::types::{Instant, Micros, Now};
+use crate::types::{Instant, LeaderEpoch, Micros, Now, Offset, ProducerEpoch};
 use alloc::collections::VecDeque;
 use alloc::string::ToString;
 use alloc::vec::Vec;
@@ -142,7 +142,7 @@ impl Logs {
         topic_id: TopicId,
         topic: &str,
         index: i32,
-        epoch: i32,
+        epoch: LeaderEpoch,
         config: TopicConfig,
     ) -> PartitionId {
         let id = PartitionId(u32::try_from(self.partitions.id_count()).expect("partition ids fit 32 bits"));
@@ -209,7 +209,7 @@ impl Logs {
     }
 
     /// Sets the leader epoch stamped on subsequent appends.
-    pub fn set_leader_epoch(&mut self, id: PartitionId, leader_epoch: i32) {
+    pub fn set_leader_epoch(&mut self, id: PartitionId, leader_epoch: LeaderEpoch) {
         let partition = self.partition_mut(id);
         assert!(partition.leader_epoch <= leader_epoch, "leader epochs grow");
         partition.leader_epoch = leader_epoch;
@@ -337,7 +337,8 @@ impl Logs {
     ) -> Result<Appended, AppendError> {
         assert!(v.size == batch.size(), "the validation result belongs to this batch");
         assert!(v.last_offset_delta >= 0, "a batch spans at least one offset");
-        let producer = ProducerBatch::new(v.producer_id, v.producer_epoch, v.base_sequence, v.last_offset_delta);
+        let producer =
+            ProducerBatch::new(v.producer_id, ProducerEpoch(v.producer_epoch), v.base_sequence, v.last_offset_delta);
         let partition = &self.partitions[id];
         assert!(partition.durable_end <= partition.log_end, "the durable end does not exceed the log end");
         if let Some(producer) = producer {
@@ -368,7 +369,8 @@ impl Logs {
     ) -> Appended {
         let partition = &mut self.partitions[id];
         let (base_offset, leader_epoch) = (partition.log_end, partition.leader_epoch);
-        let patch = HeaderPatch { base_offset, leader_epoch, timestamp: v.timestamp_patch };
+        let patch =
+            HeaderPatch { base_offset: base_offset.0, leader_epoch: leader_epoch.0, timestamp: v.timestamp_patch };
         let header = record_batch::patched_header(batch, &patch);
         let crc = u32::from_be_bytes(header[CRC_FIELD].try_into().expect("the field has four bytes"));
         let pieces: [&[u8]; 2] = [&header, batch.payload()];
@@ -486,7 +488,7 @@ impl Logs {
     }
 
     /// Disables zero-copy reads of a segment after a failed send, so that verified reads diagnose it.
-    pub fn distrust_segment(&mut self, id: PartitionId, segment: i64) {
+    pub fn distrust_segment(&mut self, id: PartitionId, segment: Offset) {
         if self.exists(id) {
             self.reads.distrust(id, segment);
         }
@@ -497,39 +499,39 @@ impl Logs {
         &mut self,
         id: PartitionId,
         target: TimestampTarget,
-        end: i64,
+        end: Offset,
         actions: &mut Vec<Action>,
     ) -> Lookup {
         self.reads.lookup(&self.partitions[id], target, end, context!(Read, self, actions))
     }
 
     /// Like [`Self::begin_log_start`], but returns `None` if the journal is full.
-    pub fn try_begin_log_start(&mut self, id: PartitionId, offset: i64) -> Option<AckPoint> {
+    pub fn try_begin_log_start(&mut self, id: PartitionId, offset: Offset) -> Option<AckPoint> {
         self.journal.has_reserve(0).then(|| self.begin_log_start(id, offset))
     }
 
     /// Journals a new log start offset, which takes effect when the returned point is reached.
-    pub fn begin_log_start(&mut self, id: PartitionId, offset: i64) -> AckPoint {
+    pub fn begin_log_start(&mut self, id: PartitionId, offset: Offset) -> AckPoint {
         self.retention.begin_log_start(&mut self.partitions[id], offset, &mut self.journal)
     }
 
     /// First offset of the log.
-    pub fn log_start_offset(&self, id: PartitionId) -> i64 {
+    pub fn log_start_offset(&self, id: PartitionId) -> Offset {
         self.partition(id).log_start
     }
 
     /// Returns the offset below which every batch has reached its durability level.
-    pub fn durable_end_offset(&self, id: PartitionId) -> i64 {
+    pub fn durable_end_offset(&self, id: PartitionId) -> Offset {
         self.partition(id).durable_end
     }
 
     /// Offset of the next record.
-    pub fn log_end_offset(&self, id: PartitionId) -> i64 {
+    pub fn log_end_offset(&self, id: PartitionId) -> Offset {
         self.partition(id).log_end
     }
 
     /// The epoch in which this node leads the partition.
-    pub fn leader_epoch(&self, id: PartitionId) -> i32 {
+    pub fn leader_epoch(&self, id: PartitionId) -> LeaderEpoch {
         self.partition(id).leader_epoch
     }
 
@@ -543,7 +545,7 @@ impl Logs {
         self.progress.advanced.retain(|advanced| *advanced != id);
         self.progress.gone.push(id);
         self.reads.forget_partition(id, context!(Read, self, actions));
-        partition.tail.drop_before(i64::MAX, &mut self.tails.pool);
+        partition.tail.drop_before(Offset::MAX, &mut self.tails.pool);
         self.removals.remove_dir(&partition);
     }
 

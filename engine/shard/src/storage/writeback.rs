@@ -35,7 +35,7 @@ use crate::storage::writeback::steps::{
 };
 use crate::storage::writeback::syncfs::{SyncedTogether, Written};
 use crate::storage::{Durability, PartitionId, StorageError, checkpoint};
-use crate::types::{Instant, Micros, Now};
+use crate::types::{Instant, Micros, Now, Offset};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -70,7 +70,7 @@ enum Job {
     },
     LoadIndex {
         id: PartitionId,
-        segment: i64,
+        segment: Offset,
     },
     Settle {
         id: PartitionId,

@@ -30,13 +30,13 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
         for (topic, partition, offset) in &group.committed {
             let partition = partition.to_string();
             let labels = [("consumergroup", &*group.group), ("topic", topic), ("partition", &partition)];
-            family.offset(&labels, *offset)?;
+            family.offset(&labels, offset.0)?;
         }
     }
     let mut ends: HashMap<(&str, i32), i64> = HashMap::new();
     for (_, reactor) in page.known() {
         let end = |partition: &corelog_shard::metrics::PartitionFigures| {
-            ((&*reactor.shard.topics[partition.topic].name, partition.index), partition.high_watermark)
+            ((&*reactor.shard.topics[partition.topic].name, partition.index), partition.high_watermark.0)
         };
         ends.extend(reactor.shard.partitions.iter().map(end));
     }
@@ -47,7 +47,7 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
             let partition = partition.to_string();
             let labels = [("consumergroup", &*group.group), ("topic", topic), ("partition", &partition)];
             // Clients can commit arbitrary offsets.
-            family.offset(&labels, end.saturating_sub(*offset).max(0))?;
+            family.offset(&labels, end.saturating_sub(offset.0).max(0))?;
         }
     }
     Ok(())

@@ -91,10 +91,10 @@ const PARTITIONS: [PartitionFamily; 6] = [
         i64::try_from(p.bytes).unwrap_or(i64::MAX)
     }),
     ("kafka_log_log_numlogsegments", "Number of log segments.", |p| i64::try_from(p.segments).unwrap_or(i64::MAX)),
-    ("kafka_log_log_logstartoffset", "Log start offset.", |p| p.log_start_offset),
-    ("kafka_log_log_logendoffset", "Log end offset.", |p| p.log_end_offset),
-    ("kafka_topic_partition_oldest_offset", "Earliest readable offset.", |p| p.log_start_offset),
-    ("kafka_topic_partition_current_offset", "High watermark.", |p| p.high_watermark),
+    ("kafka_log_log_logstartoffset", "Log start offset.", |p| p.log_start_offset.0),
+    ("kafka_log_log_logendoffset", "Log end offset.", |p| p.log_end_offset.0),
+    ("kafka_topic_partition_oldest_offset", "Earliest readable offset.", |p| p.log_start_offset.0),
+    ("kafka_topic_partition_current_offset", "High watermark.", |p| p.high_watermark.0),
 ];
 
 fn partitions(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {

@@ -1,3 +1,4 @@
+use corelog_shard::types::Offset;
 use std::collections::BTreeSet;
 
 use corelog_shard::metrics::{GroupFigures, NodeFigures, PartitionCounts, PartitionFigures, TopicFigures};
@@ -18,9 +19,9 @@ fn partition(topic: usize, index: i32, high_watermark: i64) -> PartitionFigures 
         index,
         bytes: 100,
         segments: 1,
-        log_start_offset: 0,
-        log_end_offset: high_watermark,
-        high_watermark,
+        log_start_offset: Offset(0),
+        log_end_offset: Offset(high_watermark),
+        high_watermark: Offset(high_watermark),
     }
 }
 
@@ -38,7 +39,8 @@ fn hosts() -> [HostFigures; 2] {
     hosts[0].shard.partition_count = 2;
     hosts[1].shard.partitions = vec![partition(0, 1, 7)];
     hosts[1].shard.partition_count = 1;
-    let committed = vec![("a\"b".to_owned(), 1, 3), ("a\"b".to_owned(), 0, 9), ("gone".to_owned(), 0, 1)];
+    let committed =
+        vec![("a\"b".to_owned(), 1, Offset(3)), ("a\"b".to_owned(), 0, Offset(9)), ("gone".to_owned(), 0, Offset(1))];
     hosts[0].shard.groups.push(GroupFigures { group: "g".to_owned(), state: "Stable", members: 2, committed });
     hosts[0].shard.group_count = 3;
     hosts
@@ -86,7 +88,7 @@ fn lag_saturates_for_extreme_offsets() {
     for (offset, lag) in [(i64::MIN, i64::MAX), (-1, 8), (i64::MAX, 0)] {
         let mut aggregator = Report::new(2);
         let [mut first, second] = hosts();
-        first.shard.groups[0].committed = vec![("a\"b".to_owned(), 1, offset)];
+        first.shard.groups[0].committed = vec![("a\"b".to_owned(), 1, Offset(offset))];
         aggregator.answered(0, first);
         aggregator.answered(1, second);
         let line = format!("kafka_consumergroup_lag{{consumergroup=\"g\",topic=\"a\\\"b\",partition=\"1\"}} {lag}");

@@ -169,8 +169,8 @@ impl World {
                 let owner = first.seat().owner(topic.id(), partition);
                 let logs = process.cores[core_of(owner)].shard.logs();
                 let id = logs.find(topic.id(), partition).ok_or_else(|| format!("{name}-{partition} is missing"))?;
-                let offsets = (logs.log_start_offset(id), logs.durable_end_offset(id));
-                found.push((name.clone(), partition, offsets, logs.leader_epoch(id)));
+                let offsets = (logs.log_start_offset(id).0, logs.durable_end_offset(id).0);
+                found.push((name.clone(), partition, offsets, logs.leader_epoch(id).0));
             }
         }
         for (topic, partition, (log_start, high_watermark), leader_epoch) in found {
@@ -198,7 +198,7 @@ impl World {
         let first = &process.cores[0].shard;
         let Some(id) = first.metadata().image().topic_by_name(topic).map(|topic| topic.id()) else { return };
         let logs = process.cores[core_of(first.seat().owner(id, partition))].shard.logs();
-        let high_watermark = logs.find(id, partition).map_or(i64::MAX, |found| logs.durable_end_offset(found));
+        let high_watermark = logs.find(id, partition).map_or(i64::MAX, |found| logs.durable_end_offset(found).0);
         if high_watermark < end {
             let what = format!("{topic}-{partition}: records up to {end} are acknowledged");
             self.history.fail(format!("{what}, but the high watermark is {high_watermark}"));
@@ -372,12 +372,12 @@ impl World {
                 self.history.fail(format!("log tails use {bytes} bytes, limit is {tail_bytes_max}"));
             }
             for partition in logs.iter() {
-                let (log_start, high_watermark) = (partition.log_start, partition.durable_end);
+                let (log_start, high_watermark) = (partition.log_start.0, partition.durable_end.0);
                 self.history.told(&partition.topic, partition.index, log_start, high_watermark);
             }
             for group in core.shard.groups() {
                 for offset in group.offsets() {
-                    self.history.committed(group.group(), offset.topic, offset.partition, offset.offset);
+                    self.history.committed(group.group(), offset.topic, offset.partition, offset.offset.0);
                 }
             }
         }

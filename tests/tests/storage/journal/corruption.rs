@@ -4,7 +4,7 @@ use crate::journal::world::{BLOCK, FILE_LEN, Told, World, geometry, scan};
 use corelog_shard::ids::Ids;
 use corelog_shard::io::{EIO, ENOSPC};
 use corelog_shard::storage::journal::{Durability, Files, Journal, OpenError};
-use corelog_shard::types::Instant;
+use corelog_shard::types::{Instant, LeaderEpoch, Offset};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 
 /// Builds a closed journal of three files whose entries are all acknowledged and not yet checkpointed.
@@ -42,7 +42,7 @@ fn named_or_delivered(told: &[Told], disk: &mut FaultDisk, what: &str) {
     assert!(!scanned.damage.is_empty(), "{what}: {} entries were lost silently", missing.len());
     for entry in missing {
         let named = scanned.damage.iter().any(|damage| {
-            let listed = damage.lost.iter().any(|lost| lost.base_offset == entry.base_offset);
+            let listed = damage.lost.iter().any(|lost| lost.base_offset == Offset(entry.base_offset));
             // The sequence range of a missing file is unknown.
             let unknown = damage.sequences.is_empty() && !damage.complete;
             unknown || (damage.sequences.contains(&entry.sequence) && (listed || !damage.complete))
@@ -90,7 +90,7 @@ fn corrupt_payload_loses_only_its_entry() {
     assert_eq!(scanned.entries.iter().collect::<Vec<_>>(), left);
     let [damage] = &scanned.damage[..] else { panic!("expected one corrupt range, got {:?}", scanned.damage) };
     assert!(damage.complete && damage.path == path && damage.bytes.contains(&(at as u64)));
-    assert_eq!(damage.lost[0].base_offset, victim.base_offset);
+    assert_eq!(damage.lost[0].base_offset, Offset(victim.base_offset));
     assert_eq!(damage.sequences, victim.sequence..victim.sequence + 1);
 
     // Accept the loss. After the next checkpoint it is no longer reported.
@@ -257,10 +257,10 @@ fn full_disk_only_stops_growth() {
         level: Durability::Fsync,
         topic_id: [1; 16],
         partition: 0,
-        leader_epoch: 0,
-        base_offset: 0,
-        last_offset: 0,
-        segment_base_offset: 0,
+        leader_epoch: LeaderEpoch(0),
+        base_offset: Offset(0),
+        last_offset: Offset(0),
+        segment_base_offset: Offset(0),
         payload_crc: 0,
     };
     let mut warnings = 0;

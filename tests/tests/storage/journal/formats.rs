@@ -7,7 +7,7 @@ use corelog_shard::io::{Action, Disk, FileId, OpenMode, Step};
 use corelog_shard::storage::journal::inspect::{Part, inspect};
 use corelog_shard::storage::journal::{Durability, EntryKind, Files, Geometry, Journal, JournalKind, NewEntry};
 use corelog_shard::storage::superblock::Superblock;
-use corelog_shard::types::Instant;
+use corelog_shard::types::{Instant, LeaderEpoch, Offset};
 use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;
 
@@ -95,10 +95,10 @@ fn write() -> FaultDisk {
             level,
             topic_id: [number as u8; 16],
             partition: number as i32,
-            leader_epoch: 3,
-            base_offset,
-            last_offset: base_offset + 1,
-            segment_base_offset: 500,
+            leader_epoch: LeaderEpoch(3),
+            base_offset: Offset(base_offset),
+            last_offset: Offset(base_offset + 1),
+            segment_base_offset: Offset(500),
             payload_crc,
         };
         if journal.shares(payload.len()) {
@@ -157,9 +157,12 @@ fn fixture_opens() {
         .scan(&mut disk, 1, &mut |entry| {
             let header = entry.header;
             assert_eq!(header.last_offset, header.base_offset + 1);
-            assert_eq!((header.leader_epoch, header.segment_base_offset, entry.ordinal), (3, 500, 1));
+            assert_eq!(
+                (header.leader_epoch, header.segment_base_offset, entry.ordinal),
+                (LeaderEpoch(3), Offset(500), 1)
+            );
             assert_eq!(header.topic_id, [header.partition as u8; 16]);
-            found.push((header.kind, header.level, header.base_offset, entry.payload.len(), entry.metadata_offset));
+            found.push((header.kind, header.level, header.base_offset.0, entry.payload.len(), entry.metadata_offset));
         })
         .unwrap();
     let expected = [

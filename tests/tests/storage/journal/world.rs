@@ -6,7 +6,7 @@ use corelog_shard::io::Action;
 use corelog_shard::storage::journal::{
     Damage, Durability, EntryKind, Files, Geometry, Journal, JournalKind, NewEntry, OpenError, Placed,
 };
-use corelog_shard::types::Instant;
+use corelog_shard::types::{Instant, LeaderEpoch, Offset};
 use corelog_tests::harness::env_number;
 use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;
@@ -93,7 +93,7 @@ pub(crate) fn scan(disk: &mut FaultDisk, needed: u64) -> Result<Scanned, OpenErr
             level: found.header.level,
             topic_id: found.header.topic_id,
             partition: found.header.partition,
-            base_offset: found.header.base_offset,
+            base_offset: found.header.base_offset.0,
             payload: found.payload.to_vec(),
             sequence: found.header.sequence,
             ordinal: found.ordinal,
@@ -184,10 +184,10 @@ impl World {
             level,
             topic_id: [partition as u8; 16],
             partition,
-            leader_epoch: 3,
-            base_offset,
-            last_offset: base_offset,
-            segment_base_offset: 0,
+            leader_epoch: LeaderEpoch(3),
+            base_offset: Offset(base_offset),
+            last_offset: Offset(base_offset),
+            segment_base_offset: Offset(0),
             payload_crc,
         };
         let placed = if kind == EntryKind::Records && self.journal.shares(payload.len()) {

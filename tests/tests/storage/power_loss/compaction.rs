@@ -214,7 +214,7 @@ fn small_offset_map_needs_several_passes() {
         let dirty = p.cleaning.first_dirty;
         assert_eq!(dirty, p.active().base_offset, "only the active segment may be dirty");
         let mut keys = BTreeMap::<Vec<u8>, usize>::new();
-        for (_, record) in broker.read_all(index).into_iter().flat_map(|b| b.records).filter(|(at, _)| *at < dirty) {
+        for (_, record) in broker.read_all(index).into_iter().flat_map(|b| b.records).filter(|(at, _)| *at < dirty.0) {
             *keys.entry(record.key).or_default() += 1;
         }
         assert!(keys.values().all(|times| *times == 1), "{keys:?}");
@@ -256,7 +256,7 @@ fn tombstones_honor_delete_retention() {
     let begin_ms = broker.model.now.wall_ms;
     broker.clean(&mut |_, _| {});
     let logs = broker.node.logs_of(TOPIC, 0);
-    let clean = logs.partition(logs.find(TOPIC, 0).unwrap()).cleaning.first_dirty;
+    let clean = logs.partition(logs.find(TOPIC, 0).unwrap()).cleaning.first_dirty.0;
     let seen: BTreeMap<_, _> = tombstones(&mut broker).into_iter().filter(|(offset, _)| *offset < clean).collect();
     assert!(seen.len() > 3, "only {} tombstones", seen.len());
     let before = broker.node.shard().logs().cleaner_stats().cleanings;
@@ -491,7 +491,7 @@ fn compact_and_delete_policy() {
     let mut broker = Broker { random, ..Broker::start(disk, model, 1) };
     for index in 0..PARTITIONS {
         let logs = broker.node.logs_of(TOPIC, index as i32);
-        let start = logs.log_start_offset(logs.find(TOPIC, index as i32).unwrap());
+        let start = logs.log_start_offset(logs.find(TOPIC, index as i32).unwrap()).0;
         assert!(start > 0 && stats.cleanings > 0, "{start} {stats:?}");
         let records: BTreeMap<i64, Sent> = broker.read_all(index).into_iter().flat_map(|b| b.records).collect();
         let state = &broker.model.partitions[index];

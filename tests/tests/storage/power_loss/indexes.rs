@@ -81,7 +81,7 @@ fn active_index_memory_is_bounded() {
         assert!(kept <= unflushed + 256, "{kept} of {all} entries in memory, {unflushed} batches are dirty");
         assert!(segment.index.memory() <= 2 * 24 * (kept + 8), "{} bytes for {kept} entries", segment.index.memory());
         assert!(round < 4 || kept * 2 < all, "{kept} of {all} entries are in memory");
-        let evicted = p.tail.first_offset().unwrap();
+        let evicted = p.tail.first_offset().unwrap().0;
         assert!(round < 2 || evicted > 0, "not everything is in memory");
         for _ in 0..20 {
             let from = random.below(evicted.max(1) as usize) as i64;
@@ -111,7 +111,7 @@ fn index_files(disk: &FaultDisk) -> BTreeMap<String, Vec<u8>> {
 fn fetch_backwards(model: &mut Ledger, node: &mut Node, target: (TopicId, usize)) {
     let logs = node.shard().logs();
     let id = logs.find(target.0, 0).unwrap();
-    let (begin, end) = (logs.log_start_offset(id), logs.durable_end_offset(id));
+    let (begin, end) = (logs.log_start_offset(id).0, logs.durable_end_offset(id).0);
     for from in (begin..end).rev() {
         fetch_one(model, node, target, from);
     }
@@ -174,7 +174,7 @@ fn missing_and_corrupt_indexes_are_rebuilt() {
     for stop_at in 0..60 {
         let (mut node, _) = Node::start(damaged.clone(), &model.config, model.now, false).ok().unwrap();
         let logs = node.shard().logs();
-        let begin = logs.durable_end_offset(logs.find(target.0, 0).unwrap()) / 2;
+        let begin = logs.durable_end_offset(logs.find(target.0, 0).unwrap()).0 / 2;
         for from in (begin - 3..begin).rev().flat_map(|from| [from, from / 2]) {
             fetch_one(&mut model, &mut node, target, from);
         }

@@ -318,8 +318,8 @@ impl Ledger {
                 }
                 let logs = node.logs_of(*id, index as i32);
                 let found = logs.find(*id, index as i32).expect("a topic has its partitions");
-                let (log_start, visible) = (logs.log_start_offset(found), logs.durable_end_offset(found));
-                let log_end = logs.log_end_offset(found);
+                let (log_start, visible) = (logs.log_start_offset(found).0, logs.durable_end_offset(found).0);
+                let log_end = logs.log_end_offset(found).0;
                 let what = format!("{}-{index} after {end:?}", topic.name);
                 assert!(log_start <= visible && visible <= log_end, "{what}: {log_start} {visible} {log_end}");
                 assert!(log_start == 0 || topic.retention_bytes.is_some(), "{what}: it begins at {log_start}");
@@ -360,7 +360,7 @@ impl Ledger {
         for target in targets {
             let logs = node.logs_of(target.0, target.1 as i32);
             let found = logs.find(target.0, target.1 as i32).unwrap();
-            let (mut at, end) = (logs.log_start_offset(found), logs.durable_end_offset(found));
+            let (mut at, end) = (logs.log_start_offset(found).0, logs.durable_end_offset(found).0);
             while at < end {
                 let pending = self.fetch(&mut node, connection, target, at, 30_000);
                 let reply = wait_for(&mut node, connection);
@@ -398,7 +398,7 @@ impl Ledger {
                 // Retention advanced the log start during the read.
                 None => {
                     let logs = node.logs_of(target.0, target.1 as i32);
-                    let log_start = logs.log_start_offset(logs.find(target.0, target.1 as i32).unwrap());
+                    let log_start = logs.log_start_offset(logs.find(target.0, target.1 as i32).unwrap()).0;
                     assert!(log_start > at, "nothing was read at {at}");
                     self.topics.get_mut(&target.0).unwrap().partitions[target.1].log_start = log_start;
                     all.clear();
@@ -429,7 +429,7 @@ impl Ledger {
             let again: Vec<_> = partition.producers.iter().filter_map(last).collect();
             let log_end = |node: &Node| {
                 let logs = node.logs_of(target.0, target.1 as i32);
-                logs.log_end_offset(logs.find(target.0, target.1 as i32).unwrap())
+                logs.log_end_offset(logs.find(target.0, target.1 as i32).unwrap()).0
             };
             let before = log_end(node);
             for (id, sequence, batch) in again {

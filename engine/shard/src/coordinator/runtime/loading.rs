@@ -3,6 +3,7 @@
 //! Clients get `COORDINATOR_LOAD_IN_PROGRESS` meanwhile. Each call replays a bounded number of bytes, with at most
 //! [`limits::GROUP_LOADS_MAX`] reads in flight. Malformed records are logged and skipped.
 
+use crate::types::{Instant, Micros, Offset};
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::sync::Arc;
@@ -19,7 +20,6 @@ use crate::io::{Action, LogLevel};
 use crate::limits;
 use crate::partition::replica;
 use crate::storage::{Fetched, Read, ReadId};
-use crate::types::{Instant, Micros};
 use corelog_wire::error_code::ErrorCode;
 
 /// Delay before retrying a failed read.
@@ -192,8 +192,8 @@ impl Coordinator {
             };
             let Some(partition) = self.partitions.get_mut(&index) else { return };
             let from = partition.next_offset;
-            partition.next_offset = from.max(batch.next_offset());
-            if batch.attributes().is_control() || batch.next_offset() <= from {
+            partition.next_offset = from.max(Offset(batch.next_offset()));
+            if batch.attributes().is_control() || Offset(batch.next_offset()) <= from {
                 continue;
             }
             let Ok(payload) = batch.decompressed_payload(DECOMPRESSED_BYTES_MAX) else {
@@ -205,7 +205,7 @@ impl Coordinator {
                     odd += 1;
                     break;
                 };
-                if record.offset < from {
+                if Offset(record.offset) < from {
                     continue;
                 }
                 match record.key.map(|key| records::read(key, record.value)) {

@@ -2,6 +2,7 @@
 //!
 //! Partition existence and metadata size are checked per partition. The valid offsets are committed atomically.
 
+use crate::types::{LeaderEpoch, Offset};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -86,8 +87,8 @@ pub(crate) fn handle(
                         ErrorCode::OFFSET_METADATA_TOO_LARGE
                     } else {
                         let committed = Committed {
-                            offset: partition.committed_offset,
-                            leader_epoch: partition.committed_leader_epoch,
+                            offset: Offset(partition.committed_offset),
+                            leader_epoch: LeaderEpoch(partition.committed_leader_epoch),
                             metadata: metadata.into(),
                             commit_ms: cx.now.wall_ms,
                             expire_ms: expire_ms(cx.now.wall_ms, request.retention_time_ms),

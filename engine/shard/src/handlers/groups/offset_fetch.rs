@@ -336,8 +336,8 @@ impl Partition {
     fn of(index: i32, committed: &Committed) -> Self {
         Self {
             index,
-            offset: committed.offset,
-            leader_epoch: committed.leader_epoch,
+            offset: committed.offset.0,
+            leader_epoch: committed.leader_epoch.0,
             metadata: committed.metadata.clone(),
             error: ErrorCode::NONE,
         }

@@ -2,6 +2,7 @@
 //!
 //! Responds once the new offsets are durable and visible to fetches. Partitions succeed or fail independently.
 
+use crate::types::Offset;
 use alloc::vec::Vec;
 
 use corelog_replication::ids::PartitionIndex;
@@ -58,7 +59,7 @@ pub(crate) fn handle(
                 Ok(Location::Remote(_) | Location::NotLeader) => {
                     Deletion::ended(index, Err(ErrorCode::REQUEST_TIMED_OUT))
                 }
-                Ok(Location::Local(id)) => match delete(cx, id, wanted.offset) {
+                Ok(Location::Local(id)) => match delete(cx, id, Offset(wanted.offset)) {
                     Ok(ack) => {
                         last = last.and(ack);
                         Deletion::Begun { index, id, ack }
@@ -94,14 +95,14 @@ fn find(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCode
     }
 }
 
-fn delete(cx: &mut Context<'_>, id: PartitionId, offset: i64) -> Result<AckPoint, ErrorCode> {
+fn delete(cx: &mut Context<'_>, id: PartitionId, offset: Offset) -> Result<AckPoint, ErrorCode> {
     let partition = cx.logs.partition(id);
     let policy = partition.config.cleanup_policy;
     if policy.compact && !policy.delete {
         return Err(ErrorCode::POLICY_VIOLATION);
     }
-    let offset = if offset == HIGH_WATERMARK { replica::high_watermark(partition) } else { offset };
-    if offset < 0 || offset > replica::high_watermark(partition) {
+    let offset = if offset == Offset(HIGH_WATERMARK) { replica::high_watermark(partition) } else { offset };
+    if offset < Offset(0) || offset > replica::high_watermark(partition) {
         return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
     }
     // If the journal is full, return a retriable error; write-back will free space.
@@ -157,7 +158,7 @@ impl TryComplete<Expired> for DelayedDeleteRecords {
 }
 
 impl Deletion {
-    fn ended(partition_index: i32, outcome: Result<i64, ErrorCode>) -> Self {
+    fn ended(partition_index: i32, outcome: Result<Offset, ErrorCode>) -> Self {
         Self::Ended(result(partition_index, outcome))
     }
 
@@ -174,10 +175,10 @@ impl Deletion {
     }
 }
 
-fn result(partition_index: i32, outcome: Result<i64, ErrorCode>) -> DeleteRecordsPartitionResult {
+fn result(partition_index: i32, outcome: Result<Offset, ErrorCode>) -> DeleteRecordsPartitionResult {
     DeleteRecordsPartitionResult {
         partition_index,
-        low_watermark: outcome.unwrap_or(LOW_WATERMARK_UNKNOWN),
+        low_watermark: outcome.map_or(LOW_WATERMARK_UNKNOWN, |offset| offset.0),
         error_code: outcome.err().unwrap_or(ErrorCode::NONE),
     }
 }

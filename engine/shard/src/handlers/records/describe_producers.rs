@@ -85,7 +85,7 @@ fn producers(cx: &Context<'_>, id: PartitionId) -> Vec<ProducerState> {
     let producers = cx.logs.partition(id).producers.iter();
     let states = producers.map(|(producer_id, producer)| ProducerState {
         producer_id,
-        producer_epoch: i32::from(producer.epoch),
+        producer_epoch: i32::from(producer.epoch.0),
         last_sequence: producer.batches.back().map_or(NONE, |batch| batch.last_sequence),
         last_timestamp: producer.last_timestamp_ms,
         coordinator_epoch: NONE,

@@ -40,7 +40,7 @@ use crate::partition::fetch_session::{
 use crate::partition::replica;
 use crate::quota::Fetching;
 use crate::storage::{Fetched, Logs, PartitionId, Read, ReadId, SegmentRange};
-use crate::types::{Instant, RequestId, ShardId};
+use crate::types::{Instant, LeaderEpoch, Offset, RequestId, ShardId};
 use smallvec::{SmallVec, smallvec};
 use sub_fetch::{InboundSubFetch, OutboundSubFetch};
 
@@ -51,10 +51,8 @@ const FIRST_WITH_ENDPOINTS: i16 = 16;
 /// The first version with an error for the whole request.
 const FIRST_WITH_ERROR: i16 = 7;
 const READ_COMMITTED: i8 = 1;
-/// No offset.
-const NONE: i64 = -1;
 /// Sent by clients to skip leader epoch validation.
-const UNKNOWN_EPOCH: i32 = -1;
+const UNKNOWN_EPOCH: LeaderEpoch = LeaderEpoch(-1);
 
 /// A fetch request in progress.
 #[derive(Debug)]
@@ -102,10 +100,10 @@ pub(crate) struct Found {
     error: ErrorCode,
     /// Bytes counted towards `min_bytes`.
     counted: u64,
-    high_watermark: i64,
-    log_start_offset: i64,
+    high_watermark: Offset,
+    log_start_offset: Offset,
     /// The diverging epoch and its end offset.
-    diverging: Option<(i32, i64)>,
+    diverging: Option<(LeaderEpoch, Offset)>,
     /// Leader ID and epoch, if the client's metadata is stale.
     leader: Option<(i32, i32)>,
     records: Fetched,
@@ -118,8 +116,8 @@ impl Found {
             there: None,
             error,
             counted: 0,
-            high_watermark: NONE,
-            log_start_offset: NONE,
+            high_watermark: Offset::NONE,
+            log_start_offset: Offset::NONE,
             diverging: None,
             leader: None,
             records: Fetched::nothing(),
@@ -220,10 +218,10 @@ fn wanted_partitions(request: &FetchRequest<'_>, count: usize, uses_topic_ids: b
         partitions.extend(topic.partitions.iter().map(|partition| FetchPartition {
             topic: key.clone(),
             partition: partition.partition,
-            fetch_offset: partition.fetch_offset,
+            fetch_offset: Offset(partition.fetch_offset),
             max_bytes: partition.partition_max_bytes,
-            current_leader_epoch: partition.current_leader_epoch,
-            last_fetched_epoch: partition.last_fetched_epoch,
+            current_leader_epoch: LeaderEpoch(partition.current_leader_epoch),
+            last_fetched_epoch: LeaderEpoch(partition.last_fetched_epoch),
         }));
     }
     partitions
@@ -306,9 +304,9 @@ fn diverging_epoch(
     cx: &Context<'_>,
     id: PartitionId,
     wanted: &FetchPartition,
-) -> Result<Option<(i32, i64)>, ErrorCode> {
+) -> Result<Option<(LeaderEpoch, Offset)>, ErrorCode> {
     let fetched_epoch = wanted.last_fetched_epoch;
-    if fetched_epoch < 0 {
+    if fetched_epoch < LeaderEpoch(0) {
         return Ok(None);
     }
     let partition = cx.logs.partition(id);
@@ -506,16 +504,16 @@ impl DelayedFetch {
             _ => LeaderIdAndEpoch::default(),
         };
         let diverging_epoch = match found.diverging {
-            Some((epoch, end_offset)) => EpochEndOffset { epoch, end_offset },
+            Some((epoch, end_offset)) => EpochEndOffset { epoch: epoch.0, end_offset: end_offset.0 },
             None => EpochEndOffset::default(),
         };
         PartitionData {
             partition_index: wanted.partition,
             error_code: self.error_for_client(found.error),
-            high_watermark: found.high_watermark,
+            high_watermark: found.high_watermark.0,
             // Without transactions everything below the high watermark is stable.
-            last_stable_offset: found.high_watermark,
-            log_start_offset: found.log_start_offset,
+            last_stable_offset: found.high_watermark.0,
+            log_start_offset: found.log_start_offset.0,
             diverging_epoch,
             current_leader,
             aborted_transactions: self.aborted_transactions(found),

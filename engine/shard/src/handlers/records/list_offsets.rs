@@ -1,5 +1,6 @@
 //! ListOffsets handler: earliest, latest and timestamp-based offset lookups.
 
+use crate::types::{LeaderEpoch, Offset};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
@@ -123,10 +124,10 @@ fn find(cx: &Context<'_>, topic: &str, wanted: &ListOffsetsPartition) -> Result<
 }
 
 /// Validates the client's leader epoch; -1 skips the check (KIP-320).
-pub(super) fn check_leader_epoch(cx: &Context<'_>, id: PartitionId, believed: i32) -> Result<(), ErrorCode> {
+pub(super) fn check_leader_epoch(cx: &Context<'_>, id: PartitionId, believed: LeaderEpoch) -> Result<(), ErrorCode> {
     let leader_epoch = cx.logs.leader_epoch(id);
     match believed {
-        UNKNOWN_EPOCH => Ok(()),
+        LeaderEpoch(UNKNOWN_EPOCH) => Ok(()),
         _ if believed < leader_epoch => Err(ErrorCode::FENCED_LEADER_EPOCH),
         _ if believed > leader_epoch => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
         _ => Ok(()),
@@ -140,20 +141,20 @@ fn look_up(
     wanted: &ListOffsetsPartition,
     answer: &mut ListOffsetsPartitionResponse,
 ) -> Option<ReadId> {
-    if let Err(error) = check_leader_epoch(cx, id, wanted.current_leader_epoch) {
+    if let Err(error) = check_leader_epoch(cx, id, LeaderEpoch(wanted.current_leader_epoch)) {
         answer.error_code = error;
         return None;
     }
     let target = match wanted.timestamp {
         LATEST_TIMESTAMP => {
-            answer.offset = replica::high_watermark(cx.logs.partition(id));
-            answer.leader_epoch = cx.logs.leader_epoch(id);
+            answer.offset = replica::high_watermark(cx.logs.partition(id)).0;
+            answer.leader_epoch = cx.logs.leader_epoch(id).0;
             return None;
         }
         // Identical without tiered storage.
         EARLIEST_TIMESTAMP | EARLIEST_LOCAL_TIMESTAMP => {
-            answer.offset = cx.logs.log_start_offset(id);
-            answer.leader_epoch = epoch_at(cx, id, answer.offset);
+            answer.offset = cx.logs.log_start_offset(id).0;
+            answer.leader_epoch = epoch_at(cx, id, Offset(answer.offset)).0;
             return None;
         }
         LATEST_TIERED_TIMESTAMP | EARLIEST_PENDING_UPLOAD_TIMESTAMP => return None,
@@ -174,18 +175,23 @@ fn look_up(
 }
 
 /// The leader epoch of the record at `offset`, or the one that the next record gets.
-fn epoch_at(cx: &Context<'_>, id: PartitionId, offset: i64) -> i32 {
+fn epoch_at(cx: &Context<'_>, id: PartitionId, offset: Offset) -> LeaderEpoch {
     let partition = cx.logs.partition(id);
     match partition.epochs.epoch_at(offset) {
         Some(leader_epoch) => leader_epoch,
         None if offset == partition.log_end => partition.leader_epoch,
-        None => UNKNOWN_EPOCH,
+        None => LeaderEpoch(UNKNOWN_EPOCH),
     }
 }
 
 fn fill_in(answer: &mut ListOffsetsPartitionResponse, found: Option<FoundOffset>) {
     if let Some(FoundOffset { offset, timestamp_ms, leader_epoch }) = found {
-        *answer = ListOffsetsPartitionResponse { offset, timestamp: timestamp_ms, leader_epoch, ..*answer };
+        *answer = ListOffsetsPartitionResponse {
+            offset: offset.0,
+            timestamp: timestamp_ms,
+            leader_epoch: leader_epoch.0,
+            ..*answer
+        };
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Consumers use it to detect log truncation, so end offsets are capped at the high watermark.
 
+use crate::types::LeaderEpoch;
 use alloc::vec::Vec;
 
 use corelog_replication::ids::PartitionIndex;
@@ -82,14 +83,16 @@ fn look_up(cx: &Context<'_>, found: Result<Location, ErrorCode>, wanted: &Offset
         Ok(Location::Remote(_) | Location::NotLeader) => return nothing,
         Err(error_code) => return EpochEndOffset { error_code, ..nothing },
     };
-    if let Err(error_code) = list_offsets::check_leader_epoch(cx, id, wanted.current_leader_epoch) {
+    if let Err(error_code) = list_offsets::check_leader_epoch(cx, id, LeaderEpoch(wanted.current_leader_epoch)) {
         return EpochEndOffset { error_code, ..nothing };
     }
     let partition = cx.logs.partition(id);
-    match partition.epochs.end_of(wanted.leader_epoch, partition.leader_epoch, partition.log_end) {
-        Some((leader_epoch, end)) => {
-            EpochEndOffset { leader_epoch, end_offset: end.min(replica::high_watermark(partition)), ..nothing }
-        }
+    match partition.epochs.end_of(LeaderEpoch(wanted.leader_epoch), partition.leader_epoch, partition.log_end) {
+        Some((leader_epoch, end)) => EpochEndOffset {
+            leader_epoch: leader_epoch.0,
+            end_offset: end.min(replica::high_watermark(partition)).0,
+            ..nothing
+        },
         None => nothing,
     }
 }

@@ -35,7 +35,7 @@ use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError,
 use crate::limits;
 use crate::quota::Kind;
 use crate::storage::{AckPoint, PartitionId};
-use crate::types::ShardId;
+use crate::types::{Offset, ShardId};
 
 /// The only client ID allowed to write to internal topics, as in Kafka.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
@@ -83,9 +83,9 @@ pub(crate) struct PartitionResult {
     there: Option<ShardId>,
     is_ours: bool,
     error: ErrorCode,
-    base_offset: i64,
+    base_offset: Offset,
     log_append_time_ms: i64,
-    log_start_offset: i64,
+    log_start_offset: Offset,
     ack: AckPoint,
     /// Leader ID and epoch, if another broker leads the partition.
     leader: Option<(i32, i32)>,
@@ -631,9 +631,9 @@ impl PartitionResult {
             there: None,
             is_ours: false,
             error: ErrorCode::NONE,
-            base_offset: NONE,
+            base_offset: Offset::NONE,
             log_append_time_ms: NONE,
-            log_start_offset: NONE,
+            log_start_offset: Offset::NONE,
             ack: AckPoint::NOW,
             leader: None,
             refusal: None,
@@ -685,9 +685,9 @@ impl PartitionResult {
         PartitionProduceResponse {
             index: self.index,
             error_code: self.error,
-            base_offset: self.base_offset,
+            base_offset: self.base_offset.0,
             log_append_time_ms: self.log_append_time_ms,
-            log_start_offset: self.log_start_offset,
+            log_start_offset: self.log_start_offset.0,
             record_errors: record_errors.into(),
             error_message: self.refusal.as_ref().map(|refusal| refusal.message.as_str()),
             current_leader: leader.filter(|_| version >= FIRST_WITH_ENDPOINTS).unwrap_or_default(),

@@ -1,5 +1,6 @@
 //! Fetch session tests: epochs, eviction, and comparison with a simple model.
 
+use crate::types::{LeaderEpoch, Offset};
 use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -17,15 +18,21 @@ fn wanted(topic: u8, partition: i32, fetch_offset: i64) -> FetchPartition {
     FetchPartition {
         topic: id_key(topic),
         partition,
-        fetch_offset,
+        fetch_offset: Offset(fetch_offset),
         max_bytes: 1 << 20,
-        current_leader_epoch: -1,
-        last_fetched_epoch: -1,
+        current_leader_epoch: LeaderEpoch(-1),
+        last_fetched_epoch: LeaderEpoch(-1),
     }
 }
 
 fn quiet(high_watermark: i64) -> News {
-    News { error: ErrorCode::NONE, high_watermark, log_start_offset: 0, has_records: false, diverges: false }
+    News {
+        error: ErrorCode::NONE,
+        high_watermark: Offset(high_watermark),
+        log_start_offset: Offset(0),
+        has_records: false,
+        diverges: false,
+    }
 }
 
 fn request(id: i32, epoch: i32) -> SessionRequest {
@@ -245,9 +252,9 @@ proptest! {
             prop_assert_eq!(sessions.finish(0, &context, &partitions, &news, &mut send), Ok(id));
             let mut served = BTreeSet::new();
             for ((known, news), sent) in model.iter_mut().zip(&news).zip(&send) {
-                let is_news = !news.error.is_none() || news.has_records || known.heard != Some(news.high_watermark);
+                let is_news = !news.error.is_none() || news.has_records || known.heard != Some(news.high_watermark.0);
                 prop_assert_eq!(*sent, is_news, "{:?} {:?}", known, news);
-                known.heard = news.error.is_none().then_some(news.high_watermark);
+                known.heard = news.error.is_none().then_some(news.high_watermark.0);
                 if news.has_records || !news.error.is_none() {
                     served.insert(key(&known.wanted));
                 }

@@ -4,6 +4,7 @@
 //! records beyond the offset map. Offsets never change.
 
 use crate::storage::compaction::offset_map::Keys;
+use crate::types::Offset;
 use alloc::vec::Vec;
 use corelog_wire::record_batch::{Compacted, HEADER_LEN, Record, RecordBatch, RecordsError, emptied};
 
@@ -37,7 +38,7 @@ pub(super) enum Outcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Newest {
     pub(super) timestamp_ms: i64,
-    pub(super) offset: i64,
+    pub(super) offset: Offset,
 }
 
 /// Filters a batch, given its decompressed `payload`.
@@ -60,7 +61,7 @@ pub(super) fn filter(
     for record in batch.records(payload) {
         let record = record?;
         // Retain records beyond the offset map: a tombstone there may still shadow earlier values.
-        let is_compared = record.offset <= keys.latest();
+        let is_compared = Offset(record.offset) <= keys.latest();
         let stays = match (is_control, known.is_void) {
             (true, is_void) => !(is_void && is_over),
             (false, true) => false,
@@ -72,19 +73,19 @@ pub(super) fn filter(
         }
         has_tombstones |= record.value.is_none();
         if newest.is_none_or(|newest| newest.timestamp_ms < record.timestamp) {
-            newest = Some(Newest { timestamp_ms: record.timestamp, offset: record.offset });
+            newest = Some(Newest { timestamp_ms: record.timestamp, offset: Offset(record.offset) });
         }
     }
     let Some(newest) = newest else {
         return Ok(match (known.is_needed, kept.is_empty()) {
             (false, _) => Outcome::Gone,
             // It was emptied before.
-            (true, true) => Outcome::Unchanged(Newest { timestamp_ms: -1, offset: -1 }),
+            (true, true) => Outcome::Unchanged(Newest { timestamp_ms: -1, offset: Offset::NONE }),
             (true, false) => Outcome::Emptied(emptied(batch)),
         });
     };
     // The delete horizon starts once a tombstone's earlier values, or a marker's data, have been removed.
-    let expires = has_tombstones && batch.last_offset() <= keys.latest() || is_control && known.is_void;
+    let expires = has_tombstones && Offset(batch.last_offset()) <= keys.latest() || is_control && known.is_void;
     let set_horizon_ms = known.now_ms.saturating_add(known.delete_retention_ms);
     let new_horizon_ms = (expires && horizon_ms.is_none()).then_some(set_horizon_ms);
     if kept.iter().all(|stays| *stays) && new_horizon_ms.is_none() {
@@ -99,7 +100,7 @@ pub(super) fn filter(
 
 /// Returns whether this is the latest record of its key. Records without a key are dropped.
 fn is_newest(record: &Record<'_>, keys: &Keys) -> bool {
-    record.key.is_some_and(|key| keys.newest(key).is_none_or(|newest| newest <= record.offset))
+    record.key.is_some_and(|key| keys.newest(key).is_none_or(|newest| newest <= Offset(record.offset)))
 }
 
 #[cfg(test)]
@@ -125,15 +126,15 @@ mod tests {
 
     /// Builds an offset map that is complete up to `latest`.
     fn keys(noted: &[(&str, i64)], latest: i64) -> Keys {
-        let mut keys = Keys::new(10, 1 << 20, 900_000_000, 0, (3, 4));
+        let mut keys = Keys::new(10, 1 << 20, 900_000_000, Offset(0), (3, 4));
         while keys.make_room(usize::MAX) > 0 {}
         let mut noted = noted.to_vec();
         noted.sort_by_key(|(_, offset)| *offset);
         for (key, offset) in noted {
-            assert!(keys.put(key.as_bytes(), offset));
-            keys.complete_to(offset);
+            assert!(keys.put(key.as_bytes(), Offset(offset)));
+            keys.complete_to(Offset(offset));
         }
-        keys.complete_to(latest);
+        keys.complete_to(Offset(latest));
         keys
     }
 
@@ -156,7 +157,7 @@ mod tests {
         let Outcome::Changed(made, newest) = outcome else { unreachable!() };
         let (after, _) = RecordBatch::split_from(&made).unwrap();
         assert_eq!((after.base_offset(), after.last_offset(), after.last_sequence()), (10, 14, 11));
-        assert_eq!(newest, Newest { timestamp_ms: NOW - 96, offset: 13 });
+        assert_eq!(newest, Newest { timestamp_ms: NOW - 96, offset: Offset(13) });
         assert_eq!(after.max_timestamp(), NOW - 96);
         // Records beyond the offset map are retained.
         assert_eq!(offsets(&run(&bytes, &keys(&[("a", 10), ("b", 11)], 12), PLAIN)), [10, 11, 13, 14]);
@@ -170,7 +171,7 @@ mod tests {
         assert_eq!(run(&bytes, &all, PLAIN), Outcome::Gone);
         let needed = Circumstances { is_needed: true, ..PLAIN };
         let Outcome::Emptied(header) = run(&bytes, &all, needed) else { panic!("its header stays") };
-        assert!(matches!(run(&header, &all, needed), Outcome::Unchanged(Newest { offset: -1, .. })));
+        assert!(matches!(run(&header, &all, needed), Outcome::Unchanged(Newest { offset: Offset::NONE, .. })));
         assert_eq!(run(&header, &all, PLAIN), Outcome::Gone);
     }
 

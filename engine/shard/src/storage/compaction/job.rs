@@ -14,7 +14,7 @@ use crate::storage::read::ReadContext;
 use crate::storage::submit::{Io, opened_files};
 use crate::storage::writeback::is_retried;
 use crate::storage::{Durability, PartitionId, StorageError};
-use crate::types::{Instant, Now};
+use crate::types::{Instant, Now, Offset};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -33,14 +33,14 @@ pub(super) struct Job {
     pub(super) id: PartitionId,
     pub(super) now_ms: i64,
     pub(super) delete_retention_ms: i64,
-    pub(super) first_dirty: i64,
+    pub(super) first_dirty: Offset,
     /// End offset of the last cleanable segment.
-    pub(super) bound: i64,
+    pub(super) bound: Offset,
     pub(super) keys: Keys,
     pub(super) transactions: Transactions,
     pub(super) source: Source,
     /// Remaining groups of source segments. The first is in progress.
-    pub(super) groups: VecDeque<Vec<i64>>,
+    pub(super) groups: VecDeque<Vec<Offset>>,
     pub(super) stage: Stage,
     pub(super) bytes_read: u64,
     pub(super) bytes_written: u64,
@@ -60,9 +60,9 @@ pub(super) enum Stage {
     Written(Output),
     /// The replacement is journaled and the job holds the partition's slot. `done` counts swap steps that succeeded in
     /// earlier attempts.
-    Announced { sequence: u64, replacement: Replacement, gone: Vec<i64>, done: usize },
+    Announced { sequence: u64, replacement: Replacement, gone: Vec<Offset>, done: usize },
     /// The renames and removals are in flight.
-    Switching { sequence: u64, replacement: Replacement, gone: Vec<i64>, done: usize },
+    Switching { sequence: u64, replacement: Replacement, gone: Vec<Offset>, done: usize },
 }
 
 /// A filtered batch being recompressed.
@@ -233,7 +233,7 @@ impl Job {
     fn begin_group(&mut self, cx: &mut CompactionContext<'_>) -> Turn {
         let Some(group) = self.groups.front() else { return Turn::Complete };
         let p = &cx.partitions[self.id];
-        let find = |base: i64| p.segments.iter().find(|s| s.base_offset == base);
+        let find = |base: Offset| p.segments.iter().find(|s| s.base_offset == base);
         let Some(segments) = group.iter().map(|base| find(*base)).collect::<Option<Vec<_>>>() else {
             return Turn::GivenUp;
         };
@@ -289,7 +289,7 @@ impl Job {
         let Stage::Written(output) = &self.stage else { unreachable!("`step` dispatches by stage") };
         let group = self.groups.front().expect("its segments were copied");
         let p = &cx.partitions[self.id];
-        let bases: Vec<i64> = p.segments.iter().map(|s| s.base_offset).collect();
+        let bases: Vec<Offset> = p.segments.iter().map(|s| s.base_offset).collect();
         let Some(at) = bases.iter().position(|base| *base == group[0]) else { return Turn::GivenUp };
         if !bases[at..].starts_with(group) {
             return Turn::GivenUp;
@@ -316,7 +316,7 @@ impl Job {
             partition: p.index,
             leader_epoch: p.leader_epoch,
             base_offset: replacement.segment.base_offset,
-            last_offset: replacement.number as i64,
+            last_offset: Offset(replacement.number as i64),
             segment_base_offset: replacement.segment.base_offset,
             payload_crc: crc32c::crc32c(&payload),
         };
@@ -452,7 +452,7 @@ fn abort(error: &IoError, cx: &mut CompactionContext<'_>) -> Turn {
 
 /// Adds a batch's keys to the offset map. Returns the bytes processed and whether the map is full.
 fn map_batch(job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), BatchError> {
-    if batch.last_offset() < job.first_dirty && !batch.attributes().is_transactional() {
+    if Offset(batch.last_offset()) < job.first_dirty && !batch.attributes().is_transactional() {
         return Ok((batch.size(), false));
     }
     let payload = batch.decompressed_payload(CLEANED_BYTES_MAX)?;
@@ -460,18 +460,18 @@ fn map_batch(job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), Ba
     if !batch.attributes().is_control() && !is_void {
         for record in batch.records(&payload) {
             let record = record?;
-            if record.offset < job.first_dirty {
+            if Offset(record.offset) < job.first_dirty {
                 continue;
             }
             if let Some(key) = record.key
-                && !job.keys.put(key, record.offset)
+                && !job.keys.put(key, Offset(record.offset))
             {
                 return Ok((payload.len(), true));
             }
-            job.keys.complete_to(record.offset);
+            job.keys.complete_to(Offset(record.offset));
         }
     }
-    job.keys.complete_to(batch.last_offset());
+    job.keys.complete_to(Offset(batch.last_offset()));
     Ok((payload.len().max(batch.size()), false))
 }
 
@@ -482,7 +482,7 @@ fn copy_batch(p: &Partition, job: &mut Job, batch: &RecordBatch<'_>) -> Result<(
         now_ms: job.now_ms,
         delete_retention_ms: job.delete_retention_ms,
         is_void: job.transactions.pass(batch, &payload),
-        is_needed: p.producers.is_last_batch(batch) || batch.next_offset() == job.bound,
+        is_needed: p.producers.is_last_batch(batch) || Offset(batch.next_offset()) == job.bound,
     };
     let outcome = filter::filter(batch, &payload, &job.keys, known)?;
     let looked_at = payload.len().max(batch.size());
@@ -491,7 +491,7 @@ fn copy_batch(p: &Partition, job: &mut Job, batch: &RecordBatch<'_>) -> Result<(
     match outcome {
         Outcome::Gone => {}
         Outcome::Unchanged(newest) => output.append(batch.as_bytes(), newest),
-        Outcome::Emptied(header) => output.append(&header, Newest { timestamp_ms: -1, offset: -1 }),
+        Outcome::Emptied(header) => output.append(&header, Newest { timestamp_ms: -1, offset: Offset::NONE }),
         Outcome::Changed(plain, newest) => match batch.attributes().compression().unwrap_or(Compression::None) {
             Compression::None => output.append(&plain, newest),
             codec => {

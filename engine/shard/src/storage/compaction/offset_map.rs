@@ -3,6 +3,7 @@
 //! Only a 128-bit hash of each key is stored. A collision would lose a record, so the hash is SipHash-2-4 with a secret
 //! key: clients cannot construct collisions, and 10^10 keys collide by chance with a probability of 10^-19.
 
+use crate::types::Offset;
 use alloc::vec::Vec;
 use core::hash::Hasher;
 use siphasher::sip128::{Hasher128, SipHasher24};
@@ -23,7 +24,7 @@ pub(super) struct Keys {
     len: usize,
     len_max: usize,
     /// All keyed records up to this offset are in the map.
-    latest: i64,
+    latest: Offset,
 }
 
 impl core::fmt::Debug for Keys {
@@ -35,7 +36,7 @@ impl core::fmt::Debug for Keys {
 impl Keys {
     /// Creates a map for offsets from `first`, sized for `wanted` keys at `load` parts per billion, within `bytes`. It
     /// holds at least one key. Call [`Self::make_room`] until it returns 0 before use.
-    pub(super) fn new(wanted: u64, bytes: u64, load: u64, first: i64, secret: (u64, u64)) -> Self {
+    pub(super) fn new(wanted: u64, bytes: u64, load: u64, first: Offset, secret: (u64, u64)) -> Self {
         let load = load.clamp(1, PARTS_FULL_MAX);
         let most = (bytes / KEY_BYTES).max(2);
         let needed = (u128::from(wanted) * u128::from(PARTS) / u128::from(load)) as u64 + 2;
@@ -55,7 +56,7 @@ impl Keys {
     }
 
     /// Inserts or updates a key. Offsets must increase. Returns `false` if the key is new and the map is full.
-    pub(super) fn put(&mut self, key: &[u8], offset: i64) -> bool {
+    pub(super) fn put(&mut self, key: &[u8], offset: Offset) -> bool {
         assert!(offset > self.latest, "offsets grow");
         let hash = self.hash(key);
         let at = self.find(hash);
@@ -64,22 +65,22 @@ impl Keys {
             return false;
         }
         self.len += usize::from(is_new);
-        self.slots[at] = [hash[0], hash[1], offset as u64 + 1];
+        self.slots[at] = [hash[0], hash[1], offset.0 as u64 + 1];
         true
     }
 
     /// The newest offset of a key, if it occurs.
-    pub(super) fn newest(&self, key: &[u8]) -> Option<i64> {
-        self.slots[self.find(self.hash(key))][2].checked_sub(1).map(|offset| offset as i64)
+    pub(super) fn newest(&self, key: &[u8]) -> Option<Offset> {
+        self.slots[self.find(self.hash(key))][2].checked_sub(1).map(|offset| Offset(offset as i64))
     }
 
     /// Records that all keys up to `offset` have been inserted.
-    pub(super) fn complete_to(&mut self, offset: i64) {
+    pub(super) fn complete_to(&mut self, offset: Offset) {
         self.latest = self.latest.max(offset);
     }
 
     /// Returns the last offset that the map covers.
-    pub(super) fn latest(&self) -> i64 {
+    pub(super) fn latest(&self) -> Offset {
         self.latest
     }
 
@@ -116,34 +117,34 @@ mod tests {
         fn matches_btree_map_until_full(
             keys in prop::collection::vec(0_u16..300, 0..600), room in 0_u64..20_000, load in 0_u64..2_000_000_000,
         ) {
-            let mut map = Keys::new(keys.len() as u64, room, load, 100, (1, 2));
+            let mut map = Keys::new(keys.len() as u64, room, load, Offset(100), (1, 2));
             while map.make_room(1_000) > 0 {}
             let mut model = BTreeMap::new();
             let mut full = false;
             for (key, offset) in keys.iter().zip(100_i64..) {
                 let bytes = key.to_le_bytes();
-                if !map.put(&bytes, offset) {
+                if !map.put(&bytes, Offset(offset)) {
                     prop_assert!(!model.contains_key(key) && !model.is_empty(), "a known key always has its place");
                     full = true;
                     break;
                 }
-                map.complete_to(offset);
+                map.complete_to(Offset(offset));
                 model.insert(*key, offset);
-                prop_assert_eq!(map.latest(), offset);
+                prop_assert_eq!(map.latest(), Offset(offset));
             }
             let enough = room >= (keys.len() as u64 + 2) * KEY_BYTES * 5 && load >= 300_000_000;
             prop_assert!(!(full && enough), "there was room");
             for key in 0_u16..300 {
-                prop_assert_eq!(map.newest(&key.to_le_bytes()), model.get(&key).copied());
+                prop_assert_eq!(map.newest(&key.to_le_bytes()), model.get(&key).copied().map(Offset));
             }
         }
     }
 
     #[test]
     fn respects_memory_limit() {
-        let map = Keys::new(u64::MAX / 2, 24_000, 900_000_000, 0, (0, 0));
+        let map = Keys::new(u64::MAX / 2, 24_000, 900_000_000, Offset(0), (0, 0));
         assert_eq!((map.count, map.len_max), (1_000, 900));
-        let small = Keys::new(10, 1 << 30, 900_000_000, 0, (0, 0));
+        let small = Keys::new(10, 1 << 30, 900_000_000, Offset(0), (0, 0));
         assert!(small.count < 20 && small.len_max >= 10, "{small:?}");
     }
 }

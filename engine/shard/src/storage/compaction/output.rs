@@ -7,6 +7,7 @@ use crate::storage::log::index_files::{self, NewEntries};
 use crate::storage::log::partition_log::Partition;
 use crate::storage::log::segment::{AppendedToSegment, Segment};
 use crate::storage::paths;
+use crate::types::Offset;
 use alloc::vec;
 use alloc::vec::Vec;
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
@@ -36,7 +37,7 @@ impl core::fmt::Debug for Output {
 }
 
 impl Output {
-    pub(super) fn new(p: &Partition, number: u64, base_offset: i64, created_ms: i64, block: usize) -> Self {
+    pub(super) fn new(p: &Partition, number: u64, base_offset: Offset, created_ms: i64, block: usize) -> Self {
         Self {
             number,
             segment: Segment::new(base_offset, created_ms),
@@ -55,8 +56,8 @@ impl Output {
         let full = (self.segment.index_entries() as u64 + 1) * crate::storage::log::index::OFFSET_ENTRY_BYTES as u64
             > self.index_limits.1;
         let appended = AppendedToSegment {
-            base_offset: batch.base_offset(),
-            last_offset: batch.last_offset(),
+            base_offset: Offset(batch.base_offset()),
+            last_offset: Offset(batch.last_offset()),
             size: bytes.len() as u64,
             max_timestamp_ms: newest.timestamp_ms,
             offset_of_max_timestamp: newest.offset,
@@ -94,7 +95,7 @@ impl Output {
 
     /// Ends the segment at `next_offset`. Returns the steps that write the remaining data and the indexes, and sync
     /// them.
-    pub(super) fn finish_steps(&mut self, p: &Partition, next_offset: i64, ids: &mut Ids) -> Vec<Step> {
+    pub(super) fn finish_steps(&mut self, p: &Partition, next_offset: Offset, ids: &mut Ids) -> Vec<Step> {
         self.segment.next_offset = next_offset;
         self.segment.complete();
         let mut data = core::mem::replace(&mut self.pending, memory(0, self.block));

@@ -10,6 +10,7 @@ use crate::storage::journal::format::COUNT_MAX;
 use crate::storage::log::partition_log::Partition;
 use crate::storage::log::segment::{OFFSET_MAX, Segment};
 use crate::storage::paths;
+use crate::types::Offset;
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -33,7 +34,7 @@ pub enum ReplacementError {
     OutOfRange,
     /// The log has no matching sealed segments. Holds the compaction number, first offset and last offset.
     #[error("compaction {0} replaced offsets {1} to {2}, but those segments do not exist")]
-    NoSuchSegments(u64, i64, i64),
+    NoSuchSegments(u64, Offset, Offset),
 }
 
 /// The journal entry that commits a segment replacement.
@@ -44,11 +45,11 @@ pub struct Replacement {
     /// The new segment, covering the offset range of its sources.
     pub segment: SealedSegment,
     /// The partition's first dirty offset after the replacement.
-    pub first_dirty: i64,
+    pub first_dirty: Offset,
 }
 
 impl Replacement {
-    pub(super) fn new(number: u64, segment: &Segment, first_dirty: i64) -> Self {
+    pub(super) fn new(number: u64, segment: &Segment, first_dirty: Offset) -> Self {
         let segment = SealedSegment { cleaned: number, ..SealedSegment::of(segment) };
         Self { number, segment, first_dirty }
     }
@@ -59,14 +60,14 @@ impl Replacement {
         let fields = [
             VERSION,
             self.number,
-            s.base_offset as u64,
-            s.next_offset as u64,
+            s.base_offset.0 as u64,
+            s.next_offset.0 as u64,
             s.len,
             s.first_timestamp_ms as u64,
             s.max_timestamp_ms as u64,
-            s.offset_of_max_timestamp as u64,
+            s.offset_of_max_timestamp.0 as u64,
             s.created_ms as u64,
-            self.first_dirty as u64,
+            self.first_dirty.0 as u64,
         ];
         let mut out = [0; FIELDS * 8];
         out.chunks_exact_mut(8).zip(fields).for_each(|(to, field)| to.copy_from_slice(&field.to_le_bytes()));
@@ -87,24 +88,24 @@ impl Replacement {
         let field = |at| field(at).expect("the length was checked");
         let number = field(1);
         let segment = SealedSegment {
-            base_offset: field(2) as i64,
-            next_offset: field(3) as i64,
+            base_offset: Offset(field(2) as i64),
+            next_offset: Offset(field(3) as i64),
             len: field(4),
             first_timestamp_ms: field(5) as i64,
             max_timestamp_ms: field(6) as i64,
-            offset_of_max_timestamp: field(7) as i64,
+            offset_of_max_timestamp: Offset(field(7) as i64),
             created_ms: field(8) as i64,
             cleaned: number,
         };
-        let first_dirty = field(9) as i64;
-        if !segment.is_possible() || !(0..=OFFSET_MAX).contains(&first_dirty) || number > COUNT_MAX {
+        let first_dirty = Offset(field(9) as i64);
+        if !segment.is_possible() || !(Offset(0)..=OFFSET_MAX).contains(&first_dirty) || number > COUNT_MAX {
             return Err(ReplacementError::OutOfRange);
         }
         Ok(Self { number, segment, first_dirty })
     }
 
     /// Returns the steps that rename the new files into place and remove the source segments `gone`.
-    pub(super) fn steps(&self, p: &Partition, gone: &[i64]) -> Vec<Step> {
+    pub(super) fn steps(&self, p: &Partition, gone: &[Offset]) -> Vec<Step> {
         let folder = p.dir();
         let base = self.segment.base_offset;
         let mut steps: Vec<Step> = FILES.into_iter().map(|file| rename(&folder, base, file, self.number)).collect();
@@ -118,7 +119,7 @@ impl Replacement {
     }
 }
 
-fn rename(folder: &str, base_offset: i64, extension: &str, number: u64) -> Step {
+fn rename(folder: &str, base_offset: Offset, extension: &str, number: u64) -> Step {
     Step::Rename {
         from: paths::cleaned_file(folder, base_offset, extension, number),
         to: paths::file(folder, base_offset, extension),
@@ -126,7 +127,7 @@ fn rename(folder: &str, base_offset: i64, extension: &str, number: u64) -> Step 
 }
 
 /// Returns the steps that remove the temporary files of an abandoned output.
-pub(super) fn removal_steps(p: &Partition, base_offset: i64, number: u64) -> Vec<Step> {
+pub(super) fn removal_steps(p: &Partition, base_offset: Offset, number: u64) -> Vec<Step> {
     let folder = p.dir();
     let path = |extension| paths::cleaned_file(&folder, base_offset, extension, number);
     FILES.into_iter().map(|extension| Step::RemoveFile { path: path(extension) }).collect()
@@ -136,7 +137,7 @@ pub(super) fn removal_steps(p: &Partition, base_offset: i64, number: u64) -> Vec
 /// uncommitted outputs and replaced segments.
 pub(crate) fn steps_at_start<'a>(p: &Partition, names: impl Iterator<Item = &'a str>) -> Vec<Step> {
     let folder = p.dir();
-    let known = |base_offset: i64| p.segments.iter().find(|s| s.base_offset == base_offset);
+    let known = |base_offset: Offset| p.segments.iter().find(|s| s.base_offset == base_offset);
     let mut steps = Vec::new();
     for name in names {
         if let Some((base_offset, extension, number)) = paths::parse_cleaned_name(name) {
@@ -160,7 +161,7 @@ pub(crate) fn steps_at_start<'a>(p: &Partition, names: impl Iterator<Item = &'a 
 
 impl Partition {
     /// Applies a replacement to the segment list. Returns the base offsets of the replaced segments.
-    pub(crate) fn replace_segments(&mut self, replacement: &Replacement) -> Result<Vec<i64>, ReplacementError> {
+    pub(crate) fn replace_segments(&mut self, replacement: &Replacement) -> Result<Vec<Offset>, ReplacementError> {
         let new = &replacement.segment;
         let first = self.segments.iter().position(|s| s.base_offset == new.base_offset);
         let behind = self.segments.iter().position(|s| s.next_offset == new.next_offset).map(|last| last + 1);
@@ -170,7 +171,7 @@ impl Partition {
         let Some((first, behind)) = range.filter(|_| is_sealed && is_next) else {
             return Err(ReplacementError::NoSuchSegments(replacement.number, new.base_offset, new.next_offset - 1));
         };
-        let gone: Vec<i64> = self.segments.drain(first..behind).map(|s| s.base_offset).collect();
+        let gone: Vec<Offset> = self.segments.drain(first..behind).map(|s| s.base_offset).collect();
         self.segments.insert(first, new.restore());
         self.cleaning.cleanings = replacement.number;
         self.cleaning.first_dirty = self.cleaning.first_dirty.max(replacement.first_dirty);
@@ -187,20 +188,20 @@ mod tests {
     use corelog_wire::ids::TopicId;
 
     fn sealed(base_offset: i64, next_offset: i64) -> Segment {
-        Segment { next_offset, len: 5_000, ..Segment::new(base_offset, 9) }
+        Segment { next_offset: Offset(next_offset), len: 5_000, ..Segment::new(Offset(base_offset), 9) }
     }
 
     fn partition() -> Partition {
         let topic = String::from("t");
         let mut p = Partition::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default());
         p.segments = [(0, 10), (10, 20), (20, 30), (30, 40)].map(|(base, next)| sealed(base, next)).into();
-        p.segments.push_back(Segment::new(40, 0));
-        p.flushed = Flushed::begin(40);
+        p.segments.push_back(Segment::new(Offset(40), 0));
+        p.flushed = Flushed::begin(Offset(40));
         p
     }
 
     fn replacement(number: u64, base_offset: i64, next_offset: i64) -> Replacement {
-        Replacement::new(number, &Segment { len: 70, ..sealed(base_offset, next_offset) }, next_offset)
+        Replacement::new(number, &Segment { len: 70, ..sealed(base_offset, next_offset) }, Offset(next_offset))
     }
 
     #[test]
@@ -213,8 +214,8 @@ mod tests {
         }
         let impossible: [fn(&mut Replacement); 4] = [
             |r| r.number = u64::MAX,
-            |r| r.first_dirty = -1,
-            |r| r.segment.next_offset = i64::MIN,
+            |r| r.first_dirty = Offset::NONE,
+            |r| r.segment.next_offset = Offset::MIN,
             |r| r.segment.len = u64::MAX,
         ];
         for change in impossible {
@@ -230,14 +231,14 @@ mod tests {
     #[test]
     fn rejects_repeated_or_misaligned_replacement() {
         let mut p = partition();
-        assert_eq!(p.replace_segments(&replacement(1, 10, 30)), Ok([10, 20].into()));
-        let bases = |p: &Partition| p.segments.iter().map(|s| (s.base_offset, s.cleaned)).collect::<Vec<_>>();
+        assert_eq!(p.replace_segments(&replacement(1, 10, 30)), Ok([10, 20].map(Offset).into()));
+        let bases = |p: &Partition| p.segments.iter().map(|s| (s.base_offset.0, s.cleaned)).collect::<Vec<_>>();
         assert_eq!(bases(&p), [(0, 0), (10, 1), (30, 0), (40, 0)]);
-        assert_eq!((p.cleaning.cleanings, p.cleaning.first_dirty), (1, 30));
+        assert_eq!((p.cleaning.cleanings, p.cleaning.first_dirty), (1, Offset(30)));
         for wrong in [replacement(1, 0, 30), replacement(2, 10, 20), replacement(2, 20, 30), replacement(2, 30, 50)] {
             assert!(p.replace_segments(&wrong).is_err());
         }
-        assert_eq!(p.replace_segments(&replacement(2, 0, 30)), Ok([0, 10].into()));
+        assert_eq!(p.replace_segments(&replacement(2, 0, 30)), Ok([0, 10].map(Offset).into()));
         assert_eq!(bases(&p), [(0, 2), (30, 0), (40, 0)]);
     }
 

@@ -2,6 +2,7 @@
 
 use crate::config::Ratio;
 use crate::storage::log::partition_log::Partition;
+use crate::types::Offset;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -9,9 +10,9 @@ use alloc::vec::Vec;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Dirt {
     /// First offset that has not been compacted.
-    pub(super) first_dirty: i64,
+    pub(super) first_dirty: Offset,
     /// End offset of the last cleanable segment.
-    pub(super) bound: i64,
+    pub(super) bound: Offset,
     /// Dirty bytes as a fraction of all bytes below `bound`.
     pub(super) ratio: Ratio,
     /// Whether `min.cleanable.dirty.ratio` or `max.compaction.lag.ms` is exceeded.
@@ -20,7 +21,7 @@ pub(super) struct Dirt {
 
 /// Returns the cleanable range below `end`, or `None` if it has no dirty data. With `settled`, only segments whose base
 /// offset is below it are considered.
-pub(super) fn dirt(p: &Partition, end: i64, settled: Option<i64>, now_ms: i64) -> Option<Dirt> {
+pub(super) fn dirt(p: &Partition, end: Offset, settled: Option<Offset>, now_ms: i64) -> Option<Dirt> {
     let config = &p.config;
     let known = p.cleaning.first_dirty;
     let first_dirty = if (p.log_start..=p.log_end).contains(&known) { known } else { p.log_start };
@@ -57,12 +58,12 @@ pub(super) fn dirt(p: &Partition, end: i64, settled: Option<i64>, now_ms: i64) -
 
 /// Groups consecutive segments, up to the one containing `last`, so that each group fits one output segment. Returns
 /// their base offsets.
-pub(super) fn groups(p: &Partition, last: i64) -> VecDeque<Vec<i64>> {
+pub(super) fn groups(p: &Partition, last: Offset) -> VecDeque<Vec<Offset>> {
     let config = &p.config;
     let index_bytes = |len: u64| {
         (len / config.index_interval_bytes.max(1) + 1) * crate::storage::log::index::OFFSET_ENTRY_BYTES as u64
     };
-    let mut out: VecDeque<Vec<i64>> = VecDeque::new();
+    let mut out: VecDeque<Vec<Offset>> = VecDeque::new();
     let mut bytes = 0;
     for segment in p.segments.iter().take_while(|s| s.base_offset <= last) {
         let fits = out.back().is_some_and(|group| {
@@ -108,41 +109,42 @@ mod tests {
         p.segments.clear();
         for (&(len, age_ms), base) in segments.iter().zip((0..).step_by(10)) {
             p.segments.push_back(Segment {
-                next_offset: base + 10,
+                next_offset: Offset(base + 10),
                 len,
                 first_timestamp_ms: NOW - age_ms - 5,
                 max_timestamp_ms: NOW - age_ms,
-                ..Segment::new(base, 0)
+                ..Segment::new(Offset(base), 0)
             });
         }
         let end = segments.len() as i64 * 10;
-        p.segments.push_back(Segment { next_offset: end + 5, len: 7, ..Segment::new(end, 0) });
-        p.flushed = Flushed::begin(end);
-        (p.log_end, p.durable_end) = (end + 5, end + 5);
+        p.segments.push_back(Segment { next_offset: Offset(end + 5), len: 7, ..Segment::new(Offset(end), 0) });
+        p.flushed = Flushed::begin(Offset(end));
+        (p.log_end, p.durable_end) = (Offset(end + 5), Offset(end + 5));
         p
     }
 
     fn look(p: &Partition) -> Option<(i64, i64, u64, bool)> {
-        dirt(p, p.durable_end, None, NOW).map(|d| (d.first_dirty, d.bound, (d.ratio.share() * 100.0) as u64, d.is_due))
+        dirt(p, p.durable_end, None, NOW)
+            .map(|d| (d.first_dirty.0, d.bound.0, (d.ratio.share() * 100.0) as u64, d.is_due))
     }
 
     #[test]
     fn excludes_active_and_uncommitted_segments() {
         let mut p = partition(&[(100, 50), (100, 40), (200, 30)]);
         assert_eq!(look(&p), Some((0, 30, 100, true)));
-        p.cleaning.first_dirty = 20;
+        p.cleaning.first_dirty = Offset(20);
         assert_eq!(look(&p), Some((20, 30, 50, false)), "the ratio must be exceeded");
         p.config.min_cleanable_dirty_ratio = Ratio::new(0.49);
         assert_eq!(look(&p), Some((20, 30, 50, true)));
-        p.durable_end = 29;
+        p.durable_end = Offset(29);
         assert_eq!(look(&p), None);
-        p.cleaning.first_dirty = 12;
+        p.cleaning.first_dirty = Offset(12);
         assert_eq!(look(&p), Some((12, 20, 50, true)), "a segment that is clean in part is dirty");
-        p.log_start = 15;
+        p.log_start = Offset(15);
         assert_eq!(look(&p).map(|d| d.0), Some(15));
-        p.cleaning.first_dirty = 1_000;
+        p.cleaning.first_dirty = Offset(1_000);
         assert_eq!(look(&p).map(|d| d.0), Some(15), "first_dirty is past the log end");
-        assert_eq!(dirt(&p, p.durable_end, Some(10), NOW), None, "it is in no checkpoint yet");
+        assert_eq!(dirt(&p, p.durable_end, Some(Offset(10)), NOW), None, "it is in no checkpoint yet");
     }
 
     #[test]
@@ -159,7 +161,7 @@ mod tests {
         p.segments[2].created_ms = NOW - 99;
         assert_eq!(look(&p), Some((0, 10, 100, true)));
         p.config.min_compaction_lag_ms = 0;
-        p.cleaning.first_dirty = 20;
+        p.cleaning.first_dirty = Offset(20);
         assert_eq!(look(&p), Some((20, 30, 33, false)));
         p.config.max_compaction_lag_ms = 35;
         assert!(!look(&p).is_some_and(|d| d.3));
@@ -171,19 +173,26 @@ mod tests {
     fn groups_small_segments() {
         let mut p = partition(&[(100, 0), (100, 0), (0, 0), (250, 0), (60, 0), (60, 0)]);
         p.config.segment_bytes = 300;
-        assert_eq!(groups(&p, 59), [Vec::from([0, 10, 20]), Vec::from([30]), Vec::from([40, 50])]);
+        assert_eq!(
+            groups(&p, Offset(59)),
+            [Vec::from([0, 10, 20].map(Offset)), Vec::from([30].map(Offset)), Vec::from([40, 50].map(Offset))]
+        );
         assert_eq!(group_bytes_max(&p), 300);
-        assert_eq!(groups(&p, 15), [Vec::from([0, 10])], "up to the segment that holds the last offset");
+        assert_eq!(
+            groups(&p, Offset(15)),
+            [Vec::from([0, 10].map(Offset))],
+            "up to the segment that holds the last offset"
+        );
         p.config.segment_bytes = 90;
         assert_eq!(group_bytes_max(&p), 250, "that of the longest segment");
         p.config.segment_bytes = 1_000;
         assert_eq!(group_bytes_max(&p), 100 + 100 + 250 + 60 + 60 + 7);
         p.config.segment_index_bytes = 8;
         p.config.index_interval_bytes = 150;
-        assert_eq!(groups(&p, 59).len(), 4);
+        assert_eq!(groups(&p, Offset(59)).len(), 4);
         p.config.segment_index_bytes = 1 << 20;
         let far = i64::from(i32::MAX) + 1;
-        p.segments[5].next_offset = far + 1;
-        assert_eq!(groups(&p, 59).len(), 2, "an index holds offsets of 31 bits");
+        p.segments[5].next_offset = Offset(far + 1);
+        assert_eq!(groups(&p, Offset(59)).len(), 2, "an index holds offsets of 31 bits");
     }
 }

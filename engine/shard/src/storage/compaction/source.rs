@@ -5,6 +5,7 @@
 use crate::io::FileId;
 use crate::storage::log::partition_log::Partition;
 use crate::storage::log::segment::Segment;
+use crate::types::Offset;
 use alloc::format;
 use alloc::string::String;
 use bytes::Bytes;
@@ -14,13 +15,13 @@ use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 #[derive(Debug)]
 pub(super) struct Source {
     /// The base offset of the segment.
-    pub(super) segment: i64,
+    pub(super) segment: Offset,
     /// Where the next batch begins, in bytes.
     pub(super) position: u64,
     /// Buffered bytes starting at `position`.
     pub(super) data: Bytes,
     /// Base offset of the next batch; only a lower bound in a compacted segment.
-    expected: i64,
+    expected: Offset,
     /// Bytes requested from `position` on. Exceeds the buffer's length after a short read.
     asked: u64,
     /// The file of the read in flight.
@@ -42,7 +43,7 @@ pub(super) enum Next {
 
 impl Source {
     /// The beginning of a segment.
-    pub(super) fn new(base_offset: i64) -> Self {
+    pub(super) fn new(base_offset: Offset) -> Self {
         let (expected, data) = (base_offset, Bytes::new());
         Self { segment: base_offset, position: 0, data, expected, asked: 0, reading: None }
     }
@@ -69,9 +70,9 @@ impl Source {
             }
             Err(error) => return damaged(&format!("{error}")),
         };
-        let follows = segment.can_go_on(self.expected, batch.base_offset())
+        let follows = segment.can_go_on(self.expected, Offset(batch.base_offset()))
             && batch.last_offset_delta() >= 0
-            && batch.next_offset() <= segment.next_offset;
+            && Offset(batch.next_offset()) <= segment.next_offset;
         match follows && batch.has_valid_crc() {
             true => Next::Batch(batch.size()),
             false => damaged("invalid offset or checksum"),
@@ -93,7 +94,7 @@ impl Source {
     /// Advances past the first buffered batch.
     pub(super) fn pass(&mut self, batch: &RecordBatch<'_>) {
         let size = batch.size();
-        self.expected = batch.next_offset();
+        self.expected = Offset(batch.next_offset());
         self.position += size as u64;
         self.asked = self.asked.saturating_sub(size as u64);
         self.data = self.data.slice(size..);

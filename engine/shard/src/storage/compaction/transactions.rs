@@ -3,6 +3,7 @@
 //! A marker is retained while its transaction has data, and then until its delete horizon, so that a consumer that read
 //! the data still sees the outcome.
 
+use crate::types::Offset;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use corelog_wire::record_batch::{ControlRecord, ControlType, RecordBatch};
@@ -11,7 +12,7 @@ use corelog_wire::record_batch::{ControlRecord, ControlType, RecordBatch};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Aborted {
     pub(super) producer_id: i64,
-    pub(super) first_offset: i64,
+    pub(super) first_offset: Offset,
 }
 
 /// The transactions open at the current position of a forward scan.
@@ -34,7 +35,7 @@ impl Transactions {
 
     /// Advances past a batch. Returns whether it is discardable: aborted data, or a marker without data.
     pub(super) fn pass(&mut self, batch: &RecordBatch<'_>, payload: &[u8]) -> bool {
-        while let Some(next) = self.ahead.pop_front_if(|next| next.first_offset <= batch.last_offset()) {
+        while let Some(next) = self.ahead.pop_front_if(|next| next.first_offset <= Offset(batch.last_offset())) {
             self.aborted.entry(next.producer_id).or_insert(false);
         }
         let producer_id = batch.producer_id();

@@ -5,6 +5,7 @@
 
 use super::SLOTS_MAX;
 pub use crate::types::Durability;
+use crate::types::{LeaderEpoch, Offset};
 use corelog_wire::record_batch::crc_of;
 
 /// Current format version.
@@ -320,13 +321,13 @@ pub struct EntryHeader {
     /// The partition.
     pub partition: i32,
     /// The leader epoch of the batch.
-    pub leader_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
     /// The offset of the batch's first record, or the new log start offset.
-    pub base_offset: i64,
+    pub base_offset: Offset,
     /// The offset of the batch's last record.
-    pub last_offset: i64,
+    pub last_offset: Offset,
     /// Base offset of the batch's segment.
-    pub segment_base_offset: i64,
+    pub segment_base_offset: Offset,
     /// Padding before the payload in bytes, less than a block.
     pub gap: u32,
 }
@@ -343,10 +344,10 @@ impl EntryHeader {
         put(&mut bytes, 24, self.incarnation.to_le_bytes());
         put(&mut bytes, 32, self.topic_id);
         put(&mut bytes, 48, self.partition.to_le_bytes());
-        put(&mut bytes, 52, self.leader_epoch.to_le_bytes());
-        put(&mut bytes, 56, self.base_offset.to_le_bytes());
-        put(&mut bytes, 64, self.last_offset.to_le_bytes());
-        put(&mut bytes, 72, self.segment_base_offset.to_le_bytes());
+        put(&mut bytes, 52, self.leader_epoch.0.to_le_bytes());
+        put(&mut bytes, 56, self.base_offset.0.to_le_bytes());
+        put(&mut bytes, 64, self.last_offset.0.to_le_bytes());
+        put(&mut bytes, 72, self.segment_base_offset.0.to_le_bytes());
         put(&mut bytes, 80, self.gap.to_le_bytes());
         let crc = crc32c::crc32c(&bytes[4..]);
         put(&mut bytes, 0, crc.to_le_bytes());
@@ -368,10 +369,10 @@ impl EntryHeader {
             incarnation: u64_at(bytes, 24),
             topic_id: at(bytes, 32),
             partition: i32::from_le_bytes(at(bytes, 48)),
-            leader_epoch: i32::from_le_bytes(at(bytes, 52)),
-            base_offset: i64::from_le_bytes(at(bytes, 56)),
-            last_offset: i64::from_le_bytes(at(bytes, 64)),
-            segment_base_offset: i64::from_le_bytes(at(bytes, 72)),
+            leader_epoch: LeaderEpoch(i32::from_le_bytes(at(bytes, 52))),
+            base_offset: Offset(i64::from_le_bytes(at(bytes, 56))),
+            last_offset: Offset(i64::from_le_bytes(at(bytes, 64))),
+            segment_base_offset: Offset(i64::from_le_bytes(at(bytes, 72))),
             gap: u32_at(bytes, 80),
         })
     }
@@ -385,9 +386,9 @@ impl EntryHeader {
             return crc_of(payload) == self.payload_crc;
         }
         payload.len() > BATCH_PREFIX_LEN
-            && i64::from_be_bytes(at(payload, 0)) == self.base_offset
+            && i64::from_be_bytes(at(payload, 0)) == self.base_offset.0
             && u32::from_be_bytes(at(payload, 8)) as usize == payload.len() - 12
-            && i32::from_be_bytes(at(payload, 12)) == self.leader_epoch
+            && i32::from_be_bytes(at(payload, 12)) == self.leader_epoch.0
             && payload[16] == 2
             && u32::from_be_bytes(at(payload, 17)) == self.payload_crc
             && crc_of(&payload[BATCH_PREFIX_LEN..]) == self.payload_crc
@@ -505,8 +506,8 @@ mod tests {
         ) -> EntryHeader {
             EntryHeader {
                 kind, level, payload_len: numbers[0], payload_crc: numbers[1], sequence: longs[0],
-                incarnation: longs[1], topic_id, partition: ints[0], leader_epoch: ints[1], base_offset: offsets[0],
-                last_offset: offsets[1], segment_base_offset: offsets[2], gap: numbers[2],
+                incarnation: longs[1], topic_id, partition: ints[0], leader_epoch: LeaderEpoch(ints[1]), base_offset: Offset(offsets[0]),
+                last_offset: Offset(offsets[1]), segment_base_offset: Offset(offsets[2]), gap: numbers[2],
             }
         }
     }
@@ -592,10 +593,10 @@ mod tests {
             incarnation: 1,
             topic_id: [1; 16],
             partition: 0,
-            leader_epoch: 5,
-            base_offset: 42,
-            last_offset: 43,
-            segment_base_offset: 0,
+            leader_epoch: LeaderEpoch(5),
+            base_offset: Offset(42),
+            last_offset: Offset(43),
+            segment_base_offset: Offset(0),
             gap: 0,
         };
         assert!(header.fits(&batch));

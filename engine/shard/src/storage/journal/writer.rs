@@ -7,6 +7,7 @@
 //! Invariants: `durable_sequence <= written_sequence < next_sequence`, and each advances only over a gapless prefix. A
 //! commit's location is fixed when it is opened, so `append` can return the entry's sequence and file.
 
+use crate::types::{Instant, LeaderEpoch, Offset};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -21,7 +22,6 @@ use super::ring::Ring;
 use super::{CLOSE_AFTER, COMMIT_BYTES_MAX, Geometry, JournalError, LINGER, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX};
 use crate::ids::Ids;
 use crate::io::{Action, IoError, OpId, Step};
-use crate::types::Instant;
 
 /// An entry to be appended; the journal adds sequence, incarnation and the payload's length.
 #[derive(Clone, Copy, Debug)]
@@ -35,13 +35,13 @@ pub struct NewEntry {
     /// The partition.
     pub partition: i32,
     /// The leader epoch in the batch.
-    pub leader_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
     /// The offset of the batch's first record, or the new log start offset.
-    pub base_offset: i64,
+    pub base_offset: Offset,
     /// The offset of the batch's last record.
-    pub last_offset: i64,
+    pub last_offset: Offset,
     /// Base offset of the batch's segment.
-    pub segment_base_offset: i64,
+    pub segment_base_offset: Offset,
     /// Payload checksum. For a record batch, the batch's CRC field.
     pub payload_crc: u32,
 }

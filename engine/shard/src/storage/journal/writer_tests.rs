@@ -1,5 +1,6 @@
 //! Journal writer tests with manually ordered I/O completions.
 
+use crate::types::{Instant, LeaderEpoch, Offset};
 use alloc::collections::VecDeque;
 use alloc::string::ToString;
 use alloc::vec;
@@ -14,7 +15,6 @@ use super::writer::{Journal, NewEntry, Origin};
 use super::{COMMIT_BYTES_MAX, Geometry, LINGER, PREPARE_RETRY, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX};
 use crate::ids::Ids;
 use crate::io::{Action, EIO, ENOSPC, FileId, IoError, OpId, Step, Steps};
-use crate::types::Instant;
 
 const BLOCK: usize = 4096;
 
@@ -71,10 +71,10 @@ impl Bench {
             level,
             topic_id: [0; 16],
             partition: 0,
-            leader_epoch: 0,
-            base_offset: 0,
-            last_offset: 0,
-            segment_base_offset: 0,
+            leader_epoch: LeaderEpoch(0),
+            base_offset: Offset(0),
+            last_offset: Offset(0),
+            segment_base_offset: Offset(0),
             payload_crc: crc32c::crc32c(&payload),
         };
         self.journal.append(entry, &[&payload]).sequence

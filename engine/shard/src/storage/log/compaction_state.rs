@@ -1,6 +1,7 @@
 //! Per-partition compaction progress.
 
 use crate::storage::checkpoint::PartitionCheckpoint;
+use crate::types::Offset;
 
 /// Tracks how far a partition is compacted and which segments may be replaced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -8,7 +9,7 @@ pub struct Cleaning {
     /// Number of the last committed replacement, or 0. Numbers increase and may have gaps.
     pub cleanings: u64,
     /// First offset that has not been compacted (Kafka's `cleaner-offset-checkpoint`).
-    pub first_dirty: i64,
+    pub first_dirty: Offset,
     /// The last number allocated by this process, committed or not.
     given: u64,
     /// A swap is in progress, so segment files must not be opened.
@@ -16,11 +17,11 @@ pub struct Cleaning {
     /// Incremented before and after each swap. Reads that observe a change are stale.
     pub(in crate::storage) switches: u64,
     /// The segments below it are sealed in the newest checkpoint.
-    sealed: i64,
+    sealed: Offset,
     /// The same for the older checkpoint slot, which recovery uses if the newer one is lost.
-    sealed_before: i64,
+    sealed_before: Offset,
     /// The same for the checkpoint being written.
-    sealed_next: i64,
+    sealed_next: Offset,
     /// Compaction failed and is disabled until the next restart.
     pub(in crate::storage) is_uncleanable: bool,
     /// The last job ran out of disk space, so the next one requires space for its worst case.
@@ -46,7 +47,7 @@ impl Cleaning {
     }
 
     /// A checkpoint is being written, in which the segments below `flushed_segment` are sealed.
-    pub(in crate::storage) fn checkpoint_begun(&mut self, flushed_segment: i64) {
+    pub(in crate::storage) fn checkpoint_begun(&mut self, flushed_segment: Offset) {
         self.sealed_next = flushed_segment;
     }
 
@@ -57,7 +58,7 @@ impl Cleaning {
 
     /// Returns the offset below which segments are sealed in both checkpoint slots. Later segments must not be
     /// replaced, because recovery could rewrite them from the journal.
-    pub fn settled(&self) -> i64 {
+    pub fn settled(&self) -> Offset {
         self.sealed.min(self.sealed_before)
     }
 }

@@ -10,6 +10,7 @@ use crate::storage::log::index::{OFFSET_ENTRY_BYTES, SegmentIndex, TIME_ENTRY_BY
 use crate::storage::log::partition_log::WriteBackPlan;
 use crate::storage::log::segment::Segment;
 use crate::storage::paths;
+use crate::types::Offset;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -65,7 +66,7 @@ pub(crate) struct NewEntries<'a> {
 /// Adds the steps that append to both index files. With `last`, they also truncate and sync the files.
 pub(crate) fn writes(
     folder: &str,
-    base_offset: i64,
+    base_offset: Offset,
     new: NewEntries<'_>,
     last: bool,
     ids: &mut Ids,

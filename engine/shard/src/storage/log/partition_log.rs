@@ -14,7 +14,7 @@ use crate::storage::log::producer_state::{ProducerBatch, ProducerState};
 use crate::storage::log::segment::{AppendedToSegment, Segment};
 use crate::storage::log::tail::{Batch, ChunkPool, Tail};
 use crate::storage::{AckPoint, Flushed, PartitionId, Reached, Slices, paths};
-use crate::types::Durability;
+use crate::types::{Durability, LeaderEpoch, Offset};
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
@@ -38,15 +38,15 @@ pub struct Partition {
     /// The topic's configuration.
     pub config: TopicConfig,
     /// The epoch in which this node leads it.
-    pub leader_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
     /// Log start offset. Earlier records are deleted or awaiting deletion.
-    pub log_start: i64,
+    pub log_start: Offset,
     /// Offset of the next record.
-    pub log_end: i64,
+    pub log_end: Offset,
     /// Wall-clock time of the last append, or of recovery if there was none.
     pub appended_ms: i64,
     /// Every batch below this offset has reached its durability level.
-    pub durable_end: i64,
+    pub durable_end: Offset,
     /// The journal position at which the durable end reaches the current log end.
     pub visible_at: AckPoint,
     /// All segments, oldest first; never empty.
@@ -74,7 +74,7 @@ pub struct Partition {
     /// Compaction progress.
     pub cleaning: Cleaning,
     /// The newest journaled log start offset that is not yet durable.
-    pub log_start_pending: Option<(i64, AckPoint)>,
+    pub log_start_pending: Option<(Offset, AckPoint)>,
     /// Traffic counters.
     pub counts: PartitionCounts,
 }
@@ -100,7 +100,7 @@ pub struct NewBatch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WriteBackPlan {
     /// Base offset of the segment.
-    pub segment: i64,
+    pub segment: Offset,
     /// First byte, a multiple of the block size.
     pub from: u64,
     /// End position, a multiple of the block size. Includes padding if the job seals the segment.
@@ -122,21 +122,21 @@ impl Partition {
         config: TopicConfig,
     ) -> Self {
         let mut segments = VecDeque::with_capacity(1);
-        segments.push_back(Segment::new(0, 0));
+        segments.push_back(Segment::new(Offset(0), 0));
         Self {
             id,
             topic_id,
             topic,
             index,
             config,
-            leader_epoch: 0,
-            log_start: 0,
-            log_end: 0,
+            leader_epoch: LeaderEpoch(0),
+            log_start: Offset(0),
+            log_end: Offset(0),
             appended_ms: 0,
-            durable_end: 0,
+            durable_end: Offset(0),
             visible_at: AckPoint::NOW,
             segments,
-            flushed: Flushed::begin(0),
+            flushed: Flushed::begin(Offset(0)),
             tail: Tail::new(block),
             epochs: LeaderEpochs::default(),
             producers: ProducerState::default(),
@@ -158,7 +158,7 @@ impl Partition {
     }
 
     /// Returns the sealed segment that starts at `base_offset`.
-    pub(crate) fn sealed(&self, base_offset: i64) -> Option<&Segment> {
+    pub(crate) fn sealed(&self, base_offset: Offset) -> Option<&Segment> {
         let segment = &self.segments[self.segment_of(base_offset)];
         (segment.base_offset == base_offset && base_offset < self.flushed.segment).then_some(segment)
     }
@@ -174,7 +174,7 @@ impl Partition {
     }
 
     /// Returns the path of a segment's `.log` file.
-    pub(crate) fn segment_path(&self, base_offset: i64) -> String {
+    pub(crate) fn segment_path(&self, base_offset: Offset) -> String {
         paths::file(&self.dir(), base_offset, "log")
     }
 
@@ -197,7 +197,7 @@ impl Partition {
         // Deterministic per-segment jitter.
         let [.., a, b, c, d] = self.topic_id.0;
         let partition = u64::from(u32::from_le_bytes([a, b, c, d])) << 32 | u64::from(self.index.unsigned_abs());
-        let draw = (partition ^ active.base_offset.unsigned_abs()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
+        let draw = (partition ^ active.base_offset.0.unsigned_abs()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
         let due = size || span || index_full || age_ms > config.roll_ms(draw);
         if due {
             self.roll(now_ms);
@@ -216,7 +216,7 @@ impl Partition {
     }
 
     /// Skips ahead to `offset`, over a gap left by retention or accepted data loss.
-    pub fn restart_at(&mut self, offset: i64, now_ms: i64) {
+    pub fn restart_at(&mut self, offset: Offset, now_ms: i64) {
         assert!(offset > self.log_end, "a gap lies ahead");
         self.log_end = offset;
         if self.active().len > 0 {
@@ -326,14 +326,20 @@ impl Partition {
 
     /// Reads whole cached batches from offset `from` up to `bound`, within `max_bytes` (except the first batch if
     /// `whole_first`). Returns the data and its length, or `None` on a cache miss.
-    pub fn read_tail(&self, from: i64, bound: i64, max_bytes: usize, whole_first: bool) -> Option<(Slices, usize)> {
+    pub fn read_tail(
+        &self,
+        from: Offset,
+        bound: Offset,
+        max_bytes: usize,
+        whole_first: bool,
+    ) -> Option<(Slices, usize)> {
         let in_memory = self.tail.first_offset().is_some_and(|first| first <= from);
         if !in_memory {
             return None;
         }
         let mut out = Slices::new();
         let mut total = 0_usize;
-        let mut run: Option<(i64, u64, u64)> = None;
+        let mut run: Option<(Offset, u64, u64)> = None;
         let batches = self.tail.batches();
         for batch in batches.range(self.tail.find(from)..) {
             let size = batch.size as usize;
@@ -359,7 +365,7 @@ impl Partition {
     }
 
     /// Returns the bytes between `from` and `bound`: exact within one cached segment, otherwise an upper estimate.
-    pub fn available_bytes(&self, from: i64, bound: i64) -> u64 {
+    pub fn available_bytes(&self, from: Offset, bound: Offset) -> u64 {
         if from >= bound {
             return 0;
         }
@@ -382,7 +388,7 @@ impl Partition {
     }
 
     /// Returns the index of the last segment starting at or before `offset`, or 0.
-    pub fn segment_of(&self, offset: i64) -> usize {
+    pub fn segment_of(&self, offset: Offset) -> usize {
         self.segments.partition_point(|s| s.base_offset <= offset).saturating_sub(1)
     }
 
@@ -500,7 +506,7 @@ impl Partition {
 
     /// Returns the new log start offset required by `retention.bytes` and `retention.ms`, if any. It is at most `bound`
     /// and may equal the log end.
-    pub fn retention_target(&self, now_ms: i64, bound: i64) -> Option<i64> {
+    pub fn retention_target(&self, now_ms: i64, bound: Offset) -> Option<Offset> {
         if !self.config.cleanup_policy.delete {
             return None;
         }
@@ -521,7 +527,7 @@ impl Partition {
 
     /// Advances the log start offset and returns the segments entirely below it, whose files the caller removes. The
     /// directory must not be locked.
-    pub fn advance_log_start(&mut self, offset: i64, now_ms: i64, pool: &mut ChunkPool) -> Vec<Segment> {
+    pub fn advance_log_start(&mut self, offset: Offset, now_ms: i64, pool: &mut ChunkPool) -> Vec<Segment> {
         assert!(!self.busy, "no job is running on the partition");
         assert!(offset <= self.durable_end, "the log start does not exceed the durable end");
         self.log_start = self.log_start.max(offset);
@@ -553,12 +559,13 @@ pub struct Place {
     /// Durability required before the batch is acknowledged.
     pub level: Durability,
     /// The leader epoch stamped on it.
-    pub leader_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::ProducerEpoch;
 
     const DAY_MS: i64 = 86_400_000;
 
@@ -577,7 +584,7 @@ mod tests {
             crc: 0,
             producer,
         };
-        let place = Place { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: 0 };
+        let place = Place { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(0) };
         p.append(&new, place, &[&[0; 100]], now_ms, &mut ChunkPool::default());
         p.durable_end = p.log_end;
     }
@@ -598,16 +605,20 @@ mod tests {
         append(&mut p, 13 * DAY_MS, None);
         append(&mut p, 19 * DAY_MS, None);
         assert_eq!(p.retention_target(20 * DAY_MS, p.log_end), None);
-        assert_eq!(p.retention_target(20 * DAY_MS + 1, p.log_end), Some(2), "the next segment began seven days ago");
-        assert_eq!(p.retention_target(26 * DAY_MS + 1, p.log_end), Some(4));
+        assert_eq!(
+            p.retention_target(20 * DAY_MS + 1, p.log_end),
+            Some(Offset(2)),
+            "the next segment began seven days ago"
+        );
+        assert_eq!(p.retention_target(26 * DAY_MS + 1, p.log_end), Some(Offset(4)));
     }
 
     #[test]
     fn write_back_does_not_resurrect_expired_producer() {
         let mut p = partition();
-        append(&mut p, 0, ProducerBatch::new(7, 0, 0, 0));
+        append(&mut p, 0, ProducerBatch::new(7, ProducerEpoch(0), 0, 0));
         p.expire_producers(0);
-        append(&mut p, 0, ProducerBatch::new(8, 0, 0, 0));
+        append(&mut p, 0, ProducerBatch::new(8, ProducerEpoch(0), 0, 0));
         p.roll(0);
         let plan = p.plan_write_back(u64::MAX, 4_096).expect("a segment is complete");
         p.written_back(plan.after);

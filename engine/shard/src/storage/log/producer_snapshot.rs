@@ -12,6 +12,7 @@
 use crate::storage::log::partition_log::Partition;
 use crate::storage::log::producer_state::{AppendedBatch, Producer};
 use crate::storage::paths;
+use crate::types::{Offset, ProducerEpoch};
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -30,11 +31,11 @@ pub struct ProducerEntry {
     /// Producer id.
     pub producer_id: i64,
     /// Producer epoch.
-    pub producer_epoch: i16,
+    pub producer_epoch: ProducerEpoch,
     /// Sequence of the last record it wrote, or -1 when it wrote none in this epoch.
     pub last_sequence: i32,
     /// Offset of that record, or -1.
-    pub last_offset: i64,
+    pub last_offset: Offset,
     /// Last offset delta of the last batch.
     pub offset_delta: i32,
     /// Largest timestamp of its last batch in milliseconds, or -1.
@@ -42,7 +43,7 @@ pub struct ProducerEntry {
     /// Coordinator epoch of the last transaction marker, or -1.
     pub coordinator_epoch: i32,
     /// First offset of the open transaction, or -1.
-    pub transaction_first_offset: i64,
+    pub transaction_first_offset: Offset,
 }
 
 impl ProducerEntry {
@@ -52,17 +53,17 @@ impl ProducerEntry {
             producer_id,
             producer_epoch: producer.epoch,
             last_sequence: last.map_or(NONE, |b| b.last_sequence),
-            last_offset: last.map_or(NONE.into(), |b| b.last_offset),
+            last_offset: last.map_or(Offset::NONE, |b| b.last_offset),
             offset_delta: last.map_or(0, AppendedBatch::offset_delta),
             timestamp_ms: producer.last_timestamp_ms,
             coordinator_epoch: NONE,
-            transaction_first_offset: NONE.into(),
+            transaction_first_offset: Offset::NONE,
         }
     }
 }
 
 /// Returns the producer state at `offset`, which must not precede the flushed offset, ordered by id.
-pub(crate) fn producers_at(p: &Partition, offset: i64) -> Vec<ProducerEntry> {
+pub(crate) fn producers_at(p: &Partition, offset: Offset) -> Vec<ProducerEntry> {
     assert!(p.flushed.offset <= offset, "producer state before the flushed offset is unavailable");
     let mut newer = BTreeMap::new();
     for batch in p.unflushed().take_while(|b| b.base_offset < offset) {
@@ -75,7 +76,7 @@ pub(crate) fn producers_at(p: &Partition, offset: i64) -> Vec<ProducerEntry> {
                 offset_delta: offset_delta(batch.base_offset, batch.last_offset),
                 timestamp_ms: batch.max_timestamp_ms,
                 coordinator_epoch: NONE,
-                transaction_first_offset: NONE.into(),
+                transaction_first_offset: Offset::NONE,
             };
             newer.insert(producer.producer_id, entry);
         }
@@ -98,7 +99,7 @@ pub(crate) fn left_by_stop(p: &Partition) -> Option<String> {
     stray.then(|| paths::file(&p.dir(), p.log_end, "snapshot"))
 }
 
-fn offset_delta(base_offset: i64, last_offset: i64) -> i32 {
+fn offset_delta(base_offset: Offset, last_offset: Offset) -> i32 {
     i32::try_from(last_offset - base_offset).expect("a batch spans fewer than 2^31 offsets")
 }
 
@@ -117,13 +118,13 @@ pub fn encode(producers: &[ProducerEntry]) -> Vec<u8> {
     out.extend_from_slice(&count.to_be_bytes());
     for p in producers {
         out.extend_from_slice(&p.producer_id.to_be_bytes());
-        out.extend_from_slice(&p.producer_epoch.to_be_bytes());
+        out.extend_from_slice(&p.producer_epoch.0.to_be_bytes());
         out.extend_from_slice(&p.last_sequence.to_be_bytes());
-        out.extend_from_slice(&p.last_offset.to_be_bytes());
+        out.extend_from_slice(&p.last_offset.0.to_be_bytes());
         out.extend_from_slice(&p.offset_delta.to_be_bytes());
         out.extend_from_slice(&p.timestamp_ms.to_be_bytes());
         out.extend_from_slice(&p.coordinator_epoch.to_be_bytes());
-        out.extend_from_slice(&p.transaction_first_offset.to_be_bytes());
+        out.extend_from_slice(&p.transaction_first_offset.0.to_be_bytes());
     }
     let crc = crc32c::crc32c(&out[ENTRIES_AT..]);
     out[CRC_AT..ENTRIES_AT].copy_from_slice(&crc.to_be_bytes());
@@ -199,13 +200,13 @@ impl Fields<'_> {
     fn producer(&mut self) -> Option<ProducerEntry> {
         Some(ProducerEntry {
             producer_id: i64::from_be_bytes(self.take()?),
-            producer_epoch: i16::from_be_bytes(self.take()?),
+            producer_epoch: ProducerEpoch(i16::from_be_bytes(self.take()?)),
             last_sequence: i32::from_be_bytes(self.take()?),
-            last_offset: i64::from_be_bytes(self.take()?),
+            last_offset: Offset(i64::from_be_bytes(self.take()?)),
             offset_delta: i32::from_be_bytes(self.take()?),
             timestamp_ms: i64::from_be_bytes(self.take()?),
             coordinator_epoch: i32::from_be_bytes(self.take()?),
-            transaction_first_offset: i64::from_be_bytes(self.take()?),
+            transaction_first_offset: Offset(i64::from_be_bytes(self.take()?)),
         })
     }
 }
@@ -218,6 +219,7 @@ mod tests {
     use crate::storage::log::producer_state::ProducerBatch;
     use crate::storage::log::tail::ChunkPool;
     use crate::storage::{Durability, Flushed, PartitionId};
+    use crate::types::LeaderEpoch;
     use alloc::vec;
     use corelog_wire::ids::TopicId;
     use proptest::prelude::*;
@@ -238,9 +240,9 @@ mod tests {
             max_timestamp_ms: timestamp_ms,
             max_timestamp_delta: 0,
             crc: 0,
-            producer: ProducerBatch::new(id, epoch, base_sequence, records - 1),
+            producer: ProducerBatch::new(id, ProducerEpoch(epoch), base_sequence, records - 1),
         };
-        let place = Place { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: 0 };
+        let place = Place { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(0) };
         p.append(&new, place, &[&[0; SIZE as usize]], 0, &mut ChunkPool::default());
     }
 
@@ -254,13 +256,13 @@ mod tests {
     ) -> ProducerEntry {
         ProducerEntry {
             producer_id: id,
-            producer_epoch: epoch,
+            producer_epoch: ProducerEpoch(epoch),
             last_sequence,
-            last_offset,
+            last_offset: Offset(last_offset),
             offset_delta: delta,
             timestamp_ms,
             coordinator_epoch: -1,
-            transaction_first_offset: -1,
+            transaction_first_offset: Offset::NONE,
         }
     }
 
@@ -323,14 +325,19 @@ mod tests {
         append(&mut p, 9, 2, 0, 1, 60);
         p.durable_end = p.log_end;
         // The first batch is written back, the second is not.
-        p.written_back(Flushed { offset: 10, offset_position: SIZE.into(), position: SIZE.into(), ..p.flushed });
+        p.written_back(Flushed {
+            offset: Offset(10),
+            offset_position: SIZE.into(),
+            position: SIZE.into(),
+            ..p.flushed
+        });
         append(&mut p, -1, -1, -1, 4, 65);
         append(&mut p, 7, 0, 10, 5, 70);
         p.roll(0);
         append(&mut p, 7, 0, 15, 5, 80);
         append(&mut p, 8, 0, 0, 5, 80);
-        assert_eq!(p.active().base_offset, 20);
-        assert_eq!(producers_at(&p, 20), vec![entry(7, 0, 14, 19, 4, 70), entry(9, 2, 0, 10, 0, 60)]);
+        assert_eq!(p.active().base_offset, Offset(20));
+        assert_eq!(producers_at(&p, Offset(20)), vec![entry(7, 0, 14, 19, 4, 70), entry(9, 2, 0, 10, 0, 60)]);
         let end = vec![entry(7, 0, 19, 24, 4, 80), entry(8, 0, 4, 29, 4, 80), entry(9, 2, 0, 10, 0, 60)];
         assert_eq!(producers_at_end(&p), end);
         assert_eq!(producers_at(&p, p.log_end), end);

@@ -3,6 +3,7 @@
 //! A partition keeps one instance at its log end, and one at the flushed offset for the checkpoint.
 
 use crate::storage::AppendError;
+use crate::types::{Offset, ProducerEpoch};
 use alloc::collections::{BTreeMap, VecDeque};
 use corelog_wire::record_batch::RecordBatch;
 
@@ -15,7 +16,7 @@ pub struct ProducerBatch {
     /// The producer's id, not negative.
     pub producer_id: i64,
     /// The producer's epoch, not negative.
-    pub producer_epoch: i16,
+    pub producer_epoch: ProducerEpoch,
     /// Sequence of the first record.
     pub base_sequence: i32,
     /// Sequence of the last record.
@@ -24,7 +25,12 @@ pub struct ProducerBatch {
 
 impl ProducerBatch {
     /// The fields of a batch, or `None` when no idempotent producer wrote it.
-    pub fn new(producer_id: i64, producer_epoch: i16, base_sequence: i32, last_offset_delta: i32) -> Option<Self> {
+    pub fn new(
+        producer_id: i64,
+        producer_epoch: ProducerEpoch,
+        base_sequence: i32,
+        last_offset_delta: i32,
+    ) -> Option<Self> {
         if producer_id < 0 || base_sequence < 0 {
             return None;
         }
@@ -50,9 +56,9 @@ pub struct AppendedBatch {
     /// Sequence of its last record.
     pub last_sequence: i32,
     /// Offset of its first record.
-    pub base_offset: i64,
+    pub base_offset: Offset,
     /// Offset of its last record.
-    pub last_offset: i64,
+    pub last_offset: Offset,
     /// Its largest timestamp, in milliseconds.
     pub timestamp_ms: i64,
     /// Journal commit sequence, or 0 for a recovered batch.
@@ -63,7 +69,7 @@ pub struct AppendedBatch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Producer {
     /// Its current epoch.
-    pub epoch: i16,
+    pub epoch: ProducerEpoch,
     /// Its last batches, oldest first, all of this epoch; empty after an epoch change without data.
     pub batches: VecDeque<AppendedBatch>,
     /// When it last wrote, in milliseconds: the largest timestamp of its last batch.
@@ -124,8 +130,8 @@ impl ProducerState {
     pub fn append(
         &mut self,
         batch: ProducerBatch,
-        base_offset: i64,
-        last_offset: i64,
+        base_offset: Offset,
+        last_offset: Offset,
         timestamp_ms: i64,
         sequence: u64,
     ) {
@@ -168,8 +174,8 @@ impl ProducerState {
     /// Returns whether this is its producer's last batch, whose header compaction must retain.
     pub fn is_last_batch(&self, batch: &RecordBatch<'_>) -> bool {
         self.producers.get(&batch.producer_id()).is_some_and(|producer| match producer.batches.back() {
-            Some(last) => last.last_offset == batch.last_offset(),
-            None => batch.attributes().is_control() && producer.epoch == batch.producer_epoch(),
+            Some(last) => last.last_offset == Offset(batch.last_offset()),
+            None => batch.attributes().is_control() && producer.epoch == ProducerEpoch(batch.producer_epoch()),
         })
     }
 
@@ -211,13 +217,13 @@ mod tests {
     use super::*;
 
     fn batch(epoch: i16, base: i32, records: i32) -> ProducerBatch {
-        ProducerBatch::new(7, epoch, base, records - 1).unwrap()
+        ProducerBatch::new(7, ProducerEpoch(epoch), base, records - 1).unwrap()
     }
 
     fn append(state: &mut ProducerState, b: ProducerBatch, offset: i64) {
         assert_eq!(state.check(b), Ok(Verdict::New));
         let count = i64::from(b.last_sequence.wrapping_sub(b.base_sequence));
-        state.append(b, offset, offset + count.max(0), 0, 0);
+        state.append(b, Offset(offset), Offset(offset + count.max(0)), 0, 0);
     }
 
     #[test]
@@ -228,7 +234,7 @@ mod tests {
         }
         for i in 2..7 {
             match state.check(batch(0, i * 10, 10)) {
-                Ok(Verdict::Duplicate(original)) => assert_eq!(original.base_offset, i64::from(i) * 10),
+                Ok(Verdict::Duplicate(original)) => assert_eq!(original.base_offset, Offset(i64::from(i) * 10)),
                 other => panic!("batch {i}: {other:?}"),
             }
         }
@@ -241,7 +247,7 @@ mod tests {
     fn fences_old_epoch_and_resets_sequence_on_new() {
         let mut state = ProducerState::default();
         append(&mut state, batch(3, 0, 1), 0);
-        assert!(matches!(state.check(batch(2, 1, 1)), Err(AppendError::StaleEpoch(_, 3))));
+        assert!(matches!(state.check(batch(2, 1, 1)), Err(AppendError::StaleEpoch(_, ProducerEpoch(3)))));
         assert!(matches!(state.check(batch(4, 1, 1)), Err(AppendError::OutOfOrderSequence(_, 0))));
         append(&mut state, batch(4, 0, 1), 1);
         assert_eq!(state.check(batch(4, 1, 1)), Ok(Verdict::New));
@@ -261,14 +267,14 @@ mod tests {
         append(&mut state, batch(0, 0, 5), 0);
         append(&mut state, batch(0, 5, 5), 5);
         let before = state.clone();
-        state.append(batch(0, 0, 5), 0, 4, 0, 0);
+        state.append(batch(0, 0, 5), Offset(0), Offset(4), 0, 0);
         assert_eq!(state, before);
     }
 
     #[test]
     fn idle_producers_expire() {
         let mut state = ProducerState::default();
-        state.append(batch(0, 0, 1), 0, 0, 1_000, 0);
+        state.append(batch(0, 0, 1), Offset(0), Offset(0), 1_000, 0);
         state.expire(999);
         assert_eq!(state.len(), 1);
         state.expire(1_000);

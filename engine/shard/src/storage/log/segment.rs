@@ -4,17 +4,18 @@
 //! partly in the tail cache. The last one is *active* and receives appends.
 
 use crate::storage::log::index::{OffsetEntry, SegmentIndex, TimeEntry};
+use crate::types::Offset;
 
 /// Largest valid offset. Leaves enough headroom that journal replay cannot overflow.
-pub const OFFSET_MAX: i64 = i64::MAX >> 1;
+pub const OFFSET_MAX: Offset = Offset(i64::MAX >> 1);
 /// Maximum number of offsets in a segment, limited by the 32-bit relative offsets of its indexes.
 pub const SPAN_MAX: i64 = 1 << 31;
 /// Upper bound on a segment's size, above any valid `segment.bytes`.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 32;
 
 /// Returns whether `from..to` is a valid offset range for a segment.
-pub fn can_span(from: i64, to: i64) -> bool {
-    0 <= from && from <= to && to <= OFFSET_MAX && to - from <= SPAN_MAX
+pub fn can_span(from: Offset, to: Offset) -> bool {
+    Offset(0) <= from && from <= to && to <= OFFSET_MAX && to - from <= SPAN_MAX
 }
 
 /// Metadata of a segment, including its unflushed batches. After compaction its offset range may have gaps or no
@@ -22,9 +23,9 @@ pub fn can_span(from: i64, to: i64) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
     /// Offset of its first record, which names its files.
-    pub base_offset: i64,
+    pub base_offset: Offset,
     /// End offset (exclusive).
-    pub next_offset: i64,
+    pub next_offset: Offset,
     /// Length in bytes.
     pub len: u64,
     /// Largest timestamp of the first batch, or -1. The reference for `segment.ms`.
@@ -32,9 +33,9 @@ pub struct Segment {
     /// Largest timestamp in it, or -1.
     pub max_timestamp_ms: i64,
     /// Offset of the first record with that timestamp, or -1.
-    pub offset_of_max_timestamp: i64,
+    pub offset_of_max_timestamp: Offset,
     /// Last offset of that record's batch; `None` if it was flushed by a previous process.
-    pub last_offset_of_max_batch: Option<i64>,
+    pub last_offset_of_max_batch: Option<Offset>,
     /// Number of the compaction that wrote it, or 0 if it was never compacted.
     pub cleaned: u64,
     /// Wall-clock creation time. The reference for `segment.ms` if records have no timestamps.
@@ -51,14 +52,14 @@ pub struct Segment {
 
 impl Segment {
     /// An empty segment that begins at `base_offset`.
-    pub fn new(base_offset: i64, now_ms: i64) -> Self {
+    pub fn new(base_offset: Offset, now_ms: i64) -> Self {
         Self {
             base_offset,
             next_offset: base_offset,
             len: 0,
             first_timestamp_ms: -1,
             max_timestamp_ms: -1,
-            offset_of_max_timestamp: -1,
+            offset_of_max_timestamp: Offset::NONE,
             last_offset_of_max_batch: None,
             cleaned: 0,
             created_ms: now_ms,
@@ -94,7 +95,7 @@ impl Segment {
     }
 
     /// Returns whether `base_offset` is valid where `expected` is the next offset. Only compacted segments have gaps.
-    pub fn can_go_on(&self, expected: i64, base_offset: i64) -> bool {
+    pub fn can_go_on(&self, expected: Offset, base_offset: Offset) -> bool {
         base_offset == expected || self.cleaned > 0 && base_offset > expected
     }
 
@@ -109,7 +110,7 @@ impl Segment {
     }
 
     /// Converts an offset to the relative form used in indexes.
-    pub fn relative(&self, offset: i64) -> u32 {
+    pub fn relative(&self, offset: Offset) -> u32 {
         u32::try_from(offset - self.base_offset).expect("a segment spans fewer than 2^31 offsets and holds this one")
     }
 }
@@ -118,15 +119,15 @@ impl Segment {
 #[derive(Clone, Copy, Debug)]
 pub struct AppendedToSegment {
     /// Offset of its first record.
-    pub base_offset: i64,
+    pub base_offset: Offset,
     /// Offset of its last record.
-    pub last_offset: i64,
+    pub last_offset: Offset,
     /// Size in bytes.
     pub size: u64,
     /// Its largest timestamp.
     pub max_timestamp_ms: i64,
     /// Offset of the record with that timestamp.
-    pub offset_of_max_timestamp: i64,
+    pub offset_of_max_timestamp: Offset,
 }
 
 #[cfg(test)]
@@ -135,27 +136,35 @@ mod tests {
 
     #[test]
     fn only_a_cleaned_segment_has_gaps() {
-        let mut segment = Segment::new(100, 7);
-        assert!(segment.can_go_on(110, 110) && !segment.can_go_on(110, 111) && !segment.can_go_on(110, 109));
+        let mut segment = Segment::new(Offset(100), 7);
+        assert!(
+            segment.can_go_on(Offset(110), Offset(110))
+                && !segment.can_go_on(Offset(110), Offset(111))
+                && !segment.can_go_on(Offset(110), Offset(109))
+        );
         segment.cleaned = 1;
-        assert!(segment.can_go_on(110, 110) && segment.can_go_on(110, 111) && !segment.can_go_on(110, 109));
+        assert!(
+            segment.can_go_on(Offset(110), Offset(110))
+                && segment.can_go_on(Offset(110), Offset(111))
+                && !segment.can_go_on(Offset(110), Offset(109))
+        );
     }
 
     #[test]
     fn tracks_max_timestamp_and_end() {
-        let mut segment = Segment::new(100, 7);
+        let mut segment = Segment::new(Offset(100), 7);
         let batch = |base: i64, ts| AppendedToSegment {
-            base_offset: base,
-            last_offset: base + 9,
+            base_offset: Offset(base),
+            last_offset: Offset(base + 9),
             size: 5_000,
             max_timestamp_ms: ts,
-            offset_of_max_timestamp: base + 3,
+            offset_of_max_timestamp: Offset(base + 3),
         };
         segment.append(batch(100, 50), 4_096);
         segment.append(batch(110, 90), 4_096);
         segment.append(batch(120, 70), 4_096);
-        assert_eq!((segment.len, segment.next_offset, segment.first_timestamp_ms), (15_000, 130, 50));
-        assert_eq!((segment.max_timestamp_ms, segment.offset_of_max_timestamp), (90, 113));
+        assert_eq!((segment.len, segment.next_offset, segment.first_timestamp_ms), (15_000, Offset(130), 50));
+        assert_eq!((segment.max_timestamp_ms, segment.offset_of_max_timestamp), (90, Offset(113)));
         assert_eq!(segment.index.offsets_from(0).len(), 2);
         let times = segment.index.times_from(0);
         assert!(times.iter().map(|t| t.relative_offset).eq([19]), "the batch is named by its last offset: {times:?}");

@@ -8,6 +8,7 @@
 
 use crate::storage::log::producer_state::ProducerBatch;
 use crate::storage::{Durability, Flushed};
+use crate::types::{LeaderEpoch, Offset};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -23,11 +24,11 @@ const BATCHES_KEPT: usize = 256;
 #[derive(Clone, Copy, Debug)]
 pub struct Batch {
     /// Offset of its first record.
-    pub base_offset: i64,
+    pub base_offset: Offset,
     /// Offset of its last record.
-    pub last_offset: i64,
+    pub last_offset: Offset,
     /// Base offset of its segment.
-    pub segment: i64,
+    pub segment: Offset,
     /// Byte position in the segment.
     pub position: u64,
     /// Size in bytes.
@@ -35,7 +36,7 @@ pub struct Batch {
     /// Its CRC field.
     pub crc: u32,
     /// The leader epoch it was written in.
-    pub leader_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
     /// Ordinal of the journal file that holds it.
     pub ordinal: u64,
     /// The journal commit that holds it.
@@ -45,7 +46,7 @@ pub struct Batch {
     /// Its largest timestamp in milliseconds, or -1.
     pub max_timestamp_ms: i64,
     /// Offset of the first record that has it.
-    pub offset_of_max_timestamp: i64,
+    pub offset_of_max_timestamp: Offset,
     /// Its producer, when idempotent.
     pub producer: Option<ProducerBatch>,
 }
@@ -93,7 +94,7 @@ impl ChunkPool {
 
 #[derive(Debug)]
 struct Chunk {
-    segment: i64,
+    segment: Offset,
     start: u64,
     buffer: AppendBuf,
 }
@@ -151,7 +152,7 @@ impl Tail {
         filled
     }
 
-    fn begin_chunk(&mut self, segment: i64, position: u64, wanted: usize, pool: &mut ChunkPool) -> &mut Chunk {
+    fn begin_chunk(&mut self, segment: Offset, position: u64, wanted: usize, pool: &mut ChunkPool) -> &mut Chunk {
         let skipped = (position % self.block) as usize;
         let before = self.chunks.back().filter(|c| c.segment == segment).map_or(0, |c| c.buffer.capacity());
         let block = self.block as usize;
@@ -169,7 +170,7 @@ impl Tail {
     }
 
     /// Records that a batch was carried into the journal file `ordinal`.
-    pub fn relocate(&mut self, base_offset: i64, ordinal: u64) {
+    pub fn relocate(&mut self, base_offset: Offset, ordinal: u64) {
         let at = self.find(base_offset);
         let batch = &mut self.batches[at];
         assert!(batch.base_offset == base_offset && batch.ordinal < ordinal, "carrying moves a batch forward");
@@ -177,14 +178,14 @@ impl Tail {
     }
 
     /// The first offset that is in memory, or `None` when nothing is.
-    pub fn first_offset(&self) -> Option<i64> {
+    pub fn first_offset(&self) -> Option<Offset> {
         self.batches.front().map(|b| b.base_offset)
     }
 
     /// Returns the index of the first batch whose last offset is at least `offset`.
     ///
     /// Gallops backwards from the newest batch: most lookups are near the log end, where the CPU cache is warm.
-    pub fn find(&self, offset: i64) -> usize {
+    pub fn find(&self, offset: Offset) -> usize {
         let is_before = |batch: &Batch| batch.last_offset < offset;
         let (skipped, batches) = match self.batches.as_slices() {
             (older, newer) if newer.first().is_some_and(is_before) => (older.len(), newer),
@@ -199,7 +200,7 @@ impl Tail {
     }
 
     /// Appends bytes `from..to` of a segment to `out`, one slice per chunk. Panics if they are not cached.
-    pub fn slices(&self, segment: i64, from: u64, to: u64, out: &mut impl Extend<Bytes>) {
+    pub fn slices(&self, segment: Offset, from: u64, to: u64, out: &mut impl Extend<Bytes>) {
         let chunks = self.chunks.range(self.first_chunk(segment, from)..);
         // Count first, so that `out` allocates once.
         let before_last = chunks.clone().take_while(|c| c.end() < to).count();
@@ -240,12 +241,12 @@ impl Tail {
         self.pieces(batch).concat()
     }
 
-    fn first_chunk(&self, segment: i64, position: u64) -> usize {
+    fn first_chunk(&self, segment: Offset, position: u64) -> usize {
         self.chunks.partition_point(|c| (c.segment, c.end()) <= (segment, position))
     }
 
     /// Zero-pads the last block of a rolled segment for direct I/O.
-    pub fn pad(&mut self, segment: i64) {
+    pub fn pad(&mut self, segment: Offset) {
         let last = self.chunks.iter_mut().rev().find(|c| c.segment == segment);
         if let Some(chunk) = last {
             let to = chunk.buffer.len().next_multiple_of(self.block as usize);
@@ -262,7 +263,7 @@ impl Tail {
         (clean && closed).then(|| self.drop_oldest(segment, end, pool))
     }
 
-    fn drop_oldest(&mut self, segment: i64, end: u64, pool: &mut ChunkPool) -> usize {
+    fn drop_oldest(&mut self, segment: Offset, end: u64, pool: &mut ChunkPool) -> usize {
         let before = self.memory;
         let chunk = self.chunks.pop_front().expect("the tail has a chunk");
         self.memory -= chunk.buffer.capacity();
@@ -276,12 +277,12 @@ impl Tail {
     }
 
     /// Drops every batch that ends before `offset`, and the chunks that hold nothing else.
-    pub fn drop_before(&mut self, offset: i64, pool: &mut ChunkPool) {
+    pub fn drop_before(&mut self, offset: Offset, pool: &mut ChunkPool) {
         while self.batches.front().is_some_and(|b| b.last_offset < offset) {
             self.batches.pop_front();
             self.memory -= size_of::<Batch>();
         }
-        let (segment, position) = self.batches.front().map_or((i64::MAX, 0), |b| (b.segment, b.position));
+        let (segment, position) = self.batches.front().map_or((Offset::MAX, 0), |b| (b.segment, b.position));
         while self.chunks.front().is_some_and(|c| (c.segment, c.end()) <= (segment, position)) {
             let chunk = self.chunks.pop_front().expect("the tail has a chunk");
             self.memory -= chunk.buffer.capacity();
@@ -334,18 +335,18 @@ mod tests {
 
     fn batch(base_offset: i64, segment: i64, position: u64, size: u32) -> Batch {
         Batch {
-            base_offset,
-            last_offset: base_offset,
-            segment,
+            base_offset: Offset(base_offset),
+            last_offset: Offset(base_offset),
+            segment: Offset(segment),
             position,
             size,
             crc: 0,
-            leader_epoch: 0,
+            leader_epoch: LeaderEpoch(0),
             ordinal: 0,
             sequence: 0,
             level: Durability::Fsync,
             max_timestamp_ms: -1,
-            offset_of_max_timestamp: base_offset,
+            offset_of_max_timestamp: Offset(base_offset),
             producer: None,
         }
     }
@@ -361,7 +362,7 @@ mod tests {
             let (mut segment, mut position) = (0_i64, 0_u64);
             for (i, (size, roll)) in sizes.into_iter().enumerate() {
                 if roll && position > 0 {
-                    tail.pad(segment);
+                    tail.pad(Offset(segment));
                     (segment, position) = (i as i64, 0);
                 }
                 let bytes: Vec<u8> = (0..size).map(|n| (n as usize * 7 + i) as u8).collect();
@@ -371,20 +372,20 @@ mod tests {
                 position += u64::from(size);
                 model.push((b, bytes));
             }
-            let flushed = Flushed::begin(segment);
+            let flushed = Flushed::begin(Offset(segment));
             for _ in 0..evictions {
                 tail.evict_oldest(&flushed, &mut ChunkPool::default());
             }
             let first = tail.first_offset().expect("the active segment is never evicted here");
-            prop_assert!(first <= segment);
-            for (b, bytes) in &model[first as usize..] {
+            prop_assert!(first <= Offset(segment));
+            for (b, bytes) in &model[first.0 as usize..] {
                 prop_assert_eq!(&tail.copy(b), bytes);
                 let mut pieces = vec![];
                 tail.slices(b.segment, b.position, b.end(), &mut pieces);
                 prop_assert_eq!(&pieces.concat(), bytes);
                 prop_assert_eq!(tail.batches()[tail.find(b.base_offset)].base_offset, b.base_offset);
             }
-            tail.drop_before(model.len() as i64, &mut ChunkPool::default());
+            tail.drop_before(Offset(model.len() as i64), &mut ChunkPool::default());
             prop_assert_eq!(tail.memory(), 0);
         }
     }
@@ -392,13 +393,16 @@ mod tests {
     #[test]
     fn find_handles_ring_wraparound() {
         let (mut tail, pool) = (Tail::new(4096), &mut ChunkPool::default());
-        assert_eq!(tail.find(0), 0);
+        assert_eq!(tail.find(Offset(0)), 0);
         for number in 0..100 {
             // With gaps between them.
             tail.append(batch(2 * number, 0, number as u64, 1), &[&[0]], pool);
-            tail.drop_before(2 * (number - 20), pool);
+            tail.drop_before(Offset(2 * (number - 20)), pool);
             for offset in 0..2 * number + 2 {
-                assert_eq!(tail.find(offset), tail.batches().iter().filter(|b| b.last_offset < offset).count());
+                assert_eq!(
+                    tail.find(Offset(offset)),
+                    tail.batches().iter().filter(|b| b.last_offset < Offset(offset)).count()
+                );
             }
         }
     }
@@ -408,7 +412,8 @@ mod tests {
         let mut tail = Tail::new(4096);
         tail.append(batch(0, 0, 0, 4_000), &[&[1; 4_000]], &mut ChunkPool::default());
         tail.append(batch(1, 0, 4_000, 4_000), &[&[2; 4_000]], &mut ChunkPool::default());
-        let mut flushed = Flushed { position: 4_096, offset: 1, offset_position: 4_000, ..Flushed::begin(0) };
+        let mut flushed =
+            Flushed { position: 4_096, offset: Offset(1), offset_position: 4_000, ..Flushed::begin(Offset(0)) };
         assert_eq!(tail.evict_oldest(&flushed, &mut ChunkPool::default()), None);
         flushed.offset_position = 8_000;
         assert!(tail.evict_oldest(&flushed, &mut ChunkPool::default()).is_some());
@@ -420,7 +425,7 @@ mod tests {
         let mut tail = Tail::new(4096);
         tail.append(batch(0, 0, 0, 900_000), &[&[1; 900_000]], &mut ChunkPool::default());
         tail.append(batch(1, 0, 900_000, 100), &[&[2; 100]], &mut ChunkPool::default());
-        tail.drop_before(1, &mut ChunkPool::default());
+        tail.drop_before(Offset(1), &mut ChunkPool::default());
         let freed = tail.shrink();
         assert!(freed > 800_000, "{freed}");
         assert_eq!(tail.copy(&batch(1, 0, 900_000, 100)), vec![2; 100]);

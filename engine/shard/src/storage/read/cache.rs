@@ -2,6 +2,7 @@
 
 use crate::storage::PartitionId;
 use crate::storage::log::index::SegmentIndex;
+use crate::types::Offset;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
@@ -13,18 +14,18 @@ const INDEX_CACHE_SHARE: usize = 2;
 const INDEX_CACHE_BYTES_MAX: usize = 32 << 20;
 
 /// The key range of one partition.
-fn of(partition: PartitionId) -> RangeInclusive<(PartitionId, i64)> {
-    (partition, i64::MIN)..=(partition, i64::MAX)
+fn of(partition: PartitionId) -> RangeInclusive<(PartitionId, Offset)> {
+    (partition, Offset::MIN)..=(partition, Offset::MAX)
 }
 
 #[derive(Debug, Default)]
 pub(super) struct ReadCache {
     /// Maps a partition and the next fetch offset to a segment and byte position.
-    cursors: BTreeMap<(PartitionId, i64), (i64, u64)>,
-    cursor_order: VecDeque<(PartitionId, i64)>,
+    cursors: BTreeMap<(PartitionId, Offset), (Offset, u64)>,
+    cursor_order: VecDeque<(PartitionId, Offset)>,
     /// Keyed by partition and segment base offset.
-    pub(super) indexes: BTreeMap<(PartitionId, i64), SegmentIndex>,
-    index_order: VecDeque<(PartitionId, i64)>,
+    pub(super) indexes: BTreeMap<(PartitionId, Offset), SegmentIndex>,
+    index_order: VecDeque<(PartitionId, Offset)>,
     pub(super) index_bytes: usize,
     index_bytes_max: usize,
 }
@@ -34,7 +35,7 @@ impl ReadCache {
         Self { index_bytes_max: (read_bytes / INDEX_CACHE_SHARE).min(INDEX_CACHE_BYTES_MAX), ..Self::default() }
     }
 
-    pub(super) fn remember_index(&mut self, id: PartitionId, base_offset: i64, index: SegmentIndex) {
+    pub(super) fn remember_index(&mut self, id: PartitionId, base_offset: Offset, index: SegmentIndex) {
         self.forget_index(id, base_offset);
         self.index_bytes += index.memory();
         self.indexes.insert((id, base_offset), index);
@@ -53,17 +54,17 @@ impl ReadCache {
         }
     }
 
-    pub(super) fn forget_index(&mut self, partition: PartitionId, segment: i64) {
+    pub(super) fn forget_index(&mut self, partition: PartitionId, segment: Offset) {
         if let Some(index) = self.indexes.remove(&(partition, segment)) {
             self.index_bytes -= index.memory();
         }
     }
 
-    pub(super) fn take_cursor(&mut self, partition: PartitionId, from: i64) -> Option<(i64, u64)> {
+    pub(super) fn take_cursor(&mut self, partition: PartitionId, from: Offset) -> Option<(Offset, u64)> {
         self.cursors.remove(&(partition, from))
     }
 
-    pub(super) fn remember_cursor(&mut self, key: (PartitionId, i64), place: (i64, u64)) {
+    pub(super) fn remember_cursor(&mut self, key: (PartitionId, Offset), place: (Offset, u64)) {
         if self.cursors.insert(key, place).is_none() {
             self.cursor_order.push_back(key);
         }
@@ -75,7 +76,7 @@ impl ReadCache {
     }
 
     /// Drops the index and cursors of a segment.
-    pub(super) fn forget_segment(&mut self, partition: PartitionId, segment: i64) {
+    pub(super) fn forget_segment(&mut self, partition: PartitionId, segment: Offset) {
         self.forget_index(partition, segment);
         self.forget_cursors(partition, |base_offset| base_offset == segment);
     }
@@ -83,11 +84,11 @@ impl ReadCache {
     /// Drops the indexes and cursors of a partition.
     pub(super) fn forget_all_of(&mut self, partition: PartitionId) {
         self.forget_cursors(partition, |_| true);
-        let indexes: Vec<i64> = self.indexes.range(of(partition)).map(|((_, segment), _)| *segment).collect();
+        let indexes: Vec<Offset> = self.indexes.range(of(partition)).map(|((_, segment), _)| *segment).collect();
         indexes.into_iter().for_each(|segment| self.forget_index(partition, segment));
     }
 
-    fn forget_cursors(&mut self, partition: PartitionId, is_gone: impl Fn(i64) -> bool) {
+    fn forget_cursors(&mut self, partition: PartitionId, is_gone: impl Fn(Offset) -> bool) {
         let gone = self.cursors.range(of(partition)).filter(|(_, (segment, _))| is_gone(*segment));
         let gone: Vec<_> = gone.map(|(key, _)| *key).collect();
         for key in gone {
@@ -108,9 +109,9 @@ mod tests {
         let index = SegmentIndex::decode(&encode_offsets(&entries), &[], 1 << 20);
         for segment in [0, 1, 0, 0] {
             // Invalidate as write-back does, leaving a stale queue entry.
-            cache.forget_index(id, segment);
-            cache.remember_index(id, segment, index.clone());
-            assert_eq!(cache.indexes.keys().collect::<Vec<_>>(), [&(id, segment)]);
+            cache.forget_index(id, Offset(segment));
+            cache.remember_index(id, Offset(segment), index.clone());
+            assert_eq!(cache.indexes.keys().collect::<Vec<_>>(), [&(id, Offset(segment))]);
         }
     }
 }

@@ -7,6 +7,7 @@ use crate::storage::FoundOffset;
 use crate::storage::log::partition_log::Partition;
 use crate::storage::read::timestamps::{DECOMPRESSED_BYTES_MAX, later};
 use crate::storage::read::{Job, Purpose, Stage, on_disk_len, wanted_len};
+use crate::types::{LeaderEpoch, Offset};
 use alloc::format;
 use alloc::string::String;
 use bytes::Bytes;
@@ -15,9 +16,9 @@ use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 
 /// The result of scanning one buffer. `Batches` holds the data, its end position and the next offset.
 pub(super) enum Next {
-    At { position: u64, len: u64, expected: Option<i64> },
+    At { position: u64, len: u64, expected: Option<Offset> },
     FromTheBeginning,
-    Batches(Bytes, usize, i64),
+    Batches(Bytes, usize, Offset),
     Found(FoundOffset),
     Exhausted,
     Damaged(String),
@@ -35,7 +36,7 @@ pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) 
     let bytes = &data[skip.min(data.len())..][..readable];
     let mut at = 0_usize;
     let mut expected = job.expected.or((position == 0).then_some(job.segment));
-    let mut taken: Option<(usize, usize, i64)> = None;
+    let mut taken: Option<(usize, usize, Offset)> = None;
     // Buffer position of the last skipped batch.
     let mut passed: Option<usize> = None;
     loop {
@@ -71,11 +72,11 @@ pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) 
             Err(error) => return Next::Damaged(damaged(p, job.segment, position + at as u64, &format!("{error}"))),
         };
         let wanted = match job.purpose {
-            Purpose::Fetch { from, .. } => batch.last_offset() >= from,
-            Purpose::Time { at_ms } => batch.max_timestamp() >= at_ms && batch.last_offset() >= p.log_start,
+            Purpose::Fetch { from, .. } => Offset(batch.last_offset()) >= from,
+            Purpose::Time { at_ms } => batch.max_timestamp() >= at_ms && Offset(batch.last_offset()) >= p.log_start,
             Purpose::Latest { from, best } => {
                 let is_later = best.is_none_or(|best| best.timestamp_ms < batch.max_timestamp());
-                is_later && batch.last_offset() >= from
+                is_later && Offset(batch.last_offset()) >= from
             }
         };
         if is_misled(job, &batch, position + at as u64, expected) {
@@ -83,7 +84,7 @@ pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) 
         }
         // The batch matches the offset entry, so later errors are the segment's and not the index's. This does not
         // validate a time entry.
-        trusted |= at == 0 && position > 0 && job.led_to == Some(batch.last_offset()) && job.claimed.is_none();
+        trusted |= at == 0 && position > 0 && job.led_to == Some(Offset(batch.last_offset())) && job.claimed.is_none();
         if let Err(what) = check(p, job, &batch, expected, wanted) {
             return match (trusted, taken) {
                 (_, Some(_)) => break,
@@ -91,17 +92,17 @@ pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) 
                 (true, None) => Next::Damaged(damaged(p, job.segment, position + at as u64, &format!("{what}"))),
             };
         }
-        if batch.last_offset() >= job.end {
+        if Offset(batch.last_offset()) >= job.end {
             if !matches!(job.purpose, Purpose::Fetch { .. }) {
                 return Next::Exhausted;
             }
-            taken = taken.or(Some((at, at, batch.base_offset())));
+            taken = taken.or(Some((at, at, Offset(batch.base_offset()))));
             break;
         }
-        expected = Some(batch.next_offset());
+        expected = Some(Offset(batch.next_offset()));
         match job.purpose {
             Purpose::Fetch { from, max_bytes, whole_first } if wanted => {
-                let passed = passed.filter(|_| taken.is_none() && batch.base_offset() > from);
+                let passed = passed.filter(|_| taken.is_none() && Offset(batch.base_offset()) > from);
                 if let Some(before) = passed.filter(|&before| !is_intact(&bytes[before..])) {
                     // The corrupt batch may have contained the requested offset.
                     let position = position + before as u64;
@@ -110,16 +111,20 @@ pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) 
                 let start = taken.map_or(at, |(start, ..)| start);
                 let total = at + batch.size() - start;
                 if total > max_bytes && (taken.is_some() || !whole_first) {
-                    taken = taken.or(Some((at, at, batch.base_offset())));
+                    taken = taken.or(Some((at, at, Offset(batch.base_offset()))));
                     break;
                 }
-                taken = Some((start, at + batch.size(), batch.next_offset()));
+                taken = Some((start, at + batch.size(), Offset(batch.next_offset())));
             }
             Purpose::Time { at_ms } if wanted => {
-                match record_batch::find_offset_by_timestamp(&batch, at_ms, p.log_start, DECOMPRESSED_BYTES_MAX) {
+                match record_batch::find_offset_by_timestamp(&batch, at_ms, p.log_start.0, DECOMPRESSED_BYTES_MAX) {
                     Ok(Some((offset, timestamp_ms))) => {
                         let leader_epoch = batch.partition_leader_epoch();
-                        return Next::Found(FoundOffset { offset, timestamp_ms, leader_epoch });
+                        return Next::Found(FoundOffset {
+                            offset: Offset(offset),
+                            timestamp_ms,
+                            leader_epoch: LeaderEpoch(leader_epoch),
+                        });
                     }
                     Ok(_) => {}
                     Err(error) => {
@@ -128,11 +133,14 @@ pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) 
                 }
             }
             Purpose::Latest { from, best } if wanted => {
-                match record_batch::find_max_timestamp(&batch, from, DECOMPRESSED_BYTES_MAX) {
+                match record_batch::find_max_timestamp(&batch, from.0, DECOMPRESSED_BYTES_MAX) {
                     Ok(found) => {
                         let leader_epoch = batch.partition_leader_epoch();
-                        let found =
-                            found.map(|(offset, timestamp_ms)| FoundOffset { offset, timestamp_ms, leader_epoch });
+                        let found = found.map(|(offset, timestamp_ms)| FoundOffset {
+                            offset: Offset(offset),
+                            timestamp_ms,
+                            leader_epoch: LeaderEpoch(leader_epoch),
+                        });
                         job.purpose = Purpose::Latest { from, best: later(best, found) };
                     }
                     Err(error) => {
@@ -159,8 +167,8 @@ fn is_intact(bytes: &[u8]) -> bool {
 }
 
 /// Returns whether `batch` contradicts the index entries that positioned the scan, which could then miss its target.
-fn is_misled(job: &Job, batch: &RecordBatch<'_>, position: u64, expected: Option<i64>) -> bool {
-    let (base, last) = (batch.base_offset(), batch.last_offset());
+fn is_misled(job: &Job, batch: &RecordBatch<'_>, position: u64, expected: Option<Offset>) -> bool {
+    let (base, last) = (Offset(batch.base_offset()), Offset(batch.last_offset()));
     let is_led_to = position > 0 && expected.is_none();
     if is_led_to && job.led_to.is_some_and(|offset| offset != last) {
         return true;
@@ -181,9 +189,9 @@ fn is_misled(job: &Job, batch: &RecordBatch<'_>, position: u64, expected: Option
 #[derive(Debug, thiserror::Error)]
 enum InvalidBatch {
     #[error("unexpected offsets {0} to {1}")]
-    Offsets(i64, i64),
+    Offsets(Offset, Offset),
     #[error("unexpected leader epoch {0} at offset {1}")]
-    LeaderEpoch(i32, i64),
+    LeaderEpoch(LeaderEpoch, Offset),
     #[error("checksum mismatch")]
     Checksum,
 }
@@ -192,18 +200,19 @@ fn check(
     p: &Partition,
     job: &Job,
     batch: &RecordBatch<'_>,
-    expected: Option<i64>,
+    expected: Option<Offset>,
     wanted: bool,
 ) -> Result<(), InvalidBatch> {
-    let base = batch.base_offset();
+    let base = Offset(batch.base_offset());
     let segment = &p.segments[p.segment_of(job.segment)];
-    let inside =
-        base >= segment.base_offset && batch.next_offset() <= segment.next_offset && batch.last_offset_delta() >= 0;
+    let inside = base >= segment.base_offset
+        && Offset(batch.next_offset()) <= segment.next_offset
+        && batch.last_offset_delta() >= 0;
     // The checksum does not cover the base offset, so compare it with the preceding batch.
     if !inside || !expected.is_none_or(|expected| segment.can_go_on(expected, base)) {
-        return Err(InvalidBatch::Offsets(base, batch.last_offset()));
+        return Err(InvalidBatch::Offsets(base, Offset(batch.last_offset())));
     }
-    let epoch = batch.partition_leader_epoch();
+    let epoch = LeaderEpoch(batch.partition_leader_epoch());
     if base >= p.log_start && p.epochs.epoch_at(base).is_some_and(|known| known != epoch) {
         return Err(InvalidBatch::LeaderEpoch(epoch, base));
     }
@@ -214,7 +223,7 @@ fn check(
     Ok(())
 }
 
-fn damaged(p: &Partition, segment: i64, position: u64, what: &str) -> String {
+fn damaged(p: &Partition, segment: Offset, position: u64, what: &str) -> String {
     let path = p.segment_path(segment);
     format!("{path} is corrupt: batch at byte {position}: {what}")
 }
@@ -249,22 +258,22 @@ mod tests {
             topic_id: [1; 16],
             topic: String::from("orders"),
             index: 0,
-            log_start: 0,
+            log_start: Offset(0),
             has_folder: true,
-            flushed_segment: end,
+            flushed_segment: Offset(end),
             flushed_position: 0,
-            flushed_offset: end,
+            flushed_offset: Offset(end),
             flushed_offset_position: 0,
             first_timestamp_ms: -1,
             max_timestamp_ms: -1,
-            offset_of_max_timestamp: -1,
+            offset_of_max_timestamp: Offset::NONE,
             created_ms: 0,
             sealed: vec![SealedSegment {
-                base_offset: 0,
-                next_offset: end,
+                base_offset: Offset(0),
+                next_offset: Offset(end),
                 len: bytes.len() as u64,
                 max_timestamp_ms: 999 + end,
-                offset_of_max_timestamp: end - 1,
+                offset_of_max_timestamp: Offset(end - 1),
                 created_ms: 0,
                 first_timestamp_ms: 1_000,
                 cleaned: 0,
@@ -272,7 +281,7 @@ mod tests {
             epochs: Vec::new(),
             producers: Vec::new(),
             cleanings: 0,
-            first_dirty: 0,
+            first_dirty: Offset(0),
         };
         let id = TopicId(saved.topic_id);
         let mut partition = Partition::new(PartitionId(0), id, saved.topic.clone(), 0, BLOCK, TopicConfig::default());
@@ -286,7 +295,7 @@ mod tests {
             partition: p.id,
             purpose,
             end: p.log_end,
-            segment: 0,
+            segment: Offset(0),
             stage,
             expected: None,
             led_to: None,
@@ -311,7 +320,7 @@ mod tests {
             let Stage::Data { position, len, .. } = job.stage else { panic!("there is no index stage here") };
             let block = BLOCK as u64;
             let from = position - position % block;
-            let to = (position + len).min(on_disk_len(p, 0)).next_multiple_of(block);
+            let to = (position + len).min(on_disk_len(p, Offset(0))).next_multiple_of(block);
             let cut = |at: u64| (at as usize).min(file.len());
             let data = Bytes::copy_from_slice(&file[cut(from)..cut(to)]);
             match advance(p, &mut job, &data, BLOCK) {
@@ -346,7 +355,7 @@ mod tests {
         for cut in cuts {
             let file = &bytes[..cut];
             for (batch, from) in (0..).zip(0..lengths.len() as i64) {
-                let purpose = Purpose::Fetch { from, max_bytes: 1, whole_first: true };
+                let purpose = Purpose::Fetch { from: Offset(from), max_bytes: 1, whole_first: true };
                 // Start at the beginning, at the batch, and at a wrong index position.
                 for start in [(0, true), (ends[batch] as u64, true), (ends[batch] as u64, false), (37, false)] {
                     let whole = ends[batch + 1] <= cut;
@@ -363,7 +372,7 @@ mod tests {
                 }
             }
             match run(&p, Purpose::Time { at_ms: 1_002 }, (0, true), file) {
-                Next::Found(found) => assert!(cut == bytes.len() && found.offset == 2, "cut {cut}: {found:?}"),
+                Next::Found(found) => assert!(cut == bytes.len() && found.offset == Offset(2), "cut {cut}: {found:?}"),
                 Next::Damaged(_) => assert!(cut < bytes.len()),
                 _ => panic!("cut {cut}: neither an offset nor an error"),
             }
@@ -374,27 +383,31 @@ mod tests {
     fn found_from(at: usize, purpose: Purpose, claimed: Option<(i64, i64)>) -> Next {
         let (p, bytes) = sealed(&[100, 100, 100]);
         let mut job = job(&p, purpose, Stage::Index);
-        job.claimed = claimed;
+        job.claimed = claimed.map(|(offset, timestamp_ms)| (Offset(offset), timestamp_ms));
         run_job(&p, job, ((at * bytes.len() / 3) as u64, false), &bytes)
     }
 
     #[test]
     fn stops_at_the_upper_bound() {
         let (p, bytes) = sealed(&[100; 4]);
-        let below_2 = |purpose| run_job(&p, Job { end: 2, ..job(&p, purpose, Stage::Index) }, (0, true), &bytes);
-        let fetched = below_2(Purpose::Fetch { from: 0, max_bytes: 1 << 20, whole_first: true });
-        assert!(matches!(fetched, Next::Batches(found, _, 2) if found == bytes[..bytes.len() / 2]));
-        assert!(matches!(below_2(Purpose::Time { at_ms: 1_001 }), Next::Found(found) if found.offset == 1));
+        let below_2 =
+            |purpose| run_job(&p, Job { end: Offset(2), ..job(&p, purpose, Stage::Index) }, (0, true), &bytes);
+        let fetched = below_2(Purpose::Fetch { from: Offset(0), max_bytes: 1 << 20, whole_first: true });
+        assert!(matches!(fetched, Next::Batches(found, _, Offset(2)) if found == bytes[..bytes.len() / 2]));
+        assert!(matches!(below_2(Purpose::Time { at_ms: 1_001 }), Next::Found(found) if found.offset == Offset(1)));
         assert!(matches!(below_2(Purpose::Time { at_ms: 1_002 }), Next::Exhausted));
     }
 
     #[test]
     fn ignores_overshooting_index_entry() {
         for (from, at) in (0..3).flat_map(|from| (0..3).map(move |at| (from, at))) {
-            let purpose = Purpose::Fetch { from, max_bytes: 1, whole_first: true };
+            let purpose = Purpose::Fetch { from: Offset(from), max_bytes: 1, whole_first: true };
             match found_from(at, purpose, None) {
                 Next::Batches(bytes, _, next) => {
-                    assert_eq!((RecordBatch::split_from(&bytes).unwrap().0.base_offset(), next), (from, from + 1));
+                    assert_eq!(
+                        (RecordBatch::split_from(&bytes).unwrap().0.base_offset(), next),
+                        (from, Offset(from + 1))
+                    );
                 }
                 _ => panic!("offset {from} from batch {at}"),
             }
@@ -403,7 +416,9 @@ mod tests {
         for (at_ms, at) in (1_000..1_003).flat_map(|at_ms| (0..3).map(move |at| (at_ms, at))) {
             for claimed in (0..3).flat_map(|offset| (998..1_003).map(move |ms| (offset, ms))).filter(|c| c.1 < at_ms) {
                 match found_from(at, Purpose::Time { at_ms }, Some(claimed)) {
-                    Next::Found(found) => assert_eq!(found.offset, at_ms - 1_000, "{claimed:?} from batch {at}"),
+                    Next::Found(found) => {
+                        assert_eq!(found.offset, Offset(at_ms - 1_000), "{claimed:?} from batch {at}")
+                    }
                     _ => panic!("time {at_ms} from batch {at}, {claimed:?}"),
                 }
             }
@@ -422,10 +437,10 @@ mod tests {
         file.resize(bytes.len(), 0);
         // The index leads to the first batch; the largest timestamp up to the second one is 1,001.
         let mut job = job(&p, Purpose::Time { at_ms: 1_002 }, Stage::Index);
-        job.claimed = Some((1, 1_001));
+        job.claimed = Some((Offset(1), 1_001));
         job.stage = Stage::Data { position: 0, len: 1 << 16, trusted: false };
         let Next::Found(found) = advance(&p, &mut job, &Bytes::from(file), BLOCK) else { panic!("expected an offset") };
-        assert_eq!(found.offset, 2);
+        assert_eq!(found.offset, Offset(2));
     }
 
     /// The checksum does not cover the base offset.
@@ -438,12 +453,15 @@ mod tests {
             file[rotten * batch + 7] ^= 1 << bit;
             for (from, led_to) in [(rotten, 0), (rotten, rotten), (rotten.saturating_sub(3), rotten.saturating_sub(3))]
             {
-                let purpose = Purpose::Fetch { from: from as i64, max_bytes: 10 * batch, whole_first: true };
+                let purpose = Purpose::Fetch { from: Offset(from as i64), max_bytes: 10 * batch, whole_first: true };
                 let mut job = job(&p, purpose, Stage::Index);
-                job.led_to = Some(led_to as i64);
+                job.led_to = Some(Offset(led_to as i64));
                 match run_job(&p, job, ((led_to * batch) as u64, led_to == 0), &file) {
                     Next::Batches(found, _, next) => {
-                        assert!(from < rotten && next == rotten as i64, "{rotten} bit {bit} from {from}: up to {next}");
+                        assert!(
+                            from < rotten && next == Offset(rotten as i64),
+                            "{rotten} bit {bit} from {from}: up to {next}"
+                        );
                         assert_eq!(found, bytes[from * batch..rotten * batch]);
                     }
                     Next::Damaged(_) => assert!(from == rotten, "{rotten} bit {bit} from {from}"),
@@ -462,13 +480,16 @@ mod tests {
         for (place, bits) in [(2 * batch + 16, 0xff), (3 * batch - 1, 1)] {
             let mut file = bytes.clone();
             file[place] ^= bits;
-            let Next::Batches(found, _, 2) = run(&p, purpose(0), (0, true), &file) else { panic!("two are intact") };
+            let Next::Batches(found, _, Offset(2)) = run(&p, purpose(Offset(0)), (0, true), &file) else {
+                panic!("two are intact")
+            };
             assert_eq!(found, bytes[..2 * batch]);
         }
         let mut file = bytes.clone();
         file[3 * batch - 1] ^= 1;
-        let mut job = job(&p, purpose(2), Stage::Data { position: 2 * batch as u64, len: 1 << 16, trusted: false });
-        job.led_to = Some(2);
+        let mut job =
+            job(&p, purpose(Offset(2)), Stage::Data { position: 2 * batch as u64, len: 1 << 16, trusted: false });
+        job.led_to = Some(Offset(2));
         let found = advance(&p, &mut job, &Bytes::from(file), BLOCK);
         assert!(matches!(found, Next::Damaged(_)), "the segment is not read from its beginning for that");
     }
@@ -480,7 +501,7 @@ mod tests {
         let batch = bytes.len() / 4;
         // Leave a gap at offset 2.
         bytes[2 * batch..2 * batch + 8].copy_from_slice(&3_i64.to_be_bytes());
-        let purpose = Purpose::Fetch { from: 2, max_bytes: 1, whole_first: true };
+        let purpose = Purpose::Fetch { from: Offset(2), max_bytes: 1, whole_first: true };
         let Next::Batches(found, ..) = run(&p, purpose, (0, true), &bytes) else { panic!("a gap is not corruption") };
         assert_eq!(found, bytes[2 * batch..3 * batch]);
         // If the preceding batch is corrupt, it may have contained that offset.
@@ -488,7 +509,7 @@ mod tests {
         let Next::Damaged(message) = run(&p, purpose, (0, true), &bytes) else { panic!("it may have held offset 2") };
         assert!(message.contains(&format!("at byte {batch}:")), "{message}");
         // Other offsets remain readable.
-        let purpose = Purpose::Fetch { from: 3, max_bytes: 1, whole_first: true };
+        let purpose = Purpose::Fetch { from: Offset(3), max_bytes: 1, whole_first: true };
         assert!(matches!(run(&p, purpose, (0, true), &bytes), Next::Batches(..)));
     }
 }

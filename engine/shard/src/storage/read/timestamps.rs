@@ -4,6 +4,7 @@ use crate::storage::FoundOffset;
 use crate::storage::log::partition_log::Partition;
 use crate::storage::log::tail::Batch;
 use crate::storage::read::SEARCHED_BYTES_PER_TURN;
+use crate::types::Offset;
 use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::{self, RecordBatch};
 
@@ -14,7 +15,7 @@ pub(super) const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 pub(super) fn find_in_tail(
     p: &Partition,
     at_ms: i64,
-    end: i64,
+    end: Offset,
     searched_bytes: &mut usize,
 ) -> Result<Option<FoundOffset>, record_batch::RecordsError> {
     let visible = |b: &&Batch| b.last_offset < end;
@@ -25,9 +26,9 @@ pub(super) fn find_in_tail(
         let bytes = p.tail.copy(batch);
         let Ok((view, _)) = RecordBatch::split_from(&bytes) else { continue };
         *searched_bytes += effort(&view);
-        let found = record_batch::find_offset_by_timestamp(&view, at_ms, p.log_start, DECOMPRESSED_BYTES_MAX)?;
+        let found = record_batch::find_offset_by_timestamp(&view, at_ms, p.log_start.0, DECOMPRESSED_BYTES_MAX)?;
         if let Some((offset, timestamp_ms)) = found {
-            return Ok(Some(FoundOffset { offset, timestamp_ms, leader_epoch: batch.leader_epoch }));
+            return Ok(Some(FoundOffset { offset: Offset(offset), timestamp_ms, leader_epoch: batch.leader_epoch }));
         }
     }
     Ok(None)
@@ -43,7 +44,7 @@ fn effort(batch: &RecordBatch<'_>) -> usize {
 
 /// Finds the first record below `end` with the largest timestamp (KIP-734), using only in-memory state. See
 /// [`hidden_segment`] for the case that needs a disk read. Adds the cost to `searched_bytes`.
-pub(super) fn largest_timestamp(p: &Partition, end: i64, searched_bytes: &mut usize) -> Option<FoundOffset> {
+pub(super) fn largest_timestamp(p: &Partition, end: Offset, searched_bytes: &mut usize) -> Option<FoundOffset> {
     let from_segments = (p.segments.iter())
         .filter(|s| s.offset_of_max_timestamp >= p.log_start && s.next_offset <= end)
         .map(|s| (s.max_timestamp_ms, s.offset_of_max_timestamp));
@@ -63,16 +64,16 @@ pub(super) fn largest_timestamp(p: &Partition, end: i64, searched_bytes: &mut us
 }
 
 /// The largest timestamp in a batch from an offset on, and the first offset with it.
-fn largest_in(bytes: &[u8], from: i64, searched_bytes: &mut usize) -> Option<(i64, i64)> {
+fn largest_in(bytes: &[u8], from: Offset, searched_bytes: &mut usize) -> Option<(i64, Offset)> {
     let (batch, _) = RecordBatch::split_from(bytes).ok()?;
     *searched_bytes += effort(&batch);
-    let found = record_batch::find_max_timestamp(&batch, from, DECOMPRESSED_BYTES_MAX).ok()?;
-    found.map(|(offset, timestamp_ms)| (timestamp_ms, offset))
+    let found = record_batch::find_max_timestamp(&batch, from.0, DECOMPRESSED_BYTES_MAX).ok()?;
+    found.map(|(offset, timestamp_ms)| (timestamp_ms, Offset(offset)))
 }
 
 /// Returns the first segment's base offset if it must be scanned: its recorded maximum belongs to a deleted record, and
 /// its remaining records could match or exceed `known`.
-pub(super) fn hidden_segment(p: &Partition, known: Option<FoundOffset>) -> Option<i64> {
+pub(super) fn hidden_segment(p: &Partition, known: Option<FoundOffset>) -> Option<Offset> {
     let segment = &p.segments[p.segment_of(p.log_start)];
     let in_memory = p.tail.first_offset().unwrap_or(p.log_end) <= p.log_start;
     let (max_ms, offset) = match segment.base_offset == p.flushed.segment {

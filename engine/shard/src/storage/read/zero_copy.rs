@@ -6,6 +6,7 @@
 
 use crate::storage::log::index::SegmentIndex;
 use crate::storage::log::partition_log::Partition;
+use crate::types::{LeaderEpoch, Offset};
 use corelog_wire::record_batch::{BatchSpan, HEADER_LEN};
 
 /// Size of the first header read. Index entries are about 4 KiB apart.
@@ -23,18 +24,18 @@ pub(super) enum Look {
     /// The batch containing the requested offset.
     Found { position: u64, size: usize },
     /// The next header is beyond the buffer; continue at `position`.
-    GoOn { position: u64, expected: i64 },
+    GoOn { position: u64, expected: Offset },
     /// The headers are inconsistent, or the batch is missing.
     Odd,
 }
 
 /// Returns whether a segment is sealed, non-empty and entirely below `end`.
-pub(super) fn is_possible(p: &Partition, base_offset: i64, end: i64) -> bool {
+pub(super) fn is_possible(p: &Partition, base_offset: Offset, end: Offset) -> bool {
     p.sealed(base_offset).is_some_and(|segment| segment.len > 0 && segment.next_offset <= end)
 }
 
 /// Returns whether a segment's index is unexpectedly empty.
-pub(super) fn is_index_lost(p: &Partition, base_offset: i64, index: &SegmentIndex) -> bool {
+pub(super) fn is_index_lost(p: &Partition, base_offset: Offset, index: &SegmentIndex) -> bool {
     index.offsets_from(0).is_empty() && p.segments[p.segment_of(base_offset)].len > INDEXED_BYTES_MIN
 }
 
@@ -43,10 +44,10 @@ pub(super) fn is_index_lost(p: &Partition, base_offset: i64, index: &SegmentInde
 /// If known, `expected` is the first batch's minimum base offset and `led_to` its last offset according to the index.
 pub(super) fn look(
     p: &Partition,
-    base_offset: i64,
-    from: i64,
+    base_offset: Offset,
+    from: Offset,
     mut position: u64,
-    (mut expected, led_to): (Option<i64>, Option<i64>),
+    (mut expected, led_to): (Option<Offset>, Option<Offset>),
     mut bytes: &[u8],
 ) -> Look {
     let segment = &p.segments[p.segment_of(base_offset)];
@@ -63,26 +64,27 @@ pub(super) fn look(
             }
             Err(_) => return Look::Odd,
         };
+        let (base, last) = (Offset(span.base_offset), Offset(span.last_offset));
         let follows = match expected.or((position == 0).then_some(base_offset)) {
-            Some(expected) => segment.can_go_on(expected, span.base_offset),
-            None => span.base_offset >= base_offset && led_to.is_none_or(|offset| offset == span.last_offset),
+            Some(expected) => segment.can_go_on(expected, base),
+            None => base >= base_offset && led_to.is_none_or(|offset| offset == last),
         };
-        let in_order = follows && span.base_offset <= span.last_offset && span.last_offset < segment.next_offset;
-        let epoch_fits = span.base_offset < p.log_start
-            || p.epochs.epoch_at(span.base_offset).is_none_or(|epoch| epoch == span.leader_epoch);
+        let in_order = follows && base <= last && last < segment.next_offset;
+        let epoch_fits =
+            base < p.log_start || p.epochs.epoch_at(base).is_none_or(|epoch| epoch == LeaderEpoch(span.leader_epoch));
         if !in_order || !epoch_fits || span.size as u64 > left {
             return Look::Odd;
         }
-        if span.last_offset >= from {
+        if last >= from {
             // A batch may start above `from` after a compaction gap, but not at an indexed position.
             let is_first = position == begin && expected.is_none() && position > 0;
-            return match is_first && span.base_offset > from {
+            return match is_first && base > from {
                 true => Look::Odd,
                 false => Look::Found { position, size: span.size },
             };
         }
         position += span.size as u64;
-        expected = Some(span.last_offset + 1);
+        expected = Some(last + 1);
         bytes = bytes.get(span.size..).unwrap_or_default();
     }
 }
@@ -90,7 +92,7 @@ pub(super) fn look(
 /// Returns the length to send from `position`: at most `max_bytes`, but at least the first batch's `size`.
 pub(super) fn len_to_send(
     p: &Partition,
-    base_offset: i64,
+    base_offset: Offset,
     index: Option<&SegmentIndex>,
     position: u64,
     size: usize,

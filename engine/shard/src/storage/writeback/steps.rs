@@ -10,6 +10,7 @@ use crate::storage::log::producer_snapshot::{self, ProducerEntry};
 use crate::storage::log::segment::Segment;
 use crate::storage::paths;
 use crate::storage::paths::TOPICS;
+use crate::types::Offset;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -107,7 +108,7 @@ pub(crate) fn note_written_back(p: &mut Partition, plan: &WriteBackPlan, indexed
 }
 
 /// Reconciles the flushed segment's in-memory index with the contents of its index files.
-pub(crate) fn note_index(p: &mut Partition, base_offset: i64, files: &[Bytes]) {
+pub(crate) fn note_index(p: &mut Partition, base_offset: Offset, files: &[Bytes]) {
     let Flushed { segment, offset, offset_position, .. } = p.flushed;
     assert!(segment == base_offset, "only the flushed segment is partly written");
     let at = p.segment_of(base_offset);
@@ -182,7 +183,7 @@ fn small_file(path: String, content: Vec<u8>, ids: &mut Ids, steps: &mut Vec<Ste
 }
 
 /// Adds the steps that write a producer snapshot, unless there are no producers.
-fn producer_file(folder: &str, offset: i64, producers: &[ProducerEntry], ids: &mut Ids, steps: &mut Vec<Step>) {
+fn producer_file(folder: &str, offset: Offset, producers: &[ProducerEntry], ids: &mut Ids, steps: &mut Vec<Step>) {
     if !producers.is_empty() {
         small_file(paths::file(folder, offset, "snapshot"), producer_snapshot::encode(producers), ids, steps);
     }

@@ -78,9 +78,11 @@ impl SyncedTogether {
 mod tests {
     use super::*;
     use crate::storage::Flushed;
+    use crate::types::Offset;
 
     fn written(id: u32) -> Written {
-        let plan = WriteBackPlan { segment: 0, from: 0, to: 4096, seal: None, after: Flushed::begin(0) };
+        let plan =
+            WriteBackPlan { segment: Offset(0), from: 0, to: 4096, seal: None, after: Flushed::begin(Offset(0)) };
         Written { id: PartitionId(id), plan, indexed: (0, 0) }
     }
 

@@ -241,7 +241,7 @@ impl Broker {
             self.pass_ms(ms);
             if self.random.chance(10) {
                 let logs = self.node.logs_of(TOPIC, partition as i32);
-                let begin = logs.log_start_offset(logs.find(TOPIC, partition as i32).unwrap());
+                let begin = logs.log_start_offset(logs.find(TOPIC, partition as i32).unwrap()).0;
                 let from = begin + self.random.below((self.model.partitions[partition].end - begin) as usize) as i64;
                 let most = [100, 5_000, 40_000][self.random.below(3)];
                 self.fetch(partition, from, most, probe);
@@ -283,7 +283,7 @@ impl Broker {
     pub(super) fn read_all(&mut self, partition: usize) -> Vec<Found> {
         let logs = self.node.logs_of(TOPIC, partition as i32);
         let id = logs.find(TOPIC, partition as i32).unwrap();
-        let (mut next, end) = (logs.log_start_offset(id), logs.durable_end_offset(id));
+        let (mut next, end) = (logs.log_start_offset(id).0, logs.durable_end_offset(id).0);
         let mut all: Vec<Found> = vec![];
         while next < end {
             let found = self.fetch(partition, next, 30_000, &mut |_, _| {});
@@ -307,7 +307,7 @@ impl Broker {
         let all = self.read_all(index);
         let logs = self.node.logs_of(TOPIC, index as i32);
         let id = logs.find(TOPIC, index as i32).unwrap();
-        let (log_start, end) = (logs.log_start_offset(id), logs.log_end_offset(id));
+        let (log_start, end) = (logs.log_start_offset(id).0, logs.log_end_offset(id).0);
         assert_eq!(log_start, 0);
         let state = &mut self.model.partitions[index];
         assert!(end >= state.end, "partition {index} ends at {end}, was {}", state.end);

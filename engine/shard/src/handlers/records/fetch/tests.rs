@@ -11,7 +11,7 @@ use corelog_wire::record_batch;
 
 use super::*;
 use crate::server::testing::{Host, SMALL_SEGMENTS, batch, decode, filler};
-use crate::types::{ConnectionId, Micros};
+use crate::types::{ConnectionId, LeaderEpoch, Micros, Offset};
 
 const NEWEST: i16 = 18;
 
@@ -271,7 +271,7 @@ fn offsets_below_the_log_start_are_out_of_range() {
     let mut fetcher = Fetcher::new();
     fetcher.write("t", 0, &["a", "b"]);
     let partition = fetcher.host.partition(TopicId([1; 16]), 0);
-    fetcher.host.logs().begin_log_start(partition, 1);
+    fetcher.host.logs().begin_log_start(partition, Offset(1));
     fetcher.host.turn();
     fetcher.host.commit();
     let below = fetcher.fetch_one(Want::default());
@@ -413,7 +413,7 @@ fn unknown_topics_and_partitions() {
 fn leader_epochs_are_compared() {
     let mut fetcher = Fetcher::new();
     let partition = fetcher.host.partition(TopicId([1; 16]), 0);
-    fetcher.host.logs().set_leader_epoch(partition, 5);
+    fetcher.host.logs().set_leader_epoch(partition, LeaderEpoch(5));
     for (leader_epoch, expected) in [
         (-2, ErrorCode::NONE),
         (-1, ErrorCode::NONE),
@@ -440,7 +440,7 @@ fn reports_diverging_epoch() {
     let mut fetcher = Fetcher::new();
     let partition = fetcher.host.partition(TopicId([1; 16]), 0);
     fetcher.write("t", 0, &["a", "b"]);
-    fetcher.host.logs().set_leader_epoch(partition, 3);
+    fetcher.host.logs().set_leader_epoch(partition, LeaderEpoch(3));
     fetcher.write("t", 0, &["c"]);
     // Epoch 0 has offsets 0 and 1, epoch 3 has offset 2.
     for (offset, last_fetched_epoch, expected) in
@@ -462,7 +462,7 @@ fn reports_diverging_epoch() {
 fn last_fetched_epoch_outside_log() {
     let mut fetcher = Fetcher::new();
     let partition = fetcher.host.partition(TopicId([1; 16]), 0);
-    fetcher.host.logs().set_leader_epoch(partition, 3);
+    fetcher.host.logs().set_leader_epoch(partition, LeaderEpoch(3));
     fetcher.write("t", 0, &["a", "b"]);
     fetcher.isolation_level = 1;
     // The log starts at epoch 3, so an older epoch diverges at offset 0.

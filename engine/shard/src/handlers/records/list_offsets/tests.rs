@@ -16,7 +16,7 @@ use proptest::sample::select;
 
 use super::*;
 use crate::server::testing::{Host, SMALL_SEGMENTS, batch_at, decode, filler};
-use crate::types::ConnectionId;
+use crate::types::{ConnectionId, LeaderEpoch, Offset};
 
 const T0: i64 = 1_700_000_000_000;
 
@@ -130,7 +130,7 @@ fn per_partition_errors() {
         assert_eq!(errors, [expected, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]);
     }
     let partition = host.partition(TopicId([1; 16]), 0);
-    host.logs().set_leader_epoch(partition, 2);
+    host.logs().set_leader_epoch(partition, LeaderEpoch(2));
     send(&mut host, id, 11, &[("t", epoch(1))]);
     assert_eq!(answers(&mut host, id, 11)[0].0, ErrorCode::FENCED_LEADER_EPOCH);
 }
@@ -307,7 +307,7 @@ proptest! {
                 Step::DeleteRecords(percent) => {
                     log_start = log_start.max(log.len() as i64 * i64::from(percent) / 100);
                     let partition = host.partition(topic_id, 0);
-                    host.logs().begin_log_start(partition, log_start);
+                    host.logs().begin_log_start(partition, Offset(log_start));
                     host.turn();
                     host.commit();
                 }

@@ -8,7 +8,7 @@ use corelog_wire::ids::TopicId;
 use super::*;
 use crate::server::testing::{Host, batch, decode};
 use crate::storage::PartitionId;
-use crate::types::ConnectionId;
+use crate::types::{ConnectionId, LeaderEpoch, Offset};
 
 fn produce(host: &mut Host, id: ConnectionId, values: &[&str]) {
     let records = batch(values);
@@ -30,7 +30,7 @@ fn host() -> (Host, ConnectionId, PartitionId) {
     let id = host.open(1);
     let partition = host.partition(TopicId([1; 16]), 0);
     for (epoch, values) in [(0, &["a", "b"][..]), (2, &["c", "d", "e"]), (5, &["f"])] {
-        host.logs().set_leader_epoch(partition, epoch);
+        host.logs().set_leader_epoch(partition, LeaderEpoch(epoch));
         produce_durably(&mut host, id, values);
     }
     (host, id, partition)
@@ -96,7 +96,7 @@ fn every_version_finds_ends() {
 #[test]
 fn epoch_starts_at_leader_change() {
     let (mut host, id, partition) = host();
-    host.logs().set_leader_epoch(partition, 8);
+    host.logs().set_leader_epoch(partition, LeaderEpoch(8));
     for (wanted, expected) in [(5, (5, 6)), (7, (5, 6)), (8, (8, 6)), (9, (-1, -1))] {
         assert_eq!(ask(&mut host, id, wanted), expected, "epoch {wanted}");
     }
@@ -110,7 +110,7 @@ fn empty_log_uses_current_epoch() {
     assert_eq!(ask(&mut host, id, 0), (0, 0));
     assert_eq!(ask(&mut host, id, 1), (-1, -1));
     let partition = host.partition(TopicId([1; 16]), 0);
-    host.logs().set_leader_epoch(partition, 3);
+    host.logs().set_leader_epoch(partition, LeaderEpoch(3));
     assert_eq!(ask(&mut host, id, 3), (3, 0));
     assert_eq!(ask(&mut host, id, 2), (2, 0));
 }
@@ -118,7 +118,7 @@ fn empty_log_uses_current_epoch() {
 #[test]
 fn deleted_epochs_end_at_log_start() {
     let (mut host, id, partition) = host();
-    host.logs().begin_log_start(partition, 4);
+    host.logs().begin_log_start(partition, Offset(4));
     host.turn();
     host.commit();
     let check = |host: &mut Host, id: ConnectionId| {
@@ -131,7 +131,7 @@ fn deleted_epochs_end_at_log_start() {
     let id = host.open(1);
     let partition = host.partition(TopicId([1; 16]), 0);
     // The epochs were never written to the metadata log.
-    host.logs().set_leader_epoch(partition, 5);
+    host.logs().set_leader_epoch(partition, LeaderEpoch(5));
     check(&mut host, id);
 }
 

@@ -17,7 +17,7 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord, TimestampType};
 use super::*;
 use crate::server::testing::{Host, NODE_ID, batch, decode};
 use crate::storage::Durability;
-use crate::types::ConnectionId;
+use crate::types::{ConnectionId, Offset};
 
 #[derive(Debug, PartialEq, Eq)]
 struct Answer {
@@ -113,7 +113,7 @@ fn every_version_appends() {
         assert_eq!((answer.message, answer.leader), (None, (-1, -1)));
     }
     let partition = host.partition(topic_id, 1);
-    assert_eq!(host.logs().log_end_offset(partition), 22);
+    assert_eq!(host.logs().log_end_offset(partition), Offset(22));
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn rejects_invalid_requests() {
         assert_eq!(answer.message.is_some(), explains, "{what}");
     }
     let partition = host.partition(topic_id, 0);
-    assert_eq!(host.logs().log_end_offset(partition), 0, "nothing is stored");
+    assert_eq!(host.logs().log_end_offset(partition), Offset(0), "nothing is stored");
 }
 
 #[test]
@@ -331,7 +331,7 @@ fn acks_0_sends_nothing_and_closes_on_error() {
     assert!(host.closed.contains(&id));
     assert!(host.messages.last().unwrap().1.contains("UNKNOWN_TOPIC_OR_PARTITION"));
     let partition = host.partition(topic_id, 0);
-    assert_eq!(host.logs().log_end_offset(partition), 2);
+    assert_eq!(host.logs().log_end_offset(partition), Offset(2));
 }
 
 #[test]

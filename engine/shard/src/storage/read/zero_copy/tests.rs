@@ -1,5 +1,6 @@
 //! Model tests of zero-copy range lookup.
 
+use crate::types::{LeaderEpoch, Offset};
 use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -35,9 +36,9 @@ fn sealed(shapes: &[(usize, usize)]) -> Sealed {
             builder.append(&NewRecord { timestamp: 5, key: None, value: Some(&vec![7; len]), headers: &[] });
         }
         let mut batch = builder.build();
-        batch[..8].copy_from_slice(&partition.log_end.to_be_bytes());
+        batch[..8].copy_from_slice(&partition.log_end.0.to_be_bytes());
         batch[12..16].copy_from_slice(&EPOCH.to_be_bytes());
-        batches.push((partition.log_end, bytes.len() as u64, batch.len()));
+        batches.push((partition.log_end.0, bytes.len() as u64, batch.len()));
         let new = NewBatch {
             size: batch.len() as u32,
             last_offset_delta: records as i32 - 1,
@@ -46,7 +47,7 @@ fn sealed(shapes: &[(usize, usize)]) -> Sealed {
             crc: 0,
             producer: None,
         };
-        let place = Place { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: EPOCH };
+        let place = Place { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(EPOCH) };
         partition.append(&new, place, &[&batch], 0, &mut pool);
         bytes.extend_from_slice(&batch);
     }
@@ -65,7 +66,14 @@ impl Sealed {
         let mut len = FIRST_LOOK_BYTES as usize;
         for looks in 1..=LOOKS_MAX {
             let end = self.bytes.len().min(position as usize + len);
-            match look(&self.partition, 0, from, position, (expected, None), &self.bytes[position as usize..end]) {
+            match look(
+                &self.partition,
+                Offset(0),
+                Offset(from),
+                position,
+                (expected, None),
+                &self.bytes[position as usize..end],
+            ) {
                 Look::GoOn { position: next, expected: offset } => {
                     assert!(next > position, "the scan advances");
                     (position, expected, len) = (next, Some(offset), NEXT_LOOK_BYTES as usize);
@@ -84,16 +92,16 @@ proptest! {
         max_bytes in prop_oneof![1_usize..500, 1_usize..100_000, Just(10_000_000)],
     ) {
         let sealed = sealed(&shapes);
-        prop_assert!(is_possible(&sealed.partition, 0, sealed.partition.durable_end));
+        prop_assert!(is_possible(&sealed.partition, Offset(0), sealed.partition.durable_end));
         let index = &sealed.partition.segments[0].index;
         let ends: Vec<u64> = sealed.batches.iter().map(|(_, position, size)| position + *size as u64).collect();
-        for from in 0..sealed.partition.log_end {
+        for from in 0..sealed.partition.log_end.0 {
             let at = sealed.batches.partition_point(|(base, ..)| *base <= from) - 1;
             let (_, position, size) = sealed.batches[at];
             let (found, looks) = sealed.find(from);
             prop_assert_eq!(found, Look::Found { position, size });
             prop_assert!(looks <= 3, "the index is fine");
-            let len = len_to_send(&sealed.partition, 0, Some(index), position, size, max_bytes);
+            let len = len_to_send(&sealed.partition, Offset(0), Some(index), position, size, max_bytes);
             prop_assert!(len == size || (size < len && len <= max_bytes));
             prop_assert!(ends.contains(&(position + len as u64)));
             if max_bytes == 10_000_000 {
@@ -115,7 +123,7 @@ proptest! {
         }
         sealed.find(from);
         let position = start.index(sealed.bytes.len());
-        match look(&sealed.partition, 0, from, position as u64, (None, None), &sealed.bytes[position..]) {
+        match look(&sealed.partition, Offset(0), Offset(from), position as u64, (None, None), &sealed.bytes[position..]) {
             Look::Found { position, size } => prop_assert!(position as usize + size <= sealed.bytes.len()),
             Look::GoOn { position, .. } => prop_assert!(position as usize <= sealed.bytes.len()),
             Look::Odd => {}
@@ -129,10 +137,13 @@ fn requires_sealed_segment_below_bound() {
     let end = sealed.partition.log_end;
     assert!(!is_possible(&sealed.partition, end, sealed.partition.durable_end), "the active segment");
     sealed.partition.durable_end = end - 1;
-    assert!(!is_possible(&sealed.partition, 0, sealed.partition.durable_end), "consumers may not see all of it");
+    assert!(
+        !is_possible(&sealed.partition, Offset(0), sealed.partition.durable_end),
+        "consumers may not see all of it"
+    );
     sealed.partition.durable_end = end;
-    sealed.partition.flushed = Flushed::begin(0);
-    assert!(!is_possible(&sealed.partition, 0, sealed.partition.durable_end), "it is still written to");
+    sealed.partition.flushed = Flushed::begin(Offset(0));
+    assert!(!is_possible(&sealed.partition, Offset(0), sealed.partition.durable_end), "it is still written to");
 }
 
 #[test]
@@ -140,7 +151,14 @@ fn detects_inconsistent_headers() {
     let fine = sealed(&[(2, 100), (2, 100), (2, 100)]);
     let (_, second, size) = fine.batches[1];
     let look_at = |sealed: &Sealed, position: u64| {
-        look(&sealed.partition, 0, 2, position, (None, Some(3)), &sealed.bytes[position as usize..])
+        look(
+            &sealed.partition,
+            Offset(0),
+            Offset(2),
+            position,
+            (None, Some(Offset(3))),
+            &sealed.bytes[position as usize..],
+        )
     };
     assert_eq!(look_at(&fine, second), Look::Found { position: second, size });
     let mut shifted = sealed(&[(2, 100), (2, 100), (2, 100)]);
@@ -159,16 +177,20 @@ fn detects_inconsistent_headers() {
     assert_eq!(damaged(12, &(EPOCH + 1).to_be_bytes()), Look::Odd, "an epoch that was not in force");
     assert_eq!(damaged(16, &[1]), Look::Odd, "another format");
     assert_eq!(damaged(23, &(-1_i32).to_be_bytes()), Look::Odd, "it ends before it begins");
-    assert_eq!(look(&fine.partition, 0, 2, second, (None, None), &[]), Look::Odd, "the file is shorter");
+    assert_eq!(
+        look(&fine.partition, Offset(0), Offset(2), second, (None, None), &[]),
+        Look::Odd,
+        "the file is shorter"
+    );
 }
 
 #[test]
 fn detects_missing_index() {
     let small = sealed(&[(1, 100)]);
-    assert!(!is_index_lost(&small.partition, 0, &small.partition.segments[0].index));
+    assert!(!is_index_lost(&small.partition, Offset(0), &small.partition.segments[0].index));
     let large = sealed(&[(1, 30_000); 4]);
-    assert!(!is_index_lost(&large.partition, 0, &large.partition.segments[0].index));
-    assert!(is_index_lost(&large.partition, 0, &SegmentIndex::default()));
-    let len = len_to_send(&large.partition, 0, Some(&SegmentIndex::default()), 0, large.batches[0].2, 70_000);
+    assert!(!is_index_lost(&large.partition, Offset(0), &large.partition.segments[0].index));
+    assert!(is_index_lost(&large.partition, Offset(0), &SegmentIndex::default()));
+    let len = len_to_send(&large.partition, Offset(0), Some(&SegmentIndex::default()), 0, large.batches[0].2, 70_000);
     assert_eq!(len, large.batches[0].2, "without an index one batch at a time");
 }
