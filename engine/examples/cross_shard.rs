@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use corelog_engine::net::listener::Listener;
-use corelog_engine::node::{self, Member};
-use corelog_engine::reactor::{Decide, Exit, HostConfig};
+use corelog_engine::node::{self, ShardSpec};
+use corelog_engine::reactor::{Exit, ReactorConfig, StateMachine};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::stop::Stop;
 use corelog_shard::io::{Action, Event};
@@ -24,32 +24,32 @@ const SECONDS: u64 = 3;
 
 static HOPS: AtomicU64 = AtomicU64::new(0);
 
-struct Player {
-    seat: ShardTopology,
-    balls: u32,
+struct Echo {
+    topology: ShardTopology,
+    in_flight: u32,
     hops: u64,
     stopping: bool,
 }
 
 /// About the size of a real cross-shard message.
-struct Ball([u64; 12]);
+struct Payload([u64; 12]);
 
-impl Decide for Player {
-    type Message = Ball;
+impl StateMachine for Echo {
+    type Message = Payload;
 
-    fn take_message(&mut self) -> Ball {
-        Ball([self.hops; 12])
+    fn take_message(&mut self) -> Payload {
+        Payload([self.hops; 12])
     }
 
-    fn handle(&mut self, _now: Now, event: Event<Ball>, actions: &mut Vec<Action>) {
-        let other = self.seat.others().next().expect("two shards");
+    fn handle(&mut self, _now: Now, event: Event<Payload>, actions: &mut Vec<Action>) {
+        let other = self.topology.others().next().expect("two shards");
         match event {
-            Event::FreeSpace { .. } if self.seat.is_first() => {
-                for _ in 0..std::mem::take(&mut self.balls) {
+            Event::FreeSpace { .. } if self.topology.is_metadata_shard() => {
+                for _ in 0..std::mem::take(&mut self.in_flight) {
                     actions.push(Action::Send { to: other });
                 }
             }
-            Event::Message { message: Ball(numbers), .. } if !self.stopping => {
+            Event::Message { message: Payload(numbers), .. } if !self.stopping => {
                 self.hops += 1;
                 std::hint::black_box(numbers);
                 actions.push(Action::Send { to: other });
@@ -63,7 +63,7 @@ impl Decide for Player {
         }
     }
 
-    fn end_of_turn(&mut self, _now: Now, _actions: &mut Vec<Action>) {}
+    fn poll(&mut self, _now: Now, _actions: &mut Vec<Action>) {}
 
     fn next_deadline_us(&self) -> Option<u64> {
         None
@@ -71,34 +71,34 @@ impl Decide for Player {
 }
 
 fn main() -> Fallible<()> {
-    let balls = std::env::args().nth(1).map_or(Ok(1), |text| text.parse())?;
+    let in_flight = std::env::args().nth(1).map_or(Ok(1), |text| text.parse())?;
     let program = std::env::current_exe()?;
     let files = DirectDisk::create(&program.with_extension("data"))?.into_files().split(2)?;
-    let player = |(seat, files): (ShardTopology, _)| Member {
-        decide: Player { seat, balls, hops: 0, stopping: false },
+    let shard = |(topology, files): (ShardTopology, _)| ShardSpec {
+        machine: Echo { topology, in_flight, hops: 0, stopping: false },
         files,
-        cpu: Some(usize::from(seat.me.0)),
+        cpu: Some(usize::from(topology.shard_id.0)),
     };
-    let members = ShardTopology::all(2).zip(files).map(player).collect();
+    let members = ShardTopology::all(2).zip(files).map(shard).collect();
     let stop = Stop::new()?;
     let handle = stop.handle();
-    let begun = Instant::now();
+    let started = Instant::now();
     std::thread::spawn(move || {
         std::thread::sleep(Duration::from_secs(SECONDS));
         handle.stop();
     });
     let listener = Listener::bind("127.0.0.1:0".parse()?)?;
-    let exit = node::run(HostConfig::default(), listener, members, stop, |_| {})?;
+    let exit = node::run(ReactorConfig::default(), listener, members, stop, |_| {})?;
     let usage = getrusage(UsageWho::RUSAGE_SELF)?;
     let cpu = usage.user_time() + usage.system_time();
     let cpu = cpu.tv_sec() as f64 * 1e6 + cpu.tv_usec() as f64;
     let hops = HOPS.load(Ordering::Relaxed) as f64;
     let Exit::Stopped(counts) = exit else { return Err("a shard failed".into()) };
     println!(
-        "{balls} in flight: {:.0} hops/s, {:.2} us CPU/hop, {:.2} hops/iteration, {:.2} sleeps/hop",
-        hops / begun.elapsed().as_secs_f64(),
+        "{in_flight} in flight: {:.0} hops/s, {:.2} us CPU/hop, {:.2} hops/iteration, {:.2} sleeps/hop",
+        hops / started.elapsed().as_secs_f64(),
         cpu / hops,
-        hops / counts.turns as f64,
+        hops / counts.iterations as f64,
         counts.sleeps as f64 / hops,
     );
     Ok(())

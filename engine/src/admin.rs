@@ -18,7 +18,7 @@ use axum::routing::get;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::AbortHandle;
 
-use crate::metrics::{Panel, Phase, Scraper};
+use crate::metrics::{MetricsCollector, Phase, Scraper};
 use crate::net::listener::{ListenError, Listener};
 
 /// Default listen address.
@@ -50,7 +50,7 @@ impl AdminServer {
     ///
     /// # Errors
     /// Fails if the address is unavailable or the process is out of threads or file descriptors.
-    pub fn start(address: SocketAddr, collector: Panel) -> Result<Self, AdminError> {
+    pub fn start(address: SocketAddr, collector: MetricsCollector) -> Result<Self, AdminError> {
         let listener = Listener::bind(address)?;
         let address = listener.address();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use corelog_shard::config::{BrokerConfig, ConfigError, Endpoint, MEMORY_BYTES_MIN, SegmentReads};
 use corelog_shard::io::Action;
-use corelog_shard::metrics::Figures;
+use corelog_shard::metrics::MetricsSnapshot;
 use corelog_shard::recovery::{self, StartOptions, StartReport};
 use corelog_shard::shard::{Event, Message, Shard, StartError, StartErrorKind};
 use corelog_shard::storage::paths::TOPICS;
@@ -23,11 +23,11 @@ use nix::sched::{CpuSet, sched_getaffinity};
 use nix::unistd::Pid;
 
 use crate::admin::{AdminError, AdminServer};
-use crate::metrics::{Panel, Phase};
+use crate::metrics::{MetricsCollector, Phase};
 use crate::net::connections::ConnectionLimits;
 use crate::net::listener::{ListenError, Listener};
-use crate::node::{self, Member};
-use crate::reactor::{ConnectionQuota, Decide, Exit, HostConfig, HostError, log};
+use crate::node::{self, ShardSpec};
+use crate::reactor::{ConnectionQuota, Exit, ReactorConfig, ReactorError, StateMachine, log};
 use crate::runtime::backend::{BackendChoice, IoBackend, Unavailable};
 use crate::runtime::disk::DirectDisk;
 use crate::runtime::file::DiskFiles;
@@ -100,7 +100,7 @@ pub enum BrokerError {
     Start(StartError),
     /// A reactor failed.
     #[error(transparent)]
-    Host(HostError),
+    Reactor(ReactorError),
     /// Another system call failed.
     #[error("{0}: {1}")]
     System(&'static str, io::Error),
@@ -113,15 +113,15 @@ pub enum BrokerError {
 pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -> Result<Exit, BrokerError> {
     // Recovery opens every journal file.
     limits::raise_open_files();
-    let given = given_cpus();
+    let allowed = allowed_cpus();
     // A container's CPU quota may be lower than its number of visible cores.
-    let worth = thread::available_parallelism().map_or(usize::MAX, usize::from).min(given.len());
-    let cores = cores(&options.config, options.cores, worth).map_err(BrokerError::Cores)?;
+    let usable = thread::available_parallelism().map_or(usize::MAX, usize::from).min(allowed.len());
+    let cores = cores(&options.config, options.cores, usable).map_err(BrokerError::Cores)?;
     let features = select_features(options.io_backend, cores)?;
     options.config.segment_reads = segment_reads(options.config.segment_reads, features);
     let listener = Listener::bind(resolve(&options.config.listen)?).map_err(BrokerError::Listen)?;
     let metrics = start_metrics(options.metrics.as_ref(), cores)?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let directory = PathBuf::from(&options.config.data_dir);
     // DescribeLogDirs reports the path to clients, so make it absolute.
     if let Some(absolute) =
@@ -129,8 +129,8 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     {
         options.config.data_dir = absolute;
     }
-    let _lock = stop.unless_signalled(|| lock_directory(&directory))?;
-    let recovered = stop.unless_signalled(|| recover(&options, &directory, listener.address(), cores));
+    let _lock = stop.run_interruptible(|| lock_directory(&directory))?;
+    let recovered = stop.run_interruptible(|| recover(&options, &directory, listener.address(), cores));
     let (shards, report, files) = recovered?;
     if !files.direct_io {
         tracing::warn!("{} does not support O_DIRECT: using buffered writes with fdatasync", directory.display());
@@ -138,25 +138,29 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     for (level, line) in &report.lines {
         log(*level, line);
     }
-    for finding in &report.findings {
+    for finding in &report.events {
         tracing::debug!("recovery event: {finding}");
     }
-    let recovery = begun.elapsed();
+    let recovery = started.elapsed();
     let files = files.split(shards.len()).map_err(|error| BrokerError::Directory(directory, error))?;
     // Pin shards only if they use every allowed core. Otherwise leave placement to the scheduler.
-    let own = if shards.len() < given.len() { Vec::new() } else { given };
-    let member = |(index, (decide, files))| Member { decide, files, cpu: own.get(index % own.len().max(1)).copied() };
+    let pinned_cpus = if shards.len() < allowed.len() { Vec::new() } else { allowed };
+    let member = |(index, (machine, files))| ShardSpec {
+        machine,
+        files,
+        cpu: pinned_cpus.get(index % pinned_cpus.len().max(1)).copied(),
+    };
     let members = shards.into_iter().zip(files).enumerate().map(member).collect();
-    let panel = metrics.as_ref().map(|(panel, _)| panel.clone());
-    let config = HostConfig { features, metrics: panel.clone(), ..host_config(&options.config, cores) };
+    let collector = metrics.as_ref().map(|(collector, _)| collector.clone());
+    let config = ReactorConfig { features, metrics: collector.clone(), ..reactor_config(&options.config, cores) };
     node::run(config, listener, members, stop, |address| {
-        if let Some(panel) = panel {
-            panel.enter(Phase::Serving);
+        if let Some(collector) = collector {
+            collector.enter(Phase::Serving);
         }
         let metrics = metrics.as_ref().map(|(_, server)| server.address());
         ready(&Ready { address, metrics, cores, io_backend: features.backend, report, recovery });
     })
-    .map_err(BrokerError::Host)
+    .map_err(BrokerError::Reactor)
 }
 
 /// Creates the data directory and locks it until the returned file is closed, waiting up to [`LOCK_WAIT`].
@@ -187,31 +191,34 @@ fn select_features(choice: BackendChoice, shards: u32) -> Result<Features, Broke
 }
 
 /// Starts the admin HTTP server, if enabled.
-fn start_metrics(endpoint: Option<&Endpoint>, cores: u32) -> Result<Option<(Panel, AdminServer)>, BrokerError> {
+fn start_metrics(
+    endpoint: Option<&Endpoint>,
+    cores: u32,
+) -> Result<Option<(MetricsCollector, AdminServer)>, BrokerError> {
     let Some(endpoint) = endpoint else { return Ok(None) };
     let out_of_descriptors = |error| BrokerError::Metrics(AdminError::System(error));
-    let panel = Panel::new(cores as usize).map_err(out_of_descriptors)?;
-    let server = AdminServer::start(resolve(endpoint)?, panel.clone()).map_err(BrokerError::Metrics)?;
-    Ok(Some((panel, server)))
+    let collector = MetricsCollector::new(cores as usize).map_err(out_of_descriptors)?;
+    let server = AdminServer::start(resolve(endpoint)?, collector.clone()).map_err(BrokerError::Metrics)?;
+    Ok(Some((collector, server)))
 }
 
 /// Chooses the number of shards, and warns if memory limits it or it exceeds the allowed cores.
-fn cores(config: &BrokerConfig, wanted: Option<u32>, given: usize) -> Result<u32, ConfigError> {
-    let given = (given as u32).clamp(1, SHARDS_MAX);
+fn cores(config: &BrokerConfig, wanted: Option<u32>, allowed: usize) -> Result<u32, ConfigError> {
+    let allowed = (allowed as u32).clamp(1, SHARDS_MAX);
     let Some(wanted) = wanted else {
-        let enough_for = u32::try_from(config.memory.total / MEMORY_BYTES_MIN).unwrap_or(u32::MAX).max(1);
-        if enough_for < given {
-            let (each, there) = (MEMORY_BYTES_MIN >> 20, config.memory.total >> 20);
+        let memory_limit = u32::try_from(config.memory.total / MEMORY_BYTES_MIN).unwrap_or(u32::MAX).max(1);
+        if memory_limit < allowed {
+            let (each, budget) = (MEMORY_BYTES_MIN >> 20, config.memory.total >> 20);
             tracing::warn!(
-                "using {enough_for} of {given} cores: each needs {each} MiB of memory and the budget is \
-                 {there} MiB; raise --memory, or pass --cores {enough_for} to silence this warning"
+                "using {memory_limit} of {allowed} cores: each needs {each} MiB of memory and the budget is \
+                 {budget} MiB; raise --memory, or pass --cores {memory_limit} to silence this warning"
             );
         }
-        return Ok(given.min(enough_for));
+        return Ok(allowed.min(memory_limit));
     };
     config.check_shards(wanted)?;
-    if wanted > given {
-        tracing::warn!("running {wanted} shards on {given} cores: more shards than cores do not improve performance");
+    if wanted > allowed {
+        tracing::warn!("running {wanted} shards on {allowed} cores: more shards than cores do not improve performance");
     }
     Ok(wanted)
 }
@@ -225,7 +232,7 @@ fn recover(
 ) -> Result<(Vec<Shard>, StartReport, DiskFiles), BrokerError> {
     let random: [u8; 40] = random().map_err(|error| BrokerError::System("cannot read random numbers", error))?;
     let part = |at: usize| random[at..at + 16].try_into().expect("sixteen bytes");
-    let give_up = Instant::now() + LOCK_WAIT;
+    let deadline = Instant::now() + LOCK_WAIT;
     loop {
         let mut disk =
             DirectDisk::open(directory).map_err(|error| BrokerError::Directory(directory.to_owned(), error))?;
@@ -239,13 +246,13 @@ fn recover(
             accept_loss: options.accept_loss,
         };
         let mut config = options.config.clone();
-        if !has_segments_beside_journal(directory) {
+        if !is_single_file_system(directory) {
             // `syncfs` covers only one file system.
             config.syncfs_partitions_min = usize::MAX;
         }
         match recovery::start(&mut disk, config, &start_options) {
             Ok((shards, report)) => return Ok((shards, report, disk.into_files())),
-            Err(error) if error.kind == StartErrorKind::Locked && Instant::now() < give_up => {
+            Err(error) if error.kind == StartErrorKind::Locked && Instant::now() < deadline => {
                 thread::sleep(LOCK_RETRY);
             }
             Err(error) => return Err(BrokerError::Start(error)),
@@ -254,11 +261,11 @@ fn recover(
 }
 
 /// Whether all partition directories are on the data directory's file system. They may be mounts or symlinks.
-fn has_segments_beside_journal(directory: &Path) -> bool {
+fn is_single_file_system(directory: &Path) -> bool {
     let device = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.dev()).ok();
     let (topics, here) = (directory.join(TOPICS), device(directory));
     let partitions = topics.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
-    [topics].into_iter().chain(partitions).all(|path| device(&path).is_none_or(|there| Some(there) == here))
+    [topics].into_iter().chain(partitions).all(|path| device(&path).is_none_or(|budget| Some(budget) == here))
 }
 
 fn random<const N: usize>() -> io::Result<[u8; N]> {
@@ -270,7 +277,7 @@ fn random<const N: usize>() -> io::Result<[u8; N]> {
 /// Resolves an endpoint, preferring IPv4 as most clients do.
 fn resolve(endpoint: &Endpoint) -> Result<SocketAddr, BrokerError> {
     if endpoint.host.is_empty() {
-        return Ok(SocketAddr::new(every_address(), endpoint.port));
+        return Ok(SocketAddr::new(wildcard_address(), endpoint.port));
     }
     let failed = |error| BrokerError::Address(endpoint.clone(), error);
     let addresses: Vec<_> = (endpoint.host.as_str(), endpoint.port).to_socket_addrs().map_err(failed)?.collect();
@@ -279,9 +286,9 @@ fn resolve(endpoint: &Endpoint) -> Result<SocketAddr, BrokerError> {
 }
 
 /// Returns `::` if IPv6 sockets are dual-stack, otherwise `0.0.0.0`.
-fn every_address() -> IpAddr {
-    let takes_both = std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|only| only.trim() == "0");
-    match takes_both && UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok() {
+fn wildcard_address() -> IpAddr {
+    let dual_stack = std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only").is_ok_and(|only| only.trim() == "0");
+    match dual_stack && UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok() {
         true => Ipv6Addr::UNSPECIFIED.into(),
         false => Ipv4Addr::UNSPECIFIED.into(),
     }
@@ -297,22 +304,22 @@ fn advertised(config: &BrokerConfig, address: SocketAddr) -> (String, u16) {
 }
 
 /// Derives the configuration of one reactor out of `cores`.
-fn host_config(config: &BrokerConfig, cores: u32) -> HostConfig {
+fn reactor_config(config: &BrokerConfig, cores: u32) -> ReactorConfig {
     let each = config.clone().for_shard(cores).memory;
     let quota = ConnectionQuota::default();
     quota.set(&config.connections);
-    HostConfig {
+    ReactorConfig {
         request_bytes_max: config.request_bytes_max,
         frame_memory_bytes: config.memory.frames as usize,
         connections: ConnectionLimits {
-            unsent_pressed_bytes: (each.reads / 2) as usize,
+            unsent_pressure_bytes: (each.reads / 2) as usize,
             unfinished_bytes_max: (config.memory.frames / 4 / u64::from(cores)) as usize,
             ..ConnectionLimits::default()
         },
         // Bounded by the quota and the open file limit instead.
         connections_max: usize::MAX,
         quota,
-        ..HostConfig::default()
+        ..ReactorConfig::default()
     }
 }
 
@@ -326,9 +333,9 @@ fn segment_reads(wanted: SegmentReads, features: Features) -> SegmentReads {
 }
 
 /// Returns the CPUs in the affinity mask, or none if it cannot be read.
-fn given_cpus() -> Vec<usize> {
-    let Ok(given) = sched_getaffinity(Pid::from_raw(0)) else { return Vec::new() };
-    (0..CpuSet::count()).filter(|cpu| given.is_set(*cpu).unwrap_or(false)).collect()
+fn allowed_cpus() -> Vec<usize> {
+    let Ok(allowed) = sched_getaffinity(Pid::from_raw(0)) else { return Vec::new() };
+    (0..CpuSet::count()).filter(|cpu| allowed.is_set(*cpu).unwrap_or(false)).collect()
 }
 
 /// Shards are recovered on one thread and run on another.
@@ -337,7 +344,7 @@ const _: () = {
     is_send::<Shard>();
 };
 
-impl Decide for Shard {
+impl StateMachine for Shard {
     type Message = Message;
 
     fn take_message(&mut self) -> Message {
@@ -348,8 +355,8 @@ impl Decide for Shard {
         Shard::handle(self, now, event, actions);
     }
 
-    fn end_of_turn(&mut self, now: Now, actions: &mut Vec<Action>) {
-        Shard::end_of_turn(self, now, actions);
+    fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
+        Shard::poll(self, now, actions);
     }
 
     fn next_deadline_us(&self) -> Option<u64> {
@@ -360,16 +367,16 @@ impl Decide for Shard {
         Shard::measures_time(self)
     }
 
-    fn time_passed(&mut self, now: Now, took_us: u64) {
-        Shard::time_passed(self, now, corelog_shard::types::Micros(took_us));
+    fn record_elapsed(&mut self, now: Now, took_us: u64) {
+        Shard::record_elapsed(self, now, corelog_shard::types::Micros(took_us));
     }
 
-    fn figures(&self) -> Figures {
-        Shard::figures(self)
+    fn snapshot(&self) -> MetricsSnapshot {
+        Shard::metrics(self)
     }
 
-    fn figures_of_partitions(&self, from: usize, partitions_max: usize, figures: &mut Figures) -> Option<usize> {
-        Shard::figures_of_partitions(self, from, partitions_max, figures)
+    fn snapshot_partitions(&self, from: usize, partitions_max: usize, figures: &mut MetricsSnapshot) -> Option<usize> {
+        Shard::collect_partition_stats(self, from, partitions_max, figures)
     }
 }
 
@@ -381,23 +388,23 @@ mod tests {
     fn core_count_is_limited_by_memory() {
         let mut config = BrokerConfig::default();
         config.set("corelog.memory.bytes", &(256 << 20).to_string()).unwrap();
-        for (wanted, given, expected) in
+        for (wanted, allowed, expected) in
             [(None, 2, 2), (None, 4, 4), (None, 64, 4), (None, 0, 1), (Some(1), 64, 1), (Some(4), 2, 4)]
         {
-            assert_eq!(cores(&config, wanted, given).unwrap(), expected, "{wanted:?} of {given}");
+            assert_eq!(cores(&config, wanted, allowed).unwrap(), expected, "{wanted:?} of {allowed}");
         }
         let error = cores(&config, Some(5), 64).unwrap_err().to_string();
         assert!(error.contains("320 MiB") && error.contains("--cores"), "{error}");
-        assert!(!given_cpus().is_empty());
+        assert!(!allowed_cpus().is_empty());
     }
 
     #[test]
     fn only_frame_memory_is_common_to_reactors() {
         let config = BrokerConfig::default();
-        let (one, four) = (host_config(&config, 1), host_config(&config, 4));
+        let (one, four) = (reactor_config(&config, 1), reactor_config(&config, 4));
         assert_eq!(one.frame_memory_bytes, four.frame_memory_bytes);
         assert_eq!(one.connections.unfinished_bytes_max, 4 * four.connections.unfinished_bytes_max);
-        assert_eq!(one.connections.unsent_pressed_bytes, 4 * four.connections.unsent_pressed_bytes);
+        assert_eq!(one.connections.unsent_pressure_bytes, 4 * four.connections.unsent_pressure_bytes);
         assert_eq!(one.connections_max, four.connections_max);
     }
 
@@ -414,12 +421,12 @@ mod tests {
 
     #[test]
     fn detects_partitions_on_other_file_systems() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(has_segments_beside_journal(folder.path()));
-        std::fs::create_dir_all(folder.path().join("topics/here-0")).unwrap();
-        assert!(has_segments_beside_journal(folder.path()));
-        std::os::unix::fs::symlink("/proc", folder.path().join("topics/there-0")).unwrap();
-        assert!(!has_segments_beside_journal(folder.path()));
+        let dir = tempfile::tempdir().unwrap();
+        assert!(is_single_file_system(dir.path()));
+        std::fs::create_dir_all(dir.path().join("topics/here-0")).unwrap();
+        assert!(is_single_file_system(dir.path()));
+        std::os::unix::fs::symlink("/proc", dir.path().join("topics/there-0")).unwrap();
+        assert!(!is_single_file_system(dir.path()));
     }
 
     #[test]

@@ -14,11 +14,11 @@ use std::path::{Path, PathBuf};
 pub const MEMORY_KEY: &str = "corelog.memory.bytes";
 
 /// Bounds of the default memory budget, in bytes.
-const MEMORY_UNASKED_MAX: u64 = 4 << 30;
-const MEMORY_UNASKED_MIN: u64 = 256 << 20;
+const DEFAULT_MEMORY_MAX: u64 = 4 << 30;
+const DEFAULT_MEMORY_MIN: u64 = 256 << 20;
 
 /// Memory needed on top of the budget, for process and kernel overhead, in bytes.
-pub const MEMORY_BESIDE: u64 = 128 << 20;
+pub const MEMORY_OVERHEAD: u64 = 128 << 20;
 
 /// An error from [`load`].
 #[derive(Debug, thiserror::Error)]
@@ -37,7 +37,7 @@ pub enum LoadError {
     Setting(#[source] ConfigError),
     /// A constraint between several keys is violated.
     #[error("invalid configuration: {0}")]
-    Together(#[source] ConfigError),
+    Validation(#[source] ConfigError),
 }
 
 /// Loads `file`, skipping the keys in `replaced`, and applies `settings` on top.
@@ -59,18 +59,18 @@ pub fn load(file: Option<&Path>, settings: &[(String, String)], replaced: &[&str
     }
     for (key, value) in settings {
         if key == "listeners" {
-            config.check_protocols().map_err(LoadError::Together)?;
+            config.check_protocols().map_err(LoadError::Validation)?;
         }
         config.set(key, value).map_err(LoadError::Setting)?;
     }
     if config.explicit(MEMORY_KEY).is_none()
         && let Some(machine) = machine_memory()
     {
-        let room = machine.saturating_sub(MEMORY_BESIDE).max(MEMORY_BYTES_MIN);
-        let memory = (machine / 4).clamp(MEMORY_UNASKED_MIN, MEMORY_UNASKED_MAX).min(room);
+        let available = machine.saturating_sub(MEMORY_OVERHEAD).max(MEMORY_BYTES_MIN);
+        let memory = (machine / 4).clamp(DEFAULT_MEMORY_MIN, DEFAULT_MEMORY_MAX).min(available);
         config.set(MEMORY_KEY, &memory.to_string()).map_err(LoadError::Setting)?;
     }
-    config.validate().map_err(LoadError::Together)?;
+    config.validate().map_err(LoadError::Validation)?;
     Ok(config)
 }
 
@@ -85,14 +85,14 @@ pub fn machine_memory() -> Option<u64> {
     let groups = procfs::process::Process::myself().and_then(|process| process.cgroups());
     let unified = groups.iter().flatten().find(|group| group.hierarchy == 0);
     let group = unified.map_or("", |group| group.pathname.trim_start_matches('/'));
-    let limits = Path::new(group).ancestors().filter_map(|folder| {
-        let limit = std::fs::read_to_string(Path::new("/sys/fs/cgroup").join(folder).join("memory.max")).ok()?;
+    let limits = Path::new(group).ancestors().filter_map(|dir| {
+        let limit = std::fs::read_to_string(Path::new("/sys/fs/cgroup").join(dir).join("memory.max")).ok()?;
         limit.trim().parse::<u64>().ok()
     });
     // cgroup v1. Inside a container, the root is the container's own group.
-    let older = std::fs::read_to_string("/sys/fs/cgroup/memory/memory.limit_in_bytes").ok();
-    let older = older.and_then(|limit| limit.trim().parse().ok());
-    Some(limits.chain(older).fold(total, u64::min))
+    let v1_limit = std::fs::read_to_string("/sys/fs/cgroup/memory/memory.limit_in_bytes").ok();
+    let v1_limit = v1_limit.and_then(|limit| limit.trim().parse().ok());
+    Some(limits.chain(v1_limit).fold(total, u64::min))
 }
 
 #[cfg(test)]
@@ -167,7 +167,7 @@ mod tests {
     fn memory_defaults_from_machine() {
         assert!(machine_memory().is_some_and(|bytes| bytes >= MEMORY_BYTES_MIN));
         let config = load(None, &[], &[]).unwrap();
-        assert!((MEMORY_UNASKED_MIN..=MEMORY_UNASKED_MAX).contains(&config.memory.total));
+        assert!((DEFAULT_MEMORY_MIN..=DEFAULT_MEMORY_MAX).contains(&config.memory.total));
         let config = load(None, &[(MEMORY_KEY.into(), "123456789".into())], &[]).unwrap();
         assert_eq!(config.memory.total, 123_456_789);
     }

@@ -13,5 +13,5 @@ mod process;
 mod scraper;
 
 pub(crate) use collector::Scrape;
-pub use collector::{HostFigures, Panel, Phase};
+pub use collector::{MetricsCollector, Phase, ReactorSnapshot};
 pub(crate) use scraper::Scraper;

@@ -18,21 +18,21 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
-use crate::metrics::{Panel, Phase};
-use crate::net::distributor::{Door, Order, Reception};
+use crate::metrics::{MetricsCollector, Phase};
+use crate::net::distributor::{ConnectionDistributor, ControlCommand, ReactorInbox};
 use crate::net::listener::Listener;
-use crate::reactor::{self, Company, Counts, Decide, Exit, HostConfig, HostError};
+use crate::reactor::{self, Exit, Mode, ReactorConfig, ReactorError, ReactorStats, StateMachine};
 use crate::runtime::clock;
 use crate::runtime::file::DiskFiles;
 use crate::runtime::frame_memory::FrameMemory;
-use crate::runtime::mesh::Post;
-use crate::runtime::notifier::Bell;
+use crate::runtime::mesh::MeshEndpoint;
+use crate::runtime::notifier::Notifier;
 use crate::runtime::stop::Stop;
 
 /// A shard and the resources of its reactor.
-pub struct Member<D> {
+pub struct ShardSpec<D> {
     /// The shard.
-    pub decide: D,
+    pub machine: D,
     /// The data directory and the shard's open files.
     pub files: DiskFiles,
     /// Core to pin the thread to.
@@ -46,133 +46,141 @@ pub struct Member<D> {
 ///
 /// # Errors
 /// A reactor could not start, or its I/O backend failed.
-pub fn run<D: Decide + Send + 'static>(
-    config: HostConfig,
+pub fn run<D: StateMachine + Send + 'static>(
+    config: ReactorConfig,
     listener: Listener,
-    mut members: Vec<Member<D>>,
+    mut members: Vec<ShardSpec<D>>,
     stop: Stop,
     ready: impl FnOnce(SocketAddr),
-) -> Result<Exit, HostError> {
+) -> Result<Exit, ReactorError> {
     if members.len() == 1
-        && let Some(Member { decide, files, cpu }) = members.pop()
+        && let Some(ShardSpec { machine, files, cpu }) = members.pop()
     {
-        return reactor::run(HostConfig { cpu, ..config }, listener, files, decide, stop, ready);
+        return reactor::run(ReactorConfig { cpu, ..config }, listener, files, machine, stop, ready);
     }
     Node::start(config, listener, members, stop)?.run(ready)
 }
 
 /// Status report of a reactor thread.
-enum News {
-    Runs,
-    Ended(Result<Exit, HostError>),
+enum ThreadStatus {
+    Started,
+    Ended(Result<Exit, ReactorError>),
     Panicked,
 }
 
 /// Reports a reactor thread's status to the supervisor, including a panic.
-struct Voice {
+struct StatusSender {
     shard: ShardId,
-    news: Sender<(ShardId, News)>,
-    rung: Arc<EventFd>,
+    status: Sender<(ShardId, ThreadStatus)>,
+    wakeup: Arc<EventFd>,
 }
 
-impl Voice {
-    fn say(&self, news: News) {
+impl StatusSender {
+    fn send(&self, status: ThreadStatus) {
         // The receiver is gone once the node has ended.
-        let _ = self.news.send((self.shard, news));
-        let _ = self.rung.write(1);
+        let _ = self.status.send((self.shard, status));
+        let _ = self.wakeup.write(1);
     }
 }
 
-impl Drop for Voice {
+impl Drop for StatusSender {
     fn drop(&mut self) {
         if thread::panicking() {
-            self.say(News::Panicked);
+            self.send(ThreadStatus::Panicked);
         }
     }
 }
 
 struct Node {
     address: SocketAddr,
-    door: Door,
+    distributor: ConnectionDistributor,
     stop: Stop,
-    receptions: Vec<Arc<Reception>>,
+    inboxes: Vec<Arc<ReactorInbox>>,
     threads: Vec<JoinHandle<()>>,
-    news: Receiver<(ShardId, News)>,
+    status: Receiver<(ShardId, ThreadStatus)>,
     /// Readable when a status report is queued.
-    rung: Arc<EventFd>,
-    counts: Counts,
+    wakeup: Arc<EventFd>,
+    counts: ReactorStats,
     /// Reactors that have not started yet.
     starting: usize,
-    left: usize,
+    running: usize,
     is_stopping: bool,
-    metrics: Option<Panel>,
+    metrics: Option<MetricsCollector>,
 }
 
 impl Node {
-    fn start<D: Decide + Send + 'static>(
-        config: HostConfig,
+    fn start<D: StateMachine + Send + 'static>(
+        config: ReactorConfig,
         listener: Listener,
-        members: Vec<Member<D>>,
+        members: Vec<ShardSpec<D>>,
         stop: Stop,
-    ) -> Result<Self, HostError> {
-        let failed = |error: io::Error| HostError::new("cannot set up cross-shard communication", error);
-        let bells = members.iter().map(|_| Bell::new().map(Arc::new)).collect::<Result<Vec<_>, _>>().map_err(failed)?;
-        let for_bells = bells.iter().cloned().map(Some).collect();
-        let memories = FrameMemory::shared(config.frame_memory_bytes, config.request_bytes_max, for_bells);
-        reactor::warn_of_short_memory(&config, &memories[0]);
-        let receptions: Vec<_> = bells.iter().map(|bell| Arc::new(Reception::new(Arc::clone(bell)))).collect();
-        let rung = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
-        let rung = Arc::new(rung.map_err(|errno| failed(errno.into()))?);
-        let (sender, news) = mpsc::channel();
+    ) -> Result<Self, ReactorError> {
+        let failed = |error: io::Error| ReactorError::new("cannot set up cross-shard communication", error);
+        let notifiers =
+            members.iter().map(|_| Notifier::new().map(Arc::new)).collect::<Result<Vec<_>, _>>().map_err(failed)?;
+        let pool_notifiers = notifiers.iter().cloned().map(Some).collect();
+        let memories = FrameMemory::shared(config.frame_memory_bytes, config.request_bytes_max, pool_notifiers);
+        reactor::warn_if_requests_capped(&config, &memories[0]);
+        let inboxes: Vec<_> =
+            notifiers.iter().map(|notifier| Arc::new(ReactorInbox::new(Arc::clone(notifier)))).collect();
+        let wakeup = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
+        let wakeup = Arc::new(wakeup.map_err(|errno| failed(errno.into()))?);
+        let (sender, status) = mpsc::channel();
         let address = listener.address();
-        let door = Door::new(listener.into_nonblocking().map_err(failed)?, &receptions, reactor::gate(&config));
+        let distributor = ConnectionDistributor::new(
+            listener.into_nonblocking().map_err(failed)?,
+            &inboxes,
+            reactor::limiter(&config),
+        );
         let count = members.len();
         let mut node = Self {
             address,
-            door,
+            distributor,
             stop,
-            receptions,
+            inboxes,
             threads: Vec::with_capacity(count),
-            news,
-            rung,
-            counts: Counts::default(),
+            status,
+            wakeup,
+            counts: ReactorStats::default(),
             starting: count,
-            left: count,
+            running: count,
             is_stopping: false,
             metrics: config.metrics.clone(),
         };
-        let posts = Post::<D::Message>::all(&bells);
-        let shares = ShardTopology::all(count as u32).zip(posts).zip(memories);
-        for (member, ((seat, post), memory)) in members.into_iter().zip(shares) {
-            let config = HostConfig { cpu: member.cpu, ..config.clone() };
-            let reception = Arc::clone(&node.receptions[usize::from(seat.me.0)]);
-            let voice = Voice { shard: seat.me, news: sender.clone(), rung: Arc::clone(&node.rung) };
-            let thread = thread::Builder::new().name(format!("shard-{}", seat.me.0)).spawn(move || {
-                let company = Company::Node { reception, post };
-                let ready = || voice.say(News::Runs);
-                let ended = reactor::run_among(&config, seat, company, memory, member.files, member.decide, ready);
-                voice.say(News::Ended(ended));
+        let endpoints = MeshEndpoint::<D::Message>::all(&notifiers);
+        let resources = ShardTopology::all(count as u32).zip(endpoints).zip(memories);
+        for (member, ((topology, mesh), memory)) in members.into_iter().zip(resources) {
+            let config = ReactorConfig { cpu: member.cpu, ..config.clone() };
+            let inbox = Arc::clone(&node.inboxes[usize::from(topology.shard_id.0)]);
+            let reporter =
+                StatusSender { shard: topology.shard_id, status: sender.clone(), wakeup: Arc::clone(&node.wakeup) };
+            let thread = thread::Builder::new().name(format!("shard-{}", topology.shard_id.0)).spawn(move || {
+                let mode = Mode::MultiShard { inbox, mesh };
+                let ready = || reporter.send(ThreadStatus::Started);
+                let ended =
+                    reactor::run_with_mode(&config, topology, mode, memory, member.files, member.machine, ready);
+                reporter.send(ThreadStatus::Ended(ended));
             });
             match thread {
                 Ok(thread) => node.threads.push(thread),
                 Err(error) => {
-                    node.order(Order::Halt);
-                    return Err(HostError::new("cannot start a thread", error));
+                    node.command(ControlCommand::Halt);
+                    return Err(ReactorError::new("cannot start a thread", error));
                 }
             }
         }
         Ok(node)
     }
 
-    fn run(mut self, ready: impl FnOnce(SocketAddr)) -> Result<Exit, HostError> {
+    fn run(mut self, ready: impl FnOnce(SocketAddr)) -> Result<Exit, ReactorError> {
         let mut ready = Some(ready);
-        while self.left > 0 {
+        while self.running > 0 {
             self.wait()?;
             // Only resets the eventfd. The reports are in the channel.
-            let _ = self.rung.read();
-            while let Ok((shard, news)) = self.news.try_recv() {
-                if let Some(end) = self.heard(shard, news) {
-                    self.order(Order::Halt);
+            let _ = self.wakeup.read();
+            while let Ok((shard, status)) = self.status.try_recv() {
+                if let Some(end) = self.handle_status(shard, status) {
+                    self.command(ControlCommand::Halt);
                     return end;
                 }
             }
@@ -181,14 +189,14 @@ impl Node {
             {
                 ready(self.address);
             }
-            if let Some(who) = self.stop.take()
+            if let Some(cause) = self.stop.take()
                 && !self.is_stopping
             {
-                tracing::info!("stopping: {who}");
+                tracing::info!("stopping: {cause}");
                 self.begin_stop();
             }
             if self.starting == 0 {
-                self.door.accept(clock::monotonic_us());
+                self.distributor.accept(clock::monotonic_us());
             }
         }
         for thread in self.threads {
@@ -199,13 +207,13 @@ impl Node {
     }
 
     /// Blocks until a connection, a status report or a shutdown request arrives.
-    fn wait(&self) -> Result<(), HostError> {
-        let failed = |errno: Errno| HostError::new("cannot wait for connections", errno.into());
-        let mut descriptors = vec![self.rung.as_fd(), self.stop.descriptor()];
-        descriptors.extend(self.door.socket().filter(|_| self.starting == 0));
+    fn wait(&self) -> Result<(), ReactorError> {
+        let failed = |errno: Errno| ReactorError::new("cannot wait for connections", errno.into());
+        let mut descriptors = vec![self.wakeup.as_fd(), self.stop.descriptor()];
+        descriptors.extend(self.distributor.socket().filter(|_| self.starting == 0));
         let mut polled: Vec<_> =
             descriptors.into_iter().map(|descriptor| PollFd::new(descriptor, PollFlags::POLLIN)).collect();
-        let left_us = self.door.next_deadline_us().map(|at| at.saturating_sub(clock::monotonic_us()));
+        let left_us = self.distributor.next_deadline_us().map(|at| at.saturating_sub(clock::monotonic_us()));
         let timeout = left_us
             .map_or(PollTimeout::NONE, |us| PollTimeout::try_from(us.div_ceil(1_000)).unwrap_or(PollTimeout::MAX));
         match poll(&mut polled, timeout) {
@@ -215,18 +223,18 @@ impl Node {
     }
 
     /// Handles a status report. Returns the node's result if it must end immediately.
-    fn heard(&mut self, shard: ShardId, news: News) -> Option<Result<Exit, HostError>> {
-        match news {
-            News::Runs => self.starting -= 1,
-            News::Ended(Ok(Exit::Stopped(counts))) => {
+    fn handle_status(&mut self, shard: ShardId, status: ThreadStatus) -> Option<Result<Exit, ReactorError>> {
+        match status {
+            ThreadStatus::Started => self.starting -= 1,
+            ThreadStatus::Ended(Ok(Exit::Stopped(counts))) => {
                 self.counts.add(&counts);
-                self.left -= 1;
+                self.running -= 1;
                 if !self.is_stopping {
                     self.begin_stop();
                 }
             }
-            News::Ended(end) => return Some(end),
-            News::Panicked => {
+            ThreadStatus::Ended(end) => return Some(end),
+            ThreadStatus::Panicked => {
                 let message = format!("the thread of shard {} panicked; this is a bug: see above", shard.0);
                 tracing::error!("{message}");
                 return Some(Ok(Exit::Fatal { message }));
@@ -237,14 +245,14 @@ impl Node {
 
     fn begin_stop(&mut self) {
         self.is_stopping = true;
-        if let Some(panel) = &self.metrics {
-            panel.enter(Phase::Stopping);
+        if let Some(collector) = &self.metrics {
+            collector.enter(Phase::Stopping);
         }
-        self.door.close();
-        self.order(Order::Stop);
+        self.distributor.close();
+        self.command(ControlCommand::Stop);
     }
 
-    fn order(&self, order: Order) {
-        self.receptions.iter().for_each(|reception| reception.order(order));
+    fn command(&self, command: ControlCommand) {
+        self.inboxes.iter().for_each(|inbox| inbox.command(command));
     }
 }

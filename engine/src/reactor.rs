@@ -13,40 +13,40 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use corelog_shard::io::{Action, Event, LogLevel};
-use corelog_shard::metrics::Figures;
+use corelog_shard::metrics::MetricsSnapshot;
 use corelog_shard::types::{Now, ShardTopology};
 
-use crate::metrics::{HostFigures, Panel, Phase, Scrape};
+use crate::metrics::{MetricsCollector, Phase, ReactorSnapshot, Scrape};
 pub use crate::net::connections::ConnectionLimits;
-use crate::net::connections::{Arrival, Connections, Happened, PLACES};
-use crate::net::distributor::{Order, Reception};
+use crate::net::connections::{AcceptedConnection, CONNECTIONS_MAX, ConnectionEvent, Connections};
+use crate::net::distributor::{ControlCommand, ReactorInbox};
+use crate::net::limiter::ConnectionLimiter;
 pub use crate::net::limiter::ConnectionQuota;
-use crate::net::limiter::Gate;
 use crate::net::listener::{Accepted, Acceptor, Listener};
 use crate::runtime::file::{DiskFiles, FileOps};
 use crate::runtime::frame_memory::FrameMemory;
-use crate::runtime::mesh::Post;
+use crate::runtime::mesh::MeshEndpoint;
 use crate::runtime::provided::CHUNK_BYTES;
 use crate::runtime::ring::{Completion, Features, Ring, Token};
 use crate::runtime::stop::Stop;
 use crate::runtime::{clock, executor, limits};
-pub use crate::stats::{ConnectionCounts, Counts};
+pub use crate::stats::{ConnectionStats, ReactorStats};
 
 /// Process exit status after [`Exit::Fatal`].
 pub const EXIT_FATAL: i32 = 70;
 /// Iterations longer than this are counted as slow.
-const SLOW_TURN_US: u64 = 1_000;
+const SLOW_ITERATION_US: u64 = 1_000;
 /// Time allowed for flushing responses after the shard has stopped.
-const LAST_ANSWERS_US: u64 = 5_000_000;
+const DRAIN_TIMEOUT_US: u64 = 5_000_000;
 /// Interval between [`Event::FreeSpace`] events.
 const FREE_SPACE_US: u64 = 1_000_000;
 /// Cross-shard messages delivered per iteration, which bounds its work.
-const MESSAGES_PER_TURN: usize = 256;
+const MESSAGES_PER_ITERATION: usize = 256;
 /// Descriptors reserved for files, capped at a quarter of the open file limit.
 const DESCRIPTORS_FOR_FILES: u64 = 2048;
 
 /// The sans-I/O logic that a reactor drives: a shard or a test double.
-pub trait Decide {
+pub trait StateMachine {
     /// Message type exchanged between the shards of a node.
     type Message: Send + 'static;
     /// Removes the payload of the next [`Action::Send`]. Required only if that action is emitted.
@@ -56,7 +56,7 @@ pub trait Decide {
     /// Handles one event and appends the resulting actions.
     fn handle(&mut self, now: Now, event: Event<Self::Message>, actions: &mut Vec<Action>);
     /// Called once per iteration, after all pending events.
-    fn end_of_turn(&mut self, now: Now, actions: &mut Vec<Action>);
+    fn poll(&mut self, now: Now, actions: &mut Vec<Action>);
     /// Monotonic time at which the next [`Event::Tick`] is due.
     fn next_deadline_us(&self) -> Option<u64>;
     /// Whether the reactor should time each call, for request quotas.
@@ -64,21 +64,26 @@ pub trait Decide {
         false
     }
     /// Reports the duration of the preceding call.
-    fn time_passed(&mut self, _now: Now, _took_us: u64) {}
+    fn record_elapsed(&mut self, _now: Now, _took_us: u64) {}
     /// Returns a metrics snapshot without per-partition metrics.
-    fn figures(&self) -> Figures {
-        Figures::default()
+    fn snapshot(&self) -> MetricsSnapshot {
+        MetricsSnapshot::default()
     }
     /// Adds the next slice of partition metrics and returns the position to resume from, if any. The limit applies to
     /// the individually listed partitions of the whole snapshot.
-    fn figures_of_partitions(&self, _from: usize, _partitions_max: usize, _figures: &mut Figures) -> Option<usize> {
+    fn snapshot_partitions(
+        &self,
+        _from: usize,
+        _partitions_max: usize,
+        _figures: &mut MetricsSnapshot,
+    ) -> Option<usize> {
         None
     }
 }
 
 /// Reactor settings. Limits apply per reactor unless they are described as node-wide.
 #[derive(Clone, Debug)]
-pub struct HostConfig {
+pub struct ReactorConfig {
     /// Core to pin the thread to.
     pub cpu: Option<usize>,
     /// `socket.request.max.bytes`, capped at half of `frame_memory_bytes`.
@@ -96,10 +101,10 @@ pub struct HostConfig {
     /// The backend and kernel features to use where available.
     pub features: Features,
     /// Collector to report metrics to.
-    pub metrics: Option<Panel>,
+    pub metrics: Option<MetricsCollector>,
 }
 
-impl Default for HostConfig {
+impl Default for ReactorConfig {
     fn default() -> Self {
         Self {
             cpu: None,
@@ -115,7 +120,7 @@ impl Default for HostConfig {
     }
 }
 
-impl HostConfig {
+impl ReactorConfig {
     /// Upper bound on the receive memory of a single reactor.
     pub fn memory_bytes_max(&self) -> usize {
         usize::from(self.receive_buffers) * CHUNK_BYTES
@@ -128,7 +133,7 @@ impl HostConfig {
 #[derive(Debug)]
 pub enum Exit {
     /// Clean shutdown.
-    Stopped(Counts),
+    Stopped(ReactorStats),
     /// Unrecoverable error. Exit with [`EXIT_FATAL`] at once: I/O may still be in flight, and its buffers were leaked.
     Fatal {
         /// Description of the error, for the operator.
@@ -138,61 +143,61 @@ pub enum Exit {
 
 /// A system call needed by a reactor failed.
 #[derive(Debug, thiserror::Error)]
-#[error("{what}: {error}")]
-pub struct HostError {
-    what: &'static str,
+#[error("{context}: {error}")]
+pub struct ReactorError {
+    context: &'static str,
     error: io::Error,
 }
 
-impl HostError {
-    pub(crate) fn new(what: &'static str, error: io::Error) -> Self {
-        Self { what, error }
+impl ReactorError {
+    pub(crate) fn new(context: &'static str, error: io::Error) -> Self {
+        Self { context, error }
     }
 }
 
 /// Runs a single-shard reactor on the calling thread until it stops. Calls `ready` once it accepts clients.
 ///
 /// Raises the soft open file limit.
-pub fn run<D: Decide>(
-    config: HostConfig,
+pub fn run<D: StateMachine>(
+    config: ReactorConfig,
     listener: Listener,
     files: DiskFiles,
-    decide: D,
+    machine: D,
     stop: Stop,
     ready: impl FnOnce(SocketAddr),
-) -> Result<Exit, HostError> {
+) -> Result<Exit, ReactorError> {
     let memory = FrameMemory::new(config.frame_memory_bytes, config.request_bytes_max);
-    warn_of_short_memory(&config, &memory);
+    warn_if_requests_capped(&config, &memory);
     let address = listener.address();
-    let company = Company::Alone { acceptor: Acceptor::new(listener), gate: gate(&config), stop };
-    run_among(&config, ShardTopology::ALONE, company, memory, files, decide, || ready(address))
+    let mode = Mode::SingleShard { acceptor: Acceptor::new(listener), limiter: limiter(&config), stop };
+    run_with_mode(&config, ShardTopology::SINGLE, mode, memory, files, machine, || ready(address))
 }
 
 /// Runs a reactor in either mode on the calling thread until it stops.
-pub(crate) fn run_among<D: Decide>(
-    config: &HostConfig,
-    seat: ShardTopology,
-    company: Company<D::Message>,
+pub(crate) fn run_with_mode<D: StateMachine>(
+    config: &ReactorConfig,
+    topology: ShardTopology,
+    mode: Mode<D::Message>,
     memory: FrameMemory,
     files: DiskFiles,
-    decide: D,
+    machine: D,
     ready: impl FnOnce(),
-) -> Result<Exit, HostError> {
-    let task = || Host::new(config, seat, company, memory, files, decide)?.run(ready);
+) -> Result<Exit, ReactorError> {
+    let task = || Reactor::new(config, topology, mode, memory, files, machine)?.run(ready);
     match executor::run(config.features.usable_backend(), config.cpu, task) {
         Ok(ended) => ended,
-        Err(error) => Err(HostError { what: "cannot start the executor", error }),
+        Err(error) => Err(ReactorError { context: "cannot start the executor", error }),
     }
 }
 
 /// Raises the open file limit and builds a connection limiter that stays within it.
-pub(crate) fn gate(config: &HostConfig) -> Gate {
+pub(crate) fn limiter(config: &ReactorConfig) -> ConnectionLimiter {
     let descriptors = limits::raise_open_files();
-    let room = descriptors - DESCRIPTORS_FOR_FILES.min(descriptors / 4);
-    Gate::new(config.quota.clone(), config.connections_max.min(room as usize).min(PLACES))
+    let capacity = descriptors - DESCRIPTORS_FOR_FILES.min(descriptors / 4);
+    ConnectionLimiter::new(config.quota.clone(), config.connections_max.min(capacity as usize).min(CONNECTIONS_MAX))
 }
 
-pub(crate) fn warn_of_short_memory(config: &HostConfig, memory: &FrameMemory) {
+pub(crate) fn warn_if_requests_capped(config: &ReactorConfig, memory: &FrameMemory) {
     if memory.frame_bytes_max() < config.request_bytes_max {
         tracing::warn!(
             "requests are limited to {} bytes (half of the request memory) instead of {}",
@@ -207,7 +212,7 @@ enum State {
     /// [`Event::Stop`] was delivered.
     Stopping,
     /// The shard has stopped. Queued responses are flushed until the deadline.
-    LastAnswers {
+    Draining {
         until_us: u64,
     },
     Fatal(String),
@@ -216,19 +221,19 @@ enum State {
 }
 
 /// Source of connections, cross-shard messages and shutdown requests.
-pub(crate) enum Company<M> {
+pub(crate) enum Mode<M> {
     /// The reactor's own ring.
-    Alone { acceptor: Acceptor, gate: Gate, stop: Stop },
+    SingleShard { acceptor: Acceptor, limiter: ConnectionLimiter, stop: Stop },
     /// Other threads, which signal the inbox's notifier.
-    Node { reception: Arc<Reception>, post: Post<M> },
+    MultiShard { inbox: Arc<ReactorInbox>, mesh: MeshEndpoint<M> },
 }
 
-struct Host<D: Decide> {
-    decide: D,
+struct Reactor<D: StateMachine> {
+    machine: D,
     // `files` and `connections` leak the buffers of in-flight operations when dropped.
     files: FileOps,
     connections: Connections,
-    company: Company<D::Message>,
+    mode: Mode<D::Message>,
     ring: Ring,
     actions: Vec<Action>,
     completions: Vec<Completion>,
@@ -239,31 +244,31 @@ struct Host<D: Decide> {
     quota: ConnectionQuota,
     /// Connections received from the distributor.
     arrived: u64,
-    counts: Counts,
+    counts: ReactorStats,
     /// This reactor's index in the metrics collector.
-    place: usize,
-    metrics: Option<Panel>,
+    index: usize,
+    metrics: Option<MetricsCollector>,
     /// A metrics snapshot being built over several iterations.
     scrape: Option<Scrape>,
 }
 
-impl<D: Decide> Host<D> {
+impl<D: StateMachine> Reactor<D> {
     fn new(
-        config: &HostConfig,
-        seat: ShardTopology,
-        company: Company<D::Message>,
+        config: &ReactorConfig,
+        topology: ShardTopology,
+        mode: Mode<D::Message>,
         memory: FrameMemory,
         files: DiskFiles,
-        decide: D,
-    ) -> Result<Self, HostError> {
-        let setting_up = |what| move |error| HostError { what, error };
+        machine: D,
+    ) -> Result<Self, ReactorError> {
+        let setting_up = |context| move |error| ReactorError { context, error };
         let ring =
             Ring::new(config.features, config.receive_buffers).map_err(setting_up("cannot set up the I/O backend"))?;
         Ok(Self {
-            decide,
+            machine,
             files: FileOps::new(files, &ring),
-            connections: Connections::new(config.connections, memory, seat.me),
-            company,
+            connections: Connections::new(config.connections, memory, topology.shard_id),
+            mode,
             ring,
             actions: Vec::new(),
             completions: Vec::new(),
@@ -272,36 +277,36 @@ impl<D: Decide> Host<D> {
             free_space_at_us: 0,
             quota: config.quota.clone(),
             arrived: 0,
-            counts: Counts::default(),
-            place: usize::from(seat.me.0),
+            counts: ReactorStats::default(),
+            index: usize::from(topology.shard_id.0),
             metrics: config.metrics.clone(),
             scrape: None,
         })
     }
 
-    fn run(mut self, ready: impl FnOnce()) -> Result<Exit, HostError> {
-        match &mut self.company {
-            Company::Alone { acceptor, stop, .. } => {
+    fn run(mut self, ready: impl FnOnce()) -> Result<Exit, ReactorError> {
+        match &mut self.mode {
+            Mode::SingleShard { acceptor, stop, .. } => {
                 self.ring.poll_readable(stop.descriptor().as_raw_fd(), Token::Stop);
                 acceptor.start(&mut self.ring, self.now.monotonic.0);
             }
-            Company::Node { reception, .. } => self.ring.watch(reception.bell().descriptor(), Token::Bell),
+            Mode::MultiShard { inbox, .. } => self.ring.watch(inbox.notifier().descriptor(), Token::Wakeup),
         }
-        self.watch_panel();
+        self.watch_scrapes();
         self.submit()?;
         ready();
         loop {
-            self.turn();
+            self.iterate();
             match &self.state {
                 State::Fatal(message) => {
                     let message = message.clone();
-                    self.enter(Phase::Stopping);
+                    self.set_phase(Phase::Stopping);
                     tracing::error!("{message}");
                     // In-flight I/O continues until the process exits, so its buffers must not be freed.
                     std::mem::forget(self);
                     return Ok(Exit::Fatal { message });
                 }
-                State::LastAnswers { until_us } => {
+                State::Draining { until_us } => {
                     if self.connections.len() == 0 || self.now.monotonic.0 >= *until_us {
                         return Ok(self.finish());
                     }
@@ -313,153 +318,157 @@ impl<D: Decide> Host<D> {
                 State::Running | State::Stopping => {}
             }
             let took_us = clock::monotonic_us().saturating_sub(self.now.monotonic.0);
-            self.counts.slow_turns += u64::from(took_us > SLOW_TURN_US);
-            self.end_turn()?;
+            self.counts.slow_iterations += u64::from(took_us > SLOW_ITERATION_US);
+            self.submit_and_wait()?;
         }
     }
 
     /// Handles completions, messages and expired deadlines.
-    fn turn(&mut self) {
-        self.counts.turns += 1;
+    fn iterate(&mut self) {
+        self.counts.iterations += 1;
         self.now = clock::now();
         let mut completions = std::mem::take(&mut self.completions);
         self.ring.drain(&mut completions);
         self.counts.completions += completions.len() as u64;
         for completion in completions.drain(..) {
-            self.completed(&completion);
+            self.handle_completion(&completion);
         }
         self.completions = completions;
         let now_us = self.now.monotonic.0;
-        self.look_around();
-        self.connections.sweep(&mut self.ring, now_us);
+        self.poll_inbox();
+        self.connections.handle_timers(&mut self.ring, now_us);
         if now_us >= self.free_space_at_us {
-            self.tell_free_space();
+            self.deliver_free_space();
         }
-        self.tell_messages();
-        self.tell_what_happened();
-        self.hand_over();
-        if self.is_deciding() && self.decide.next_deadline_us().is_some_and(|at| at <= now_us) {
-            self.tell(Event::Tick);
+        self.deliver_messages();
+        self.deliver_io_events();
+        self.flush_messages();
+        if self.is_active() && self.machine.next_deadline_us().is_some_and(|at| at <= now_us) {
+            self.deliver(Event::Tick);
         }
-        if self.is_deciding() {
-            self.timed(|decide, now, actions| decide.end_of_turn(now, actions));
-            self.act();
+        if self.is_active() {
+            self.timed(|machine, now, actions| machine.poll(now, actions));
+            self.execute_actions();
         }
-        self.hand_over();
-        self.connections.end_turn(&mut self.ring, now_us);
-        self.scrape_turn();
-        if let Company::Node { reception, .. } = &self.company {
-            reception.report(self.arrived, self.arrived - self.connections.len() as u64);
+        self.flush_messages();
+        self.connections.flush(&mut self.ring, now_us);
+        self.advance_scrape();
+        if let Mode::MultiShard { inbox, .. } = &self.mode {
+            inbox.report(self.arrived, self.arrived - self.connections.len() as u64);
         }
     }
 
-    fn completed(&mut self, completion: &Completion) {
+    fn handle_completion(&mut self, completion: &Completion) {
         let now_us = self.now.monotonic.0;
         match completion.token {
-            Token::File(place) => self.files.completed(&mut self.ring, place, completion.outcome()),
-            Token::Receive(place) => self.connections.received(&mut self.ring, place, completion, now_us),
-            Token::Send(place) => self.connections.sent(&mut self.ring, place, completion, now_us),
-            Token::Accept => self.accepted(completion),
-            Token::Stop => self.asked_to_stop(),
+            Token::File(index) => self.files.completed(&mut self.ring, index, completion.outcome()),
+            Token::Receive(index) => self.connections.received(&mut self.ring, index, completion, now_us),
+            Token::Send(index) => self.connections.sent(&mut self.ring, index, completion, now_us),
+            Token::Accept => self.handle_accept(completion),
+            Token::Stop => self.handle_stop(),
             // Only a wake-up: the inbox is polled in every iteration.
-            Token::Bell => {
-                if let Company::Node { reception, .. } = &self.company
+            Token::Wakeup => {
+                if let Mode::MultiShard { inbox, .. } = &self.mode
                     && !completion.more()
                 {
-                    self.ring.watch(reception.bell().descriptor(), Token::Bell);
+                    self.ring.watch(inbox.notifier().descriptor(), Token::Wakeup);
                 }
             }
             Token::Scrape => {
                 if self.scrape.is_none() {
-                    self.scrape = Some(Scrape::new(self.figures()));
+                    self.scrape = Some(Scrape::new(self.snapshot()));
                 }
                 if !completion.more() {
-                    self.watch_panel();
+                    self.watch_scrapes();
                 }
             }
             Token::Ignored => {}
         }
     }
 
-    fn accepted(&mut self, completion: &Completion) {
-        let Company::Alone { acceptor, gate, .. } = &mut self.company else {
+    fn handle_accept(&mut self, completion: &Completion) {
+        let Mode::SingleShard { acceptor, limiter, .. } = &mut self.mode else {
             unreachable!("only a single-shard reactor accepts")
         };
         let now_us = self.now.monotonic.0;
         match acceptor.accepted(completion, now_us) {
-            Accepted::Connection(stream, peer) if matches!(self.state, State::Running) => {
-                self.connections.open(&mut self.ring, Arrival::at(gate, (stream, peer), now_us), now_us);
+            Accepted::Connection(stream, client_addr) if matches!(self.state, State::Running) => {
+                self.connections.open(
+                    &mut self.ring,
+                    AcceptedConnection::admit(limiter, (stream, client_addr), now_us),
+                    now_us,
+                );
             }
-            Accepted::Connection(..) | Accepted::Nobody => {}
-            Accepted::Rests(errno) => {
+            Accepted::Connection(..) | Accepted::Aborted => {}
+            Accepted::Backoff(errno) => {
                 let open = self.connections.len();
                 tracing::warn!("cannot accept connections, retrying shortly ({open} open): {}", errno.desc());
             }
         }
     }
 
-    fn asked_to_stop(&mut self) {
-        let Company::Alone { acceptor, stop, .. } = &mut self.company else {
+    fn handle_stop(&mut self) {
+        let Mode::SingleShard { acceptor, stop, .. } = &mut self.mode else {
             unreachable!("only a single-shard reactor watches the shutdown signal")
         };
-        if let Some(who) = stop.take()
+        if let Some(cause) = stop.take()
             && matches!(self.state, State::Running)
         {
-            tracing::info!("stopping: {who}");
+            tracing::info!("stopping: {cause}");
             acceptor.close(&mut self.ring);
             self.state = State::Stopping;
-            self.enter(Phase::Stopping);
-            self.tell(Event::Stop);
+            self.set_phase(Phase::Stopping);
+            self.deliver(Event::Stop);
         }
     }
 
     /// Rearms the acceptor, or collects connections, messages and commands from other threads.
-    fn look_around(&mut self) {
+    fn poll_inbox(&mut self) {
         let now_us = self.now.monotonic.0;
-        let (reception, post) = match &mut self.company {
-            Company::Alone { acceptor, .. } => return acceptor.start(&mut self.ring, now_us),
-            Company::Node { reception, post } => (reception, post),
+        let (inbox, mesh) = match &mut self.mode {
+            Mode::SingleShard { acceptor, .. } => return acceptor.start(&mut self.ring, now_us),
+            Mode::MultiShard { inbox, mesh } => (inbox, mesh),
         };
-        let rung = reception.bell().answer();
-        post.receive(rung);
-        if !rung {
+        let notified = inbox.notifier().take_pending();
+        mesh.receive(notified);
+        if !notified {
             return;
         }
         let is_running = matches!(self.state, State::Running);
-        reception.take(|arrival| {
+        inbox.take(|arrival| {
             self.arrived += 1;
             if is_running {
                 self.connections.open(&mut self.ring, arrival, now_us);
             }
         });
-        match reception.ordered() {
-            Order::Stop if is_running => {
+        match inbox.current_command() {
+            ControlCommand::Stop if is_running => {
                 self.state = State::Stopping;
-                self.tell(Event::Stop);
+                self.deliver(Event::Stop);
             }
-            Order::Halt => self.state = State::Halted,
-            Order::Stop | Order::None => {}
+            ControlCommand::Halt => self.state = State::Halted,
+            ControlCommand::Stop | ControlCommand::None => {}
         }
     }
 
     /// Watches for metrics requests.
-    fn watch_panel(&mut self) {
-        if let Some(panel) = &self.metrics {
-            self.ring.watch(panel.wanted(self.place), Token::Scrape);
+    fn watch_scrapes(&mut self) {
+        if let Some(collector) = &self.metrics {
+            self.ring.watch(collector.request_fd(self.index), Token::Scrape);
         }
     }
 
     /// Publishes the node's lifecycle phase.
-    fn enter(&self, phase: Phase) {
-        if let Some(panel) = &self.metrics {
-            panel.enter(phase);
+    fn set_phase(&self, phase: Phase) {
+        if let Some(collector) = &self.metrics {
+            collector.enter(phase);
         }
     }
 
     /// Returns the reactor's and the shard's metrics, without partitions.
-    fn figures(&self) -> HostFigures {
-        HostFigures {
-            counts: Counts { connections: self.connections.counts(), ..self.counts },
+    fn snapshot(&self) -> ReactorSnapshot {
+        ReactorSnapshot {
+            counts: ReactorStats { connections: self.connections.counts(), ..self.counts },
             cpu_us: clock::thread_cpu_us(),
             ring_enters: self.ring.enters(),
             io_backend: self.ring.features().backend,
@@ -467,54 +476,56 @@ impl<D: Decide> Host<D> {
             ring_backlog: self.ring.backlog() as u64,
             connections: self.connections.len() as u64,
             frames_waiting: self.connections.frames_waiting() as u64,
-            unfinished_bytes: self.connections.unfinished_bytes() as u64,
+            partial_request_bytes: self.connections.unfinished_bytes() as u64,
             frame_bytes: self.connections.frame_bytes() as u64,
-            shard: self.decide.figures(),
+            shard: self.machine.snapshot(),
         }
     }
 
     /// Advances the metrics snapshot in progress.
-    fn scrape_turn(&mut self) {
-        if let (Some(scrape), Some(panel)) = (self.scrape.take(), &self.metrics) {
-            self.scrape = scrape.go_on(panel, self.place, |from, partitions_max, figures| {
-                self.decide.figures_of_partitions(from, partitions_max, figures)
+    fn advance_scrape(&mut self) {
+        if let (Some(scrape), Some(collector)) = (self.scrape.take(), &self.metrics) {
+            self.scrape = scrape.resume(collector, self.index, |from, partitions_max, snapshot| {
+                self.machine.snapshot_partitions(from, partitions_max, snapshot)
             });
         }
     }
 
     /// Delivers messages from other shards.
-    fn tell_messages(&mut self) {
-        for _ in 0..MESSAGES_PER_TURN {
-            let Company::Node { post, .. } = &mut self.company else { return };
-            let Some((from, message)) = post.next() else { return };
-            self.tell(Event::Message { from, message });
+    fn deliver_messages(&mut self) {
+        for _ in 0..MESSAGES_PER_ITERATION {
+            let Mode::MultiShard { mesh, .. } = &mut self.mode else { return };
+            let Some((from, message)) = mesh.next() else { return };
+            self.deliver(Event::Message { from, message });
         }
     }
 
     /// Publishes the messages queued for other shards.
-    fn hand_over(&mut self) {
-        if let Company::Node { post, .. } = &mut self.company {
-            post.hand_over();
+    fn flush_messages(&mut self) {
+        if let Mode::MultiShard { mesh, .. } = &mut self.mode {
+            mesh.flush();
         }
     }
 
     /// Delivers file completions and connection events.
-    fn tell_what_happened(&mut self) {
+    fn deliver_io_events(&mut self) {
         let now_us = self.now.monotonic.0;
         // Chains that finish synchronously during this loop wait for the next iteration, which bounds its length.
         for _ in 0..self.files.finished() {
             let Some(finished) = self.files.take_finished() else { break };
-            self.tell(Event::Completed { op: finished.op, result: finished.result });
+            self.deliver(Event::Completed { op: finished.op, result: finished.result });
         }
-        while let Some(happened) = self.connections.take_happened() {
-            match happened {
-                Happened::Opened(connection, peer) => self.tell(Event::ConnectionOpened { connection, peer }),
-                Happened::Drained(connection) => self.tell(Event::Drained { connection }),
-                Happened::ReplyFailed(connection, file) => self.tell(Event::ReplyFailed { connection, file }),
-                Happened::Closed(connection) => self.tell(Event::ConnectionClosed { connection }),
-                Happened::Frames(connection) => {
+        while let Some(event) = self.connections.poll_event() {
+            match event {
+                ConnectionEvent::Opened(connection, client_addr) => {
+                    self.deliver(Event::ConnectionOpened { connection, peer: client_addr })
+                }
+                ConnectionEvent::Drained(connection) => self.deliver(Event::Drained { connection }),
+                ConnectionEvent::ReplyFailed(connection, file) => self.deliver(Event::ReplyFailed { connection, file }),
+                ConnectionEvent::Closed(connection) => self.deliver(Event::ConnectionClosed { connection }),
+                ConnectionEvent::Frames(connection) => {
                     while let Some(frame) = self.connections.take_frame(connection) {
-                        self.tell(Event::Frame { connection, frame });
+                        self.deliver(Event::Frame { connection, frame });
                     }
                     self.connections.receive(&mut self.ring, connection, now_us);
                 }
@@ -522,38 +533,38 @@ impl<D: Decide> Host<D> {
         }
     }
 
-    fn tell_free_space(&mut self) {
+    fn deliver_free_space(&mut self) {
         self.free_space_at_us = self.now.monotonic.0 + FREE_SPACE_US;
         match self.files.free_bytes() {
-            Ok((bytes, total_bytes)) => self.tell(Event::FreeSpace { bytes, total_bytes }),
+            Ok((bytes, total_bytes)) => self.deliver(Event::FreeSpace { bytes, total_bytes }),
             Err(errno) => tracing::warn!("cannot read the free space of the data directory: {}", errno.desc()),
         }
     }
 
-    fn is_deciding(&self) -> bool {
+    fn is_active(&self) -> bool {
         matches!(self.state, State::Running | State::Stopping)
     }
 
-    fn tell(&mut self, event: Event<D::Message>) {
-        if self.is_deciding() {
-            self.timed(|decide, now, actions| decide.handle(now, event, actions));
-            self.act();
+    fn deliver(&mut self, event: Event<D::Message>) {
+        if self.is_active() {
+            self.timed(|machine, now, actions| machine.handle(now, event, actions));
+            self.execute_actions();
         }
     }
 
     /// Calls the state machine and, if it asks for it, reports the elapsed time.
     fn timed(&mut self, call: impl FnOnce(&mut D, Now, &mut Vec<Action>)) {
-        if !self.decide.measures_time() {
-            return call(&mut self.decide, self.now, &mut self.actions);
+        if !self.machine.measures_time() {
+            return call(&mut self.machine, self.now, &mut self.actions);
         }
         let before_us = clock::monotonic_us();
-        call(&mut self.decide, self.now, &mut self.actions);
+        call(&mut self.machine, self.now, &mut self.actions);
         let took_us = clock::monotonic_us().saturating_sub(before_us);
-        self.decide.time_passed(self.now, took_us);
+        self.machine.record_elapsed(self.now, took_us);
     }
 
     /// Executes the pending actions.
-    fn act(&mut self) {
+    fn execute_actions(&mut self) {
         let now_us = self.now.monotonic.0;
         let mut actions = std::mem::take(&mut self.actions);
         for action in actions.drain(..) {
@@ -563,9 +574,9 @@ impl<D: Decide> Host<D> {
                     let segments = self.files.take(pieces);
                     self.connections.reply(&mut self.ring, connection, segments, now_us);
                 }
-                Action::Send { to } => match &mut self.company {
-                    Company::Node { post, .. } => post.send(to, self.decide.take_message()),
-                    Company::Alone { .. } => panic!("a single shard cannot send messages"),
+                Action::Send { to } => match &mut self.mode {
+                    Mode::MultiShard { mesh, .. } => mesh.send(to, self.machine.take_message()),
+                    Mode::SingleShard { .. } => panic!("a single shard cannot send messages"),
                 },
                 Action::PauseInput(connection) => self.connections.pause(connection),
                 Action::ResumeInput(connection) => self.connections.resume(&mut self.ring, connection, now_us),
@@ -577,7 +588,7 @@ impl<D: Decide> Host<D> {
                     break;
                 }
                 Action::Stopped => {
-                    self.state = State::LastAnswers { until_us: now_us + LAST_ANSWERS_US };
+                    self.state = State::Draining { until_us: now_us + DRAIN_TIMEOUT_US };
                     self.connections.close_all(&mut self.ring, now_us);
                     break;
                 }
@@ -587,44 +598,45 @@ impl<D: Decide> Host<D> {
         self.actions = actions;
     }
 
-    fn submit(&mut self) -> Result<(), HostError> {
-        self.ring.submit().map_err(|error| HostError { what: "the I/O backend failed", error })
+    fn submit(&mut self) -> Result<(), ReactorError> {
+        self.ring.submit().map_err(|error| ReactorError { context: "the I/O backend failed", error })
     }
 
     /// Submits the queued I/O and sleeps unless work is pending.
-    fn end_turn(&mut self) -> Result<(), HostError> {
-        if self.files.finished() > 0 || self.connections.has_happened() || self.scrape.is_some() {
+    fn submit_and_wait(&mut self) -> Result<(), ReactorError> {
+        if self.files.finished() > 0 || self.connections.has_events() || self.scrape.is_some() {
             return self.submit();
         }
         let until_us = self.next_deadline_us();
         if until_us.is_some_and(|until| until <= clock::monotonic_us()) {
             return self.submit();
         }
-        if let Company::Node { reception, post } = &self.company
-            && (post.has_more() || !reception.bell().may_sleep())
+        if let Mode::MultiShard { inbox, mesh } = &self.mode
+            && (mesh.has_more() || !inbox.notifier().may_sleep())
         {
             return self.submit();
         }
         let slept = self.ring.submit_and_wait_until(until_us);
-        if let Company::Node { reception, .. } = &self.company {
-            reception.bell().awake();
+        if let Mode::MultiShard { inbox, .. } = &self.mode {
+            inbox.notifier().awake();
         }
-        self.counts.sleeps += u64::from(slept.map_err(|error| HostError { what: "the I/O backend failed", error })?);
+        self.counts.sleeps +=
+            u64::from(slept.map_err(|error| ReactorError { context: "the I/O backend failed", error })?);
         Ok(())
     }
 
     /// Returns the earliest timer deadline.
     fn next_deadline_us(&self) -> Option<u64> {
-        let last = if let State::LastAnswers { until_us } = self.state { Some(until_us) } else { None };
-        let (decided, space) = match self.is_deciding() {
-            true => (self.decide.next_deadline_us(), Some(self.free_space_at_us)),
+        let last = if let State::Draining { until_us } = self.state { Some(until_us) } else { None };
+        let (shard, space) = match self.is_active() {
+            true => (self.machine.next_deadline_us(), Some(self.free_space_at_us)),
             false => (None, None),
         };
-        let accepts = match &self.company {
-            Company::Alone { acceptor, .. } => acceptor.next_deadline_us(),
-            Company::Node { .. } => None,
+        let accepts = match &self.mode {
+            Mode::SingleShard { acceptor, .. } => acceptor.next_deadline_us(),
+            Mode::MultiShard { .. } => None,
         };
-        let deadlines = [decided, space, last, self.connections.next_deadline_us(), accepts];
+        let deadlines = [shard, space, last, self.connections.next_deadline_us(), accepts];
         deadlines.into_iter().flatten().min()
     }
 

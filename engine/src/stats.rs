@@ -2,41 +2,41 @@
 
 /// Event loop counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct ReactorStats {
     /// Event loop iterations.
-    pub turns: u64,
+    pub iterations: u64,
     /// Iterations longer than a millisecond.
-    pub slow_turns: u64,
+    pub slow_iterations: u64,
     /// Blocking waits for I/O.
     pub sleeps: u64,
     /// I/O completions handled.
     pub completions: u64,
     /// Connection counters.
-    pub connections: ConnectionCounts,
+    pub connections: ConnectionStats,
 }
 
 /// Connection counters since startup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ConnectionCounts {
+pub struct ConnectionStats {
     /// Connections accepted.
     pub accepted: u64,
     /// Connections rejected by a connection limit.
-    pub refused: u64,
+    pub rejected: u64,
     /// Connections closed for an error, such as an invalid frame length or a stall.
     pub faulty: u64,
     /// Complete frames received.
     pub frames: u64,
 }
 
-impl Counts {
+impl ReactorStats {
     /// Adds the counters of another reactor.
     pub(crate) fn add(&mut self, other: &Self) {
-        self.turns += other.turns;
-        self.slow_turns += other.slow_turns;
+        self.iterations += other.iterations;
+        self.slow_iterations += other.slow_iterations;
         self.sleeps += other.sleeps;
         self.completions += other.completions;
         self.connections.accepted += other.connections.accepted;
-        self.connections.refused += other.connections.refused;
+        self.connections.rejected += other.connections.rejected;
         self.connections.faulty += other.connections.faulty;
         self.connections.frames += other.connections.frames;
     }

@@ -107,7 +107,7 @@ mod tests {
     use super::*;
     use crate::test_data::outcome;
 
-    fn refused(text: &str) -> String {
+    fn rejected(text: &str) -> String {
         parse(text).unwrap_err().to_string()
     }
 
@@ -127,14 +127,14 @@ mod tests {
 
     #[test]
     fn rejects_invalid_results() {
-        assert!(refused("").contains("is empty"));
-        assert!(refused("records/s 5").contains("invalid JSON"));
-        assert!(refused("[1, 2]").contains("not a `corelog bench` result"));
-        assert!(refused(r#"{"name":"x","seconds":"ten"}"#).contains("not a `corelog bench` result"));
-        assert!(refused(r#"{"name":" "}"#).contains("has no name"));
-        assert!(refused(r#"{"name":"x","energy":7}"#).contains("newer version: unknown field \"energy\""));
-        assert!(refused(r#"{"name":"x","timeline":[{"until":1.0,"joules":7}]}"#).contains("\"joules\""));
-        assert!(refused(r#"{"name":"x","latencies":[{"name":"ack","histogram":"?"}]}"#).contains("\"ack\" of \"x\""));
+        assert!(rejected("").contains("is empty"));
+        assert!(rejected("records/s 5").contains("invalid JSON"));
+        assert!(rejected("[1, 2]").contains("not a `corelog bench` result"));
+        assert!(rejected(r#"{"name":"x","seconds":"ten"}"#).contains("not a `corelog bench` result"));
+        assert!(rejected(r#"{"name":" "}"#).contains("has no name"));
+        assert!(rejected(r#"{"name":"x","energy":7}"#).contains("newer version: unknown field \"energy\""));
+        assert!(rejected(r#"{"name":"x","timeline":[{"until":1.0,"joules":7}]}"#).contains("\"joules\""));
+        assert!(rejected(r#"{"name":"x","latencies":[{"name":"ack","histogram":"?"}]}"#).contains("\"ack\" of \"x\""));
     }
 
     #[test]

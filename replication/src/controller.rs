@@ -28,7 +28,7 @@ pub use self::alter_configs::{
     AlteredBrokerConfigs, AlteredConfigs, ConfigChange, ConfigOperation, ConfigRules, InvalidConfig,
     alter_broker_configs, alter_resource_configs, alter_topic_configs,
 };
-pub use self::create_partitions::{MorePartitions, PartitionsResult, create_partitions};
+pub use self::create_partitions::{NewPartitions, PartitionsResult, create_partitions};
 pub use self::create_topics::{
     CheckConfigs, CreatedTopic, NewAssignment, NewTopic, TopicDefaults, TopicResult, create_topics,
 };
@@ -66,13 +66,13 @@ impl From<&ApplyError> for Rejection {
     fn from(error: &ApplyError) -> Self {
         let code = match error {
             ApplyError::TopicExists(_) | ApplyError::TopicIdExists(_) => ErrorCode::TOPIC_ALREADY_EXISTS,
-            ApplyError::TopicLooksAlike(..) => ErrorCode::INVALID_TOPIC_EXCEPTION,
-            ApplyError::PartitionsTaken(..) => ErrorCode::INVALID_PARTITIONS,
+            ApplyError::TopicNameCollision(..) => ErrorCode::INVALID_TOPIC_EXCEPTION,
+            ApplyError::UnexpectedPartitionIndex(..) => ErrorCode::INVALID_PARTITIONS,
             ApplyError::UnknownTopicId(_) => ErrorCode::UNKNOWN_TOPIC_ID,
             ApplyError::UnknownBroker(_) => ErrorCode::BROKER_ID_NOT_REGISTERED,
             ApplyError::StaleIncarnation(_) => ErrorCode::STALE_BROKER_EPOCH,
             // Retriable: the retry allocates the next block.
-            ApplyError::ProducerIdsTaken => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
+            ApplyError::ProducerIdConflict => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
             ApplyError::EpochExhausted(..) | ApplyError::Malformed(_) => ErrorCode::UNKNOWN_SERVER_ERROR,
         };
         Self::new(code, error.to_string())

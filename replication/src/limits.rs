@@ -31,7 +31,7 @@ pub const SNAPSHOT_AFTER_ENTRIES: usize = 20_000;
 pub const SNAPSHOT_AFTER_BYTES: usize = 8 << 20;
 
 /// Maximum attempts to generate a topic id that is neither reserved nor in use.
-pub const TOPIC_ID_DRAWS_MAX: usize = 16;
+pub const TOPIC_ID_ATTEMPTS_MAX: usize = 16;
 
 /// Maximum valid log offset or term.
 pub const LOG_NUMBER_MAX: u64 = 1 << 62;
@@ -43,7 +43,7 @@ pub const QUOTA_ENTITIES_MAX: usize = 10_000;
 pub const CONFIG_RESOURCES_MAX: usize = 10_000;
 
 /// Maximum size of one resource's configs or one entity's quotas. The name counts once per key, as in a snapshot.
-pub const NAMED_SETTINGS_BYTES_MAX: usize = 16 << 10;
+pub const RESOURCE_CONFIG_BYTES_MAX: usize = 16 << 10;
 
 /// Bytes of an encoded partition besides its replicas: index, leader, two epochs, count.
 const PARTITION_BYTES: usize = 4 * 5;

@@ -113,7 +113,7 @@ pub enum RecoverError {
     #[error("the metadata log ends at {last}, but was committed up to {committed}")]
     CommittedEntriesMissing { committed: MetadataOffset, last: MetadataOffset },
     #[error("metadata log entry {0} is missing")]
-    Hole(MetadataOffset),
+    Gap(MetadataOffset),
     #[error("metadata log entry {0} has an inconsistent term")]
     TermMismatch(MetadataOffset),
     #[error("cannot decode metadata log entry {0}: {1}")]
@@ -128,7 +128,7 @@ pub enum RecoverError {
 pub struct Quorum {
     raft: RawNode<Log>,
     /// Uncommitted local proposals, in offset order.
-    proposals: VecDeque<Proposed>,
+    proposals: VecDeque<PendingProposal>,
     last_proposal: u64,
     /// Produced by Raft but not yet polled.
     readies: VecDeque<Ready>,
@@ -140,7 +140,7 @@ pub struct Quorum {
     committed: VecDeque<Entry>,
 }
 
-struct Proposed {
+struct PendingProposal {
     offset: u64,
     term: u64,
     id: ProposalId,
@@ -226,7 +226,7 @@ impl Quorum {
         let id = ProposalId(self.last_proposal);
         let offset = self.raft.raft.raft_log.last_index();
         assert!(self.proposals.back().is_none_or(|last| last.offset < offset), "proposal offsets must increase");
-        self.proposals.push_back(Proposed { offset, term: self.term(), id });
+        self.proposals.push_back(PendingProposal { offset, term: self.term(), id });
         Ok(id)
     }
 
@@ -259,7 +259,7 @@ impl Quorum {
         let Some(last) = self.committed.back() else { return Vec::new() };
         self.raft.advance_apply_to(last.index);
         let entries = mem::take(&mut self.committed);
-        entries.into_iter().map(|entry| self.open(&entry)).collect()
+        entries.into_iter().map(|entry| self.decode_committed(&entry)).collect()
     }
 
     /// Advances Raft's election and heartbeat timers by one tick.
@@ -299,7 +299,7 @@ impl Quorum {
                 self.raft.mut_store().set_hard_state(hard_state.clone());
                 self.hard_state_changed = true;
             }
-            let to_persist = entries.iter().map(persisted_form).collect();
+            let to_persist = entries.iter().map(to_log_entry).collect();
             self.raft.mut_store().append(entries);
             self.raft.advance_append_async(ready);
 
@@ -317,7 +317,7 @@ impl Quorum {
     }
 
     /// Decodes a committed entry and matches it to its proposal.
-    fn open(&mut self, entry: &Entry) -> Committed {
+    fn decode_committed(&mut self, entry: &Entry) -> Committed {
         assert_eq!(entry.get_entry_type(), EntryType::EntryNormal, "membership changes are unsupported");
         let records = decode_payload(&entry.data).expect("entries are validated on propose or recovery");
         let mut proposal = None;
@@ -368,7 +368,7 @@ fn config(raft_id: u64, seed: u64, applied: u64) -> Config {
     }
 }
 
-fn persisted_form(entry: &Entry) -> LogEntry {
+fn to_log_entry(entry: &Entry) -> LogEntry {
     LogEntry { offset: MetadataOffset(entry.index), term: entry.term, payload: entry.data.clone() }
 }
 

@@ -73,13 +73,13 @@ impl Bench {
             partition_epoch: PartitionEpoch(0),
         };
         node.propose(&[MetadataRecord::Topic { name: "hot".to_owned(), topic_id: TOPIC, partitions: vec![partition] }]);
-        node.settle();
+        node.run_until_idle();
         let mut builder = BatchBuilder::new();
         for _ in 0..records {
             builder.append(&NewRecord { timestamp: now.wall_ms, key: None, value: Some(&[7; 200]), headers: &[] });
         }
         let connection = node.connect();
-        node.around = count;
+        node.call_wrapper = count;
         Self { node, connection, batch: builder.build() }
     }
 

@@ -10,21 +10,21 @@ use corelog_wire::error_code::ErrorCode;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-const BOOTSTRAP: &str = "127.0.0.1:9092";
+const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
 
-const TIMEOUT: Duration = Duration::from_secs(30);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time allowed for a new topic's metadata to propagate.
 const NEW_TOPIC_WAIT: Duration = Duration::from_millis(500);
 
 /// Time allowed for automatic topic creation.
-const CREATED_TOPIC_WAIT: Duration = Duration::from_secs(5);
+const AUTO_CREATE_WAIT: Duration = Duration::from_secs(5);
 
 /// Connection options.
 #[derive(Debug, Args)]
 pub(crate) struct Connect {
     /// Comma-separated bootstrap brokers; at least one must be reachable
-    #[arg(long, short = 'b', value_name = "HOST:PORT", env = "CORELOG_BOOTSTRAP", default_value = BOOTSTRAP,
+    #[arg(long, short = 'b', value_name = "HOST:PORT", env = "CORELOG_BOOTSTRAP", default_value = DEFAULT_BOOTSTRAP,
         value_delimiter = ',', global = true)]
     bootstrap: Vec<Address>,
     /// Request and delivery timeout, in seconds or with a unit such as 500ms [default: 30 per request, 120 per record]
@@ -42,7 +42,7 @@ fn seconds(text: &str) -> Result<Duration, String> {
 impl Connect {
     /// Returns the request timeout.
     pub(crate) fn timeout(&self) -> Duration {
-        self.timeout.unwrap_or(TIMEOUT)
+        self.timeout.unwrap_or(DEFAULT_TIMEOUT)
     }
 
     /// Builds the client configuration.
@@ -75,19 +75,19 @@ impl Connect {
     fn unreachable(&self, error: &Unreachable) -> Failure {
         let Unreachable(failures) = error;
         // Do not suggest `corelog start` if another service is listening on the port.
-        let is_taken = |error: &ConnectionError| {
+        let is_port_in_use = |error: &ConnectionError| {
             !matches!(error, ConnectionError::Broken(_) | ConnectionError::TimedOut(_) | ConnectionError::Closed)
         };
-        let cure = match failures.iter().any(|(_, error)| is_taken(error)) {
+        let hint = match failures.iter().any(|(_, error)| is_port_in_use(error)) {
             true => "use --bootstrap HOST:PORT",
             false => "start one with `corelog start`, or use --bootstrap HOST:PORT",
         };
         let message = match failures.as_slice() {
-            [] => format!("no broker responded at {} within {:?}; {cure}", self.addresses(), self.timeout()),
-            [(address, reason)] => format!("no broker at {address}: {reason}; {cure}"),
+            [] => format!("no broker responded at {} within {:?}; {hint}", self.addresses(), self.timeout()),
+            [(address, reason)] => format!("no broker at {address}: {reason}; {hint}"),
             several => {
                 let reasons: Vec<_> = several.iter().map(|(address, reason)| format!("{address} ({reason})")).collect();
-                format!("no broker at any of {}; {cure}", reasons.join(", "))
+                format!("no broker at any of {}; {hint}", reasons.join(", "))
             }
         };
         Failure::new(message)
@@ -108,9 +108,9 @@ pub(crate) fn partitions(
     timeout: Duration,
 ) -> Result<usize, Failure> {
     let (client, _) = driver.client_mut();
-    client.want_topic(topic);
+    client.track_topic(topic);
     let wait = match driver.until(timeout, |client| client.metadata().topic(topic)?.error) {
-        Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) if may_be_created => CREATED_TOPIC_WAIT,
+        Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) if may_be_created => AUTO_CREATE_WAIT,
         Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => NEW_TOPIC_WAIT,
         Some(_) => timeout,
         None => Duration::ZERO,

@@ -63,7 +63,7 @@ pub(crate) fn dump(path: &Path, options: Options, report: &mut Report<'_>) -> Re
     let len = metadata.len();
     let mut start = Vec::new();
     file.by_ref().take(4).read_to_end(&mut start).map_err(DumpError::Unreadable)?;
-    let kind = recognise(path, &start).ok_or(DumpError::Unknown)?;
+    let kind = detect_kind(path, &start).ok_or(DumpError::Unknown)?;
     match kind {
         FileKind::Segment => segment::dump(path, &file, len, options, report),
         FileKind::OffsetIndex => index::dump_offsets(path, &file, len, options, report),
@@ -79,7 +79,7 @@ pub(crate) fn dump(path: &Path, options: Options, report: &mut Report<'_>) -> Re
 }
 
 /// Detects the file type by magic number, falling back to the file name.
-fn recognise(path: &Path, start: &[u8]) -> Option<FileKind> {
+fn detect_kind(path: &Path, start: &[u8]) -> Option<FileKind> {
     match start {
         b"CLSB" => return Some(FileKind::Superblock),
         b"CLJF" => return Some(FileKind::Journal),
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn detects_kind_by_magic_then_name() {
-        let kind = |name: &str, start: &[u8]| recognise(Path::new(name), start);
+        let kind = |name: &str, start: &[u8]| detect_kind(Path::new(name), start);
         assert_eq!(kind("saved", b"CLJF"), Some(FileKind::Journal));
         assert_eq!(kind("shard-0/journal-0003", b"\0\0\0\0"), Some(FileKind::Journal));
         assert_eq!(kind("topics/a-0/00000000000000000000.log", b"\0\0\0\0"), Some(FileKind::Segment));

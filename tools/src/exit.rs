@@ -7,7 +7,7 @@ use std::process::ExitCode;
 pub(crate) const FAILED: u8 = 1;
 // Status 2 is used for usage errors, as in clap.
 /// Corruption found by `dump` or during recovery.
-pub(crate) const DAMAGED: u8 = 65;
+pub(crate) const CORRUPT: u8 = 65;
 
 /// Help text for the exit statuses of local commands.
 pub(crate) const HELP: &str = "\

@@ -19,7 +19,7 @@ pub(crate) enum FormatError {
 
 /// A literal or placeholder in a format string.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Piece {
+enum Token {
     Text(Vec<u8>),
     Topic,
     Partition,
@@ -34,7 +34,7 @@ enum Piece {
 
 /// A parsed format string.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Format(Vec<Piece>);
+pub(crate) struct Format(Vec<Token>);
 
 pub(crate) const FORMAT_HELP: &str = "\
 Format placeholders:
@@ -45,7 +45,7 @@ Escapes: \\n \\r \\t \\0 \\\\ \\xHH";
 
 impl Format {
     pub(crate) fn parse(text: &str) -> Result<Self, FormatError> {
-        let mut pieces = Vec::new();
+        let mut tokens = Vec::new();
         let mut literal = Vec::new();
         let bytes = unescape(text)?;
         let mut bytes = bytes.iter();
@@ -54,49 +54,49 @@ impl Format {
                 literal.push(*byte);
                 continue;
             }
-            let piece = match bytes.next() {
+            let token = match bytes.next() {
                 Some(b'%') => {
                     literal.push(b'%');
                     continue;
                 }
-                Some(b't') => Piece::Topic,
-                Some(b'p') => Piece::Partition,
-                Some(b'o') => Piece::Offset,
-                Some(b'T') => Piece::Timestamp,
-                Some(b'k') => Piece::Key,
-                Some(b'K') => Piece::KeyLength,
-                Some(b's') => Piece::Value,
-                Some(b'S') => Piece::ValueLength,
-                Some(b'h') => Piece::Headers,
+                Some(b't') => Token::Topic,
+                Some(b'p') => Token::Partition,
+                Some(b'o') => Token::Offset,
+                Some(b'T') => Token::Timestamp,
+                Some(b'k') => Token::Key,
+                Some(b'K') => Token::KeyLength,
+                Some(b's') => Token::Value,
+                Some(b'S') => Token::ValueLength,
+                Some(b'h') => Token::Headers,
                 Some(other) => return Err(FormatError::UnknownPlaceholder(char::from(*other))),
                 None => return Err(FormatError::Trailing('%')),
             };
             if !literal.is_empty() {
-                pieces.push(Piece::Text(std::mem::take(&mut literal)));
+                tokens.push(Token::Text(std::mem::take(&mut literal)));
             }
-            pieces.push(piece);
+            tokens.push(token);
         }
         if !literal.is_empty() {
-            pieces.push(Piece::Text(literal));
+            tokens.push(Token::Text(literal));
         }
-        Ok(Self(pieces))
+        Ok(Self(tokens))
     }
 
     /// Appends the formatted record to `out`.
     pub(crate) fn write(&self, topic: &str, partition: i32, record: &Record<'_>, out: &mut Vec<u8>) {
         let length = |bytes: Option<&[u8]>| bytes.map_or(-1, |bytes| bytes.len() as i64);
-        for piece in &self.0 {
-            match piece {
-                Piece::Text(text) => out.extend_from_slice(text),
-                Piece::Topic => out.extend_from_slice(topic.as_bytes()),
-                Piece::Partition => number(i64::from(partition), out),
-                Piece::Offset => number(record.offset, out),
-                Piece::Timestamp => number(record.timestamp, out),
-                Piece::Key => out.extend_from_slice(record.key.unwrap_or(&[])),
-                Piece::KeyLength => number(length(record.key), out),
-                Piece::Value => out.extend_from_slice(record.value.unwrap_or(&[])),
-                Piece::ValueLength => number(length(record.value), out),
-                Piece::Headers => {
+        for token in &self.0 {
+            match token {
+                Token::Text(text) => out.extend_from_slice(text),
+                Token::Topic => out.extend_from_slice(topic.as_bytes()),
+                Token::Partition => number(i64::from(partition), out),
+                Token::Offset => number(record.offset, out),
+                Token::Timestamp => number(record.timestamp, out),
+                Token::Key => out.extend_from_slice(record.key.unwrap_or(&[])),
+                Token::KeyLength => number(length(record.key), out),
+                Token::Value => out.extend_from_slice(record.value.unwrap_or(&[])),
+                Token::ValueLength => number(length(record.value), out),
+                Token::Headers => {
                     for (index, (key, value)) in record.headers.enumerate() {
                         if index > 0 {
                             out.push(b',');
@@ -149,14 +149,14 @@ fn put_bytes(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
 pub(crate) fn unescape(text: &str) -> Result<Vec<u8>, FormatError> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
-    while let Some((byte, behind)) = rest.split_first() {
-        rest = behind;
+    while let Some((byte, tail)) = rest.split_first() {
+        rest = tail;
         if *byte != b'\\' {
             bytes.push(*byte);
             continue;
         }
-        let (letter, behind) = rest.split_first().ok_or(FormatError::Trailing('\\'))?;
-        rest = behind;
+        let (letter, tail) = rest.split_first().ok_or(FormatError::Trailing('\\'))?;
+        rest = tail;
         bytes.push(match letter {
             b'n' => b'\n',
             b'r' => b'\r',
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
     use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
 
-    fn shown(format: &str, record: &NewRecord<'_>) -> String {
+    fn render(format: &str, record: &NewRecord<'_>) -> String {
         let mut builder = BatchBuilder::new().base_offset(41);
         builder.append(record);
         let batch = builder.build();
@@ -201,19 +201,19 @@ mod tests {
         let record =
             NewRecord { timestamp: 1_700_000_000_000, key: Some(b"k"), value: Some(b"val"), headers: &headers };
         assert_eq!(
-            shown("%t/%p/%o %T %k(%K) %s(%S) %h%%\\n", &record),
+            render("%t/%p/%o %T %k(%K) %s(%S) %h%%\\n", &record),
             "t/3/41 1700000000000 k(1) val(3) a=1,b=NULL%\n"
         );
         let bare = NewRecord { timestamp: -1, key: None, value: None, headers: &[] };
-        assert_eq!(shown("[%k|%s|%K|%S|%T|%h]", &bare), "[||-1|-1|-1|]");
-        assert_eq!(shown("no pieces", &bare), "no pieces");
+        assert_eq!(render("[%k|%s|%K|%S|%T|%h]", &bare), "[||-1|-1|-1|]");
+        assert_eq!(render("no pieces", &bare), "no pieces");
     }
 
     #[test]
     fn json_encodes_binary_as_base64() {
         let headers: [(&[u8], Option<&[u8]>); 1] = [(b"h", None)];
         let record = NewRecord { timestamp: 5, key: None, value: Some(&[0xff, 0, 1, 2]), headers: &headers };
-        let value: Value = serde_json::from_str(&shown("json", &record)).unwrap();
+        let value: Value = serde_json::from_str(&render("json", &record)).unwrap();
         assert_eq!(
             value,
             json!({"topic": "t", "partition": 3, "offset": 41, "timestamp": 5, "key": null, "valueBase64": "/wABAg==",

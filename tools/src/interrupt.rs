@@ -1,7 +1,7 @@
 //! Signal handling for commands that shut down gracefully.
 
 use crate::exit::Failure;
-use corelog_engine::runtime::stop::{ONE_SIGNAL_MAX, signals};
+use corelog_engine::runtime::stop::{SIGNAL_DEBOUNCE, signals};
 use nix::sys::signal::Signal;
 use std::time::Instant;
 
@@ -19,7 +19,7 @@ pub(crate) fn on_interrupt(first: impl FnOnce() + Send + 'static) -> Result<(), 
             let came_at = Instant::now();
             first();
             // Closing a terminal sends SIGHUP more than once: from the shell and from the kernel.
-            while signals.wait().is_ok_and(|signal| signal == Signal::SIGHUP || came_at.elapsed() < ONE_SIGNAL_MAX) {}
+            while signals.wait().is_ok_and(|signal| signal == Signal::SIGHUP || came_at.elapsed() < SIGNAL_DEBOUNCE) {}
             std::process::exit(INTERRUPTED);
         }
     });

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A log position as given on the command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum OffsetSpec {
     /// The log start offset.
     Beginning,
     /// The log end offset.
@@ -20,24 +20,24 @@ pub(crate) enum Place {
     Ago(Duration),
 }
 
-impl FromStr for Place {
+impl FromStr for OffsetSpec {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("invalid position \"{text}\"; try beginning, end, 41, -10, @2026-01-31T12:00 or @15m");
+        let invalid = || format!("invalid position \"{text}\"; try beginning, end, 41, -10, @2026-01-31T12:00 or @15m");
         match text {
             "beginning" | "start" | "earliest" => return Ok(Self::Beginning),
             "end" | "latest" => return Ok(Self::End),
             _ => {}
         }
         if let Some(time) = text.strip_prefix('@') {
-            return timestamp(time).map(Self::Timestamp).or_else(|| ago(time).map(Self::Ago)).ok_or_else(wrong);
+            return timestamp(time).map(Self::Timestamp).or_else(|| ago(time).map(Self::Ago)).ok_or_else(invalid);
         }
         if let Some(count) = text.strip_prefix('-') {
-            return count.parse().map(Self::Last).map_err(|_| wrong());
+            return count.parse().map(Self::Last).map_err(|_| invalid());
         }
         let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        if is_number { text.parse().map(Self::Offset).map_err(|_| wrong()) } else { Err(wrong()) }
+        if is_number { text.parse().map(Self::Offset).map_err(|_| invalid()) } else { Err(invalid()) }
     }
 }
 
@@ -77,23 +77,23 @@ mod tests {
 
     #[test]
     fn parses_positions() {
-        for (text, place) in [
-            ("beginning", Place::Beginning),
-            ("end", Place::End),
-            ("0", Place::Offset(0)),
-            ("9223372036854775807", Place::Offset(i64::MAX)),
-            ("-10", Place::Last(10)),
-            ("@0", Place::Timestamp(0)),
-            ("@1700000000123", Place::Timestamp(1_700_000_000_123)),
-            ("@1970-01-01", Place::Timestamp(0)),
-            ("@2000-02-29T00:00", Place::Timestamp(951_782_400_000)),
-            ("@2023-11-14T22:13:20Z", Place::Timestamp(1_700_000_000_000)),
-            ("@2023-11-14 22:13:20.5", Place::Timestamp(1_700_000_000_500)),
-            ("@2100-03-01", Place::Timestamp(4_107_542_400_000)),
-            ("@15m", Place::Ago(Duration::from_secs(900))),
-            ("@7d", Place::Ago(Duration::from_secs(604_800))),
+        for (text, spec) in [
+            ("beginning", OffsetSpec::Beginning),
+            ("end", OffsetSpec::End),
+            ("0", OffsetSpec::Offset(0)),
+            ("9223372036854775807", OffsetSpec::Offset(i64::MAX)),
+            ("-10", OffsetSpec::Last(10)),
+            ("@0", OffsetSpec::Timestamp(0)),
+            ("@1700000000123", OffsetSpec::Timestamp(1_700_000_000_123)),
+            ("@1970-01-01", OffsetSpec::Timestamp(0)),
+            ("@2000-02-29T00:00", OffsetSpec::Timestamp(951_782_400_000)),
+            ("@2023-11-14T22:13:20Z", OffsetSpec::Timestamp(1_700_000_000_000)),
+            ("@2023-11-14 22:13:20.5", OffsetSpec::Timestamp(1_700_000_000_500)),
+            ("@2100-03-01", OffsetSpec::Timestamp(4_107_542_400_000)),
+            ("@15m", OffsetSpec::Ago(Duration::from_secs(900))),
+            ("@7d", OffsetSpec::Ago(Duration::from_secs(604_800))),
         ] {
-            assert_eq!(text.parse(), Ok(place), "{text}");
+            assert_eq!(text.parse(), Ok(spec), "{text}");
         }
     }
 
@@ -123,8 +123,8 @@ mod tests {
             "@2100-02-29",
         ] {
             match text {
-                "@5" => assert_eq!(text.parse(), Ok(Place::Timestamp(5))),
-                _ => assert!(text.parse::<Place>().unwrap_err().contains("@15m"), "{text}"),
+                "@5" => assert_eq!(text.parse(), Ok(OffsetSpec::Timestamp(5))),
+                _ => assert!(text.parse::<OffsetSpec>().unwrap_err().contains("@15m"), "{text}"),
             }
         }
     }

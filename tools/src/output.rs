@@ -23,19 +23,19 @@ pub(crate) struct Output {
 }
 
 /// A failed write to stdout.
-pub(crate) enum OutputEnd {
+pub(crate) enum OutputError {
     /// The reader closed the pipe.
     Closed,
     Failed(std::io::Error),
 }
 
-impl From<std::io::Error> for OutputEnd {
+impl From<std::io::Error> for OutputError {
     fn from(error: std::io::Error) -> Self {
         if error.kind() == ErrorKind::BrokenPipe { Self::Closed } else { Self::Failed(error) }
     }
 }
 
-impl OutputEnd {
+impl OutputError {
     /// Converts to the command's result. A closed pipe is not a failure.
     pub(crate) fn result(self) -> Result<(), Failure> {
         match self {
@@ -46,7 +46,7 @@ impl OutputEnd {
 }
 
 /// Runs `write` and flushes stdout, ignoring a closed pipe.
-pub(crate) fn show(write: impl FnOnce(&mut Output) -> Result<(), OutputEnd>) -> Result<(), Failure> {
+pub(crate) fn show(write: impl FnOnce(&mut Output) -> Result<(), OutputError>) -> Result<(), Failure> {
     let mut output = Output::new();
     match write(&mut output).and_then(|()| output.flush()) {
         Ok(()) => Ok(()),
@@ -66,25 +66,25 @@ impl Output {
         self.is_terminal
     }
 
-    pub(crate) fn flush(&mut self) -> Result<(), OutputEnd> {
+    pub(crate) fn flush(&mut self) -> Result<(), OutputError> {
         Ok(self.out.flush()?)
     }
 
-    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result<(), OutputEnd> {
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) -> Result<(), OutputError> {
         Ok(self.out.write_all(bytes)?)
     }
 
-    pub(crate) fn line(&mut self, text: impl std::fmt::Display) -> Result<(), OutputEnd> {
+    pub(crate) fn line(&mut self, text: impl std::fmt::Display) -> Result<(), OutputError> {
         Ok(writeln!(self.out, "{text}")?)
     }
 
     /// Prints JSON: indented on a terminal, otherwise on one line.
-    pub(crate) fn json(&mut self, value: &serde_json::Value) -> Result<(), OutputEnd> {
+    pub(crate) fn json(&mut self, value: &serde_json::Value) -> Result<(), OutputError> {
         if self.is_terminal { self.line(format_args!("{value:#}")) } else { self.line(value) }
     }
 
     /// Prints a heading, on a terminal only.
-    pub(crate) fn heading(&mut self, text: &str) -> Result<(), OutputEnd> {
+    pub(crate) fn heading(&mut self, text: &str) -> Result<(), OutputError> {
         match (self.is_terminal, self.has_colour) {
             (false, _) => Ok(()),
             (true, true) => self.line(format_args!("\x1b[1m{text}\x1b[0m")),
@@ -92,8 +92,8 @@ impl Output {
         }
     }
 
-    pub(crate) fn table(&mut self, table: &Table) -> Result<(), OutputEnd> {
-        let text = if self.is_terminal { table.for_people(self.has_colour) } else { table.for_programs() };
+    pub(crate) fn table(&mut self, table: &Table) -> Result<(), OutputError> {
+        let text = if self.is_terminal { table.to_aligned(self.has_colour) } else { table.to_tsv() };
         self.bytes(text.as_bytes())
     }
 }
@@ -116,12 +116,12 @@ impl Table {
         self.rows.push(cells);
     }
 
-    fn for_programs(&self) -> String {
+    fn to_tsv(&self) -> String {
         self.rows.iter().map(|row| row.join("\t") + "\n").collect()
     }
 
     /// Renders aligned columns, with numeric columns right-aligned.
-    fn for_people(&self, has_colour: bool) -> String {
+    fn to_aligned(&self, has_colour: bool) -> String {
         let is_number = |column: usize| {
             let is_part = |byte: u8| byte.is_ascii_digit() || b",.".contains(&byte);
             !self.rows.is_empty() && self.rows.iter().all(|row| row[column].bytes().all(is_part))
@@ -167,8 +167,8 @@ impl Progress {
 }
 
 /// Prints a diagnostic to stderr, ignoring write errors.
-pub(crate) fn say(words: impl std::fmt::Display) {
-    let _ = writeln!(std::io::stderr(), "corelog: {words}");
+pub(crate) fn notice(message: impl std::fmt::Display) {
+    let _ = writeln!(std::io::stderr(), "corelog: {message}");
 }
 
 /// Formats a count with a pluralized noun: `1 record`, `12 records`.
@@ -189,13 +189,13 @@ mod tests {
 
     #[test]
     fn tsv_has_no_headings() {
-        assert_eq!(table().for_programs(), "orders\t12\na b\t3\n");
+        assert_eq!(table().to_tsv(), "orders\t12\na b\t3\n");
     }
 
     #[test]
     fn aligns_columns() {
-        assert_eq!(table().for_people(false), "TOPIC   PARTITIONS\norders          12\na b              3\n");
-        assert!(table().for_people(true).starts_with("\x1b[1mTOPIC   PARTITIONS\x1b[0m\n"));
+        assert_eq!(table().to_aligned(false), "TOPIC   PARTITIONS\norders          12\na b              3\n");
+        assert!(table().to_aligned(true).starts_with("\x1b[1mTOPIC   PARTITIONS\x1b[0m\n"));
     }
 
     #[test]

@@ -5,59 +5,59 @@
 use std::time::Duration;
 
 /// Default warning threshold, long enough for a leader change or a quick broker restart.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
+const WARN_AFTER: Duration = Duration::from_secs(3);
 
 /// The action that the caller should take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    GoOn,
-    Tell,
+pub(crate) enum StallAction {
+    Continue,
+    Warn,
     GiveUp,
 }
 
 /// Tracks the duration of the current stall.
 #[derive(Debug)]
-pub(crate) struct Vigil {
-    silence: Duration,
+pub(crate) struct StallMonitor {
+    warn_after: Duration,
     /// `None` waits forever.
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
     /// Duration of the current stall, if there is one.
     waited: Option<Duration>,
-    is_told: bool,
+    warned: bool,
 }
 
-impl Vigil {
-    pub(crate) fn new(patience: Option<Duration>) -> Self {
-        Self { silence: SILENCE_MAX, patience, waited: None, is_told: false }
+impl StallMonitor {
+    pub(crate) fn new(timeout: Option<Duration>) -> Self {
+        Self { warn_after: WARN_AFTER, timeout, waited: None, warned: false }
     }
 
     /// Creates a monitor with a custom warning threshold and no timeout.
-    pub(crate) fn of_usual(silence: Duration) -> Self {
-        Self { silence, ..Self::new(None) }
+    pub(crate) fn with_warn_after(warn_after: Duration) -> Self {
+        Self { warn_after, ..Self::new(None) }
     }
 
     /// Adds time spent waiting for the broker. Callers exclude time blocked on output.
-    pub(crate) fn pass(&mut self, time: Duration) {
+    pub(crate) fn advance(&mut self, time: Duration) {
         if let Some(waited) = &mut self.waited {
             *waited += time;
         }
     }
 
     /// Records whether the operation is stalled and returns the action to take.
-    pub(crate) fn look(&mut self, is_there: bool) -> Verdict {
-        if !is_there {
-            (self.waited, self.is_told) = (None, false);
-            return Verdict::GoOn;
+    pub(crate) fn check(&mut self, is_stalled: bool) -> StallAction {
+        if !is_stalled {
+            (self.waited, self.warned) = (None, false);
+            return StallAction::Continue;
         }
         let waited = *self.waited.get_or_insert(Duration::ZERO);
-        if self.patience.is_some_and(|patience| waited >= patience) {
-            return Verdict::GiveUp;
+        if self.timeout.is_some_and(|timeout| waited >= timeout) {
+            return StallAction::GiveUp;
         }
-        if self.is_told || waited < self.silence {
-            return Verdict::GoOn;
+        if self.warned || waited < self.warn_after {
+            return StallAction::Continue;
         }
-        self.is_told = true;
-        Verdict::Tell
+        self.warned = true;
+        StallAction::Warn
     }
 }
 
@@ -66,30 +66,39 @@ mod tests {
     use super::*;
 
     /// Feeds one sample per second.
-    fn verdicts<const N: usize>(vigil: &mut Vigil, is_there: [bool; N]) -> [Verdict; N] {
-        is_there.map(|is_there| {
-            let verdict = vigil.look(is_there);
-            vigil.pass(Duration::from_secs(1));
+    fn actions<const N: usize>(monitor: &mut StallMonitor, is_stalled: [bool; N]) -> [StallAction; N] {
+        is_stalled.map(|is_stalled| {
+            let verdict = monitor.check(is_stalled);
+            monitor.advance(Duration::from_secs(1));
             verdict
         })
     }
 
     #[test]
     fn warns_once_and_ignores_short_stalls() {
-        let mut vigil = Vigil::new(None);
-        assert_eq!(verdicts(&mut vigil, [false, true, true, true, false, false]), [Verdict::GoOn; 6]);
-        let told = [Verdict::GoOn, Verdict::GoOn, Verdict::GoOn, Verdict::Tell, Verdict::GoOn];
-        assert_eq!(verdicts(&mut vigil, [true; 5]), told);
-        assert_eq!(verdicts(&mut vigil, [true; 100]), [Verdict::GoOn; 100]);
-        vigil.look(false);
-        assert_eq!(verdicts(&mut vigil, [true; 5]), told, "a new stall warns again");
+        let mut monitor = StallMonitor::new(None);
+        assert_eq!(actions(&mut monitor, [false, true, true, true, false, false]), [StallAction::Continue; 6]);
+        let warns = [
+            StallAction::Continue,
+            StallAction::Continue,
+            StallAction::Continue,
+            StallAction::Warn,
+            StallAction::Continue,
+        ];
+        assert_eq!(actions(&mut monitor, [true; 5]), warns);
+        assert_eq!(actions(&mut monitor, [true; 100]), [StallAction::Continue; 100]);
+        monitor.check(false);
+        assert_eq!(actions(&mut monitor, [true; 5]), warns, "a new stall warns again");
     }
 
     #[test]
     fn gives_up_after_timeout() {
-        let mut vigil = Vigil::new(Some(Duration::from_secs(2)));
-        assert_eq!(verdicts(&mut vigil, [true, true, false]), [Verdict::GoOn; 3]);
-        vigil.look(false);
-        assert_eq!(verdicts(&mut vigil, [true; 3]), [Verdict::GoOn, Verdict::GoOn, Verdict::GiveUp]);
+        let mut monitor = StallMonitor::new(Some(Duration::from_secs(2)));
+        assert_eq!(actions(&mut monitor, [true, true, false]), [StallAction::Continue; 3]);
+        monitor.check(false);
+        assert_eq!(
+            actions(&mut monitor, [true; 3]),
+            [StallAction::Continue, StallAction::Continue, StallAction::GiveUp]
+        );
     }
 }

@@ -46,13 +46,13 @@ fn print_fields(path: &str, fields: &[FieldSchema]) {
     }
 }
 
-fn generate_into(folder: &Path, count: u64) -> std::io::Result<()> {
+fn generate_into(dir: &Path, count: u64) -> std::io::Result<()> {
     for (entry, version) in corelog_wire_testing::every_version() {
         for number in 0..count {
             let mut choices = vec![0; if number == 0 { 0 } else { 400 }];
             fastrand::Rng::with_seed(number).fill(&mut choices);
             let bytes = corelog_wire_testing::generate(&entry, version, &choices, false);
-            std::fs::write(folder.join(format!("{}-{version}-{number}", entry.name())), bytes)?;
+            std::fs::write(dir.join(format!("{}-{version}-{number}", entry.name())), bytes)?;
         }
     }
     Ok(())
@@ -71,7 +71,7 @@ fn main() -> std::io::Result<()> {
             }
             Ok(())
         }
-        ["generate", folder, count] => generate_into(Path::new(folder), count.parse().map_err(std::io::Error::other)?),
+        ["generate", dir, count] => generate_into(Path::new(dir), count.parse().map_err(std::io::Error::other)?),
         _ => Err(std::io::Error::other("usage: schemas print | schemas generate DIR COUNT")),
     }
 }

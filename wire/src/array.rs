@@ -16,8 +16,8 @@ use crate::primitives::Field;
 pub struct Array<'a, T>(Elements<'a, T>);
 
 enum Elements<'a, T> {
-    Given(&'a [T]),
-    Read { bytes: &'a [u8], count: usize, version: MessageVersion },
+    Slice(&'a [T]),
+    Encoded { bytes: &'a [u8], count: usize, version: MessageVersion },
 }
 
 impl<T> Clone for Elements<'_, T> {
@@ -44,31 +44,31 @@ impl<T> Default for Array<'_, T> {
 
 impl<'a, T> From<&'a [T]> for Array<'a, T> {
     fn from(elements: &'a [T]) -> Self {
-        Self(Elements::Given(elements))
+        Self(Elements::Slice(elements))
     }
 }
 
 impl<'a, T, const N: usize> From<&'a [T; N]> for Array<'a, T> {
     fn from(elements: &'a [T; N]) -> Self {
-        Self(Elements::Given(elements))
+        Self(Elements::Slice(elements))
     }
 }
 
 impl<'a, T> From<&'a alloc::vec::Vec<T>> for Array<'a, T> {
     fn from(elements: &'a alloc::vec::Vec<T>) -> Self {
-        Self(Elements::Given(elements))
+        Self(Elements::Slice(elements))
     }
 }
 
 impl<'a, T> Array<'a, T> {
     /// The array without elements.
-    pub const EMPTY: Self = Self(Elements::Given(&[]));
+    pub const EMPTY: Self = Self(Elements::Slice(&[]));
 
     /// The number of elements.
     pub const fn len(&self) -> usize {
         match self.0 {
-            Elements::Given(elements) => elements.len(),
-            Elements::Read { count, .. } => count,
+            Elements::Slice(elements) => elements.len(),
+            Elements::Encoded { count, .. } => count,
         }
     }
 
@@ -82,9 +82,9 @@ impl<'a, T: Field<'a>> Array<'a, T> {
     /// The elements in order, by value.
     pub fn iter(&self) -> ArrayIter<'a, T> {
         match self.0 {
-            Elements::Given(elements) => ArrayIter(Rest::Given(elements.iter())),
-            Elements::Read { bytes, count, version } => {
-                ArrayIter(Rest::Read { decoder: Decoder::new(bytes), count, version })
+            Elements::Slice(elements) => ArrayIter(IterState::Slice(elements.iter())),
+            Elements::Encoded { bytes, count, version } => {
+                ArrayIter(IterState::Encoded { decoder: Decoder::new(bytes), count, version })
             }
         }
     }
@@ -109,7 +109,7 @@ impl<'a, T: Field<'a>> Array<'a, T> {
             }
         }
         let bytes = &start[..start.len() - decoder.remaining()];
-        Ok(Some(Self(Elements::Read { bytes, count, version })))
+        Ok(Some(Self(Elements::Encoded { bytes, count, version })))
     }
 
     pub(crate) fn write(&self, encoder: &mut Encoder, version: MessageVersion) -> Result<(), EncodeError> {
@@ -150,12 +150,12 @@ impl<'a, T: Field<'a> + fmt::Debug> fmt::Debug for Array<'a, T> {
 
 /// Iterates over an [`Array`] by value; allocates nothing.
 #[derive(Clone)]
-pub struct ArrayIter<'a, T>(Rest<'a, T>);
+pub struct ArrayIter<'a, T>(IterState<'a, T>);
 
 #[derive(Clone)]
-enum Rest<'a, T> {
-    Given(core::slice::Iter<'a, T>),
-    Read { decoder: Decoder<'a>, count: usize, version: MessageVersion },
+enum IterState<'a, T> {
+    Slice(core::slice::Iter<'a, T>),
+    Encoded { decoder: Decoder<'a>, count: usize, version: MessageVersion },
 }
 
 impl<'a, T: Field<'a>> Iterator for ArrayIter<'a, T> {
@@ -163,9 +163,9 @@ impl<'a, T: Field<'a>> Iterator for ArrayIter<'a, T> {
 
     fn next(&mut self) -> Option<T> {
         match &mut self.0 {
-            Rest::Given(elements) => elements.next().copied(),
-            Rest::Read { count: 0, .. } => None,
-            Rest::Read { decoder, count, version } => {
+            IterState::Slice(elements) => elements.next().copied(),
+            IterState::Encoded { count: 0, .. } => None,
+            IterState::Encoded { decoder, count, version } => {
                 *count -= 1;
                 Some(T::read(decoder, *version).expect("elements are validated with their message"))
             }
@@ -174,8 +174,8 @@ impl<'a, T: Field<'a>> Iterator for ArrayIter<'a, T> {
 
     fn size_hint(&self) -> (usize, Option<usize>) {
         let left = match &self.0 {
-            Rest::Given(elements) => elements.len(),
-            Rest::Read { count, .. } => *count,
+            IterState::Slice(elements) => elements.len(),
+            IterState::Encoded { count, .. } => *count,
         };
         (left, Some(left))
     }

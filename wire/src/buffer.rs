@@ -230,7 +230,7 @@ impl fmt::Debug for AlignedBuf {
 }
 
 /// The minimum copy size for non-temporal stores.
-const PAST_CACHES_MIN: usize = 16 << 10;
+const NON_TEMPORAL_BYTES_MIN: usize = 16 << 10;
 
 /// Copies `len` bytes to memory that the CPU will not read soon. Large copies use non-temporal stores, which take half
 /// the time because they skip loading the destination, and do not pollute the cache.
@@ -241,7 +241,7 @@ const PAST_CACHES_MIN: usize = 16 << 10;
 unsafe fn copy_non_temporal(from: *const u8, to: *mut u8, len: usize) {
     use core::arch::x86_64::{__m128i, _mm_loadu_si128, _mm_sfence, _mm_stream_si128};
     const LINE: usize = 64;
-    let first = if len < PAST_CACHES_MIN { len } else { to.align_offset(LINE) };
+    let first = if len < NON_TEMPORAL_BYTES_MIN { len } else { to.align_offset(LINE) };
     let lines = (len - first) / LINE;
     let rest = first + lines * LINE;
     // SAFETY: All offsets are below `len`, which the caller guarantees to be valid. Streaming stores are cache-line
@@ -458,10 +458,10 @@ mod tests {
 
     #[test]
     fn large_appends_at_any_alignment() {
-        let source: Vec<u8> = (0..3 * PAST_CACHES_MIN).map(|at| (at * 31 % 251) as u8).collect();
+        let source: Vec<u8> = (0..3 * NON_TEMPORAL_BYTES_MIN).map(|at| (at * 31 % 251) as u8).collect();
         for (skip, from, len) in [(0, 0, 0), (1, 3, 1), (0, 0, 64), (63, 1, 2), (64, 0, 127), (5, 7, 2_000)] {
-            let len = PAST_CACHES_MIN + len;
-            let mut chunk = AppendBuf::with_capacity(4 * PAST_CACHES_MIN);
+            let len = NON_TEMPORAL_BYTES_MIN + len;
+            let mut chunk = AppendBuf::with_capacity(4 * NON_TEMPORAL_BYTES_MIN);
             chunk.skip(skip);
             assert_eq!(chunk.append(&source[from..from + len]), len);
             assert_eq!(chunk.append(b"end"), 3);

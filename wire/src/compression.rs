@@ -22,7 +22,7 @@ use std::io::Read;
 use flate2::bufread::MultiGzDecoder;
 
 pub use self::writer::Writer;
-use crate::limits::DECOMPRESSED_PIECE_BYTES_MAX;
+use crate::limits::DECOMPRESS_GROWTH_BYTES_MAX;
 
 /// A compression codec (`compression.type`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
@@ -130,8 +130,8 @@ impl<'a> Reader<'a> {
     pub fn read(&mut self, out: &mut [u8]) -> Result<usize, CompressionError> {
         assert!(!out.is_empty(), "empty output buffer");
         // Allow one extra byte to distinguish reaching the limit from exceeding it.
-        let room = out.len().min(self.bytes_max.saturating_sub(self.produced).saturating_add(1));
-        match self.read_unbounded(&mut out[..room]) {
+        let limit = out.len().min(self.bytes_max.saturating_sub(self.produced).saturating_add(1));
+        match self.read_unbounded(&mut out[..limit]) {
             Ok(count) => {
                 self.produced += count;
                 if self.produced > self.bytes_max { Err(self.fail_too_large()) } else { Ok(count) }
@@ -148,9 +148,9 @@ impl<'a> Reader<'a> {
         match &mut self.decoder {
             Decoder::Plain(input) => input.read(out).map_err(|_| corrupt),
             Decoder::Gzip(decoder) => decoder.read(out).map_err(|_| corrupt),
-            Decoder::Snappy(decoder) => decoder.read(out, self.bytes_max).map_err(|refusal| match refusal {
-                snappy::Refusal::Corrupt => corrupt,
-                snappy::Refusal::TooLarge => CompressionError::TooLarge { bytes_max: self.bytes_max },
+            Decoder::Snappy(decoder) => decoder.read(out, self.bytes_max).map_err(|rejection| match rejection {
+                snappy::BlockError::Corrupt => corrupt,
+                snappy::BlockError::TooLarge => CompressionError::TooLarge { bytes_max: self.bytes_max },
             }),
             Decoder::Lz4(decoder) => decoder.read(out).ok_or(corrupt),
             Decoder::Zstd(decoder) => decoder.read(out).ok_or(corrupt),
@@ -174,8 +174,8 @@ pub fn decompress(compression: Compression, input: &[u8], bytes_max: usize) -> R
     let mut filled = 0;
     loop {
         if output.len() == filled {
-            let more = output.len().max(UNFOLDS_TO * input.len());
-            output.resize(filled + more.clamp(PIECE_LEN_MIN, DECOMPRESSED_PIECE_BYTES_MAX), 0);
+            let more = output.len().max(EXPECTED_RATIO * input.len());
+            output.resize(filled + more.clamp(GROWTH_BYTES_MIN, DECOMPRESS_GROWTH_BYTES_MAX), 0);
         }
         match reader.read(&mut output[filled..])? {
             0 => break,
@@ -187,10 +187,10 @@ pub fn decompress(compression: Compression, input: &[u8], bytes_max: usize) -> R
 }
 
 /// The minimum growth of the output buffer.
-const PIECE_LEN_MIN: usize = 256;
+const GROWTH_BYTES_MIN: usize = 256;
 
 /// The compression ratio assumed when sizing the output buffer.
-const UNFOLDS_TO: usize = 4;
+const EXPECTED_RATIO: usize = 4;
 
 /// Appends `input`, compressed, to `out`. See [`Writer::new`].
 pub fn compress(compression: Compression, level: Option<i32>, input: &[u8], out: &mut Vec<u8>) {

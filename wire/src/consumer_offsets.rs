@@ -252,9 +252,9 @@ mod tests {
     fn rejects_unknown_version_and_trailing_bytes() {
         let mut bytes = OffsetCommitValue::default().to_bytes(3).expect("the value is valid");
         bytes.push(0);
-        let refusal = |bytes: &[u8]| OffsetCommitValue::from_bytes(bytes).expect_err("invalid value").kind;
-        assert_eq!(refusal(&bytes), DecodeErrorKind::TrailingBytes(1));
+        let rejection = |bytes: &[u8]| OffsetCommitValue::from_bytes(bytes).expect_err("invalid value").kind;
+        assert_eq!(rejection(&bytes), DecodeErrorKind::TrailingBytes(1));
         bytes[1] = 5;
-        assert_eq!(refusal(&bytes), DecodeErrorKind::UnsupportedVersion(5));
+        assert_eq!(rejection(&bytes), DecodeErrorKind::UnsupportedVersion(5));
     }
 }

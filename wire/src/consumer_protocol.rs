@@ -49,10 +49,10 @@ mod tests {
     #[test]
     fn rejects_negative_version() {
         let bytes = [0xff, 0xff, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff];
-        let refused = DecodeErrorKind::UnsupportedVersion(-1);
-        assert_eq!(ConsumerProtocolSubscription::from_bytes(&bytes).map_err(|error| error.kind), Err(refused));
-        assert_eq!(ConsumerProtocolAssignment::from_bytes(&bytes).map_err(|error| error.kind), Err(refused));
-        assert_eq!(subscribed_topics(&bytes).map(|topics| topics.len()).map_err(|error| error.kind), Err(refused));
+        let rejected = DecodeErrorKind::UnsupportedVersion(-1);
+        assert_eq!(ConsumerProtocolSubscription::from_bytes(&bytes).map_err(|error| error.kind), Err(rejected));
+        assert_eq!(ConsumerProtocolAssignment::from_bytes(&bytes).map_err(|error| error.kind), Err(rejected));
+        assert_eq!(subscribed_topics(&bytes).map(|topics| topics.len()).map_err(|error| error.kind), Err(rejected));
     }
 
     #[test]

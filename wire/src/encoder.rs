@@ -14,7 +14,7 @@ use crate::limits;
 #[derive(Debug, Default)]
 pub struct Encoder {
     /// All bytes but the spliced ones.
-    small: Vec<u8>,
+    inline: Vec<u8>,
     /// Spliced segments and their insertion positions in `inline`, in order.
     splices: SmallVec<[(usize, Segment); 2]>,
     /// The sum of the lengths in `splices`.
@@ -90,19 +90,19 @@ const COPIED_BYTES_MAX: usize = 1_024;
 impl Encoder {
     /// Creates an empty encoder.
     pub fn new() -> Self {
-        Self::in_memory(Vec::new())
+        Self::with_buffer(Vec::new())
     }
 
     /// Creates an empty encoder that reuses the allocation of `memory`.
-    pub(crate) fn in_memory(mut memory: Vec<u8>) -> Self {
+    pub(crate) fn with_buffer(mut memory: Vec<u8>) -> Self {
         memory.clear();
         memory.reserve(limits::ENCODER_CAPACITY);
-        Self { small: memory, splices: SmallVec::new(), spliced_bytes: 0 }
+        Self { inline: memory, splices: SmallVec::new(), spliced_bytes: 0 }
     }
 
     /// The encoded length so far, including splices and gaps.
     pub fn len(&self) -> usize {
-        self.small.len() + self.spliced_bytes
+        self.inline.len() + self.spliced_bytes
     }
 
     /// Whether the message has no bytes yet.
@@ -115,12 +115,12 @@ impl Encoder {
     /// # Panics
     /// When the message has gaps; see [`Self::into_segments_and_gaps`].
     pub fn into_segments(self) -> Segments {
-        self.into_segments_kept(Bytes::from)
+        self.into_segments_with(Bytes::from)
     }
 
     /// Like [`Self::into_segments`], using `freeze` to convert the inline buffer.
-    pub(crate) fn into_segments_kept<S: From<Bytes>>(self, keep: impl FnOnce(Vec<u8>) -> Bytes) -> Segments<S> {
-        self.join(keep, |splice| match splice {
+    pub(crate) fn into_segments_with<S: From<Bytes>>(self, freeze: impl FnOnce(Vec<u8>) -> Bytes) -> Segments<S> {
+        self.join(freeze, |splice| match splice {
             Segment::Bytes(bytes) => bytes.into(),
             Segment::Gap(len) => panic!("unexpected gap of {len} bytes"),
         })
@@ -129,7 +129,7 @@ impl Encoder {
     /// Returns the message as one buffer. Panics if it has splices or gaps.
     pub(crate) fn into_contiguous(self) -> Vec<u8> {
         assert!(self.splices.is_empty(), "message has splices or gaps");
-        self.small
+        self.inline
     }
 
     /// The message as segments and gaps.
@@ -137,26 +137,26 @@ impl Encoder {
         self.join(Bytes::from, |splice| splice)
     }
 
-    fn join<S: From<Bytes>>(self, keep: impl FnOnce(Vec<u8>) -> Bytes, splice: impl Fn(Segment) -> S) -> Segments<S> {
-        let mut small = keep(self.small);
+    fn join<S: From<Bytes>>(self, freeze: impl FnOnce(Vec<u8>) -> Bytes, splice: impl Fn(Segment) -> S) -> Segments<S> {
+        let mut inline = freeze(self.inline);
         let mut segments = Segments::with_capacity(2 * self.splices.len() + 1);
         let mut taken = 0;
         for (position, piece) in self.splices {
             if position > taken {
-                segments.push(small.split_to(position - taken).into());
+                segments.push(inline.split_to(position - taken).into());
                 taken = position;
             }
             segments.push(splice(piece));
         }
-        if !small.is_empty() {
-            segments.push(small.into());
+        if !inline.is_empty() {
+            segments.push(inline.into());
         }
         segments
     }
 
     /// Writes `bytes` by copying them.
     pub fn put_slice(&mut self, bytes: &[u8]) {
-        self.small.extend_from_slice(bytes);
+        self.inline.extend_from_slice(bytes);
     }
 
     /// Appends `bytes` as a zero-copy segment, or copies them if they are small.
@@ -165,7 +165,7 @@ impl Encoder {
             return self.put_slice(bytes);
         }
         self.spliced_bytes += bytes.len();
-        self.splices.push((self.small.len(), Segment::Bytes(bytes.clone())));
+        self.splices.push((self.inline.len(), Segment::Bytes(bytes.clone())));
     }
 
     /// Calls [`Self::splice`] on each element.
@@ -178,7 +178,7 @@ impl Encoder {
     pub fn leave_gap(&mut self, len: usize) {
         if len > 0 {
             self.spliced_bytes += len;
-            self.splices.push((self.small.len(), Segment::Gap(len)));
+            self.splices.push((self.inline.len(), Segment::Gap(len)));
         }
     }
 
@@ -229,10 +229,10 @@ impl Encoder {
 
     fn put_uvarlong(&mut self, mut value: u64) {
         while value > 0x7f {
-            self.small.push(value as u8 | 0x80);
+            self.inline.push(value as u8 | 0x80);
             value >>= 7;
         }
-        self.small.push(value as u8);
+        self.inline.push(value as u8);
     }
 
     /// Writes a NULLABLE_STRING, or a COMPACT_NULLABLE_STRING if `flexible`.
@@ -278,15 +278,15 @@ impl Encoder {
         body: impl FnOnce(&mut Self) -> Result<(), EncodeError>,
     ) -> Result<(), EncodeError> {
         self.put_uvarint(tag);
-        let (start, start_splices, start_length) = (self.small.len(), self.splices.len(), self.len());
+        let (start, start_splices, start_length) = (self.inline.len(), self.splices.len(), self.len());
         body(self)?;
         let size = self.len() - start_length;
         let size = u32::try_from(size).map_err(|_| EncodeErrorKind::TooLong(size))?;
         // The length precedes the body but is known only now: append it, then rotate it into place.
-        let end = self.small.len();
+        let end = self.inline.len();
         self.put_uvarint(size);
-        let prefix = self.small.len() - end;
-        self.small[start..].rotate_right(prefix);
+        let prefix = self.inline.len() - end;
+        self.inline[start..].rotate_right(prefix);
         for (position, _) in &mut self.splices[start_splices..] {
             *position += prefix;
         }
@@ -296,6 +296,6 @@ impl Encoder {
     /// Overwrites four bytes that were written at `position` before anything was spliced.
     pub(crate) fn patch_int32(&mut self, position: usize, value: i32) {
         assert!(self.splices.first().is_none_or(|(first, _)| *first >= position + 4), "patch must precede all splices");
-        self.small[position..position + 4].copy_from_slice(&value.to_be_bytes());
+        self.inline[position..position + 4].copy_from_slice(&value.to_be_bytes());
     }
 }

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use crate::api_key::ApiKey;
 use crate::encoder::{EncodeError, EncodeErrorKind, Encoder, Segment, Segments};
 use crate::header::{RequestHeader, ResponseHeader};
-use crate::limits::{FRAME_MEMORY_BYTES, FRAME_PREFIX_BYTES, REQUEST_HEADER_BYTES_MIN};
+use crate::limits::{FRAME_BUFFER_BYTES, FRAME_PREFIX_BYTES, REQUEST_HEADER_BYTES_MIN};
 use crate::message::{Message, Request};
 
 /// An invalid request length prefix.
@@ -44,24 +44,24 @@ pub const fn frame_length(prefix: [u8; FRAME_PREFIX_BYTES], limit: usize) -> Res
 /// Reusable memory for response frames, excluding spliced records. It reallocates only when it is full and still holds
 /// an unsent frame.
 #[derive(Debug, Default)]
-pub struct FrameMemory {
+pub struct FrameBuffer {
     /// The buffer that frames are encoded into.
-    draft: Vec<u8>,
+    scratch: Vec<u8>,
     /// Holds encoded frames until they are sent.
-    kept: BytesMut,
+    arena: BytesMut,
 }
 
-impl FrameMemory {
-    fn keep(&mut self, draft: Vec<u8>) -> Bytes {
-        if draft.len() > FRAME_MEMORY_BYTES {
-            return draft.into();
+impl FrameBuffer {
+    fn freeze(&mut self, scratch: Vec<u8>) -> Bytes {
+        if scratch.len() > FRAME_BUFFER_BYTES {
+            return scratch.into();
         }
-        if self.kept.capacity() < draft.len() {
-            self.kept.reserve(FRAME_MEMORY_BYTES);
+        if self.arena.capacity() < scratch.len() {
+            self.arena.reserve(FRAME_BUFFER_BYTES);
         }
-        self.kept.extend_from_slice(&draft);
-        self.draft = draft;
-        self.kept.split().freeze()
+        self.arena.extend_from_slice(&scratch);
+        self.scratch = scratch;
+        self.arena.split().freeze()
     }
 }
 
@@ -77,15 +77,15 @@ pub fn encode_response<'a>(
 
 /// Like [`encode_response`], reusing `memory` to avoid allocation.
 pub fn encode_response_in<'a, S: From<Bytes>>(
-    memory: &mut FrameMemory,
+    memory: &mut FrameBuffer,
     correlation_id: i32,
     api: ApiKey,
     version: i16,
     response: &impl Message<'a>,
 ) -> Result<Segments<S>, EncodeError> {
-    let encoder = Encoder::in_memory(core::mem::take(&mut memory.draft));
+    let encoder = Encoder::with_buffer(core::mem::take(&mut memory.scratch));
     let encoder = response_frame(encoder, correlation_id, api, version, response)?;
-    Ok(encoder.into_segments_kept(|draft| memory.keep(draft)))
+    Ok(encoder.into_segments_with(|scratch| memory.freeze(scratch)))
 }
 
 /// Like [`encode_response`], leaving a gap for each [`crate::primitives::Records::External`].

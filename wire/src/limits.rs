@@ -25,7 +25,7 @@ pub const REQUEST_HEADER_BYTES_MIN: usize = 8;
 pub(crate) const ENCODER_CAPACITY: usize = 512;
 
 /// The size of the arena for small responses. One unsent response pins the whole arena.
-pub(crate) const FRAME_MEMORY_BYTES: usize = 4_096;
+pub(crate) const FRAME_BUFFER_BYTES: usize = 4_096;
 
 /// The default limit on a batch's decompressed size.
 pub const DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT: usize = 64 << 20;
@@ -40,10 +40,10 @@ pub const RECORD_ERRORS_MAX: usize = 100;
 pub(crate) const RECORD_WINDOW_BYTES: usize = 4 * 1024;
 
 /// The maximum growth step of a decompression output buffer.
-pub(crate) const DECOMPRESSED_PIECE_BYTES_MAX: usize = 4 << 20;
+pub(crate) const DECOMPRESS_GROWTH_BYTES_MAX: usize = 4 << 20;
 
 /// The largest context of zstd that a thread keeps for the next batch, in bytes: enough for the window of the default level.
-pub const ZSTD_CONTEXT_KEPT_BYTES_MAX: usize = 3 << 20;
+pub const ZSTD_CACHED_CONTEXT_BYTES_MAX: usize = 3 << 20;
 
 const _: () = assert!(RECORD_WINDOW_BYTES >= VARINT64_BYTES_MAX);
 const _: () = assert!(FRAME_BYTES_MAX_DEFAULT <= i32::MAX as usize);

@@ -206,14 +206,14 @@ pub enum Records<'a> {
     /// Decoded bytes, or bytes to copy into the output.
     Slice(&'a [u8]),
     /// This many bytes supplied by the sender, for example from a file. Encoded as a gap.
-    Elsewhere(usize),
+    External(usize),
 }
 
 impl<'a> Records<'a> {
     /// The size in bytes.
     pub fn len(&self) -> usize {
         match self {
-            Self::Elsewhere(len) => *len,
+            Self::External(len) => *len,
             Self::Segments(segments) => segments.iter().map(Bytes::len).sum(),
             Self::Slice(bytes) => bytes.len(),
         }
@@ -229,7 +229,7 @@ impl<'a> Records<'a> {
         let (segments, slice): (&'a [Bytes], &'a [u8]) = match *self {
             Self::Segments(segments) => (segments, &[]),
             Self::Slice(bytes) => (&[], bytes),
-            Self::Elsewhere(_) => (&[], &[]),
+            Self::External(_) => (&[], &[]),
         };
         segments.iter().map(Bytes::as_ref).chain((!slice.is_empty()).then_some(slice))
     }
@@ -240,7 +240,7 @@ impl<'a> Records<'a> {
             Self::Slice(bytes) => Some(bytes),
             Self::Segments([]) => Some(&[]),
             Self::Segments([one]) => Some(one),
-            Self::Segments(_) | Self::Elsewhere(_) => None,
+            Self::Segments(_) | Self::External(_) => None,
         }
     }
 }
@@ -265,7 +265,7 @@ impl<'a> Field<'a> for Option<Records<'a>> {
         match self {
             Some(Records::Segments(segments)) => encoder.splice_all(segments),
             Some(Records::Slice(bytes)) => encoder.put_slice(bytes),
-            Some(Records::Elsewhere(len)) => encoder.leave_gap(*len),
+            Some(Records::External(len)) => encoder.leave_gap(*len),
             None => {}
         }
         Ok(())

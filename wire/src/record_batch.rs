@@ -30,7 +30,7 @@ use core::fmt;
 pub use attributes::{Attributes, TimestampType};
 pub use builder::{BatchBuilder, NewRecord};
 pub use checksum::crc_of;
-pub use compacted::{Compacted, emptied};
+pub use compacted::{CompactedBatchBuilder, without_records};
 pub use control::{ControlRecord, ControlType, end_transaction_marker};
 pub use header::BatchHeader;
 pub use patch::{

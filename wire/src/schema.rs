@@ -406,7 +406,7 @@ mod tests {
         assert_eq!(Handshake::default().number, 7);
         assert_eq!(encoded(&Handshake { number: -2 }, 0), [0xfe]);
         assert_eq!(Handshake::decode(&mut Decoder::new(&[3]), 0), Ok(Handshake { number: 3 }));
-        let refused = Handshake::default().encode(&mut Encoder::new(), 1).expect_err("there is no version 1");
-        assert_eq!(refused.kind, EncodeErrorKind::UnsupportedVersion(1));
+        let rejected = Handshake::default().encode(&mut Encoder::new(), 1).expect_err("there is no version 1");
+        assert_eq!(rejected.kind, EncodeErrorKind::UnsupportedVersion(1));
     }
 }

@@ -20,8 +20,8 @@ mod topic;
 mod undocumented;
 
 pub use broker::{BROKER_KEYS, BrokerConfig, CleanerConfig, ConnectionBounds, Endpoint, JournalConfig, SegmentReads};
-pub use description::{ConfigDescription, ConfigPlace, describe_broker, describe_cluster, describe_topic};
-pub use dynamic::{broker_list_default, is_inert};
+pub use description::{ConfigDescription, ConfigSynonym, describe_broker, describe_cluster, describe_topic};
+pub use dynamic::{broker_list_default, is_ignored};
 pub use error::{ConfigError, ConfigErrorKind, Hint};
 pub use groups::GroupsConfig;
 pub use key::{ConfigKey, Effect, Kind, Synonym, Value};
@@ -29,7 +29,7 @@ pub use memory::{MEMORY_BYTES_MIN, MemoryBudget};
 pub use nearest::nearest;
 pub use resource::{
     ClientMetricsConfig, MatchField, check_group, client_metrics_list_default, describe_client_metrics, describe_group,
-    group_list_default, is_inert_for_groups,
+    group_list_default, is_ignored_for_groups,
 };
 pub use topic::{CleanupPolicy, Ratio, TOPIC_KEYS, TopicBounds, TopicConfig};
 

@@ -3,25 +3,25 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use corelog_wire::frame::FrameMemory;
+use corelog_wire::frame::FrameBuffer;
 
 use crate::config::BrokerConfig;
 use crate::io::{Action, LogLevel};
 use crate::metadata::Metadata;
 use crate::quota::Quotas;
-use crate::storage::Logs;
+use crate::storage::LogStore;
 use crate::types::{Now, ShardTopology};
 
 /// Shard state borrowed for the duration of one event.
 pub(crate) struct Context<'a> {
     pub(crate) now: Now,
-    pub(crate) seat: ShardTopology,
-    pub(crate) logs: &'a mut Logs,
+    pub(crate) topology: ShardTopology,
+    pub(crate) logs: &'a mut LogStore,
     pub(crate) metadata: &'a mut Metadata,
     pub(crate) quotas: &'a mut Quotas,
     pub(crate) config: &'a BrokerConfig,
     /// Reusable buffer for encoding responses.
-    pub(crate) answers: &'a mut FrameMemory,
+    pub(crate) response_memory: &'a mut FrameBuffer,
     /// Output for the reactor.
     pub(crate) actions: &'a mut Vec<Action>,
 }

@@ -26,12 +26,12 @@ use corelog_replication::metadata::TopicImage;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
-use self::group::classic::{Effect, Group, GroupSettings, JoinAnswer, SyncAnswer};
-use self::offsets::expiration::Sweeps;
-use self::partition::{Entry, Partition};
-use self::runtime::loading::Loads;
+use self::group::classic::{Effect, Group, GroupSettings, JoinResponse, SyncResponse};
+use self::offsets::expiration::Expiration;
+use self::partition::{GroupEntry, Partition};
+use self::runtime::loading::Loader;
 pub(crate) use self::runtime::writes::Waiter;
-use self::runtime::writes::{Change, ChangeSet, Write, Writes};
+use self::runtime::writes::{Change, ChangeSet, Write, WriteQueue};
 use crate::config::BrokerConfig;
 use crate::context::Context;
 use crate::io::{Action, LogLevel};
@@ -44,8 +44,8 @@ pub(crate) const OFFSETS_TOPIC: &str = "__consumer_offsets";
 /// Completion of a delayed request.
 #[derive(Debug)]
 pub(crate) enum Reply {
-    Join(RequestId, JoinAnswer),
-    Sync(RequestId, SyncAnswer),
+    Join(RequestId, JoinResponse),
+    Sync(RequestId, SyncResponse),
     /// A write became durable or failed.
     Written(Waiter, Result<(), ErrorCode>),
 }
@@ -65,12 +65,12 @@ pub(crate) struct Coordinator {
     /// Id of the offsets topic at the last refresh.
     topic: Option<TopicId>,
     /// Metadata offset at the last refresh.
-    seen: Option<u64>,
+    metadata_offset: Option<u64>,
     /// Owned partitions, by index.
     partitions: BTreeMap<i32, Partition>,
-    writes: Writes,
-    loads: Loads,
-    sweeps: Sweeps,
+    writes: WriteQueue,
+    loads: Loader,
+    expiration: Expiration,
     /// Group timers as (deadline, partition, group id). At most one per group; it may fire early.
     deadlines: BTreeSet<(Instant, i32, Arc<str>)>,
     replies: VecDeque<Reply>,
@@ -90,11 +90,11 @@ impl Coordinator {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
             topic: None,
-            seen: None,
+            metadata_offset: None,
             partitions: BTreeMap::new(),
-            writes: Writes::default(),
-            loads: Loads::default(),
-            sweeps: Sweeps::default(),
+            writes: WriteQueue::default(),
+            loads: Loader::default(),
+            expiration: Expiration::default(),
             deadlines: BTreeSet::new(),
             replies: VecDeque::new(),
             groups: 0,
@@ -110,10 +110,10 @@ impl Coordinator {
     pub(crate) fn refresh(&mut self, cx: &mut Context<'_>) {
         let image = cx.metadata.image();
         let offset = image.offset().0;
-        if self.seen == Some(offset) {
+        if self.metadata_offset == Some(offset) {
             return;
         }
-        self.seen = Some(offset);
+        self.metadata_offset = Some(offset);
         let topic = image.topic_by_name(OFFSETS_TOPIC).cloned();
         let id = topic.as_ref().map(|topic| topic.id());
         if id != self.topic {
@@ -125,13 +125,13 @@ impl Coordinator {
         let Some(topic) = topic else { return };
         for assignment in topic.partitions() {
             let index = assignment.index.0;
-            let is_ours = assignment.leader == BrokerId(cx.config.node_id) && cx.seat.owns(topic.id(), index);
-            if !is_ours || self.partitions.contains_key(&index) {
+            let is_owned = assignment.leader == BrokerId(cx.config.node_id) && cx.topology.owns(topic.id(), index);
+            if !is_owned || self.partitions.contains_key(&index) {
                 continue;
             }
             let Some(log) = cx.logs.find(topic.id(), index) else {
                 // The log has not been created yet; retry on the next call.
-                self.seen = None;
+                self.metadata_offset = None;
                 continue;
             };
             self.partitions.insert(index, Partition::new(log, cx.logs.log_start_offset(log)));
@@ -143,16 +143,16 @@ impl Coordinator {
 
     /// Schedules removal of a deleted topic's offsets.
     pub(crate) fn topic_deleted(&mut self, topic: &Arc<TopicImage>) {
-        self.sweeps.topic_deleted(topic.name().into(), topic.id());
+        self.expiration.topic_deleted(topic.name().into(), topic.id());
     }
 
     /// Unloads a partition, failing its delayed requests with `NOT_COORDINATOR`.
     fn unload(&mut self, cx: &mut Context<'_>, index: i32) {
-        for write in self.writes.forget(index) {
+        for write in self.writes.cancel(index) {
             self.reply_to(&write.waiters, Err(ErrorCode::NOT_COORDINATOR));
         }
         let Some(mut partition) = self.partitions.remove(&index) else { return };
-        self.loads.forget(index);
+        self.loads.cancel(index);
         let mut effects = Vec::new();
         for (_, mut entry) in partition.take_groups() {
             self.groups -= 1;
@@ -160,9 +160,9 @@ impl Coordinator {
             self.members_memory -= entry.members_memory;
             entry.group.shut_down(ErrorCode::NOT_COORDINATOR, &mut effects);
         }
-        self.deadlines.retain(|(_, of, _)| *of != index);
+        self.deadlines.retain(|(_, partition, _)| *partition != index);
         for effect in effects {
-            self.say(cx, effect);
+            self.emit(cx, effect);
         }
     }
 
@@ -177,32 +177,32 @@ impl Coordinator {
         }
         self.deadlines.clear();
         for effect in effects {
-            self.say(cx, effect);
+            self.emit(cx, effect);
         }
     }
 
     /// Runs loading, timers and expiration, then appends queued writes. Call at the end of each iteration.
-    pub(crate) fn end_of_turn(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) {
         self.refresh(cx);
         self.load(cx);
         self.expire(cx);
         self.expire_offsets(cx);
         self.flush(cx);
-        self.settle(cx);
+        self.apply_committed(cx);
     }
 
     /// Returns the monotonic deadline for [`Self::poll`], or 0 if work is pending.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let timer = self.deadlines.first().map(|(at, ..)| *at);
-        [self.loads.next_deadline(), self.sweeps.next_deadline(), timer].into_iter().flatten().min()
+        [self.loads.next_deadline(), self.expiration.next_deadline(), timer].into_iter().flatten().min()
     }
 
-    pub(crate) fn next_reply(&mut self) -> Option<Reply> {
+    pub(crate) fn poll_reply(&mut self) -> Option<Reply> {
         self.replies.pop_front()
     }
 
     /// Applies the writes that have become durable and completes their requests.
-    pub(crate) fn settle(&mut self, cx: &mut Context<'_>) {
+    pub(crate) fn apply_committed(&mut self, cx: &mut Context<'_>) {
         while let Some(write) = self.writes.next_durable(cx) {
             let Write { partition, changes, waiters } = write;
             for change in changes {
@@ -232,14 +232,14 @@ impl Coordinator {
             Change::Stored { group, ticket } => {
                 let mut effects = Vec::new();
                 entry.group.persisted(cx.now, ticket, Ok(()), &mut effects);
-                self.act(cx, index, &group, effects);
+                self.apply_effects(cx, index, &group, effects);
             }
-            Change::Gone { group } => self.forget(index, &group),
+            Change::Deleted { group } => self.remove_group(index, &group),
         }
     }
 
     /// Rolls back a failed write and fails its requests.
-    fn refused(&mut self, cx: &mut Context<'_>, write: Write, error: ErrorCode) {
+    fn handle_write_error(&mut self, cx: &mut Context<'_>, write: Write, error: ErrorCode) {
         let Write { partition: index, changes, waiters } = write;
         for change in changes {
             let Some(partition) = self.partitions.get_mut(&index) else { continue };
@@ -250,11 +250,11 @@ impl Coordinator {
             match change {
                 Change::Stored { ticket, .. } => entry.group.persisted(cx.now, ticket, Err(error), &mut effects),
                 // Undo the deletion. The group was empty, so its stored state is complete.
-                Change::Gone { .. } => entry.group = entry.remembered(cx.now, &settings(cx.config), &name),
+                Change::Deleted { .. } => entry.group = entry.restore_group(cx.now, &settings(cx.config), &name),
                 Change::Offset { .. } | Change::Created { .. } => {}
             }
-            self.act(cx, index, &name, effects);
-            self.forget_if_nothing(index, &name);
+            self.apply_effects(cx, index, &name, effects);
+            self.remove_if_unused(index, &name);
         }
         self.reply_to(&waiters, Err(error));
     }
@@ -264,12 +264,13 @@ impl Coordinator {
     }
 
     /// Executes a group's effects, then updates its memory usage and timer.
-    fn act(&mut self, cx: &mut Context<'_>, index: i32, name: &Arc<str>, effects: Vec<Effect<RequestId>>) {
+    fn apply_effects(&mut self, cx: &mut Context<'_>, index: i32, name: &Arc<str>, effects: Vec<Effect<RequestId>>) {
         let mut rest = VecDeque::from(effects);
         while let Some(effect) = rest.pop_front() {
             match effect {
                 Effect::Persist { ticket, stored } => {
-                    let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(name)) else {
+                    let Some(entry) = self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(name))
+                    else {
                         continue;
                     };
                     let mut set = ChangeSet::default();
@@ -277,21 +278,23 @@ impl Coordinator {
                     entry.stored = stored.members.is_empty().then_some(stored);
                     if let Err(error) = written.and_then(|()| self.write(cx, index, set, None)) {
                         let mut more = Vec::new();
-                        let entry = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(name));
+                        let entry = self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(name));
                         entry.expect("checked above").group.persisted(cx.now, ticket, Err(error), &mut more);
                         rest.extend(more);
                     }
                 }
-                effect => self.say(cx, effect),
+                effect => self.emit(cx, effect),
             }
         }
-        self.weigh(index, name);
+        self.update_memory_usage(index, name);
         self.set_timer(index, name);
     }
 
     /// Updates the memory accounted to a group and its members.
-    fn weigh(&mut self, index: i32, name: &str) {
-        let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(name)) else { return };
+    fn update_memory_usage(&mut self, index: i32, name: &str) {
+        let Some(entry) = self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(name)) else {
+            return;
+        };
         let before = core::mem::replace(&mut entry.group_memory, entry.group.memory());
         self.memory = self.memory + entry.group_memory - before;
         let before = core::mem::replace(&mut entry.members_memory, entry.group.members_memory());
@@ -299,10 +302,10 @@ impl Coordinator {
     }
 
     /// Executes a response or log effect.
-    fn say(&mut self, cx: &mut Context<'_>, effect: Effect<RequestId>) {
+    fn emit(&mut self, cx: &mut Context<'_>, effect: Effect<RequestId>) {
         match effect {
-            Effect::Join { waiter, answer } => self.replies.push_back(Reply::Join(waiter, answer)),
-            Effect::Sync { waiter, answer } => self.replies.push_back(Reply::Sync(waiter, answer)),
+            Effect::Join { waiter, response } => self.replies.push_back(Reply::Join(waiter, response)),
+            Effect::Sync { waiter, response } => self.replies.push_back(Reply::Sync(waiter, response)),
             Effect::Log(level, message) => cx.actions.push(Action::Log { level, message }),
             // Only reached for groups that are shutting down.
             Effect::Persist { .. } => {}
@@ -335,28 +338,32 @@ impl Coordinator {
     pub(crate) fn flush(&mut self, cx: &mut Context<'_>) {
         let partitions = &self.partitions;
         for (write, error) in self.writes.flush(cx, |index| partitions.get(&index).map(|it| it.log)) {
-            self.refused(cx, write, error);
+            self.handle_write_error(cx, write, error);
         }
     }
 
     /// Fires due group timers.
     fn expire(&mut self, cx: &mut Context<'_>) {
-        for _ in 0..limits::GROUP_TIMERS_PER_TURN {
+        for _ in 0..limits::GROUP_TIMERS_PER_ITERATION {
             if self.deadlines.first().is_none_or(|(at, ..)| *at > cx.now.monotonic) {
                 break;
             }
             let (_, index, name) = self.deadlines.pop_first().expect("checked above");
-            let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(&name)) else { continue };
+            let Some(entry) = self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(&name)) else {
+                continue;
+            };
             entry.timer = None;
             let mut effects = Vec::new();
             entry.group.expire(cx.now, &mut effects);
-            self.act(cx, index, &name, effects);
+            self.apply_effects(cx, index, &name, effects);
         }
     }
 
     /// Schedules a group's timer. A postponed deadline is not rescheduled; the timer just fires early once.
     fn set_timer(&mut self, index: i32, name: &Arc<str>) {
-        let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(name)) else { return };
+        let Some(entry) = self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(name)) else {
+            return;
+        };
         let Some(at) = entry.group.next_deadline() else { return };
         match entry.timer {
             Some(timer) if timer <= at => return,
@@ -369,8 +376,8 @@ impl Coordinator {
         self.deadlines.insert((at, index, Arc::clone(name)));
     }
 
-    fn forget(&mut self, index: i32, name: &Arc<str>) {
-        let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.remove(name)) else { return };
+    fn remove_group(&mut self, index: i32, name: &Arc<str>) {
+        let Some(entry) = self.partitions.get_mut(&index).and_then(|partition| partition.remove(name)) else { return };
         self.groups -= 1;
         self.memory -= entry.memory();
         self.members_memory -= entry.members_memory;
@@ -380,10 +387,12 @@ impl Coordinator {
     }
 
     /// Removes a group that has no records, pending writes or members.
-    fn forget_if_nothing(&mut self, index: i32, name: &Arc<str>) {
-        let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(name)) else { return };
+    fn remove_if_unused(&mut self, index: i32, name: &Arc<str>) {
+        let Some(entry) = self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(name)) else {
+            return;
+        };
         if !entry.is_stored && entry.pending == 0 && entry.group.is_empty_and_idle() {
-            self.forget(index, name);
+            self.remove_group(index, name);
         }
     }
 
@@ -394,33 +403,34 @@ impl Coordinator {
             return Ok(name);
         }
         if self.groups >= limits::GROUPS_PER_SHARD_MAX {
-            self.warn_of_memory(cx);
+            self.warn_memory_full(cx);
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         self.groups += 1;
         let name: Arc<str> = group.into();
-        partition.insert(Arc::clone(&name), Entry::new(Group::new(cx.now, group.into())));
-        self.weigh(index, &name);
+        partition.insert(Arc::clone(&name), GroupEntry::new(Group::new(cx.now, group.into())));
+        self.update_memory_usage(index, &name);
         Ok(name)
     }
 
-    fn has_no_room_for_offsets(&self, cx: &Context<'_>) -> bool {
-        self.memory as u64 >= cx.config.memory.total / limits::OFFSETS_MEMORY_SHARE / u64::from(cx.seat.shards)
+    fn is_offset_memory_full(&self, cx: &Context<'_>) -> bool {
+        self.memory as u64
+            >= cx.config.memory.total / limits::OFFSETS_MEMORY_DIVISOR / u64::from(cx.topology.shard_count)
     }
 
     /// Returns whether a member may grow from `before` (0 if new) to `bytes`. Existing members may grow up to twice the
     /// budget, so that established groups can still rebalance when new members are rejected.
-    fn has_room_for_member(&self, cx: &Context<'_>, before: usize, bytes: usize) -> bool {
-        let part = cx.config.memory.total / limits::MEMBERS_MEMORY_SHARE / u64::from(cx.seat.shards);
+    fn has_memory_for_member(&self, cx: &Context<'_>, before: usize, bytes: usize) -> bool {
+        let budget = cx.config.memory.total / limits::MEMBERS_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
         match self.members_memory as u64 {
-            used if used < part => true,
-            used if used < 2 * part => before > 0,
+            used if used < budget => true,
+            used if used < 2 * budget => before > 0,
             _ => before >= bytes && before > 0,
         }
     }
 
     /// Logs a rate-limited warning, since the error that clients see does not reveal the cause.
-    fn warn_of_memory(&mut self, cx: &mut Context<'_>) {
+    fn warn_memory_full(&mut self, cx: &mut Context<'_>) {
         if cx.now.monotonic < self.next_warning {
             return;
         }

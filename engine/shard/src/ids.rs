@@ -57,7 +57,7 @@ impl Ids {
 }
 
 /// Generates a random id and advances `state`, the seed of the next id.
-pub(crate) fn draw_topic_id(state: &mut u64) -> TopicId {
+pub(crate) fn random_topic_id(state: &mut u64) -> TopicId {
     let mut rng = SplitMix64::seed_from_u64(*state);
     let (high, low) = (rng.next_u64(), rng.next_u64());
     // Skip the two outputs: SplitMix64 is a counter with this step, and does not expose its state.

@@ -408,7 +408,7 @@ pub const ENOSPC: i32 = 28;
 pub const EDQUOT: i32 = 122;
 
 /// Returns whether the error is transient: out of disk space, file descriptors or memory.
-pub fn may_pass(error: &IoError) -> bool {
+pub fn is_transient(error: &IoError) -> bool {
     const OUT_OF_MEMORY: i32 = 12;
     const TOO_MANY_FILES: [i32; 2] = [23, 24];
     is_full(error) || error.errno == OUT_OF_MEMORY || TOO_MANY_FILES.contains(&error.errno)

@@ -19,7 +19,7 @@ pub const BACKLOG_FRAMES_MAX: usize = 4_096;
 pub const REQUEST_ENTRIES_MAX: usize = 110_000;
 
 /// Backlogged requests dispatched per event loop iteration.
-pub const REQUESTS_PER_TURN_MAX: usize = 256;
+pub const REQUESTS_PER_ITERATION_MAX: usize = 256;
 
 /// Partitions per incremental fetch session (KIP-227). Larger fetches get no session.
 pub const FETCH_SESSION_PARTITIONS_MAX: usize = 50_000;
@@ -44,16 +44,16 @@ pub const WAIT_MS_MAX: u64 = 86_400_000;
 pub const CLOSE_WARNING_INTERVAL: Micros = Micros::from_secs(60);
 
 /// Recompression budget per event loop iteration. Produce requests beyond it resume in the next iteration.
-pub const REENCODED_BYTES_PER_TURN: usize = 64 << 10;
+pub const REENCODED_BYTES_PER_ITERATION: usize = 64 << 10;
 
 /// Bytes of decompression output that cost one byte of the recompression budget.
-pub const UNFOLDED_BYTES_PER_REENCODED: usize = 16;
+pub const DECOMPRESSED_BYTES_PER_REENCODED: usize = 16;
 
 /// Bytes of decompression input that cost one byte of the recompression budget.
 pub const COMPRESSED_BYTES_PER_REENCODED: usize = 4;
 
 /// Cost of rejecting a batch, in bytes of the recompression budget.
-pub const REFUSED_BATCH_BYTES: usize = 256;
+pub const REJECTED_BATCH_BYTES: usize = 256;
 
 /// Record errors that one shard reports per produce response.
 pub const RECORD_ERRORS_MAX: usize = 1_000;
@@ -62,20 +62,20 @@ pub const RECORD_ERRORS_MAX: usize = 1_000;
 pub const PARTITIONS_MAX: usize = 1_000_000;
 
 /// Lower bound on the node's partition limit.
-pub const PARTITIONS_ALWAYS: usize = 20_000;
+pub const PARTITION_LIMIT_MIN: usize = 20_000;
 
 /// Estimated memory of an empty partition.
 pub const PARTITION_BYTES: u64 = 1_100;
 /// Partitions may use 1/N of the node's memory.
-pub const PARTITIONS_MEMORY_SHARE: u64 = 4;
+pub const PARTITIONS_MEMORY_DIVISOR: u64 = 4;
 
 /// Estimated memory of one idempotent producer's state in a partition: five batches each at the log end and at the
 /// flushed offset.
 pub const PRODUCER_STATE_BYTES: usize = 1 << 10;
 /// Producer states may use 1/N of a shard's memory.
-pub const KNOWN_PRODUCERS_MEMORY_SHARE: usize = 8;
+pub const PRODUCER_STATE_MEMORY_DIVISOR: usize = 8;
 /// Lower bound on the producer state limit.
-pub const KNOWN_PRODUCERS_ALWAYS: usize = 16_384;
+pub const PRODUCER_STATE_LIMIT_MIN: usize = 16_384;
 
 /// Remaining producer ids at which the next block is requested.
 pub const PRODUCER_IDS_LOW: i64 = 100;
@@ -86,16 +86,16 @@ const _: () = assert!(corelog_replication::limits::PARTITIONS_PER_TOPIC_MAX + 2 
 const _: () = assert!(FETCH_SESSION_PARTITIONS_MAX <= FETCH_SESSIONS_PARTITIONS_MAX);
 
 /// Smaller responses are not charged to the read budget while being sent.
-pub const ANSWER_COUNTED_BYTES_MIN: usize = 16 << 10;
+pub const RESPONSE_COUNTED_BYTES_MIN: usize = 16 << 10;
 
 /// One fetch response may use 1/N of the read budget, unless a single batch is larger.
-pub const READ_SHARE: usize = 4;
+pub const READ_MEMORY_DIVISOR: usize = 4;
 
 /// Requests forwarded between shards may use 1/N of the frame budget in total.
-pub const LENT_FRAMES_SHARE: u64 = 8;
+pub const FORWARDED_MEMORY_DIVISOR: u64 = 8;
 
 /// Lower bound on a shard's budget for forwarded requests.
-pub const LENT_FRAMES_BYTES_MIN: usize = 32 << 10;
+pub const FORWARDED_BYTES_MIN: usize = 32 << 10;
 
 /// Timeout of a read on another shard, so that a stalled shard does not block the rest of a fetch.
 pub const SUBREQUEST_TIMEOUT: Micros = Micros::from_secs(5);
@@ -104,13 +104,13 @@ pub const SUBREQUEST_TIMEOUT: Micros = Micros::from_secs(5);
 pub const SMALL_READ_BYTES: usize = 64 << 10;
 
 /// Connections with concurrent zero-copy sends, each of which needs a pipe. Others use buffered reads.
-pub const LENDING_CONNECTIONS_MAX: usize = 32;
+pub const SPLICING_CONNECTIONS_MAX: usize = 32;
 
 /// Files per zero-copy response. Further partitions are read into memory.
-pub const LENT_FILES_PER_ANSWER_MAX: usize = 8;
+pub const SPLICED_FILES_PER_RESPONSE_MAX: usize = 8;
 
 /// Unsuccessful retries of blocked fetches each time read memory is released.
-pub const WAITING_READS_ASKED_MAX: usize = 16;
+pub const BLOCKED_READ_RETRIES_MAX: usize = 16;
 
 /// Clients per shard whose quota usage is tracked.
 pub const QUOTA_CLIENTS_MAX: usize = 10_000;
@@ -144,10 +144,10 @@ pub const GROUPS_PER_SHARD_MAX: usize = 100_000;
 pub const OFFSETS_PER_GROUP_MAX: usize = 200_000;
 
 /// Groups and committed offsets may use 1/N of the node's memory. Applies to new entries, not to loading.
-pub const OFFSETS_MEMORY_SHARE: u64 = 8;
+pub const OFFSETS_MEMORY_DIVISOR: u64 = 8;
 
 /// Member metadata may use 1/N of the node's memory. A separate budget, so that abandoned groups cannot block joins.
-pub const MEMBERS_MEMORY_SHARE: u64 = 16;
+pub const MEMBERS_MEMORY_DIVISOR: u64 = 16;
 
 /// Minimum interval between warnings that group memory is exhausted.
 pub const GROUPS_FULL_WARNING_INTERVAL: Micros = Micros::from_secs(60);
@@ -159,16 +159,16 @@ pub const UNWRITTEN_GROUP_BYTES_MAX: usize = 8 << 20;
 pub const GROUP_BATCH_BYTES: usize = 128 << 10;
 
 /// Bytes of `__consumer_offsets` loaded per event loop iteration, unless a single batch is larger.
-pub const GROUP_LOAD_BYTES_PER_TURN: usize = 1 << 20;
+pub const GROUP_LOAD_BYTES_PER_ITERATION: usize = 1 << 20;
 
 /// Partitions of `__consumer_offsets` loaded concurrently.
 pub const GROUP_LOADS_MAX: usize = 4;
 
 /// Groups and offsets checked for expiration, or activated after loading, per event loop iteration.
-pub const GROUPS_SWEPT_PER_TURN: usize = 1_000;
+pub const GROUPS_SCANNED_PER_ITERATION: usize = 1_000;
 
 /// Group timers fired per event loop iteration.
-pub const GROUP_TIMERS_PER_TURN: usize = 256;
+pub const GROUP_TIMERS_PER_ITERATION: usize = 256;
 
 /// Pending members per group (KIP-394). At the limit, the one closest to expiry is evicted.
 pub const GROUP_PENDING_MEMBERS_MAX: usize = 10_000;
@@ -183,7 +183,7 @@ pub const DESCRIBED_BYTES_MAX: usize = 64 << 20;
 pub const TELEMETRY_INSTANCES_MAX: usize = 16_384;
 
 /// Decompressed size of a telemetry push, as a multiple of `telemetry.max.bytes`.
-pub const TELEMETRY_UNFOLDED_MAX: usize = 10;
+pub const TELEMETRY_DECOMPRESSED_MAX: usize = 10;
 
 /// Approximate length of the log line for a telemetry push.
 pub const TELEMETRY_LOGGED_BYTES: usize = 4_096;

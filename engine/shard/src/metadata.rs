@@ -4,8 +4,8 @@
 //! allow journal files to be recycled.
 
 use crate::ids::Ids;
-use crate::io::{Action, FileId, IoError, LogLevel, OpId, OpOwner, Step, may_pass};
-use crate::storage::ab_file::{Copy, Kind};
+use crate::io::{Action, FileId, IoError, LogLevel, OpId, OpOwner, Step, is_transient};
+use crate::storage::ab_file::{Kind, Slot};
 use crate::storage::journal::{Durability, EntryKind, Journal, JournalError, NewEntry};
 use crate::types::{Instant, LeaderEpoch, Micros, Now, Offset, ShardId};
 use alloc::boxed::Box;
@@ -27,10 +27,10 @@ use corelog_replication::quorum::{
 pub const SNAPSHOT: Kind = Kind { magic: *b"CLMS", version: 1, oldest: 1, name: "snapshot" };
 
 /// Bytes preallocated for each snapshot slot.
-pub const SNAPSHOT_BYTES_KEPT: u64 = 1 << 20;
+pub const SNAPSHOT_RESERVED_BYTES: u64 = 1 << 20;
 
 /// Directory of the metadata log.
-pub const FOLDER: &str = crate::storage::paths::METADATA;
+pub const DIR: &str = crate::storage::paths::METADATA;
 
 /// A fatal error while recovering or writing the metadata log.
 #[derive(Debug, thiserror::Error)]
@@ -73,7 +73,7 @@ impl RecoveredLog {
     ///
     /// # Errors
     /// Fails if it is not a valid Raft entry or hard state.
-    pub fn take(&mut self, kind: EntryKind, payload: &[u8]) -> Result<(), MetadataError> {
+    pub fn add_entry(&mut self, kind: EntryKind, payload: &[u8]) -> Result<(), MetadataError> {
         match kind {
             EntryKind::RaftHardState => self.hard_state = Some(HardState::from_bytes(payload)?),
             EntryKind::RaftEntries => {
@@ -90,12 +90,12 @@ impl RecoveredLog {
 
     /// For `--accept-loss`: drops the entries after the first gap and adjusts the hard state. Returns a warning if
     /// anything changed.
-    fn give_up_what_is_lost(&mut self, snapshot: Option<SnapshotMeta>) -> Option<String> {
-        let behind = snapshot.map_or(MetadataOffset(0), |s| s.offset);
-        let first = self.entries.first().map_or(behind, |e| e.offset).min(behind.next());
-        let whole = (first.0..).zip(&self.entries).take_while(|(offset, entry)| entry.offset.0 == *offset).count();
-        let given_up = self.entries.split_off(whole).len();
-        let last = self.entries.last().map_or(behind, |e| e.offset.max(behind));
+    fn truncate_at_gap(&mut self, snapshot: Option<SnapshotMeta>) -> Option<String> {
+        let snapshot_offset = snapshot.map_or(MetadataOffset(0), |s| s.offset);
+        let first = self.entries.first().map_or(snapshot_offset, |e| e.offset).min(snapshot_offset.next());
+        let contiguous = (first.0..).zip(&self.entries).take_while(|(offset, entry)| entry.offset.0 == *offset).count();
+        let discarded = self.entries.split_off(contiguous).len();
+        let last = self.entries.last().map_or(snapshot_offset, |e| e.offset.max(snapshot_offset));
         let term = self.entries.last().map_or(0, |e| e.term).max(snapshot.map_or(0, |s| s.term));
         let before = self.hard_state;
         self.hard_state = match before {
@@ -105,8 +105,8 @@ impl RecoveredLog {
             None if term > 0 => Some(HardState { term, vote: 0, committed: last }),
             None => None,
         };
-        (given_up > 0 || self.hard_state != before)
-            .then(|| format!("metadata log truncated at offset {last}; discarded {given_up} entries after a gap"))
+        (discarded > 0 || self.hard_state != before)
+            .then(|| format!("metadata log truncated at offset {last}; discarded {discarded} entries after a gap"))
     }
 }
 
@@ -114,7 +114,7 @@ impl RecoveredLog {
 #[derive(Debug)]
 struct SnapshotInFlight {
     stage: SnapshotStage,
-    copy: Copy,
+    copy: Slot,
     meta: SnapshotMeta,
     first_ordinal: u64,
 }
@@ -130,7 +130,7 @@ enum SnapshotStage {
         file: Option<FileId>,
     },
     /// Waiting to retry the same slot, since the other holds the only valid snapshot. The next poll sets the deadline.
-    Waiting {
+    Backoff {
         until: Option<Instant>,
     },
 }
@@ -156,7 +156,7 @@ impl Metadata {
     pub fn recover(
         node: BrokerId,
         seed: u64,
-        copy: Option<Copy>,
+        copy: Option<Slot>,
         log: RecoveredLog,
         journal: Journal,
         incarnation: u64,
@@ -181,7 +181,7 @@ impl Metadata {
     }
 
     /// Applies the next entry forwarded by the metadata shard.
-    pub(crate) fn follow(&mut self, entry: &Committed) -> Result<MetadataDelta, ApplyError> {
+    pub(crate) fn apply_committed(&mut self, entry: &Committed) -> Result<MetadataDelta, ApplyError> {
         let Self::Follower(image) = self else { panic!("the metadata shard is not a follower") };
         image.apply(entry.offset, entry.term, &entry.records)
     }
@@ -239,9 +239,9 @@ impl Metadata {
     }
 
     /// Persists, commits and applies pending entries. Call at the end of each iteration and after completions.
-    pub fn turn(&mut self, now: Now, actions: &mut Vec<Action>) {
+    pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
         if let Some(log) = self.log_mut() {
-            log.turn(now, actions);
+            log.poll(now, actions);
         }
     }
 
@@ -260,8 +260,8 @@ impl Metadata {
 
     /// Returns whether all proposals are applied and no I/O is in flight. Ignores a snapshot waiting for disk space,
     /// whose contents are still in the journal.
-    pub fn is_quiet(&self) -> bool {
-        self.log().is_none_or(MetadataLog::is_quiet)
+    pub fn is_idle(&self) -> bool {
+        self.log().is_none_or(MetadataLog::is_idle)
     }
 
     /// Closes the journal for a clean shutdown. Call repeatedly until it returns true.
@@ -312,7 +312,7 @@ impl MetadataLog {
     fn recover(
         node: BrokerId,
         seed: u64,
-        copy: Option<Copy>,
+        copy: Option<Slot>,
         mut log: RecoveredLog,
         mut journal: Journal,
         incarnation: u64,
@@ -320,14 +320,14 @@ impl MetadataLog {
         loss: Option<&mut Vec<String>>,
     ) -> Result<(Self, MetadataImage), MetadataError> {
         let generation = copy.as_ref().map_or(0, |c| c.generation);
-        journal.saved(generation);
+        journal.set_checkpoint_generation(generation);
         let image = match copy {
             Some(copy) => snapshot::from_bytes(&copy.content)?,
             None => MetadataImage::default(),
         };
         let meta = (generation > 0).then(|| SnapshotMeta { offset: image.offset(), term: image.term() });
         if let Some(loss) = loss {
-            loss.extend(log.give_up_what_is_lost(meta));
+            loss.extend(log.truncate_at_gap(meta));
         }
         let hard_state = log.hard_state;
         let recovered = Recovered { hard_state, entries: log.entries.clone(), snapshot: meta };
@@ -363,7 +363,7 @@ impl MetadataLog {
         }
         let Proposed { count, bytes, largest } = self.proposed;
         let proposed = Proposed { count: count + 1, bytes: bytes + len, largest: largest.max(len) };
-        if !self.journal.has_room_for(proposed.count, proposed.bytes, proposed.largest) {
+        if !self.journal.has_capacity_for(proposed.count, proposed.bytes, proposed.largest) {
             return Err(ProposeError::Overloaded);
         }
         let id = self.quorum.propose(records)?;
@@ -371,13 +371,13 @@ impl MetadataLog {
         Ok(id)
     }
 
-    fn turn(&mut self, now: Now, actions: &mut Vec<Action>) {
+    fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
         loop {
             while let Some(ready) = self.quorum.poll_ready() {
                 self.persist(ready.number, ready.hard_state, &ready.entries);
             }
             self.proposed = Proposed::default();
-            self.journal.cut(now.monotonic, self.image.offset().0, &mut self.ids, actions);
+            self.journal.submit_pending(now.monotonic, self.image.offset().0, &mut self.ids, actions);
             let durable = self.journal.durable_sequence();
             while let Some((number, _)) = self.persisting.pop_front_if(|(_, sequence)| *sequence <= durable) {
                 self.quorum.persisted(number);
@@ -391,9 +391,9 @@ impl MetadataLog {
                 self.applied.push(Applied { delta, entry });
             }
         }
-        self.snapshot_turn(now, actions);
+        self.poll_snapshot(now, actions);
         // Submit a snapshot's hard state now: nothing else would trigger another poll.
-        self.journal.cut(now.monotonic, self.image.offset().0, &mut self.ids, actions);
+        self.journal.submit_pending(now.monotonic, self.image.offset().0, &mut self.ids, actions);
         self.journal.close_if_idle(now.monotonic, self.image.offset().0, &mut self.ids, actions);
     }
 
@@ -424,29 +424,29 @@ impl MetadataLog {
         self.journal.append(entry, &[payload]).sequence
     }
 
-    fn snapshot_turn(&mut self, now: Now, actions: &mut Vec<Action>) {
+    fn poll_snapshot(&mut self, now: Now, actions: &mut Vec<Action>) {
         if let Some(snapshot) = &mut self.snapshot {
             let is_next = match &mut snapshot.stage {
                 SnapshotStage::HardState { sequence } => *sequence <= self.journal.durable_sequence(),
-                SnapshotStage::Waiting { until } => {
+                SnapshotStage::Backoff { until } => {
                     now.monotonic >= *until.get_or_insert(now.monotonic + SNAPSHOT_RETRY)
                 }
                 SnapshotStage::Writing { .. } => false,
             };
             if is_next {
                 let op = self.ids.op();
-                let steps = SNAPSHOT.write(FOLDER, &snapshot.copy, self.block, &mut self.ids);
+                let steps = SNAPSHOT.write(DIR, &snapshot.copy, self.block, &mut self.ids);
                 let file = steps.iter().find_map(|s| if let Step::Open { file, .. } = s { Some(*file) } else { None });
                 actions.push(Action::Io { op, steps: steps.into() });
                 snapshot.stage = SnapshotStage::Writing { op, file };
             }
             return;
         }
-        let crowded =
+        let is_half_full =
             self.journal.files_in_use() >= 2 && self.journal.files_in_use() * 2 > self.journal.geometry().files_max;
-        let quiet =
+        let idle =
             self.persisting.is_empty() && self.quorum.caught_up() && self.image.offset() == self.quorum.applied();
-        let due = quiet && (crowded || self.quorum.snapshot_due()) && self.journal.has_reserve(HardState::BYTES);
+        let due = idle && (is_half_full || self.quorum.snapshot_due()) && self.journal.has_reserve(HardState::BYTES);
         let Some(hard_state) = self.hard_state.filter(|_| due) else { return };
         let first_ordinal = self.journal.newest_ordinal().unwrap_or(0);
         let meta = SnapshotMeta { offset: self.image.offset(), term: self.image.term() };
@@ -457,7 +457,7 @@ impl MetadataLog {
         self.generation += 1;
         let content = Bytes::from(snapshot::to_bytes(&self.image));
         let (version, generation, incarnation) = (SNAPSHOT.version, self.generation, self.incarnation);
-        let copy = Copy { version, generation, first_ordinal, incarnation, content };
+        let copy = Slot { version, generation, first_ordinal, incarnation, content };
         self.snapshot =
             Some(SnapshotInFlight { stage: SnapshotStage::HardState { sequence }, copy, meta, first_ordinal });
     }
@@ -476,12 +476,12 @@ impl MetadataLog {
         if let Some(snapshot) = self.snapshot.take_if(is_snapshot) {
             return match result {
                 Ok(_) => {
-                    self.journal.saved(self.generation);
+                    self.journal.set_checkpoint_generation(self.generation);
                     self.journal.release(snapshot.first_ordinal);
                     self.quorum.compact(snapshot.meta);
                     Ok(true)
                 }
-                Err(error) if may_pass(error) => {
+                Err(error) if is_transient(error) => {
                     let message = format!("cannot write the metadata snapshot (disk full?): {error}; retrying");
                     actions.push(Action::Log { level: LogLevel::Error, message });
                     if let SnapshotStage::Writing { file: Some(file), .. } = snapshot.stage
@@ -491,7 +491,7 @@ impl MetadataLog {
                         actions.push(Action::Io { op, steps: vec![Step::Close { file }].into() });
                         self.closing = Some(op);
                     }
-                    let stage = SnapshotStage::Waiting { until: None };
+                    let stage = SnapshotStage::Backoff { until: None };
                     self.snapshot = Some(SnapshotInFlight { stage, ..snapshot });
                     Ok(true)
                 }
@@ -501,20 +501,20 @@ impl MetadataLog {
         Ok(self.journal.completed(op, result, &mut self.ids, actions)?)
     }
 
-    fn is_quiet(&self) -> bool {
-        let waits = self.snapshot.as_ref().is_none_or(|s| matches!(s.stage, SnapshotStage::Waiting { .. }));
-        self.persisting.is_empty() && waits && self.closing.is_none() && self.journal.is_idle()
+    fn is_idle(&self) -> bool {
+        let no_snapshot_io = self.snapshot.as_ref().is_none_or(|s| matches!(s.stage, SnapshotStage::Backoff { .. }));
+        self.persisting.is_empty() && no_snapshot_io && self.closing.is_none() && self.journal.is_idle()
     }
 
     fn close(&mut self, now: Now, actions: &mut Vec<Action>) -> bool {
-        self.is_quiet() && self.journal.close(now.monotonic, self.image.offset().0, &mut self.ids, actions)
+        self.is_idle() && self.journal.close(now.monotonic, self.image.offset().0, &mut self.ids, actions)
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        let again = self.snapshot.as_ref().and_then(|snapshot| match snapshot.stage {
-            SnapshotStage::Waiting { until } => Some(until.unwrap_or(Instant::ZERO)),
+        let retry = self.snapshot.as_ref().and_then(|snapshot| match snapshot.stage {
+            SnapshotStage::Backoff { until } => Some(until.unwrap_or(Instant::ZERO)),
             _ => None,
         });
-        [self.journal.next_deadline(), again].into_iter().flatten().min()
+        [self.journal.next_deadline(), retry].into_iter().flatten().min()
     }
 }

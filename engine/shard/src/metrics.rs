@@ -8,12 +8,12 @@ mod histogram;
 mod requests;
 mod snapshot;
 
-pub use commits::Commits;
+pub use commits::CommitStats;
 pub use histogram::{BUCKETS, Histogram};
 pub(crate) use requests::Received;
-pub use requests::{ApiFigures, Requests, VERSIONS_MAX};
+pub use requests::{ApiStats, RequestStats, VERSIONS_MAX};
 pub use snapshot::{
-    CleanerStats, Figures, FrontFigures, GroupFigures, LogFigures, NodeFigures, PartitionFigures, TopicFigures,
+    CleanerStats, GroupSnapshot, LogStats, MetricsSnapshot, NodeStats, PartitionStats, ServerStats, TopicStats,
 };
 
 /// Traffic counters of one partition. Kafka has them per topic, in `kafka.server:type=BrokerTopicMetrics`.
@@ -48,7 +48,7 @@ impl PartitionCounts {
     }
 
     /// Raises each counter to at least its value in `before`.
-    pub fn keep(&mut self, before: &Self) {
+    pub fn raise_to(&mut self, before: &Self) {
         self.records_in = self.records_in.max(before.records_in);
         self.bytes_in = self.bytes_in.max(before.bytes_in);
         self.bytes_out = self.bytes_out.max(before.bytes_out);
@@ -59,7 +59,7 @@ impl PartitionCounts {
     }
 
     /// Records a segment read of `len` bytes, or a failed one if `None`. Returns the bytes counted.
-    pub(crate) fn fetched(&mut self, len: Option<usize>) -> u64 {
+    pub(crate) fn record_fetch(&mut self, len: Option<usize>) -> u64 {
         self.failed_fetch_requests += u64::from(len.is_none());
         let bytes = len.unwrap_or(0) as u64;
         self.bytes_out += bytes;

@@ -41,13 +41,13 @@ const RATES: usize = 3;
 /// Generational handle to a tracked client. After eviction it behaves like [`Self::UNTRACKED`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Client {
-    place: u32,
-    turn: u32,
+    index: u32,
+    generation: u32,
 }
 
 impl Client {
     /// A client without quotas.
-    pub(crate) const NOBODY: Self = Self { place: u32::MAX, turn: 0 };
+    pub(crate) const UNTRACKED: Self = Self { index: u32::MAX, generation: 0 };
 }
 
 /// Usage since the last report, indexed by quota type.
@@ -55,7 +55,7 @@ pub(crate) type Usage = [f64; RATES];
 
 /// Usage that one shard reports to the others, against per-client and per-user quotas.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Used {
+pub(crate) struct UsageReport {
     clients: Vec<(String, Usage)>,
     user: Usage,
 }
@@ -75,25 +75,25 @@ pub(crate) struct Quotas {
     names_bytes: usize,
     by_last_used: BTreeSet<(u64, u32)>,
     user: Meters,
-    is_alone: bool,
+    is_single_shard: bool,
     /// Time of the next usage report; `None` if there is no new usage.
     exchange_at: Option<Instant>,
-    untold_user: Usage,
-    untold: BTreeSet<u32>,
+    unreported_user: Usage,
+    unreported: BTreeSet<u32>,
     /// Clients of the requests dispatched since request time was last charged.
-    taken_up: Vec<Client>,
+    dispatched: Vec<Client>,
 }
 
 #[derive(Debug)]
 struct Slot {
-    turn: u32,
+    generation: u32,
     name: String,
     last_used_ms: u64,
     /// Version of the rules from which `limits` was resolved.
     version: u64,
     limits: [Option<(Level, f64)>; 4],
     meters: Meters,
-    untold: Usage,
+    unreported: Usage,
 }
 
 #[derive(Debug, Default)]
@@ -116,11 +116,11 @@ impl Quotas {
             names_bytes: 0,
             by_last_used: BTreeSet::new(),
             user: Meters::default(),
-            is_alone: shards == 1,
+            is_single_shard: shards == 1,
             exchange_at: None,
-            untold_user: [0.0; RATES],
-            untold: BTreeSet::new(),
-            taken_up: Vec::new(),
+            unreported_user: [0.0; RATES],
+            unreported: BTreeSet::new(),
+            dispatched: Vec::new(),
         };
         image.quotas().iter().for_each(|(entity, limits)| quotas.rules.set(entity, limits));
         quotas
@@ -134,83 +134,83 @@ impl Quotas {
 
     /// Looks up or starts tracking a client id. Returns [`Client::UNTRACKED`] if no quota is configured.
     pub(crate) fn client(&mut self, name: Option<&str>, now_ms: u64) -> Client {
-        if !self.rules.are_any() {
-            return Client::NOBODY;
+        if !self.rules.has_any() {
+            return Client::UNTRACKED;
         }
         let name = name.unwrap_or_default();
-        let place = match self.names.get(name) {
-            Some(place) => *place,
-            None => self.remember(name, now_ms),
+        let index = match self.names.get(name) {
+            Some(index) => *index,
+            None => self.track(name, now_ms),
         };
-        let slot = &mut self.clients[place as usize];
+        let slot = &mut self.clients[index as usize];
         if now_ms.saturating_sub(slot.last_used_ms) >= LAST_USED_MS {
-            self.by_last_used.remove(&(slot.last_used_ms, place));
+            self.by_last_used.remove(&(slot.last_used_ms, index));
             slot.last_used_ms = now_ms;
-            self.by_last_used.insert((now_ms, place));
+            self.by_last_used.insert((now_ms, index));
         }
         if slot.version != self.version {
             slot.version = self.version;
-            slot.limits = Kind::ALL.map(|kind| self.rules.of_client(kind, &slot.name));
+            slot.limits = Kind::ALL.map(|kind| self.rules.client_limit(kind, &slot.name));
         }
-        Client { place, turn: slot.turn }
+        Client { index, generation: slot.generation }
     }
 
-    fn remember(&mut self, name: &str, now_ms: u64) -> u32 {
+    fn track(&mut self, name: &str, now_ms: u64) -> u32 {
         if let Some((last_ms, oldest)) = self.by_last_used.first().copied()
             && now_ms.saturating_sub(last_ms) >= IDLE_MS
         {
-            self.forget(oldest);
+            self.evict(oldest);
         }
         while let Some((_, oldest)) = self.by_last_used.first().copied()
-            && !self.has_room(name)
+            && !self.has_capacity(name)
         {
-            self.forget(oldest);
+            self.evict(oldest);
         }
         let slot = Slot {
-            turn: 0,
+            generation: 0,
             name: name.to_string(),
             last_used_ms: now_ms,
             version: 0,
             limits: [None; 4],
             meters: Meters::default(),
-            untold: [0.0; RATES],
+            unreported: [0.0; RATES],
         };
-        let place = match self.free.pop() {
-            Some(place) => {
-                let turn = self.clients[place as usize].turn;
-                self.clients[place as usize] = Slot { turn, ..slot };
-                place
+        let index = match self.free.pop() {
+            Some(index) => {
+                let generation = self.clients[index as usize].generation;
+                self.clients[index as usize] = Slot { generation, ..slot };
+                index
             }
             None => {
                 self.clients.push(slot);
                 u32::try_from(self.clients.len() - 1).expect("the bound is far below 2^32")
             }
         };
-        self.names.insert(name.to_string(), place);
+        self.names.insert(name.to_string(), index);
         self.names_bytes += name.len();
-        self.by_last_used.insert((now_ms, place));
-        place
+        self.by_last_used.insert((now_ms, index));
+        index
     }
 
-    fn has_room(&self, name: &str) -> bool {
+    fn has_capacity(&self, name: &str) -> bool {
         self.names.len() < limits::QUOTA_CLIENTS_MAX && self.names_bytes + name.len() <= limits::QUOTA_NAMES_BYTES_MAX
     }
 
-    fn forget(&mut self, place: u32) {
-        let slot = &mut self.clients[place as usize];
-        self.by_last_used.remove(&(slot.last_used_ms, place));
+    fn evict(&mut self, index: u32) {
+        let slot = &mut self.clients[index as usize];
+        self.by_last_used.remove(&(slot.last_used_ms, index));
         self.names.remove(&slot.name);
         self.names_bytes -= slot.name.len();
         slot.name = String::new();
-        self.untold.remove(&place);
+        self.unreported.remove(&index);
         // Invalidate outstanding handles.
-        slot.turn = slot.turn.wrapping_add(1);
+        slot.generation = slot.generation.wrapping_add(1);
         slot.meters = Meters::default();
-        self.free.push(place);
+        self.free.push(index);
     }
 
     fn slot(&mut self, client: Client) -> Option<&mut Slot> {
-        self.clients.get_mut(client.place as usize).filter(|slot| slot.turn == client.turn)
+        self.clients.get_mut(client.index as usize).filter(|slot| slot.generation == client.generation)
     }
 
     fn limit(&mut self, client: Client, kind: Kind) -> Option<(Level, f64)> {
@@ -220,23 +220,23 @@ impl Quotas {
     /// Records usage. A negative `amount` is a refund.
     pub(crate) fn record(&mut self, client: Client, kind: Kind, amount: f64, now: Instant) {
         let Some((level, _)) = self.limit(client, kind) else { return };
-        let (windows, is_alone) = (self.windows, self.is_alone);
+        let (windows, is_single_shard) = (self.windows, self.is_single_shard);
         let now_ms = now.as_millis();
         match level {
             Level::User => {
                 self.user.rates[kind as usize].record(windows, amount, now_ms);
-                self.untold_user[kind as usize] += amount;
+                self.unreported_user[kind as usize] += amount;
             }
             Level::Client => {
                 let slot = self.slot(client).expect("client with a limit is tracked");
                 slot.meters.rates[kind as usize].record(windows, amount, now_ms);
-                slot.untold[kind as usize] += amount;
-                if !is_alone {
-                    self.untold.insert(client.place);
+                slot.unreported[kind as usize] += amount;
+                if !is_single_shard {
+                    self.unreported.insert(client.index);
                 }
             }
         }
-        if !is_alone {
+        if !is_single_shard {
             self.exchange_at.get_or_insert(now + EXCHANGE_INTERVAL);
         }
     }
@@ -246,7 +246,7 @@ impl Quotas {
         let (level, limit) = self.limit(client, kind)?;
         let meters = match level {
             Level::User => &mut self.user,
-            Level::Client => &mut self.clients[client.place as usize].meters,
+            Level::Client => &mut self.clients[client.index as usize].meters,
         };
         Some((&mut meters.rates[kind as usize], limit))
     }
@@ -256,8 +256,8 @@ impl Quotas {
         let windows = self.windows;
         let Some((rate, limit)) = self.rate(client, kind) else { return 0 };
         let excess_ms = rate.excess_ms(windows, limit, now.as_millis());
-        let most_ms = if kind == Kind::Request { windows.length_ms } else { i32::MAX as u64 };
-        u32::try_from(excess_ms.min(most_ms)).unwrap_or(i32::MAX as u32)
+        let max_ms = if kind == Kind::Request { windows.length_ms } else { i32::MAX as u64 };
+        u32::try_from(excess_ms.min(max_ms)).unwrap_or(i32::MAX as u32)
     }
 
     /// Charges a fetch response of `bytes` and decides whether its records are sent.
@@ -265,7 +265,7 @@ impl Quotas {
     /// As in Kafka, a response over quota is refunded and sent empty. The exception is a client with no other usage: it
     /// gets the records and is throttled afterwards, because a batch larger than the whole allowance could otherwise
     /// never be fetched.
-    pub(crate) fn take_fetch(&mut self, client: Client, bytes: usize, now: Instant) -> Fetching {
+    pub(crate) fn charge_fetch(&mut self, client: Client, bytes: usize, now: Instant) -> FetchDecision {
         let request_ms = self.throttle_ms(client, Kind::Request, now);
         let windows = self.windows;
         let has_used = self.rate(client, Kind::Fetch).is_some_and(|(rate, _)| rate.is_used(windows, now.as_millis()));
@@ -276,7 +276,7 @@ impl Quotas {
         if !is_sent {
             self.record(client, Kind::Fetch, -(bytes as f64), now);
         }
-        Fetching { is_sent, throttle_ms }
+        FetchDecision { is_sent, throttle_ms }
     }
 
     /// Returns the largest fetch response that the client's quota permits.
@@ -287,22 +287,22 @@ impl Quotas {
     }
 
     /// Charges the creation or deletion of `partitions`. If `strict`, rejects it while the quota is exhausted.
-    pub(crate) fn take_mutations(
+    pub(crate) fn charge_mutations(
         &mut self,
         client: Client,
         partitions: usize,
         strict: bool,
         now: Instant,
-    ) -> Mutations {
-        let Some((level, limit)) = self.limit(client, Kind::Mutation) else { return Mutations::default() };
+    ) -> MutationDecision {
+        let Some((level, limit)) = self.limit(client, Kind::Mutation) else { return MutationDecision::default() };
         let windows = self.mutation_windows;
         let bucket = match level {
             Level::User => &mut self.user.mutations,
-            Level::Client => &mut self.clients[client.place as usize].meters.mutations,
+            Level::Client => &mut self.clients[client.index as usize].meters.mutations,
         };
-        let (given, wait_ms) = bucket.take(windows, limit, partitions as f64, strict, now.as_millis());
+        let (granted, wait_ms) = bucket.take(windows, limit, partitions as f64, strict, now.as_millis());
         let throttle_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX).min(i32::MAX as u32);
-        Mutations { refused: !given, throttle_ms }
+        MutationDecision { rejected: !granted, throttle_ms }
     }
 
     /// Returns `true` if any `request_percentage` quota exists.
@@ -311,20 +311,20 @@ impl Quotas {
     }
 
     /// Registers a request for the next [`Self::charge_request_time`].
-    pub(crate) fn taken_up(&mut self, client: Client) {
-        if client != Client::NOBODY && self.taken_up.len() < limits::REQUESTS_PER_TURN_MAX {
-            self.taken_up.push(client);
+    pub(crate) fn dispatched(&mut self, client: Client) {
+        if client != Client::UNTRACKED && self.dispatched.len() < limits::REQUESTS_PER_ITERATION_MAX {
+            self.dispatched.push(client);
         }
     }
 
     /// Divides `elapsed` evenly among the requests dispatched since the previous call.
-    pub(crate) fn time_passed(&mut self, elapsed: Micros, now: Instant) {
-        let taken_up = core::mem::take(&mut self.taken_up);
-        let share = elapsed.0 as f64 / taken_up.len().max(1) as f64;
+    pub(crate) fn charge_request_time(&mut self, elapsed: Micros, now: Instant) {
+        let dispatched = core::mem::take(&mut self.dispatched);
+        let per_request_us = elapsed.0 as f64 / dispatched.len().max(1) as f64;
         // Convert microseconds to percent of a second.
-        taken_up.iter().for_each(|client| self.record(*client, Kind::Request, share / 10_000.0, now));
-        self.taken_up = taken_up;
-        self.taken_up.clear();
+        dispatched.iter().for_each(|client| self.record(*client, Kind::Request, per_request_us / 10_000.0, now));
+        self.dispatched = dispatched;
+        self.dispatched.clear();
     }
 
     /// Returns the monotonic time of the next usage report.
@@ -333,19 +333,19 @@ impl Quotas {
     }
 
     /// Takes the usage report for the other shards, if it is due.
-    pub(crate) fn take_untold(&mut self, now: Instant) -> Option<Used> {
+    pub(crate) fn poll_report(&mut self, now: Instant) -> Option<UsageReport> {
         self.exchange_at.take_if(|at| *at <= now)?;
-        let user = core::mem::take(&mut self.untold_user);
-        let mut clients = Vec::with_capacity(self.untold.len());
-        for place in core::mem::take(&mut self.untold) {
-            let slot = &mut self.clients[place as usize];
-            clients.push((slot.name.clone(), core::mem::take(&mut slot.untold)));
+        let user = core::mem::take(&mut self.unreported_user);
+        let mut clients = Vec::with_capacity(self.unreported.len());
+        for index in core::mem::take(&mut self.unreported) {
+            let slot = &mut self.clients[index as usize];
+            clients.push((slot.name.clone(), core::mem::take(&mut slot.unreported)));
         }
-        Some(Used { clients, user })
+        Some(UsageReport { clients, user })
     }
 
     /// Records the usage reported by another shard.
-    pub(crate) fn told(&mut self, used: &Used, now: Instant) {
+    pub(crate) fn handle_report(&mut self, report: &UsageReport, now: Instant) {
         let now_ms = now.as_millis();
         let windows = self.windows;
         let count = |meters: &mut Meters, usage: &Usage| {
@@ -353,10 +353,10 @@ impl Quotas {
                 rate.record(windows, *amount, now_ms);
             }
         };
-        count(&mut self.user, &used.user);
-        for (name, usage) in &used.clients {
+        count(&mut self.user, &report.user);
+        for (name, usage) in &report.clients {
             let client = self.client(Some(name), now_ms);
-            if let Some(slot) = self.clients.get_mut(client.place as usize) {
+            if let Some(slot) = self.clients.get_mut(client.index as usize) {
                 count(&mut slot.meters, usage);
             }
         }
@@ -371,7 +371,7 @@ impl Quotas {
 
 /// Quota decision for a fetch response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Fetching {
+pub(crate) struct FetchDecision {
     /// Whether the response includes its records.
     pub(crate) is_sent: bool,
     pub(crate) throttle_ms: u32,
@@ -379,8 +379,8 @@ pub(crate) struct Fetching {
 
 /// Quota decision for creating or deleting partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Mutations {
-    pub(crate) refused: bool,
+pub(crate) struct MutationDecision {
+    pub(crate) rejected: bool,
     pub(crate) throttle_ms: u32,
 }
 

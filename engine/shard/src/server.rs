@@ -37,10 +37,10 @@ use crate::handlers::{
 };
 use crate::io::{Action, FileId, LogLevel, Pieces};
 use crate::limits;
-use crate::metrics::{FrontFigures, Requests};
-use crate::partition::purgatory::{AwaitedRead, Purgatory};
+use crate::metrics::{RequestStats, ServerStats};
+use crate::partition::purgatory::{Purgatory, ReadWaiter};
 use crate::quota::Kind;
-use crate::storage::{Fetched, Progress};
+use crate::storage::{Fetched, LogEvents};
 use crate::types::{ConnectionId, Instant, METADATA_SHARD, RequestId, Session, ShardId};
 use connection::Connection;
 use connections::Connections;
@@ -61,7 +61,7 @@ pub(crate) struct KafkaServer {
     forwarded: ForwardedRequests,
     metadata_writes: MetadataWriteQueue,
     memory: ReadMemory,
-    requests: Requests,
+    requests: RequestStats,
     is_stopping: bool,
     /// Until this monotonic time, disconnects for bad requests are logged at INFO instead of WARN.
     next_warning: Instant,
@@ -101,7 +101,7 @@ impl KafkaServer {
     /// Reports a segment file that failed during a zero-copy response to the log store.
     pub(crate) fn handle_reply_failed(&mut self, env: &mut Env<'_>, id: ConnectionId, file: FileId) {
         let Some(range) = self.connections.get(id).and_then(|connection| connection.spliced(file)) else { return };
-        env.cx.logs.distrust_segment(range.partition, range.segment);
+        env.cx.logs.disable_zero_copy(range.partition, range.segment);
     }
 
     pub(crate) fn handle_frame(&mut self, env: &mut Env<'_>, id: ConnectionId, frame: Bytes) {
@@ -119,7 +119,7 @@ impl KafkaServer {
     }
 
     /// Delivers acknowledgements, new records and finished reads to the operations that wait for them.
-    pub(crate) fn handle_log_events(&mut self, env: &mut Env<'_>, events: &Progress) {
+    pub(crate) fn handle_log_events(&mut self, env: &mut Env<'_>, events: &LogEvents) {
         if events.acks {
             while let Some(id) = self.purgatory.next_acknowledged(|ack| env.cx.logs.reached(ack)) {
                 self.trigger(env, id, Trigger::Acknowledged(Acknowledged));
@@ -130,23 +130,23 @@ impl KafkaServer {
                 self.trigger(env, id, Trigger::NewRecords(NewRecords(index)));
             }
         }
-        for partition in &events.gone {
+        for partition in &events.removed {
             for (id, _) in self.purgatory.watchers(*partition).collect::<Vec<_>>() {
                 self.trigger(env, id, Trigger::Interrupted(Interrupted));
             }
         }
         for (read, result) in &events.reads {
-            let Some(AwaitedRead { id, index, bytes }) = self.purgatory.read_ended(*read) else { continue };
+            let Some(ReadWaiter { id, index, bytes }) = self.purgatory.take_read_waiter(*read) else { continue };
             // From here on the bytes are charged through the operation, unless it was cancelled.
             self.memory.used_bytes -= bytes;
             if self.purgatory.get_mut(id).is_some() {
                 self.trigger(env, id, Trigger::ReadDone(ReadDone { index, bytes, result: result.clone() }));
-            } else if let Ok(Fetched::InPlace(found)) = result {
+            } else if let Ok(Fetched::FileRange(found)) = result {
                 env.cx.logs.close_file(found.range.file, env.cx.actions);
             }
         }
         for (read, result) in &events.lookups {
-            let Some(AwaitedRead { id, index, .. }) = self.purgatory.read_ended(*read) else { continue };
+            let Some(ReadWaiter { id, index, .. }) = self.purgatory.take_read_waiter(*read) else { continue };
             self.trigger(env, id, Trigger::LookupDone(LookupDone(index, *result)));
         }
         self.poll_delayed(env);
@@ -154,7 +154,7 @@ impl KafkaServer {
 
     /// Delivers the result of a metadata proposal that all shards have applied or rejected.
     pub(crate) fn handle_proposal(&mut self, env: &mut Env<'_>, proposal: ProposalId, result: &Result<(), Rejection>) {
-        for id in self.purgatory.proposal_decided(proposal) {
+        for id in self.purgatory.take_proposal_waiters(proposal) {
             self.trigger(env, id, Trigger::Decided(Decided(proposal, result.clone())));
         }
     }
@@ -240,7 +240,7 @@ impl KafkaServer {
 
     /// Dispatches queued requests, one per connection at a time.
     pub(crate) fn poll_requests(&mut self, env: &mut Env<'_>) {
-        for _ in 0..limits::REQUESTS_PER_TURN_MAX {
+        for _ in 0..limits::REQUESTS_PER_ITERATION_MAX {
             let write = if self.purgatory.awaits_proposals() { None } else { self.metadata_writes.pop() };
             if let Some(id) = write {
                 self.complete(env, id);
@@ -275,20 +275,20 @@ impl KafkaServer {
     }
 
     /// Returns the per-API request metrics.
-    pub(crate) fn requests(&self) -> &Requests {
+    pub(crate) fn requests(&self) -> &RequestStats {
         &self.requests
     }
 
-    pub(crate) fn figures(&self) -> FrontFigures {
-        FrontFigures {
+    pub(crate) fn stats(&self) -> ServerStats {
+        ServerStats {
             connections: self.connections.ids().len() as u64,
             requests_waiting: self.purgatory.len() as u64,
-            produce_waiting_for_room: self.scheduler.blocked_producers() as u64,
+            blocked_produce_requests: self.scheduler.blocked_producers() as u64,
             fetches_waiting_for_memory: self.memory.waiting.len() as u64,
-            connections_waiting_to_be_sent: self.scheduler.blocked_on_memory() as u64,
+            send_blocked_connections: self.scheduler.blocked_on_memory() as u64,
             read_bytes: self.memory.used_bytes as u64,
-            lent_bytes: self.forwarded.bytes() as u64,
-            lending_connections: self.memory.splicing as u64,
+            forwarded_bytes: self.forwarded.bytes() as u64,
+            splicing_connections: self.memory.splicing as u64,
         }
     }
 
@@ -318,7 +318,7 @@ impl KafkaServer {
             self.seen_sessions.push(call.session().clone());
             let api = ApiSpec::of(call.to.api);
             self.record_usage(&mut env.cx, api, &mut call);
-            if api.routing == Routing::MetadataShard && !env.cx.seat.is_first() {
+            if api.routing == Routing::MetadataShard && !env.cx.topology.is_metadata_shard() {
                 return Ok(HandlerResult::Forward(METADATA_SHARD));
             }
             (api.handler)(env.services, &mut env.cx, &call)
@@ -335,7 +335,7 @@ impl KafkaServer {
             return;
         }
         let client = cx.quotas.client(call.client_id, now.as_millis());
-        cx.quotas.taken_up(client);
+        cx.quotas.dispatched(client);
         if is_time_only {
             return;
         }
@@ -365,7 +365,7 @@ impl KafkaServer {
     /// are queued until [`Self::flush`].
     fn apply_result(&mut self, env: &mut Env<'_>, id: RequestId, request: Option<&Request>, result: HandlerResult) {
         let connection = self.connections.get_open(id.connection);
-        if connection.is_none() && env.cx.seat.owns_connection(id.connection) {
+        if connection.is_none() && env.cx.topology.owns_connection(id.connection) {
             return;
         }
         let original = || request.expect("only handlers forward or suspend a request");
@@ -400,7 +400,7 @@ impl KafkaServer {
             HandlerResult::Forward(shard) => {
                 connection.expect("requests are forwarded only once").set_weight(id.number, original().frame.len());
                 self.forwarded.forward(env, shard, original());
-                self.purgatory.park(id, Forwarded::default().into(), None);
+                self.purgatory.insert(id, Forwarded::default().into(), None);
             }
             HandlerResult::Delay(operation, registrations) => {
                 if let Some(connection) = connection {
@@ -409,7 +409,7 @@ impl KafkaServer {
                         self.forwarded.forward(env, *shard, original());
                     }
                 }
-                self.purgatory.park(id, operation, registrations.deadline);
+                self.purgatory.insert(id, operation, registrations.deadline);
                 self.register(id, registrations);
             }
             HandlerResult::QueuedForMetadata(write, deadline) => {
@@ -433,7 +433,7 @@ impl KafkaServer {
             self.purgatory.watch(id, partition, index);
         }
         for (read, index) in registrations.lookups {
-            self.purgatory.wait_for_read(read, AwaitedRead { id, index, bytes: 0 });
+            self.purgatory.wait_for_read(read, ReadWaiter { id, index, bytes: 0 });
         }
         for proposal in registrations.proposals {
             self.purgatory.wait_for_proposal(id, proposal);
@@ -449,7 +449,7 @@ impl KafkaServer {
         match status {
             Status::Pending => {}
             Status::ReadyToRead => {
-                self.purgatory.settle(id);
+                self.purgatory.unwatch(id);
                 self.try_read(env, id);
             }
             Status::Complete => {
@@ -474,7 +474,7 @@ impl KafkaServer {
 
     /// Lets an operation read if it is a sub-request or the oldest request of its connection.
     fn try_read(&mut self, env: &mut Env<'_>, id: RequestId) {
-        if env.cx.seat.owns_connection(id.connection) {
+        if env.cx.topology.owns_connection(id.connection) {
             self.flush(env, id.connection);
         } else {
             self.poll_read(env, id, self.memory.budget(&env.cx, None));
@@ -498,7 +498,7 @@ impl KafkaServer {
                 }
                 for (read, index, bytes) in reads {
                     self.memory.used_bytes += bytes;
-                    self.purgatory.wait_for_read(read, AwaitedRead { id, index, bytes });
+                    self.purgatory.wait_for_read(read, ReadWaiter { id, index, bytes });
                 }
             }
             ReadStatus::Complete => {
@@ -517,7 +517,7 @@ impl KafkaServer {
             let others = self.memory.waiting.len();
             self.try_read(env, id);
             denied += usize::from(self.memory.waiting.len() > others);
-            if denied >= limits::WAITING_READS_ASKED_MAX {
+            if denied >= limits::BLOCKED_READ_RETRIES_MAX {
                 break;
             }
         }
@@ -528,7 +528,7 @@ impl KafkaServer {
         loop {
             let Some(connection) = self.connections.get_open(id) else { return };
             while let Some(pieces) = connection.pop_response() {
-                self.requests.answered(connection.last_completed(), env.cx.now.monotonic);
+                self.requests.record(connection.last_completed(), env.cx.now.monotonic);
                 connection.touch(env.cx.now.monotonic);
                 if !pieces.is_empty() {
                     self.memory.used_bytes += connection.charge_unsent(&pieces);

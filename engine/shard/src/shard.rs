@@ -11,7 +11,7 @@ mod stats;
 
 use crate::config::{BrokerConfig, ConnectionBounds};
 use crate::context::Context;
-pub use crate::coordinator::stats::{CommittedOffset, GroupNumbers};
+pub use crate::coordinator::stats::{CommittedOffset, GroupStats};
 use crate::handlers::messages::Body;
 use crate::handlers::{Env, Services};
 use crate::io::{Action, IoError, OpId, OpOwner};
@@ -20,7 +20,7 @@ use crate::partition::replica;
 use crate::quota::Quotas;
 use crate::server::KafkaServer;
 use crate::storage::superblock::Superblock;
-use crate::storage::{Logs, Volume};
+use crate::storage::{LogStore, Volume};
 use crate::types::{Instant, METADATA_SHARD, Micros, Now, Session, ShardId, ShardTopology};
 use alloc::format;
 use alloc::string::String;
@@ -30,7 +30,7 @@ use bytes::Bytes;
 use corelog_replication::ids::BrokerId;
 use corelog_replication::metadata::{ConfigResource, MetadataRecord};
 use corelog_replication::quorum::{ProposalId, ProposeError};
-use corelog_wire::frame::FrameMemory;
+use corelog_wire::frame::FrameBuffer;
 
 pub use crate::handlers::messages::Message;
 use apply_metadata::ip_rates;
@@ -48,44 +48,44 @@ const ROUNDS_MAX: usize = 8;
 /// In each iteration, the reactor calls [`Self::handle`] for every event and then [`Self::poll`], executes the actions,
 /// and waits for more events or for [`Self::next_deadline`].
 pub struct Shard {
-    seat: ShardTopology,
+    topology: ShardTopology,
     config: BrokerConfig,
     node: BrokerId,
-    logs: Logs,
+    logs: LogStore,
     metadata: Metadata,
     server: KafkaServer,
     services: Services,
     sync: ShardSync,
     quotas: Quotas,
     /// Reusable buffer for encoding responses.
-    answers: FrameMemory,
+    response_memory: FrameBuffer,
     shutdown: Shutdown,
     has_more: bool,
     /// Whether the connection limits must be sent to the reactor.
-    bounds_changed: bool,
+    connection_limits_changed: bool,
 }
 
 impl Shard {
     /// Assembles a shard from its recovered components.
     pub(crate) fn new(
-        seat: ShardTopology,
+        topology: ShardTopology,
         config: BrokerConfig,
-        logs: Logs,
+        logs: LogStore,
         metadata: Metadata,
         mut services: Services,
         superblock: Option<Superblock>,
     ) -> Self {
-        assert_eq!(superblock.is_some(), seat.is_first(), "only the metadata shard owns the superblock");
+        assert_eq!(superblock.is_some(), topology.is_metadata_shard(), "only the metadata shard owns the superblock");
         let node = BrokerId(config.node_id);
-        let sync = ShardSync::new(seat, metadata.image().offset().0);
-        let quotas = Quotas::new(metadata.image(), &config, seat.shards);
+        let sync = ShardSync::new(topology, metadata.image().offset().0);
+        let quotas = Quotas::new(metadata.image(), &config, topology.shard_count);
         for (resource, configs) in metadata.image().resource_configs() {
             if let ConfigResource::ClientMetrics(name) = resource {
                 services.telemetry.set(name, configs);
             }
         }
         Self {
-            seat,
+            topology,
             config,
             node,
             logs,
@@ -94,20 +94,20 @@ impl Shard {
             services,
             sync,
             quotas,
-            answers: FrameMemory::default(),
+            response_memory: FrameBuffer::default(),
             shutdown: Shutdown::new(superblock),
             has_more: false,
-            bounds_changed: true,
+            connection_limits_changed: true,
         }
     }
 
     /// Returns the shard's position in its node.
-    pub fn seat(&self) -> ShardTopology {
-        self.seat
+    pub fn topology(&self) -> ShardTopology {
+        self.topology
     }
 
     /// The logs, for tests and tools.
-    pub fn logs(&self) -> &Logs {
+    pub fn logs(&self) -> &LogStore {
         &self.logs
     }
 
@@ -117,8 +117,8 @@ impl Shard {
     }
 
     /// Iterates over the statistics of the groups that this shard coordinates.
-    pub fn groups(&self) -> impl Iterator<Item = GroupNumbers<'_>> {
-        self.services.coordinator.numbers()
+    pub fn groups(&self) -> impl Iterator<Item = GroupStats<'_>> {
+        self.services.coordinator.stats()
     }
 
     /// Proposes metadata records directly, for tests and tools. They are written by the next [`Self::poll`].
@@ -130,7 +130,7 @@ impl Shard {
     }
 
     #[cfg(test)]
-    pub(crate) fn parts(&mut self) -> (&mut KafkaServer, &mut Logs, &mut Metadata, &mut BrokerConfig) {
+    pub(crate) fn parts(&mut self) -> (&mut KafkaServer, &mut LogStore, &mut Metadata, &mut BrokerConfig) {
         (&mut self.server, &mut self.logs, &mut self.metadata, &mut self.config)
     }
 
@@ -152,7 +152,7 @@ impl Shard {
             Event::Completed { op, result } => self.handle_completion(now, op, result, actions),
             Event::Message { from, message } => self.handle_message(now, from, message, actions),
             Event::FreeSpace { bytes, total_bytes } => {
-                let per_shard = bytes / u64::from(self.seat.shards);
+                let per_shard = bytes / u64::from(self.topology.shard_count);
                 self.logs.set_free_bytes(Volume { total_bytes, free_bytes: bytes }, per_shard, actions);
             }
             Event::Tick => {}
@@ -168,29 +168,29 @@ impl Shard {
     }
 
     /// Ends an iteration. Call this after each batch of events and when the deadline has passed.
-    pub fn end_of_turn(&mut self, now: Now, actions: &mut Vec<Action>) {
+    pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
         self.has_more = true;
         for _ in 0..ROUNDS_MAX {
-            self.metadata.turn(now, actions);
+            self.metadata.poll(now, actions);
             for applied in self.metadata.take_applied() {
                 self.apply(now, applied, actions);
             }
-            self.logs.note_reached(now, actions);
+            self.logs.advance_watermarks(now, actions);
             self.poll_server(now, actions);
             self.logs.poll(now, &replica::high_watermark, actions);
-            if !self.logs.has_progress() && !self.metadata.has_applied() && !self.metadata.has_proposed() {
+            if !self.logs.has_events() && !self.metadata.has_applied() && !self.metadata.has_proposed() {
                 self.has_more = false;
                 break;
             }
         }
-        if let Some(used) = self.quotas.take_untold(now.monotonic) {
-            for to in self.seat.others() {
+        if let Some(used) = self.quotas.poll_report(now.monotonic) {
+            for to in self.topology.others() {
                 self.services.outbox.send(to, Body::QuotaUsage(used.clone()), actions);
             }
         }
-        self.has_more |= self.logs.end_reencoding();
-        self.logs.end_lookups();
-        if core::mem::take(&mut self.bounds_changed) && self.seat.is_first() {
+        self.has_more |= self.logs.reset_recompression_budget();
+        self.logs.reset_lookup_budget();
+        if core::mem::take(&mut self.connection_limits_changed) && self.topology.is_metadata_shard() {
             let ip_rates = ip_rates(self.metadata.image());
             actions.push(Action::LimitConnections(ConnectionBounds { ip_rates, ..self.config.connections.clone() }));
         }
@@ -206,8 +206,8 @@ impl Shard {
     }
 
     /// Charges the duration of the previous call to the clients whose requests it dispatched.
-    pub fn time_passed(&mut self, now: Now, elapsed: Micros) {
-        self.quotas.time_passed(elapsed, now.monotonic);
+    pub fn record_elapsed(&mut self, now: Now, elapsed: Micros) {
+        self.quotas.charge_request_time(elapsed, now.monotonic);
     }
 
     /// Returns the monotonic time by which [`Self::poll`] must be called.
@@ -233,8 +233,8 @@ impl Shard {
         now: Now,
         actions: &'a mut Vec<Action>,
     ) -> (&'a mut KafkaServer, &'a mut Shutdown, Env<'a>) {
-        let Self { server, shutdown, services, logs, metadata, quotas, config, answers, .. } = self;
-        let cx = Context { now, seat: self.seat, logs, metadata, quotas, config, answers, actions };
+        let Self { server, shutdown, services, logs, metadata, quotas, config, response_memory, .. } = self;
+        let cx = Context { now, topology: self.topology, logs, metadata, quotas, config, response_memory, actions };
         (server, shutdown, Env { services, cx })
     }
 
@@ -250,22 +250,22 @@ impl Shard {
     fn poll_server(&mut self, now: Now, actions: &mut Vec<Action>) {
         let (server, _, mut env) = self.split(now, actions);
         server.handle_timeouts(&mut env);
-        if env.cx.logs.has_progress() {
-            let events = env.cx.logs.take_progress();
+        if env.cx.logs.has_events() {
+            let events = env.cx.logs.take_events();
             if events.acks {
                 // Apply durable coordinator writes before any client is told about them.
-                env.services.coordinator.settle(&mut env.cx);
+                env.services.coordinator.apply_committed(&mut env.cx);
             }
             for (read, result) in &events.reads {
-                env.services.coordinator.read_ended(&mut env.cx, *read, result);
+                env.services.coordinator.handle_read(&mut env.cx, *read, result);
             }
             server.handle_log_events(&mut env, &events);
-            env.cx.logs.reuse(events);
+            env.cx.logs.recycle_events(events);
         }
         // Coordinator writes are small and whole groups wait for them, so they go ahead of blocked producers.
         env.services.coordinator.flush(&mut env.cx);
         server.poll_requests(&mut env);
-        env.services.coordinator.end_of_turn(&mut env.cx);
+        env.services.coordinator.poll(&mut env.cx);
         server.poll_delayed(&mut env);
     }
 
@@ -280,16 +280,16 @@ impl Shard {
                 server.handle_shard_response(&mut env, from, id, response);
             }
             Body::Metadata(entry) => {
-                let delta = self.metadata.follow(&entry);
+                let delta = self.metadata.apply_committed(&entry);
                 // The metadata shard computes the same result and reports it to the proposer.
-                let _ = self.apply_delta_or_error(delta, actions);
+                let _ = self.apply_metadata(delta, actions);
                 self.services.outbox.send(METADATA_SHARD, Body::MetadataApplied(entry.offset.0), actions);
-                for origin in self.seat.others() {
+                for origin in self.topology.others() {
                     self.dispatch_deferred(now, origin, actions);
                 }
             }
             Body::MetadataApplied(offset) => self.handle_applied(now, from, offset, actions),
-            Body::QuotaUsage(used) => self.quotas.told(&used, now.monotonic),
+            Body::QuotaUsage(used) => self.quotas.handle_report(&used, now.monotonic),
             Body::Idle | Body::WriteBack => self.shutdown.handle_drained(),
             Body::WrittenBack => self.shutdown.handle_written_back(),
         }
@@ -307,12 +307,12 @@ impl Shard {
 
     /// On the metadata shard, applies a committed entry and sends it to the other shards.
     fn apply(&mut self, now: Now, Applied { delta, entry }: Applied, actions: &mut Vec<Action>) {
-        let (offset, result) = (entry.offset.0, self.apply_delta_or_error(delta, actions));
+        let (offset, result) = (entry.offset.0, self.apply_metadata(delta, actions));
         if let Some(proposal) = entry.proposal {
             self.sync.track_proposal(offset, proposal, result);
         }
         let entry = Arc::new(entry);
-        for to in self.seat.others() {
+        for to in self.topology.others() {
             self.services.outbox.send(to, Body::Metadata(Arc::clone(&entry)), actions);
         }
         self.handle_applied(now, METADATA_SHARD, offset, actions);
@@ -322,7 +322,7 @@ impl Shard {
     fn handle_applied(&mut self, now: Now, shard: ShardId, offset: u64, actions: &mut Vec<Action>) {
         self.sync.set_applied(shard, offset);
         while let Some((proposal, result)) = self.sync.poll_proposal() {
-            self.services.producer_ids.decided(proposal, &result);
+            self.services.producer_ids.handle_decision(proposal, &result);
             let (server, _, mut env) = self.split(now, actions);
             server.handle_proposal(&mut env, proposal, &result);
         }
@@ -365,9 +365,9 @@ pub struct StartError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StartErrorKind {
     /// Operator intervention is required.
-    Refused,
+    Rejected,
     /// Another process holds the data directory or still has writes in flight. Retrying may succeed.
     Locked,
     /// Acknowledged data is corrupt. Startup can proceed if the loss is accepted.
-    Damaged,
+    Corrupt,
 }

@@ -19,11 +19,11 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::ClientInstanceId;
 
 use crate::config::{ClientMetricsConfig, MatchField};
-use crate::ids::draw_topic_id;
+use crate::ids::random_topic_id;
 use crate::limits;
 
 /// Push interval when no subscription matches. Same as in Kafka.
-const INTERVAL_MS: u64 = 300_000;
+const DEFAULT_INTERVAL_MS: u64 = 300_000;
 
 /// Minimum idle time before an instance expires.
 const EXPIRY_MS_MIN: u64 = 60_000;
@@ -32,7 +32,7 @@ const EXPIRY_MS_MIN: u64 = 60_000;
 const RESERVED: ClientInstanceId = ClientInstanceId(1_u128.to_be_bytes());
 
 /// Client-supplied names are truncated to this length in the log.
-const NAME_LETTERS_MAX: usize = 128;
+const NAME_CHARS_MAX: usize = 128;
 
 /// Wildcard that subscribes to all metrics.
 const ALL: &str = "*";
@@ -43,12 +43,12 @@ pub(crate) struct Source<'a> {
     pub(crate) client_id: &'a str,
     /// Software name and version from ApiVersions.
     pub(crate) software: (&'a str, &'a str),
-    pub(crate) peer: SocketAddr,
+    pub(crate) address: SocketAddr,
 }
 
 /// Union of the subscriptions that match one client instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct Subscription {
     pub(crate) id: ClientInstanceId,
     /// Hash of the other fields.
     pub(crate) subscription_id: i32,
@@ -85,7 +85,7 @@ pub(crate) struct Telemetry {
 #[derive(Debug)]
 struct Instance {
     version: u64,
-    wanted: Wanted,
+    resolved: Subscription,
     last_get_ms: Option<u64>,
     last_push_ms: Option<u64>,
     last_error: ErrorCode,
@@ -108,9 +108,10 @@ impl Telemetry {
     /// Replaces a subscription. Removes it if `configs` is empty or invalid; ignores new ones beyond the limit.
     pub(crate) fn set(&mut self, name: &str, configs: &BTreeMap<String, String>) {
         self.version += 1;
-        let has_place = self.subscriptions.len() < limits::CLIENT_METRICS_MAX || self.subscriptions.contains_key(name);
-        match ClientMetricsConfig::read(configs) {
-            Ok(config) if !configs.is_empty() && has_place => self.subscriptions.insert(name.to_string(), config),
+        let has_capacity =
+            self.subscriptions.len() < limits::CLIENT_METRICS_MAX || self.subscriptions.contains_key(name);
+        match ClientMetricsConfig::parse(configs) {
+            Ok(config) if !configs.is_empty() && has_capacity => self.subscriptions.insert(name.to_string(), config),
             _ => self.subscriptions.remove(name),
         };
     }
@@ -122,19 +123,19 @@ impl Telemetry {
         id: ClientInstanceId,
         source: &Source<'_>,
         now_ms: u64,
-    ) -> Result<Wanted, ErrorCode> {
-        let id = if id.is_zero() { ClientInstanceId(draw_topic_id(&mut self.random).0) } else { id };
+    ) -> Result<Subscription, ErrorCode> {
+        let id = if id.is_zero() { ClientInstanceId(random_topic_id(&mut self.random).0) } else { id };
         let instance = self.instance(id, source, now_ms);
         let last_ms = instance.last_get_ms.max(instance.last_push_ms);
-        let asks_again =
+        let needs_refresh =
             matches!(instance.last_error, ErrorCode::UNKNOWN_SUBSCRIPTION_ID | ErrorCode::UNSUPPORTED_COMPRESSION_TYPE);
-        let is_early = last_ms.is_some_and(|last_ms| now_ms.saturating_sub(last_ms) < instance.wanted.interval_ms);
-        if is_early && !asks_again {
+        let is_early = last_ms.is_some_and(|last_ms| now_ms.saturating_sub(last_ms) < instance.resolved.interval_ms);
+        if is_early && !needs_refresh {
             return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         }
         instance.last_get_ms = Some(now_ms);
         instance.last_error = ErrorCode::NONE;
-        Ok(instance.wanted.clone())
+        Ok(instance.resolved.clone())
     }
 
     /// Handles PushTelemetry. Returns the line to log, if any.
@@ -149,7 +150,7 @@ impl Telemetry {
             return Err(ErrorCode::INVALID_REQUEST);
         }
         let instance = self.instance(push.id, source, now_ms);
-        let outcome = instance.take(push, bytes_max, now_ms);
+        let outcome = instance.handle_push(push, bytes_max, now_ms);
         instance.is_terminating = push.is_terminating;
         instance.last_error = outcome.as_ref().err().copied().unwrap_or(ErrorCode::NONE);
         let summary = outcome?;
@@ -159,7 +160,7 @@ impl Telemetry {
     }
 
     /// Removes an instance, for example when its connection closes.
-    pub(crate) fn forget(&mut self, id: ClientInstanceId) {
+    pub(crate) fn remove(&mut self, id: ClientInstanceId) {
         if let Some(instance) = self.instances.remove(&id) {
             self.by_expiry.remove(&(instance.expires_ms, id));
         }
@@ -172,13 +173,13 @@ impl Telemetry {
             if expires_ms > now_ms && (!is_full || self.instances.contains_key(&id)) {
                 break;
             }
-            self.forget(oldest);
+            self.remove(oldest);
         }
         if self.instances.get(&id).is_none_or(|instance| instance.version != self.version) {
-            self.forget(id);
+            self.remove(id);
             let instance = Instance {
                 version: self.version,
-                wanted: self.wanted(id, source),
+                resolved: self.resolved(id, source),
                 last_get_ms: None,
                 last_push_ms: None,
                 last_error: ErrorCode::NONE,
@@ -189,14 +190,14 @@ impl Telemetry {
         }
         let instance = self.instances.get_mut(&id).expect("instance was inserted above");
         self.by_expiry.remove(&(instance.expires_ms, id));
-        instance.expires_ms = now_ms + (instance.wanted.interval_ms * 3).max(EXPIRY_MS_MIN);
+        instance.expires_ms = now_ms + (instance.resolved.interval_ms * 3).max(EXPIRY_MS_MIN);
         self.by_expiry.insert((instance.expires_ms, id));
         instance
     }
 
-    fn wanted(&self, id: ClientInstanceId, source: &Source<'_>) -> Wanted {
+    fn resolved(&self, id: ClientInstanceId, source: &Source<'_>) -> Subscription {
         let mut metrics: BTreeSet<&str> = BTreeSet::new();
-        let mut interval_ms = INTERVAL_MS;
+        let mut interval_ms = DEFAULT_INTERVAL_MS;
         for subscription in self.subscriptions.values().filter(|it| matches(it, id, source)) {
             metrics.extend(subscription.metrics.iter().map(String::as_str));
             interval_ms = interval_ms.min(subscription.interval_ms);
@@ -208,7 +209,7 @@ impl Telemetry {
         };
         let set = crc32c::crc32c(format!("{metrics:?}{interval_ms}").as_bytes());
         let subscription_id = (set ^ crc32c::crc32c(&id.0)).cast_signed();
-        Wanted { id, subscription_id, metrics, interval_ms }
+        Subscription { id, subscription_id, metrics, interval_ms }
     }
 }
 
@@ -219,47 +220,47 @@ fn matches(subscription: &ClientMetricsConfig, id: ClientInstanceId, source: &So
         MatchField::ClientId => pattern.matches(source.client_id),
         MatchField::ClientSoftwareName => pattern.matches(source.software.0),
         MatchField::ClientSoftwareVersion => pattern.matches(source.software.1),
-        MatchField::ClientSourceAddress => pattern.matches(&source.peer.ip().to_canonical().to_string()),
-        MatchField::ClientSourcePort => pattern.matches(&source.peer.port().to_string()),
+        MatchField::ClientSourceAddress => pattern.matches(&source.address.ip().to_canonical().to_string()),
+        MatchField::ClientSourcePort => pattern.matches(&source.address.port().to_string()),
     })
 }
 
 impl Instance {
     /// Validates a push, in the same order as Kafka, and summarizes it.
-    fn take(&mut self, push: &Push<'_>, bytes_max: usize, now_ms: u64) -> Result<Option<String>, ErrorCode> {
+    fn handle_push(&mut self, push: &Push<'_>, bytes_max: usize, now_ms: u64) -> Result<Option<String>, ErrorCode> {
         if self.is_terminating {
             return Err(ErrorCode::INVALID_REQUEST);
         }
         // Clients jitter their first push, so it may arrive at any time.
         let is_due = self.last_get_ms > self.last_push_ms
-            || self.last_push_ms.is_none_or(|last_ms| now_ms.saturating_sub(last_ms) >= self.wanted.interval_ms);
+            || self.last_push_ms.is_none_or(|last_ms| now_ms.saturating_sub(last_ms) >= self.resolved.interval_ms);
         if is_due {
             self.last_push_ms = Some(now_ms);
         } else if !push.is_terminating {
             return Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED);
         }
-        if push.subscription_id != self.wanted.subscription_id {
+        if push.subscription_id != self.resolved.subscription_id {
             return Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID);
         }
         let codec = codec(push.codec).ok_or(ErrorCode::UNSUPPORTED_COMPRESSION_TYPE)?;
         if push.metrics.len() > bytes_max {
             return Err(ErrorCode::TELEMETRY_TOO_LARGE);
         }
-        if push.metrics.is_empty() || self.wanted.metrics.is_empty() {
+        if push.metrics.is_empty() || self.resolved.metrics.is_empty() {
             return Ok(None);
         }
-        let unfolded_max = bytes_max.saturating_mul(limits::TELEMETRY_UNFOLDED_MAX);
-        let unfolded = decompress(codec, push.metrics, unfolded_max).map_err(|error| match error {
+        let decompressed_max = bytes_max.saturating_mul(limits::TELEMETRY_DECOMPRESSED_MAX);
+        let decompressed = decompress(codec, push.metrics, decompressed_max).map_err(|error| match error {
             CompressionError::TooLarge { .. } => ErrorCode::TELEMETRY_TOO_LARGE,
             CompressionError::Corrupt(_) => ErrorCode::INVALID_RECORD,
         })?;
-        otlp::describe(&unfolded).map(Some).ok_or(ErrorCode::INVALID_RECORD)
+        otlp::describe(&decompressed).map(Some).ok_or(ErrorCode::INVALID_RECORD)
     }
 }
 
 /// Truncates a client-supplied name and strips control characters, for logging.
 fn sanitize(name: &str) -> String {
-    name.chars().filter(|c| !c.is_control()).take(NAME_LETTERS_MAX).collect()
+    name.chars().filter(|c| !c.is_control()).take(NAME_CHARS_MAX).collect()
 }
 
 fn codec(number: i8) -> Option<Compression> {

@@ -24,29 +24,29 @@ pub struct ShardId(pub u16);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardTopology {
     /// The local shard.
-    pub me: ShardId,
+    pub shard_id: ShardId,
     /// Number of shards in the node, at least one.
-    pub shards: u32,
+    pub shard_count: u32,
 }
 
 impl ShardTopology {
     /// The topology of a single-shard node.
-    pub const ALONE: Self = Self { me: METADATA_SHARD, shards: 1 };
+    pub const SINGLE: Self = Self { shard_id: METADATA_SHARD, shard_count: 1 };
 
     /// Returns the topology as seen from each shard of a node.
-    pub fn all(shards: u32) -> impl Iterator<Item = Self> {
-        assert!((1..=SHARDS_MAX).contains(&shards), "shard count out of range");
-        (0..shards as u16).map(move |id| Self { me: ShardId(id), shards })
+    pub fn all(shard_count: u32) -> impl Iterator<Item = Self> {
+        assert!((1..=SHARDS_MAX).contains(&shard_count), "shard count out of range");
+        (0..shard_count as u16).map(move |id| Self { shard_id: ShardId(id), shard_count })
     }
 
     /// Whether the local shard hosts the metadata log.
-    pub fn is_first(self) -> bool {
-        self.me == METADATA_SHARD
+    pub fn is_metadata_shard(self) -> bool {
+        self.shard_id == METADATA_SHARD
     }
 
     /// Returns the other shards of the node.
     pub fn others(self) -> impl Iterator<Item = ShardId> {
-        (0..self.shards as u16).map(ShardId).filter(move |shard| *shard != self.me)
+        (0..self.shard_count as u16).map(ShardId).filter(move |shard| *shard != self.shard_id)
     }
 
     /// Returns the shard that owns a partition.
@@ -54,25 +54,25 @@ impl ShardTopology {
     /// Partitions are assigned round-robin, starting at a hash of the topic id. The on-disk layout depends on this
     /// function, so it must not change.
     pub fn owner(self, topic: TopicId, partition: i32) -> ShardId {
-        if self.shards == 1 {
+        if self.shard_count == 1 {
             return METADATA_SHARD;
         }
         let (high, low) = topic.0.split_at(8);
         let half = |bytes: &[u8]| u64::from_be_bytes(bytes.try_into().expect("slice has 8 bytes"));
         // Topic ids imported from other clusters may not be random.
         let mixed = (half(high) ^ half(low)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-        let first = mixed % u64::from(self.shards);
-        ShardId(((first + u64::from(partition.unsigned_abs())) % u64::from(self.shards)) as u16)
+        let first = mixed % u64::from(self.shard_count);
+        ShardId(((first + u64::from(partition.unsigned_abs())) % u64::from(self.shard_count)) as u16)
     }
 
     /// Whether the local shard owns a partition.
     pub fn owns(self, topic: TopicId, partition: i32) -> bool {
-        self.owner(topic, partition) == self.me
+        self.owner(topic, partition) == self.shard_id
     }
 
     /// Whether the local shard serves a connection.
     pub(crate) fn owns_connection(self, connection: ConnectionId) -> bool {
-        connection.shard() == self.me
+        connection.shard() == self.shard_id
     }
 }
 
@@ -298,16 +298,17 @@ mod tests {
 
     #[test]
     fn partitions_are_spread_evenly() {
-        for shards in [1, 2, 3, 64] {
-            let mut owned = alloc::vec![0_u32; shards as usize];
+        for shard_count in [1, 2, 3, 64] {
+            let mut owned = alloc::vec![0_u32; shard_count as usize];
             for topic in 0..200_u64 {
                 let mut id = [0; 16];
                 id[..8].copy_from_slice(&topic.to_be_bytes());
-                for partition in 0..shards as i32 {
-                    let owners: alloc::vec::Vec<_> =
-                        ShardTopology::all(shards).filter(|seat| seat.owns(TopicId(id), partition)).collect();
+                for partition in 0..shard_count as i32 {
+                    let owners: alloc::vec::Vec<_> = ShardTopology::all(shard_count)
+                        .filter(|topology| topology.owns(TopicId(id), partition))
+                        .collect();
                     assert_eq!(owners.len(), 1, "exactly one owner");
-                    owned[usize::from(owners[0].me.0)] += 1;
+                    owned[usize::from(owners[0].shard_id.0)] += 1;
                 }
             }
             assert!(
@@ -318,7 +319,7 @@ mod tests {
         let firsts = (0..1_000_u64).filter(|topic| {
             let mut id = [0; 16];
             id[8..].copy_from_slice(&topic.to_be_bytes());
-            ShardTopology { me: METADATA_SHARD, shards: 2 }.owns(TopicId(id), 0)
+            ShardTopology { shard_id: METADATA_SHARD, shard_count: 2 }.owns(TopicId(id), 0)
         });
         assert!((350..650).contains(&firsts.count()), "topics with one partition are spread too");
     }

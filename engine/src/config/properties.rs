@@ -15,8 +15,8 @@ pub(super) struct Property {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: invalid Unicode escape \"\\u{digits}\"")]
 pub struct PropertyError {
-/// Line number, 1-based.
-pub line: usize,
+    /// Line number, 1-based.
+    pub line: usize,
     digits: String,
 }
 
@@ -49,9 +49,9 @@ fn ends_with_escape(line: &str) -> bool {
 /// Parses a logical line, with continuations already joined.
 fn property(line: usize, logical: &str) -> Result<Property, PropertyError> {
     let mut escaped = false;
-    let end_of_key = logical.char_indices().find(|(_, letter)| {
-        let ends = !escaped && matches!(letter, '=' | ':' | ' ' | '\t' | '\x0c');
-        escaped = !escaped && *letter == '\\';
+    let end_of_key = logical.char_indices().find(|(_, ch)| {
+        let ends = !escaped && matches!(ch, '=' | ':' | ' ' | '\t' | '\x0c');
+        escaped = !escaped && *ch == '\\';
         ends
     });
     let (key, rest) = logical.split_at(end_of_key.map_or(logical.len(), |(at, _)| at));
@@ -62,19 +62,19 @@ fn property(line: usize, logical: &str) -> Result<Property, PropertyError> {
 
 fn unescape(line: usize, text: &str) -> Result<String, PropertyError> {
     let mut out = String::with_capacity(text.len());
-    let mut letters = text.chars();
-    while let Some(letter) = letters.next() {
-        if letter != '\\' {
-            out.push(letter);
+    let mut chars = text.chars();
+    while let Some(ch) = chars.next() {
+        if ch != '\\' {
+            out.push(ch);
             continue;
         }
-        match letters.next() {
+        match chars.next() {
             Some('t') => out.push('\t'),
             Some('n') => out.push('\n'),
             Some('r') => out.push('\r'),
             Some('f') => out.push('\x0c'),
             Some('u') => {
-                let digits: String = letters.by_ref().take(4).collect();
+                let digits: String = chars.by_ref().take(4).collect();
                 let code = u32::from_str_radix(&digits, 16).ok().filter(|_| digits.len() == 4);
                 let character = code.and_then(char::from_u32);
                 out.push(character.ok_or(PropertyError { line, digits })?);

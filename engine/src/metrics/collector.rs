@@ -10,21 +10,21 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use corelog_shard::metrics::Figures;
+use corelog_shard::metrics::MetricsSnapshot;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 
 use crate::runtime::backend::IoBackend;
 use crate::runtime::mesh::Mailbox;
-use crate::stats::Counts;
+use crate::stats::ReactorStats;
 
 /// Node-wide limit on partitions with their own time series. The rest only contribute to topic totals.
 pub(super) const PARTITIONS_MAX: usize = 10_000;
 
 /// Snapshot of the metrics of one reactor and its shard.
 #[derive(Clone, Debug, Default)]
-pub struct HostFigures {
+pub struct ReactorSnapshot {
     /// Event loop counters.
-    pub counts: Counts,
+    pub counts: ReactorStats,
     /// Thread CPU time in microseconds.
     pub cpu_us: u64,
     /// Calls of `io_uring_enter` or `epoll_wait`.
@@ -40,11 +40,11 @@ pub struct HostFigures {
     /// Requests over 16 KiB waiting for memory.
     pub frames_waiting: u64,
     /// Bytes of partially received small requests.
-    pub unfinished_bytes: u64,
+    pub partial_request_bytes: u64,
     /// Bytes held by requests over 16 KiB, node-wide.
     pub frame_bytes: u64,
     /// Metrics of the shard.
-    pub shard: Figures,
+    pub shard: MetricsSnapshot,
 }
 
 /// Lifecycle phase of the node.
@@ -60,50 +60,51 @@ pub enum Phase {
 }
 
 /// Request signal and response mailbox of one reactor.
-struct Window {
-    wanted: EventFd,
-    answer: Mailbox<HostFigures>,
+struct ScrapeChannel {
+    request_fd: EventFd,
+    response: Mailbox<ReactorSnapshot>,
 }
 
 struct Shared {
-    windows: Box<[Window]>,
+    channels: Box<[ScrapeChannel]>,
     phase: AtomicU8,
     /// Signalled when a snapshot is published.
-    rung: EventFd,
+    published: EventFd,
     /// Each shard's portion of [`PARTITIONS_MAX`].
     partitions_max: usize,
 }
 
 /// Cloneable handle that connects the reactors to the scraper and holds the node's [`Phase`].
 #[derive(Clone)]
-pub struct Panel(Arc<Shared>);
+pub struct MetricsCollector(Arc<Shared>);
 
-impl fmt::Debug for Panel {
+impl fmt::Debug for MetricsCollector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MetricsCollector").field("shards", &self.hosts()).field("phase", &self.phase()).finish()
+        f.debug_struct("MetricsCollector").field("shards", &self.shard_count()).field("phase", &self.phase()).finish()
     }
 }
 
-impl Panel {
+impl MetricsCollector {
     /// Creates a collector with one channel per shard.
     ///
     /// # Errors
     /// Fails if an eventfd cannot be created.
-    pub fn new(hosts: usize) -> io::Result<Self> {
-        assert!(hosts > 0, "a node has at least one shard");
+    pub fn new(shard_count: usize) -> io::Result<Self> {
+        assert!(shard_count > 0, "a node has at least one shard");
         let event = || EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
-        let window = || -> io::Result<Window> { Ok(Window { wanted: event()?, answer: Mailbox::new() }) };
+        let channel =
+            || -> io::Result<ScrapeChannel> { Ok(ScrapeChannel { request_fd: event()?, response: Mailbox::new() }) };
         Ok(Self(Arc::new(Shared {
-            windows: (0..hosts).map(|_| window()).collect::<io::Result<_>>()?,
+            channels: (0..shard_count).map(|_| channel()).collect::<io::Result<_>>()?,
             phase: AtomicU8::new(Phase::Recovering as u8),
-            rung: event()?,
-            partitions_max: PARTITIONS_MAX.div_ceil(hosts),
+            published: event()?,
+            partitions_max: PARTITIONS_MAX.div_ceil(shard_count),
         })))
     }
 
     /// Returns the number of shards.
-    pub fn hosts(&self) -> usize {
-        self.0.windows.len()
+    pub fn shard_count(&self) -> usize {
+        self.0.channels.len()
     }
 
     /// Returns the current lifecycle phase.
@@ -121,69 +122,69 @@ impl Panel {
     }
 
     /// Requests a snapshot from every reactor.
-    pub(super) fn ask(&self) {
-        for window in &self.0.windows {
+    pub(super) fn request_snapshots(&self) {
+        for channel in &self.0.channels {
             // Fails only if the 64-bit counter overflows.
-            let _ = window.wanted.write(1);
+            let _ = channel.request_fd.write(1);
         }
     }
 
     /// Takes the latest snapshot that a shard published since the previous call.
-    pub(super) fn take(&self, host: usize) -> Option<HostFigures> {
-        let answer = &self.0.windows[host].answer;
-        let mut batch = answer.take()?;
+    pub(super) fn take(&self, shard_id: usize) -> Option<ReactorSnapshot> {
+        let response = &self.0.channels[shard_id].response;
+        let mut batch = response.take()?;
         let newest = batch.0.pop_back();
         batch.0.clear();
-        answer.give_back(batch);
+        response.recycle(batch);
         newest
     }
 
     /// Returns the descriptor that becomes readable when a snapshot is published.
-    pub(super) fn bell(&self) -> BorrowedFd<'_> {
-        self.0.rung.as_fd()
+    pub(super) fn published_fd(&self) -> BorrowedFd<'_> {
+        self.0.published.as_fd()
     }
 
     /// Returns the descriptor that a reactor polls for scrape requests.
-    pub(crate) fn wanted(&self, host: usize) -> RawFd {
-        self.0.windows[host].wanted.as_raw_fd()
+    pub(crate) fn request_fd(&self, shard_id: usize) -> RawFd {
+        self.0.channels[shard_id].request_fd.as_raw_fd()
     }
 
-    fn publish(&self, host: usize, figures: HostFigures) {
-        self.0.windows[host].answer.put(&mut VecDeque::from([figures]));
-        let _ = self.0.rung.write(1);
+    fn publish(&self, shard_id: usize, snapshot: ReactorSnapshot) {
+        self.0.channels[shard_id].response.put(&mut VecDeque::from([snapshot]));
+        let _ = self.0.published.write(1);
     }
 }
 
 /// A snapshot being built over several event loop iterations.
 pub(crate) struct Scrape {
-    figures: HostFigures,
+    snapshot: ReactorSnapshot,
     /// Cursor into the shard's partitions.
     next: usize,
 }
 
 impl Scrape {
     /// Starts from a snapshot that lacks only topic and partition metrics.
-    pub(crate) fn new(figures: HostFigures) -> Self {
-        Self { figures, next: 0 }
+    pub(crate) fn new(snapshot: ReactorSnapshot) -> Self {
+        Self { snapshot, next: 0 }
     }
 
     /// Adds one chunk of partitions. Publishes the snapshot and returns `None` after the last chunk.
     ///
     /// `collect_chunk` takes the cursor and the partition limit, and returns the next cursor.
-    pub(crate) fn go_on(
+    pub(crate) fn resume(
         mut self,
-        panel: &Panel,
-        host: usize,
-        some: impl FnOnce(usize, usize, &mut Figures) -> Option<usize>,
+        collector: &MetricsCollector,
+        shard_id: usize,
+        collect_chunk: impl FnOnce(usize, usize, &mut MetricsSnapshot) -> Option<usize>,
     ) -> Option<Self> {
-        match some(self.next, panel.0.partitions_max, &mut self.figures.shard) {
+        match collect_chunk(self.next, collector.0.partitions_max, &mut self.snapshot.shard) {
             Some(next) => {
                 assert!(next > self.next, "scrape cursor must advance");
                 self.next = next;
                 Some(self)
             }
             None => {
-                panel.publish(host, self.figures);
+                collector.publish(shard_id, self.snapshot);
                 None
             }
         }
@@ -196,39 +197,39 @@ mod tests {
 
     #[test]
     fn phase_only_advances() {
-        let panel = Panel::new(1).unwrap();
-        assert_eq!(panel.phase(), Phase::Recovering);
+        let collector = MetricsCollector::new(1).unwrap();
+        assert_eq!(collector.phase(), Phase::Recovering);
         for (entered, phase) in [
             (Phase::Serving, Phase::Serving),
             (Phase::Recovering, Phase::Serving),
             (Phase::Stopping, Phase::Stopping),
             (Phase::Serving, Phase::Stopping),
         ] {
-            panel.enter(entered);
-            assert_eq!(panel.phase(), phase);
+            collector.enter(entered);
+            assert_eq!(collector.phase(), phase);
         }
     }
 
     #[test]
     fn scrape_is_incremental_and_latest_snapshot_wins() {
-        let panel = Panel::new(2).unwrap();
-        assert!(panel.take(1).is_none());
-        for answer in 1..=2 {
-            let figures = HostFigures { cpu_us: answer, ..HostFigures::default() };
-            let mut scrape = Some(Scrape::new(figures));
-            let mut turns = 0;
+        let collector = MetricsCollector::new(2).unwrap();
+        assert!(collector.take(1).is_none());
+        for response in 1..=2 {
+            let snapshot = ReactorSnapshot { cpu_us: response, ..ReactorSnapshot::default() };
+            let mut scrape = Some(Scrape::new(snapshot));
+            let mut iterations = 0;
             while let Some(left) = scrape {
-                turns += 1;
-                scrape = left.go_on(&panel, 1, |from, partitions_max, figures| {
-                    assert_eq!((from, partitions_max), (turns - 1, PARTITIONS_MAX / 2));
-                    figures.partition_count += 1;
-                    (turns < 3).then_some(turns)
+                iterations += 1;
+                scrape = left.resume(&collector, 1, |from, partitions_max, snapshot| {
+                    assert_eq!((from, partitions_max), (iterations - 1, PARTITIONS_MAX / 2));
+                    snapshot.partition_count += 1;
+                    (iterations < 3).then_some(iterations)
                 });
-                assert_eq!(scrape.is_none(), turns == 3);
+                assert_eq!(scrape.is_none(), iterations == 3);
             }
         }
-        let figures = panel.take(1).unwrap();
-        assert_eq!((figures.cpu_us, figures.shard.partition_count), (2, 3));
-        assert!(panel.take(1).is_none() && panel.take(0).is_none());
+        let snapshot = collector.take(1).unwrap();
+        assert_eq!((snapshot.cpu_us, snapshot.shard.partition_count), (2, 3));
+        assert!(collector.take(1).is_none() && collector.take(0).is_none());
     }
 }

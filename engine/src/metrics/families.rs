@@ -48,7 +48,7 @@ impl Page {
         let process = &self.process;
         if let Some(seconds) = process.cpu_seconds {
             out.counter("process_cpu_seconds", "Process CPU time, excluding io_uring kernel workers.")?
-                .real(&[], seconds)?;
+                .sample_f64(&[], seconds)?;
         }
         for (name, help, value) in [
             ("process_resident_memory_bytes", "Resident memory.", process.resident_bytes),
@@ -83,8 +83,8 @@ impl Families<'_> {
     }
 
     /// Starts a histogram of durations in seconds.
-    fn histogram<'s>(&'s mut self, name: &'s str, help: &str) -> Result<Times<'s>, Error> {
-        Ok(Times(self.0.encode_descriptor(name, help, None, MetricType::Histogram)?))
+    fn histogram<'s>(&'s mut self, name: &'s str, help: &str) -> Result<HistogramFamily<'s>, Error> {
+        Ok(HistogramFamily(self.0.encode_descriptor(name, help, None, MetricType::Histogram)?))
     }
 }
 
@@ -103,11 +103,11 @@ impl Family<'_> {
     }
 
     /// Writes a signed gauge sample.
-    fn offset(&mut self, labels: Labels<'_>, value: i64) -> Result<(), Error> {
+    fn sample_i64(&mut self, labels: Labels<'_>, value: i64) -> Result<(), Error> {
         self.with(labels, |encoder, _| encoder.encode_gauge(&value))
     }
 
-    fn real(&mut self, labels: Labels<'_>, value: f64) -> Result<(), Error> {
+    fn sample_f64(&mut self, labels: Labels<'_>, value: f64) -> Result<(), Error> {
         self.with(labels, |encoder, is_counter| match is_counter {
             true => encoder.encode_counter::<NoLabelSet, f64, f64>(&value, None),
             false => encoder.encode_gauge(&value),
@@ -127,23 +127,23 @@ impl Family<'_> {
 }
 
 /// Encoder for the samples of a histogram.
-struct Times<'a>(MetricEncoder<'a>);
+struct HistogramFamily<'a>(MetricEncoder<'a>);
 
 /// Base-2 logarithms of the exported bucket bounds in microseconds: 64 µs to 67 s.
-const SHOWN_LOG2: [u32; 14] = [6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 18, 20, 23, 26];
+const BUCKET_BOUNDS_LOG2: [u32; 14] = [6, 7, 8, 9, 10, 11, 12, 13, 14, 16, 18, 20, 23, 26];
 
-impl Times<'_> {
-    fn sample(&mut self, labels: Labels<'_>, times: &Histogram) -> Result<(), Error> {
-        let mut buckets = Vec::with_capacity(SHOWN_LOG2.len() + 1);
+impl HistogramFamily<'_> {
+    fn sample(&mut self, labels: Labels<'_>, histogram: &Histogram) -> Result<(), Error> {
+        let mut buckets = Vec::with_capacity(BUCKET_BOUNDS_LOG2.len() + 1);
         let mut before = 0;
-        for log2 in SHOWN_LOG2 {
-            let below = times.below(1 << log2);
+        for log2 in BUCKET_BOUNDS_LOG2 {
+            let below = histogram.below(1 << log2);
             buckets.push(((1_u64 << log2) as f64 / 1e6, below - before));
             before = below;
         }
-        let count = times.count();
+        let count = histogram.count();
         buckets.push((f64::INFINITY, count - before));
-        let sum = times.sum_us() as f64 / 1e6;
+        let sum = histogram.sum_us() as f64 / 1e6;
         self.0.encode_family(&labels)?.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
     }
 }

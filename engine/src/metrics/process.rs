@@ -5,7 +5,7 @@ use nix::time::{ClockId, clock_gettime};
 
 /// Resource usage of this process. Unavailable values are `None`.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Process {
+pub(super) struct ProcessStats {
     /// CPU time of all threads.
     pub(super) cpu_seconds: Option<f64>,
     /// Resident memory in bytes.
@@ -16,8 +16,8 @@ pub(super) struct Process {
     pub(super) max_fds: Option<u64>,
 }
 
-impl Process {
-    pub(super) fn look() -> Self {
+impl ProcessStats {
+    pub(super) fn sample() -> Self {
         let process = procfs::process::Process::myself().ok();
         let statm = process.as_ref().and_then(|process| process.statm().ok());
         let time = clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID).ok();
@@ -37,7 +37,7 @@ mod tests {
 
     #[test]
     fn all_values_are_available() {
-        let Process { cpu_seconds, resident_bytes, virtual_bytes, open_fds, max_fds } = Process::look();
+        let ProcessStats { cpu_seconds, resident_bytes, virtual_bytes, open_fds, max_fds } = ProcessStats::sample();
         assert!(cpu_seconds.unwrap() > 0.0);
         assert!(resident_bytes.unwrap() > 100_000 && virtual_bytes.unwrap() > resident_bytes.unwrap());
         assert!(open_fds.unwrap() >= 3 && max_fds.unwrap() >= open_fds.unwrap());

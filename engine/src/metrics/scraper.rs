@@ -7,8 +7,8 @@ use bytes::Bytes;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
-use super::aggregator::Report;
-use super::{Panel, Phase, families};
+use super::aggregator::Aggregator;
+use super::{MetricsCollector, Phase, families};
 use crate::runtime::clock;
 
 /// A shard that takes longer than this to publish a snapshot is reported as unresponsive.
@@ -16,10 +16,10 @@ const SCRAPE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs one scrape at a time. Requests that arrive during a scrape reuse its result.
 pub(crate) struct Scraper {
-    collector: Panel,
+    collector: MetricsCollector,
     /// The collector's non-blocking eventfd, which reads like a pipe of 8-byte counters.
     published: pipe::Receiver,
-    aggregator: Report,
+    aggregator: Aggregator,
     finished_at: Option<Instant>,
     /// The last scrape, once encoded.
     encoded: Option<Bytes>,
@@ -27,9 +27,15 @@ pub(crate) struct Scraper {
 
 impl Scraper {
     /// Must be called within a Tokio runtime.
-    pub(crate) fn new(collector: Panel) -> io::Result<Self> {
-        let published = pipe::Receiver::from_owned_fd_unchecked(collector.bell().try_clone_to_owned()?)?;
-        Ok(Self { aggregator: Report::new(collector.hosts()), collector, published, finished_at: None, encoded: None })
+    pub(crate) fn new(collector: MetricsCollector) -> io::Result<Self> {
+        let published = pipe::Receiver::from_owned_fd_unchecked(collector.published_fd().try_clone_to_owned()?)?;
+        Ok(Self {
+            aggregator: Aggregator::new(collector.shard_count()),
+            collector,
+            published,
+            finished_at: None,
+            encoded: None,
+        })
     }
 
     /// Scrapes all shards, unless a scrape has finished since `requested_at`.
@@ -41,8 +47,8 @@ impl Scraper {
         if self.phase() != Phase::Recovering {
             // Late responses to an earlier scrape must not count for this one.
             self.take_snapshots();
-            self.aggregator.asked();
-            self.collector.ask();
+            self.aggregator.begin_scrape();
+            self.collector.request_snapshots();
             let deadline = tokio::time::Instant::now() + SCRAPE_TIMEOUT;
             while !self.aggregator.is_complete() {
                 let Ok(Ok(_)) = tokio::time::timeout_at(deadline, self.published.read_u64()).await else {
@@ -50,16 +56,16 @@ impl Scraper {
                 };
                 self.take_snapshots();
             }
-            self.aggregator.give_up();
+            self.aggregator.finish_scrape();
         }
         self.finished_at = Some(Instant::now());
         self.encoded = None;
     }
 
     fn take_snapshots(&mut self) {
-        for shard in 0..self.collector.hosts() {
+        for shard in 0..self.collector.shard_count() {
             if let Some(snapshot) = self.collector.take(shard) {
-                self.aggregator.answered(shard, snapshot);
+                self.aggregator.record(shard, snapshot);
             }
         }
     }
@@ -70,7 +76,7 @@ impl Scraper {
 
     /// Returns the shards that missed the last scrape.
     pub(crate) fn unresponsive_shards(&self) -> impl Iterator<Item = usize> {
-        self.aggregator.silent()
+        self.aggregator.unresponsive()
     }
 
     /// Returns the last scrape in Prometheus text format.

@@ -9,14 +9,14 @@ use crate::runtime::frame_memory::{FIRST_BYTES, FrameBuffer, FrameMemory, ORDINA
 
 /// The next buffer that a frame needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Need {
+pub(crate) struct BufferRequest {
     /// Size of the next buffer in bytes.
     pub(crate) step: usize,
     /// Bytes of the whole frame.
     pub(crate) whole: usize,
 }
 
-impl Need {
+impl BufferRequest {
     /// Sizes the next buffer for a frame of `whole` bytes, of which `have` were received. `trusted` is the connection's
     /// largest earlier frame. Buffers double, so memory follows received bytes and not the declared length.
     pub(crate) fn new(whole: usize, have: usize, trusted: usize) -> Self {
@@ -37,14 +37,14 @@ pub(crate) struct Admission {
     /// Keys of the connections waiting for a large buffer.
     large: VecDeque<u32>,
     /// The queues should be retried even if no memory was freed.
-    joined: bool,
+    retry_due: bool,
     /// This reactor is registered with the pool as waiting.
-    said: bool,
+    registered: bool,
 }
 
 impl Admission {
     pub(crate) fn new(memory: FrameMemory) -> Self {
-        Self { memory, ordinary: VecDeque::new(), large: VecDeque::new(), joined: false, said: false }
+        Self { memory, ordinary: VecDeque::new(), large: VecDeque::new(), retry_due: false, registered: false }
     }
 
     /// The largest frame that can be received.
@@ -53,8 +53,8 @@ impl Admission {
     }
 
     /// Bytes in use by all reactors.
-    pub(crate) fn lent(&self) -> usize {
-        self.memory.lent()
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.memory.in_use()
     }
 
     /// Number of waiting connections.
@@ -63,68 +63,68 @@ impl Admission {
     }
 
     /// Allocates a buffer, or queues the connection.
-    pub(crate) fn ask(&mut self, place: u32, need: Need) -> Option<FrameBuffer> {
-        let line = if need.is_ordinary() { &mut self.ordinary } else { &mut self.large };
-        if line.is_empty()
-            && let Some(buffer) = self.memory.lend(need.step)
+    pub(crate) fn acquire(&mut self, key: u32, need: BufferRequest) -> Option<FrameBuffer> {
+        let queue = if need.is_ordinary() { &mut self.ordinary } else { &mut self.large };
+        if queue.is_empty()
+            && let Some(buffer) = self.memory.allocate(need.step)
         {
             return Some(buffer);
         }
-        line.push_back(place);
-        self.joined = true;
-        self.say();
+        queue.push_back(key);
+        self.retry_due = true;
+        self.update_registration();
         None
     }
 
     /// Removes a connection from the queues.
-    pub(crate) fn leave(&mut self, place: u32) {
-        self.ordinary.retain(|&waiting| waiting != place);
-        self.large.retain(|&waiting| waiting != place);
-        self.say();
+    pub(crate) fn cancel(&mut self, key: u32) {
+        self.ordinary.retain(|&waiting| waiting != key);
+        self.large.retain(|&waiting| waiting != key);
+        self.update_registration();
     }
 
     /// Tells the pool whether this reactor has waiters.
-    fn say(&mut self) {
+    fn update_registration(&mut self) {
         let waits = self.waiting() > 0;
-        if std::mem::replace(&mut self.said, waits) != waits {
-            self.memory.wait(waits);
+        if std::mem::replace(&mut self.registered, waits) != waits {
+            self.memory.set_waiting(waits);
         }
     }
 
     /// Forces a retry of the queues.
-    pub(crate) fn look_again(&mut self) {
-        self.joined = true;
+    pub(crate) fn schedule_retry(&mut self) {
+        self.retry_due = true;
     }
 
     /// Whether a retry was scheduled or memory was freed since the last call.
     pub(crate) fn may_serve(&mut self) -> bool {
-        let joined = std::mem::take(&mut self.joined);
-        self.waiting() > 0 && (self.memory.freed() || joined)
+        let retry_due = std::mem::take(&mut self.retry_due);
+        self.waiting() > 0 && (self.memory.freed() || retry_due)
     }
 
     /// Allocates for the next waiting connection, if possible. Call until it returns `None`.
-    pub(crate) fn serve(&mut self, need: impl Fn(u32) -> Need) -> Option<(u32, FrameBuffer)> {
+    pub(crate) fn serve(&mut self, need: impl Fn(u32) -> BufferRequest) -> Option<(u32, FrameBuffer)> {
         let served = self.serve_first(need);
-        self.say();
+        self.update_registration();
         served
     }
 
-    fn serve_first(&mut self, need: impl Fn(u32) -> Need) -> Option<(u32, FrameBuffer)> {
-        for line in [&mut self.ordinary, &mut self.large] {
-            if let Some(&place) = line.front()
-                && let Some(buffer) = self.memory.lend(need(place).step)
+    fn serve_first(&mut self, need: impl Fn(u32) -> BufferRequest) -> Option<(u32, FrameBuffer)> {
+        for queue in [&mut self.ordinary, &mut self.large] {
+            if let Some(&key) = queue.front()
+                && let Some(buffer) = self.memory.allocate(need(key).step)
             {
-                line.pop_front();
-                return Some((place, buffer));
+                queue.pop_front();
+                return Some((key, buffer));
             }
         }
         // Large frames get the reserve first, because ordinary ones fit the general budget sooner.
-        for line in [&mut self.large, &mut self.ordinary] {
-            if let Some(&place) = line.front()
-                && let Some(buffer) = self.memory.lend_lane(need(place).whole)
+        for queue in [&mut self.large, &mut self.ordinary] {
+            if let Some(&key) = queue.front()
+                && let Some(buffer) = self.memory.allocate_reserve(need(key).whole)
             {
-                line.pop_front();
-                return Some((place, buffer));
+                queue.pop_front();
+                return Some((key, buffer));
             }
         }
         None
@@ -142,29 +142,31 @@ mod tests {
         let mut have = 10;
         let mut steps = Vec::new();
         while have < 10 * MIB {
-            have = Need::new(10 * MIB, have, 0).step;
+            have = BufferRequest::new(10 * MIB, have, 0).step;
             steps.push(have);
         }
         assert_eq!(steps[..3], [FIRST_BYTES, 2 * FIRST_BYTES, 4 * FIRST_BYTES]);
         assert_eq!(steps.last(), Some(&(10 * MIB)));
-        assert_eq!(Need::new(20_000, 0, 0).step, 20_000);
-        assert_eq!(Need::new(10 * MIB, 0, MIB).step, MIB);
-        assert_eq!(Need::new(100 * MIB, 0, 100 * MIB).step, TRUSTED_BYTES);
+        assert_eq!(BufferRequest::new(20_000, 0, 0).step, 20_000);
+        assert_eq!(BufferRequest::new(10 * MIB, 0, MIB).step, MIB);
+        assert_eq!(BufferRequest::new(100 * MIB, 0, 100 * MIB).step, TRUSTED_BYTES);
     }
 
     #[test]
     fn waiters_are_served_in_order() {
         let mut admission = Admission::new(FrameMemory::new(4 * MIB, 2 * MIB));
-        let need = Need { step: MIB, whole: MIB };
-        let held = [admission.ask(0, need).unwrap(), admission.ask(1, need).unwrap()];
+        let need = BufferRequest { step: MIB, whole: MIB };
+        let held = [admission.acquire(0, need).unwrap(), admission.acquire(1, need).unwrap()];
         assert!(
-            admission.ask(2, need).is_none() && admission.ask(3, need).is_none() && admission.ask(4, need).is_none()
+            admission.acquire(2, need).is_none()
+                && admission.acquire(3, need).is_none()
+                && admission.acquire(4, need).is_none()
         );
-        assert_eq!(admission.serve(|_| need).map(|(place, _)| place), Some(2), "served from the reserve");
+        assert_eq!(admission.serve(|_| need).map(|(key, _)| key), Some(2), "served from the reserve");
         drop(held);
-        assert!(admission.ask(5, need).is_none(), "must queue after earlier waiters");
-        admission.leave(4);
-        let order: Vec<_> = std::iter::from_fn(|| admission.serve(|_| need).map(|(place, _)| place)).collect();
+        assert!(admission.acquire(5, need).is_none(), "must queue after earlier waiters");
+        admission.cancel(4);
+        let order: Vec<_> = std::iter::from_fn(|| admission.serve(|_| need).map(|(key, _)| key)).collect();
         assert_eq!((order, admission.waiting()), (vec![3, 5], 0));
     }
 
@@ -172,9 +174,9 @@ mod tests {
     fn declared_lengths_do_not_exhaust_the_budget() {
         let mut admission = Admission::new(FrameMemory::new(256 * MIB, 100 * MIB));
         let announced: Vec<_> =
-            (0..40).map(|place| admission.ask(place, Need::new(100 * MIB, 0, 0)).unwrap()).collect();
+            (0..40).map(|key| admission.acquire(key, BufferRequest::new(100 * MIB, 0, 0)).unwrap()).collect();
         assert!(announced.iter().map(|buffer| buffer.capacity()).sum::<usize>() < 4 * MIB);
-        assert!(admission.ask(99, Need::new(MIB, 0, 0)).is_some());
+        assert!(admission.acquire(99, BufferRequest::new(MIB, 0, 0)).is_some());
     }
 
     #[test]
@@ -187,21 +189,21 @@ mod tests {
         held.resize_with(12, || None);
         let mut done = 0;
         for _round in 0..1000 {
-            for place in 0..12 {
-                if have[place] < whole && !waiting[place] {
-                    match admission.ask(place as u32, Need::new(whole, have[place], 0)) {
-                        Some(buffer) => (have[place], held[place]) = (buffer.capacity().min(whole), Some(buffer)),
-                        None => waiting[place] = true,
+            for key in 0..12 {
+                if have[key] < whole && !waiting[key] {
+                    match admission.acquire(key as u32, BufferRequest::new(whole, have[key], 0)) {
+                        Some(buffer) => (have[key], held[key]) = (buffer.capacity().min(whole), Some(buffer)),
+                        None => waiting[key] = true,
                     }
                 }
             }
-            while let Some((place, buffer)) = admission.serve(|place| Need::new(whole, have[place as usize], 0)) {
-                let place = place as usize;
-                waiting[place] = false;
-                (have[place], held[place]) = (buffer.capacity().min(whole), Some(buffer));
+            while let Some((key, buffer)) = admission.serve(|key| BufferRequest::new(whole, have[key as usize], 0)) {
+                let key = key as usize;
+                waiting[key] = false;
+                (have[key], held[key]) = (buffer.capacity().min(whole), Some(buffer));
             }
-            for place in 0..12 {
-                if have[place] == whole && held[place].take().is_some() {
+            for key in 0..12 {
+                if have[key] == whole && held[key].take().is_some() {
                     done += 1;
                 }
             }

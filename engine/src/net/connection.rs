@@ -19,11 +19,11 @@ use corelog_wire::frame::{FrameError, frame_length};
 use corelog_wire::limits::FRAME_PREFIX_BYTES;
 use nix::errno::Errno;
 
-use super::admission::{Admission, Need};
-use super::frame_decoder::{Intake, SMALL_BYTES};
-use super::limiter::Pass;
+use super::admission::{Admission, BufferRequest};
+use super::frame_decoder::{FrameDecoder, SMALL_BYTES};
+use super::limiter::ConnectionPermit;
 use crate::runtime::frame_memory::{FrameBuffer, ORDINARY_BYTES};
-use crate::runtime::ring::{Completion, Quiet, Ring};
+use crate::runtime::ring::{Completion, Quiesced, Ring};
 use crate::runtime::socket::{Outgoing, Received, SendBatches, SendError, Socket};
 use crate::runtime::splice::Pipes;
 
@@ -47,7 +47,7 @@ pub(crate) struct Io<'a> {
 
 /// The reason a connection was closed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum End {
+pub(crate) enum CloseReason {
     #[error("closed by the client")]
     ByClient,
     #[error("closed by the broker")]
@@ -61,25 +61,25 @@ pub(crate) enum End {
     #[error("too many unread response bytes ({0})")]
     TooMuchUnsent(usize),
     #[error("evicted to free memory held by incomplete requests")]
-    Pressed,
+    MemoryPressure,
     #[error("cannot create a pipe for splice: {}", .0.desc())]
     NoPipe(Errno),
-    #[error("response aborted: {what}")]
-    BadFile { file: FileId, what: String },
+    #[error("response aborted: {message}")]
+    BadFile { file: FileId, message: String },
     #[error("{}", .0.desc())]
     Failed(Errno),
 }
 
-impl From<SendError> for End {
+impl From<SendError> for CloseReason {
     fn from(error: SendError) -> Self {
         match error {
             SendError::Socket(errno) => Self::Failed(errno),
-            SendError::File { file, what } => Self::BadFile { file, what },
+            SendError::File { file, message } => Self::BadFile { file, message },
         }
     }
 }
 
-impl End {
+impl CloseReason {
     /// Whether the close is abnormal and should be logged.
     pub(crate) fn is_fault(&self) -> bool {
         !matches!(self, Self::ByClient | Self::ByShard | Self::Failed(Errno::ECONNRESET | Errno::EPIPE))
@@ -109,16 +109,16 @@ struct LargeFrame {
     /// Queued for memory.
     waiting: bool,
     /// Allocation is deferred until input resumes.
-    held_back: bool,
+    deferred: bool,
 }
 
 pub(crate) struct Connection {
     pub(crate) id: ConnectionId,
-    pub(crate) peer: SocketAddr,
+    pub(crate) client_addr: SocketAddr,
     socket: Socket,
-    place: u32,
+    key: u32,
     phase: Phase,
-    intake: Intake,
+    decoder: FrameDecoder,
     large: Option<LargeFrame>,
     /// Complete frames awaiting delivery.
     frames: VecDeque<Bytes>,
@@ -134,14 +134,14 @@ pub(crate) struct Connection {
     /// Time of the last send progress or phase change.
     output_us: u64,
     /// The operation was cancelled to measure its progress.
-    looking_at_input: bool,
-    looking_at_output: bool,
+    probing_input: bool,
+    probing_output: bool,
     /// The close event was emitted.
     pub(crate) reported_closed: bool,
     /// Already scheduled for the next flush.
-    pub(crate) listed: bool,
+    pub(crate) flush_scheduled: bool,
     /// Counts this connection against the connection limits.
-    pub(crate) pass: Option<Pass>,
+    pub(crate) permit: Option<ConnectionPermit>,
 }
 
 /// Minimum transfer per stall timeout for a frame of `length` bytes.
@@ -150,14 +150,14 @@ fn progress_bytes(length: usize) -> usize {
 }
 
 impl Connection {
-    pub(crate) fn new(id: ConnectionId, peer: SocketAddr, stream: TcpStream, place: u32) -> Self {
+    pub(crate) fn new(id: ConnectionId, client_addr: SocketAddr, stream: TcpStream, key: u32) -> Self {
         Self {
             id,
-            peer,
-            socket: Socket::new(stream, place),
-            place,
+            client_addr,
+            socket: Socket::new(stream, key),
+            key,
             phase: Phase::Open,
-            intake: Intake::default(),
+            decoder: FrameDecoder::default(),
             large: None,
             frames: VecDeque::new(),
             paused: false,
@@ -166,16 +166,16 @@ impl Connection {
             more_expected: false,
             input_us: 0,
             output_us: 0,
-            looking_at_input: false,
-            looking_at_output: false,
+            probing_input: false,
+            probing_output: false,
             reported_closed: false,
-            listed: false,
-            pass: None,
+            flush_scheduled: false,
+            permit: None,
         }
     }
 
     /// Whether the connection has ended and has no I/O in flight.
-    pub(crate) fn is_gone(&self) -> bool {
+    pub(crate) fn can_drop(&self) -> bool {
         self.phase == Phase::Ended && !self.socket.is_busy()
     }
 
@@ -184,12 +184,12 @@ impl Connection {
     }
 
     /// Bytes of an incomplete frame held outside the frame budget.
-    pub(crate) fn kept(&self) -> usize {
-        self.intake.kept() + self.large.as_ref().map_or(0, |large| large.head.len())
+    pub(crate) fn partial_bytes(&self) -> usize {
+        self.decoder.partial_bytes() + self.large.as_ref().map_or(0, |large| large.head.len())
     }
 
     /// Whether a stall or linger timeout applies.
-    pub(crate) fn is_watched(&self) -> bool {
+    pub(crate) fn has_timeout(&self) -> bool {
         self.phase != Phase::Ended && (self.phase != Phase::Open || self.is_mid_frame() || self.socket.is_sending())
     }
 
@@ -200,8 +200,8 @@ impl Connection {
 
     fn is_mid_frame(&self) -> bool {
         match &self.large {
-            Some(large) => !large.waiting && !large.held_back,
-            None => self.intake.kept() > 0 && !self.paused,
+            Some(large) => !large.waiting && !large.deferred,
+            None => self.decoder.partial_bytes() > 0 && !self.paused,
         }
     }
 
@@ -228,8 +228,8 @@ impl Connection {
     pub(crate) fn resume(&mut self, io: &mut Io<'_>) {
         self.paused = false;
         self.input_us = io.now_us;
-        if self.large.as_mut().is_some_and(|large| std::mem::take(&mut large.held_back)) {
-            self.go_on_with_large(io);
+        if self.large.as_mut().is_some_and(|large| std::mem::take(&mut large.deferred)) {
+            self.continue_large_frame(io);
         }
         self.receive(io);
     }
@@ -242,7 +242,7 @@ impl Connection {
         match self.phase {
             Phase::Open if self.large.is_some() => {}
             Phase::Open if self.paused || !self.frames.is_empty() => {}
-            Phase::Open if self.bulk && self.intake.kept() == 0 => {
+            Phase::Open if self.bulk && self.decoder.partial_bytes() == 0 => {
                 self.socket.receive_length(io.ring, 0, self.more_expected);
             }
             Phase::Open => self.socket.receive_chunk(io.ring, self.more_expected),
@@ -252,10 +252,10 @@ impl Connection {
     }
 
     /// Handles a receive completion. Complete frames become available from [`Connection::take_frame`].
-    pub(crate) fn received(&mut self, completion: &Completion, io: &mut Io<'_>) -> Result<(), End> {
-        let looked = std::mem::take(&mut self.looking_at_input);
+    pub(crate) fn received(&mut self, completion: &Completion, io: &mut Io<'_>) -> Result<(), CloseReason> {
+        let probed = std::mem::take(&mut self.probing_input);
         self.more_expected = completion.socket_nonempty();
-        let received = self.socket.received(completion).map_err(End::Failed)?;
+        let received = self.socket.received(completion).map_err(CloseReason::Failed)?;
         if self.phase != Phase::Open {
             return self.discard(received, io);
         }
@@ -263,66 +263,66 @@ impl Connection {
             Received::Chunk { buffer, len } => {
                 io.ring.provided().take(buffer);
                 let limit = io.admission.frame_bytes_max();
-                let began = self.intake.feed(io.ring.provided().read(buffer, len), limit, &mut self.frames);
+                let began = self.decoder.feed(io.ring.provided().read(buffer, len), limit, &mut self.frames);
                 io.ring.provided().give_back(buffer);
                 self.input_us = io.now_us;
-                if let Some(length) = began.map_err(End::BadLength)? {
-                    let head = self.intake.take_large();
+                if let Some(length) = began.map_err(CloseReason::BadLength)? {
+                    let head = self.decoder.take_large();
                     self.begin_large(length, head, io);
                 }
             }
             Received::PartOfLength => self.socket.receive_rest_of_length(io.ring),
             Received::Length(bytes) => {
-                let length = frame_length(bytes, io.admission.frame_bytes_max()).map_err(End::BadLength)?;
+                let length = frame_length(bytes, io.admission.frame_bytes_max()).map_err(CloseReason::BadLength)?;
                 self.input_us = io.now_us;
                 if length > SMALL_BYTES {
                     self.begin_large(length, Bytes::new(), io);
                 } else {
                     self.bulk = false;
-                    self.intake.begin(bytes);
+                    self.decoder.begin(bytes);
                 }
             }
-            Received::Filled { buffer, came } => {
+            Received::Filled { buffer, count } => {
                 let large = self.large.as_mut().expect("a large frame is in progress");
                 if buffer.len() == large.length {
                     self.large = None;
                     self.bulk = true;
                     self.trusted = self.trusted.max(buffer.len());
                     self.frames.push_back(buffer.freeze());
-                } else if looked && came < progress_bytes(large.length) {
-                    return Err(End::StalledInput);
+                } else if probed && count < progress_bytes(large.length) {
+                    return Err(CloseReason::StalledInput);
                 } else {
                     self.input_us = io.now_us;
                     large.buffer = Some(buffer);
-                    self.go_on_with_large(io);
+                    self.continue_large_frame(io);
                 }
             }
             Received::Cancelled { buffer } => {
-                if looked {
-                    return Err(End::StalledInput);
+                if probed {
+                    return Err(CloseReason::StalledInput);
                 }
                 if let Some(large) = &mut self.large {
                     large.buffer = buffer;
-                    self.go_on_with_large(io);
+                    self.continue_large_frame(io);
                 }
             }
             // Data is queued. Retry without polling, which would put this connection after all others.
             Received::NoBuffer => self.more_expected = true,
-            Received::End => return Err(End::ByClient),
+            Received::End => return Err(CloseReason::ByClient),
         }
         Ok(())
     }
 
     /// Discards input on a closing connection.
-    fn discard(&mut self, received: Received, io: &mut Io<'_>) -> Result<(), End> {
+    fn discard(&mut self, received: Received, io: &mut Io<'_>) -> Result<(), CloseReason> {
         self.large = None;
-        let came = match received {
+        let count = match received {
             Received::Chunk { buffer, len } => {
                 io.ring.provided().take(buffer);
                 io.ring.provided().give_back(buffer);
                 len
             }
-            Received::Filled { came, .. } => came,
+            Received::Filled { count, .. } => count,
             Received::PartOfLength => {
                 self.socket.receive_rest_of_length(io.ring);
                 0
@@ -330,12 +330,12 @@ impl Connection {
             Received::Length(_) => FRAME_PREFIX_BYTES,
             Received::NoBuffer | Received::Cancelled { .. } => 0,
             Received::End if self.phase == Phase::Flushing => 0,
-            Received::End => return Err(End::ByShard),
+            Received::End => return Err(CloseReason::ByShard),
         };
         if let Phase::Lingering { discarded } = &mut self.phase {
-            *discarded += came;
+            *discarded += count;
             if *discarded > LINGER_BYTES {
-                return Err(End::ByShard);
+                return Err(CloseReason::ByShard);
             }
         }
         Ok(())
@@ -343,36 +343,40 @@ impl Connection {
 
     fn begin_large(&mut self, length: usize, head: Bytes, io: &mut Io<'_>) {
         assert!(self.large.is_none() && head.len() < length, "overlapping large frames");
-        self.large = Some(LargeFrame { length, head, buffer: None, waiting: false, held_back: false });
-        self.go_on_with_large(io);
+        self.large = Some(LargeFrame { length, head, buffer: None, waiting: false, deferred: false });
+        self.continue_large_frame(io);
     }
 
     /// Returns the next allocation of the large frame.
-    pub(crate) fn need(&self) -> Need {
+    pub(crate) fn buffer_request(&self) -> BufferRequest {
         let large = self.large.as_ref().expect("a large frame is in progress");
-        Need::new(large.length, large.buffer.as_ref().map_or(large.head.len(), |buffer| buffer.len()), self.trusted)
+        BufferRequest::new(
+            large.length,
+            large.buffer.as_ref().map_or(large.head.len(), |buffer| buffer.len()),
+            self.trusted,
+        )
     }
 
     /// Receives more of the large frame, or queues for memory.
-    fn go_on_with_large(&mut self, io: &mut Io<'_>) {
-        let need = self.need();
+    fn continue_large_frame(&mut self, io: &mut Io<'_>) {
+        let buffer_request = self.buffer_request();
         let large = self.large.as_mut().expect("a large frame is unfinished");
         if let Some(buffer) = large.buffer.take_if(|buffer| buffer.remaining() > 0) {
             let want = buffer.capacity().min(large.length);
             return self.socket.receive_into(io.ring, buffer, want);
         }
         if self.paused {
-            large.held_back = true;
+            large.deferred = true;
             return;
         }
-        match io.admission.ask(self.place, need) {
+        match io.admission.acquire(self.key, buffer_request) {
             Some(buffer) => self.fill(buffer, io),
             None => large.waiting = true,
         }
     }
 
     /// Resumes with the buffer that the connection was queued for.
-    pub(crate) fn served(&mut self, buffer: FrameBuffer, io: &mut Io<'_>) {
+    pub(crate) fn handle_buffer_granted(&mut self, buffer: FrameBuffer, io: &mut Io<'_>) {
         let large = self.large.as_mut().expect("a large frame is in progress");
         assert!(std::mem::take(&mut large.waiting), "connection was not waiting for memory");
         self.input_us = io.now_us;
@@ -406,13 +410,13 @@ impl Connection {
         segments: Segments<Outgoing>,
         unsent_max: usize,
         io: &mut Io<'_>,
-    ) -> Result<(), End> {
+    ) -> Result<(), CloseReason> {
         if self.phase != Phase::Open {
             return Ok(());
         }
-        self.socket.queue(segments, io.pipes).map_err(End::NoPipe)?;
+        self.socket.queue(segments, io.pipes).map_err(CloseReason::NoPipe)?;
         let unsent = self.socket.unsent_memory();
-        if unsent > unsent_max { Err(End::TooMuchUnsent(unsent)) } else { Ok(()) }
+        if unsent > unsent_max { Err(CloseReason::TooMuchUnsent(unsent)) } else { Ok(()) }
     }
 
     /// Sends queued data, or advances a graceful close if there is none.
@@ -433,15 +437,15 @@ impl Connection {
     }
 
     /// Handles a send completion.
-    pub(crate) fn sent(&mut self, completion: &Completion, io: &mut Io<'_>) -> Result<(), End> {
-        let looked = std::mem::take(&mut self.looking_at_output);
+    pub(crate) fn sent(&mut self, completion: &Completion, io: &mut Io<'_>) -> Result<(), CloseReason> {
+        let probed = std::mem::take(&mut self.probing_output);
         if self.phase == Phase::Ended {
-            self.socket.sent_at_the_end(io.ring, io.batches);
+            self.socket.sent_after_close(io.ring, io.batches);
             return Ok(());
         }
         let sent = self.socket.sent(completion, io.ring, io.batches, io.pipes)?;
-        if looked && sent < PROGRESS_BYTES && self.socket.unsent() > 0 {
-            return Err(End::StalledOutput);
+        if probed && sent < PROGRESS_BYTES && self.socket.unsent() > 0 {
+            return Err(CloseReason::StalledOutput);
         }
         if sent > 0 {
             self.output_us = io.now_us;
@@ -476,47 +480,47 @@ impl Connection {
 
     fn stop_input(&mut self, io: &mut Io<'_>) {
         self.frames = VecDeque::new();
-        self.intake = Intake::default();
+        self.decoder = FrameDecoder::default();
         if let Some(large) = self.large.take()
             && large.waiting
         {
-            io.admission.leave(self.place);
+            io.admission.cancel(self.key);
         }
     }
 
     /// Enforces timeouts. An overdue operation is cancelled, and its completion shows whether it made enough progress.
-    pub(crate) fn check(
+    pub(crate) fn check_timeouts(
         &mut self,
         input_max_us: u64,
         output_max_us: u64,
         linger_us: u64,
         io: &mut Io<'_>,
-    ) -> Result<(), End> {
+    ) -> Result<(), CloseReason> {
         let now_us = io.now_us;
         let late = |since: u64, max: u64| now_us.saturating_sub(since) > max;
         match self.phase {
             Phase::Ended => return Ok(()),
-            Phase::Lingering { .. } if late(self.output_us, linger_us) => return Err(End::ByShard),
+            Phase::Lingering { .. } if late(self.output_us, linger_us) => return Err(CloseReason::ByShard),
             Phase::Open if self.is_mid_frame() && late(self.input_us, input_max_us) => {
                 if self.large.is_none() {
-                    return Err(End::StalledInput);
+                    return Err(CloseReason::StalledInput);
                 }
-                if !self.looking_at_input {
-                    self.looking_at_input = true;
+                if !self.probing_input {
+                    self.probing_input = true;
                     self.socket.cancel_receive(io.ring);
                 }
             }
             _ => {}
         }
-        if self.socket.waits_for_client() && !self.looking_at_output && late(self.output_us, output_max_us) {
-            self.looking_at_output = true;
+        if self.socket.waits_for_client() && !self.probing_output && late(self.output_us, output_max_us) {
+            self.probing_output = true;
             self.socket.cancel_send(io.ring);
         }
         Ok(())
     }
 
     /// Frees the buffers of operations whose completions were discarded.
-    pub(crate) fn release(&mut self, quiet: &Quiet) {
+    pub(crate) fn release(&mut self, quiet: &Quiesced) {
         self.socket.release(quiet);
     }
 }

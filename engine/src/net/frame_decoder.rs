@@ -15,18 +15,18 @@ use crate::runtime::provided::CHUNK_BYTES;
 pub(crate) const SMALL_BYTES: usize = CHUNK_BYTES;
 
 /// An incomplete small frame is allocated in full once 1/N of it has arrived.
-const ROOM_PART: usize = 8;
+const PREALLOCATE_DIVISOR: usize = 8;
 
 /// Decoder state of one connection.
 #[derive(Default)]
-pub(crate) struct Intake {
+pub(crate) struct FrameDecoder {
     /// The incomplete frame, including its length prefix. Empty between frames.
     partial: Vec<u8>,
 }
 
-impl Intake {
+impl FrameDecoder {
     /// Bytes buffered for the incomplete frame.
-    pub(crate) fn kept(&self) -> usize {
+    pub(crate) fn partial_bytes(&self) -> usize {
         self.partial.len()
     }
 
@@ -45,16 +45,16 @@ impl Intake {
         frames: &mut VecDeque<Bytes>,
     ) -> Result<Option<usize>, FrameError> {
         if !self.partial.is_empty() {
-            let lacking = FRAME_PREFIX_BYTES.saturating_sub(self.partial.len()).min(bytes.len());
-            self.keep(&mut bytes, lacking);
-            let Some((&length, came)) = self.partial.split_first_chunk() else { return Ok(None) };
+            let missing = FRAME_PREFIX_BYTES.saturating_sub(self.partial.len()).min(bytes.len());
+            self.keep(&mut bytes, missing);
+            let Some((&length, body)) = self.partial.split_first_chunk() else { return Ok(None) };
             let length = frame_length(length, limit)?;
-            let lacking = length - came.len();
+            let missing = length - body.len();
             if length > SMALL_BYTES {
-                self.keep(&mut bytes, lacking);
+                self.keep(&mut bytes, missing);
                 return Ok(Some(length));
             }
-            self.keep(&mut bytes, lacking);
+            self.keep(&mut bytes, missing);
             if self.partial.len() < FRAME_PREFIX_BYTES + length {
                 return Ok(None);
             }
@@ -64,7 +64,7 @@ impl Intake {
             let length = frame_length(length, limit)?;
             if rest.len() < length {
                 // A declared length alone must not cause an allocation.
-                let whole = length <= SMALL_BYTES && rest.len() >= length / ROOM_PART;
+                let whole = length <= SMALL_BYTES && rest.len() >= length / PREALLOCATE_DIVISOR;
                 self.partial = Vec::with_capacity(if whole { FRAME_PREFIX_BYTES + length } else { bytes.len() });
                 self.partial.extend_from_slice(bytes);
                 return Ok((length > SMALL_BYTES).then_some(length));
@@ -103,19 +103,19 @@ mod tests {
 
     /// Feeds a stream in chunks of the given sizes and reassembles large frames as a connection does.
     fn cut(stream: &[u8], mut size: impl FnMut() -> usize) -> Vec<Bytes> {
-        let (mut intake, mut frames, mut rest) = (Intake::default(), VecDeque::new(), stream);
+        let (mut decoder, mut frames, mut rest) = (FrameDecoder::default(), VecDeque::new(), stream);
         while !rest.is_empty() {
             let (chunk, later) = rest.split_at(size().clamp(1, CHUNK_BYTES).min(rest.len()));
             rest = later;
-            if let Some(length) = intake.feed(chunk, LIMIT, &mut frames).unwrap() {
-                let mut large = intake.take_large().to_vec();
+            if let Some(length) = decoder.feed(chunk, LIMIT, &mut frames).unwrap() {
+                let mut large = decoder.take_large().to_vec();
                 let (end, later) = rest.split_at(length - large.len());
                 large.extend_from_slice(end);
                 frames.push_back(Bytes::from(large));
                 rest = later;
             }
         }
-        assert_eq!(intake.kept(), 0);
+        assert_eq!(decoder.partial_bytes(), 0);
         frames.into()
     }
 
@@ -147,14 +147,14 @@ mod tests {
     #[test]
     fn invalid_lengths_are_rejected_before_buffering() {
         for (length, word) in [(-1i32, "-1 bytes"), (i32::MIN, "Kafka"), (7, "shortest"), (LIMIT as i32 + 1, "limit")] {
-            let mut intake = Intake::default();
-            let error = intake.feed(&length.to_be_bytes(), LIMIT, &mut VecDeque::new()).unwrap_err();
+            let mut decoder = FrameDecoder::default();
+            let error = decoder.feed(&length.to_be_bytes(), LIMIT, &mut VecDeque::new()).unwrap_err();
             assert!(error.to_string().contains(word), "{error}");
-            assert_eq!(intake.kept(), 0);
-            let mut intake = Intake::default();
+            assert_eq!(decoder.partial_bytes(), 0);
+            let mut decoder = FrameDecoder::default();
             let bytes = length.to_be_bytes();
-            assert_eq!(intake.feed(&bytes[..3], LIMIT, &mut VecDeque::new()), Ok(None));
-            assert_eq!(intake.feed(&bytes[3..], LIMIT, &mut VecDeque::new()), Err(error));
+            assert_eq!(decoder.feed(&bytes[..3], LIMIT, &mut VecDeque::new()), Ok(None));
+            assert_eq!(decoder.feed(&bytes[3..], LIMIT, &mut VecDeque::new()), Err(error));
         }
     }
 
@@ -163,7 +163,7 @@ mod tests {
         let mut stream = frame(8, 1);
         stream.extend([0xff; 4]);
         let mut frames = VecDeque::new();
-        assert!(Intake::default().feed(&stream, LIMIT, &mut frames).is_err());
+        assert!(FrameDecoder::default().feed(&stream, LIMIT, &mut frames).is_err());
         assert_eq!(frames.len(), 1);
     }
 }

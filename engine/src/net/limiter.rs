@@ -18,13 +18,13 @@ use crate::runtime::slot::Slot;
 const BURST_US: u64 = 1_000_000;
 
 /// Longest delay before a connection is rejected instead. Below the usual client timeout of ten seconds.
-const PUT_OFF_US_MAX: u64 = 5_000_000;
+const DELAY_US_MAX: u64 = 5_000_000;
 
 /// Addresses with tracked rates. When the table is full of active entries, others are subject only to the total rate.
 const ADDRESSES_MAX: usize = 10_000;
 
 /// Minimum interval between prunings of the rate table.
-const FORGET_US: u64 = 1_000_000;
+const PRUNE_INTERVAL_US: u64 = 1_000_000;
 
 /// Minimum size of the count table before addresses without connections are pruned.
 const COUNTED_MIN: usize = 1024;
@@ -39,7 +39,7 @@ struct Bounds {
     per_ip_max: usize,
     by_address: HashMap<IpAddr, usize>,
     /// Overrides given by host name, as resolved so far.
-    looked_up: Arc<Slot<Vec<(IpAddr, usize)>>>,
+    resolved: Arc<Slot<Vec<(IpAddr, usize)>>>,
     rate_max: usize,
     ip_rate_max: Option<u32>,
     ip_rates: HashMap<IpAddr, u32>,
@@ -47,7 +47,7 @@ struct Bounds {
 
 /// The limit that a new connection exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum Rejection {
     /// `max.connections`, or the open file limit.
     #[error("the limit of {0} connections is reached")]
     Total(usize),
@@ -61,15 +61,15 @@ pub(crate) enum Refusal {
 
 /// Counts one connection against the limits until dropped.
 #[derive(Debug)]
-pub(crate) struct Pass {
+pub(crate) struct ConnectionPermit {
     /// The total and the per-address counter.
-    counted: [Arc<AtomicUsize>; 2],
+    counters: [Arc<AtomicUsize>; 2],
 }
 
-impl Pass {
-    fn new(counted: [&Arc<AtomicUsize>; 2]) -> Self {
+impl ConnectionPermit {
+    fn new(counters: [&Arc<AtomicUsize>; 2]) -> Self {
         Self {
-            counted: counted.map(|open| {
+            counters: counters.map(|open| {
                 open.fetch_add(1, Ordering::Relaxed);
                 Arc::clone(open)
             }),
@@ -77,9 +77,9 @@ impl Pass {
     }
 }
 
-impl Drop for Pass {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        for open in &self.counted {
+        for open in &self.counters {
             open.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -92,12 +92,12 @@ impl ConnectionQuota {
         let (numbers, names): (Vec<_>, Vec<_>) =
             bounds.per_ip_overrides.iter().cloned().partition(|(host, _)| addresses(host).is_some());
         let by_address = numbers.iter().filter_map(|(host, max)| Some((addresses(host)?.to_canonical(), *max)));
-        let looked_up = Arc::new(Slot::default());
+        let resolved = Arc::new(Slot::default());
         self.0.replace(Some(Box::new(Bounds {
             total_max: bounds.total_max,
             per_ip_max: bounds.per_ip_max,
             by_address: by_address.collect(),
-            looked_up: Arc::clone(&looked_up),
+            resolved: Arc::clone(&resolved),
             rate_max: bounds.rate_max,
             ip_rate_max: bounds.ip_rates.iter().find(|(ip, _)| ip.is_none()).map(|(_, rate)| *rate),
             ip_rates: (bounds.ip_rates.iter())
@@ -105,7 +105,7 @@ impl ConnectionQuota {
                 .collect(),
         })));
         if !names.is_empty() {
-            let thread = thread::Builder::new().name("resolver".to_owned()).spawn(move || look_up(&names, &looked_up));
+            let thread = thread::Builder::new().name("resolver".to_owned()).spawn(move || resolve(&names, &resolved));
             if let Err(error) = thread {
                 tracing::warn!("max.connections.per.ip.overrides: cannot start the resolver thread: {error}");
             }
@@ -114,13 +114,13 @@ impl ConnectionQuota {
 }
 
 /// Resolves host names, publishing the accumulated result after each.
-fn look_up(names: &[(String, usize)], looked_up: &Slot<Vec<(IpAddr, usize)>>) {
+fn resolve(names: &[(String, usize)], resolved: &Slot<Vec<(IpAddr, usize)>>) {
     let mut known = Vec::new();
     for (name, max) in names {
         match (name.as_str(), 0).to_socket_addrs() {
             Ok(found) => {
                 known.extend(found.map(|address| (address.ip().to_canonical(), *max)));
-                looked_up.replace(Some(Box::new(known.clone())));
+                resolved.replace(Some(Box::new(known.clone())));
             }
             Err(error) => tracing::warn!("max.connections.per.ip.overrides: cannot resolve {name}: {error}"),
         }
@@ -128,115 +128,116 @@ fn look_up(names: &[(String, usize)], looked_up: &Slot<Vec<(IpAddr, usize)>>) {
 }
 
 /// Admits and counts the connections of a node.
-pub(crate) struct Gate {
+pub(crate) struct ConnectionLimiter {
     quota: ConnectionQuota,
     /// Hard limit, independent of the configured ones.
-    room: usize,
+    capacity: usize,
     /// `None` until limits are first set.
     bounds: Option<Box<Bounds>>,
     open: Arc<AtomicUsize>,
     by_address: HashMap<IpAddr, Arc<AtomicUsize>>,
     /// Size of `by_address` that triggers pruning.
-    forget_at: usize,
+    prune_at: usize,
     /// Theoretical arrival time of the next connection (generic cell rate algorithm).
     next_us: u64,
     /// The same for each rate-limited address.
     next_by_address_us: HashMap<IpAddr, u64>,
     /// Earliest time of the next pruning of `next_by_address_us`.
-    forget_at_us: u64,
+    prune_at_us: u64,
 }
 
-impl Gate {
-    pub(crate) fn new(quota: ConnectionQuota, room: usize) -> Self {
+impl ConnectionLimiter {
+    pub(crate) fn new(quota: ConnectionQuota, capacity: usize) -> Self {
         Self {
             quota,
-            room,
+            capacity,
             bounds: None,
             open: Arc::default(),
             by_address: HashMap::new(),
-            forget_at: COUNTED_MIN,
+            prune_at: COUNTED_MIN,
             next_us: 0,
             next_by_address_us: HashMap::new(),
-            forget_at_us: 0,
+            prune_at_us: 0,
         }
     }
 
     /// Admits a connection from `address`, returning its permit and the time at which to start serving it.
-    pub(crate) fn admit(&mut self, address: IpAddr, now_us: u64) -> Result<(Pass, u64), Refusal> {
+    pub(crate) fn admit(&mut self, address: IpAddr, now_us: u64) -> Result<(ConnectionPermit, u64), Rejection> {
         let address = address.to_canonical();
-        self.take_bounds();
-        let (open, room) = (self.open.load(Ordering::Relaxed), self.room);
-        let total_max = self.bounds.as_ref().map_or(room, |bounds| bounds.total_max.min(room));
+        self.apply_updates();
+        let (open, capacity) = (self.open.load(Ordering::Relaxed), self.capacity);
+        let total_max = self.bounds.as_ref().map_or(capacity, |bounds| bounds.total_max.min(capacity));
         if open >= total_max {
-            return Err(Refusal::Total(total_max));
+            return Err(Rejection::Total(total_max));
         }
         let mut serve_at_us = now_us;
         if let Some(bounds) = &self.bounds {
             let max = bounds.by_address.get(&address).copied().unwrap_or(bounds.per_ip_max);
             if self.by_address.get(&address).map_or(0, |open| open.load(Ordering::Relaxed)) >= max {
-                return Err(Refusal::Address(max));
+                return Err(Rejection::Address(max));
             }
             let rate_max = bounds.rate_max as u64;
             let ip_rate = bounds.ip_rates.get(&address).copied().or(bounds.ip_rate_max).map(u64::from);
-            serve_at_us = self.take_turns(address, rate_max, ip_rate, now_us).ok_or(Refusal::Rate)?;
+            serve_at_us = self.reserve(address, rate_max, ip_rate, now_us).ok_or(Rejection::Rate)?;
         }
-        if self.by_address.len() >= self.forget_at {
+        if self.by_address.len() >= self.prune_at {
             self.by_address.retain(|_, open| open.load(Ordering::Relaxed) > 0);
-            self.forget_at = COUNTED_MIN.max(2 * self.by_address.len());
+            self.prune_at = COUNTED_MIN.max(2 * self.by_address.len());
         }
-        Ok((Pass::new([&self.open, self.by_address.entry(address).or_default()]), serve_at_us))
+        Ok((ConnectionPermit::new([&self.open, self.by_address.entry(address).or_default()]), serve_at_us))
     }
 
     /// Applies pending limit updates.
-    fn take_bounds(&mut self) {
+    fn apply_updates(&mut self) {
         if let Some(bounds) = self.quota.0.take() {
             self.bounds = Some(bounds);
             self.next_by_address_us.clear();
         }
         if let Some(bounds) = &mut self.bounds
-            && let Some(found) = bounds.looked_up.take()
+            && let Some(found) = bounds.resolved.take()
         {
             bounds.by_address.extend(*found);
         }
     }
 
     /// Reserves the earliest time that both rates allow. Returns `None` if the delay would be too long.
-    fn take_turns(&mut self, address: IpAddr, rate: u64, ip_rate: Option<u64>, now_us: u64) -> Option<u64> {
-        if self.next_by_address_us.len() >= ADDRESSES_MAX && now_us >= self.forget_at_us {
-            self.forget_at_us = now_us + FORGET_US;
+    fn reserve(&mut self, address: IpAddr, rate: u64, ip_rate: Option<u64>, now_us: u64) -> Option<u64> {
+        if self.next_by_address_us.len() >= ADDRESSES_MAX && now_us >= self.prune_at_us {
+            self.prune_at_us = now_us + PRUNE_INTERVAL_US;
             self.next_by_address_us.retain(|_, next_us| *next_us > now_us);
         }
-        let of_all = Turn::next(self.next_us, rate, now_us);
+        let of_all = Reservation::next(self.next_us, rate, now_us);
         let known_us = self.next_by_address_us.get(&address).copied();
-        let has_room = known_us.is_some() || self.next_by_address_us.len() < ADDRESSES_MAX;
-        let of_address = ip_rate.filter(|_| has_room).map(|rate| Turn::next(known_us.unwrap_or(0), rate, now_us));
-        let at_us = of_address.as_ref().map_or(of_all.at_us, |turn| turn.at_us.max(of_all.at_us));
-        if at_us - now_us > PUT_OFF_US_MAX {
+        let is_tracked = known_us.is_some() || self.next_by_address_us.len() < ADDRESSES_MAX;
+        let of_address =
+            ip_rate.filter(|_| is_tracked).map(|rate| Reservation::next(known_us.unwrap_or(0), rate, now_us));
+        let at_us = of_address.as_ref().map_or(of_all.at_us, |reservation| reservation.at_us.max(of_all.at_us));
+        if at_us - now_us > DELAY_US_MAX {
             return None;
         }
         self.next_us = of_all.next_us;
-        if let Some(turn) = of_address {
-            self.next_by_address_us.insert(address, turn.next_us);
+        if let Some(reservation) = of_address {
+            self.next_by_address_us.insert(address, reservation.next_us);
         }
         Some(at_us)
     }
 }
 
 /// A reservation under a rate limit.
-struct Turn {
+struct Reservation {
     /// When the connection may be served.
     at_us: u64,
     /// The updated theoretical arrival time.
     next_us: u64,
 }
 
-impl Turn {
+impl Reservation {
     /// Computes the next reservation from the theoretical arrival time `next_us`.
     fn next(next_us: u64, rate: u64, now_us: u64) -> Self {
         let rate_us = 1_000_000 / rate.max(1);
-        let turn_us = next_us.max(now_us);
-        let at_us = turn_us.saturating_sub(BURST_US.saturating_sub(rate_us)).max(now_us);
-        Self { at_us, next_us: turn_us.saturating_add(rate_us) }
+        let arrival_us = next_us.max(now_us);
+        let at_us = arrival_us.saturating_sub(BURST_US.saturating_sub(rate_us)).max(now_us);
+        Self { at_us, next_us: arrival_us.saturating_add(rate_us) }
     }
 }
 
@@ -246,14 +247,14 @@ mod tests {
 
     const NONE: usize = i32::MAX as usize;
 
-    fn gate(total_max: usize, per_ip_max: usize, overrides: &[(&str, usize)], rate_max: usize) -> Gate {
+    fn limiter(total_max: usize, per_ip_max: usize, overrides: &[(&str, usize)], rate_max: usize) -> ConnectionLimiter {
         with_bounds(&bounds(total_max, per_ip_max, overrides, rate_max))
     }
 
-    fn with_bounds(bounds: &ConnectionBounds) -> Gate {
+    fn with_bounds(bounds: &ConnectionBounds) -> ConnectionLimiter {
         let quota = ConnectionQuota::default();
         quota.set(bounds);
-        Gate::new(quota, NONE)
+        ConnectionLimiter::new(quota, NONE)
     }
 
     fn bounds(total_max: usize, per_ip_max: usize, overrides: &[(&str, usize)], rate_max: usize) -> ConnectionBounds {
@@ -267,63 +268,63 @@ mod tests {
 
     #[test]
     fn dropped_permit_frees_capacity() {
-        for mut gate in [gate(2, NONE, &[], NONE), Gate::new(ConnectionQuota::default(), 2)] {
-            let first = gate.admit(ip("10.0.0.1"), 0).unwrap();
-            let _second = gate.admit(ip("10.0.0.2"), 0).unwrap();
-            assert_eq!(gate.admit(ip("10.0.0.3"), 0).unwrap_err(), Refusal::Total(2));
+        for mut limiter in [limiter(2, NONE, &[], NONE), ConnectionLimiter::new(ConnectionQuota::default(), 2)] {
+            let first = limiter.admit(ip("10.0.0.1"), 0).unwrap();
+            let _second = limiter.admit(ip("10.0.0.2"), 0).unwrap();
+            assert_eq!(limiter.admit(ip("10.0.0.3"), 0).unwrap_err(), Rejection::Total(2));
             drop(first);
-            let _third = gate.admit(ip("10.0.0.3"), 0).unwrap();
-            assert_eq!(gate.admit(ip("10.0.0.4"), 0).unwrap_err(), Refusal::Total(2));
+            let _third = limiter.admit(ip("10.0.0.3"), 0).unwrap();
+            assert_eq!(limiter.admit(ip("10.0.0.4"), 0).unwrap_err(), Rejection::Total(2));
         }
     }
 
     #[test]
     fn limits_apply_per_address() {
-        let mut gate = gate(NONE, 1, &[("10.0.0.9", 2), ("10.0.0.8", 0)], NONE);
-        let mut passes = vec![gate.admit(ip("10.0.0.1"), 0).unwrap(), gate.admit(ip("10.0.0.2"), 0).unwrap()];
-        assert_eq!(gate.admit(ip("10.0.0.1"), 0).unwrap_err(), Refusal::Address(1));
-        assert_eq!(gate.admit(ip("::ffff:10.0.0.1"), 0).unwrap_err(), Refusal::Address(1), "IPv4-mapped address");
-        assert_eq!(gate.admit(ip("10.0.0.8"), 0).unwrap_err(), Refusal::Address(0));
-        passes.extend([gate.admit(ip("10.0.0.9"), 0).unwrap(), gate.admit(ip("10.0.0.9"), 0).unwrap()]);
-        assert_eq!(gate.admit(ip("10.0.0.9"), 0).unwrap_err(), Refusal::Address(2));
-        gate.quota.set(&bounds(NONE, 3, &[], NONE));
-        passes.push(gate.admit(ip("10.0.0.9"), 0).unwrap());
-        assert_eq!(gate.admit(ip("10.0.0.9"), 0).unwrap_err(), Refusal::Address(3));
+        let mut limiter = limiter(NONE, 1, &[("10.0.0.9", 2), ("10.0.0.8", 0)], NONE);
+        let mut permits = vec![limiter.admit(ip("10.0.0.1"), 0).unwrap(), limiter.admit(ip("10.0.0.2"), 0).unwrap()];
+        assert_eq!(limiter.admit(ip("10.0.0.1"), 0).unwrap_err(), Rejection::Address(1));
+        assert_eq!(limiter.admit(ip("::ffff:10.0.0.1"), 0).unwrap_err(), Rejection::Address(1), "IPv4-mapped address");
+        assert_eq!(limiter.admit(ip("10.0.0.8"), 0).unwrap_err(), Rejection::Address(0));
+        permits.extend([limiter.admit(ip("10.0.0.9"), 0).unwrap(), limiter.admit(ip("10.0.0.9"), 0).unwrap()]);
+        assert_eq!(limiter.admit(ip("10.0.0.9"), 0).unwrap_err(), Rejection::Address(2));
+        limiter.quota.set(&bounds(NONE, 3, &[], NONE));
+        permits.push(limiter.admit(ip("10.0.0.9"), 0).unwrap());
+        assert_eq!(limiter.admit(ip("10.0.0.9"), 0).unwrap_err(), Rejection::Address(3));
     }
 
     #[test]
     fn idle_addresses_are_pruned() {
-        let mut gate = gate(NONE, NONE, &[], NONE);
-        let kept = gate.admit(ip("10.0.0.1"), 0).unwrap();
+        let mut limiter = limiter(NONE, NONE, &[], NONE);
+        let kept = limiter.admit(ip("10.0.0.1"), 0).unwrap();
         for number in 0..10 * COUNTED_MIN as u32 {
-            gate.admit(IpAddr::from(number.to_be_bytes()), 0).unwrap();
+            limiter.admit(IpAddr::from(number.to_be_bytes()), 0).unwrap();
         }
-        assert!(gate.by_address.len() <= COUNTED_MIN && gate.by_address.contains_key(&ip("10.0.0.1")));
+        assert!(limiter.by_address.len() <= COUNTED_MIN && limiter.by_address.contains_key(&ip("10.0.0.1")));
         drop(kept);
-        assert_eq!(gate.open.load(Ordering::Relaxed), 0);
+        assert_eq!(limiter.open.load(Ordering::Relaxed), 0);
     }
 
     #[test]
     fn host_names_are_resolved() {
-        let mut gate = gate(NONE, NONE, &[], NONE);
-        assert!(gate.admit(ip("127.0.0.1"), 0).is_ok());
-        let looked_up = Arc::clone(&gate.bounds.as_ref().unwrap().looked_up);
+        let mut limiter = limiter(NONE, NONE, &[], NONE);
+        assert!(limiter.admit(ip("127.0.0.1"), 0).is_ok());
+        let resolved = Arc::clone(&limiter.bounds.as_ref().unwrap().resolved);
         let names = [("localhost".to_owned(), 0)];
-        look_up(&names, &looked_up);
-        let local = ["127.0.0.1", "::1"].map(|text| gate.admit(ip(text), 0).err());
-        assert!(local.contains(&Some(Refusal::Address(0))), "{local:?}");
-        gate.quota.set(&bounds(NONE, NONE, &[], NONE));
-        look_up(&names, &looked_up);
-        assert!(gate.admit(ip("127.0.0.1"), 0).is_ok(), "stale lookup must be ignored");
+        resolve(&names, &resolved);
+        let local = ["127.0.0.1", "::1"].map(|text| limiter.admit(ip(text), 0).err());
+        assert!(local.contains(&Some(Rejection::Address(0))), "{local:?}");
+        limiter.quota.set(&bounds(NONE, NONE, &[], NONE));
+        resolve(&names, &resolved);
+        assert!(limiter.admit(ip("127.0.0.1"), 0).is_ok(), "stale lookup must be ignored");
     }
 
     #[test]
     fn connections_beyond_the_burst_are_delayed() {
-        let mut gate = gate(NONE, NONE, &[], 10);
-        let mut passes = Vec::new();
+        let mut limiter = limiter(NONE, NONE, &[], 10);
+        let mut permits = Vec::new();
         let mut admit = |now_us| {
-            let (pass, serve_at_us) = gate.admit(ip("10.0.0.1"), now_us).unwrap();
-            passes.push(pass);
+            let (permit, serve_at_us) = limiter.admit(ip("10.0.0.1"), now_us).unwrap();
+            permits.push(permit);
             serve_at_us
         };
         let start = 5_000_000;
@@ -335,12 +336,12 @@ mod tests {
     #[test]
     fn rates_apply_per_address() {
         let ip_rates = vec![(Some(ip("10.0.0.1")), 2), (None, 5)];
-        let mut gate = with_bounds(&ConnectionBounds { ip_rates, ..bounds(NONE, NONE, &[], NONE) });
+        let mut limiter = with_bounds(&ConnectionBounds { ip_rates, ..bounds(NONE, NONE, &[], NONE) });
         let start = 5_000_000;
-        let mut passes = Vec::new();
+        let mut permits = Vec::new();
         let mut admit = |address: &str| {
-            let (pass, serve_at_us) = gate.admit(ip(address), start).unwrap();
-            passes.push(pass);
+            let (permit, serve_at_us) = limiter.admit(ip(address), start).unwrap();
+            permits.push(permit);
             serve_at_us - start
         };
         assert_eq!([admit("10.0.0.1"), admit("::ffff:10.0.0.1"), admit("10.0.0.1")], [0, 0, 500_000]);
@@ -354,34 +355,34 @@ mod tests {
         for of_address in [false, true] {
             let rate_max = if of_address { NONE } else { 2 };
             let ip_rates = if of_address { vec![(None, 2)] } else { Vec::new() };
-            let mut gate = with_bounds(&ConnectionBounds { ip_rates, ..bounds(NONE, NONE, &[], rate_max) });
+            let mut limiter = with_bounds(&ConnectionBounds { ip_rates, ..bounds(NONE, NONE, &[], rate_max) });
             let mut late_us = 0;
-            let mut refused = 0;
+            let mut rejected = 0;
             for _ in 0..10_000 {
-                match gate.admit(ip("10.0.0.1"), 7) {
+                match limiter.admit(ip("10.0.0.1"), 7) {
                     Ok((_, serve_at_us)) => late_us = late_us.max(serve_at_us - 7),
-                    Err(refusal) => {
-                        assert_eq!(refusal, Refusal::Rate);
-                        refused += 1;
+                    Err(rejection) => {
+                        assert_eq!(rejection, Rejection::Rate);
+                        rejected += 1;
                     }
                 }
             }
-            assert_eq!((late_us, refused), (PUT_OFF_US_MAX, 10_000 - 12), "two per second plus a burst of two");
-            let (_, serve_at_us) = gate.admit(ip("10.0.0.1"), 1_000_007).unwrap();
-            assert_eq!(serve_at_us, PUT_OFF_US_MAX + 500_007, "only admitted connections add delay");
+            assert_eq!((late_us, rejected), (DELAY_US_MAX, 10_000 - 12), "two per second plus a burst of two");
+            let (_, serve_at_us) = limiter.admit(ip("10.0.0.1"), 1_000_007).unwrap();
+            assert_eq!(serve_at_us, DELAY_US_MAX + 500_007, "only admitted connections add delay");
         }
     }
 
     #[test]
     fn rate_table_is_bounded() {
-        let mut gate = with_bounds(&ConnectionBounds { ip_rates: vec![(None, 1)], ..bounds(NONE, NONE, &[], NONE) });
+        let mut limiter = with_bounds(&ConnectionBounds { ip_rates: vec![(None, 1)], ..bounds(NONE, NONE, &[], NONE) });
         let address = |number: u32| IpAddr::from(number.to_be_bytes());
         for number in 0..ADDRESSES_MAX as u32 + 50 {
-            assert_eq!(gate.admit(address(number), 1).unwrap().1, 1);
+            assert_eq!(limiter.admit(address(number), 1).unwrap().1, 1);
         }
-        assert_eq!(gate.next_by_address_us.len(), ADDRESSES_MAX);
-        assert_eq!(gate.admit(address(0), 1).unwrap().1, 1_000_001, "tracked addresses stay limited");
-        gate.admit(address(u32::MAX), 1_000_001).unwrap();
-        assert_eq!(gate.next_by_address_us.len(), 2);
+        assert_eq!(limiter.next_by_address_us.len(), ADDRESSES_MAX);
+        assert_eq!(limiter.admit(address(0), 1).unwrap().1, 1_000_001, "tracked addresses stay limited");
+        limiter.admit(address(u32::MAX), 1_000_001).unwrap();
+        assert_eq!(limiter.next_by_address_us.len(), 2);
     }
 }

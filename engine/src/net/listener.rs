@@ -16,7 +16,7 @@ use crate::runtime::ring::{Completion, Ring, Token};
 use crate::runtime::socket;
 
 /// Back-off after an accept error such as `EMFILE`.
-pub(crate) const REST_US: u64 = 200_000;
+pub(crate) const ACCEPT_BACKOFF_US: u64 = 200_000;
 
 /// How long startup retries a port that is in use.
 const IN_USE_MAX: Duration = Duration::from_secs(2);
@@ -63,10 +63,10 @@ impl Listener {
             let address = socket.local_addr()?;
             Ok(Self { socket, address })
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             match bind() {
-                Err(error) if error.kind() == io::ErrorKind::AddrInUse && begun.elapsed() < IN_USE_MAX => {
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse && started.elapsed() < IN_USE_MAX => {
                     thread::sleep(IN_USE_PAUSE);
                 }
                 result => return result.map_err(|error| ListenError { address, error }),
@@ -89,9 +89,9 @@ impl Listener {
 pub(crate) enum Accepted {
     Connection(TcpStream, SocketAddr),
     /// The client already disconnected, or the operation was cancelled.
-    Nobody,
+    Aborted,
     /// The accept failed and will be retried after a delay.
-    Rests(Errno),
+    Backoff(Errno),
 }
 
 /// Accepts connections on the ring.
@@ -100,21 +100,21 @@ pub(crate) struct Acceptor {
     multishot: bool,
     accepting: bool,
     /// End of the back-off after an accept error.
-    again_at_us: Option<u64>,
+    retry_at_us: Option<u64>,
 }
 
 impl Acceptor {
     pub(crate) fn new(listener: Listener) -> Self {
-        Self { socket: Some(listener.socket), multishot: true, accepting: false, again_at_us: None }
+        Self { socket: Some(listener.socket), multishot: true, accepting: false, retry_at_us: None }
     }
 
     /// Submits an accept unless one is in flight, or the acceptor is backing off or closed.
     pub(crate) fn start(&mut self, ring: &mut Ring, now_us: u64) {
-        if self.accepting || self.again_at_us.is_some_and(|at| now_us < at) {
+        if self.accepting || self.retry_at_us.is_some_and(|at| now_us < at) {
             return;
         }
         if let Some(socket) = &self.socket {
-            self.again_at_us = None;
+            self.retry_at_us = None;
             self.accepting = true;
             let multishot = self.multishot && ring.features().multishot_accept;
             socket::accept(ring, socket, multishot);
@@ -123,7 +123,7 @@ impl Acceptor {
 
     /// End of the current back-off.
     pub(crate) fn next_deadline_us(&self) -> Option<u64> {
-        self.again_at_us
+        self.retry_at_us
     }
 
     /// Handles an accept completion. Call [`Acceptor::start`] afterwards.
@@ -131,24 +131,24 @@ impl Acceptor {
         self.accepting = completion.more();
         match socket::accepted(completion) {
             Ok(stream) => match stream.peer_addr() {
-                Ok(peer) => Accepted::Connection(stream, peer),
-                Err(_) => Accepted::Nobody,
+                Ok(client_addr) => Accepted::Connection(stream, client_addr),
+                Err(_) => Accepted::Aborted,
             },
             Err(Errno::EINVAL) if self.multishot => {
                 self.multishot = false;
-                Accepted::Nobody
+                Accepted::Aborted
             }
-            Err(Errno::ECONNABORTED | Errno::EINTR | Errno::ECANCELED) => Accepted::Nobody,
+            Err(Errno::ECONNABORTED | Errno::EINTR | Errno::ECANCELED) => Accepted::Aborted,
             Err(errno) => {
-                self.again_at_us = self.socket.is_some().then_some(now_us + REST_US);
-                Accepted::Rests(errno)
+                self.retry_at_us = self.socket.is_some().then_some(now_us + ACCEPT_BACKOFF_US);
+                Accepted::Backoff(errno)
             }
         }
     }
 
     /// Closes the listening socket.
     pub(crate) fn close(&mut self, ring: &mut Ring) {
-        self.again_at_us = None;
+        self.retry_at_us = None;
         if let Some(socket) = self.socket.take()
             && self.accepting
         {

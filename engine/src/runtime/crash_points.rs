@@ -33,51 +33,51 @@ pub(crate) enum Moment {
     After,
 }
 
-struct Watch {
+struct Injector {
     /// The point and hit count at which to crash.
-    end: Option<(String, usize)>,
-    told: Option<File>,
-    passes: Mutex<HashMap<String, usize>>,
+    target: Option<(String, usize)>,
+    hit_log: Option<File>,
+    hits: Mutex<HashMap<String, usize>>,
 }
 
-impl Watch {
+impl Injector {
     fn from_environment() -> Option<Self> {
-        let end = std::env::var(POINT_VARIABLE).ok().map(|text| {
-            let parts = text.split_once(':').and_then(|(name, pass)| Some((name.to_owned(), pass.parse().ok()?)));
+        let target = std::env::var(POINT_VARIABLE).ok().map(|text| {
+            let parts = text.split_once(':').and_then(|(name, hit)| Some((name.to_owned(), hit.parse().ok()?)));
             parts.expect("a crash point is NAME:PASS")
         });
-        let told = std::env::var_os(PASSED_VARIABLE)
+        let hit_log = std::env::var_os(PASSED_VARIABLE)
             .map(|path| File::options().create(true).append(true).open(path).expect("a file for the points passed"));
-        (end.is_some() || told.is_some()).then(|| Self { end, told, passes: Mutex::default() })
+        (target.is_some() || hit_log.is_some()).then(|| Self { target, hit_log, hits: Mutex::default() })
     }
 
-    fn pass(&self, name: String) {
-        let mut passes = self.passes.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_end = |pass| self.end.as_ref().is_some_and(|(at, which)| *at == name && *which == pass);
-        let pass = passes.get(&name).map_or(1, |passes| passes + 1);
-        if pass == 1
-            && let Some(mut told) = self.told.as_ref()
+    fn hit(&self, name: String) {
+        let mut hits = self.hits.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_target = |hit| self.target.as_ref().is_some_and(|(at, which)| *at == name && *which == hit);
+        let hit = hits.get(&name).map_or(1, |hits| hits + 1);
+        if hit == 1
+            && let Some(mut hit_log) = self.hit_log.as_ref()
         {
-            told.write_all(format!("{name}\n").as_bytes()).expect("the file for the points passed can be written");
+            hit_log.write_all(format!("{name}\n").as_bytes()).expect("the file for the points passed can be written");
         }
-        if is_end(pass) {
+        if is_target(hit) {
             // The held lock keeps other threads from passing a point.
             kill(Pid::this(), Signal::SIGKILL).expect("a process may end itself");
             loop {
                 std::thread::park();
             }
         }
-        passes.insert(name, pass);
+        hits.insert(name, hit);
     }
 }
 
 /// Records a hit, and kills the process if it is the configured one.
-pub(crate) fn pass(moment: Moment, step: &Step, files: &DiskFiles) {
-    static WATCH: OnceLock<Option<Watch>> = OnceLock::new();
-    if let Some(watch) = WATCH.get_or_init(Watch::from_environment)
+pub(crate) fn hit(moment: Moment, step: &Step, files: &DiskFiles) {
+    static INJECTOR: OnceLock<Option<Injector>> = OnceLock::new();
+    if let Some(injector) = INJECTOR.get_or_init(Injector::from_environment)
         && let Some(name) = name(moment, step, files)
     {
-        watch.pass(name);
+        injector.hit(name);
     }
 }
 
@@ -95,34 +95,34 @@ fn name(moment: Moment, step: &Step, files: &DiskFiles) -> Option<String> {
     if moment == Moment::Amid && !matches!(step, Step::Write { .. } | Step::RemoveDir { .. }) {
         return None;
     }
-    let of = |file| files.get(file).map(|open| object(&open.path)).ok();
-    let deed = match step {
-        Step::Open { path, mode, .. } if mode.create => format!("open {}", object(path)),
+    let of = |file| files.get(file).map(|open| file_kind(&open.path)).ok();
+    let operation = match step {
+        Step::Open { path, mode, .. } if mode.create => format!("open {}", file_kind(path)),
         Step::Open { .. } | Step::Close { .. } | Step::Read { .. } => return None,
         Step::Write { file, durable: true, .. } => format!("write {} durably", of(*file)?),
         Step::Write { file, durable: false, .. } => format!("write {}", of(*file)?),
         Step::Sync { file } => format!("sync {}", of(*file)?),
         Step::SyncAll => "sync file system".to_owned(),
-        Step::SyncDir { path } => format!("sync {}", folder(path)),
+        Step::SyncDir { path } => format!("sync {}", dir_kind(path)),
         Step::Allocate { file, .. } => format!("allocate {}", of(*file)?),
         Step::SetLen { file, .. } => format!("cut {}", of(*file)?),
-        Step::CreateDir { path, .. } => format!("create {}", folder(path)),
+        Step::CreateDir { path, .. } => format!("create {}", dir_kind(path)),
         // Only files have the depth of `topics/PARTITION/FILE`.
-        Step::Rename { from, .. } if from.matches('/').count() == 2 => format!("rename {}", object(from)),
-        Step::Rename { from, .. } => format!("rename {}", folder(from)),
-        Step::RemoveFile { path } => format!("remove {}", object(path)),
-        Step::RemoveDir { path } => format!("remove {}", folder(path)),
+        Step::Rename { from, .. } if from.matches('/').count() == 2 => format!("rename {}", file_kind(from)),
+        Step::Rename { from, .. } => format!("rename {}", dir_kind(from)),
+        Step::RemoveFile { path } => format!("remove {}", file_kind(path)),
+        Step::RemoveDir { path } => format!("remove {}", dir_kind(path)),
     };
     let moment = match moment {
         Moment::Before => "before",
         Moment::Amid => "amid",
         Moment::After => "after",
     };
-    Some(format!("{moment} {deed}"))
+    Some(format!("{moment} {operation}"))
 }
 
 /// Classifies a file by its path.
-fn object(path: &str) -> &'static str {
+fn file_kind(path: &str) -> &'static str {
     let name = path.rsplit('/').next().unwrap_or(path);
     let is_metadata = path.starts_with("metadata/");
     match name.rsplit('.').next().unwrap_or(name) {
@@ -145,7 +145,7 @@ fn object(path: &str) -> &'static str {
 }
 
 /// Classifies a directory by its path.
-fn folder(path: &str) -> &'static str {
+fn dir_kind(path: &str) -> &'static str {
     match path.split_once('/') {
         None if path.is_empty() => "data directory",
         None if path == "topics" => "topics directory",

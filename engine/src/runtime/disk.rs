@@ -10,7 +10,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use corelog_shard::io::{DirEntry, Disk, IoError, Step};
-use corelog_shard::storage::paths::is_folder;
+use corelog_shard::storage::paths::is_partition_dir;
 use corelog_wire::buffer::AlignedBuf;
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, FallocateFlags, OFlag};
@@ -20,8 +20,8 @@ use nix::unistd::UnlinkatFlags;
 
 #[cfg(feature = "crash-points")]
 use super::crash_points::{self, Moment};
-use super::file::{DIRECTORY_MODE, DiskFiles, FILE_MODE, counted, extend, io_error, signed, sync_all};
-use super::path::{inside, inside_or_root, names};
+use super::file::{DIRECTORY_MODE, DiskFiles, FILE_MODE, extend, io_error, resume_position, signed, sync_all};
+use super::path::{checked_dir_path, checked_path, entry_paths};
 
 /// The smallest block, whatever the file system reports.
 const BLOCK_BYTES_MIN: usize = 4096;
@@ -66,7 +66,7 @@ impl DirectDisk {
         match step {
             Step::Open { file, path, mode } => {
                 let flags = OFlag::from_bits_retain(self.files.open_flags(*mode));
-                let name = inside(path)?;
+                let name = checked_path(path)?;
                 let descriptor =
                     nix::fcntl::openat(directory, name.as_c_str(), flags, Mode::from_bits_retain(FILE_MODE))?;
                 self.files.opened(*file, path, *mode, descriptor)?;
@@ -82,12 +82,12 @@ impl DirectDisk {
             }
             Step::Sync { file } => nix::unistd::fdatasync(&self.files.get(*file)?.descriptor)?,
             Step::SyncAll => {
-                sync_all(&self.files.directory, self.files.any_regular())?;
-                sync_elsewhere(&self.files.directory)?;
+                sync_all(&self.files.directory, self.files.any_direct_file())?;
+                sync_other_file_systems(&self.files.directory)?;
             }
             Step::SyncDir { path } => {
                 let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-                let name = inside_or_root(path)?;
+                let name = checked_dir_path(path)?;
                 nix::unistd::fsync(nix::fcntl::openat(directory, name.as_c_str(), flags, Mode::empty())?)?;
             }
             Step::Allocate { file, len } => {
@@ -102,16 +102,21 @@ impl DirectDisk {
             }
             Step::CreateDir { path, is_new } => {
                 let mode = Mode::from_bits_retain(DIRECTORY_MODE);
-                let created = nix::sys::stat::mkdirat(directory, inside(path)?.as_c_str(), mode);
-                if *is_new { created? } else { unless(Errno::EEXIST, created)? }
+                let created = nix::sys::stat::mkdirat(directory, checked_path(path)?.as_c_str(), mode);
+                if *is_new { created? } else { ignore_errno(Errno::EEXIST, created)? }
             }
             Step::Rename { from, to } => {
-                nix::fcntl::renameat(directory, inside(from)?.as_c_str(), directory, inside(to)?.as_c_str())?;
+                nix::fcntl::renameat(
+                    directory,
+                    checked_path(from)?.as_c_str(),
+                    directory,
+                    checked_path(to)?.as_c_str(),
+                )?;
             }
-            Step::RemoveFile { path } => unlink(&self.files.directory, &inside(path)?)?,
+            Step::RemoveFile { path } => unlink(&self.files.directory, &checked_path(path)?)?,
             Step::RemoveDir { path } => {
-                let path = inside(path)?;
-                let files = match names(&self.files.directory, &path) {
+                let path = checked_path(path)?;
+                let files = match entry_paths(&self.files.directory, &path) {
                     Ok(files) => files,
                     Err(Errno::ENOENT) => return Ok(Bytes::new()),
                     Err(errno) => return Err(errno),
@@ -120,7 +125,7 @@ impl DirectDisk {
                     unlink(&self.files.directory, &file)?;
                 }
                 let removed = nix::unistd::unlinkat(directory, path.as_c_str(), UnlinkatFlags::RemoveDir);
-                unless(Errno::ENOENT, removed)?;
+                ignore_errno(Errno::ENOENT, removed)?;
             }
         }
         Ok(Bytes::new())
@@ -130,10 +135,10 @@ impl DirectDisk {
 impl Disk for DirectDisk {
     fn run(&mut self, step: Step) -> Result<Bytes, IoError> {
         #[cfg(feature = "crash-points")]
-        crash_points::pass(Moment::Before, &step, &self.files);
+        crash_points::hit(Moment::Before, &step, &self.files);
         let done = self.try_run(&step).map_err(|errno| io_error(0, errno, &step, &self.files))?;
         #[cfg(feature = "crash-points")]
-        crash_points::pass(Moment::After, &step, &self.files);
+        crash_points::hit(Moment::After, &step, &self.files);
         Ok(done)
     }
 
@@ -171,13 +176,13 @@ pub(crate) fn direct_io(directory: &OwnedFd) -> Result<DirectIo, Errno> {
     };
     let file = open(OFlag::empty())?;
     // SAFETY: All zeros is a valid `statx`.
-    let mut answer: libc::statx = unsafe { std::mem::zeroed() };
+    let mut status: libc::statx = unsafe { std::mem::zeroed() };
     // SAFETY: The descriptor is open, the path is a C string, and the output is a valid local.
-    let asked = Errno::result(unsafe {
-        libc::statx(file.as_raw_fd(), c"".as_ptr(), libc::AT_EMPTY_PATH, libc::STATX_DIOALIGN, &raw mut answer)
+    let result = Errno::result(unsafe {
+        libc::statx(file.as_raw_fd(), c"".as_ptr(), libc::AT_EMPTY_PATH, libc::STATX_DIOALIGN, &raw mut status)
     });
-    if asked.is_ok() && answer.stx_mask & libc::STATX_DIOALIGN != 0 {
-        let (memory, offset) = (answer.stx_dio_mem_align as usize, answer.stx_dio_offset_align as usize);
+    if result.is_ok() && status.stx_mask & libc::STATX_DIOALIGN != 0 {
+        let (memory, offset) = (status.stx_dio_mem_align as usize, status.stx_dio_offset_align as usize);
         return Ok(DirectIo { memory, offset });
     }
     match open(OFlag::O_DIRECT) {
@@ -189,19 +194,19 @@ pub(crate) fn direct_io(directory: &OwnedFd) -> Result<DirectIo, Errno> {
 
 /// Syncs partition directories that are mounted or linked from other file systems. Needed only at startup: afterwards
 /// their segments are synced individually.
-fn sync_elsewhere(root: &OwnedFd) -> Result<(), Errno> {
-    let is_partition = |path: &CString| path.to_str().is_ok_and(is_folder);
-    let folders = match names(root, c"topics") {
-        Ok(folders) => folders.into_iter().filter(is_partition),
+fn sync_other_file_systems(root: &OwnedFd) -> Result<(), Errno> {
+    let is_partition = |path: &CString| path.to_str().is_ok_and(is_partition_dir);
+    let dirs = match entry_paths(root, c"topics") {
+        Ok(dirs) => dirs.into_iter().filter(is_partition),
         Err(Errno::ENOENT) => return Ok(()),
         Err(errno) => return Err(errno),
     };
     let here = fstatat(root, c".", AtFlags::empty())?.st_dev;
     // Per device: whether a regular file was synced as well (see `sync_all`).
     let mut synced = HashMap::new();
-    for folder in [c"topics".to_owned()].into_iter().chain(folders) {
-        let device = match fstatat(root, folder.as_c_str(), AtFlags::empty()) {
-            Ok(status) if is_of(&status, SFlag::S_IFDIR) => status.st_dev,
+    for dir in [c"topics".to_owned()].into_iter().chain(dirs) {
+        let device = match fstatat(root, dir.as_c_str(), AtFlags::empty()) {
+            Ok(status) if has_type(&status, SFlag::S_IFDIR) => status.st_dev,
             Ok(_) | Err(Errno::ENOENT) => continue,
             Err(errno) => return Err(errno),
         };
@@ -210,13 +215,13 @@ fn sync_elsewhere(root: &OwnedFd) -> Result<(), Errno> {
         }
         let open = |path: &CStr| nix::fcntl::openat(root, path, OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty());
         if !synced.contains_key(&device) {
-            nix::unistd::syncfs(open(&folder)?)?;
+            nix::unistd::syncfs(open(&dir)?)?;
         }
         let is_file = |path: &CString| {
             fstatat(root, path.as_c_str(), AtFlags::AT_SYMLINK_NOFOLLOW)
-                .is_ok_and(|status| is_of(&status, SFlag::S_IFREG))
+                .is_ok_and(|status| has_type(&status, SFlag::S_IFREG))
         };
-        let file = names(root, &folder)?.into_iter().find(is_file);
+        let file = entry_paths(root, &dir)?.into_iter().find(is_file);
         if let Some(file) = &file {
             nix::unistd::fdatasync(open(file)?)?;
         }
@@ -225,13 +230,13 @@ fn sync_elsewhere(root: &OwnedFd) -> Result<(), Errno> {
     Ok(())
 }
 
-fn is_of(status: &FileStat, kind: SFlag) -> bool {
+fn has_type(status: &FileStat, kind: SFlag) -> bool {
     SFlag::from_bits_truncate(status.st_mode) & SFlag::S_IFMT == kind
 }
 
 fn list(root: &OwnedFd, path: &str) -> Result<Vec<DirEntry>, Errno> {
-    let path = inside_or_root(path)?;
-    let names = match names(root, &path) {
+    let path = checked_dir_path(path)?;
+    let names = match entry_paths(root, &path) {
         Ok(names) => names,
         Err(Errno::ENOENT) => return Ok(Vec::new()),
         Err(errno) => return Err(errno),
@@ -243,7 +248,7 @@ fn list(root: &OwnedFd, path: &str) -> Result<Vec<DirEntry>, Errno> {
             Err(Errno::ENOENT) => continue,
             Err(errno) => return Err(errno),
         };
-        let is_dir = is_of(&status, SFlag::S_IFDIR);
+        let is_dir = has_type(&status, SFlag::S_IFDIR);
         let name = joined.to_bytes().rsplit(|&byte| byte == b'/').next().unwrap_or_default();
         entries.push(DirEntry {
             name: String::from_utf8(name.to_vec()).map_err(|_| Errno::EILSEQ)?,
@@ -255,11 +260,11 @@ fn list(root: &OwnedFd, path: &str) -> Result<Vec<DirEntry>, Errno> {
 }
 
 fn unlink(root: &OwnedFd, path: &CStr) -> Result<(), Errno> {
-    unless(Errno::ENOENT, nix::unistd::unlinkat(root, path, UnlinkatFlags::NoRemoveDir))
+    ignore_errno(Errno::ENOENT, nix::unistd::unlinkat(root, path, UnlinkatFlags::NoRemoveDir))
 }
 
-fn unless(forgiven: Errno, outcome: Result<(), Errno>) -> Result<(), Errno> {
-    if outcome == Err(forgiven) { Ok(()) } else { outcome }
+fn ignore_errno(ignored: Errno, outcome: Result<(), Errno>) -> Result<(), Errno> {
+    if outcome == Err(ignored) { Ok(()) } else { outcome }
 }
 
 /// Writes each buffer in turn, continuing after short writes.
@@ -277,7 +282,7 @@ fn write(file: &OwnedFd, offset: u64, data: &[Bytes], durable: bool, direct: boo
             });
             match written {
                 Ok(written) if done + written as usize == piece.len() => break,
-                Ok(written) => match counted(done + written as usize, direct, block) {
+                Ok(written) => match resume_position(done + written as usize, direct, block) {
                     counted if counted == done => return Err(Errno::EIO),
                     counted => done = counted,
                 },

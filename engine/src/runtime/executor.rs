@@ -16,7 +16,7 @@ const IO_MEMORY_BYTES: usize = 64 * 1024;
 
 /// Effectively disables preemption, which the only task does not need. With a short timer, glommio 0.9.0 has been seen
 /// to hang at startup.
-const GIVES_WAY_AFTER: Duration = Duration::from_secs(24 * 60 * 60);
+const PREEMPT_TIMER: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Runs `task` on the calling thread, pinned to `cpu` if possible.
 pub(crate) fn run<T>(backend: IoBackend, cpu: Option<usize>, task: impl FnOnce() -> T) -> std::io::Result<T> {
@@ -33,7 +33,7 @@ pub(crate) fn run<T>(backend: IoBackend, cpu: Option<usize>, task: impl FnOnce()
         LocalExecutorBuilder::new(placement)
             .ring_depth(RING_DEPTH)
             .io_memory(IO_MEMORY_BYTES)
-            .preempt_timer(GIVES_WAY_AFTER)
+            .preempt_timer(PREEMPT_TIMER)
             .name("shard")
             .make()
     };

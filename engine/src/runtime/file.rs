@@ -26,8 +26,8 @@ use slab::Slab;
 
 #[cfg(feature = "crash-points")]
 use super::crash_points::{self, Moment};
-use super::path::{inside, inside_or_root};
-use super::ring::{FileOp, Op, Quiet, Ring, Token};
+use super::path::{checked_dir_path, checked_path};
+use super::ring::{FileOp, Op, Quiesced, Ring, Token};
 use super::socket::Outgoing;
 use super::splice::FileSegment;
 
@@ -163,59 +163,59 @@ impl FileOps {
     pub(crate) fn start(&mut self, ring: &mut Ring, op: OpId, steps: Steps) {
         let mut steps = steps.into_iter();
         let step = steps.next().expect("a chain is never empty");
-        let place = self.chains.insert(Chain { op, steps, step, index: 0, reads: Vec::new(), call: Call::Plain });
-        self.run(ring, place as u32);
+        let key = self.chains.insert(Chain { op, steps, step, index: 0, reads: Vec::new(), call: Call::Plain });
+        self.run(ring, key as u32);
     }
 
     /// Handles the completion of a chain's current operation.
-    pub(crate) fn completed(&mut self, ring: &mut Ring, place: u32, outcome: Result<u32, Errno>) {
-        let chain = self.chains.get_mut(place as usize).expect("a chain stays until its completion has arrived");
+    pub(crate) fn completed(&mut self, ring: &mut Ring, key: u32, outcome: Result<u32, Errno>) {
+        let chain = self.chains.get_mut(key as usize).expect("a chain stays until its completion has arrived");
         let call = std::mem::replace(&mut chain.call, Call::Plain);
         match finish_call(&mut self.files, &chain.step, call, outcome) {
-            Err(errno) => self.end(place, Err(errno)),
+            Err(errno) => self.end(key, Err(errno)),
             Ok(Progress::Again(call)) => {
                 #[cfg(feature = "crash-points")]
-                crash_points::pass(Moment::Amid, &chain.step, &self.files);
+                crash_points::hit(Moment::Amid, &chain.step, &self.files);
                 chain.call = call;
-                self.submit(ring, place);
+                self.submit(ring, key);
             }
             Ok(Progress::Done(read)) => {
                 chain.reads.extend(read);
-                if self.next_step(place) {
-                    self.run(ring, place);
+                if self.next_step(key) {
+                    self.run(ring, key);
                 }
             }
         }
     }
 
     /// Frees the buffers of operations whose completions were discarded.
-    pub(crate) fn release(&mut self, _quiet: &Quiet) {
+    pub(crate) fn release(&mut self, _quiet: &Quiesced) {
         self.chains = Slab::new();
     }
 
     /// Runs steps until one is asynchronous or the chain ends.
-    fn run(&mut self, ring: &mut Ring, place: u32) {
+    fn run(&mut self, ring: &mut Ring, key: u32) {
         loop {
-            let chain = self.chains.get_mut(place as usize).expect("the chain is running");
+            let chain = self.chains.get_mut(key as usize).expect("the chain is running");
             #[cfg(feature = "crash-points")]
-            crash_points::pass(Moment::Before, &chain.step, &self.files);
+            crash_points::hit(Moment::Before, &chain.step, &self.files);
             match begin(&self.files, &chain.step, self.truncate_on_ring) {
-                Err(errno) => return self.end(place, Err(errno)),
+                Err(errno) => return self.end(key, Err(errno)),
                 Ok(Some(call)) => {
                     chain.call = call;
-                    return self.submit(ring, place);
+                    return self.submit(ring, key);
                 }
-                Ok(None) if self.next_step(place) => {}
+                Ok(None) if self.next_step(key) => {}
                 Ok(None) => return,
             }
         }
     }
 
     /// Advances to the next step, or finishes the chain and returns `false`.
-    fn next_step(&mut self, place: u32) -> bool {
-        let chain = self.chains.get_mut(place as usize).expect("the chain is running");
+    fn next_step(&mut self, key: u32) -> bool {
+        let chain = self.chains.get_mut(key as usize).expect("the chain is running");
         #[cfg(feature = "crash-points")]
-        crash_points::pass(Moment::After, &chain.step, &self.files);
+        crash_points::hit(Moment::After, &chain.step, &self.files);
         match chain.steps.next() {
             Some(step) => {
                 chain.step = step;
@@ -223,14 +223,14 @@ impl FileOps {
                 true
             }
             None => {
-                self.end(place, Ok(()));
+                self.end(key, Ok(()));
                 false
             }
         }
     }
 
-    fn end(&mut self, place: u32, outcome: Result<(), Errno>) {
-        let chain = self.chains.remove(place as usize);
+    fn end(&mut self, key: u32, outcome: Result<(), Errno>) {
+        let chain = self.chains.remove(key as usize);
         let result = match outcome {
             Ok(()) => Ok(chain.reads),
             Err(errno) => Err(io_error(chain.index, errno, &chain.step, &self.files)),
@@ -238,13 +238,13 @@ impl FileOps {
         self.finished.push_back(Finished { op: chain.op, result });
     }
 
-    fn submit(&mut self, ring: &mut Ring, place: u32) {
-        let chain = self.chains.get_mut(place as usize).expect("the chain is running");
+    fn submit(&mut self, ring: &mut Ring, key: u32) {
+        let chain = self.chains.get_mut(key as usize).expect("the chain is running");
         match file_op(&mut self.files, &chain.step, &mut chain.call) {
             // SAFETY: The operation points to heap memory owned by the chain's step and call, which stay unchanged in the
             // slab until the completion, or are leaked.
-            Ok(op) => unsafe { ring.push(Op::File(op), Token::File(place)) },
-            Err(errno) => self.end(place, Err(errno)),
+            Ok(op) => unsafe { ring.push(Op::File(op), Token::File(key)) },
+            Err(errno) => self.end(key, Err(errno)),
         }
     }
 }
@@ -275,8 +275,8 @@ impl DiskFiles {
         let mut parts = vec![part(self.directory)];
         parts.extend(copies);
         for (file, open) in self.open {
-            let known = parts[usize::from(file.shard().0)].open.insert(file, open);
-            assert!(known.is_none(), "duplicate file id");
+            let previous = parts[usize::from(file.shard().0)].open.insert(file, open);
+            assert!(previous.is_none(), "duplicate file id");
         }
         Ok(parts)
     }
@@ -293,7 +293,7 @@ impl DiskFiles {
     }
 
     /// A file that is open for direct I/O, if there is one.
-    pub(crate) fn any_regular(&self) -> Option<&OwnedFd> {
+    pub(crate) fn any_direct_file(&self) -> Option<&OwnedFd> {
         self.open.values().find(|open| open.direct).map(|open| &open.descriptor)
     }
 
@@ -312,8 +312,8 @@ impl DiskFiles {
                 let _ = posix_fadvise(&descriptor, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
             }
         }
-        let known = self.open.insert(file, OpenFile { descriptor, path: path.to_owned(), direct: mode.direct });
-        assert!(known.is_none(), "{file:?} was opened twice");
+        let previous = self.open.insert(file, OpenFile { descriptor, path: path.to_owned(), direct: mode.direct });
+        assert!(previous.is_none(), "{file:?} was opened twice");
         Ok(())
     }
 }
@@ -331,31 +331,31 @@ pub(crate) fn extend(descriptor: &OwnedFd, len: u64) -> Result<(), Errno> {
 }
 
 /// Returns where to resume after a short write. Direct I/O must resume at a block boundary.
-pub(crate) fn counted(done: usize, direct: bool, block: usize) -> usize {
+pub(crate) fn resume_position(done: usize, direct: bool, block: usize) -> usize {
     if direct { done - done % block } else { done }
 }
 
 /// Prepares a step's first operation. Returns `None` if the step completed synchronously.
 fn begin(files: &DiskFiles, step: &Step, truncate_on_ring: bool) -> Result<Option<Call>, Errno> {
     let call = match step {
-        Step::Open { path, .. } => Call::Open(inside(path)?),
+        Step::Open { path, .. } => Call::Open(checked_path(path)?),
         Step::Close { file } if !files.open.contains_key(file) => return Ok(None),
         Step::Close { .. } | Step::Sync { .. } | Step::Allocate { .. } => Call::Plain,
         Step::Write { data, .. } if data.iter().all(Bytes::is_empty) => return Ok(None),
         Step::Write { .. } => Call::Write { done: 0, pieces: Vec::new() },
         Step::Read { len, .. } => Call::Read(AlignedBuf::with_capacity_and_align(*len, files.block)),
-        Step::SyncAll => Call::SyncAll { event: sync_all_beside(files)?, outcome: Box::default() },
-        Step::SyncDir { path } => Call::OpenDirectory(inside_or_root(path)?),
+        Step::SyncAll => Call::SyncAll { event: spawn_sync_all(files)?, outcome: Box::default() },
+        Step::SyncDir { path } => Call::OpenDirectory(checked_dir_path(path)?),
         Step::SetLen { file, len } if !truncate_on_ring => {
             nix::unistd::ftruncate(&files.get(*file)?.descriptor, signed(*len)?)?;
             return Ok(None);
         }
         Step::SetLen { .. } => Call::Plain,
-        Step::CreateDir { path, .. } | Step::RemoveFile { path } => Call::Path(inside(path)?),
-        Step::Rename { from, to } => Call::Rename(inside(from)?, inside(to)?),
+        Step::CreateDir { path, .. } | Step::RemoveFile { path } => Call::Path(checked_path(path)?),
+        Step::Rename { from, to } => Call::Rename(checked_path(from)?, checked_path(to)?),
         Step::RemoveDir { path } => {
-            let path = inside(path)?;
-            match super::path::names(&files.directory, &path) {
+            let path = checked_path(path)?;
+            match super::path::entry_paths(&files.directory, &path) {
                 Ok(files) => Call::RemoveDirectory { path, files },
                 Err(Errno::ENOENT) => return Ok(None),
                 Err(errno) => return Err(errno),
@@ -379,7 +379,7 @@ fn file_op(files: &mut DiskFiles, step: &Step, call: &mut Call) -> Result<FileOp
         }
         (Step::Write { file, offset, data, durable }, Call::Write { done, pieces }) => {
             let max = if *durable { DURABLE_BYTES_MAX } else { WRITE_PIECE_BYTES as usize };
-            describe_pieces(data, *done, max, pieces);
+            fill_iovecs(data, *done, max, pieces);
             let flags = if *durable { libc::RWF_DSYNC } else { 0 };
             let (offset, fd) = (offset + *done as u64, descriptor(file)?);
             match pieces[..] {
@@ -431,11 +431,11 @@ fn finish_call(files: &mut DiskFiles, step: &Step, call: Call, outcome: Result<u
             }
             let reached = done + written;
             if reached < total {
-                let counted = counted(reached, files.get(*file)?.direct, files.block);
-                if counted == done {
+                let resume_position = resume_position(reached, files.get(*file)?.direct, files.block);
+                if resume_position == done {
                     return Err(Errno::EIO);
                 }
-                return Ok(Progress::Again(Call::Write { done: counted, pieces }));
+                return Ok(Progress::Again(Call::Write { done: resume_position, pieces }));
             }
             assert_eq!(reached, total, "more was written than given");
         }
@@ -452,9 +452,9 @@ fn finish_call(files: &mut DiskFiles, step: &Step, call: Call, outcome: Result<u
             }
             return Ok(Progress::Done(Some(buffer.freeze())));
         }
-        (Step::SyncAll, Call::SyncAll { outcome: told, .. }) => {
+        (Step::SyncAll, Call::SyncAll { outcome: status, .. }) => {
             outcome?;
-            match u64::from_ne_bytes(*told) - 1 {
+            match u64::from_ne_bytes(*status) - 1 {
                 0 => {}
                 errno => return Err(Errno::from_raw(errno as i32)),
             }
@@ -490,24 +490,24 @@ pub(crate) fn sync_all(directory: &OwnedFd, file: Option<&OwnedFd>) -> Result<()
 }
 
 /// Runs [`sync_all`] on a new thread, because io_uring has no `syncfs`.
-fn sync_all_beside(files: &DiskFiles) -> Result<Arc<EventFd>, Errno> {
+fn spawn_sync_all(files: &DiskFiles) -> Result<Arc<EventFd>, Errno> {
     // Report resource exhaustion with an errno that the shard retries.
-    let lacking = |error: std::io::Error| error.raw_os_error().map_or(Errno::ENOMEM, Errno::from_raw);
+    let to_errno = |error: std::io::Error| error.raw_os_error().map_or(Errno::ENOMEM, Errno::from_raw);
     let event = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
-    let directory = files.directory.try_clone().map_err(lacking)?;
-    let file = files.any_regular().map(OwnedFd::try_clone).transpose().map_err(lacking)?;
-    let told = Arc::clone(&event);
+    let directory = files.directory.try_clone().map_err(to_errno)?;
+    let file = files.any_direct_file().map(OwnedFd::try_clone).transpose().map_err(to_errno)?;
+    let status = Arc::clone(&event);
     let sync = move || {
         let errno = sync_all(&directory, file.as_ref()).err().map_or(0, |errno| errno as u64);
         // A single write cannot overflow the counter.
-        let _ = told.write(1 + errno);
+        let _ = status.write(1 + errno);
     };
     thread::Builder::new().name("syncfs".to_owned()).spawn(sync).map_err(|_| Errno::ENOMEM)?;
     Ok(event)
 }
 
 /// Fills `pieces` with vectors for up to `max` bytes of `data`, skipping the first `done`.
-fn describe_pieces(data: &[Bytes], done: usize, max: usize, pieces: &mut Vec<libc::iovec>) {
+fn fill_iovecs(data: &[Bytes], done: usize, max: usize, pieces: &mut Vec<libc::iovec>) {
     pieces.clear();
     let (mut skip, mut bytes) = (done, 0);
     for piece in data {

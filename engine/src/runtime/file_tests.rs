@@ -13,7 +13,7 @@ use super::file::{DiskFiles, FileOps};
 use super::ring::{Features, Ring, Token};
 
 /// Runs one chain to its end.
-trait Runs {
+trait ChainRunner {
     fn chain(&mut self, steps: Vec<Step>) -> Outcome;
 }
 
@@ -25,7 +25,7 @@ fn short(error: IoError) -> (usize, i32) {
     (error.step, error.errno)
 }
 
-impl Runs for DirectDisk {
+impl ChainRunner for DirectDisk {
     fn chain(&mut self, steps: Vec<Step>) -> Outcome {
         let mut reads = Vec::new();
         for (index, step) in steps.into_iter().enumerate() {
@@ -39,13 +39,13 @@ impl Runs for DirectDisk {
     }
 }
 
-struct OnRing {
+struct RingRunner {
     files: FileOps,
     ring: Ring,
     op: u64,
 }
 
-impl OnRing {
+impl RingRunner {
     fn new(path: &Path, features: Features) -> Self {
         Self::with_files(DirectDisk::open(path).unwrap().into_files(), features)
     }
@@ -78,7 +78,7 @@ impl OnRing {
     }
 }
 
-impl Runs for OnRing {
+impl ChainRunner for RingRunner {
     fn chain(&mut self, steps: Vec<Step>) -> Outcome {
         let op = self.start(steps);
         let (ended, result) = self.finish().pop().unwrap();
@@ -171,7 +171,7 @@ impl Model {
     }
 }
 
-impl Runs for Model {
+impl ChainRunner for Model {
     fn chain(&mut self, steps: Vec<Step>) -> Outcome {
         let mut reads = Vec::new();
         for (index, step) in steps.into_iter().enumerate() {
@@ -270,23 +270,23 @@ impl Script {
 #[test]
 fn ring_system_calls_and_model_agree() {
     for seed in 0..8 {
-        let folder = scratch();
+        let dir = scratch();
         let names = ["calls", "newest", "oldest", "epoll", "buffered"];
-        let paths = names.map(|name| folder.path().join(name));
+        let paths = names.map(|name| dir.path().join(name));
         let mut calls = DirectDisk::create(&paths[0]).unwrap();
         paths[1..].iter().for_each(|path| std::fs::create_dir(path).unwrap());
         let block = calls.block_size();
-        let mut newest = OnRing::new(&paths[1], Features::NEWEST);
-        let mut oldest = OnRing::new(&paths[2], Features::OLDEST);
-        let mut epoll = OnRing::new(&paths[3], Features::EPOLL);
+        let mut newest = RingRunner::new(&paths[1], Features::NEWEST);
+        let mut oldest = RingRunner::new(&paths[2], Features::OLDEST);
+        let mut epoll = RingRunner::new(&paths[3], Features::EPOLL);
         let files = DiskFiles { direct_io: false, ..DirectDisk::open(&paths[4]).unwrap().into_files() };
-        let mut buffered = OnRing::with_files(files, Features::ALL[seed as usize % 3]);
+        let mut buffered = RingRunner::with_files(files, Features::ALL[seed as usize % 3]);
         let mut model = Model::default();
         let mut script = Script { random: Random(seed), block, next_file: 0, open: Vec::new() };
         for round in 0..100 {
             let steps: Vec<_> = (0..=script.random.below(3)).map(|_| script.step()).collect();
             let expected = model.chain(steps.clone());
-            let runners: [&mut dyn Runs; 5] = [&mut calls, &mut newest, &mut oldest, &mut epoll, &mut buffered];
+            let runners: [&mut dyn ChainRunner; 5] = [&mut calls, &mut newest, &mut oldest, &mut epoll, &mut buffered];
             for (name, runner) in names.iter().zip(runners) {
                 let got = runner.chain(steps.clone());
                 assert!(got == expected, "seed {seed} round {round} {name}: {steps:?}\n{got:?}\nmodel {expected:?}");
@@ -318,8 +318,8 @@ fn concurrent_chains_keep_their_own_buffers() {
 }
 
 fn run_concurrent_chains(features: Features) {
-    let folder = scratch();
-    let mut on_ring = OnRing::new(folder.path(), features);
+    let dir = scratch();
+    let mut on_ring = RingRunner::new(dir.path(), features);
     let file = FileId(1);
     on_ring.chain(vec![Step::Open { file, path: "f".into(), mode: OpenMode::WRITE }]).unwrap();
     let writes: Vec<_> = (0..600u64)
@@ -344,10 +344,10 @@ fn run_concurrent_chains(features: Features) {
 
 #[test]
 fn lock_is_exclusive_until_close() {
-    let folder = scratch();
+    let dir = scratch();
     // `flock` belongs to the open file description, so two disks behave like two processes.
-    let mut first = OnRing::new(folder.path(), Features::NEWEST);
-    let mut second = DirectDisk::open(folder.path()).unwrap();
+    let mut first = RingRunner::new(dir.path(), Features::NEWEST);
+    let mut second = DirectDisk::open(dir.path()).unwrap();
     let open = |file| Step::Open { file: FileId(file), path: "journal".into(), mode: OpenMode::JOURNAL };
     first.chain(vec![open(1)]).unwrap();
     assert_eq!(second.chain(vec![open(1)]), Err((0, EWOULDBLOCK)));
@@ -360,28 +360,28 @@ fn lock_is_exclusive_until_close() {
 
 #[test]
 fn open_files_carry_over_to_the_ring() {
-    let folder = scratch();
-    let mut disk = DirectDisk::create(&folder.path().join("deep/data")).unwrap();
+    let dir = scratch();
+    let mut disk = DirectDisk::create(&dir.path().join("deep/data")).unwrap();
     let (file, path) = (FileId(7), "f".to_owned());
     disk.chain(vec![
         Step::Open { file, path, mode: OpenMode::JOURNAL },
         Step::Write { file, offset: 0, data: vec![aligned(4096, 9)].into(), durable: true },
     ])
     .unwrap();
-    let mut on_ring = OnRing::with_files(disk.into_files(), Features::NEWEST);
+    let mut on_ring = RingRunner::with_files(disk.into_files(), Features::NEWEST);
     let read = on_ring.chain(vec![Step::Read { file, offset: 0, len: 8192 }]).unwrap();
     assert_eq!(read, [aligned(4096, 9)]);
 }
 
 #[test]
 fn errors_name_the_step_and_the_file() {
-    let folder = scratch();
-    let mut disk = DirectDisk::open(folder.path()).unwrap();
+    let dir = scratch();
+    let mut disk = DirectDisk::open(dir.path()).unwrap();
     let error = disk.run(Step::Open { file: FileId(1), path: "topics/x".into(), mode: OpenMode::READ }).unwrap_err();
     assert_eq!(error.what, "open topics/x for direct I/O: No such file or directory");
     let error = disk.run(Step::Open { file: FileId(1), path: "../x".into(), mode: OpenMode::READ }).unwrap_err();
     assert_eq!(error.errno, Errno::EINVAL as i32);
-    let mut on_ring = OnRing::new(folder.path(), Features::NEWEST);
+    let mut on_ring = RingRunner::new(dir.path(), Features::NEWEST);
     let result = on_ring.chain(vec![
         Step::CreateDir { path: "d".into(), is_new: true },
         Step::Open { file: FileId(1), path: "d/f".into(), mode: OpenMode::WRITE },
@@ -389,16 +389,16 @@ fn errors_name_the_step_and_the_file() {
         Step::RemoveDir { path: "d".into() },
     ]);
     assert_eq!(result, Err((2, Errno::EINVAL as i32)), "unaligned direct write");
-    assert!(folder.path().join("d/f").exists(), "no step runs after an error");
+    assert!(dir.path().join("d/f").exists(), "no step runs after an error");
 }
 
 #[test]
 fn full_device_fails_the_step() {
     // Every write to /dev/full fails with ENOSPC.
     let mut disk = DirectDisk::open(Path::new("/tmp")).unwrap();
-    let folder = tempfile::tempdir_in("/tmp").unwrap();
-    std::os::unix::fs::symlink("/dev/full", folder.path().join("full")).unwrap();
-    let name = folder.path().file_name().unwrap().to_str().unwrap();
+    let dir = tempfile::tempdir_in("/tmp").unwrap();
+    std::os::unix::fs::symlink("/dev/full", dir.path().join("full")).unwrap();
+    let name = dir.path().file_name().unwrap().to_str().unwrap();
     let mode = OpenMode { direct: false, create: false, write: true, lock: false };
     let steps = vec![
         Step::Open { file: FileId(1), path: format!("{name}/full"), mode },
@@ -406,7 +406,10 @@ fn full_device_fails_the_step() {
     ];
     assert_eq!(disk.chain(steps.clone()), Err((1, corelog_shard::io::ENOSPC)));
     for features in Features::ALL {
-        assert_eq!(OnRing::new(Path::new("/tmp"), features).chain(steps.clone()), Err((1, corelog_shard::io::ENOSPC)));
+        assert_eq!(
+            RingRunner::new(Path::new("/tmp"), features).chain(steps.clone()),
+            Err((1, corelog_shard::io::ENOSPC))
+        );
     }
 }
 

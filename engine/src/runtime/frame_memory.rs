@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use bytes::Bytes;
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 
-use super::notifier::Bell;
+use super::notifier::Notifier;
 use super::provided::CHUNK_BYTES;
 use super::slot::Slot;
 
@@ -29,57 +29,57 @@ const CLASS_BYTES_MIN: usize = 32 * 1024;
 /// Number of size classes: two per doubling, up to [`ORDINARY_BYTES`].
 const CLASSES: usize = 12;
 /// Cached buffers per size class.
-const KEPT_MAX: usize = 64;
+const CACHED_MAX: usize = 64;
 
 const _: () = assert!(CHUNK_BYTES <= CLASS_BYTES_MIN && FIRST_BYTES >= CLASS_BYTES_MIN);
 const _: () = assert!(ORDINARY_BYTES <= class_bytes(CLASSES - 1) && ORDINARY_BYTES > class_bytes(CLASSES - 2));
 
 /// The part of the budget that a buffer is charged to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Share {
+enum BudgetClass {
     Ordinary,
     Large,
-    Lane,
+    Reserve,
 }
 
 /// One reactor's handle to the pool.
 pub(crate) struct FrameMemory {
-    shelf: Arc<Shelf>,
+    pool: Arc<BufferPool>,
     /// This reactor's index in the pool.
-    host: usize,
-    lane_bytes: usize,
+    reactor: usize,
+    reserve_bytes: usize,
 }
 
-struct Shelf {
+struct BufferPool {
     /// The general budget in bytes, excluding the reserve.
     limit: usize,
-    reserved: Reserved,
+    usage: Usage,
     /// Bytes cached in `classes`.
-    kept: AtomicUsize,
-    classes: [[Slot<AlignedBuf>; KEPT_MAX]; CLASSES],
-    lane_lent: AtomicBool,
-    hosts: Vec<Borrower>,
+    cached: AtomicUsize,
+    classes: [[Slot<AlignedBuf>; CACHED_MAX]; CLASSES],
+    reserve_in_use: AtomicBool,
+    reactors: Vec<WaitState>,
 }
 
 /// Total and large-buffer usage in units of [`ALIGN`], packed into one atomic so that they change together.
 #[derive(Default)]
-struct Reserved(AtomicU64);
+struct Usage(AtomicU64);
 
 /// Wait state of one reactor.
-struct Borrower {
+struct WaitState {
     /// Memory was freed while it had waiters.
     freed: AtomicBool,
     /// It has connections waiting for memory.
     waits: AtomicBool,
     /// `None` on a single-shard node.
-    bell: Option<Arc<Bell>>,
+    notifier: Option<Arc<Notifier>>,
 }
 
 /// A frame buffer, charged to the budget until dropped.
 pub(crate) struct FrameBuffer {
     memory: Option<Box<AlignedBuf>>,
-    share: Share,
-    shelf: Arc<Shelf>,
+    budget_class: BudgetClass,
+    pool: Arc<BufferPool>,
 }
 
 impl FrameMemory {
@@ -91,125 +91,130 @@ impl FrameMemory {
     }
 
     /// Like [`FrameMemory::new`], with one handle per notifier.
-    pub(crate) fn shared(budget: usize, frame_bytes_max: usize, bells: Vec<Option<Arc<Bell>>>) -> Vec<Self> {
-        let lane_bytes = frame_bytes_max.min(budget / 2).max(CHUNK_BYTES);
-        let borrower = |bell| Borrower { freed: AtomicBool::new(false), waits: AtomicBool::new(false), bell };
-        let shelf = Arc::new(Shelf {
-            limit: budget.saturating_sub(lane_bytes).max(ORDINARY_BYTES),
-            reserved: Reserved::default(),
-            kept: AtomicUsize::new(0),
+    pub(crate) fn shared(budget: usize, frame_bytes_max: usize, notifiers: Vec<Option<Arc<Notifier>>>) -> Vec<Self> {
+        let reserve_bytes = frame_bytes_max.min(budget / 2).max(CHUNK_BYTES);
+        let wait_state =
+            |notifier| WaitState { freed: AtomicBool::new(false), waits: AtomicBool::new(false), notifier };
+        let pool = Arc::new(BufferPool {
+            limit: budget.saturating_sub(reserve_bytes).max(ORDINARY_BYTES),
+            usage: Usage::default(),
+            cached: AtomicUsize::new(0),
             classes: std::array::from_fn(|_| std::array::from_fn(|_| Slot::default())),
-            lane_lent: AtomicBool::new(false),
-            hosts: bells.into_iter().map(borrower).collect(),
+            reserve_in_use: AtomicBool::new(false),
+            reactors: notifiers.into_iter().map(wait_state).collect(),
         });
-        (0..shelf.hosts.len()).map(|host| Self { shelf: Arc::clone(&shelf), host, lane_bytes }).collect()
+        (0..pool.reactors.len()).map(|reactor| Self { pool: Arc::clone(&pool), reactor, reserve_bytes }).collect()
     }
 
     /// The largest frame that can be received.
     pub(crate) fn frame_bytes_max(&self) -> usize {
-        self.lane_bytes
+        self.reserve_bytes
     }
 
     /// Whether memory was freed since the last call while this reactor had waiters.
     pub(crate) fn freed(&self) -> bool {
-        self.shelf.hosts[self.host].freed.swap(false, Ordering::Acquire)
+        self.pool.reactors[self.reactor].freed.swap(false, Ordering::Acquire)
     }
 
     /// Sets whether this reactor has waiters. Retry the allocation afterwards, because earlier frees are not reported.
-    pub(crate) fn wait(&self, waits: bool) {
-        self.shelf.hosts[self.host].waits.store(waits, Ordering::Relaxed);
+    pub(crate) fn set_waiting(&self, waits: bool) {
+        self.pool.reactors[self.reactor].waits.store(waits, Ordering::Relaxed);
         // Either the retry sees the freed memory, or the freeing thread sees the flag.
         fence(Ordering::SeqCst);
     }
 
     /// Bytes in use by all reactors, excluding the reserve.
-    pub(crate) fn lent(&self) -> usize {
-        self.shelf.reserved.all().saturating_sub(self.shelf.kept.load(Ordering::Relaxed))
+    pub(crate) fn in_use(&self) -> usize {
+        self.pool.usage.all().saturating_sub(self.pool.cached.load(Ordering::Relaxed))
     }
 
     /// Allocates at least `capacity` bytes if the budget allows.
-    pub(crate) fn lend(&self, capacity: usize) -> Option<FrameBuffer> {
-        let shelf = &self.shelf;
-        let lent = |memory, share| FrameBuffer { memory: Some(memory), share, shelf: Arc::clone(shelf) };
+    pub(crate) fn allocate(&self, capacity: usize) -> Option<FrameBuffer> {
+        let pool = &self.pool;
+        let in_use = |memory, budget_class| FrameBuffer { memory: Some(memory), budget_class, pool: Arc::clone(pool) };
         let class = class_of(capacity);
-        if let Some(memory) = class.and_then(|class| shelf.take(class)) {
-            return Some(lent(memory, Share::Ordinary));
+        if let Some(memory) = class.and_then(|class| pool.take(class)) {
+            return Some(in_use(memory, BudgetClass::Ordinary));
         }
         let size = class.map_or(capacity.next_multiple_of(ALIGN), class_bytes);
-        let share = if class.is_some() { Share::Ordinary } else { Share::Large };
-        if !shelf.reserve(size, share) {
+        let budget_class = if class.is_some() { BudgetClass::Ordinary } else { BudgetClass::Large };
+        if !pool.charge(size, budget_class) {
             return None;
         }
         let memory = AlignedBuf::with_capacity(size);
         assert_eq!(memory.capacity(), size);
-        Some(lent(Box::new(memory), share))
+        Some(in_use(Box::new(memory), budget_class))
     }
 
     /// Allocates from the reserve if it is free.
-    pub(crate) fn lend_lane(&self, capacity: usize) -> Option<FrameBuffer> {
-        assert!(capacity <= self.lane_bytes, "a frame of {capacity} bytes exceeds the reserve of {}", self.lane_bytes);
-        if self.shelf.lane_lent.swap(true, Ordering::Acquire) {
+    pub(crate) fn allocate_reserve(&self, capacity: usize) -> Option<FrameBuffer> {
+        assert!(
+            capacity <= self.reserve_bytes,
+            "a frame of {capacity} bytes exceeds the reserve of {}",
+            self.reserve_bytes
+        );
+        if self.pool.reserve_in_use.swap(true, Ordering::Acquire) {
             return None;
         }
         let memory = Some(Box::new(AlignedBuf::with_capacity(capacity)));
-        Some(FrameBuffer { memory, share: Share::Lane, shelf: Arc::clone(&self.shelf) })
+        Some(FrameBuffer { memory, budget_class: BudgetClass::Reserve, pool: Arc::clone(&self.pool) })
     }
 }
 
-impl Reserved {
+impl Usage {
     fn all(&self) -> usize {
-        Self::halves(self.0.load(Ordering::Relaxed)).0
+        Self::unpack(self.0.load(Ordering::Relaxed)).0
     }
 
     /// Unpacks total and large-buffer bytes.
-    fn halves(units: u64) -> (usize, usize) {
+    fn unpack(units: u64) -> (usize, usize) {
         ((units >> 32) as usize * ALIGN, (units & u64::from(u32::MAX)) as usize * ALIGN)
     }
 
-    fn units(bytes: usize, share: Share) -> u64 {
+    fn units(bytes: usize, budget_class: BudgetClass) -> u64 {
         let units = (bytes / ALIGN) as u64;
-        units << 32 | if share == Share::Large { units } else { 0 }
+        units << 32 | if budget_class == BudgetClass::Large { units } else { 0 }
     }
 
     /// Whether `bytes` more would respect the cap on large buffers.
-    fn is_within_share(&self, bytes: usize, share: Share, limit: usize) -> bool {
-        let (_, large) = Self::halves(self.0.load(Ordering::Relaxed));
-        share != Share::Large || large + bytes <= limit / 2
+    fn fits_class(&self, bytes: usize, budget_class: BudgetClass, limit: usize) -> bool {
+        let (_, large) = Self::unpack(self.0.load(Ordering::Relaxed));
+        budget_class != BudgetClass::Large || large + bytes <= limit / 2
     }
 
     /// Charges `bytes` if the limits allow.
-    fn add(&self, bytes: usize, share: Share, limit: usize) -> bool {
+    fn add(&self, bytes: usize, budget_class: BudgetClass, limit: usize) -> bool {
         let add = |units| {
-            let (all, large) = Self::halves(units + Self::units(bytes, share));
-            (all <= limit && large <= limit / 2).then(|| units + Self::units(bytes, share))
+            let (all, large) = Self::unpack(units + Self::units(bytes, budget_class));
+            (all <= limit && large <= limit / 2).then(|| units + Self::units(bytes, budget_class))
         };
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
-    fn subtract(&self, bytes: usize, share: Share) {
-        self.0.fetch_sub(Self::units(bytes, share), Ordering::Relaxed);
+    fn subtract(&self, bytes: usize, budget_class: BudgetClass) {
+        self.0.fetch_sub(Self::units(bytes, budget_class), Ordering::Relaxed);
     }
 }
 
-impl Shelf {
+impl BufferPool {
     /// Charges `size` bytes, evicting cached buffers as needed, largest first.
-    fn reserve(&self, size: usize, share: Share) -> bool {
+    fn charge(&self, size: usize, budget_class: BudgetClass) -> bool {
         let mut has_freed = false;
         let is_reserved = loop {
-            if self.reserved.add(size, share, self.limit) {
+            if self.usage.add(size, budget_class, self.limit) {
                 break true;
             }
-            let may_help = self.reserved.is_within_share(size, share, self.limit);
-            let kept = (0..CLASSES).rev().filter(|_| may_help).find_map(|class| self.take(class));
-            let Some(memory) = kept else { break false };
+            let may_help = self.usage.fits_class(size, budget_class, self.limit);
+            let cached = (0..CLASSES).rev().filter(|_| may_help).find_map(|class| self.take(class));
+            let Some(memory) = cached else { break false };
             let freed = memory.capacity();
             drop(memory);
-            self.reserved.subtract(freed, Share::Ordinary);
+            self.usage.subtract(freed, BudgetClass::Ordinary);
             has_freed = true;
         };
         if has_freed {
             // Eviction may have freed a surplus that another reactor is waiting for.
-            self.tell();
+            self.notify_waiters();
         }
         is_reserved
     }
@@ -217,14 +222,14 @@ impl Shelf {
     /// Takes a cached buffer, which remains charged.
     fn take(&self, class: usize) -> Option<Box<AlignedBuf>> {
         let memory = self.classes[class].iter().filter(|slot| !slot.is_empty()).find_map(Slot::take)?;
-        self.kept.fetch_sub(memory.capacity(), Ordering::Relaxed);
+        self.cached.fetch_sub(memory.capacity(), Ordering::Relaxed);
         Some(memory)
     }
 
     /// Caches a buffer. Returns a buffer if the cache is full.
-    fn keep(&self, class: usize, memory: Box<AlignedBuf>) -> Option<Box<AlignedBuf>> {
+    fn cache(&self, class: usize, memory: Box<AlignedBuf>) -> Option<Box<AlignedBuf>> {
         let size = memory.capacity();
-        self.kept.fetch_add(size, Ordering::Relaxed);
+        self.cached.fetch_add(size, Ordering::Relaxed);
         let mut left = Some(memory);
         let mut free = self.classes[class].iter().filter(|slot| slot.is_empty());
         while left.is_some()
@@ -234,19 +239,19 @@ impl Shelf {
             left = slot.replace(left);
         }
         if left.is_some() {
-            self.kept.fetch_sub(size, Ordering::Relaxed);
+            self.cached.fetch_sub(size, Ordering::Relaxed);
         }
         left
     }
 
     /// Notifies the reactors that have waiters.
-    fn tell(&self) {
+    fn notify_waiters(&self) {
         // Pairs with the fence in `set_waiting`.
         fence(Ordering::SeqCst);
-        for host in self.hosts.iter().filter(|host| host.waits.load(Ordering::Relaxed)) {
-            host.freed.swap(true, Ordering::Release);
-            if let Some(bell) = &host.bell {
-                bell.notify();
+        for reactor in self.reactors.iter().filter(|reactor| reactor.waits.load(Ordering::Relaxed)) {
+            reactor.freed.swap(true, Ordering::Release);
+            if let Some(notifier) = &reactor.notifier {
+                notifier.notify();
             }
         }
     }
@@ -289,25 +294,25 @@ impl Drop for FrameBuffer {
         let Some(mut memory) = self.memory.take() else { return };
         let size = memory.capacity();
         // Free the memory before releasing its budget.
-        match self.share {
+        match self.budget_class {
             // Not cached, because the cache is charged to the general budget.
-            Share::Lane => {
+            BudgetClass::Reserve => {
                 drop(memory);
-                self.shelf.lane_lent.store(false, Ordering::Release);
+                self.pool.reserve_in_use.store(false, Ordering::Release);
             }
-            Share::Large => {
+            BudgetClass::Large => {
                 drop(memory);
-                self.shelf.reserved.subtract(size, Share::Large);
+                self.pool.usage.subtract(size, BudgetClass::Large);
             }
-            Share::Ordinary => {
+            BudgetClass::Ordinary => {
                 memory.clear();
                 let class = class_of(size).expect("ordinary buffers have a class");
-                if self.shelf.keep(class, memory).is_some() {
-                    self.shelf.reserved.subtract(size, Share::Ordinary);
+                if self.pool.cache(class, memory).is_some() {
+                    self.pool.usage.subtract(size, BudgetClass::Ordinary);
                 }
             }
         }
-        self.shelf.tell();
+        self.pool.notify_waiters();
     }
 }
 
@@ -341,78 +346,78 @@ mod tests {
     #[test]
     fn buffer_is_reused_after_last_reference() {
         let memory = FrameMemory::new(64 * MIB, 8 * MIB);
-        memory.wait(true);
-        let mut buffer = memory.lend(40_000).unwrap();
-        assert_eq!((buffer.capacity(), memory.lent()), (48 * 1024, 48 * 1024));
+        memory.set_waiting(true);
+        let mut buffer = memory.allocate(40_000).unwrap();
+        assert_eq!((buffer.capacity(), memory.in_use()), (48 * 1024, 48 * 1024));
         buffer.extend_from_slice(b"frame");
         let address = buffer.as_ptr();
         let frame = buffer.freeze();
         let part = frame.slice(1..3);
         drop(frame);
-        assert_eq!((&part[..], memory.lent(), memory.freed()), (&b"ra"[..], 48 * 1024, false));
+        assert_eq!((&part[..], memory.in_use(), memory.freed()), (&b"ra"[..], 48 * 1024, false));
         drop(part);
-        assert_eq!((memory.lent(), memory.freed(), memory.freed()), (0, true, false));
-        memory.wait(false);
-        let again = memory.lend(48 * 1024).unwrap();
+        assert_eq!((memory.in_use(), memory.freed(), memory.freed()), (0, true, false));
+        memory.set_waiting(false);
+        let again = memory.allocate(48 * 1024).unwrap();
         assert_eq!((again.as_ptr(), again.len()), (address, 0));
     }
 
     #[test]
     fn free_notifies_waiting_reactors() {
-        let bells: Vec<_> = (0..3).map(|_| Arc::new(Bell::new().unwrap())).collect();
-        let hosts = FrameMemory::shared(8 * MIB, 2 * MIB, bells.iter().cloned().map(Some).collect());
-        let lent: Vec<_> = std::iter::from_fn(|| hosts[0].lend(MIB)).collect();
-        assert_eq!((lent.len(), hosts[1].lent()), (6, 6 * MIB));
-        assert!(hosts[1].lend(MIB).is_none());
-        hosts[1].wait(true);
-        drop(lent);
-        assert_eq!([0, 1, 2].map(|host: usize| hosts[host].freed()), [false, true, false]);
-        assert_eq!([0, 1, 2].map(|host: usize| bells[host].answer()), [false, true, false]);
-        let buffer = hosts[1].lend(MIB).unwrap();
-        hosts[1].wait(false);
+        let notifiers: Vec<_> = (0..3).map(|_| Arc::new(Notifier::new().unwrap())).collect();
+        let reactors = FrameMemory::shared(8 * MIB, 2 * MIB, notifiers.iter().cloned().map(Some).collect());
+        let in_use: Vec<_> = std::iter::from_fn(|| reactors[0].allocate(MIB)).collect();
+        assert_eq!((in_use.len(), reactors[1].in_use()), (6, 6 * MIB));
+        assert!(reactors[1].allocate(MIB).is_none());
+        reactors[1].set_waiting(true);
+        drop(in_use);
+        assert_eq!([0, 1, 2].map(|reactor: usize| reactors[reactor].freed()), [false, true, false]);
+        assert_eq!([0, 1, 2].map(|reactor: usize| notifiers[reactor].take_pending()), [false, true, false]);
+        let buffer = reactors[1].allocate(MIB).unwrap();
+        reactors[1].set_waiting(false);
         std::thread::spawn(move || drop(buffer)).join().unwrap();
-        assert!(!hosts[1].freed() && !bells[1].answer());
+        assert!(!reactors[1].freed() && !notifiers[1].take_pending());
     }
 
     #[test]
     fn cached_buffers_count_against_the_budget() {
         let memory = FrameMemory::new(12 * MIB, 4 * MIB);
-        let small: Vec<_> = std::iter::from_fn(|| memory.lend(FIRST_BYTES)).collect();
+        let small: Vec<_> = std::iter::from_fn(|| memory.allocate(FIRST_BYTES)).collect();
         assert_eq!(small.len(), 8 * MIB / FIRST_BYTES);
         drop(small);
-        assert_eq!((memory.lent(), memory.shelf.reserved.all()), (0, KEPT_MAX * FIRST_BYTES));
-        let larger: Vec<_> = std::iter::from_fn(|| memory.lend(MIB)).collect();
-        assert_eq!((larger.len(), memory.shelf.reserved.all()), (8, 8 * MIB));
+        assert_eq!((memory.in_use(), memory.pool.usage.all()), (0, CACHED_MAX * FIRST_BYTES));
+        let larger: Vec<_> = std::iter::from_fn(|| memory.allocate(MIB)).collect();
+        assert_eq!((larger.len(), memory.pool.usage.all()), (8, 8 * MIB));
     }
 
     #[test]
     fn concurrent_use_preserves_the_budget() {
-        let hosts = FrameMemory::shared(8 * MIB, 2 * MIB, vec![None, None, None]);
+        let reactors = FrameMemory::shared(8 * MIB, 2 * MIB, vec![None, None, None]);
         std::thread::scope(|scope| {
-            for (host, seed) in hosts.iter().zip(1_usize..) {
+            for (reactor, seed) in reactors.iter().zip(1_usize..) {
                 scope.spawn(move || {
-                    let mut lent = std::collections::VecDeque::new();
-                    for turn in 0..20_000 {
-                        lent.extend(host.lend((turn * seed * 40_009) % (2 * MIB) + 1));
-                        assert!(host.shelf.reserved.all() <= host.shelf.limit);
-                        if lent.len() > 3 || turn % 3 == 0 {
-                            lent.pop_front();
+                    let mut in_use = std::collections::VecDeque::new();
+                    for round in 0..20_000 {
+                        in_use.extend(reactor.allocate((round * seed * 40_009) % (2 * MIB) + 1));
+                        assert!(reactor.pool.usage.all() <= reactor.pool.limit);
+                        if in_use.len() > 3 || round % 3 == 0 {
+                            in_use.pop_front();
                         }
                     }
                 });
             }
         });
-        assert_eq!(hosts[0].lent(), 0);
-        let all: Vec<_> = std::iter::from_fn(|| hosts[0].lend(MIB)).collect();
+        assert_eq!(reactors[0].in_use(), 0);
+        let all: Vec<_> = std::iter::from_fn(|| reactors[0].allocate(MIB)).collect();
         assert_eq!(all.len(), 6, "cached buffers are evicted");
     }
 
     #[test]
     fn large_frames_do_not_starve_ordinary_ones() {
         let memory = FrameMemory::new(40 * MIB, 20 * MIB);
-        let large: Vec<_> = std::iter::from_fn(|| memory.lend(5 * MIB)).collect();
+        let large: Vec<_> = std::iter::from_fn(|| memory.allocate(5 * MIB)).collect();
         assert_eq!(large.len(), 2, "half of 20 MiB");
-        assert!(memory.lend(MIB).is_some());
+        assert!(memory.allocate(MIB).is_some());
         assert_eq!(memory.frame_bytes_max(), 20 * MIB);
     }
 
@@ -420,10 +425,10 @@ mod tests {
     fn reserve_serves_one_frame_at_a_time() {
         let memory = FrameMemory::new(8 * MIB, 100 * MIB);
         assert_eq!(memory.frame_bytes_max(), 4 * MIB);
-        let lane = memory.lend_lane(4 * MIB).unwrap();
-        assert!(memory.lend_lane(1).is_none());
+        let lane = memory.allocate_reserve(4 * MIB).unwrap();
+        assert!(memory.allocate_reserve(1).is_none());
         drop(lane);
-        assert!(memory.lend_lane(4 * MIB).is_some());
-        assert_eq!(memory.lent(), 0);
+        assert!(memory.allocate_reserve(4 * MIB).is_some());
+        assert_eq!(memory.in_use(), 0);
     }
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use corelog_shard::types::ShardId;
 
-use super::notifier::Bell;
+use super::notifier::Notifier;
 use super::slot::Slot;
 
 /// Largest batch capacity that is recycled.
@@ -35,13 +35,13 @@ impl<T> Mailbox<T> {
     }
 
     /// Moves all items into the mailbox. The caller must notify the receiver afterwards.
-    pub(crate) fn put(&self, things: &mut VecDeque<T>) {
+    pub(crate) fn put(&self, items: &mut VecDeque<T>) {
         let batch = self.batch.take().or_else(|| self.spare.take());
         let mut batch = batch.unwrap_or_else(|| Box::new(Batch(VecDeque::new())));
         if batch.0.is_empty() {
-            std::mem::swap(&mut batch.0, things);
+            std::mem::swap(&mut batch.0, items);
         } else {
-            batch.0.append(things);
+            batch.0.append(items);
         }
         let other = self.batch.replace(Some(batch));
         assert!(other.is_none(), "a mailbox has one sender");
@@ -53,7 +53,7 @@ impl<T> Mailbox<T> {
     }
 
     /// Returns an empty batch for reuse.
-    pub(crate) fn give_back(&self, batch: Box<Batch<T>>) {
+    pub(crate) fn recycle(&self, batch: Box<Batch<T>>) {
         assert!(batch.0.is_empty(), "a recycled batch must be empty");
         if batch.0.capacity() <= BATCH_KEPT {
             drop(self.spare.replace(Some(batch)));
@@ -63,12 +63,12 @@ impl<T> Mailbox<T> {
 
 /// The mailboxes of a node, indexed by receiver.
 struct Mesh<M> {
-    desks: Box<[Desk<M>]>,
+    inboxes: Box<[Inbox<M>]>,
 }
 
 /// The mailboxes of one receiver.
-struct Desk<M> {
-    bell: Arc<Bell>,
+struct Inbox<M> {
+    notifier: Arc<Notifier>,
     /// By sender.
     from: Box<[Mailbox<M>]>,
     /// Bitmap of the senders with new batches.
@@ -76,8 +76,8 @@ struct Desk<M> {
 }
 
 /// One reactor's endpoint of the mesh.
-pub(crate) struct Post<M> {
-    me: ShardId,
+pub(crate) struct MeshEndpoint<M> {
+    shard_id: ShardId,
     mesh: Arc<Mesh<M>>,
     /// Unflushed messages, indexed by receiver.
     outgoing: Box<[VecDeque<M>]>,
@@ -89,29 +89,29 @@ pub(crate) struct Post<M> {
     due: bool,
 }
 
-impl<M> Post<M> {
+impl<M> MeshEndpoint<M> {
     /// Creates one endpoint per notifier, in shard order.
-    pub(crate) fn all(bells: &[Arc<Bell>]) -> Vec<Self> {
-        let desk = |bell: &Arc<Bell>| Desk {
-            bell: Arc::clone(bell),
-            from: bells.iter().map(|_| Mailbox::new()).collect(),
-            senders: (0..bells.len().div_ceil(64)).map(|_| AtomicU64::new(0)).collect(),
+    pub(crate) fn all(notifiers: &[Arc<Notifier>]) -> Vec<Self> {
+        let inbox = |notifier: &Arc<Notifier>| Inbox {
+            notifier: Arc::clone(notifier),
+            from: notifiers.iter().map(|_| Mailbox::new()).collect(),
+            senders: (0..notifiers.len().div_ceil(64)).map(|_| AtomicU64::new(0)).collect(),
         };
-        let mesh = Arc::new(Mesh { desks: bells.iter().map(desk).collect() });
-        let post = |me| Self {
-            me: ShardId(me),
+        let mesh = Arc::new(Mesh { inboxes: notifiers.iter().map(inbox).collect() });
+        let endpoint = |shard_id| Self {
+            shard_id: ShardId(shard_id),
             mesh: Arc::clone(&mesh),
-            outgoing: bells.iter().map(|_| VecDeque::new()).collect(),
+            outgoing: notifiers.iter().map(|_| VecDeque::new()).collect(),
             addressed: Vec::new(),
             arrived: VecDeque::new(),
             due: false,
         };
-        (0..bells.len() as u16).map(post).collect()
+        (0..notifiers.len() as u16).map(endpoint).collect()
     }
 
     /// Queues a message until the next flush.
     pub(crate) fn send(&mut self, to: ShardId, message: M) {
-        assert!(to != self.me, "a shard sends nothing to itself");
+        assert!(to != self.shard_id, "a shard sends nothing to itself");
         let outgoing = &mut self.outgoing[usize::from(to.0)];
         if outgoing.is_empty() {
             self.addressed.push(to);
@@ -120,26 +120,26 @@ impl<M> Post<M> {
     }
 
     /// Publishes the queued messages and notifies their receivers.
-    pub(crate) fn hand_over(&mut self) {
-        let me = usize::from(self.me.0);
+    pub(crate) fn flush(&mut self) {
+        let shard_id = usize::from(self.shard_id.0);
         for to in self.addressed.drain(..) {
-            let desk = &self.mesh.desks[usize::from(to.0)];
-            desk.from[me].put(&mut self.outgoing[usize::from(to.0)]);
+            let inbox = &self.mesh.inboxes[usize::from(to.0)];
+            inbox.from[shard_id].put(&mut self.outgoing[usize::from(to.0)]);
             // Release: a receiver that sees the bit also sees the batch.
-            desk.senders[me / 64].fetch_or(1 << (me % 64), Ordering::Release);
-            desk.bell.notify();
+            inbox.senders[shard_id / 64].fetch_or(1 << (shard_id % 64), Ordering::Release);
+            inbox.notifier.notify();
         }
     }
 
     /// Collects new batches once the previous ones are consumed. Call once per iteration.
-    pub(crate) fn receive(&mut self, rung: bool) {
-        self.due |= rung;
+    pub(crate) fn receive(&mut self, notified: bool) {
+        self.due |= notified;
         if !self.due || !self.arrived.is_empty() {
             return;
         }
         self.due = false;
-        let desk = &self.mesh.desks[usize::from(self.me.0)];
-        for (word, senders) in desk.senders.iter().enumerate() {
+        let inbox = &self.mesh.inboxes[usize::from(self.shard_id.0)];
+        for (word, senders) in inbox.senders.iter().enumerate() {
             if senders.load(Ordering::Relaxed) == 0 {
                 continue;
             }
@@ -148,7 +148,7 @@ impl<M> Post<M> {
                 let sender = 64 * word + bits.trailing_zeros() as usize;
                 bits &= bits - 1;
                 // The sender may have taken it out to append. It will notify again.
-                if let Some(batch) = desk.from[sender].take() {
+                if let Some(batch) = inbox.from[sender].take() {
                     self.arrived.push_back((ShardId(sender as u16), batch));
                 }
             }
@@ -160,7 +160,7 @@ impl<M> Post<M> {
         let (from, mut batch) = self.arrived.pop_front()?;
         let message = batch.0.pop_front().expect("a batch is not empty");
         if batch.0.is_empty() {
-            self.mesh.desks[usize::from(self.me.0)].from[usize::from(from.0)].give_back(batch);
+            self.mesh.inboxes[usize::from(self.shard_id.0)].from[usize::from(from.0)].recycle(batch);
         } else {
             self.arrived.push_back((from, batch));
         }
@@ -177,41 +177,41 @@ impl<M> Post<M> {
 mod tests {
     use super::*;
 
-    fn bells(count: usize) -> Vec<Arc<Bell>> {
-        (0..count).map(|_| Arc::new(Bell::new().unwrap())).collect()
+    fn notifiers(count: usize) -> Vec<Arc<Notifier>> {
+        (0..count).map(|_| Arc::new(Notifier::new().unwrap())).collect()
     }
 
     #[test]
     fn unread_batches_are_merged_in_order() {
-        let bells = bells(2);
-        let [mut first, mut second] = Post::all(&bells).try_into().ok().unwrap();
+        let notifiers = notifiers(2);
+        let [mut first, mut second] = MeshEndpoint::all(&notifiers).try_into().ok().unwrap();
         for number in 0..10 {
             first.send(ShardId(1), number);
             if number % 3 == 0 {
-                first.hand_over();
+                first.flush();
             }
         }
-        second.receive(bells[1].answer());
+        second.receive(notifiers[1].take_pending());
         let got: Vec<_> = std::iter::from_fn(|| second.next()).collect();
         assert_eq!(got, (0..10).map(|number| (ShardId(0), number)).collect::<Vec<_>>());
-        assert!(!second.has_more() && !bells[1].answer() && !bells[0].answer());
-        first.hand_over();
-        assert!(!bells[1].answer(), "nothing was sent");
+        assert!(!second.has_more() && !notifiers[1].take_pending() && !notifiers[0].take_pending());
+        first.flush();
+        assert!(!notifiers[1].take_pending(), "nothing was sent");
     }
 
     #[test]
     fn senders_are_read_round_robin() {
-        let bells = bells(3);
-        let [mut first, mut second, mut third] = Post::all(&bells).try_into().ok().unwrap();
+        let notifiers = notifiers(3);
+        let [mut first, mut second, mut third] = MeshEndpoint::all(&notifiers).try_into().ok().unwrap();
         (0..3).for_each(|number| first.send(ShardId(2), number));
         (10..12).for_each(|number| second.send(ShardId(2), number));
-        first.hand_over();
-        second.hand_over();
-        third.receive(bells[2].answer());
+        first.flush();
+        second.flush();
+        third.receive(notifiers[2].take_pending());
         assert_eq!((third.next(), third.next()), (Some((ShardId(0), 0)), Some((ShardId(1), 10))));
         first.send(ShardId(2), 3);
-        first.hand_over();
-        third.receive(bells[2].answer());
+        first.flush();
+        third.receive(notifiers[2].take_pending());
         assert!(third.has_more());
         let mut got: Vec<_> = std::iter::from_fn(|| third.next()).map(|(_, number)| number).collect();
         assert!(third.has_more(), "a notification is still pending");
@@ -222,13 +222,13 @@ mod tests {
 
     #[test]
     fn batches_are_recycled() {
-        let bells = bells(2);
-        let [mut first, mut second] = Post::all(&bells).try_into().ok().unwrap();
+        let notifiers = notifiers(2);
+        let [mut first, mut second] = MeshEndpoint::all(&notifiers).try_into().ok().unwrap();
         let mut batches = std::collections::BTreeSet::new();
         for _ in 0..100 {
             (0..50).for_each(|number| first.send(ShardId(1), number));
-            first.hand_over();
-            second.receive(bells[1].answer());
+            first.flush();
+            second.receive(notifiers[1].take_pending());
             let batch = &second.arrived[0].1;
             batches.insert((&raw const **batch, batch.0.capacity()));
             while second.next().is_some() {}
@@ -240,10 +240,10 @@ mod tests {
     #[test]
     fn unread_messages_are_dropped() {
         let counted = Arc::new(());
-        let bells = bells(2);
-        let [mut first, second] = Post::all(&bells).try_into().ok().unwrap();
+        let notifiers = notifiers(2);
+        let [mut first, second] = MeshEndpoint::all(&notifiers).try_into().ok().unwrap();
         (0..5).for_each(|_| first.send(ShardId(1), Arc::clone(&counted)));
-        first.hand_over();
+        first.flush();
         first.send(ShardId(1), Arc::clone(&counted));
         assert_eq!(Arc::strong_count(&counted), 7);
         drop((first, second));
@@ -255,43 +255,43 @@ mod tests {
     fn concurrent_delivery_is_exactly_once_and_ordered() {
         const SHARDS: u16 = 4;
         const EACH: u64 = 30_000;
-        let bells = bells(usize::from(SHARDS));
-        let posts = Post::<Box<u64>>::all(&bells);
+        let notifiers = notifiers(usize::from(SHARDS));
+        let endpoints = MeshEndpoint::<Box<u64>>::all(&notifiers);
         std::thread::scope(|scope| {
-            for (mut post, bell) in posts.into_iter().zip(&bells) {
+            for (mut endpoint, notifier) in endpoints.into_iter().zip(&notifiers) {
                 scope.spawn(move || {
-                    let me = post.me.0;
-                    let others: Vec<u16> = (0..SHARDS).filter(|&other| other != me).collect();
+                    let shard_id = endpoint.shard_id.0;
+                    let others: Vec<u16> = (0..SHARDS).filter(|&other| other != shard_id).collect();
                     let (mut sent, mut expected) = (0, [0; SHARDS as usize]);
-                    let mut seed = u64::from(me) + 1;
+                    let mut seed = u64::from(shard_id) + 1;
                     let all = |expected: &[u64]| others.iter().all(|&other| expected[usize::from(other)] == EACH);
                     while sent < EACH || !all(&expected) {
                         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
                         for _ in 0..(seed >> 33) % 100 {
                             if sent < EACH {
-                                others.iter().for_each(|&other| post.send(ShardId(other), Box::new(sent)));
+                                others.iter().for_each(|&other| endpoint.send(ShardId(other), Box::new(sent)));
                                 sent += 1;
                             }
                         }
-                        post.hand_over();
-                        post.receive(bell.answer());
+                        endpoint.flush();
+                        endpoint.receive(notifier.take_pending());
                         for _ in 0..(seed >> 43) % 200 {
-                            let Some((from, number)) = post.next() else { break };
+                            let Some((from, number)) = endpoint.next() else { break };
                             let expected = &mut expected[usize::from(from.0)];
                             assert_eq!(*number, *expected, "from {from:?}");
                             *expected += 1;
                         }
-                        if sent == EACH && !post.has_more() && !all(&expected) && bell.may_sleep() {
-                            let descriptor = bell.descriptor();
+                        if sent == EACH && !endpoint.has_more() && !all(&expected) && notifier.may_sleep() {
+                            let descriptor = notifier.descriptor();
                             // SAFETY: The notifier outlives this thread.
                             let event = unsafe { std::os::fd::BorrowedFd::borrow_raw(descriptor) };
                             let mut poll = [nix::poll::PollFd::new(event, nix::poll::PollFlags::POLLIN)];
                             assert_eq!(nix::poll::poll(&mut poll, 20_000u16).unwrap(), 1, "lost wake-up");
-                            bell.awake();
+                            notifier.awake();
                             nix::unistd::read(event, &mut [0; 8]).unwrap();
                         }
                     }
-                    assert!(post.next().is_none());
+                    assert!(endpoint.next().is_none());
                 });
             }
         });

@@ -15,21 +15,21 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 
 /// Wakes one reactor. Aligned to avoid false sharing.
 #[repr(align(128))]
-pub(crate) struct Bell {
-    rung: AtomicBool,
+pub(crate) struct Notifier {
+    pending: AtomicBool,
     asleep: AtomicBool,
     event: EventFd,
 }
 
-impl Bell {
+impl Notifier {
     pub(crate) fn new() -> io::Result<Self> {
         let event = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
-        Ok(Self { rung: AtomicBool::new(false), asleep: AtomicBool::new(false), event })
+        Ok(Self { pending: AtomicBool::new(false), asleep: AtomicBool::new(false), event })
     }
 
     /// Marks work as pending and wakes the reactor if it is asleep.
     pub(crate) fn notify(&self) {
-        self.rung.store(true, Ordering::SeqCst);
+        self.pending.store(true, Ordering::SeqCst);
         if self.asleep.load(Ordering::SeqCst) && self.asleep.swap(false, Ordering::SeqCst) {
             // Fails only if the 64-bit counter overflows.
             let _ = self.event.write(1);
@@ -37,14 +37,14 @@ impl Bell {
     }
 
     /// Clears and returns the pending flag. The reactor must check its inputs afterwards.
-    pub(crate) fn answer(&self) -> bool {
-        self.rung.load(Ordering::Relaxed) && self.rung.swap(false, Ordering::SeqCst)
+    pub(crate) fn take_pending(&self) -> bool {
+        self.pending.load(Ordering::Relaxed) && self.pending.swap(false, Ordering::SeqCst)
     }
 
     /// Announces that the reactor is about to sleep. Returns `false` if it must not.
     pub(crate) fn may_sleep(&self) -> bool {
         self.asleep.store(true, Ordering::SeqCst);
-        let quiet = !self.rung.load(Ordering::SeqCst);
+        let quiet = !self.pending.load(Ordering::SeqCst);
         if !quiet {
             self.awake();
         }
@@ -71,31 +71,31 @@ mod tests {
 
     #[test]
     fn notifications_coalesce_and_prevent_sleep() {
-        let bell = Bell::new().unwrap();
-        assert!(!bell.answer());
-        bell.notify();
-        bell.notify();
-        assert!(!bell.may_sleep(), "notification is pending");
-        assert_eq!((bell.answer(), bell.answer()), (true, false));
-        assert_eq!(bell.event.read().map_err(|_| ()), Err(()), "no write while awake");
-        assert!(bell.may_sleep());
-        bell.notify();
-        bell.notify();
-        assert_eq!(bell.event.read().unwrap(), 1, "written once for one sleep");
+        let notifier = Notifier::new().unwrap();
+        assert!(!notifier.take_pending());
+        notifier.notify();
+        notifier.notify();
+        assert!(!notifier.may_sleep(), "notification is pending");
+        assert_eq!((notifier.take_pending(), notifier.take_pending()), (true, false));
+        assert_eq!(notifier.event.read().map_err(|_| ()), Err(()), "no write while awake");
+        assert!(notifier.may_sleep());
+        notifier.notify();
+        notifier.notify();
+        assert_eq!(notifier.event.read().unwrap(), 1, "written once for one sleep");
     }
 
     #[test]
     fn no_wakeup_is_lost() {
         for wanted in Features::ALL {
-            let bell = Arc::new(Bell::new().unwrap());
-            let (left, seen) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-            const RINGS: u64 = 20_000;
-            let ringer = {
-                let (bell, left, seen) = (Arc::clone(&bell), Arc::clone(&left), Arc::clone(&seen));
+            let notifier = Arc::new(Notifier::new().unwrap());
+            let (sent, seen) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
+            const NOTIFICATIONS: u64 = 20_000;
+            let sender = {
+                let (notifier, sent, seen) = (Arc::clone(&notifier), Arc::clone(&sent), Arc::clone(&seen));
                 std::thread::spawn(move || {
-                    for count in 1..=RINGS {
-                        left.store(count, Ordering::Release);
-                        bell.notify();
+                    for count in 1..=NOTIFICATIONS {
+                        sent.store(count, Ordering::Release);
+                        notifier.notify();
                         // Usually wait for the acknowledgement, so that each notification races with the next sleep.
                         while count % 8 != 0 && seen.load(Ordering::Acquire) < count {
                             std::thread::park();
@@ -104,27 +104,27 @@ mod tests {
                 })
             };
             let mut ring = Ring::new(wanted, 4).unwrap();
-            ring.watch(bell.descriptor(), Token::Bell);
+            ring.watch(notifier.descriptor(), Token::Wakeup);
             let (mut completions, mut sleeps) = (Vec::new(), 0);
-            while seen.load(Ordering::Relaxed) < RINGS {
+            while seen.load(Ordering::Relaxed) < NOTIFICATIONS {
                 ring.drain(&mut completions);
                 for completion in completions.drain(..) {
                     if !completion.more() {
-                        ring.watch(bell.descriptor(), Token::Bell);
+                        ring.watch(notifier.descriptor(), Token::Wakeup);
                     }
                 }
-                if bell.answer() {
-                    seen.store(left.load(Ordering::Acquire), Ordering::Release);
-                    ringer.thread().unpark();
-                } else if bell.may_sleep() {
+                if notifier.take_pending() {
+                    seen.store(sent.load(Ordering::Acquire), Ordering::Release);
+                    sender.thread().unpark();
+                } else if notifier.may_sleep() {
                     let until = crate::runtime::clock::monotonic_us() + 20_000_000;
                     ring.submit_and_wait_until(Some(until)).unwrap();
                     assert!(crate::runtime::clock::monotonic_us() < until, "lost wake-up");
-                    bell.awake();
+                    notifier.awake();
                     sleeps += 1;
                 }
             }
-            ringer.join().unwrap();
+            sender.join().unwrap();
             assert!(sleeps > 0);
         }
     }

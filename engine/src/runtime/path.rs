@@ -9,33 +9,33 @@ use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
 
 /// Converts a relative path to a C string. Fails with `EINVAL` if it could escape the data directory.
-pub(crate) fn inside(path: &str) -> Result<CString, Errno> {
-    let stays = path.split('/').all(|name| !name.is_empty() && name != "." && name != "..");
-    if !stays {
+pub(crate) fn checked_path(path: &str) -> Result<CString, Errno> {
+    let is_contained = path.split('/').all(|name| !name.is_empty() && name != "." && name != "..");
+    if !is_contained {
         return Err(Errno::EINVAL);
     }
     CString::new(path).map_err(|_| Errno::EINVAL)
 }
 
 /// Also accepts the empty path, which denotes the data directory.
-pub(crate) fn inside_or_root(path: &str) -> Result<CString, Errno> {
-    if path.is_empty() { Ok(c".".to_owned()) } else { inside(path) }
+pub(crate) fn checked_dir_path(path: &str) -> Result<CString, Errno> {
+    if path.is_empty() { Ok(c".".to_owned()) } else { checked_path(path) }
 }
 
 /// The paths of everything in a directory, relative to the data directory.
-pub(crate) fn names(root: &OwnedFd, path: &CStr) -> Result<Vec<CString>, Errno> {
+pub(crate) fn entry_paths(root: &OwnedFd, path: &CStr) -> Result<Vec<CString>, Errno> {
     let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let mut directory = Dir::openat(root, path, flags, Mode::empty())?;
-    let mut names = Vec::new();
+    let mut entry_paths = Vec::new();
     for entry in directory.iter() {
         let entry = entry?;
         let name = entry.file_name();
         if name != c"." && name != c".." {
             let joined = [path.to_bytes(), b"/", name.to_bytes()].concat();
-            names.push(CString::new(joined).map_err(|_| Errno::EINVAL)?);
+            entry_paths.push(CString::new(joined).map_err(|_| Errno::EINVAL)?);
         }
     }
-    Ok(names)
+    Ok(entry_paths)
 }
 
 #[cfg(test)]
@@ -45,12 +45,12 @@ mod tests {
     #[test]
     fn escaping_paths_are_rejected() {
         for path in ["a", "a/b", "topics/x-0/00.log", "..a", "a."] {
-            assert_eq!(inside(path).unwrap().to_str().unwrap(), path);
+            assert_eq!(checked_path(path).unwrap().to_str().unwrap(), path);
         }
         for path in ["", "/a", "a/", "a//b", ".", "..", "a/../b", "a\0b"] {
-            assert_eq!(inside(path), Err(Errno::EINVAL), "{path:?}");
+            assert_eq!(checked_path(path), Err(Errno::EINVAL), "{path:?}");
         }
-        assert_eq!(inside_or_root("").unwrap().as_c_str(), c".");
-        assert!(inside_or_root("/").is_err());
+        assert_eq!(checked_dir_path("").unwrap().as_c_str(), c".");
+        assert!(checked_dir_path("/").is_err());
     }
 }

@@ -80,7 +80,7 @@ pub(crate) enum Token {
     /// A shutdown request.
     Stop,
     /// A wake-up from another thread.
-    Bell,
+    Wakeup,
     /// An operation whose result is unused.
     Ignored,
     /// A receive on the connection with this slab key.
@@ -95,28 +95,28 @@ pub(crate) enum Token {
 
 impl Token {
     fn encode(self) -> u64 {
-        let (kind, place) = match self {
+        let (kind, key) = match self {
             Self::Accept => (1, 0),
             Self::Stop => (2, 0),
             Self::Ignored => (4, 0),
-            Self::Receive(place) => (5, place),
-            Self::Send(place) => (6, place),
-            Self::File(place) => (7, place),
-            Self::Bell => (8, 0),
+            Self::Receive(key) => (5, key),
+            Self::Send(key) => (6, key),
+            Self::File(key) => (7, key),
+            Self::Wakeup => (8, 0),
             Self::Scrape => (9, 0),
         };
-        kind << 32 | u64::from(place)
+        kind << 32 | u64::from(key)
     }
 
     fn decode(value: u64) -> Self {
-        let place = value as u32;
+        let key = value as u32;
         match value >> 32 {
             1 => Self::Accept,
             2 => Self::Stop,
-            5 => Self::Receive(place),
-            6 => Self::Send(place),
-            7 => Self::File(place),
-            8 => Self::Bell,
+            5 => Self::Receive(key),
+            6 => Self::Send(key),
+            7 => Self::File(key),
+            8 => Self::Wakeup,
             9 => Self::Scrape,
             kind => {
                 assert_eq!(kind, 4, "unknown completion token {value:#x}");
@@ -187,7 +187,7 @@ pub(crate) struct Ring {
 }
 
 /// Proof that no operation is in flight, so buffers may be freed.
-pub(crate) struct Quiet(());
+pub(crate) struct Quiesced(());
 
 impl Ring {
     /// Creates a ring for the calling thread with the supported subset of `wanted`.
@@ -322,7 +322,7 @@ impl Ring {
     }
 
     /// Cancels or awaits all operations and discards their completions. Returns `None` on timeout or error.
-    pub(crate) fn quiesce(&mut self) -> Option<Quiet> {
+    pub(crate) fn quiesce(&mut self) -> Option<Quiesced> {
         let deadline = monotonic_us() + QUIESCE_US;
         while self.in_flight > 0 && monotonic_us() < deadline {
             self.submit().ok()?;
@@ -333,7 +333,7 @@ impl Ring {
             self.submit_and_wait_until(Some(monotonic_us() + 10_000)).ok()?;
             self.drain(&mut Vec::new());
         }
-        (self.in_flight == 0).then_some(Quiet(()))
+        (self.in_flight == 0).then_some(Quiesced(()))
     }
 }
 
@@ -360,7 +360,7 @@ mod tests {
         let tokens = [
             Token::Accept,
             Token::Stop,
-            Token::Bell,
+            Token::Wakeup,
             Token::Scrape,
             Token::Ignored,
             Token::Receive(0),
@@ -383,9 +383,9 @@ mod tests {
         for wanted in Features::ALL {
             let mut ring = Ring::new(wanted, 4).unwrap();
             let count = 3 * uring::SUBMISSIONS;
-            for place in 0..count {
+            for key in 0..count {
                 // SAFETY: The operation holds no pointer.
-                unsafe { ring.push(Op::Cancel { fd: 0, target: Token::Stop }, Token::File(place)) };
+                unsafe { ring.push(Op::Cancel { fd: 0, target: Token::Stop }, Token::File(key)) };
             }
             let mut seen = Vec::new();
             while seen.len() < count as usize {

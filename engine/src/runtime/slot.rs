@@ -26,8 +26,8 @@ impl<T> fmt::Debug for Slot<T> {
 
 impl<T> Slot<T> {
     /// Stores a value and returns the previous one.
-    pub(crate) fn replace(&self, thing: Option<Box<T>>) -> Option<Box<T>> {
-        let new = thing.map_or(ptr::null_mut(), Box::into_raw);
+    pub(crate) fn replace(&self, value: Option<Box<T>>) -> Option<Box<T>> {
+        let new = value.map_or(ptr::null_mut(), Box::into_raw);
         // Release publishes the new value, and acquire makes the old one visible.
         let old = self.0.swap(new, Ordering::AcqRel);
         // SAFETY: Every pointer in the slot came from `Box::into_raw`, and the exchange gives it to one thread alone.

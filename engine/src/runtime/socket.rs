@@ -15,7 +15,7 @@ use nix::errno::Errno;
 use nix::libc;
 
 use super::frame_memory::FrameBuffer;
-use super::ring::{Completion, Op, Quiet, Ring, Token};
+use super::ring::{Completion, Op, Quiesced, Ring, Token};
 use super::splice::{FileSegment, Pipe, Pipes};
 
 /// Vectors per send (`UIO_MAXIOV`).
@@ -44,7 +44,7 @@ pub(crate) fn accepted(completion: &Completion) -> Result<TcpStream, Errno> {
 /// One connection's socket.
 pub(crate) struct Socket {
     stream: TcpStream,
-    place: u32,
+    key: u32,
     receiving: Receiving,
     length: Box<[u8; 4]>,
     outbox: VecDeque<Outgoing>,
@@ -75,7 +75,7 @@ impl Outgoing {
 
 /// The send in flight.
 enum Sending {
-    Nothing,
+    Idle,
     /// Segments from memory.
     Message(Box<SendBatch>),
     /// A splice from a file into the pipe.
@@ -93,13 +93,13 @@ pub(crate) enum SendError {
     File {
         file: FileId,
         /// Description for the log.
-        what: String,
+        message: String,
     },
 }
 
 /// The receive in flight.
 enum Receiving {
-    Nothing,
+    Idle,
     Chunk,
     /// A length prefix, with the number of bytes already received.
     Length(usize),
@@ -115,7 +115,7 @@ pub(crate) enum Received {
     /// Part of a length prefix. Continue with [`Socket::receive_rest_of_length`].
     PartOfLength,
     /// The frame buffer and the number of bytes added, possibly fewer than requested.
-    Filled { buffer: FrameBuffer, came: usize },
+    Filled { buffer: FrameBuffer, count: usize },
     /// No provided buffer was free. Retry.
     NoBuffer,
     /// Cancelled before any data arrived.
@@ -146,7 +146,7 @@ impl SendBatches {
         })
     }
 
-    fn give_back(&mut self, batch: Box<SendBatch>) {
+    fn recycle(&mut self, batch: Box<SendBatch>) {
         if self.0.len() < Self::KEPT {
             self.0.push(batch);
         }
@@ -155,27 +155,27 @@ impl SendBatches {
 
 impl Socket {
     /// Wraps a stream. Its completions carry the given slab key.
-    pub(crate) fn new(stream: TcpStream, place: u32) -> Self {
+    pub(crate) fn new(stream: TcpStream, key: u32) -> Self {
         Self {
             stream,
-            place,
-            receiving: Receiving::Nothing,
+            key,
+            receiving: Receiving::Idle,
             length: Box::new([0; 4]),
             outbox: VecDeque::new(),
             outbox_bytes: 0,
             outbox_memory: 0,
             outbox_files: 0,
-            sending: Sending::Nothing,
+            sending: Sending::Idle,
             pipe: None,
         }
     }
 
     pub(crate) fn is_receiving(&self) -> bool {
-        !matches!(self.receiving, Receiving::Nothing)
+        !matches!(self.receiving, Receiving::Idle)
     }
 
     pub(crate) fn is_sending(&self) -> bool {
-        !matches!(self.sending, Sending::Nothing)
+        !matches!(self.sending, Sending::Idle)
     }
 
     /// Whether the in-flight send is waiting for the client and not for the disk.
@@ -236,12 +236,12 @@ impl Socket {
         self.receiving = receiving;
         // SAFETY: The operation points into the boxed length or the frame buffer in `receiving`. Neither is accessed or
         // freed before the completion; `Drop` leaks them.
-        unsafe { ring.push(op, Token::Receive(self.place)) };
+        unsafe { ring.push(op, Token::Receive(self.key)) };
     }
 
     /// Handles a receive completion.
     pub(crate) fn received(&mut self, completion: &Completion) -> Result<Received, Errno> {
-        let receiving = std::mem::replace(&mut self.receiving, Receiving::Nothing);
+        let receiving = std::mem::replace(&mut self.receiving, Receiving::Idle);
         let count = match completion.outcome() {
             Ok(0) => return Ok(Received::End),
             Ok(count) => count as usize,
@@ -253,7 +253,7 @@ impl Socket {
             Err(errno) => return Err(errno),
         };
         Ok(match receiving {
-            Receiving::Nothing => unreachable!("a completion without a receive"),
+            Receiving::Idle => unreachable!("a completion without a receive"),
             Receiving::Chunk => {
                 let buffer = completion.buffer().expect("a successful receive selects a buffer");
                 Received::Chunk { buffer, len: count }
@@ -268,7 +268,7 @@ impl Socket {
                 let len = buffer.len() + count;
                 // SAFETY: The kernel initialized `count` more bytes.
                 unsafe { buffer.set_len(len) };
-                Received::Filled { buffer, came: count }
+                Received::Filled { buffer, count }
             }
         })
     }
@@ -276,18 +276,18 @@ impl Socket {
     /// Continues a partially received length prefix.
     pub(crate) fn receive_rest_of_length(&mut self, ring: &mut Ring) {
         let Receiving::Length(have) = self.receiving else { unreachable!("a part of a length was received") };
-        self.receiving = Receiving::Nothing;
+        self.receiving = Receiving::Idle;
         self.receive_length(ring, have, true);
     }
 
     /// Cancels the receive, which completes with the bytes received so far.
     pub(crate) fn cancel_receive(&self, ring: &mut Ring) {
-        ring.cancel(self.descriptor(), Token::Receive(self.place));
+        ring.cancel(self.descriptor(), Token::Receive(self.key));
     }
 
     /// Cancels the send, which completes with the bytes sent so far.
     pub(crate) fn cancel_send(&self, ring: &mut Ring) {
-        ring.cancel(self.descriptor(), Token::Send(self.place));
+        ring.cancel(self.descriptor(), Token::Send(self.key));
     }
 
     /// Appends segments to the outbox. Fails if a file range needs a pipe and none can be created.
@@ -319,7 +319,7 @@ impl Socket {
             Some(Outgoing::Memory(_)) => self.send_message(ring, batches),
             Some(Outgoing::File(segment)) => {
                 let pipe = self.pipe.as_ref().expect("a part of a file is queued with a pipe");
-                pipe.fill(ring, segment, Token::Send(self.place));
+                pipe.fill(ring, segment, Token::Send(self.key));
                 self.sending = Sending::Filling;
             }
             None => {}
@@ -350,7 +350,7 @@ impl Socket {
         self.sending = Sending::Message(batch);
         // SAFETY: `sending` owns the boxed header and vectors until the completion. The vectors point to reference-counted
         // segments that stay in the outbox until they are sent.
-        unsafe { ring.push(Op::SendAll { fd: self.descriptor(), header, flags }, Token::Send(self.place)) };
+        unsafe { ring.push(Op::SendAll { fd: self.descriptor(), header, flags }, Token::Send(self.key)) };
     }
 
     /// Handles a send completion and returns the bytes sent. Submits a poll if the socket fills up while the pipe holds
@@ -367,10 +367,10 @@ impl Socket {
             Err(Errno::ECANCELED | Errno::EINTR) => Err(None),
             Err(errno) => Err(Some(errno)),
         };
-        match (std::mem::replace(&mut self.sending, Sending::Nothing), count) {
-            (Sending::Nothing, _) => unreachable!("a completion needs a send"),
+        match (std::mem::replace(&mut self.sending, Sending::Idle), count) {
+            (Sending::Idle, _) => unreachable!("a completion needs a send"),
             (Sending::Message(batch), count) => {
-                batches.give_back(batch);
+                batches.recycle(batch);
                 match count {
                     Err(Some(errno)) => return Err(SendError::Socket(errno)),
                     Err(None) => return Ok(0),
@@ -383,7 +383,7 @@ impl Socket {
                 let Some(Outgoing::File(segment)) = self.outbox.front_mut() else {
                     unreachable!("a file range is at the head of the outbox")
                 };
-                let failed = |what| SendError::File { file: segment.file, what };
+                let failed = |message| SendError::File { file: segment.file, message };
                 match count {
                     Ok(0) => {
                         let FileSegment { path, position, left, .. } = &**segment;
@@ -434,7 +434,7 @@ impl Socket {
             // An io_uring poll may complete immediately on a half-closed socket: back off instead of spinning.
             let op = if has_waited && moved == 0 { Op::Backoff } else { Op::PollWritable { fd: self.descriptor() } };
             // SAFETY: The operation holds no pointer.
-            unsafe { ring.push(op, Token::Send(self.place)) };
+            unsafe { ring.push(op, Token::Send(self.key)) };
             self.sending = Sending::Waiting;
             return Ok(moved);
         }
@@ -446,7 +446,7 @@ impl Socket {
             self.shrink_outbox();
         }
         if self.outbox_files == 0 {
-            self.pipe.take().into_iter().for_each(|pipe| pipes.give_back(pipe));
+            self.pipe.take().into_iter().for_each(|pipe| pipes.recycle(pipe));
         }
         Ok(moved)
     }
@@ -458,9 +458,9 @@ impl Socket {
     }
 
     /// Handles a send completion on a closed connection and discards the outbox.
-    pub(crate) fn sent_at_the_end(&mut self, ring: &mut Ring, batches: &mut SendBatches) {
-        if let Sending::Message(batch) = std::mem::replace(&mut self.sending, Sending::Nothing) {
-            batches.give_back(batch);
+    pub(crate) fn sent_after_close(&mut self, ring: &mut Ring, batches: &mut SendBatches) {
+        if let Sending::Message(batch) = std::mem::replace(&mut self.sending, Sending::Idle) {
+            batches.recycle(batch);
         }
         self.discard_unsent(ring);
     }
@@ -478,9 +478,9 @@ impl Socket {
     }
 
     /// Frees the buffers of operations whose completions were discarded.
-    pub(crate) fn release(&mut self, _quiet: &Quiet) {
-        self.receiving = Receiving::Nothing;
-        self.sending = Sending::Nothing;
+    pub(crate) fn release(&mut self, _quiet: &Quiesced) {
+        self.receiving = Receiving::Idle;
+        self.sending = Sending::Idle;
     }
 
     fn descriptor(&self) -> RawFd {
@@ -491,13 +491,13 @@ impl Socket {
 impl Drop for Socket {
     fn drop(&mut self) {
         // The kernel may still use all of this: never free it.
-        match std::mem::replace(&mut self.receiving, Receiving::Nothing) {
+        match std::mem::replace(&mut self.receiving, Receiving::Idle) {
             Receiving::Fill(buffer) => buffer.leak(),
             Receiving::Length(_) => std::mem::forget(std::mem::take(&mut self.length)),
-            Receiving::Chunk | Receiving::Nothing => {}
+            Receiving::Chunk | Receiving::Idle => {}
         }
-        let sending = std::mem::replace(&mut self.sending, Sending::Nothing);
-        if !matches!(sending, Sending::Nothing) {
+        let sending = std::mem::replace(&mut self.sending, Sending::Idle);
+        if !matches!(sending, Sending::Idle) {
             std::mem::forget(sending);
             std::mem::forget(std::mem::take(&mut self.outbox));
             std::mem::forget(self.pipe.take());

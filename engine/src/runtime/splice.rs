@@ -121,7 +121,7 @@ impl Pipes {
     }
 
     /// Keeps an empty pipe for reuse, or closes it.
-    pub(crate) fn give_back(&mut self, pipe: Pipe) {
+    pub(crate) fn recycle(&mut self, pipe: Pipe) {
         if pipe.held == 0 && self.0.len() < PIPES_KEPT {
             self.0.push(pipe);
         }

@@ -13,7 +13,7 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::signal::{SigSet, Signal, raise};
 
 /// Signals within this interval count as one. `timeout`, for example, signals both the process and its group.
-pub const ONE_SIGNAL_MAX: Duration = Duration::from_millis(100);
+pub const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(100);
 
 /// The receiving end of shutdown requests.
 pub struct Stop {
@@ -25,7 +25,7 @@ pub struct Stop {
 #[derive(Default)]
 struct Signals {
     /// A signal terminates the process immediately.
-    end_at_once: bool,
+    exit_immediately: bool,
     /// The signal that requested shutdown.
     first: Option<Signal>,
 }
@@ -80,22 +80,22 @@ impl Stop {
         let (stop, set) = (Self::new()?, signals());
         set.thread_block()?;
         let (handle, shared) = (stop.handle(), Arc::clone(&stop.signals));
-        thread::Builder::new().name("signals".to_owned()).spawn(move || wait_for(&set, &handle, &shared))?;
+        thread::Builder::new().name("signals".to_owned()).spawn(move || signal_loop(&set, &handle, &shared))?;
         Ok(stop)
     }
 
     /// Runs restartable work, such as recovery. A signal before or during it terminates the process immediately.
-    pub(crate) fn unless_signalled<T>(&self, work: impl FnOnce() -> T) -> T {
-        let came_before = {
+    pub(crate) fn run_interruptible<T>(&self, work: impl FnOnce() -> T) -> T {
+        let pending = {
             let mut signals = lock(&self.signals);
-            signals.end_at_once = true;
+            signals.exit_immediately = true;
             signals.first
         };
-        if let Some(signal) = came_before {
-            end_by(signal);
+        if let Some(signal) = pending {
+            terminate(signal);
         }
         let done = work();
-        lock(&self.signals).end_at_once = false;
+        lock(&self.signals).exit_immediately = false;
         done
     }
 
@@ -121,13 +121,13 @@ fn lock(signals: &Mutex<Signals>) -> MutexGuard<'_, Signals> {
 }
 
 /// Requests shutdown on the first signal and terminates the process on a second SIGINT.
-fn wait_for(set: &SigSet, stop: &StopHandle, shared: &Mutex<Signals>) {
+fn signal_loop(set: &SigSet, stop: &StopHandle, shared: &Mutex<Signals>) {
     let mut interrupted: Option<Instant> = None;
     while let Ok(signal) = set.wait() {
         let mut signals = lock(shared);
-        let is_again = signal == Signal::SIGINT && interrupted.is_some_and(|at| at.elapsed() >= ONE_SIGNAL_MAX);
-        if signals.end_at_once || is_again {
-            end_by(signal);
+        let is_repeat = signal == Signal::SIGINT && interrupted.is_some_and(|at| at.elapsed() >= SIGNAL_DEBOUNCE);
+        if signals.exit_immediately || is_repeat {
+            terminate(signal);
         }
         if signal == Signal::SIGINT {
             interrupted.get_or_insert_with(Instant::now);
@@ -140,7 +140,7 @@ fn wait_for(set: &SigSet, stop: &StopHandle, shared: &Mutex<Signals>) {
 }
 
 /// Ends the process as the signal would have.
-fn end_by(signal: Signal) -> ! {
+fn terminate(signal: Signal) -> ! {
     let _ = SigSet::from(signal).thread_unblock();
     let _ = raise(signal);
     // PID 1 survives the signal.

@@ -5,8 +5,8 @@ use std::sync::mpsc;
 use crate::echo::{Client, Echo, EchoServer, request};
 use crate::on_each_backend;
 use corelog_engine::net::listener::Listener;
-use corelog_engine::node::{self, Member};
-use corelog_engine::reactor::{Exit, HostConfig};
+use corelog_engine::node::{self, ShardSpec};
+use corelog_engine::reactor::{Exit, ReactorConfig};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::stop::Stop;
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage, setrlimit};
@@ -44,8 +44,8 @@ fn cpu_us() -> i64 {
     time.tv_sec() * 1_000_000 + time.tv_usec()
 }
 
-fn config() -> HostConfig {
-    HostConfig { connections_max: 1_000, ..HostConfig::default() }
+fn config() -> ReactorConfig {
+    ReactorConfig { connections_max: 1_000, ..ReactorConfig::default() }
 }
 
 #[test]
@@ -56,14 +56,14 @@ fn accept_backs_off_without_descriptors() {
         let server = EchoServer::start_on(config(), listener);
         assert_backoff_and_recovery(clients_of_one);
         let counts = server.stop();
-        assert!(counts.turns < 2_000, "busy loop: {counts:?}");
+        assert!(counts.iterations < 2_000, "busy loop: {counts:?}");
 
         // The same with two shards.
         let listener = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let clients_of_two = clients(&listener);
         let data = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         let files = DirectDisk::open(data.path()).unwrap().into_files().split(2).unwrap();
-        let member = |files| Member { decide: Echo::default(), files, cpu: None };
+        let member = |files| ShardSpec { machine: Echo::default(), files, cpu: None };
         let members = files.into_iter().map(member).collect();
         let stop = Stop::new().unwrap();
         let handle = stop.handle();

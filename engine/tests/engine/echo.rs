@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_engine::net::listener::Listener;
-use corelog_engine::reactor::{self, Counts, Decide, Exit, HostConfig};
+use corelog_engine::reactor::{self, Exit, ReactorConfig, ReactorStats, StateMachine};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
 use corelog_shard::io::{Action, Event, FileId, FileRange, OpId, OpenMode, Piece, Pieces, Step};
@@ -123,7 +123,7 @@ impl Echo {
     }
 }
 
-impl Decide for Echo {
+impl StateMachine for Echo {
     type Message = std::convert::Infallible;
 
     fn handle(&mut self, now: Now, event: Event<Self::Message>, actions: &mut Vec<Action>) {
@@ -175,7 +175,7 @@ impl Decide for Echo {
         }
     }
 
-    fn end_of_turn(&mut self, _now: Now, actions: &mut Vec<Action>) {
+    fn poll(&mut self, _now: Now, actions: &mut Vec<Action>) {
         if self.stopping && self.writes.is_empty() {
             actions.push(Action::Stopped);
         }
@@ -195,11 +195,11 @@ pub(crate) struct EchoServer {
 }
 
 impl EchoServer {
-    pub(crate) fn start(config: HostConfig) -> Self {
+    pub(crate) fn start(config: ReactorConfig) -> Self {
         Self::start_on(config, Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap())
     }
 
-    pub(crate) fn start_on(config: HostConfig, listener: Listener) -> Self {
+    pub(crate) fn start_on(config: ReactorConfig, listener: Listener) -> Self {
         let program = std::env::current_exe().unwrap();
         let data = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
         let path = data.path().to_owned();
@@ -234,7 +234,7 @@ impl EchoServer {
     }
 
     /// Shuts down and returns the counters.
-    pub(crate) fn stop(self) -> Counts {
+    pub(crate) fn stop(self) -> ReactorStats {
         self.handle.stop();
         match self.exit() {
             Exit::Stopped(counts) => counts,
@@ -275,8 +275,8 @@ impl Client {
 
     /// Returns the numbers of open connections, closed connections and held requests.
     pub(crate) fn counts(&mut self) -> [u64; 3] {
-        let answer = self.call(&request(b'Q', HEAD));
-        [0, 1, 2].map(|index| u64::from_be_bytes(answer[index * 8..][..8].try_into().unwrap()))
+        let response = self.call(&request(b'Q', HEAD));
+        [0, 1, 2].map(|index| u64::from_be_bytes(response[index * 8..][..8].try_into().unwrap()))
     }
 
     /// Returns the number of failed file ranges.

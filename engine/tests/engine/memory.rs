@@ -4,14 +4,14 @@ use std::io::Write;
 
 use crate::echo::{EchoServer, HEAD, request, resident_bytes};
 use crate::on_each_backend;
-use corelog_engine::reactor::HostConfig;
+use corelog_engine::reactor::ReactorConfig;
 
 const MIB: usize = 1 << 20;
 
 #[test]
 fn declared_lengths_allocate_no_memory() {
     on_each_backend(|| {
-        let config = HostConfig { frame_memory_bytes: 210 * MIB, ..HostConfig::default() };
+        let config = ReactorConfig { frame_memory_bytes: 210 * MIB, ..ReactorConfig::default() };
         let server = EchoServer::start(config);
         let before = resident_bytes();
         let mut announced: Vec<_> = (0..40)
@@ -38,7 +38,7 @@ fn declared_lengths_allocate_no_memory() {
 fn idle_connections_hold_no_buffers() {
     on_each_backend(|| {
         corelog_engine::runtime::limits::raise_open_files();
-        let server = EchoServer::start(HostConfig::default());
+        let server = EchoServer::start(ReactorConfig::default());
         let mut first = server.connect();
         first.call(&request(b'E', 16_000));
         let before = resident_bytes();

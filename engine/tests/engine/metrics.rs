@@ -8,46 +8,46 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use corelog_engine::admin::AdminServer;
-use corelog_engine::metrics::{Panel, Phase};
+use corelog_engine::metrics::{MetricsCollector, Phase};
 use corelog_engine::net::listener::Listener;
-use corelog_engine::node::{self, Member};
-use corelog_engine::reactor::{Decide, Exit, HostConfig};
+use corelog_engine::node::{self, ShardSpec};
+use corelog_engine::reactor::{Exit, ReactorConfig, StateMachine};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
 use corelog_shard::io::{Action, Event};
-use corelog_shard::metrics::{Figures, PartitionCounts, TopicFigures};
+use corelog_shard::metrics::{MetricsSnapshot, PartitionCounts, TopicStats};
 use corelog_shard::types::{Now, ShardTopology};
 use corelog_wire::ids::TopicId;
 
 const ANY_PORT: &str = "127.0.0.1:0";
 /// Calls needed to collect all partitions of a shard.
-const CALLS: usize = 5;
+const CHUNKS: usize = 5;
 
 /// Fake shard that reports fixed metrics and blocks on any request until it is released.
-struct Stand {
+struct StallingShard {
     shard: usize,
     /// Receives the shard id when the shard blocks.
-    reached: mpsc::Sender<usize>,
-    opened: mpsc::Receiver<()>,
+    stalled: mpsc::Sender<usize>,
+    release_rx: mpsc::Receiver<()>,
     stopping: bool,
 }
 
-impl Decide for Stand {
+impl StateMachine for StallingShard {
     type Message = Infallible;
 
     fn handle(&mut self, _now: Now, event: Event<Infallible>, _actions: &mut Vec<Action>) {
         match event {
             Event::Frame { .. } => {
-                self.reached.send(self.shard).unwrap();
-                self.opened.recv().unwrap();
+                self.stalled.send(self.shard).unwrap();
+                self.release_rx.recv().unwrap();
             }
             Event::Stop => self.stopping = true,
             _ => {}
         }
     }
 
-    fn end_of_turn(&mut self, _now: Now, actions: &mut Vec<Action>) {
+    fn poll(&mut self, _now: Now, actions: &mut Vec<Action>) {
         if self.stopping {
             actions.push(Action::Stopped);
         }
@@ -57,15 +57,15 @@ impl Decide for Stand {
         None
     }
 
-    fn figures(&self) -> Figures {
-        Figures { partition_count: 1_000, ..Figures::default() }
+    fn snapshot(&self) -> MetricsSnapshot {
+        MetricsSnapshot { partition_count: 1_000, ..MetricsSnapshot::default() }
     }
 
-    fn figures_of_partitions(&self, from: usize, _partitions_max: usize, figures: &mut Figures) -> Option<usize> {
+    fn snapshot_partitions(&self, from: usize, _partitions_max: usize, figures: &mut MetricsSnapshot) -> Option<usize> {
         figures.partition_count += 1;
         let (id, counts) = (TopicId([from as u8; 16]), PartitionCounts::default());
-        figures.topics.push(TopicFigures { id, name: format!("t-{from}"), partitions: 1, counts });
-        (from + 1 < CALLS).then_some(from + 1)
+        figures.topics.push(TopicStats { id, name: format!("t-{from}"), partitions: 1, counts });
+        (from + 1 < CHUNKS).then_some(from + 1)
     }
 }
 
@@ -74,39 +74,43 @@ struct Node {
     handle: StopHandle,
     thread: JoinHandle<Exit>,
     /// Yields the id of each shard that blocks.
-    reached: mpsc::Receiver<usize>,
-    opens: Vec<mpsc::Sender<()>>,
+    stalled: mpsc::Receiver<usize>,
+    releases: Vec<mpsc::Sender<()>>,
     _data: tempfile::TempDir,
 }
 
 impl Node {
-    fn start(shards: u32, features: Features, panel: &Panel) -> Self {
+    fn start(shards: u32, features: Features, collector: &MetricsCollector) -> Self {
         let data = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         let files = DirectDisk::open(data.path()).unwrap().into_files().split(shards as usize).unwrap();
-        let (reached, was_reached) = mpsc::channel();
-        let mut opens = Vec::new();
-        let member = |(seat, files): (ShardTopology, _)| {
-            let (open, opened) = mpsc::channel();
-            opens.push(open);
-            let shard = usize::from(seat.me.0);
-            Member { decide: Stand { shard, reached: reached.clone(), opened, stopping: false }, files, cpu: None }
+        let (stalled, stalled_rx) = mpsc::channel();
+        let mut releases = Vec::new();
+        let member = |(topology, files): (ShardTopology, _)| {
+            let (release_tx, release_rx) = mpsc::channel();
+            releases.push(release_tx);
+            let shard = usize::from(topology.shard_id.0);
+            ShardSpec {
+                machine: StallingShard { shard, stalled: stalled.clone(), release_rx, stopping: false },
+                files,
+                cpu: None,
+            }
         };
         let members = ShardTopology::all(shards).zip(files).map(member).collect();
-        let config = HostConfig { features, metrics: Some(panel.clone()), ..HostConfig::default() };
+        let config = ReactorConfig { features, metrics: Some(collector.clone()), ..ReactorConfig::default() };
         let listener = Listener::bind(ANY_PORT.parse().unwrap()).unwrap();
         let stop = Stop::new().unwrap();
         let handle = stop.handle();
         let (ready, is_ready) = mpsc::channel();
-        let panel = panel.clone();
+        let collector = collector.clone();
         let thread = std::thread::spawn(move || {
             let ready = |address| {
-                panel.enter(Phase::Serving);
+                collector.enter(Phase::Serving);
                 ready.send(address).unwrap();
             };
             node::run(config, listener, members, stop, ready).unwrap()
         });
         let address = is_ready.recv().unwrap();
-        Self { address, handle, thread, reached: was_reached, opens, _data: data }
+        Self { address, handle, thread, stalled: stalled_rx, releases, _data: data }
     }
 
     fn stop(self) {
@@ -115,10 +119,10 @@ impl Node {
     }
 }
 
-fn server(hosts: usize) -> (Panel, AdminServer) {
-    let panel = Panel::new(hosts).unwrap();
-    let server = AdminServer::start(ANY_PORT.parse().unwrap(), panel.clone()).unwrap();
-    (panel, server)
+fn server(shard_count: usize) -> (MetricsCollector, AdminServer) {
+    let collector = MetricsCollector::new(shard_count).unwrap();
+    let server = AdminServer::start(ANY_PORT.parse().unwrap(), collector.clone()).unwrap();
+    (collector, server)
 }
 
 fn connect(address: SocketAddr) -> TcpStream {
@@ -131,15 +135,15 @@ fn connect(address: SocketAddr) -> TcpStream {
 fn exchange(address: SocketAddr, request: &[u8]) -> String {
     let mut stream = connect(address);
     stream.write_all(request).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }
 
 /// Returns the status code and body.
 fn get(address: SocketAddr, path: &str) -> (u16, String) {
-    let answer = exchange(address, format!("GET {path} HTTP/1.1\r\nHost: test\r\n\r\n").as_bytes());
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+    let response = exchange(address, format!("GET {path} HTTP/1.1\r\nHost: test\r\n\r\n").as_bytes());
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
     let length = format!("Content-Length: {}\r\n", body.len());
     assert!(head.contains(&length) && head.contains("Connection: close"), "{head}");
     (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
@@ -158,21 +162,24 @@ fn busy_and_idle_shards_respond() {
         (3, Features::OLDEST),
         (3, Features::EPOLL),
     ] {
-        let (panel, server) = server(shards as usize);
-        let node = Node::start(shards, features, &panel);
+        let (collector, server) = server(shards as usize);
+        let node = Node::start(shards, features, &collector);
         let mut turns = 0;
         for _ in 0..20 {
             let (status, page) = get(server.address(), "/metrics");
             assert_eq!(status, 200);
             for shard in 0..shards {
                 assert!(has(&page, &format!("corelog_shard_responding{{shard=\"{shard}\"}} 1")), "{page}");
-                let partitions = format!("corelog_shard_partitions{{shard=\"{shard}\"}} {}", 1_000 + CALLS);
+                let partitions = format!("corelog_shard_partitions{{shard=\"{shard}\"}} {}", 1_000 + CHUNKS);
                 assert!(has(&page, &partitions), "{page}");
             }
-            assert!(has(&page, &format!("kafka_topic_partitions{{topic=\"t-{}\"}} {shards}", CALLS - 1)), "{page}");
+            assert!(has(&page, &format!("kafka_topic_partitions{{topic=\"t-{}\"}} {shards}", CHUNKS - 1)), "{page}");
             let now = page.lines().find_map(|line| line.strip_prefix("corelog_shard_iterations_total{shard=\"0\"} "));
             let now: u64 = now.unwrap().parse().unwrap();
-            assert!(now >= turns + CALLS as u64 || turns == 0, "expected one chunk per iteration: {turns}, then {now}");
+            assert!(
+                now >= turns + CHUNKS as u64 || turns == 0,
+                "expected one chunk per iteration: {turns}, then {now}"
+            );
             turns = now;
         }
         assert_eq!(get(server.address(), "/readyz"), (200, "ready\n".to_owned()));
@@ -182,15 +189,15 @@ fn busy_and_idle_shards_respond() {
 
 #[test]
 fn stalled_shard_is_reported_without_blocking_scrapes() {
-    let (panel, server) = server(2);
-    let node = Node::start(2, Features::NEWEST, &panel);
+    let (collector, server) = server(2);
+    let node = Node::start(2, Features::NEWEST, &collector);
     let (_, before) = get(server.address(), "/metrics");
     assert!(has(&before, "corelog_shard_responding{shard=\"0\"} 1"));
     let mut client = connect(node.address);
     let mut request = 9_u32.to_be_bytes().to_vec();
     request.extend([0; 9]);
     client.write_all(&request).unwrap();
-    let silent = node.reached.recv().unwrap();
+    let silent = node.stalled.recv().unwrap();
     let other = 1 - silent;
     let begun = Instant::now();
     let (status, page) = get(server.address(), "/metrics");
@@ -198,24 +205,24 @@ fn stalled_shard_is_reported_without_blocking_scrapes() {
     assert_eq!(status, 200);
     assert!(has(&page, &format!("corelog_shard_responding{{shard=\"{silent}\"}} 0")), "{page}");
     assert!(has(&page, &format!("corelog_shard_responding{{shard=\"{other}\"}} 1")), "{page}");
-    let partitions = format!("corelog_shard_partitions{{shard=\"{silent}\"}} {}", 1_000 + CALLS);
+    let partitions = format!("corelog_shard_partitions{{shard=\"{silent}\"}} {}", 1_000 + CHUNKS);
     assert!(has(&page, &partitions), "last snapshot is kept: {page}");
     assert_eq!(get(server.address(), "/readyz"), (503, format!("not ready: no response from shard {silent}\n")));
     assert_eq!(get(server.address(), "/healthz"), (200, "ok\n".to_owned()));
-    node.opens[silent].send(()).unwrap();
+    node.releases[silent].send(()).unwrap();
     assert_eq!(get(server.address(), "/readyz"), (200, "ready\n".to_owned()));
     node.stop();
 }
 
 #[test]
 fn readiness_follows_the_node() {
-    let (panel, server) = server(1);
+    let (collector, server) = server(1);
     let address = server.address();
     let (status, text) = get(address, "/readyz");
     assert_eq!((status, text.contains("recovered")), (503, true), "{text}");
     assert_eq!(get(address, "/healthz").0, 200);
     assert!(has(&get(address, "/metrics").1, "corelog_phase{phase=\"recovering\"} 1"));
-    let node = Node::start(1, Features::NEWEST, &panel);
+    let node = Node::start(1, Features::NEWEST, &collector);
     assert_eq!(get(address, "/readyz").0, 200);
     node.stop();
     let (status, text) = get(address, "/readyz");
@@ -240,8 +247,8 @@ fn invalid_requests_are_rejected() {
         ("GET / metrics HTTP/1.1\r\n\r\n", "400 Bad Request"),
         ("GET /metrics?name=a HTTP/1.1\r\n\r\n", "200 OK"),
     ] {
-        let answer = exchange(server.address(), request.as_bytes());
-        assert!(answer.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{request:.40}: {answer}");
+        let response = exchange(server.address(), request.as_bytes());
+        assert!(response.starts_with(&format!("HTTP/1.1 {status}\r\n")), "{request:.40}: {response}");
     }
     assert!(exchange(server.address(), b"GET / HTTP/1.0\r\n\r\n").starts_with("HTTP/1.0 200 OK\r\n"));
     let head = exchange(server.address(), b"HEAD /metrics HTTP/1.1\r\n\r\n");
@@ -252,13 +259,13 @@ fn invalid_requests_are_rejected() {
 
 #[test]
 fn idle_and_slow_clients_do_not_block_others() {
-    let (panel, server) = server(1);
-    let node = Node::start(1, Features::NEWEST, &panel);
+    let (collector, server) = server(1);
+    let node = Node::start(1, Features::NEWEST, &collector);
     // Idle connections beyond the limit, and one with an incomplete request.
     let silent: Vec<_> = (0..200).map(|_| connect(server.address())).collect();
     let mut slow = connect(server.address());
     slow.write_all(b"GET /met").unwrap();
-    let deaf: Vec<_> = (0..20)
+    let non_reading: Vec<_> = (0..20)
         .map(|_| {
             let mut stream = connect(server.address());
             stream.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").unwrap();
@@ -274,14 +281,14 @@ fn idle_and_slow_clients_do_not_block_others() {
         assert_eq!(stream.read(&mut [0; 1]).unwrap_or(0), 0);
     }
     assert!(begun.elapsed() < Duration::from_secs(20));
-    drop((slow, deaf));
+    drop((slow, non_reading));
     node.stop();
 }
 
 #[test]
 fn concurrent_requests_succeed() {
-    let (panel, server) = server(2);
-    let node = Node::start(2, Features::NEWEST, &panel);
+    let (collector, server) = server(2);
+    let node = Node::start(2, Features::NEWEST, &collector);
     std::thread::scope(|scope| {
         for _ in 0..16 {
             scope.spawn(|| {
@@ -297,6 +304,6 @@ fn concurrent_requests_succeed() {
 #[test]
 fn port_in_use_error_suggests_a_fix() {
     let taken = Listener::bind(ANY_PORT.parse().unwrap()).unwrap();
-    let error = AdminServer::start(taken.address(), Panel::new(1).unwrap()).unwrap_err().to_string();
+    let error = AdminServer::start(taken.address(), MetricsCollector::new(1).unwrap()).unwrap_err().to_string();
     assert!(error.contains("is another broker running?") && error.contains("--metrics off"), "{error}");
 }

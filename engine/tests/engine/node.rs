@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 use crate::echo::{Client, HEAD, request};
 use bytes::Bytes;
 use corelog_engine::net::listener::Listener;
-use corelog_engine::node::{self, Member};
-use corelog_engine::reactor::{Counts, Decide, Exit, HostConfig};
+use corelog_engine::node::{self, ShardSpec};
+use corelog_engine::reactor::{Exit, ReactorConfig, ReactorStats, StateMachine};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
@@ -65,7 +65,7 @@ impl Stall {
 
 /// Echoes requests, optionally through another shard.
 struct Relay {
-    seat: ShardTopology,
+    topology: ShardTopology,
     stall: Arc<Stall>,
     open: BTreeMap<ConnectionId, ()>,
     closed: u64,
@@ -74,7 +74,7 @@ struct Relay {
     /// Sequence numbers per shard: next to send, next expected request, next expected response.
     next: Vec<u64>,
     expected: Vec<u64>,
-    answers: Vec<u64>,
+    responses: Vec<u64>,
     free: u64,
     stopping: bool,
     sent_done: bool,
@@ -85,17 +85,17 @@ struct Relay {
 type Actions = Vec<Action>;
 
 impl Relay {
-    fn new(seat: ShardTopology, stall: &Arc<Stall>) -> Self {
-        let zeros = vec![0; seat.shards as usize];
+    fn new(topology: ShardTopology, stall: &Arc<Stall>) -> Self {
+        let zeros = vec![0; topology.shard_count as usize];
         Self {
-            seat,
+            topology,
             stall: Arc::clone(stall),
             open: BTreeMap::new(),
             closed: 0,
             outstanding: 0,
             next: zeros.clone(),
             expected: zeros.clone(),
-            answers: zeros,
+            responses: zeros,
             free: 0,
             stopping: false,
             sent_done: false,
@@ -115,8 +115,8 @@ impl Relay {
             b'E' => Self::reply(actions, connection, frame),
             // Echo through the shard in the second byte.
             b'A' => {
-                let to = ShardId(u16::from(frame[1]) % self.seat.shards as u16);
-                if to == self.seat.me {
+                let to = ShardId(u16::from(frame[1]) % self.topology.shard_count as u16);
+                if to == self.topology.shard_id {
                     return Self::reply(actions, connection, frame);
                 }
                 let number = &mut self.next[usize::from(to.0)];
@@ -127,18 +127,18 @@ impl Relay {
             }
             // See `query`.
             b'Q' => {
-                let numbers = [u64::from(self.seat.me.0), self.open.len() as u64, self.closed, self.free];
+                let numbers = [u64::from(self.topology.shard_id.0), self.open.len() as u64, self.closed, self.free];
                 let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_be_bytes()).collect();
                 Self::reply(actions, connection, Bytes::from(bytes));
             }
             // Read the file that was open at the start.
             b'R' => {
-                let file = FileId(u64::from(self.seat.me.0) << 48 | 1);
+                let file = FileId(u64::from(self.topology.shard_id.0) << 48 | 1);
                 let read = Step::Read { file, offset: 0, len: 4096 };
                 actions.push(Action::Io { op: OpId(connection.0), steps: vec![read].into() });
             }
             b'G' => self.stall.pass(),
-            b'F' => actions.push(Action::Fatal { message: format!("shard {} was asked to", self.seat.me.0) }),
+            b'F' => actions.push(Action::Fatal { message: format!("shard {} was asked to", self.topology.shard_id.0) }),
             b'X' => panic!("asked to"),
             b'T' => actions.push(Action::Stopped),
             _ => actions.push(Action::Close(connection)),
@@ -156,8 +156,12 @@ impl Relay {
                 self.outbox.push_back(message);
             }
             Message::Response { number, connection, frame } => {
-                assert_eq!((connection.shard(), number), (self.seat.me, self.answers[index]), "once and in order");
-                self.answers[index] += 1;
+                assert_eq!(
+                    (connection.shard(), number),
+                    (self.topology.shard_id, self.responses[index]),
+                    "once and in order"
+                );
+                self.responses[index] += 1;
                 self.outstanding -= 1;
                 Self::reply(actions, connection, frame);
             }
@@ -166,7 +170,7 @@ impl Relay {
     }
 }
 
-impl Decide for Relay {
+impl StateMachine for Relay {
     type Message = Message;
 
     fn take_message(&mut self) -> Message {
@@ -176,7 +180,7 @@ impl Decide for Relay {
     fn handle(&mut self, _now: Now, event: Event<Message>, actions: &mut Actions) {
         match event {
             Event::ConnectionOpened { connection, .. } => {
-                assert_eq!(connection.shard(), self.seat.me);
+                assert_eq!(connection.shard(), self.topology.shard_id);
                 assert!(self.open.insert(connection, ()).is_none());
             }
             Event::ConnectionClosed { connection } => {
@@ -195,15 +199,15 @@ impl Decide for Relay {
     }
 
     /// Stops once no shard has outstanding requests.
-    fn end_of_turn(&mut self, _now: Now, actions: &mut Actions) {
+    fn poll(&mut self, _now: Now, actions: &mut Actions) {
         if self.stopping && self.outstanding == 0 && !self.sent_done {
             self.sent_done = true;
-            for to in self.seat.others() {
+            for to in self.topology.others() {
                 actions.push(Action::Send { to });
                 self.outbox.push_back(Message::Done);
             }
         }
-        if self.sent_done && self.done == self.seat.shards - 1 {
+        if self.sent_done && self.done == self.topology.shard_count - 1 {
             actions.push(Action::Stopped);
         }
     }
@@ -224,21 +228,22 @@ struct Node {
 
 impl Node {
     fn start(shards: u32) -> Self {
-        Self::start_with(shards, HostConfig::default())
+        Self::start_with(shards, ReactorConfig::default())
     }
 
-    fn start_with(shards: u32, config: HostConfig) -> Self {
+    fn start_with(shards: u32, config: ReactorConfig) -> Self {
         let listener = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let data = tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
         let mut disk = DirectDisk::open(data.path()).unwrap();
-        for seat in ShardTopology::all(shards) {
-            let path = format!("shard-{}", seat.me.0);
-            std::fs::write(data.path().join(&path), format!("{:4096}", seat.me.0)).unwrap();
-            disk.run(Step::Open { file: FileId(u64::from(seat.me.0) << 48 | 1), path, mode: OpenMode::READ }).unwrap();
+        for topology in ShardTopology::all(shards) {
+            let path = format!("shard-{}", topology.shard_id.0);
+            std::fs::write(data.path().join(&path), format!("{:4096}", topology.shard_id.0)).unwrap();
+            disk.run(Step::Open { file: FileId(u64::from(topology.shard_id.0) << 48 | 1), path, mode: OpenMode::READ })
+                .unwrap();
         }
         let stall = Arc::new(Stall::default());
         let files = disk.into_files().split(shards as usize).unwrap();
-        let member = |(seat, files)| Member { decide: Relay::new(seat, &stall), files, cpu: None };
+        let member = |(topology, files)| ShardSpec { machine: Relay::new(topology, &stall), files, cpu: None };
         let members = ShardTopology::all(shards).zip(files).map(member).collect();
         let (ready, is_ready) = mpsc::channel();
         let stop = Stop::new().unwrap();
@@ -257,7 +262,7 @@ impl Node {
         self.thread.join().unwrap()
     }
 
-    fn stop(self) -> Counts {
+    fn stop(self) -> ReactorStats {
         self.handle.stop();
         match self.exit() {
             Exit::Stopped(counts) => counts,
@@ -268,8 +273,8 @@ impl Node {
 
 /// Returns the connection's shard id, its open and closed connection counts, and the free space.
 fn query(client: &mut Client) -> [u64; 4] {
-    let answer = client.call(&request(b'Q', HEAD));
-    [0, 1, 2, 3].map(|index| u64::from_be_bytes(answer[index * 8..][..8].try_into().unwrap()))
+    let response = client.call(&request(b'Q', HEAD));
+    [0, 1, 2, 3].map(|index| u64::from_be_bytes(response[index * 8..][..8].try_into().unwrap()))
 }
 
 fn through(shard: u8, len: usize) -> Vec<u8> {
@@ -328,7 +333,7 @@ fn every_shard_has_its_own_open_files() {
 #[test]
 fn messages_under_load_arrive_once_and_in_order() {
     for features in Features::ALL {
-        let node = Node::start_with(3, HostConfig { features, ..HostConfig::default() });
+        let node = Node::start_with(3, ReactorConfig { features, ..ReactorConfig::default() });
         let requests = 3_000;
         std::thread::scope(|scope| {
             for number in 0..6 {
@@ -363,7 +368,8 @@ fn messages_under_load_arrive_once_and_in_order() {
 
 #[test]
 fn frame_budget_is_node_wide() {
-    let config = HostConfig { frame_memory_bytes: 24 * MIB, request_bytes_max: 10 * MIB, ..HostConfig::default() };
+    let config =
+        ReactorConfig { frame_memory_bytes: 24 * MIB, request_bytes_max: 10 * MIB, ..ReactorConfig::default() };
     let node = Node::start_with(2, config);
     std::thread::scope(|scope| {
         for number in 0..8 {
@@ -385,7 +391,7 @@ fn frame_budget_is_node_wide() {
 
 #[test]
 fn connection_limit_is_node_wide() {
-    let config = HostConfig { connections_max: 10, ..HostConfig::default() };
+    let config = ReactorConfig { connections_max: 10, ..ReactorConfig::default() };
     let node = Node::start_with(3, config);
     let mut clients = Vec::new();
     for _ in 0..10 {
@@ -401,7 +407,7 @@ fn connection_limit_is_node_wide() {
         std::io::Write::write_all(&mut client.0, &frame).is_ok()
             && std::io::Read::read(&mut client.0, &mut [0; 12]).is_ok_and(|count| count > 0)
     });
-    assert!(node.stop().connections.refused >= 1);
+    assert!(node.stop().connections.rejected >= 1);
 }
 
 #[test]

@@ -5,26 +5,26 @@ use std::net::TcpStream;
 
 use crate::echo::{Client, EchoServer, HEAD, request};
 use crate::{on_each_backend, sleep_until};
-use corelog_engine::reactor::{ConnectionLimits, Exit, HostConfig};
+use corelog_engine::reactor::{ConnectionLimits, Exit, ReactorConfig};
 use corelog_engine::runtime::ring::Features;
 
 const MIB: usize = 1 << 20;
 
-pub(crate) fn short_timeouts() -> HostConfig {
+pub(crate) fn short_timeouts() -> ReactorConfig {
     let connections = ConnectionLimits {
         input_stall_us: 300_000,
-        input_stall_pressed_us: 100_000,
+        pressure_stall_us: 100_000,
         output_stall_us: 300_000,
         ..ConnectionLimits::default()
     };
-    HostConfig { connections, ..HostConfig::default() }
+    ReactorConfig { connections, ..ReactorConfig::default() }
 }
 
 /// Timeouts for slow clients, long enough to tolerate scheduling delays in the test.
-pub(crate) fn long_timeouts() -> HostConfig {
+pub(crate) fn long_timeouts() -> ReactorConfig {
     let connections =
         ConnectionLimits { input_stall_us: 3_000_000, output_stall_us: 3_000_000, ..short_timeouts().connections };
-    HostConfig { connections, ..HostConfig::default() }
+    ReactorConfig { connections, ..ReactorConfig::default() }
 }
 
 /// Sends while another thread receives.
@@ -49,7 +49,7 @@ fn pipeline(server: &EchoServer, frames: &[Vec<u8>]) {
 #[test]
 fn pipelined_responses_keep_their_order() {
     for features in Features::ALL {
-        let server = EchoServer::start(HostConfig { features, ..HostConfig::default() });
+        let server = EchoServer::start(ReactorConfig { features, ..ReactorConfig::default() });
         std::thread::scope(|scope| {
             for connection in 0..3 {
                 let server = &server;
@@ -68,7 +68,7 @@ fn pipelined_responses_keep_their_order() {
 #[test]
 fn frames_of_every_size_arrive_whole() {
     for features in Features::ALL {
-        let server = EchoServer::start(HostConfig { features, ..HostConfig::default() });
+        let server = EchoServer::start(ReactorConfig { features, ..ReactorConfig::default() });
         let around = |size: usize| [size - 5, size - 4, size - 3, size, size + 1];
         let mut sizes: Vec<_> =
             [16 << 10, 32 << 10, 64 << 10, 256 << 10, MIB, 2 * MIB].into_iter().flat_map(around).collect();
@@ -96,7 +96,7 @@ fn frames_of_every_size_arrive_whole() {
 #[test]
 fn request_arrives_byte_by_byte() {
     on_each_backend(|| {
-        let server = EchoServer::start(HostConfig::default());
+        let server = EchoServer::start(ReactorConfig::default());
         for size in [HEAD, 100, 17_000] {
             let mut client = server.connect();
             let frame = request(b'E', size);
@@ -123,7 +123,7 @@ fn request_arrives_byte_by_byte() {
 #[test]
 fn invalid_length_closes_only_that_connection() {
     on_each_backend(|| {
-        let server = EchoServer::start(HostConfig::default());
+        let server = EchoServer::start(ReactorConfig::default());
         let mut other = server.connect();
         for length in [-1, i32::MIN, i32::MAX, 100 * MIB as i32 + 1, 0, 7] {
             let mut client = server.connect();
@@ -262,7 +262,7 @@ fn slow_reader_is_not_closed() {
 #[test]
 fn unsent_limit_closes_the_connection() {
     on_each_backend(|| {
-        let mut config = HostConfig::default();
+        let mut config = ReactorConfig::default();
         config.connections.unsent_bytes_max = 16 * MIB;
         let server = EchoServer::start(config);
         let mut client = server.connect();
@@ -279,7 +279,8 @@ fn unsent_limit_closes_the_connection() {
 #[test]
 fn requests_wait_for_frame_memory() {
     on_each_backend(|| {
-        let config = HostConfig { frame_memory_bytes: 24 * MIB, request_bytes_max: 10 * MIB, ..HostConfig::default() };
+        let config =
+            ReactorConfig { frame_memory_bytes: 24 * MIB, request_bytes_max: 10 * MIB, ..ReactorConfig::default() };
         let server = EchoServer::start(config);
         std::thread::scope(|scope| {
             for _ in 0..12 {
@@ -302,7 +303,7 @@ fn requests_wait_for_frame_memory() {
 #[test]
 fn partial_request_limit_evicts_the_slowest() {
     on_each_backend(|| {
-        let mut config = HostConfig::default();
+        let mut config = ReactorConfig::default();
         config.connections.unfinished_bytes_max = 100_000;
         let server = EchoServer::start(config);
         let mut other = server.connect();
@@ -326,7 +327,7 @@ fn partial_request_limit_evicts_the_slowest() {
 #[test]
 fn more_connections_than_receive_buffers() {
     on_each_backend(|| {
-        let server = EchoServer::start(HostConfig { receive_buffers: 2, ..HostConfig::default() });
+        let server = EchoServer::start(ReactorConfig { receive_buffers: 2, ..ReactorConfig::default() });
         let mut clients: Vec<_> = (0..64).map(|_| server.connect()).collect();
         let frame = request(b'E', 12_000);
         for _ in 0..5 {
@@ -340,7 +341,7 @@ fn more_connections_than_receive_buffers() {
 #[test]
 fn paused_input_loses_no_frames() {
     on_each_backend(|| {
-        let server = EchoServer::start(HostConfig::default());
+        let server = EchoServer::start(ReactorConfig::default());
         let frames: Vec<_> = (0..60)
             .map(|index| request(if index % 3 == 0 { b'P' } else { b'E' }, [20, 300, 50_000][index / 2 % 3]))
             .collect();
@@ -352,7 +353,7 @@ fn paused_input_loses_no_frames() {
 #[test]
 fn close_flushes_the_last_response() {
     on_each_backend(|| {
-        let server = EchoServer::start(HostConfig::default());
+        let server = EchoServer::start(ReactorConfig::default());
         let mut other = server.connect();
         for size in [HEAD, 5_000, 3 * MIB] {
             let mut client = server.connect();
@@ -370,7 +371,7 @@ fn close_flushes_the_last_response() {
 #[test]
 fn half_closed_client_gets_its_response() {
     on_each_backend(|| {
-        let server = EchoServer::start(HostConfig::default());
+        let server = EchoServer::start(ReactorConfig::default());
         let mut client = server.connect();
         let mut wanted = request(b'B', HEAD);
         wanted.extend((8 * MIB as u32).to_be_bytes());
@@ -386,7 +387,7 @@ fn half_closed_client_gets_its_response() {
 #[test]
 fn connection_limit_is_enforced() {
     on_each_backend(|| {
-        let config = HostConfig { connections_max: 10, ..HostConfig::default() };
+        let config = ReactorConfig { connections_max: 10, ..ReactorConfig::default() };
         let server = EchoServer::start(config);
         let mut clients: Vec<_> = (0..10).map(|_| server.connect()).collect();
         clients[0].await_counts(|[open, ..]| open == 10);
@@ -395,14 +396,14 @@ fn connection_limit_is_enforced() {
         clients[0].await_counts(|[open, ..]| open == 9);
         let mut client = server.connect();
         assert_eq!(client.counts(), [10, 1, 0]);
-        assert_eq!(server.stop().connections.refused, 1);
+        assert_eq!(server.stop().connections.rejected, 1);
     });
 }
 
 #[test]
 fn file_and_socket_io_interleave() {
     for features in Features::ALL {
-        let server = EchoServer::start(HostConfig { features, ..HostConfig::default() });
+        let server = EchoServer::start(ReactorConfig { features, ..ReactorConfig::default() });
         std::thread::scope(|scope| {
             for connection in 0..4 {
                 let server = &server;
@@ -422,7 +423,7 @@ fn file_and_socket_io_interleave() {
 #[test]
 fn shutdown_completes_in_flight_requests() {
     on_each_backend(|| {
-        let server = EchoServer::start(HostConfig::default());
+        let server = EchoServer::start(ReactorConfig::default());
         let mut clients: Vec<_> = (0..20).map(|_| server.connect()).collect();
         for client in &mut clients {
             client.send(&request(b'H', 3 * MIB));
@@ -447,7 +448,7 @@ fn shutdown_completes_in_flight_requests() {
 #[test]
 fn fatal_action_ends_the_reactor() {
     on_each_backend(|| {
-        let server = EchoServer::start(HostConfig::default());
+        let server = EchoServer::start(ReactorConfig::default());
         let mut client = server.connect();
         client.send(&request(b'F', HEAD));
         match server.exit() {
@@ -461,7 +462,7 @@ fn fatal_action_ends_the_reactor() {
 fn pinning_is_best_effort() {
     on_each_backend(|| {
         for cpu in [0, 100_000] {
-            let server = EchoServer::start(HostConfig { cpu: Some(cpu), ..HostConfig::default() });
+            let server = EchoServer::start(ReactorConfig { cpu: Some(cpu), ..ReactorConfig::default() });
             assert_eq!(server.connect().call(&request(b'E', 50)), request(b'E', 50));
             server.stop();
         }

@@ -7,14 +7,14 @@ use std::time::Instant;
 use crate::echo::{EchoServer, HEAD, SEGMENT, SEPARATOR, request};
 use crate::reactor::{long_timeouts, short_timeouts};
 use crate::{on_each_backend, sleep_until};
-use corelog_engine::reactor::HostConfig;
+use corelog_engine::reactor::ReactorConfig;
 use corelog_engine::runtime::ring::Features;
 
 const MIB: usize = 1 << 20;
 const SEGMENT_BYTES: usize = 24 * MIB + 12_345;
 
 /// Starts a reactor with a random segment file and returns the file's contents.
-fn start(config: HostConfig) -> (EchoServer, Vec<u8>) {
+fn start(config: ReactorConfig) -> (EchoServer, Vec<u8>) {
     let server = EchoServer::start(config);
     let mut bytes = vec![0; SEGMENT_BYTES];
     fastrand::Rng::with_seed(11).fill(&mut bytes);
@@ -58,7 +58,7 @@ fn await_closed(server: &EchoServer) {
 #[test]
 fn ranges_arrive_complete_and_in_order() {
     for features in Features::ALL {
-        let (server, segment) = start(HostConfig { features, ..HostConfig::default() });
+        let (server, segment) = start(ReactorConfig { features, ..ReactorConfig::default() });
         let mut client = server.connect();
         let mut call = |ranges: &[(usize, usize)]| {
             assert!(client.call(&splice_request(ranges)) == expected(&segment, ranges), "{ranges:?}");
@@ -92,7 +92,7 @@ fn ranges_arrive_complete_and_in_order() {
 fn idle_connections_hold_no_pipe() {
     on_each_backend(|| {
         let pipes = open("pipe:");
-        let (server, segment) = start(HostConfig::default());
+        let (server, segment) = start(ReactorConfig::default());
         let mut clients: Vec<_> = (0..30).map(|_| server.connect()).collect();
         for round in 0..5 {
             let ranges = |index: usize| [((index * 31 + round) * 1000, 2 * MIB + index), (index, 100)];
@@ -158,7 +158,7 @@ fn stalled_readers_release_files_and_pipes() {
 fn disconnect_during_splice_leaks_nothing() {
     on_each_backend(|| {
         let pipes = open("pipe:");
-        let (server, segment) = start(HostConfig::default());
+        let (server, segment) = start(ReactorConfig::default());
         let mut other = server.connect();
         for round in 0..20 {
             let mut client = server.connect();
@@ -178,7 +178,7 @@ fn disconnect_during_splice_leaks_nothing() {
 #[test]
 fn short_file_fails_the_response() {
     on_each_backend(|| {
-        let (server, segment) = start(HostConfig::default());
+        let (server, segment) = start(ReactorConfig::default());
         let mut other = server.connect();
         for (index, ranges) in
             [[(SEGMENT_BYTES - 10, 11), (0, 5)], [(SEGMENT_BYTES, 5), (0, 5)], [(5, 100), (MIB, SEGMENT_BYTES)]]
@@ -203,7 +203,7 @@ fn short_file_fails_the_response() {
 #[test]
 fn shutdown_flushes_file_ranges() {
     on_each_backend(|| {
-        let (server, segment) = start(HostConfig::default());
+        let (server, segment) = start(ReactorConfig::default());
         let mut client = server.connect();
         client.send(&splice_request(&[(0, SEGMENT_BYTES)]));
         let mut first = [0; 4];

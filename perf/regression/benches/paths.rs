@@ -11,7 +11,7 @@ use corelog_replication::ids::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionI
 use corelog_replication::metadata::{MetadataRecord, PartitionAssignment};
 use corelog_shard::config::TopicConfig;
 use corelog_shard::shard::Event;
-use corelog_shard::storage::{Logs, PartitionId};
+use corelog_shard::storage::{LogStore, PartitionId};
 use corelog_shard::types::ConnectionId;
 use corelog_wire::api::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse, PartitionData,
@@ -103,9 +103,9 @@ fn decode<'a, M: Message<'a>>(api: ApiKey, version: i16, reply: &'a [u8]) -> M {
 }
 
 /// Asserts the number of responses, and that none has an error code.
-fn check(broker: &mut Broker, answers: usize, errors: impl Fn(&[u8]) -> Vec<ErrorCode>) {
+fn check(broker: &mut Broker, responses: usize, errors: impl Fn(&[u8]) -> Vec<ErrorCode>) {
     let replies = broker.take_replies();
-    assert_eq!(replies.len(), answers);
+    assert_eq!(replies.len(), responses);
     for (_, reply) in replies {
         let errors = errors(&reply);
         assert!(!errors.is_empty() && errors.iter().all(|error| error.is_none()), "{errors:?}");
@@ -171,7 +171,7 @@ fn append((mut logs, id, records, validated, batches): Appending) -> Appending {
 }
 
 /// Log store, partition, batch, validation result and number of appends.
-type Appending = (Logs, PartitionId, Vec<u8>, Validated, usize);
+type Appending = (LogStore, PartitionId, Vec<u8>, Validated, usize);
 
 fn validated(batches: usize) -> Appending {
     let mut logs = logs();
@@ -202,8 +202,8 @@ fn produced(requests: i32) -> Broker {
 
 fn all_are_acknowledged(mut broker: Broker) {
     check(&mut broker, 100, |reply| {
-        let answer: ProduceResponse<'_> = decode(ApiKey::Produce, PRODUCE_VERSION, reply);
-        answer.responses.iter().flat_map(|topic| topic.partition_responses).map(|it| it.error_code).collect()
+        let response: ProduceResponse<'_> = decode(ApiKey::Produce, PRODUCE_VERSION, reply);
+        response.responses.iter().flat_map(|topic| topic.partition_responses).map(|it| it.error_code).collect()
     });
 }
 
@@ -226,8 +226,8 @@ fn written(batches: usize) -> (Broker, Vec<Event>) {
 
 fn everything_is_read(mut broker: Broker) {
     check(&mut broker, 1, |reply| {
-        let answer: FetchResponse<'_> = decode(ApiKey::Fetch, FETCH_VERSION, reply);
-        let topic = answer.responses.first().expect("requested topic");
+        let response: FetchResponse<'_> = decode(ApiKey::Fetch, FETCH_VERSION, reply);
+        let topic = response.responses.first().expect("requested topic");
         let partition = topic.partitions.first().expect("requested partition");
         assert_eq!(partition.records.map_or(0, |records| records.len()), 10 * batch(300).len());
         vec![partition.error_code]
@@ -262,8 +262,8 @@ fn before_commit() -> (Broker, Vec<Event>) {
 
 fn all_are_committed(mut broker: Broker) {
     check(&mut broker, 1, |reply| {
-        let answer: OffsetCommitResponse<'_> = decode(ApiKey::OffsetCommit, OFFSET_COMMIT_VERSION, reply);
-        answer.topics.iter().flat_map(|topic| topic.partitions).map(|it| it.error_code).collect()
+        let response: OffsetCommitResponse<'_> = decode(ApiKey::OffsetCommit, OFFSET_COMMIT_VERSION, reply);
+        response.topics.iter().flat_map(|topic| topic.partitions).map(|it| it.error_code).collect()
     });
 }
 
@@ -285,9 +285,9 @@ fn before_join(members: usize) -> (Broker, Vec<Event>) {
     let first: Vec<_> = (0..members).map(|_| join_request(broker.connect(), "")).collect();
     broker.serve(first);
     let ids = broker.take_replies().into_iter().map(|(connection, reply)| {
-        let answer: JoinGroupResponse<'_> = decode(ApiKey::JoinGroup, JOIN_GROUP_VERSION, &reply);
-        assert_eq!(answer.error_code, ErrorCode::MEMBER_ID_REQUIRED);
-        join_request(connection, answer.member_id)
+        let response: JoinGroupResponse<'_> = decode(ApiKey::JoinGroup, JOIN_GROUP_VERSION, &reply);
+        assert_eq!(response.error_code, ErrorCode::MEMBER_ID_REQUIRED);
+        join_request(connection, response.member_id)
     });
     let requests = ids.collect();
     (broker, requests)

@@ -11,7 +11,7 @@ use corelog_shard::config::{BrokerConfig, MemoryBudget};
 use corelog_shard::io::{Action, DirEntry, Disk, ENOENT, IoError, OpId, Piece, Pieces, Step};
 use corelog_shard::recovery::{StartOptions, recover, start};
 use corelog_shard::shard::{Event, Shard};
-use corelog_shard::storage::{Logs, Volume};
+use corelog_shard::storage::{LogStore, Volume};
 use corelog_shard::types::{ConnectionId, Instant, Now};
 use corelog_wire::frame::encode_request;
 use corelog_wire::header::RequestHeader;
@@ -98,7 +98,7 @@ impl Broker {
     /// On a fatal shard error or a disk read.
     pub fn finish(&mut self) {
         loop {
-            self.shard.end_of_turn(self.now, &mut self.actions);
+            self.shard.poll(self.now, &mut self.actions);
             let responded = self.replies.len();
             for action in self.actions.drain(..) {
                 match action {
@@ -140,7 +140,7 @@ impl Broker {
 
 /// Creates an empty standalone log store.
 #[must_use]
-pub fn logs() -> Logs {
+pub fn logs() -> LogStore {
     let (mut parts, _) = recover(&mut NullDisk, config(), &options()).expect("an empty directory can be started from");
     let (_, mut logs) = parts.logs.pop().expect("one shard was asked for");
     logs.set_free_bytes(Volume { total_bytes: DISK_BYTES, free_bytes: DISK_BYTES }, DISK_BYTES, &mut Vec::new());

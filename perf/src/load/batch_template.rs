@@ -142,7 +142,7 @@ impl BatchTemplate {
             record_count: count,
             ..BatchHeader::default()
         };
-        header.sealed(prefix.end - prefix.start, prefix.crc)
+        header.encode(prefix.end - prefix.start, prefix.crc)
     }
 }
 

@@ -173,7 +173,7 @@ impl ClientSet {
             .map_err(|error| Error::context("epoll", error))?;
         self.sockets[token] = Some(Socket { member, id, stream, output: VecDeque::new() });
         let now = self.now();
-        self.clients[member].opened(now, id);
+        self.clients[member].handle_connected(now, id);
         self.schedule(member);
         Ok(())
     }
@@ -184,14 +184,14 @@ impl ClientSet {
             let (member, id) = (socket.member, socket.id);
             let now = self.started.elapsed();
             let client = &mut self.clients[member];
-            let Some(room) = client.room(id) else { return };
+            let Some(room) = client.read_buffer(id) else { return };
             let result = socket.stream.read(room);
             if !std::mem::replace(&mut self.is_scheduled[member], true) {
                 self.scheduled.push_back(member);
             }
             match result {
                 Ok(0) => return self.handle_disconnect(token, "the broker closed the connection".to_owned()),
-                Ok(count) => client.received(now, id, count),
+                Ok(count) => client.handle_read(now, id, count),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return self.handle_disconnect(token, error.to_string()),
@@ -222,7 +222,7 @@ impl ClientSet {
     fn handle_disconnect(&mut self, token: usize, reason: String) {
         let Some(Socket { member, id, .. }) = self.remove_socket(token) else { return };
         let now = self.now();
-        self.clients[member].closed(now, id, ConnectionError::Broken(reason));
+        self.clients[member].handle_closed(now, id, ConnectionError::Broken(reason));
         self.schedule(member);
     }
 

@@ -178,7 +178,7 @@ mod tests {
     }
 
     /// Two topics, an error, aborted transactions, an empty partition, and a batch that is cut off.
-    fn answer() -> Vec<u8> {
+    fn response() -> Vec<u8> {
         let aborted = [AbortedTransaction { producer_id: 1, first_offset: 2 }; 3];
         let (one, two) = ([batch(10, 3), batch(13, 1)].concat(), [batch(7, 2), batch(9, 5)].concat());
         let cut = &two[..two.len() - 1];
@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn parses_response_in_any_chunk_size() {
-        let answer = answer();
+        let response = response();
         let wanted = [
             "partition 4 0",
             "3 records from 10",
@@ -247,9 +247,9 @@ mod tests {
             "partition 1 0",
         ];
         for piece in [1, 2, 60, 61, 100, 1 << 20] {
-            assert_eq!(item(&answer, piece, false), wanted, "{piece}");
-            assert_eq!(item(&answer, piece, true), wanted, "{piece}");
+            assert_eq!(item(&response, piece, false), wanted, "{piece}");
+            assert_eq!(item(&response, piece, true), wanted, "{piece}");
         }
-        assert_eq!(item(&[&answer[..], &answer[..]].concat(), 77, false), [wanted, wanted].concat());
+        assert_eq!(item(&[&response[..], &response[..]].concat(), 77, false), [wanted, wanted].concat());
     }
 }

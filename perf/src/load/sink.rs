@@ -62,7 +62,7 @@ fn serve(listener: &TcpListener, stop: &AtomicBool) -> Result<()> {
     let mut sockets: Vec<Option<Socket>> = Vec::new();
     let mut scratch = vec![0; SCRATCH_BYTES];
     let mut events = [EpollEvent::empty(); 64];
-    let mut answer = answer()?;
+    let mut response = response()?;
     while !stop.load(Ordering::Relaxed) {
         let count = match epoll.wait(&mut events, EpollTimeout::from(WAIT_MS)) {
             Ok(count) => count,
@@ -80,7 +80,7 @@ fn serve(listener: &TcpListener, stop: &AtomicBool) -> Result<()> {
             }
             let slot = &mut sockets[event.data() as usize];
             if let Some(socket) = slot
-                && acknowledge(socket, &mut scratch, &mut answer).is_err()
+                && acknowledge(socket, &mut scratch, &mut response).is_err()
             {
                 *slot = None;
             }
@@ -90,8 +90,8 @@ fn serve(listener: &TcpListener, stop: &AtomicBool) -> Result<()> {
 }
 
 /// Acknowledges the available requests without parsing their bodies.
-fn acknowledge(socket: &mut Socket, scratch: &mut Vec<u8>, answer: &mut [u8]) -> Result<()> {
-    let mut answers = Vec::new();
+fn acknowledge(socket: &mut Socket, scratch: &mut Vec<u8>, response: &mut [u8]) -> Result<()> {
+    let mut responses = Vec::new();
     socket.read(scratch, |bytes| {
         let mut at = 0;
         while let Some(start) = bytes[at..].first_chunk::<REQUEST_START>() {
@@ -99,8 +99,8 @@ fn acknowledge(socket: &mut Socket, scratch: &mut Vec<u8>, answer: &mut [u8]) ->
             let rest = (4 + length)
                 .checked_sub(REQUEST_START)
                 .ok_or_else(|| Error::Protocol("truncated request header".to_owned()))?;
-            answer[4..8].copy_from_slice(&start[8..12]);
-            answers.extend_from_slice(answer);
+            response[4..8].copy_from_slice(&start[8..12]);
+            responses.extend_from_slice(response);
             at += REQUEST_START;
             if rest > bytes.len() - at {
                 return Ok(ReadProgress { consumed: at, skip: rest, needed: REQUEST_START });
@@ -110,14 +110,14 @@ fn acknowledge(socket: &mut Socket, scratch: &mut Vec<u8>, answer: &mut [u8]) ->
         Ok(ReadProgress { consumed: at, skip: 0, needed: REQUEST_START })
     })?;
     let mut written = 0;
-    while written < answers.len() {
-        written += socket.write(&[IoSlice::new(&answers[written..])])?;
+    while written < responses.len() {
+        written += socket.write(&[IoSlice::new(&responses[written..])])?;
     }
     Ok(())
 }
 
 /// Encodes the canned Produce response.
-fn answer() -> Result<Vec<u8>> {
+fn response() -> Result<Vec<u8>> {
     let partitions = [PartitionProduceResponse::default()];
     let topics = [TopicProduceResponse { partition_responses: (&partitions).into(), ..Default::default() }];
     let response = ProduceResponse { responses: (&topics).into(), ..Default::default() };

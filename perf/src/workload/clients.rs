@@ -117,8 +117,8 @@ fn identity(driver: &mut Driver) -> Result<(i64, i16)> {
         encode_request(header, &request)
     };
     let found = wait_until(driver, |driver| {
-        let answer = call(driver, Call::new(ApiKey::InitProducerId, request))?;
-        let response: InitProducerIdResponse = answer.decode().map_err(Error::protocol)?;
+        let response = call(driver, Call::new(ApiKey::InitProducerId, request))?;
+        let response: InitProducerIdResponse = response.decode().map_err(Error::protocol)?;
         match response.error_code {
             error if error.is_none() => Ok(Some((response.producer_id, response.producer_epoch))),
             // The broker may still be starting.

@@ -154,7 +154,7 @@ impl Group<'_> {
             }
             let members = || self.members.iter().map(|index| self.client_set.client(*index));
             let partitions: usize = members().map(|member| member.group_partitions().count()).sum();
-            if partitions == self.topic.leaders.len() && members().all(|member| member.is_group_settled()) {
+            if partitions == self.topic.leaders.len() && members().all(|member| member.is_group_stable()) {
                 return Ok(());
             }
         }

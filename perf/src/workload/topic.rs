@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use corelog_client::admin::{self, ClusterDescription, NewTopic, Resource, TopicDescription};
 use corelog_client::call::Call;
-use corelog_client::connection::Answer;
+use corelog_client::connection::Response;
 use corelog_client::consumer::Position;
 use corelog_client::driver::Driver;
 use corelog_client::offsets::{Offsets, offsets};
@@ -45,20 +45,20 @@ pub struct Topic {
 }
 
 /// Sends a request and waits for its response.
-pub(crate) fn call(driver: &mut Driver, call: Call) -> Result<Answer> {
+pub(crate) fn call(driver: &mut Driver, call: Call) -> Result<Response> {
     driver.call(call).map_err(Error::other)
 }
 
 fn describe(driver: &mut Driver, name: &str) -> Result<TopicDescription> {
-    let answer = call(driver, admin::describe_topics(Some(vec![name.to_owned()])))?;
-    let mut topics = admin::topics_described(&answer).map_err(Error::protocol)?;
+    let response = call(driver, admin::describe_topics(Some(vec![name.to_owned()])))?;
+    let mut topics = admin::topics_described(&response).map_err(Error::protocol)?;
     topics.pop().ok_or_else(|| Error::protocol("topic missing from response"))
 }
 
 /// Describes the cluster's brokers.
 pub fn cluster(driver: &mut Driver) -> Result<ClusterDescription> {
-    let answer = call(driver, admin::describe_cluster())?;
-    admin::cluster_described(&answer).map_err(Error::protocol)?.map_err(Error::other)
+    let response = call(driver, admin::describe_cluster())?;
+    admin::cluster_described(&response).map_err(Error::protocol)?.map_err(Error::other)
 }
 
 impl Topic {
@@ -122,8 +122,8 @@ impl Topic {
     pub fn durability(&self, driver: &mut Driver) -> Result<Option<&'static str>> {
         let resource = Resource { kind: TOPIC_RESOURCE, name: self.name.to_string() };
         let keys = vec!["corelog.durability".to_owned()];
-        let answer = call(driver, admin::describe_configs(vec![resource], Some(keys), false))?;
-        let described = admin::configs_described(&answer).map_err(Error::protocol)?;
+        let response = call(driver, admin::describe_configs(vec![resource], Some(keys), false))?;
+        let described = admin::configs_described(&response).map_err(Error::protocol)?;
         // Ignore errors such as missing DescribeConfigs permission.
         let settings = described.into_iter().filter_map(|(_, settings)| settings.ok()).flatten();
         let value = settings.filter_map(|setting| setting.value).next();
@@ -145,8 +145,8 @@ impl Topic {
         let brokers = cluster(driver)?.brokers;
         let mut free = 0;
         for broker in &brokers {
-            let answer = call(driver, admin::describe_log_dirs(broker.id))?;
-            for dir in admin::log_dirs_described(&answer).map_err(Error::protocol)?.map_err(Error::other)? {
+            let response = call(driver, admin::describe_log_dirs(broker.id))?;
+            for dir in admin::log_dirs_described(&response).map_err(Error::protocol)?.map_err(Error::other)? {
                 // Skip the check if free space is not reported.
                 let Some(usable) = dir.usable_bytes else { return Ok(()) };
                 free += usable as u64;
@@ -177,12 +177,12 @@ fn create(driver: &mut Driver, options: &TopicOptions) -> Result<bool> {
         replication_factor: options.replication_factor,
         configs: options.configs.clone(),
     };
-    let answer = call(driver, admin::create_topics(vec![topic], false))?;
-    let created = admin::topics_created(&answer).map_err(Error::protocol)?;
+    let response = call(driver, admin::create_topics(vec![topic], false))?;
+    let created = admin::topics_created(&response).map_err(Error::protocol)?;
     match created.into_iter().next().map(|topic| topic.result) {
         Some(Ok(())) => Ok(true),
-        Some(Err(refused)) if refused.error == ErrorCode::TOPIC_ALREADY_EXISTS => Ok(false),
-        Some(Err(refused)) => Err(Error::Broker(format!("cannot create topic {}: {refused}", options.topic))),
+        Some(Err(rejected)) if rejected.error == ErrorCode::TOPIC_ALREADY_EXISTS => Ok(false),
+        Some(Err(rejected)) => Err(Error::Broker(format!("cannot create topic {}: {rejected}", options.topic))),
         None => Err(Error::protocol("topic missing from response")),
     }
 }
@@ -191,10 +191,10 @@ fn create(driver: &mut Driver, options: &TopicOptions) -> Result<bool> {
 fn grow(driver: &mut Driver, name: &str, wanted: i32) -> Result<()> {
     for before in (PARTITIONS_PER_REQUEST..wanted).step_by(PARTITIONS_PER_REQUEST as usize) {
         let count = wanted.min(before.saturating_add(PARTITIONS_PER_REQUEST));
-        let answer = call(driver, admin::create_partitions(vec![(name.to_owned(), count)], false))?;
-        let grown = admin::partitions_created(&answer).map_err(Error::protocol)?;
-        if let Some(refused) = grown.into_iter().find_map(|topic| topic.result.err()) {
-            return Err(Error::Broker(format!("cannot grow topic {name} to {count} partitions: {refused}")));
+        let response = call(driver, admin::create_partitions(vec![(name.to_owned(), count)], false))?;
+        let grown = admin::partitions_created(&response).map_err(Error::protocol)?;
+        if let Some(rejected) = grown.into_iter().find_map(|topic| topic.result.err()) {
+            return Err(Error::Broker(format!("cannot grow topic {name} to {count} partitions: {rejected}")));
         }
         // Kafka responds before the metadata has propagated.
         let visible =
@@ -210,10 +210,10 @@ fn grow(driver: &mut Driver, name: &str, wanted: i32) -> Result<()> {
 }
 
 fn delete(driver: &mut Driver, name: &str) -> Result<()> {
-    let answer = call(driver, admin::delete_topics(vec![name.to_owned()]))?;
-    let deleted = admin::topics_deleted(&answer).map_err(Error::protocol)?;
-    if let Some(Err(refused)) = deleted.into_iter().next().map(|topic| topic.result) {
-        return Err(Error::Broker(format!("cannot delete topic {name}: {refused}")));
+    let response = call(driver, admin::delete_topics(vec![name.to_owned()]))?;
+    let deleted = admin::topics_deleted(&response).map_err(Error::protocol)?;
+    if let Some(Err(rejected)) = deleted.into_iter().next().map(|topic| topic.result) {
+        return Err(Error::Broker(format!("cannot delete topic {name}: {rejected}")));
     }
     let gone = wait_until(driver, |driver| {
         Ok((describe(driver, name)?.error == ErrorCode::UNKNOWN_TOPIC_OR_PARTITION).then_some(()))
@@ -255,9 +255,9 @@ pub(crate) fn wait_until<T>(
 ) -> Result<Option<T>> {
     let start_time = Instant::now();
     loop {
-        let answer = poll(driver)?;
-        if answer.is_some() || start_time.elapsed() >= METADATA_TIMEOUT {
-            return Ok(answer);
+        let response = poll(driver)?;
+        if response.is_some() || start_time.elapsed() >= METADATA_TIMEOUT {
+            return Ok(response);
         }
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -118,7 +118,7 @@ pub fn alter_client_quotas(
         return Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
     }
     let name_bytes: usize = quota_entity_parts(entity).filter_map(|(_, name)| name).map(str::len).sum();
-    if limits.len() * name_bytes > limits::NAMED_SETTINGS_BYTES_MAX {
+    if limits.len() * name_bytes > limits::RESOURCE_CONFIG_BYTES_MAX {
         let message = format!("The quota entity's names are too long ({name_bytes} bytes).");
         return Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
     }
@@ -130,7 +130,7 @@ pub fn alter_client_quotas(
 
 fn check_limit(entity: &QuotaEntity, key: &str, value: f64) -> Result<(), Rejection> {
     // Kafka types these quotas as LONG, DOUBLE and INT respectively.
-    let whole_max = match (key, entity.ip.is_some()) {
+    let integer_max = match (key, entity.ip.is_some()) {
         (PRODUCER_BYTE_RATE | CONSUMER_BYTE_RATE, false) => Some(i64::MAX as f64),
         (REQUEST_PERCENTAGE | CONTROLLER_MUTATION_RATE, false) => None,
         (CONNECTION_CREATION_RATE, true) => Some(f64::from(i32::MAX)),
@@ -142,7 +142,7 @@ fn check_limit(entity: &QuotaEntity, key: &str, value: f64) -> Result<(), Reject
     if value <= 0.0 {
         return Err(invalid(format!("Quota {key} must be greater than 0")));
     }
-    match whole_max {
+    match integer_max {
         Some(max) if value > max => Err(invalid(format!("Proposed value for {key} is too large (maximum {max})."))),
         Some(_) if value % 1.0 > 1e-6 => Err(invalid(format!("{key} cannot be a fractional value."))),
         _ => Ok(()),
@@ -238,7 +238,7 @@ mod tests {
             &[("ip", Some("::1"))],
         ] {
             let entity = entity(good).unwrap();
-            assert!(entity.is_sound());
+            assert!(entity.is_valid());
             let mut parts: Vec<_> = quota_entity_parts(&entity).collect();
             parts.sort_unstable();
             assert_eq!(parts, good);
@@ -327,7 +327,7 @@ mod tests {
         }
         assert_eq!(alter(&image, &named(usize::MAX)), Err(ErrorCode::POLICY_VIOLATION));
         assert!(alter(&image, &named(0)).is_ok());
-        let long = entity(&[("user", Some(&"u".repeat(limits::NAMED_SETTINGS_BYTES_MAX + 1)))]).unwrap();
+        let long = entity(&[("user", Some(&"u".repeat(limits::RESOURCE_CONFIG_BYTES_MAX + 1)))]).unwrap();
         assert_eq!(alter(&MetadataImage::default(), &long), Err(ErrorCode::POLICY_VIOLATION));
     }
 

@@ -43,11 +43,11 @@ impl ConfigChange<'_> {
     /// Rejects duplicate keys with INVALID_REQUEST.
     pub fn check_keys(&self) -> Result<(), Rejection> {
         let mut seen = BTreeSet::new();
-        let twice = match self {
+        let duplicate = match self {
             Self::Incremental(operations) => operations.iter().map(|(key, _)| *key).find(|key| !seen.insert(*key)),
             Self::Replacement(all) => all.iter().map(|(key, _)| *key).find(|key| !seen.insert(*key)),
         };
-        match twice {
+        match duplicate {
             None => Ok(()),
             Some(key) => {
                 Err(Rejection::new(ErrorCode::INVALID_REQUEST, format!("Error due to duplicate config keys: {key}")))
@@ -55,13 +55,13 @@ impl ConfigChange<'_> {
         }
     }
 
-    fn outcome(
+    fn apply_to(
         &self,
         before: &BTreeMap<String, String>,
         rules: &dyn ConfigRules,
     ) -> Result<BTreeMap<String, String>, Rejection> {
         match self {
-            Self::Incremental(operations) => operate(before, operations, rules),
+            Self::Incremental(operations) => apply_operations(before, operations, rules),
             Self::Replacement(all) => Ok(all.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect()),
         }
     }
@@ -105,14 +105,14 @@ pub fn alter_topic_configs(
     change.check_keys()?;
     let none = BTreeMap::new();
     let before = current.map_or(&none, |(_, configs)| configs);
-    let configs = change.outcome(before, rules)?;
+    let configs = change.apply_to(before, rules)?;
     if name.is_empty() {
         return Err(Rejection::new(ErrorCode::INVALID_REQUEST, "Default topic resources are not allowed."));
     }
     topic_name::validate(name)?;
-    rules.check(&configs).map_err(|why| Rejection::new(ErrorCode::INVALID_CONFIG, why.to_string()))?;
+    rules.check(&configs).map_err(|error| Rejection::new(ErrorCode::INVALID_CONFIG, error.to_string()))?;
     let (topic_id, _) = current.ok_or_else(|| Rejection::unknown_topic(name))?;
-    let records = differences(before, &configs, |key, value| MetadataRecord::TopicConfig { topic_id, key, value });
+    let records = diff_records(before, &configs, |key, value| MetadataRecord::TopicConfig { topic_id, key, value });
     if !records.is_empty() {
         encoding::encode(&records)?;
     }
@@ -140,10 +140,10 @@ pub fn alter_broker_configs(
     rules: &dyn ConfigRules,
 ) -> Result<AlteredBrokerConfigs, Rejection> {
     change.check_keys()?;
-    let configs = change.outcome(before, rules)?;
-    rules.check(&configs).map_err(|why| Rejection::new(ErrorCode::INVALID_REQUEST, why.to_string()))?;
-    let records = differences(before, &configs, |key, value| match broker {
-        Some(broker_id) => MetadataRecord::OwnBrokerConfig { broker_id, key, value },
+    let configs = change.apply_to(before, rules)?;
+    rules.check(&configs).map_err(|error| Rejection::new(ErrorCode::INVALID_REQUEST, error.to_string()))?;
+    let records = diff_records(before, &configs, |key, value| match broker {
+        Some(broker_id) => MetadataRecord::PerBrokerConfig { broker_id, key, value },
         None => MetadataRecord::BrokerConfig { key, value },
     });
     if !records.is_empty() {
@@ -174,22 +174,22 @@ pub fn alter_resource_configs(
         };
         return Err(Rejection::new(ErrorCode::INVALID_REQUEST, message));
     }
-    let configs = change.outcome(before, rules)?;
-    rules.check(&configs).map_err(|why| Rejection::new(ErrorCode::INVALID_CONFIG, why.to_string()))?;
+    let configs = change.apply_to(before, rules)?;
+    rules.check(&configs).map_err(|error| Rejection::new(ErrorCode::INVALID_CONFIG, error.to_string()))?;
     let is_new = before.is_empty() && !configs.is_empty();
     if is_new && image.resource_configs().len() + added >= limits::CONFIG_RESOURCES_MAX {
-        let most = limits::CONFIG_RESOURCES_MAX;
-        let message = format!("The limit of {most} group and client metrics resources is reached.");
+        let max = limits::CONFIG_RESOURCES_MAX;
+        let message = format!("The limit of {max} group and client metrics resources is reached.");
         return Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
     }
     let name = resource.name();
     let bytes: usize = configs.iter().map(|(key, value)| name.len() + key.len() + value.len()).sum();
-    if bytes > limits::NAMED_SETTINGS_BYTES_MAX {
+    if bytes > limits::RESOURCE_CONFIG_BYTES_MAX {
         let message =
-            format!("The config size {bytes} exceeds the limit of {} bytes.", limits::NAMED_SETTINGS_BYTES_MAX);
+            format!("The config size {bytes} exceeds the limit of {} bytes.", limits::RESOURCE_CONFIG_BYTES_MAX);
         return Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
     }
-    let records = differences(before, &configs, |key, value| MetadataRecord::ResourceConfig {
+    let records = diff_records(before, &configs, |key, value| MetadataRecord::ResourceConfig {
         resource: resource.clone(),
         key,
         value,
@@ -200,7 +200,7 @@ pub fn alter_resource_configs(
     Ok(AlteredBrokerConfigs { records, configs })
 }
 
-fn operate(
+fn apply_operations(
     before: &BTreeMap<String, String>,
     operations: &[(&str, ConfigOperation<'_>)],
     rules: &dyn ConfigRules,
@@ -226,10 +226,10 @@ fn operate(
                 list.extend(split(added).filter(|element| known.insert(element)));
                 list.join(",")
             }
-            ConfigOperation::Subtract(taken) => {
+            ConfigOperation::Subtract(removed) => {
                 let mut list = elements("SUBTRACT")?;
-                let taken: BTreeSet<&str> = split(taken).collect();
-                list.retain(|element| !taken.contains(element));
+                let removed: BTreeSet<&str> = split(removed).collect();
+                list.retain(|element| !removed.contains(element));
                 list.join(",")
             }
         };
@@ -242,7 +242,7 @@ fn split(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|element| !element.is_empty())
 }
 
-fn differences(
+fn diff_records(
     before: &BTreeMap<String, String>,
     after: &BTreeMap<String, String>,
     record: impl Fn(String, Option<String>) -> MetadataRecord,
@@ -336,13 +336,13 @@ mod tests {
     #[test]
     fn invalid_change_is_rejected_atomically() {
         let set = |key| (key, ConfigOperation::Set("1"));
-        let refused = [
+        let rejected = [
             (ConfigChange::Incremental(vec![set("a"), set("bad")]), ErrorCode::INVALID_CONFIG),
             (ConfigChange::Incremental(vec![set("a"), set("a")]), ErrorCode::INVALID_REQUEST),
             (ConfigChange::Replacement(vec![("a", "1"), ("a", "2")]), ErrorCode::INVALID_REQUEST),
             (ConfigChange::Replacement(vec![("a", "bad")]), ErrorCode::INVALID_CONFIG),
         ];
-        for (change, code) in refused {
+        for (change, code) in rejected {
             assert_eq!(alter(&[("x", "1")], change.clone()), Err(code), "{change:?}");
         }
         // Existing overrides are validated too.
@@ -366,7 +366,7 @@ mod tests {
         assert!(
             one.records
                 .iter()
-                .all(|record| matches!(record, MetadataRecord::OwnBrokerConfig { broker_id: BrokerId(3), .. }))
+                .all(|record| matches!(record, MetadataRecord::PerBrokerConfig { broker_id: BrokerId(3), .. }))
         );
         let code = |change| alter_broker_configs(None, &before, &change, &Rules).unwrap_err().code;
         assert_eq!(code(operation("bad", ConfigOperation::Set("1"))), ErrorCode::INVALID_REQUEST);

@@ -66,9 +66,9 @@ pub(super) fn check_replication_factor(factor: usize, brokers: usize) -> Result<
 }
 
 /// Checks the cluster-wide partition limit.
-pub(super) fn check_room(present: usize, more: usize, max: usize) -> Result<(), Rejection> {
-    if present.saturating_add(more) > max {
-        let message = format!("Too many partitions: the cluster has {present} and the limit is {max}.");
+pub(super) fn check_partition_limit(existing: usize, additional: usize, max: usize) -> Result<(), Rejection> {
+    if existing.saturating_add(additional) > max {
+        let message = format!("Too many partitions: the cluster has {existing} and the limit is {max}.");
         return Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
     }
     Ok(())

@@ -13,7 +13,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::Rejection;
 use super::assignment::{
-    check_replica_count, check_replicas, check_replication_factor, check_room, first_broker, new_partitions,
+    check_partition_limit, check_replica_count, check_replicas, check_replication_factor, first_broker, new_partitions,
 };
 use crate::ids::BrokerId;
 use crate::limits;
@@ -22,7 +22,7 @@ use crate::placement;
 
 /// One topic of a CreatePartitions request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MorePartitions<'a> {
+pub struct NewPartitions<'a> {
     /// The topic name.
     pub name: &'a str,
     /// The new total partition count.
@@ -45,18 +45,18 @@ pub struct PartitionsResult {
 #[must_use]
 pub fn create_partitions(
     image: &MetadataImage,
-    topics: &[MorePartitions<'_>],
+    topics: &[NewPartitions<'_>],
     partitions_max: usize,
 ) -> Vec<PartitionsResult> {
-    let mut times: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut occurrences: BTreeMap<&str, usize> = BTreeMap::new();
     for topic in topics {
-        *times.entry(topic.name).or_insert(0) += 1;
+        *occurrences.entry(topic.name).or_insert(0) += 1;
     }
     let brokers = image.brokers().keys().copied().collect();
     let mut request = Request { image, brokers, partitions_max, added: 0 };
-    let mut results = Vec::with_capacity(times.len());
+    let mut results = Vec::with_capacity(occurrences.len());
     for topic in topics {
-        let outcome = match times.remove(topic.name) {
+        let outcome = match occurrences.remove(topic.name) {
             None => continue,
             Some(1) => request.add(topic),
             Some(_) => Err(Rejection::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name.")),
@@ -76,47 +76,52 @@ struct Request<'a> {
 }
 
 impl Request<'_> {
-    fn add(&mut self, wanted: &MorePartitions<'_>) -> Result<Vec<MetadataRecord>, Rejection> {
-        let topic = self.image.topic_by_name(wanted.name).ok_or_else(|| Rejection::unknown_topic(wanted.name))?;
-        let present = topic.partitions().len();
-        let more = match usize::try_from(wanted.count).ok().and_then(|count| count.checked_sub(present)) {
-            Some(more @ 1..) => more,
+    fn add(&mut self, requested: &NewPartitions<'_>) -> Result<Vec<MetadataRecord>, Rejection> {
+        let topic = self.image.topic_by_name(requested.name).ok_or_else(|| Rejection::unknown_topic(requested.name))?;
+        let existing = topic.partitions().len();
+        let additional = match usize::try_from(requested.count).ok().and_then(|count| count.checked_sub(existing)) {
+            Some(additional @ 1..) => additional,
             _ => {
                 let message =
-                    format!("Topic already has {present} partition(s); {} would not be an increase.", wanted.count);
+                    format!("Topic already has {existing} partition(s); {} would not be an increase.", requested.count);
                 return Err(Rejection::new(ErrorCode::INVALID_PARTITIONS, message));
             }
         };
-        if let Some(assignments) = wanted.assignments.as_ref().filter(|assignments| assignments.len() != more) {
-            let message = format!("Got {} assignment(s) for {more} additional partition(s).", assignments.len());
+        if let Some(assignments) = requested.assignments.as_ref().filter(|assignments| assignments.len() != additional)
+        {
+            let message = format!("Got {} assignment(s) for {additional} additional partition(s).", assignments.len());
             return Err(Rejection::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message));
         }
-        self.check_bounds(present, more)?;
-        let replicas = match &wanted.assignments {
-            Some(assignments) => self.take_assignments(topic, assignments)?,
-            None => self.place(topic, more)?,
+        self.check_bounds(existing, additional)?;
+        let replicas = match &requested.assignments {
+            Some(assignments) => self.validate_assignments(topic, assignments)?,
+            None => self.place(topic, additional)?,
         };
-        let first = i32::try_from(present).expect("a topic's partitions are bounded");
+        let first = i32::try_from(existing).expect("a topic's partitions are bounded");
         let partitions = new_partitions(first, replicas);
-        let records = vec![MetadataRecord::MorePartitions { topic_id: topic.id(), partitions }];
+        let records = vec![MetadataRecord::AddPartitions { topic_id: topic.id(), partitions }];
         encoding::encode(&records)?;
-        self.added += more;
+        self.added += additional;
         Ok(records)
     }
 
-    fn check_bounds(&self, present: usize, more: usize) -> Result<(), Rejection> {
-        let refuse = |message| Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
-        if self.added.saturating_add(more) > limits::PARTITIONS_PER_REQUEST_MAX {
+    fn check_bounds(&self, existing: usize, additional: usize) -> Result<(), Rejection> {
+        let reject = |message| Err(Rejection::new(ErrorCode::POLICY_VIOLATION, message));
+        if self.added.saturating_add(additional) > limits::PARTITIONS_PER_REQUEST_MAX {
             let max = limits::PARTITIONS_PER_REQUEST_MAX;
-            return refuse(format!("Excessively large number of additional partitions per request (maximum {max})."));
+            return reject(format!("Excessively large number of additional partitions per request (maximum {max})."));
         }
-        if present.saturating_add(more) > limits::PARTITIONS_PER_TOPIC_MAX {
-            return refuse(format!("A topic can have at most {} partitions.", limits::PARTITIONS_PER_TOPIC_MAX));
+        if existing.saturating_add(additional) > limits::PARTITIONS_PER_TOPIC_MAX {
+            return reject(format!("A topic can have at most {} partitions.", limits::PARTITIONS_PER_TOPIC_MAX));
         }
-        check_room(self.image.partition_count() + self.added, more, self.partitions_max)
+        check_partition_limit(self.image.partition_count() + self.added, additional, self.partitions_max)
     }
 
-    fn take_assignments(&self, topic: &TopicImage, assignments: &[Vec<i32>]) -> Result<Vec<Vec<BrokerId>>, Rejection> {
+    fn validate_assignments(
+        &self,
+        topic: &TopicImage,
+        assignments: &[Vec<i32>],
+    ) -> Result<Vec<Vec<BrokerId>>, Rejection> {
         let factor = replication_factor(topic);
         let mut all = Vec::with_capacity(assignments.len());
         for (index, broker_ids) in (topic.partitions().len()..).zip(assignments) {
@@ -129,11 +134,11 @@ impl Request<'_> {
     }
 
     /// Continues the topic's round-robin placement.
-    fn place(&self, topic: &TopicImage, more: usize) -> Result<Vec<Vec<BrokerId>>, Rejection> {
+    fn place(&self, topic: &TopicImage, additional: usize) -> Result<Vec<Vec<BrokerId>>, Rejection> {
         let factor = replication_factor(topic);
         check_replication_factor(factor, self.brokers.len())?;
         let start = first_broker(topic.id()) % self.brokers.len() as u64 + topic.partitions().len() as u64;
-        Ok(placement::place(&self.brokers, start, more, factor))
+        Ok(placement::place(&self.brokers, start, additional, factor))
     }
 }
 

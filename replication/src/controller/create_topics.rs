@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use corelog_wire::error_code::ErrorCode;
 
 use super::assignment::{
-    check_replica_count, check_replicas, check_replication_factor, check_room, first_broker, new_partitions,
+    check_partition_limit, check_replica_count, check_replicas, check_replication_factor, first_broker, new_partitions,
 };
 use super::{InvalidConfig, Rejection};
 use crate::ids::{BrokerId, TopicId};
@@ -93,16 +93,16 @@ pub fn create_topics(
     image: &MetadataImage,
     topics: &[NewTopic<'_>],
     defaults: &TopicDefaults,
-    draw_id: &mut dyn FnMut() -> TopicId,
+    random_id: &mut dyn FnMut() -> TopicId,
     check_configs: CheckConfigs<'_>,
     validate_only: bool,
 ) -> Vec<TopicResult> {
     assert!(defaults.num_partitions > 0 && defaults.replication_factor > 0, "defaults must be positive");
-    let mut times: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut occurrences: BTreeMap<&str, usize> = BTreeMap::new();
     for topic in topics {
-        *times.entry(topic.name).or_insert(0) += 1;
+        *occurrences.entry(topic.name).or_insert(0) += 1;
     }
-    let too_many = asked_partitions(topics, defaults) > limits::PARTITIONS_PER_REQUEST_MAX;
+    let too_many = requested_partitions(topics, defaults) > limits::PARTITIONS_PER_REQUEST_MAX;
     let brokers: Vec<BrokerId> = image.brokers().keys().copied().collect();
     let mut request = Request {
         image,
@@ -114,9 +114,9 @@ pub fn create_topics(
         partitions: image.partition_count(),
     };
 
-    let mut results = Vec::with_capacity(times.len());
+    let mut results = Vec::with_capacity(occurrences.len());
     for topic in topics {
-        let outcome = match times.remove(topic.name) {
+        let outcome = match occurrences.remove(topic.name) {
             None => continue,
             Some(1) if too_many => Err(Rejection::new(
                 ErrorCode::POLICY_VIOLATION,
@@ -125,7 +125,7 @@ pub fn create_topics(
                     limits::PARTITIONS_PER_REQUEST_MAX
                 ),
             )),
-            Some(1) => request.create(topic, draw_id, validate_only),
+            Some(1) => request.create(topic, random_id, validate_only),
             Some(_) => Err(Rejection::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name.")),
         };
         results.push(TopicResult { name: topic.name.to_string(), outcome });
@@ -134,7 +134,7 @@ pub fn create_topics(
 }
 
 /// Sums the requested partitions, ignoring invalid counts.
-fn asked_partitions(topics: &[NewTopic<'_>], defaults: &TopicDefaults) -> usize {
+fn requested_partitions(topics: &[NewTopic<'_>], defaults: &TopicDefaults) -> usize {
     let of_topic = |topic: &NewTopic<'_>| {
         if !topic.assignments.is_empty() {
             return topic.assignments.len();
@@ -162,18 +162,18 @@ impl Request<'_> {
     fn create(
         &mut self,
         topic: &NewTopic<'_>,
-        draw_id: &mut dyn FnMut() -> TopicId,
+        random_id: &mut dyn FnMut() -> TopicId,
         validate_only: bool,
     ) -> Result<CreatedTopic, Rejection> {
         self.check_name(topic.name)?;
         // The last value of a duplicate key wins.
         let configs = topic.configs.iter().copied().collect();
         self.check_configs(&configs)?;
-        let topic_id = self.draw_topic_id(draw_id);
+        let topic_id = self.generate_topic_id(random_id);
         let replicas =
-            if topic.assignments.is_empty() { self.place(topic, topic_id)? } else { self.take_assignments(topic)? };
+            if topic.assignments.is_empty() { self.place(topic, topic_id)? } else { self.validate_assignments(topic)? };
         let partitions = replicas.len();
-        check_room(self.partitions, partitions, self.defaults.partitions_max)?;
+        check_partition_limit(self.partitions, partitions, self.defaults.partitions_max)?;
 
         let num_partitions = i32::try_from(partitions).expect("bounded by the request limit");
         let replication_factor = i16::try_from(replicas[0].len()).expect("bounded by the replica limit");
@@ -182,7 +182,7 @@ impl Request<'_> {
 
         self.partitions += partitions;
         self.ids.insert(topic_id);
-        self.names.extend(topic_name::look_alike_key(topic.name));
+        self.names.extend(topic_name::collision_key(topic.name));
         let records = if validate_only { Vec::new() } else { records };
         Ok(CreatedTopic { topic_id, num_partitions, replication_factor, records })
     }
@@ -198,28 +198,29 @@ impl Request<'_> {
         if self.image.topic_by_name(name).is_some() {
             return Err(Rejection::from(&ApplyError::TopicExists(name.to_string())));
         }
-        let mixed_up = |other: &str| Rejection::from(&ApplyError::TopicLooksAlike(name.to_string(), other.to_string()));
-        if let Some(other) = self.image.look_alike_of(name) {
-            return Err(mixed_up(other));
+        let collision =
+            |other: &str| Rejection::from(&ApplyError::TopicNameCollision(name.to_string(), other.to_string()));
+        if let Some(other) = self.image.colliding_topic(name) {
+            return Err(collision(other));
         }
-        match topic_name::look_alike_key(name) {
-            Some(key) if self.names.contains(&key) => Err(mixed_up(&key)),
+        match topic_name::collision_key(name) {
+            Some(key) if self.names.contains(&key) => Err(collision(&key)),
             _ => Ok(()),
         }
     }
 
     fn check_configs<'c>(&self, configs: &BTreeMap<&'c str, Option<&'c str>>) -> Result<(), Rejection> {
-        let refused = |why| Rejection::new(ErrorCode::INVALID_CONFIG, why);
-        let valued = |(key, value): (&&'c str, &Option<&'c str>)| {
-            Ok((*key, value.ok_or_else(|| refused(format!("Null value not supported for topic configs: {key}")))?))
+        let rejected = |message| Rejection::new(ErrorCode::INVALID_CONFIG, message);
+        let non_null = |(key, value): (&&'c str, &Option<&'c str>)| {
+            Ok((*key, value.ok_or_else(|| rejected(format!("Null value not supported for topic configs: {key}")))?))
         };
-        let valued = configs.iter().map(valued).collect::<Result<_, Rejection>>()?;
-        (self.check_configs)(&valued).map_err(|error| refused(error.to_string()))
+        let non_null = configs.iter().map(non_null).collect::<Result<_, Rejection>>()?;
+        (self.check_configs)(&non_null).map_err(|error| rejected(error.to_string()))
     }
 
-    fn draw_topic_id(&self, draw_id: &mut dyn FnMut() -> TopicId) -> TopicId {
-        for _ in 0..limits::TOPIC_ID_DRAWS_MAX {
-            let id = draw_id();
+    fn generate_topic_id(&self, random_id: &mut dyn FnMut() -> TopicId) -> TopicId {
+        for _ in 0..limits::TOPIC_ID_ATTEMPTS_MAX {
+            let id = random_id();
             if !is_reserved(id) && self.image.topic_by_id(id).is_none() && !self.ids.contains(&id) {
                 return id;
             }
@@ -254,23 +255,23 @@ impl Request<'_> {
         Ok(placement::place(&self.brokers, first_broker(topic_id), count, factor))
     }
 
-    fn take_assignments(&self, topic: &NewTopic<'_>) -> Result<Vec<Vec<BrokerId>>, Rejection> {
+    fn validate_assignments(&self, topic: &NewTopic<'_>) -> Result<Vec<Vec<BrokerId>>, Rejection> {
         if topic.replication_factor != -1 || topic.num_partitions != USE_DEFAULT {
             let message = "A manual partition assignment requires replication factor and numPartitions set to -1.";
             return Err(Rejection::new(ErrorCode::INVALID_REQUEST, message));
         }
-        let refuse = |message: String| Rejection::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message);
+        let reject = |message: String| Rejection::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message);
         let mut by_index = BTreeMap::new();
         for NewAssignment { partition_index, broker_ids } in &topic.assignments {
             let replicas = check_replicas(&self.brokers, *partition_index, broker_ids)?;
             if by_index.insert(*partition_index, replicas).is_some() {
-                return Err(refuse(format!(
+                return Err(reject(format!(
                     "Found multiple manual partition assignments for partition {partition_index}"
                 )));
             }
         }
         if !by_index.keys().copied().eq(0..topic.assignments.len() as i32) {
-            return Err(refuse("partitions must form a consecutive 0-based integer sequence".to_string()));
+            return Err(reject("partitions must form a consecutive 0-based integer sequence".to_string()));
         }
         for (index, replicas) in &by_index {
             check_replica_count(*index, replicas.len(), by_index[&0].len())?;

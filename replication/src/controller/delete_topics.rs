@@ -40,7 +40,7 @@ pub struct DeletionResult {
 pub fn delete_topics(image: &MetadataImage, topics: &[TopicToDelete<'_>]) -> Vec<DeletionResult> {
     let mut request = Request::default();
     for topic in topics {
-        match topic.by() {
+        match topic.topic_ref() {
             Some(TopicRef::Name(name)) => *request.names.entry(name).or_insert(0) += 1,
             Some(TopicRef::Id(id)) => *request.ids.entry(id).or_insert(0) += 1,
             None => {}
@@ -50,18 +50,18 @@ pub fn delete_topics(image: &MetadataImage, topics: &[TopicToDelete<'_>]) -> Vec
     let mut ids = BTreeSet::new();
     let mut results = Vec::with_capacity(topics.len());
     for topic in topics {
-        results.extend(match topic.by() {
+        results.extend(match topic.topic_ref() {
             Some(TopicRef::Name(name)) => names.insert(name).then(|| request.by_name(image, name)),
             Some(TopicRef::Id(id)) => ids.insert(id).then(|| request.by_id(image, id)).flatten(),
             None => {
-                let doubt = match topic.name {
+                let message = match topic.name {
                     Some(_) => "Cannot specify both topic name and topic id.",
                     None => "Neither topic name nor id was specified.",
                 };
                 Some(DeletionResult {
                     name: topic.name.map(ToString::to_string),
                     topic_id: topic.topic_id,
-                    outcome: Err(Rejection::new(ErrorCode::INVALID_REQUEST, doubt)),
+                    outcome: Err(Rejection::new(ErrorCode::INVALID_REQUEST, message)),
                 })
             }
         });
@@ -79,13 +79,13 @@ struct Request<'a> {
 impl Request<'_> {
     fn by_name(&self, image: &MetadataImage, name: &str) -> DeletionResult {
         let result = |topic_id, outcome| DeletionResult { name: Some(name.to_string()), topic_id, outcome };
-        let refused = |topic_id, why| result(topic_id, Err(Rejection::new(ErrorCode::INVALID_REQUEST, why)));
+        let rejected = |topic_id, message| result(topic_id, Err(Rejection::new(ErrorCode::INVALID_REQUEST, message)));
         if self.names[name] > 1 {
-            return refused(TopicId::ZERO, "Duplicate topic name.");
+            return rejected(TopicId::ZERO, "Duplicate topic name.");
         }
         match image.topic_by_name(name) {
             Some(topic) if self.ids.contains_key(&topic.id()) => {
-                refused(topic.id(), "The topic name maps to an ID that was already supplied.")
+                rejected(topic.id(), "The topic name maps to an ID that was already supplied.")
             }
             found => result(found.map_or(TopicId::ZERO, |topic| topic.id()), delete_topic(image, TopicRef::Name(name))),
         }
@@ -95,8 +95,8 @@ impl Request<'_> {
     fn by_id(&self, image: &MetadataImage, id: TopicId) -> Option<DeletionResult> {
         let result = |name, outcome| Some(DeletionResult { name, topic_id: id, outcome });
         if self.ids[&id] > 1 {
-            let why = "Duplicate topic id.";
-            return result(None, Err(Rejection::new(ErrorCode::INVALID_REQUEST, why)));
+            let message = "Duplicate topic id.";
+            return result(None, Err(Rejection::new(ErrorCode::INVALID_REQUEST, message)));
         }
         let name = image.topic_by_id(id).map(|topic| topic.name());
         if name.is_some_and(|name| self.names.get(name) == Some(&1)) {
@@ -108,7 +108,7 @@ impl Request<'_> {
 
 impl<'a> TopicToDelete<'a> {
     /// Returns the name or id, if exactly one is set.
-    fn by(&self) -> Option<TopicRef<'a>> {
+    fn topic_ref(&self) -> Option<TopicRef<'a>> {
         match self.name {
             Some(name) if self.topic_id.is_zero() => Some(TopicRef::Name(name)),
             None if !self.topic_id.is_zero() => Some(TopicRef::Id(self.topic_id)),

@@ -30,7 +30,7 @@ fn image(brokers: &[i32], topics: &[&str]) -> MetadataImage {
         apply(&mut image, &start_broker(&broker(*id), true));
     }
     for (number, name) in (100..).zip(topics) {
-        let results = create_topics(&image, &[new(name)], &DEFAULTS, &mut draw_from(number), &any_config, false);
+        let results = create_topics(&image, &[new(name)], &DEFAULTS, &mut ids_from(number), &any_config, false);
         apply(&mut image, &results[0].outcome.as_ref().unwrap().records);
     }
     image
@@ -44,7 +44,7 @@ fn new(name: &str) -> NewTopic<'_> {
     NewTopic { name, num_partitions: -1, replication_factor: -1, ..NewTopic::default() }
 }
 
-fn draw_from(mut number: u128) -> impl FnMut() -> TopicId {
+fn ids_from(mut number: u128) -> impl FnMut() -> TopicId {
     move || {
         number += 1;
         TopicId((number << 64 | number).to_be_bytes())
@@ -65,7 +65,7 @@ fn only_retention(configs: &BTreeMap<&str, &str>) -> Result<(), InvalidConfig> {
 }
 
 fn create(image: &MetadataImage, topics: &[NewTopic<'_>]) -> Vec<TopicResult> {
-    create_topics(image, topics, &DEFAULTS, &mut draw_from(1), &only_retention, false)
+    create_topics(image, topics, &DEFAULTS, &mut ids_from(1), &only_retention, false)
 }
 
 fn code_of(image: &MetadataImage, topic: NewTopic<'_>) -> ErrorCode {
@@ -92,9 +92,9 @@ fn topic(image: &MetadataImage, name: &str) -> TopicImage {
 #[test]
 fn applies_topic_defaults() {
     let mut image = image(&[1], &[]);
-    let mut wanted = new("a");
-    wanted.configs = vec![("retention.ms", Some("5"))];
-    let results = create(&image, &[wanted]);
+    let mut requested = new("a");
+    requested.configs = vec![("retention.ms", Some("5"))];
+    let results = create(&image, &[requested]);
     let created = results[0].outcome.as_ref().unwrap();
     assert_eq!((created.num_partitions, created.replication_factor), (2, 1));
     apply(&mut image, &created.records);
@@ -134,7 +134,9 @@ fn topics_are_created_independently() {
     let results = create(&image, &request);
     let codes: Vec<(&str, ErrorCode)> = results
         .iter()
-        .map(|result| (result.name.as_str(), result.outcome.as_ref().map_or_else(|no| no.code, |_| ErrorCode::NONE)))
+        .map(|result| {
+            (result.name.as_str(), result.outcome.as_ref().map_or_else(|error| error.code, |_| ErrorCode::NONE))
+        })
         .collect();
     assert_eq!(
         codes,
@@ -169,8 +171,8 @@ fn validates_topic_names() {
 
     let results = create(&image, &[new("c.d"), new("c_d")]);
     assert!(results[0].outcome.is_ok());
-    let refused = results[1].outcome.as_ref().unwrap_err();
-    assert_eq!(refused.code, ErrorCode::INVALID_TOPIC_EXCEPTION);
+    let rejected = results[1].outcome.as_ref().unwrap_err();
+    assert_eq!(rejected.code, ErrorCode::INVALID_TOPIC_EXCEPTION);
 }
 
 #[test]
@@ -212,14 +214,14 @@ fn limits_partitions_per_cluster() {
     let mut image = image(&[1], &[]);
     let defaults = TopicDefaults { partitions_max: 5, ..DEFAULTS };
     let results =
-        create_topics(&image, &[new("a"), new("b"), new("c")], &defaults, &mut draw_from(1), &any_config, false);
+        create_topics(&image, &[new("a"), new("b"), new("c")], &defaults, &mut ids_from(1), &any_config, false);
     let full = results[2].outcome.as_ref().unwrap_err();
     assert_eq!(full.code, ErrorCode::POLICY_VIOLATION);
     for result in &results[..2] {
         apply(&mut image, &result.outcome.as_ref().unwrap().records);
     }
     let one = |count| NewTopic { num_partitions: count, ..new("d") };
-    let last = |count| create_topics(&image, &[one(count)], &defaults, &mut draw_from(9), &any_config, false);
+    let last = |count| create_topics(&image, &[one(count)], &defaults, &mut ids_from(9), &any_config, false);
     assert!(last(1)[0].outcome.is_ok());
     assert!(last(2)[0].outcome.is_err());
 }
@@ -228,7 +230,7 @@ fn limits_partitions_per_cluster() {
 fn validates_manual_assignments() {
     let mut image = image(&[1, 2, 3], &[]);
     type Assignment<'a> = &'a [(i32, &'a [i32])];
-    let refused: [(&str, Assignment<'_>); 9] = [
+    let rejected: [(&str, Assignment<'_>); 9] = [
         ("hole", &[(0, &[1]), (2, &[1])]),
         ("not from 0", &[(1, &[1])]),
         ("negative", &[(-1, &[1]), (0, &[1])]),
@@ -239,7 +241,7 @@ fn validates_manual_assignments() {
         ("negative broker", &[(0, &[-1])]),
         ("uneven", &[(0, &[1, 2]), (1, &[1])]),
     ];
-    for (what, partitions) in refused {
+    for (what, partitions) in rejected {
         assert_eq!(code_of(&image, assigned("a", partitions)), ErrorCode::INVALID_REPLICA_ASSIGNMENT, "{what}");
     }
     let with_count = NewTopic { num_partitions: 1, ..assigned("a", &[(0, &[1])]) };
@@ -255,9 +257,9 @@ fn validates_manual_assignments() {
     assert_eq!(replicas, [[BrokerId(2), BrokerId(3)], [BrokerId(3), BrokerId(1)]]);
 }
 
-fn more(image: &MetadataImage, name: &str, count: i32, assignments: Option<&[&[i32]]>) -> ErrorCode {
+fn add_partitions(image: &MetadataImage, name: &str, count: i32, assignments: Option<&[&[i32]]>) -> ErrorCode {
     let assignments = assignments.map(|all| all.iter().map(|ids| ids.to_vec()).collect());
-    let results = create_partitions(image, &[MorePartitions { name, count, assignments }], DEFAULTS.partitions_max);
+    let results = create_partitions(image, &[NewPartitions { name, count, assignments }], DEFAULTS.partitions_max);
     assert_eq!((results.len(), results[0].name.as_str()), (1, name));
     match &results[0].outcome {
         Ok(records) => {
@@ -286,11 +288,11 @@ fn validates_create_partitions() {
         (10_003, ErrorCode::POLICY_VIOLATION),
         (i32::MAX, ErrorCode::POLICY_VIOLATION),
     ] {
-        assert_eq!(more(&image, "a", count, None), expected, "{count}");
+        assert_eq!(add_partitions(&image, "a", count, None), expected, "{count}");
     }
-    assert_eq!(more(&image, "b", 1, None), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-    assert_eq!(more(&image, "b", -1, Some(&[])), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
-    assert_eq!(more(&image, "a", 2, Some(&[])), ErrorCode::INVALID_PARTITIONS);
+    assert_eq!(add_partitions(&image, "b", 1, None), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    assert_eq!(add_partitions(&image, "b", -1, Some(&[])), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    assert_eq!(add_partitions(&image, "a", 2, Some(&[])), ErrorCode::INVALID_PARTITIONS);
 
     let wrong = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
     for (assignments, expected) in [
@@ -305,21 +307,21 @@ fn validates_create_partitions() {
         (&[&[1, 2], &[2, 1, 3]], wrong),
         (&[&[3, 2], &[2, 1]], ErrorCode::NONE),
     ] {
-        assert_eq!(more(&image, "a", 4, Some(assignments)), expected, "{assignments:?}");
+        assert_eq!(add_partitions(&image, "a", 4, Some(assignments)), expected, "{assignments:?}");
     }
     // The assignment count is checked before the assignments and the limits.
-    assert_eq!(more(&image, "a", i32::MAX, Some(&[&[9]])), wrong);
+    assert_eq!(add_partitions(&image, "a", i32::MAX, Some(&[&[9]])), wrong);
 }
 
 #[test]
 fn create_partitions_continues_round_robin() {
     let mut image = image(&[1, 2, 3], &[]);
-    let wanted = NewTopic { num_partitions: 2, replication_factor: 2, ..new("a") };
-    let results = create(&image, &[wanted]);
+    let requested = NewTopic { num_partitions: 2, replication_factor: 2, ..new("a") };
+    let results = create(&image, &[requested]);
     apply(&mut image, &results[0].outcome.as_ref().unwrap().records);
     for count in [5, 9] {
-        let wanted = [MorePartitions { name: "a", count, assignments: None }];
-        let results = create_partitions(&image, &wanted, DEFAULTS.partitions_max);
+        let requested = [NewPartitions { name: "a", count, assignments: None }];
+        let results = create_partitions(&image, &requested, DEFAULTS.partitions_max);
         apply(&mut image, results[0].outcome.as_ref().unwrap());
     }
     let topic = topic(&image, "a");
@@ -333,12 +335,12 @@ fn create_partitions_continues_round_robin() {
 #[test]
 fn partitions_are_added_independently() {
     let mut image = image(&[1], &["a", "b", "c"]);
-    let to = |name, count| MorePartitions { name, count, assignments: None };
-    let wanted = [to("a", 3), to("b", 5), to("no", 3), to("b", 6), to("c", 10_001), to("c", 2)];
-    let codes: Vec<_> = create_partitions(&image, &wanted, DEFAULTS.partitions_max)
+    let to = |name, count| NewPartitions { name, count, assignments: None };
+    let requested = [to("a", 3), to("b", 5), to("no", 3), to("b", 6), to("c", 10_001), to("c", 2)];
+    let codes: Vec<_> = create_partitions(&image, &requested, DEFAULTS.partitions_max)
         .into_iter()
         .map(|result| {
-            (result.name, result.outcome.map_err(|no| no.code).map(|records| apply(&mut image, &records).len()))
+            (result.name, result.outcome.map_err(|error| error.code).map(|records| apply(&mut image, &records).len()))
         })
         .collect();
     let twice = Err(ErrorCode::INVALID_REQUEST);
@@ -347,11 +349,11 @@ fn partitions_are_added_independently() {
     assert_eq!(topic(&image, "a").partitions().len(), 3);
 
     // The request and cluster limits apply across topics.
-    let wanted = [to("a", 3 + 6_000), to("b", 2 + 4_001), to("c", 2 + 4_000)];
+    let requested = [to("a", 3 + 6_000), to("b", 2 + 4_001), to("c", 2 + 4_000)];
     let codes = |max| {
-        create_partitions(&image, &wanted, max)
+        create_partitions(&image, &requested, max)
             .into_iter()
-            .map(|it| it.outcome.map_err(|no| no.code).is_ok())
+            .map(|it| it.outcome.map_err(|error| error.code).is_ok())
             .collect::<Vec<_>>()
     };
     assert_eq!(codes(20_000), [true, false, true]);
@@ -370,11 +372,11 @@ fn create_partitions_needs_enough_brokers() {
         partition_epoch: crate::ids::PartitionEpoch(0),
     }];
     apply(&mut image, &[MetadataRecord::Topic { name: "a".to_string(), topic_id: TopicId([5; 16]), partitions }]);
-    assert_eq!(more(&image, "a", 2, None), ErrorCode::INVALID_REPLICATION_FACTOR);
+    assert_eq!(add_partitions(&image, "a", 2, None), ErrorCode::INVALID_REPLICATION_FACTOR);
     apply(&mut image, &start_broker(&broker(1), true));
-    assert_eq!(more(&image, "a", 2, None), ErrorCode::INVALID_REPLICATION_FACTOR);
+    assert_eq!(add_partitions(&image, "a", 2, None), ErrorCode::INVALID_REPLICATION_FACTOR);
     apply(&mut image, &start_broker(&broker(2), true));
-    assert_eq!(more(&image, "a", 2, None), ErrorCode::NONE);
+    assert_eq!(add_partitions(&image, "a", 2, None), ErrorCode::NONE);
 }
 
 #[test]
@@ -386,8 +388,8 @@ fn create_topics_needs_a_broker() {
 fn validate_only_produces_no_records() {
     let image = image(&[1], &["there"]);
     let request = [new("a"), new("there")];
-    let real = create_topics(&image, &request, &DEFAULTS, &mut draw_from(1), &any_config, false);
-    let tried = create_topics(&image, &request, &DEFAULTS, &mut draw_from(1), &any_config, true);
+    let real = create_topics(&image, &request, &DEFAULTS, &mut ids_from(1), &any_config, false);
+    let tried = create_topics(&image, &request, &DEFAULTS, &mut ids_from(1), &any_config, true);
     assert_eq!(tried[1], real[1]);
     let (tried, real) = (tried[0].outcome.as_ref().unwrap(), real[0].outcome.as_ref().unwrap());
     assert_eq!(*tried, CreatedTopic { records: Vec::new(), ..real.clone() });
@@ -413,9 +415,9 @@ fn rejects_topic_larger_than_an_entry() {
     let image = image(&[1], &[]);
     let long = "v".repeat(limits::STRING_BYTES_MAX);
     let keys: Vec<String> = (0..33).map(|number| number.to_string()).collect();
-    let mut wanted = new("a");
-    wanted.configs = keys.iter().map(|key| (key.as_str(), Some(long.as_str()))).collect();
-    let results = create_topics(&image, &[wanted], &DEFAULTS, &mut draw_from(1), &any_config, false);
+    let mut requested = new("a");
+    requested.configs = keys.iter().map(|key| (key.as_str(), Some(long.as_str()))).collect();
+    let results = create_topics(&image, &[requested], &DEFAULTS, &mut ids_from(1), &any_config, false);
     assert_eq!(results[0].outcome.as_ref().unwrap_err().code, ErrorCode::INVALID_REQUEST);
 }
 
@@ -463,18 +465,18 @@ fn topics_are_deleted_independently() {
             (result.name.as_deref(), result.topic_id, outcome)
         })
         .collect();
-    let refused = Err(ErrorCode::INVALID_REQUEST);
+    let rejected = Err(ErrorCode::INVALID_REQUEST);
     let unknown = Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     let expected = [
         (Some("a"), id("a"), Ok(1)),
         (Some("b"), id("b"), Ok(1)),
-        (Some("c"), TopicId::ZERO, refused),
+        (Some("c"), TopicId::ZERO, rejected),
         (Some("no"), TopicId::ZERO, unknown),
         (None, missing, Err(ErrorCode::UNKNOWN_TOPIC_ID)),
-        (None, TopicId::ZERO, refused),
-        (Some("d"), id("d"), refused),
+        (None, TopicId::ZERO, rejected),
+        (Some("d"), id("d"), rejected),
         (Some(""), TopicId::ZERO, unknown),
-        (Some("e"), id("e"), refused),
+        (Some("e"), id("e"), rejected),
     ];
     assert_eq!(rows, expected);
     let gone = MetadataRecord::RemoveTopic { topic_id: id("a") };
@@ -528,7 +530,7 @@ fn unclean_start_bumps_leader_epochs() {
 fn maps_errors_to_kafka_codes() {
     let code = |error: ApplyError| Rejection::from(&error).code;
     assert_eq!(code(ApplyError::TopicExists("a".to_string())), ErrorCode::TOPIC_ALREADY_EXISTS);
-    let alike = ApplyError::TopicLooksAlike("a.b".to_string(), "a_b".to_string());
+    let alike = ApplyError::TopicNameCollision("a.b".to_string(), "a_b".to_string());
     assert_eq!(code(alike), ErrorCode::INVALID_TOPIC_EXCEPTION);
     assert_eq!(code(ApplyError::UnknownTopicId(TopicId::ZERO)), ErrorCode::UNKNOWN_TOPIC_ID);
     assert_eq!(Rejection::from(ProposeError::NotLeader).code, ErrorCode::NOT_CONTROLLER);
@@ -546,7 +548,7 @@ fn messages_contain_kafka_terms() {
         |num_partitions, replication_factor| created(&[NewTopic { num_partitions, replication_factor, ..new("n") }]);
     let manual = |partitions: &[(i32, &[i32])]| created(&[assigned("n", partitions)]);
     let grown = |count| {
-        let request = [MorePartitions { name: "t", count, assignments: None }];
+        let request = [NewPartitions { name: "t", count, assignments: None }];
         create_partitions(&image, &request, 100).remove(0).outcome.unwrap_err()
     };
     let user = quota_entity(&[("user", None)]).unwrap();
@@ -610,7 +612,7 @@ proptest! {
             .collect();
         for result in create(&image, &request) {
             prop_assert_eq!(request.iter().filter(|topic| topic.name == result.name).count() > 1,
-                matches!(&result.outcome, Err(no) if no.code == ErrorCode::INVALID_REQUEST && no.message.contains("Duplicate topic name")));
+                matches!(&result.outcome, Err(error) if error.code == ErrorCode::INVALID_REQUEST && error.message.contains("Duplicate topic name")));
             if let Ok(created) = &result.outcome {
                 apply(&mut image, &created.records);
                 let topic = topic(&image, &result.name);

@@ -58,7 +58,7 @@ pub enum MetadataChange {
         value: Option<String>,
     },
     /// A per-broker config changed.
-    OwnBrokerConfigChanged {
+    PerBrokerConfigChanged {
         /// The broker.
         broker_id: BrokerId,
         /// The key.

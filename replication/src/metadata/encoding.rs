@@ -44,7 +44,7 @@ use crate::limits;
 const FORMAT: u8 = 1;
 const VERSION: u8 = 1;
 /// The [`BROKER_CONFIG`] version that includes a broker id.
-const OF_ONE_BROKER: u8 = 2;
+const PER_BROKER_VERSION: u8 = 2;
 
 const TOPIC: u8 = 1;
 const REMOVE_TOPIC: u8 = 2;
@@ -54,7 +54,7 @@ const PRODUCER_ID_BLOCK: u8 = 5;
 const REGISTER_BROKER: u8 = 6;
 const RAISE_LEADER_EPOCHS: u8 = 7;
 const FEATURE_LEVEL: u8 = 8;
-const MORE_PARTITIONS: u8 = 9;
+const ADD_PARTITIONS: u8 = 9;
 const RESOURCE_CONFIG: u8 = 10;
 const CLIENT_QUOTA: u8 = 11;
 
@@ -169,8 +169,8 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
             put_string(out, key)?;
             put_optional(out, value.as_deref())?;
         }
-        MetadataRecord::OwnBrokerConfig { broker_id, key, value } => {
-            out.extend_from_slice(&[BROKER_CONFIG, OF_ONE_BROKER]);
+        MetadataRecord::PerBrokerConfig { broker_id, key, value } => {
+            out.extend_from_slice(&[BROKER_CONFIG, PER_BROKER_VERSION]);
             out.extend_from_slice(&broker_id.0.to_le_bytes());
             put_string(out, key)?;
             put_optional(out, value.as_deref())?;
@@ -198,8 +198,8 @@ fn encode_record(record: &MetadataRecord, out: &mut Vec<u8>) -> Result<(), Encod
             put_string(out, name)?;
             out.extend_from_slice(&level.to_le_bytes());
         }
-        MetadataRecord::MorePartitions { topic_id, partitions } => {
-            out.extend_from_slice(&[MORE_PARTITIONS, VERSION]);
+        MetadataRecord::AddPartitions { topic_id, partitions } => {
+            out.extend_from_slice(&[ADD_PARTITIONS, VERSION]);
             out.extend_from_slice(&topic_id.0);
             put_partitions(out, partitions)?;
         }
@@ -292,7 +292,7 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
     if !(TOPIC..=CLIENT_QUOTA).contains(&kind) {
         return Err(DecodeError::UnknownKind(kind));
     }
-    if version != VERSION && (kind, version) != (BROKER_CONFIG, OF_ONE_BROKER) {
+    if version != VERSION && (kind, version) != (BROKER_CONFIG, PER_BROKER_VERSION) {
         return Err(DecodeError::UnknownVersion { kind, version });
     }
     Ok(match kind {
@@ -307,7 +307,7 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
             key: fields.string()?,
             value: fields.optional()?,
         },
-        BROKER_CONFIG if version == OF_ONE_BROKER => MetadataRecord::OwnBrokerConfig {
+        BROKER_CONFIG if version == PER_BROKER_VERSION => MetadataRecord::PerBrokerConfig {
             broker_id: fields.broker_id()?,
             key: fields.string()?,
             value: fields.optional()?,
@@ -329,8 +329,8 @@ fn decode_record(fields: &mut Reader<'_>) -> Result<MetadataRecord, DecodeError>
         FEATURE_LEVEL => {
             MetadataRecord::FeatureLevel { name: fields.string()?, level: i16::from_le_bytes(fields.array()?) }
         }
-        MORE_PARTITIONS => {
-            MetadataRecord::MorePartitions { topic_id: TopicId(fields.array()?), partitions: fields.partitions()? }
+        ADD_PARTITIONS => {
+            MetadataRecord::AddPartitions { topic_id: TopicId(fields.array()?), partitions: fields.partitions()? }
         }
         RESOURCE_CONFIG => {
             let resource = match fields.u8()? {

@@ -42,10 +42,10 @@ pub struct MetadataImage {
     pub(super) topics: BTreeMap<TopicId, Arc<TopicImage>>,
     pub(super) names: BTreeMap<Arc<str>, TopicId>,
     /// Topic names containing '.' or '_', indexed by [`topic_name::collision_key`].
-    look_alikes: BTreeMap<String, BTreeSet<Arc<str>>>,
+    names_by_collision_key: BTreeMap<String, BTreeSet<Arc<str>>>,
     partition_count: usize,
     pub(super) broker_configs: BTreeMap<String, String>,
-    pub(super) own_broker_configs: BTreeMap<(BrokerId, String), String>,
+    pub(super) per_broker_configs: BTreeMap<(BrokerId, String), String>,
     pub(super) brokers: BTreeMap<BrokerId, BrokerImage>,
     pub(super) next_producer_id: ProducerId,
     pub(super) features: BTreeMap<String, i16>,
@@ -61,7 +61,7 @@ pub(super) struct SnapshotParts {
     pub(super) term: u64,
     pub(super) topics: Vec<Arc<TopicImage>>,
     pub(super) broker_configs: Vec<(String, String)>,
-    pub(super) own_broker_configs: Vec<(BrokerId, String, String)>,
+    pub(super) per_broker_configs: Vec<(BrokerId, String, String)>,
     pub(super) brokers: Vec<BrokerImage>,
     pub(super) next_producer_id: ProducerId,
     pub(super) features: Vec<(String, i16)>,
@@ -114,8 +114,8 @@ impl MetadataImage {
 
     /// Finds another topic whose name differs from `name` only in `.` versus `_`.
     #[must_use]
-    pub fn look_alike_of(&self, name: &str) -> Option<&str> {
-        let others = self.look_alikes.get(&topic_name::look_alike_key(name)?)?;
+    pub fn colliding_topic(&self, name: &str) -> Option<&str> {
+        let others = self.names_by_collision_key.get(&topic_name::collision_key(name)?)?;
         others.iter().map(AsRef::as_ref).find(|other: &&str| *other != name)
     }
 
@@ -133,14 +133,14 @@ impl MetadataImage {
 
     /// The per-broker dynamic configs, by broker and key.
     #[must_use]
-    pub fn own_broker_configs(&self) -> &BTreeMap<(BrokerId, String), String> {
-        &self.own_broker_configs
+    pub fn per_broker_configs(&self) -> &BTreeMap<(BrokerId, String), String> {
+        &self.per_broker_configs
     }
 
     /// The dynamic configs of one broker.
     #[must_use]
     pub fn configs_of_broker(&self, id: BrokerId) -> BTreeMap<String, String> {
-        let of_broker = self.own_broker_configs.iter().filter(|((broker, _), _)| *broker == id);
+        let of_broker = self.per_broker_configs.iter().filter(|((broker, _), _)| *broker == id);
         of_broker.map(|((_, key), value)| (key.clone(), value.clone())).collect()
     }
 
@@ -180,7 +180,7 @@ impl MetadataImage {
             offset: parts.offset,
             term: parts.term,
             broker_configs: parts.broker_configs.into_iter().collect(),
-            own_broker_configs: (parts.own_broker_configs.into_iter())
+            per_broker_configs: (parts.per_broker_configs.into_iter())
                 .map(|(broker, key, value)| ((broker, key), value))
                 .collect(),
             next_producer_id: parts.next_producer_id,
@@ -215,8 +215,8 @@ impl MetadataImage {
     }
 
     pub(super) fn insert_topic(&mut self, topic: Arc<TopicImage>) {
-        if let Some(key) = topic_name::look_alike_key(&topic.name) {
-            self.look_alikes.entry(key).or_default().insert(Arc::clone(&topic.name));
+        if let Some(key) = topic_name::collision_key(&topic.name) {
+            self.names_by_collision_key.entry(key).or_default().insert(Arc::clone(&topic.name));
         }
         self.partition_count += topic.partitions.len();
         let same_name = self.names.insert(Arc::clone(&topic.name), topic.id);
@@ -233,11 +233,11 @@ impl MetadataImage {
         let named = self.names.remove(&topic.name);
         assert_eq!(named, Some(id), "name index is inconsistent");
         self.partition_count -= topic.partitions.len();
-        if let Some(key) = topic_name::look_alike_key(&topic.name) {
-            let alike = self.look_alikes.get_mut(&key).expect("collision index is consistent");
-            alike.remove(&topic.name);
-            if alike.is_empty() {
-                self.look_alikes.remove(&key);
+        if let Some(key) = topic_name::collision_key(&topic.name) {
+            let colliding = self.names_by_collision_key.get_mut(&key).expect("collision index is consistent");
+            colliding.remove(&topic.name);
+            if colliding.is_empty() {
+                self.names_by_collision_key.remove(&key);
             }
         }
         Some(topic)
@@ -252,7 +252,7 @@ pub(super) fn check_key(key: &str) -> Result<(), ApplyError> {
 }
 
 pub(super) fn check_quota(entity: &QuotaEntity, limit: Option<QuotaLimit>) -> Result<(), ApplyError> {
-    if !entity.is_sound() || limit.is_some_and(|limit| !limit.is_sound()) {
+    if !entity.is_valid() || limit.is_some_and(|limit| !limit.is_valid()) {
         return Err(ApplyError::Malformed("invalid client quota entity or value"));
     }
     Ok(())

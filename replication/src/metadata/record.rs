@@ -38,7 +38,7 @@ pub enum MetadataRecord {
         partitions: Vec<PartitionAssignment>,
     },
     /// Adds partitions to a topic.
-    MorePartitions {
+    AddPartitions {
         /// The topic.
         topic_id: TopicId,
         /// The new partitions, with contiguous indexes following the existing ones.
@@ -66,7 +66,7 @@ pub enum MetadataRecord {
         value: Option<String>,
     },
     /// Sets or removes a per-broker config, which takes precedence over the cluster-wide value.
-    OwnBrokerConfig {
+    PerBrokerConfig {
         /// The broker.
         broker_id: BrokerId,
         /// The config name.

@@ -62,7 +62,7 @@ pub struct QuotaEntity {
 impl QuotaEntity {
     /// Returns whether the components form a valid combination with non-empty names.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let named = [&self.user, &self.client_id, &self.ip];
         let has_name = |part: &&Option<QuotaName>| **part != Some(QuotaName::Named(String::new()));
         match (&self.user, &self.client_id, &self.ip) {
@@ -98,7 +98,7 @@ impl QuotaLimit {
         Self(bits)
     }
 
-    pub(super) fn is_sound(self) -> bool {
+    pub(super) fn is_valid(self) -> bool {
         self.value() > 0.0
     }
 }

@@ -35,7 +35,7 @@ pub enum SnapshotError {
     #[error("unsupported metadata snapshot format {0} (expected {FORMAT})")]
     UnknownFormat(u32),
     #[error("corrupt metadata snapshot")]
-    Damaged,
+    Corrupt,
     #[error("inconsistent metadata snapshot: {0}")]
     Inconsistent(ApplyError),
 }
@@ -49,7 +49,7 @@ struct Snapshot {
     brokers: Vec<StoredBroker>,
     next_producer_id: i64,
     features: Vec<(String, i16)>,
-    own_broker_configs: Vec<(i32, String, String)>,
+    per_broker_configs: Vec<(i32, String, String)>,
     group_configs: Vec<(String, String, String)>,
     client_metrics_configs: Vec<(String, String, String)>,
     quotas: Vec<StoredQuota>,
@@ -104,26 +104,26 @@ pub fn to_bytes(image: &MetadataImage) -> Vec<u8> {
 
 /// Deserializes and validates an image.
 pub fn from_bytes(bytes: &[u8]) -> Result<MetadataImage, SnapshotError> {
-    let (header, body) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or(SnapshotError::Damaged)?;
-    let (format, zeros) = header.split_first_chunk::<4>().ok_or(SnapshotError::Damaged)?;
+    let (header, body) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or(SnapshotError::Corrupt)?;
+    let (format, zeros) = header.split_first_chunk::<4>().ok_or(SnapshotError::Corrupt)?;
     let format = u32::from_le_bytes(*format);
     if format != FORMAT {
         return Err(SnapshotError::UnknownFormat(format));
     }
     if zeros.iter().any(|byte| *byte != 0) {
-        return Err(SnapshotError::Damaged);
+        return Err(SnapshotError::Corrupt);
     }
     // rkyv validates the archive in place, which requires alignment.
     let mut aligned = AlignedVec::<16>::with_capacity(body.len());
     aligned.extend_from_slice(body);
     let snapshot = rkyv::from_bytes::<Snapshot, rkyv::rancor::Error>(&aligned);
-    snapshot.map_err(|_| SnapshotError::Damaged)?.into_image().map_err(SnapshotError::Inconsistent)
+    snapshot.map_err(|_| SnapshotError::Corrupt)?.into_image().map_err(SnapshotError::Inconsistent)
 }
 
 impl Snapshot {
     fn of(image: &MetadataImage) -> Self {
         let own = |(key, value): (&String, &String)| (key.clone(), value.clone());
-        let per_broker = image.own_broker_configs().iter();
+        let per_broker = image.per_broker_configs().iter();
         let mut snapshot = Self {
             offset: image.offset().0,
             term: image.term(),
@@ -132,7 +132,7 @@ impl Snapshot {
             brokers: image.brokers().values().map(StoredBroker::of).collect(),
             next_producer_id: image.next_producer_id().0,
             features: image.features().iter().map(|(name, level)| (name.clone(), *level)).collect(),
-            own_broker_configs: per_broker.map(|((id, key), value)| (id.0, key.clone(), value.clone())).collect(),
+            per_broker_configs: per_broker.map(|((id, key), value)| (id.0, key.clone(), value.clone())).collect(),
             group_configs: Vec::new(),
             client_metrics_configs: Vec::new(),
             quotas: Vec::new(),
@@ -152,7 +152,7 @@ impl Snapshot {
     }
 
     fn into_image(self) -> Result<MetadataImage, ApplyError> {
-        let Self { own_broker_configs, group_configs, client_metrics_configs, quotas, .. } = self;
+        let Self { per_broker_configs, group_configs, client_metrics_configs, quotas, .. } = self;
         let groups = group_configs.into_iter().map(|(name, key, value)| (ConfigResource::Group(name), key, value));
         let metrics = client_metrics_configs.into_iter();
         let metrics = metrics.map(|(name, key, value)| (ConfigResource::ClientMetrics(name), key, value));
@@ -165,7 +165,7 @@ impl Snapshot {
             term: self.term,
             topics,
             broker_configs: self.broker_configs,
-            own_broker_configs: (own_broker_configs.into_iter())
+            per_broker_configs: (per_broker_configs.into_iter())
                 .map(|(broker, key, value)| (BrokerId(broker), key, value))
                 .collect(),
             brokers: self.brokers.into_iter().map(StoredBroker::into_image).collect(),

@@ -23,7 +23,7 @@ use crate::limits;
 struct Model {
     topics: Vec<ModelTopic>,
     broker_configs: BTreeMap<String, String>,
-    own_broker_configs: BTreeMap<(BrokerId, String), String>,
+    per_broker_configs: BTreeMap<(BrokerId, String), String>,
     brokers: BTreeMap<BrokerId, BrokerImage>,
     next_producer_id: i64,
     features: BTreeMap<String, i16>,
@@ -54,23 +54,23 @@ impl Model {
     fn apply(&mut self, record: &MetadataRecord, freed: &mut Vec<TopicId>) -> Option<()> {
         match record.clone() {
             MetadataRecord::Topic { name, topic_id, partitions } => {
-                let alike = |other: &str| other.replace('.', "_") == name.replace('.', "_");
-                let free = !self.topics.iter().any(|topic| alike(&topic.name) || topic.id == topic_id);
-                let sound = !partitions.is_empty()
+                let collides = |other: &str| other.replace('.', "_") == name.replace('.', "_");
+                let free = !self.topics.iter().any(|topic| collides(&topic.name) || topic.id == topic_id);
+                let valid = !partitions.is_empty()
                     && (0..).zip(&partitions).all(|(index, partition)| {
                         partition.index.0 == index && partition.replicas.contains(&partition.leader)
                     });
-                (free && sound && !freed.contains(&topic_id)).then_some(())?;
+                (free && valid && !freed.contains(&topic_id)).then_some(())?;
                 self.topics.push(ModelTopic { name, id: topic_id, partitions, configs: BTreeMap::new() });
             }
-            MetadataRecord::MorePartitions { topic_id, partitions } => {
+            MetadataRecord::AddPartitions { topic_id, partitions } => {
                 let topic = self.topics.iter_mut().find(|topic| topic.id == topic_id)?;
                 let present = i32::try_from(topic.partitions.len()).expect("a few");
-                let sound = !partitions.is_empty()
+                let valid = !partitions.is_empty()
                     && (present..).zip(&partitions).all(|(index, partition)| {
                         partition.index.0 == index && partition.replicas.contains(&partition.leader)
                     });
-                sound.then(|| topic.partitions.extend(partitions))?;
+                valid.then(|| topic.partitions.extend(partitions))?;
             }
             MetadataRecord::RemoveTopic { topic_id } => {
                 let at = self.topics.iter().position(|topic| topic.id == topic_id)?;
@@ -82,8 +82,8 @@ impl Model {
                 set(&mut topic.configs, key, value);
             }
             MetadataRecord::BrokerConfig { key, value } => set(&mut self.broker_configs, key, value),
-            MetadataRecord::OwnBrokerConfig { broker_id, key, value } => {
-                set(&mut self.own_broker_configs, (broker_id, key), value);
+            MetadataRecord::PerBrokerConfig { broker_id, key, value } => {
+                set(&mut self.per_broker_configs, (broker_id, key), value);
             }
             MetadataRecord::ProducerIdBlock { broker_id, first_producer_id, next_producer_id } => {
                 let next = first_producer_id.0 == self.next_producer_id && next_producer_id > first_producer_id;
@@ -123,7 +123,7 @@ impl Model {
     }
 
     /// Updates the model from a delta alone, as a shard does.
-    fn follow(&mut self, delta: &MetadataDelta) {
+    fn apply_delta(&mut self, delta: &MetadataDelta) {
         for change in &delta.changes {
             match change.clone() {
                 MetadataChange::TopicDeleted(topic) => {
@@ -162,8 +162,8 @@ impl Model {
                     }
                 }
                 MetadataChange::BrokerConfigChanged { key, value } => set(&mut self.broker_configs, key, value),
-                MetadataChange::OwnBrokerConfigChanged { broker_id, key, value } => {
-                    set(&mut self.own_broker_configs, (broker_id, key), value);
+                MetadataChange::PerBrokerConfigChanged { broker_id, key, value } => {
+                    set(&mut self.per_broker_configs, (broker_id, key), value);
                 }
                 MetadataChange::BrokerRegistered(broker) => {
                     self.brokers.insert(broker.id, broker);
@@ -197,7 +197,7 @@ impl Model {
         Self {
             topics: image.topics().map(|topic| model_topic(topic)).collect(),
             broker_configs: image.broker_configs().clone(),
-            own_broker_configs: image.own_broker_configs().clone(),
+            per_broker_configs: image.per_broker_configs().clone(),
             brokers: image.brokers().clone(),
             next_producer_id: image.next_producer_id().0,
             features: image.features().clone(),
@@ -250,9 +250,9 @@ fn topic(name: &str, number: u8, partitions: i32) -> MetadataRecord {
     MetadataRecord::Topic { name: name.to_string(), topic_id: topic_id(number), partitions }
 }
 
-fn more(number: u8, first: i32, count: i32) -> MetadataRecord {
+fn add_partitions(number: u8, first: i32, count: i32) -> MetadataRecord {
     let partitions = (first..first + count).map(|index| partition(index, index % 3)).collect();
-    MetadataRecord::MorePartitions { topic_id: topic_id(number), partitions }
+    MetadataRecord::AddPartitions { topic_id: topic_id(number), partitions }
 }
 
 fn broker(id: i32, incarnation: u64) -> MetadataRecord {
@@ -290,8 +290,8 @@ fn any_record() -> impl Strategy<Value = MetadataRecord> {
             record
         }),
         4 => (id(), 0..6_i32, 0..3_i32, 0..20_u8).prop_map(|(number, first, count, flaw)| {
-            let mut record = more(number, first, count);
-            if let MetadataRecord::MorePartitions { partitions, .. } = &mut record
+            let mut record = add_partitions(number, first, count);
+            if let MetadataRecord::AddPartitions { partitions, .. } = &mut record
                 && let Some(last) = partitions.last_mut()
             {
                 match flaw {
@@ -308,7 +308,7 @@ fn any_record() -> impl Strategy<Value = MetadataRecord> {
             .prop_map(|(number, key, value)| MetadataRecord::TopicConfig { topic_id: topic_id(number), key, value }),
         1 => (key(), value()).prop_map(|(key, value)| MetadataRecord::BrokerConfig { key, value }),
         1 => (0..2_i32, key(), value())
-            .prop_map(|(id, key, value)| MetadataRecord::OwnBrokerConfig { broker_id: BrokerId(id), key, value }),
+            .prop_map(|(id, key, value)| MetadataRecord::PerBrokerConfig { broker_id: BrokerId(id), key, value }),
         2 => (0..3_i32, 0..6_i64, 1..4_i64).prop_map(|(id, first, length)| MetadataRecord::ProducerIdBlock {
             broker_id: BrokerId(id),
             first_producer_id: ProducerId(first),
@@ -352,7 +352,7 @@ proptest! {
             match (apply(&mut image, records), model.after(records)) {
                 (Ok(delta), Some(after)) => {
                     prop_assert_eq!(delta.offset, image.offset());
-                    follower.follow(&delta);
+                    follower.apply_delta(&delta);
                     model = after;
                 }
                 (Err(_), None) => {
@@ -370,7 +370,7 @@ proptest! {
                 prop_assert_eq!(image.topic_by_name(&topic.name).map(|found| found.id()), Some(topic.id));
                 prop_assert_eq!(image.topic_by_id(topic.id).map(|found| found.name()), Some(topic.name.as_str()));
             }
-            prop_assert_eq!(image.look_alike_of("a.b").is_some(), image.topic_by_name("a_b").is_some());
+            prop_assert_eq!(image.colliding_topic("a.b").is_some(), image.topic_by_name("a_b").is_some());
         }
     }
 
@@ -474,17 +474,17 @@ fn every_kind() -> Vec<MetadataRecord> {
     ]
 }
 
-const RELEASED_RECORDS: &[u8] = include_bytes!("../../fixtures/records-1");
+const RECORDS_FIXTURE: &[u8] = include_bytes!("../../fixtures/records-1");
 const TOPICS_SNAPSHOT_FIXTURE: &[u8] = include_bytes!("../../fixtures/snapshot-3-topics");
-const RELEASED_OWN_CONFIGS: &[u8] = include_bytes!("../../fixtures/records-own-configs");
-const RELEASED_RESOURCES: &[u8] = include_bytes!("../../fixtures/records-resources");
-const RELEASED_SNAPSHOT_3: &[u8] = include_bytes!("../../fixtures/snapshot-3");
+const PER_BROKER_FIXTURE: &[u8] = include_bytes!("../../fixtures/records-own-configs");
+const RESOURCES_FIXTURE: &[u8] = include_bytes!("../../fixtures/records-resources");
+const SNAPSHOT_FIXTURE: &[u8] = include_bytes!("../../fixtures/snapshot-3");
 const PER_BROKER_SNAPSHOT_FIXTURE: &[u8] = include_bytes!("../../fixtures/snapshot-3-per-broker");
 
 #[test]
 fn record_format_is_stable() {
-    assert_eq!(encoding::decode(RELEASED_RECORDS), Ok(every_kind()));
-    assert_eq!(encoding::encode(&every_kind()).as_deref(), Ok(RELEASED_RECORDS));
+    assert_eq!(encoding::decode(RECORDS_FIXTURE), Ok(every_kind()));
+    assert_eq!(encoding::encode(&every_kind()).as_deref(), Ok(RECORDS_FIXTURE));
 }
 
 #[test]
@@ -495,8 +495,8 @@ fn add_partitions_format_is_stable() {
     for number in [2_i32, 2, 0, 0, 2, 2, 3] {
         bytes.extend_from_slice(&number.to_le_bytes());
     }
-    assert_eq!(encoding::decode(&bytes), Ok(vec![more(1, 2, 1)]));
-    assert_eq!(encoding::encode(&[more(1, 2, 1)]), Ok(bytes));
+    assert_eq!(encoding::decode(&bytes), Ok(vec![add_partitions(1, 2, 1)]));
+    assert_eq!(encoding::encode(&[add_partitions(1, 2, 1)]), Ok(bytes));
 }
 
 #[test]
@@ -509,25 +509,25 @@ fn snapshot_format_is_stable() {
 
 #[test]
 fn per_broker_config_format_is_stable() {
-    let config = |broker: i32, value: Option<&str>| MetadataRecord::OwnBrokerConfig {
+    let config = |broker: i32, value: Option<&str>| MetadataRecord::PerBrokerConfig {
         broker_id: BrokerId(broker),
         key: "k".to_string(),
         value: value.map(str::to_string),
     };
     let records = [config(1, Some("v")), config(2, Some("w")), config(3, None)];
-    assert_eq!(encoding::decode(RELEASED_OWN_CONFIGS).as_deref(), Ok(&records[..]));
-    assert_eq!(encoding::encode(&records).as_deref(), Ok(RELEASED_OWN_CONFIGS));
+    assert_eq!(encoding::decode(PER_BROKER_FIXTURE).as_deref(), Ok(&records[..]));
+    assert_eq!(encoding::encode(&records).as_deref(), Ok(PER_BROKER_FIXTURE));
     let mut image = MetadataImage::default();
     apply(&mut image, &records).expect("records apply");
     assert_eq!(snapshot::from_bytes(PER_BROKER_SNAPSHOT_FIXTURE), Ok(image.clone()));
     assert_eq!(snapshot::to_bytes(&image), PER_BROKER_SNAPSHOT_FIXTURE);
     assert_eq!(image.configs_of_broker(BrokerId(2)), BTreeMap::from([("k".to_string(), "w".to_string())]));
     apply(&mut image, &[config(1, None), config(2, None)]).expect("records apply");
-    assert!(image.own_broker_configs().is_empty());
+    assert!(image.per_broker_configs().is_empty());
 }
 
 /// Group config, client metrics and quota records.
-fn of_resources() -> Vec<MetadataRecord> {
+fn resource_records() -> Vec<MetadataRecord> {
     let text = |text: &str| text.to_string();
     let config = |resource, key: &str, value: Option<&str>| MetadataRecord::ResourceConfig {
         resource,
@@ -556,14 +556,14 @@ fn of_resources() -> Vec<MetadataRecord> {
 
 #[test]
 fn resource_and_quota_format_is_stable() {
-    let records = of_resources();
-    assert_eq!(encoding::decode(RELEASED_RESOURCES).as_ref(), Ok(&records));
-    assert_eq!(encoding::encode(&records).as_deref(), Ok(RELEASED_RESOURCES));
+    let records = resource_records();
+    assert_eq!(encoding::decode(RESOURCES_FIXTURE).as_ref(), Ok(&records));
+    assert_eq!(encoding::encode(&records).as_deref(), Ok(RESOURCES_FIXTURE));
     let mut image = MetadataImage::default();
     apply(&mut image, &records).expect("records apply");
     assert_eq!((image.resource_configs().len(), image.quotas().len()), (2, 2));
-    assert_eq!(snapshot::from_bytes(RELEASED_SNAPSHOT_3), Ok(image.clone()));
-    assert_eq!(snapshot::to_bytes(&image), RELEASED_SNAPSHOT_3);
+    assert_eq!(snapshot::from_bytes(SNAPSHOT_FIXTURE), Ok(image.clone()));
+    assert_eq!(snapshot::to_bytes(&image), SNAPSHOT_FIXTURE);
     let gone: Vec<_> = (records.into_iter())
         .map(|record| match record {
             MetadataRecord::ResourceConfig { resource, key, .. } => {
@@ -580,11 +580,11 @@ fn resource_and_quota_format_is_stable() {
 #[test]
 fn validates_quota_records() {
     let name = || Some(QuotaName::Named("n".to_string()));
-    let sound = |user, client_id, ip| QuotaEntity { user, client_id, ip }.is_sound();
-    assert!(sound(name(), None, None) && sound(None, name(), None) && sound(None, None, name()));
-    assert!(sound(name(), Some(QuotaName::Default), None) && sound(None, None, Some(QuotaName::Default)));
-    assert!(!sound(None, None, None) && !sound(name(), None, name()) && !sound(None, name(), name()));
-    assert!(!sound(Some(QuotaName::Named(String::new())), None, None));
+    let valid = |user, client_id, ip| QuotaEntity { user, client_id, ip }.is_valid();
+    assert!(valid(name(), None, None) && valid(None, name(), None) && valid(None, None, name()));
+    assert!(valid(name(), Some(QuotaName::Default), None) && valid(None, None, Some(QuotaName::Default)));
+    assert!(!valid(None, None, None) && !valid(name(), None, name()) && !valid(None, name(), name()));
+    assert!(!valid(Some(QuotaName::Named(String::new())), None, None));
     let mut image = MetadataImage::default();
     for value in [0.0, -1.0, f64::NAN] {
         let entity = QuotaEntity { user: name(), ..Default::default() };
@@ -603,7 +603,7 @@ fn reports_unknown_formats() {
     assert_eq!(snapshot::from_bytes(&[2; 64]), Err(SnapshotError::UnknownFormat(0x0202_0202)));
     let newer = encoding::decode(&[1, 1, 0, 0, 0, 2, 0, 0, 0, 5, 2]);
     assert_eq!(newer, Err(DecodeError::UnknownVersion { kind: 5, version: 2 }));
-    assert_eq!(snapshot::from_bytes(&[]), Err(SnapshotError::Damaged));
+    assert_eq!(snapshot::from_bytes(&[]), Err(SnapshotError::Corrupt));
 }
 
 #[test]
@@ -661,16 +661,16 @@ fn created_topic_includes_configs_from_same_entry() {
 fn rejects_conflicting_partition_additions() {
     let mut image = MetadataImage::default();
     apply(&mut image, &[topic("a", 1, 2)]).expect("a topic is created");
-    let delta = apply(&mut image, &[more(1, 2, 3)]).expect("partitions are added");
+    let delta = apply(&mut image, &[add_partitions(1, 2, 3)]).expect("partitions are added");
     assert!(matches!(
         delta.changes.as_slice(),
         [MetadataChange::PartitionsAdded { topic, first: PartitionIndex(2) }] if topic.partitions().len() == 5
     ));
-    let refused = ApplyError::PartitionsTaken(topic_id(1), PartitionIndex(2));
-    assert_eq!(apply(&mut image, &[more(1, 2, 1)]), Err(refused));
-    assert_eq!(apply(&mut image, &[more(3, 2, 1)]), Err(ApplyError::UnknownTopicId(topic_id(3))));
+    let rejected = ApplyError::UnexpectedPartitionIndex(topic_id(1), PartitionIndex(2));
+    assert_eq!(apply(&mut image, &[add_partitions(1, 2, 1)]), Err(rejected));
+    assert_eq!(apply(&mut image, &[add_partitions(3, 2, 1)]), Err(ApplyError::UnknownTopicId(topic_id(3))));
     assert_eq!(image.partition_count(), 5);
-    assert!(apply(&mut image, &[more(1, 5, 1), more(1, 6, 1), more(3, 0, 1)]).is_err());
+    assert!(apply(&mut image, &[add_partitions(1, 5, 1), add_partitions(1, 6, 1), add_partitions(3, 0, 1)]).is_err());
     assert_eq!(image.partition_count(), 5, "a rejected entry must be rolled back");
 }
 
@@ -679,8 +679,8 @@ fn limits_partitions_per_topic() {
     let mut image = MetadataImage::default();
     apply(&mut image, &[topic("a", 1, 1)]).expect("a topic is created");
     let most = i32::try_from(limits::PARTITIONS_PER_TOPIC_MAX).expect("it fits");
-    apply(&mut image, &[more(1, 1, most - 1)]).expect("it may have so many");
-    assert!(matches!(apply(&mut image, &[more(1, most, 1)]), Err(ApplyError::Malformed(_))));
+    apply(&mut image, &[add_partitions(1, 1, most - 1)]).expect("it may have so many");
+    assert!(matches!(apply(&mut image, &[add_partitions(1, most, 1)]), Err(ApplyError::Malformed(_))));
     assert_eq!(snapshot::from_bytes(&snapshot::to_bytes(&image)), Ok(image));
 }
 
@@ -694,7 +694,7 @@ fn rejects_overlapping_producer_id_blocks() {
         next_producer_id: ProducerId(next),
     };
     assert!(apply(&mut image, &[block(1000)]).is_ok());
-    assert_eq!(apply(&mut image, &[block(2000)]), Err(ApplyError::ProducerIdsTaken));
+    assert_eq!(apply(&mut image, &[block(2000)]), Err(ApplyError::ProducerIdConflict));
     assert_eq!(image.next_producer_id(), ProducerId(1000));
 }
 

@@ -76,7 +76,7 @@ impl TopicImage {
     pub(super) fn add_partitions(&mut self, partitions: &[PartitionAssignment]) -> Result<(), ApplyError> {
         let present = self.partitions.len();
         if partitions.first().is_some_and(|first| usize::try_from(first.index.0) != Ok(present)) {
-            return Err(ApplyError::PartitionsTaken(self.id, partitions[0].index));
+            return Err(ApplyError::UnexpectedPartitionIndex(self.id, partitions[0].index));
         }
         check_partitions(present, partitions)?;
         Arc::make_mut(&mut self.partitions).extend_from_slice(partitions);

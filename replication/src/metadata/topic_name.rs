@@ -38,7 +38,7 @@ pub fn validate(name: &str) -> Result<(), TopicNameError> {
 /// Replaces `.` with `_`, as Kafka's metric names do. Names with equal keys collide. Returns `None` if the name
 /// contains neither character and so cannot collide.
 #[must_use]
-pub fn look_alike_key(name: &str) -> Option<String> {
+pub fn collision_key(name: &str) -> Option<String> {
     name.contains(['.', '_']).then(|| name.replace('.', "_"))
 }
 
@@ -67,8 +67,8 @@ mod tests {
 
     #[test]
     fn dots_collide_with_underscores() {
-        assert_eq!(look_alike_key("a.b"), look_alike_key("a_b"));
-        assert_ne!(look_alike_key("a.b"), look_alike_key("a.c"));
-        assert_eq!(look_alike_key("a-b"), None);
+        assert_eq!(collision_key("a.b"), collision_key("a_b"));
+        assert_ne!(collision_key("a.b"), collision_key("a.c"));
+        assert_eq!(collision_key("a-b"), None);
     }
 }

@@ -72,17 +72,17 @@ impl Log {
             let (offset, term) = (entry.offset, entry.term);
             let expected = previous.map_or(offset.min(snapshot_offset.next()), |(previous, _)| previous.next());
             if offset != expected || offset.0 == 0 {
-                return Err(RecoverError::Hole(expected));
+                return Err(RecoverError::Gap(expected));
             }
             let term_before = previous.map_or(0, |(_, term)| term);
             let at_snapshot = offset == snapshot_offset && term != snapshot_term;
-            let behind_snapshot = offset > snapshot_offset && term < snapshot_term;
-            if term == 0 || term < term_before || at_snapshot || behind_snapshot {
+            let after_snapshot = offset > snapshot_offset && term < snapshot_term;
+            if term == 0 || term < term_before || at_snapshot || after_snapshot {
                 return Err(RecoverError::TermMismatch(offset));
             }
             previous = Some((offset, term));
             if offset > snapshot_offset {
-                decode_payload(&entry.payload).map_err(|why| RecoverError::Undecodable(offset, why))?;
+                decode_payload(&entry.payload).map_err(|error| RecoverError::Undecodable(offset, error))?;
                 self.push(Entry { index: offset.0, term, data: entry.payload, ..Entry::default() });
             }
         }
@@ -186,15 +186,15 @@ impl Storage for Log {
         if high > self.entries.len() {
             return Err(StorageError::Unavailable.into());
         }
-        let mut room = max_size.into().unwrap_or(u64::MAX);
+        let mut budget = max_size.into().unwrap_or(u64::MAX);
         let mut entries = Vec::new();
         for entry in self.entries.range(low..high) {
             let size = entry.data.len() as u64;
             // Always return at least one entry, so that an oversized one cannot stall the log.
-            if !entries.is_empty() && size > room {
+            if !entries.is_empty() && size > budget {
                 break;
             }
-            room = room.saturating_sub(size);
+            budget = budget.saturating_sub(size);
             entries.push(entry.clone());
         }
         Ok(entries)

@@ -28,7 +28,7 @@ fn fresh() -> Quorum {
 }
 
 /// Persists and applies everything pending.
-fn settle(quorum: &mut Quorum, disk: &mut Disk, image: &mut MetadataImage) -> Vec<Committed> {
+fn run_until_idle(quorum: &mut Quorum, disk: &mut Disk, image: &mut MetadataImage) -> Vec<Committed> {
     while let Some(ready) = quorum.poll_ready() {
         disk.write(&ready);
         quorum.persisted(ready.number);
@@ -134,7 +134,7 @@ fn commits_only_after_persist() {
 #[test]
 fn batches_proposals_into_one_ready() {
     let (mut quorum, mut disk, mut image) = (fresh(), Disk::default(), MetadataImage::default());
-    settle(&mut quorum, &mut disk, &mut image);
+    run_until_idle(&mut quorum, &mut disk, &mut image);
     let proposals: Vec<ProposalId> =
         (0..5).map(|number| quorum.propose(&config(number)).expect("proposal is accepted")).collect();
     let ready = quorum.poll_ready().expect("they are to be persisted");
@@ -181,7 +181,7 @@ fn persisting_twice_panics() {
 #[test]
 fn idle_ticks_cause_no_writes() {
     let (mut quorum, mut disk, mut image) = (fresh(), Disk::default(), MetadataImage::default());
-    settle(&mut quorum, &mut disk, &mut image);
+    run_until_idle(&mut quorum, &mut disk, &mut image);
     for _ in 0..1000 {
         quorum.tick();
         assert_eq!(quorum.poll_ready(), None);
@@ -193,22 +193,22 @@ fn idle_ticks_cause_no_writes() {
 #[test]
 fn limits_uncommitted_bytes() {
     let (mut quorum, mut disk, mut image) = (fresh(), Disk::default(), MetadataImage::default());
-    settle(&mut quorum, &mut disk, &mut image);
+    run_until_idle(&mut quorum, &mut disk, &mut image);
     let value = Some("v".repeat(limits::STRING_BYTES_MAX));
     let large = vec![MetadataRecord::BrokerConfig { key: "k".to_string(), value }; 31];
     let mut taken = 0;
-    let refused = loop {
+    let rejected = loop {
         match quorum.propose(&large) {
             Ok(_) => taken += 1,
             Err(error) => break error,
         }
     };
-    assert_eq!(refused, ProposeError::Overloaded);
+    assert_eq!(rejected, ProposeError::Overloaded);
     assert_eq!(taken, limits::UNCOMMITTED_BYTES_MAX / (31 * limits::STRING_BYTES_MAX));
-    assert_eq!(settle(&mut quorum, &mut disk, &mut image).len(), taken);
+    assert_eq!(run_until_idle(&mut quorum, &mut disk, &mut image).len(), taken);
     assert!(quorum.propose(&large).is_ok(), "committing frees capacity");
     assert!(quorum.snapshot_due());
-    settle(&mut quorum, &mut disk, &mut image);
+    run_until_idle(&mut quorum, &mut disk, &mut image);
     quorum.compact(meta(&image));
     assert!(!quorum.snapshot_due());
 
@@ -221,12 +221,12 @@ fn recovers_after_restart() {
     let (mut quorum, mut disk, mut image) = (fresh(), Disk::default(), MetadataImage::default());
     for number in 0..20 {
         quorum.propose(&config(number)).expect("proposal is accepted");
-        settle(&mut quorum, &mut disk, &mut image);
+        run_until_idle(&mut quorum, &mut disk, &mut image);
     }
     for trim in [false, true] {
         let (mut again, recovered) = disk.recover();
         let mut quorum = Quorum::new(NODE, 5, recovered).expect("the log is valid");
-        settle(&mut quorum, &mut disk, &mut again);
+        run_until_idle(&mut quorum, &mut disk, &mut again);
         assert!(quorum.caught_up());
         assert_eq!(again.broker_configs(), image.broker_configs());
         assert!(again.offset() > image.offset() && again.term() > image.term(), "a restart begins a new term");
@@ -239,7 +239,7 @@ fn recovers_after_restart() {
     let (mut again, recovered) = disk.recover();
     let mut quorum = Quorum::new(NODE, 5, recovered).expect("the log is valid");
     assert_eq!(quorum.applied(), image.offset());
-    settle(&mut quorum, &mut disk, &mut again);
+    run_until_idle(&mut quorum, &mut disk, &mut again);
     assert_eq!(again.broker_configs(), image.broker_configs());
     assert_eq!(again.offset(), image.offset().next());
 }
@@ -261,7 +261,7 @@ fn handles_ten_thousand_topics() {
         let topic = MetadataRecord::Topic { name, topic_id: TopicId(id), partitions: vec![partition] };
         quorum.propose(&[topic]).expect("proposal is accepted");
     }
-    assert_eq!(settle(&mut quorum, &mut disk, &mut image).len(), 10_001);
+    assert_eq!(run_until_idle(&mut quorum, &mut disk, &mut image).len(), 10_001);
     assert_eq!(image.topics().len(), 10_000);
     assert!(disk.entries.values().map(Vec::len).sum::<usize>() < 1_000_000, "a topic takes less than 100 bytes");
 
@@ -271,7 +271,7 @@ fn handles_ten_thousand_topics() {
     assert_eq!(again, image);
     let mut quorum = Quorum::new(NODE, 0, recovered).expect("the log is valid");
     quorum.propose(&[MetadataRecord::RaiseLeaderEpochs { broker_id: NODE }]).expect("proposal is accepted");
-    settle(&mut quorum, &mut disk, &mut again);
+    run_until_idle(&mut quorum, &mut disk, &mut again);
     assert!(again.topics().all(|topic| topic.partitions()[0].leader_epoch.0 == 1));
 }
 
@@ -284,7 +284,11 @@ fn state(term: u64, committed: u64) -> Option<HardState> {
     Some(HardState { term, vote: 2, committed: MetadataOffset(committed) })
 }
 
-fn refusal(hard_state: Option<HardState>, entries: Vec<LogEntry>, at: Option<(u64, u64)>) -> Option<RecoverError> {
+fn recover_error(
+    hard_state: Option<HardState>,
+    entries: Vec<LogEntry>,
+    at: Option<(u64, u64)>,
+) -> Option<RecoverError> {
     let snapshot = at.map(|(offset, term)| SnapshotMeta { offset: MetadataOffset(offset), term });
     Quorum::new(NODE, 0, Recovered { hard_state, entries, snapshot }).err()
 }
@@ -292,30 +296,33 @@ fn refusal(hard_state: Option<HardState>, entries: Vec<LogEntry>, at: Option<(u6
 #[test]
 fn recovery_rejects_inconsistent_state() {
     let at = MetadataOffset;
-    assert_eq!(refusal(state(2, 2), vec![entry(1, 1), entry(2, 2)], None), None);
-    assert_eq!(refusal(state(2, 2), vec![entry(1, 1), entry(2, 2)], Some((1, 1))), None);
-    assert_eq!(refusal(state(2, 0), vec![], Some((1, 1))), None);
+    assert_eq!(recover_error(state(2, 2), vec![entry(1, 1), entry(2, 2)], None), None);
+    assert_eq!(recover_error(state(2, 2), vec![entry(1, 1), entry(2, 2)], Some((1, 1))), None);
+    assert_eq!(recover_error(state(2, 0), vec![], Some((1, 1))), None);
 
-    assert_eq!(refusal(None, vec![entry(1, 1)], None), Some(RecoverError::HardStateMissing));
-    assert_eq!(refusal(None, vec![], Some((1, 1))), Some(RecoverError::HardStateMissing));
+    assert_eq!(recover_error(None, vec![entry(1, 1)], None), Some(RecoverError::HardStateMissing));
+    assert_eq!(recover_error(None, vec![], Some((1, 1))), Some(RecoverError::HardStateMissing));
     let stale = Some(RecoverError::HardStateStale { term: 1, newer: 2 });
-    assert_eq!(refusal(state(1, 1), vec![entry(1, 1), entry(2, 2)], None), stale);
-    assert_eq!(refusal(state(1, 1), vec![], Some((5, 2))), stale);
+    assert_eq!(recover_error(state(1, 1), vec![entry(1, 1), entry(2, 2)], None), stale);
+    assert_eq!(recover_error(state(1, 1), vec![], Some((5, 2))), stale);
     let missing = Some(RecoverError::CommittedEntriesMissing { committed: at(2), last: at(1) });
-    assert_eq!(refusal(state(1, 2), vec![entry(1, 1)], None), missing);
-    assert_eq!(refusal(state(1, 1), vec![entry(1, 1), entry(3, 1)], None), Some(RecoverError::Hole(at(2))));
-    assert_eq!(refusal(state(1, 1), vec![entry(2, 1)], None), Some(RecoverError::Hole(at(1))));
-    assert_eq!(refusal(state(1, 1), vec![entry(7, 1)], Some((5, 1))), Some(RecoverError::Hole(at(6))));
-    assert_eq!(refusal(state(2, 1), vec![entry(1, 2), entry(2, 1)], None), Some(RecoverError::TermMismatch(at(2))));
-    assert_eq!(refusal(state(2, 1), vec![entry(5, 2)], Some((5, 1))), Some(RecoverError::TermMismatch(at(5))));
-    assert_eq!(refusal(state(2, 1), vec![entry(6, 1)], Some((5, 2))), Some(RecoverError::TermMismatch(at(6))));
+    assert_eq!(recover_error(state(1, 2), vec![entry(1, 1)], None), missing);
+    assert_eq!(recover_error(state(1, 1), vec![entry(1, 1), entry(3, 1)], None), Some(RecoverError::Gap(at(2))));
+    assert_eq!(recover_error(state(1, 1), vec![entry(2, 1)], None), Some(RecoverError::Gap(at(1))));
+    assert_eq!(recover_error(state(1, 1), vec![entry(7, 1)], Some((5, 1))), Some(RecoverError::Gap(at(6))));
+    assert_eq!(
+        recover_error(state(2, 1), vec![entry(1, 2), entry(2, 1)], None),
+        Some(RecoverError::TermMismatch(at(2)))
+    );
+    assert_eq!(recover_error(state(2, 1), vec![entry(5, 2)], Some((5, 1))), Some(RecoverError::TermMismatch(at(5))));
+    assert_eq!(recover_error(state(2, 1), vec![entry(6, 1)], Some((5, 2))), Some(RecoverError::TermMismatch(at(6))));
     let foreign = Some(HardState { term: 1, vote: 7, committed: at(0) });
-    assert_eq!(refusal(foreign, vec![], None), Some(RecoverError::ForeignVote(7)));
+    assert_eq!(recover_error(foreign, vec![], None), Some(RecoverError::ForeignVote(7)));
     let endless = Some(RecoverError::TermOutOfRange(u64::MAX));
-    assert_eq!(refusal(state(u64::MAX, 1), vec![entry(1, 1)], None), endless);
+    assert_eq!(recover_error(state(u64::MAX, 1), vec![entry(1, 1)], None), endless);
     let unreadable = LogEntry { payload: Bytes::from_static(&[1, 1]), ..entry(1, 1) };
     let expected = RecoverError::Undecodable(at(1), DecodeError::Truncated);
-    assert_eq!(refusal(state(1, 0), vec![unreadable], None), Some(expected));
+    assert_eq!(recover_error(state(1, 0), vec![unreadable], None), Some(expected));
 }
 
 /// A simulation step.
@@ -352,7 +359,7 @@ fn any_step() -> impl Strategy<Value = Step> {
 }
 
 /// A node, its disk and the history of committed entries.
-struct World {
+struct Simulation {
     quorum: Quorum,
     image: MetadataImage,
     disk: Disk,
@@ -363,7 +370,7 @@ struct World {
     committed: BTreeMap<MetadataOffset, (u64, Vec<MetadataRecord>)>,
 }
 
-impl World {
+impl Simulation {
     fn new() -> Self {
         Self {
             quorum: fresh(),
@@ -435,7 +442,7 @@ impl World {
     }
 
     /// Runs until idle and checks that no committed entry was lost.
-    fn settle(&mut self) {
+    fn run_until_idle(&mut self) {
         loop {
             self.apply();
             self.in_flight.extend(self.quorum.poll_ready());
@@ -458,13 +465,13 @@ proptest! {
 
     #[test]
     fn committed_entries_survive_crashes(steps in prop::collection::vec(any_step(), 0..120)) {
-        let mut world = World::new();
+        let mut world = Simulation::new();
         for step in &steps {
             world.step(step);
         }
-        world.settle();
+        world.run_until_idle();
         assert!(world.waiting.is_empty(), "without a crash every proposal commits");
         world.step(&Step::Crash { readies: 0, parts: 0 });
-        world.settle();
+        world.run_until_idle();
     }
 }

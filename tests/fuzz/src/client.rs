@@ -32,12 +32,12 @@ const TOPIC: &str = "t";
 const TOPIC_ID: TopicId = TopicId([7; 16]);
 
 /// Maximum number of script steps.
-const SCENES_MAX: usize = 200;
+const STEPS_MAX: usize = 200;
 
 /// Maximum number of polls before the client must be idle.
 const POLLS_MAX: usize = 1_000;
 
-struct Sent {
+struct SentRequest {
     connection: ConnectionId,
     api: ApiKey,
     version: i16,
@@ -48,44 +48,44 @@ struct World {
     client: Client,
     now: Duration,
     /// Requests without a response, oldest first.
-    sent: VecDeque<Sent>,
+    sent: VecDeque<SentRequest>,
     responses: BTreeMap<ApiKey, Entry>,
 }
 
 /// Runs a script.
 pub fn play(mut script: &[u8]) {
-    let Some((how, rest)) = script.split_first() else { return };
+    let Some((mode, rest)) = script.split_first() else { return };
     script = rest;
-    let mut world = World::new(*how);
-    for _ in 0..SCENES_MAX {
+    let mut world = World::new(*mode);
+    for _ in 0..STEPS_MAX {
         world.run_until_idle();
-        let Some((what, rest)) = script.split_first() else { return };
+        let Some((opcode, rest)) = script.split_first() else { return };
         script = rest;
-        if what % 8 == 7 {
-            world.pass(u64::from(*what));
+        if opcode % 8 == 7 {
+            world.advance_time(u64::from(*opcode));
             continue;
         }
         let Some(sent) = world.sent.pop_front() else {
-            world.pass(10 + u64::from(*what));
+            world.advance_time(10 + u64::from(*opcode));
             continue;
         };
         let (len, rest) = script.split_first().map_or((0, script), |(len, rest)| (usize::from(*len), rest));
-        match what % 8 {
-            0..=2 => world.tell_the_truth(&sent),
+        match opcode % 8 {
+            0..=2 => world.respond_correctly(&sent),
             3 | 4 => {
                 let (choices, rest) = rest.split_at(len.min(rest.len()));
                 script = rest;
                 let Some(entry) = world.responses.get(&sent.api) else { continue };
-                let body = generate(entry, sent.version, choices, what / 8 % 2 == 1);
-                world.answer(&sent, &body);
+                let body = generate(entry, sent.version, choices, opcode / 8 % 2 == 1);
+                world.respond_raw(&sent, &body);
             }
             5 => {
                 let (body, rest) = rest.split_at(len.min(rest.len()));
                 script = rest;
-                world.answer(&sent, body);
+                world.respond_raw(&sent, body);
             }
             _ => {
-                world.client.closed(world.now, sent.connection, ConnectionError::Broken("reset".to_owned()));
+                world.client.handle_closed(world.now, sent.connection, ConnectionError::Broken("reset".to_owned()));
                 world.sent.retain(|other| other.connection != sent.connection);
             }
         }
@@ -94,14 +94,14 @@ pub fn play(mut script: &[u8]) {
 
 impl World {
     /// Creates a producing client. `mode` selects manual assignment, group membership or admin calls.
-    fn new(how: u8) -> Self {
+    fn new(mode: u8) -> Self {
         let mut config = ClientConfig::new(vec![Address::new("b", 9001)]);
         config.producer.linger = Duration::ZERO;
-        config.producer.idempotent = how & 1 == 1;
+        config.producer.idempotent = mode & 1 == 1;
         let mut client = Client::new(config);
         let now = Duration::from_secs(1000);
-        client.want_topic(TOPIC);
-        match how / 2 % 3 {
+        client.track_topic(TOPIC);
+        match mode / 2 % 3 {
             0 => {
                 client.assign(TOPIC, 0, Position::Beginning);
                 client.assign(TOPIC, 1, Position::Offset(5));
@@ -126,13 +126,13 @@ impl World {
             }
             let mut actions = Vec::new();
             self.client.poll(self.now, &mut actions);
-            self.take_news();
+            self.drain_events();
             if actions.is_empty() {
                 return;
             }
             for action in actions {
                 match action {
-                    Action::Connect(id, _) => self.client.opened(self.now, id),
+                    Action::Connect(id, _) => self.client.handle_connected(self.now, id),
                     Action::Send(id, segments) => self.take_frames(id, &segments.concat()),
                     Action::Close(id) => self.sent.retain(|sent| sent.connection != id),
                 }
@@ -141,7 +141,7 @@ impl World {
         panic!("the client never becomes idle");
     }
 
-    fn take_news(&mut self) {
+    fn drain_events(&mut self) {
         while self.client.take_delivery().is_some() || self.client.take_group_event().is_some() {}
         while let Some(event) = self.client.take_read() {
             if let ReadEvent::Fetched(fetched) = event {
@@ -149,7 +149,7 @@ impl World {
                     assert!(record.offset >= fetched.from);
                     ControlFlow::<()>::Continue(())
                 });
-                self.client.consumed(&fetched.topic, fetched.partition, fetched.next, fetched.leader_epoch);
+                self.client.mark_consumed(&fetched.topic, fetched.partition, fetched.next, fetched.leader_epoch);
             }
         }
     }
@@ -160,7 +160,7 @@ impl World {
             bytes = rest;
             let header = RequestHeader::decode(&mut corelog_wire::decoder::Decoder::new(frame));
             let header = header.expect("valid request header");
-            self.sent.push_back(Sent {
+            self.sent.push_back(SentRequest {
                 connection,
                 api: header.api().expect("known API key"),
                 version: header.request_api_version,
@@ -169,12 +169,12 @@ impl World {
         }
     }
 
-    fn pass(&mut self, tenths: u64) {
+    fn advance_time(&mut self, tenths: u64) {
         self.now += Duration::from_millis(100 * tenths);
     }
 
     /// Delivers `body` with a valid response header.
-    fn answer(&mut self, sent: &Sent, body: &[u8]) {
+    fn respond_raw(&mut self, sent: &SentRequest, body: &[u8]) {
         let is_flexible = sent.api != ApiKey::ApiVersions && sent.version >= sent.api.flexible_from();
         let tags: &[u8] = if is_flexible { &[0] } else { &[] };
         let frame = [&sent.correlation_id.to_be_bytes()[..], tags, body].concat();
@@ -183,16 +183,16 @@ impl World {
 
     fn receive(&mut self, connection: ConnectionId, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let Some(room) = self.client.room(connection) else { return };
+            let Some(room) = self.client.read_buffer(connection) else { return };
             let count = room.len().min(bytes.len());
             room[..count].copy_from_slice(&bytes[..count]);
-            self.client.received(self.now, connection, count);
+            self.client.handle_read(self.now, connection, count);
             bytes = &bytes[count..];
         }
     }
 
     /// Responds like a healthy single-broker cluster.
-    fn tell_the_truth(&mut self, sent: &Sent) {
+    fn respond_correctly(&mut self, sent: &SentRequest) {
         match sent.api {
             ApiKey::ApiVersions => {
                 let range = |api: &ApiKey| {
@@ -200,25 +200,25 @@ impl World {
                     ApiVersion { api_key: api.key(), min_version: versions.min, max_version: versions.max }
                 };
                 let api_keys: Vec<_> = ApiKey::ALL.iter().map(range).collect();
-                self.tell(sent, &ApiVersionsResponse { api_keys: (&api_keys).into(), ..Default::default() });
+                self.respond(sent, &ApiVersionsResponse { api_keys: (&api_keys).into(), ..Default::default() });
             }
-            ApiKey::Metadata => self.tell_metadata(sent),
+            ApiKey::Metadata => self.respond_metadata(sent),
             ApiKey::InitProducerId => {
-                self.tell(sent, &InitProducerIdResponse { producer_id: 5, ..Default::default() });
+                self.respond(sent, &InitProducerIdResponse { producer_id: 5, ..Default::default() });
             }
             ApiKey::FindCoordinator => {
                 let response = FindCoordinatorResponse { node_id: 1, host: "b", port: 9001, ..Default::default() };
-                self.tell(sent, &response);
+                self.respond(sent, &response);
             }
             _ => {
                 let Some(entry) = self.responses.get(&sent.api) else { return };
                 let body = generate(entry, sent.version, &[], false);
-                self.answer(sent, &body);
+                self.respond_raw(sent, &body);
             }
         }
     }
 
-    fn tell_metadata(&mut self, sent: &Sent) {
+    fn respond_metadata(&mut self, sent: &SentRequest) {
         let brokers = [MetadataResponseBroker { node_id: 1, host: "b", port: 9001, rack: None }];
         let partitions = [0, 1].map(|partition_index| MetadataResponsePartition {
             partition_index,
@@ -238,10 +238,10 @@ impl World {
             topics: (&topics).into(),
             ..Default::default()
         };
-        self.tell(sent, &response);
+        self.respond(sent, &response);
     }
 
-    fn tell<'a>(&mut self, sent: &Sent, response: &impl Message<'a>) {
+    fn respond<'a>(&mut self, sent: &SentRequest, response: &impl Message<'a>) {
         // Some versions cannot represent the response.
         if let Ok(frame) = encode_response(sent.correlation_id, sent.api, sent.version, response) {
             self.receive(sent.connection, &frame.concat());

@@ -39,60 +39,60 @@ pub(crate) struct Files {
     /// Paths and contents.
     pub(crate) files: Vec<(String, Vec<u8>)>,
     /// File index and byte offset of each position: first in Corelog's own formats, then in Kafka's.
-    places: [Vec<(usize, usize)>; 2],
+    positions: [Vec<(usize, usize)>; 2],
 }
 
 impl Files {
     /// Loads a fixture from `tests/formats`.
-    pub(crate) fn of_format(name: &str) -> Self {
+    pub(crate) fn from_fixture(name: &str) -> Self {
         let formats = Path::new(env!("CARGO_MANIFEST_DIR")).join("../formats");
         let mut files = Vec::new();
-        read_below(&formats.join(name), "", &mut files);
+        read_recursively(&formats.join(name), "", &mut files);
         files.sort();
         Self::new(files)
     }
 
     fn new(files: Vec<(String, Vec<u8>)>) -> Self {
-        let mut places = [Vec::new(), Vec::new()];
+        let mut positions = [Vec::new(), Vec::new()];
         for (index, (path, content)) in files.iter().enumerate() {
-            let places = &mut places[usize::from(path.starts_with("topics/"))];
+            let positions = &mut positions[usize::from(path.starts_with("topics/"))];
             for at in (0..content.len().saturating_sub(WORD - 1)).step_by(WORD) {
                 let around = at.saturating_sub(ENTRY_HEADER_LEN / 2)..(at + ENTRY_HEADER_LEN / 2).min(content.len());
                 if content[around].iter().any(|byte| *byte != 0) {
-                    places.push((index, at));
+                    positions.push((index, at));
                 }
             }
         }
-        Self { files, places }
+        Self { files, positions }
     }
 
     /// Applies the edits encoded in `input`.
     pub(crate) fn edit(&mut self, input: &[u8]) {
         for edit in input.chunks_exact(EDIT_BYTES).take(EDITS_MAX) {
-            let [what, how, where_0, where_1, number @ ..] = edit else { unreachable!("an edit has its size") };
+            let [opcode, parameter, where_0, where_1, number @ ..] = edit else { unreachable!("an edit has its size") };
             let number = i32::from_le_bytes(number.try_into().expect("four bytes are left"));
-            let places = &self.places[usize::from(what >> 7)];
-            if places.is_empty() {
+            let positions = &self.positions[usize::from(opcode >> 7)];
+            if positions.is_empty() {
                 continue;
             }
-            let place = |number: usize| places[number % places.len()];
-            let (file, at) = place(usize::from(u16::from_le_bytes([*where_0, *where_1])));
-            let other = place(number.unsigned_abs() as usize);
-            self.change(what & 0x7f, usize::from(*how), (file, at), number, other);
+            let position = |number: usize| positions[number % positions.len()];
+            let (file, at) = position(usize::from(u16::from_le_bytes([*where_0, *where_1])));
+            let other = position(number.unsigned_abs() as usize);
+            self.change(opcode & 0x7f, usize::from(*parameter), (file, at), number, other);
         }
     }
 
-    fn change(&mut self, what: u8, how: usize, (file, at): (usize, usize), number: i32, other: (usize, usize)) {
+    fn change(&mut self, opcode: u8, parameter: usize, (file, at): (usize, usize), number: i32, other: (usize, usize)) {
         let number = i64::from(number);
         let block = at - at % BLOCK;
-        match what % 14 {
+        match opcode % 14 {
             0 => self.put(file, at, number.to_le_bytes()),
             1 => self.put(file, at, (number as i32).to_le_bytes()),
-            2 => self.put(file, at, EDGES[how % EDGES.len()].to_le_bytes()),
-            3 => self.put(file, at, (EDGES[how % EDGES.len()] as i64).to_be_bytes()),
-            4 => self.add(file, at, how as i64 - 128, i64::from_le_bytes, i64::to_le_bytes),
+            2 => self.put(file, at, EDGES[parameter % EDGES.len()].to_le_bytes()),
+            3 => self.put(file, at, (EDGES[parameter % EDGES.len()] as i64).to_be_bytes()),
+            4 => self.add(file, at, parameter as i64 - 128, i64::from_le_bytes, i64::to_le_bytes),
             5 => self.add(file, at, number, i64::from_be_bytes, i64::to_be_bytes),
-            6 => self.put(file, at + how % WORD, [number as u8]),
+            6 => self.put(file, at + parameter % WORD, [number as u8]),
             7 => {
                 if let Some(word) = self.get::<8>(other.0, other.1) {
                     self.put(file, at, word);
@@ -106,7 +106,7 @@ impl Files {
             }
             9 => self.put(file, block, [0; BLOCK]),
             10 => {
-                let len = if how < 128 { block } else { at };
+                let len = if parameter < 128 { block } else { at };
                 let content = &mut self.files[file].1;
                 content.truncate(len);
             }
@@ -114,7 +114,7 @@ impl Files {
             12 => self.files[file].1 = self.files[other.0].1.clone(),
             _ => {
                 let content = &mut self.files[file].1;
-                content.resize((content.len() + how * 64).min(1 << 16), 0);
+                content.resize((content.len() + parameter * 64).min(1 << 16), 0);
             }
         }
     }
@@ -124,8 +124,8 @@ impl Files {
     }
 
     fn put<const N: usize>(&mut self, file: usize, at: usize, bytes: [u8; N]) {
-        if let Some(place) = self.files[file].1.get_mut(at..at + N) {
-            place.copy_from_slice(&bytes);
+        if let Some(position) = self.files[file].1.get_mut(at..at + N) {
+            position.copy_from_slice(&bytes);
         }
     }
 
@@ -136,12 +136,12 @@ impl Files {
     }
 }
 
-fn read_below(folder: &Path, path: &str, files: &mut Vec<(String, Vec<u8>)>) {
-    for entry in std::fs::read_dir(folder).expect("list the fixture").map(|entry| entry.expect("directory entry")) {
+fn read_recursively(dir: &Path, path: &str, files: &mut Vec<(String, Vec<u8>)>) {
+    for entry in std::fs::read_dir(dir).expect("list the fixture").map(|entry| entry.expect("directory entry")) {
         let name = entry.file_name().into_string().expect("UTF-8 file name");
         let path = if path.is_empty() { name } else { format!("{path}/{name}") };
         match entry.path() {
-            folder if folder.is_dir() => read_below(&folder, &path, files),
+            dir if dir.is_dir() => read_recursively(&dir, &path, files),
             file => files.push((path, std::fs::read(file).expect("read the fixture"))),
         }
     }
@@ -159,15 +159,15 @@ pub(crate) fn seal(files: &mut [(String, Vec<u8>)]) {
         }
     }
     commits.sort_unstable();
-    let mut renamed = HashMap::new();
+    let mut new_crcs = HashMap::new();
     for (_, index, at) in commits {
-        seal_commit(&mut files[index].1[at..], &mut renamed);
+        seal_commit(&mut files[index].1[at..], &mut new_crcs);
     }
     for (_, content) in files {
         match content.get(..4) {
             Some(b"CLSB") if content.len() >= 256 => seal_range(content, 8, 256),
             Some(b"CLJF") if content.len() >= 96 => {
-                follow(content, 40, &renamed);
+                update_link(content, 40, &new_crcs);
                 seal_range(content, 8, 96);
             }
             Some(b"CLCP" | b"CLMS") if content.len() >= 48 => {
@@ -180,7 +180,7 @@ pub(crate) fn seal(files: &mut [(String, Vec<u8>)]) {
 }
 
 /// Seals the commit at the start of `commit`. `new_crcs` maps old checksums to their replacements.
-fn seal_commit(commit: &mut [u8], renamed: &mut HashMap<[u8; 4], [u8; 4]>) {
+fn seal_commit(commit: &mut [u8], new_crcs: &mut HashMap<[u8; 4], [u8; 4]>) {
     let count = u32::from_le_bytes(take(commit, 12)).min(1 << 10);
     let (mut at, mut end, mut headers_crc) = (COMMIT_HEADER_LEN, COMMIT_HEADER_LEN, 0);
     for _ in 0..count {
@@ -198,10 +198,10 @@ fn seal_commit(commit: &mut [u8], renamed: &mut HashMap<[u8; 4], [u8; 4]>) {
     }
     commit[64..72].copy_from_slice(&((end - COMMIT_HEADER_LEN) as u64).to_le_bytes());
     commit[72..76].copy_from_slice(&headers_crc.to_le_bytes());
-    follow(commit, 56, renamed);
+    update_link(commit, 56, new_crcs);
     let before = take(commit, 4);
     seal_range(commit, 8, COMMIT_HEADER_LEN);
-    renamed.insert(before, take(commit, 4));
+    new_crcs.insert(before, take(commit, 4));
 }
 
 /// Seals an entry. Batch fields outside the batch CRC are set to match the entry header.
@@ -224,8 +224,8 @@ fn seal_entry(entry: &mut [u8]) {
 }
 
 /// Updates a reference to a commit whose checksum has changed.
-fn follow(bytes: &mut [u8], at: usize, renamed: &HashMap<[u8; 4], [u8; 4]>) {
-    if let Some(new) = renamed.get(&take::<4>(bytes, at)) {
+fn update_link(bytes: &mut [u8], at: usize, new_crcs: &HashMap<[u8; 4], [u8; 4]>) {
+    if let Some(new) = new_crcs.get(&take::<4>(bytes, at)) {
         bytes[at..at + 4].copy_from_slice(new);
     }
 }

@@ -21,7 +21,7 @@ const STEPS_MAX: u32 = 100_000;
 
 /// An in-memory file system without faults.
 #[derive(Default)]
-pub(crate) struct MemoryDisk {
+pub(crate) struct FuzzDisk {
     /// Maps a path to its index in `files`, or to `None` for a directory.
     names: BTreeMap<String, Option<usize>>,
     files: Vec<Vec<u8>>,
@@ -30,15 +30,15 @@ pub(crate) struct MemoryDisk {
     completed: VecDeque<Advance>,
 }
 
-impl MemoryDisk {
+impl FuzzDisk {
     /// Creates a disk with the given paths and contents.
-    pub(crate) fn holding<'a>(files: impl Iterator<Item = (&'a str, Vec<u8>)>) -> Self {
+    pub(crate) fn with_files<'a>(files: impl Iterator<Item = (&'a str, Vec<u8>)>) -> Self {
         let mut disk = Self::default();
         for (path, content) in files {
-            let mut folder = path;
-            while let Some((parent, _)) = folder.rsplit_once('/') {
+            let mut dir = path;
+            while let Some((parent, _)) = dir.rsplit_once('/') {
                 disk.names.insert(parent.to_owned(), None);
-                folder = parent;
+                dir = parent;
             }
             disk.names.insert(path.to_owned(), Some(disk.files.len()));
             disk.files.push(content);
@@ -46,7 +46,7 @@ impl MemoryDisk {
         disk
     }
 
-    fn has_folder(&self, path: &str) -> bool {
+    fn has_dir(&self, path: &str) -> bool {
         path.is_empty() || self.names.get(path) == Some(&None)
     }
 
@@ -67,7 +67,7 @@ impl MemoryDisk {
                 check_path(&path);
                 let inode = match self.names.get(&path) {
                     Some(Some(inode)) => *inode,
-                    None if mode.create && self.has_folder(parent(&path)) => {
+                    None if mode.create && self.has_dir(parent(&path)) => {
                         self.names.insert(path, Some(self.files.len()));
                         self.files.push(Vec::new());
                         self.files.len() - 1
@@ -103,13 +103,13 @@ impl MemoryDisk {
                 self.file(file);
             }
             Step::SyncAll => {}
-            Step::SyncDir { path } => return if self.has_folder(&path) { Ok(Bytes::new()) } else { Err(ENOENT) },
+            Step::SyncDir { path } => return if self.has_dir(&path) { Ok(Bytes::new()) } else { Err(ENOENT) },
             Step::CreateDir { path, is_new } => {
                 check_path(&path);
                 if is_new && self.names.contains_key(&path) {
                     return Err(EEXIST);
                 }
-                if !self.has_folder(parent(&path)) {
+                if !self.has_dir(parent(&path)) {
                     return Err(ENOENT);
                 }
                 self.names.entry(path).or_insert(None);
@@ -130,7 +130,7 @@ impl MemoryDisk {
     fn rename(&mut self, from: &str, to: &str) -> Result<(), i32> {
         check_path(from);
         check_path(to);
-        if !self.names.contains_key(from) || !self.has_folder(parent(to)) {
+        if !self.names.contains_key(from) || !self.has_dir(parent(to)) {
             return Err(ENOENT);
         }
         let moves = |name: &String| name == from || parent(name) == from;
@@ -143,7 +143,7 @@ impl MemoryDisk {
     }
 }
 
-impl Disk for MemoryDisk {
+impl Disk for FuzzDisk {
     fn run(&mut self, step: Step) -> Result<Bytes, IoError> {
         self.steps += 1;
         assert!(self.steps < STEPS_MAX, "too many disk operations: {step:?}");
@@ -165,7 +165,7 @@ impl Disk for MemoryDisk {
     }
 }
 
-impl NodeDisk for MemoryDisk {
+impl NodeDisk for FuzzDisk {
     fn submit(&mut self, op: OpId, steps: impl IntoIterator<Item = Step>) {
         let result = run_chain(self, steps);
         self.completed.push_back(Advance::Done(op, result));

@@ -9,45 +9,45 @@ use corelog_replication::quorum::{HardState, LogEntry, Quorum, Recovered};
 use corelog_shard::config::TopicConfig;
 use corelog_shard::ids::Ids;
 use corelog_shard::storage::PartitionId;
-use corelog_shard::storage::ab_file::Copy;
+use corelog_shard::storage::ab_file::Slot;
 use corelog_shard::storage::checkpoint::{Checkpoint, PartitionCheckpoint};
 use corelog_shard::storage::journal::format::ENTRY_HEADER_LEN;
 use corelog_shard::storage::journal::inspect::{Part, inspect};
 use corelog_shard::storage::journal::{EntryKind, Files as JournalFiles, Geometry, Journal, JournalKind};
 use corelog_shard::storage::log::index::SegmentIndex;
-use corelog_shard::storage::log::partition_log::Partition;
+use corelog_shard::storage::log::partition_log::PartitionLog;
 use corelog_shard::storage::log::producer_snapshot;
 use corelog_shard::storage::superblock::Superblock;
 
 use crate::corruption::{Files, seal};
-use crate::disk::{BLOCK, MemoryDisk};
+use crate::disk::{BLOCK, FuzzDisk};
 use crate::node;
 
-fn on_disk(files: &Files) -> MemoryDisk {
-    MemoryDisk::holding(files.files.iter().map(|(path, content)| (path.as_str(), content.clone())))
+fn on_disk(files: &Files) -> FuzzDisk {
+    FuzzDisk::with_files(files.files.iter().map(|(path, content)| (path.as_str(), content.clone())))
 }
 
 /// Recovers from a corrupted data directory. The first byte selects the fixture and options; the rest are edits.
 pub fn data_directory(input: &[u8]) {
-    static FOLDERS: LazyLock<Vec<Files>> = LazyLock::new(|| ["v2-killed", "v2-stopped"].map(Files::of_format).into());
-    let Some((how, edits)) = input.split_first() else { return };
-    let mut files = FOLDERS[usize::from(how % 2)].clone();
+    static DIRS: LazyLock<Vec<Files>> = LazyLock::new(|| ["v2-killed", "v2-stopped"].map(Files::from_fixture).into());
+    let Some((mode, edits)) = input.split_first() else { return };
+    let mut files = DIRS[usize::from(mode % 2)].clone();
     files.edit(edits);
     seal(&mut files.files);
-    let shards = if how & 4 == 0 { 1 } else { 2 };
-    let Some(mut node) = node::start(on_disk(&files), shards, how & 8 != 0) else { return };
-    if how & 16 != 0 {
+    let shards = if mode & 4 == 0 { 1 } else { 2 };
+    let Some(mut node) = node::start(on_disk(&files), shards, mode & 8 != 0) else { return };
+    if mode & 16 != 0 {
         node::read_all(&mut node);
     }
-    if how & 32 != 0 {
+    if mode & 32 != 0 {
         node::stop(&mut node);
     }
 }
 
 /// Scans a corrupted journal, which must yield only intact entries. The first byte selects the first file needed.
 pub fn journal(input: &[u8]) {
-    static FIXTURE: LazyLock<Files> = LazyLock::new(|| Files::of_format("v2-journal"));
-    let Some((how, edits)) = input.split_first() else { return };
+    static FIXTURE: LazyLock<Files> = LazyLock::new(|| Files::from_fixture("v2-journal"));
+    let Some((mode, edits)) = input.split_first() else { return };
     let mut files = FIXTURE.clone();
     files.edit(edits);
     seal(&mut files.files);
@@ -58,18 +58,18 @@ pub fn journal(input: &[u8]) {
         file_len: superblock.contents().journal_file_len,
         files_max: 3,
         depth: 4,
-        gather_bytes: 0,
-        share_bytes: usize::MAX,
+        batch_bytes: 0,
+        zero_copy_bytes: usize::MAX,
         kind: JournalKind::Shard,
         shard: 0,
-        directory: superblock.directory_mark(),
+        directory: superblock.directory_tag(),
         dir: "shard-0".to_owned(),
     };
     let Ok(mut open) = JournalFiles::open(&mut disk, geometry, &mut ids) else { return };
-    open.expect(superblock.contents().journal_files);
-    let first_needed = u64::from(how / 2 % 8) + 1;
+    open.set_expected_count(superblock.contents().journal_files);
+    let first_needed = u64::from(mode / 2 % 8) + 1;
     let recovered = open.scan(&mut disk, first_needed, &mut |found| {
-        assert!(found.header.fits(&found.payload), "the scan yielded a corrupt entry");
+        assert!(found.header.matches_payload(&found.payload), "the scan yielded a corrupt entry");
         assert!(found.ordinal >= first_needed, "the scan yielded an obsolete entry");
     });
     let Ok(recovered) = recovered else { return };
@@ -90,20 +90,21 @@ pub fn journal_file(input: &[u8]) {
 pub fn checkpoint(input: &[u8]) {
     let (version, content) = (corelog_shard::storage::checkpoint::KIND.version, Bytes::copy_from_slice(input));
     let Ok(checkpoint) =
-        Checkpoint::from_copy(&Copy { version, generation: 1, first_ordinal: 1, incarnation: 1, content })
+        Checkpoint::from_copy(&Slot { version, generation: 1, first_ordinal: 1, incarnation: 1, content })
     else {
         return;
     };
     for saved in &checkpoint.partitions {
         let (topic, config) = (saved.topic.clone(), TopicConfig::default());
-        let mut partition = Partition::new(PartitionId(0), TopicId(saved.topic_id), topic, saved.index, BLOCK, config);
+        let mut partition =
+            PartitionLog::new(PartitionId(0), TopicId(saved.topic_id), topic, saved.index, BLOCK, config);
         saved.restore(&mut partition);
         if let Some(again) = PartitionCheckpoint::of(&partition) {
             assert_eq!((again.flushed(), again.log_start), (saved.flushed(), saved.log_start));
         }
     }
     let content = checkpoint.to_bytes();
-    let copy = Copy { version: 2, generation: 1, first_ordinal: 1, incarnation: 1, content };
+    let copy = Slot { version: 2, generation: 1, first_ordinal: 1, incarnation: 1, content };
     assert_eq!(Checkpoint::from_copy(&copy), Ok(checkpoint));
 }
 
@@ -162,9 +163,9 @@ fn image() -> MetadataImage {
 pub fn metadata_log(input: &[u8]) {
     let mut recovered = Recovered::default();
     let mut rest = input;
-    while let Some((&[kind, len], behind)) = rest.split_first_chunk::<2>() {
-        let (bytes, behind) = behind.split_at(usize::from(len).min(behind.len()));
-        rest = behind;
+    while let Some((&[kind, len], tail)) = rest.split_first_chunk::<2>() {
+        let (bytes, tail) = tail.split_at(usize::from(len).min(tail.len()));
+        rest = tail;
         if kind == 0 {
             recovered.hard_state = HardState::from_bytes(bytes).ok().or(recovered.hard_state);
         } else if let Ok(entry) = LogEntry::from_bytes(bytes) {
@@ -191,8 +192,8 @@ pub fn producers(input: &[u8]) {
 
 /// Decodes an offset index and a time index. The first byte says where to split the input.
 pub fn segment_index(input: &[u8]) {
-    let Some((share, files)) = input.split_first() else { return };
-    let (offsets, times) = files.split_at(files.len() * usize::from(*share) / 256);
+    let Some((split, files)) = input.split_first() else { return };
+    let (offsets, times) = files.split_at(files.len() * usize::from(*split) / 256);
     let len = 1 << 20;
     let index = SegmentIndex::decode(offsets, times, len);
     for entry in index.offsets_from(0) {
@@ -213,9 +214,9 @@ pub fn segment_index(input: &[u8]) {
 /// Extracts seeds from the format fixtures, as (target, name, input).
 pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut seeds = Vec::new();
-    for folder in ["v2-journal", "v2-killed", "v2-stopped"] {
-        for (path, content) in Files::of_format(folder).files {
-            let name = format!("{folder}-{}", path.replace('/', "-"));
+    for dir in ["v2-journal", "v2-killed", "v2-stopped"] {
+        for (path, content) in Files::from_fixture(dir).files {
+            let name = format!("{dir}-{}", path.replace('/', "-"));
             // The payload of an A/B file.
             let body = || {
                 content[48..48 + u64::from_le_bytes(content[24..32].try_into().expect("eight bytes")) as usize].to_vec()
@@ -236,10 +237,10 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
             }
         }
     }
-    for how in 0..64_u8 {
-        let edits = [[0, 0, how, 0, how, 0, 0, 0], [4, 130, 0, how, 1, 0, 0, 0]].concat();
-        seeds.push(("data_directory", format!("{how}"), [&[how], &edits[..]].concat()));
-        seeds.push(("journal", format!("{how}"), edits.to_vec()));
+    for mode in 0..64_u8 {
+        let edits = [[0, 0, mode, 0, mode, 0, 0, 0], [4, 130, 0, mode, 1, 0, 0, 0]].concat();
+        seeds.push(("data_directory", format!("{mode}"), [&[mode], &edits[..]].concat()));
+        seeds.push(("journal", format!("{mode}"), [&[mode], &edits[..]].concat()));
     }
     seeds
 }

@@ -20,7 +20,7 @@ use corelog_wire::record_batch::{
 use corelog_wire_testing::{Convert, Entry, entries};
 
 /// Decompression limit for these targets.
-const UNFOLDED_BYTES_MAX: usize = 256 * 1024;
+const DECOMPRESSED_BYTES_MAX: usize = 256 * 1024;
 
 thread_local! {
     static ENTRIES: Vec<Entry> = entries();
@@ -32,12 +32,12 @@ const MEMORY_MAX: (usize, usize) = (64 * 1024, 512);
 /// Round-trips a message within the memory bound. The first byte is the version.
 pub fn message(input: &[u8], convert: Convert) {
     let Some((version, bytes)) = input.split_first() else { return };
-    let used = allocation_counter::measure(|| read_and_write(convert, i16::from(*version), bytes));
+    let used = allocation_counter::measure(|| round_trip(convert, i16::from(*version), bytes));
     let allowed = MEMORY_MAX.0 + MEMORY_MAX.1 * bytes.len();
     assert!(used.bytes_max <= allowed as u64, "{} bytes took {} of memory", bytes.len(), used.bytes_max);
 }
 
-fn read_and_write(convert: Convert, version: i16, bytes: &[u8]) {
+fn round_trip(convert: Convert, version: i16, bytes: &[u8]) {
     if let Ok((_, written)) = convert(bytes, version, version) {
         let written = written.expect("a decoded value can be encoded");
         assert_eq!(convert(&written, version, version), Ok((0, Ok(written))));
@@ -55,7 +55,7 @@ pub fn request_frame(input: &[u8]) {
     ENTRIES.with(|entries| {
         let entry = entries.iter().find(|entry| entry.api.served == Some(api) && entry.is_request);
         let entry = entry.expect("every API has a request");
-        read_and_write(entry.convert, header.request_api_version, decoder.rest());
+        round_trip(entry.convert, header.request_api_version, decoder.rest());
     });
 }
 
@@ -95,25 +95,26 @@ pub fn version_prefixed(input: &[u8]) {
 /// Compares the client's subscription and assignment decoders with those of the wire crate.
 pub fn group_member(input: &[u8]) {
     let read = Subscription::decode(input);
-    if let Ok(said) = ConsumerProtocolSubscription::from_bytes(input) {
+    if let Ok(expected) = ConsumerProtocolSubscription::from_bytes(input) {
         let read = read.expect("the client reads every subscription");
-        assert!(read.topics.iter().map(|topic| &**topic).eq(said.topics.iter().collect::<BTreeSet<_>>()));
-        let owned = said.owned_partitions.iter().map(|it| (it.topic, it.partitions));
+        assert!(read.topics.iter().map(|topic| &**topic).eq(expected.topics.iter().collect::<BTreeSet<_>>()));
+        let owned = expected.owned_partitions.iter().map(|it| (it.topic, it.partitions));
         assert!(is_same(&read.owned, owned));
         assert!(read.generation.is_none_or(|generation| generation >= 0));
     }
     let read = decode_assignment(input);
-    if let Ok(said) = ConsumerProtocolAssignment::from_bytes(input) {
-        let assigned = said.assigned_partitions.iter().map(|it| (it.topic, it.partitions));
+    if let Ok(expected) = ConsumerProtocolAssignment::from_bytes(input) {
+        let assigned = expected.assigned_partitions.iter().map(|it| (it.topic, it.partitions));
         assert!(is_same(&read.expect("the client reads every assignment"), assigned));
     }
 }
 
 /// Returns true if `read` holds exactly the distinct, non-negative partitions of `expected`.
-fn is_same<'a>(read: &Partitions, said: impl Iterator<Item = (&'a str, Array<'a, i32>)>) -> bool {
-    let said = said.flat_map(|(topic, partitions)| partitions.into_iter().map(move |partition| (topic, partition)));
-    let said: BTreeSet<_> = said.filter(|(_, partition)| *partition >= 0).collect();
-    read.iter().map(|(topic, partition)| (&**topic, *partition)).eq(said)
+fn is_same<'a>(read: &Partitions, expected: impl Iterator<Item = (&'a str, Array<'a, i32>)>) -> bool {
+    let expected =
+        expected.flat_map(|(topic, partitions)| partitions.into_iter().map(move |partition| (topic, partition)));
+    let expected: BTreeSet<_> = expected.filter(|(_, partition)| *partition >= 0).collect();
+    read.iter().map(|(topic, partition)| (&**topic, *partition)).eq(expected)
 }
 
 /// Validates and iterates over record batches, both as given and with corrected CRCs.
@@ -144,7 +145,7 @@ fn record_batch(batch: &RecordBatch<'_>) {
                 now_ms: 1_700_000_000_000,
                 timestamp_before_max_ms: i64::MAX,
                 timestamp_after_max_ms: 3_600_000,
-                decompressed_bytes_max: UNFOLDED_BYTES_MAX,
+                decompressed_bytes_max: DECOMPRESSED_BYTES_MAX,
                 decompressed_record_bytes_max: if keys_required { 1_000 } else { usize::MAX },
                 records_max: 100_000,
             };
@@ -156,9 +157,9 @@ fn record_batch(batch: &RecordBatch<'_>) {
             }
         }
     }
-    let _ = find_offset_by_timestamp(batch, batch.base_timestamp(), batch.base_offset(), UNFOLDED_BYTES_MAX);
-    let _ = find_max_timestamp(batch, batch.base_offset(), UNFOLDED_BYTES_MAX);
-    let Ok(payload) = batch.decompressed_payload(UNFOLDED_BYTES_MAX) else { return };
+    let _ = find_offset_by_timestamp(batch, batch.base_timestamp(), batch.base_offset(), DECOMPRESSED_BYTES_MAX);
+    let _ = find_max_timestamp(batch, batch.base_offset(), DECOMPRESSED_BYTES_MAX);
+    let Ok(payload) = batch.decompressed_payload(DECOMPRESSED_BYTES_MAX) else { return };
     for record in batch.records(&payload) {
         let Ok(record) = record else { break };
         let headers = record.headers.len();
@@ -168,9 +169,9 @@ fn record_batch(batch: &RecordBatch<'_>) {
 
 /// Decompresses the input, then round-trips it as uncompressed data.
 pub fn codec(compression: Compression, input: &[u8]) {
-    match decompress(compression, input, UNFOLDED_BYTES_MAX) {
-        Ok(bytes) => assert!(bytes.len() <= UNFOLDED_BYTES_MAX),
-        Err(CompressionError::TooLarge { bytes_max }) => assert_eq!(bytes_max, UNFOLDED_BYTES_MAX),
+    match decompress(compression, input, DECOMPRESSED_BYTES_MAX) {
+        Ok(bytes) => assert!(bytes.len() <= DECOMPRESSED_BYTES_MAX),
+        Err(CompressionError::TooLarge { bytes_max }) => assert_eq!(bytes_max, DECOMPRESSED_BYTES_MAX),
         Err(CompressionError::Corrupt(codec)) => assert_eq!(codec, compression),
     }
     let mut compressed = Vec::new();

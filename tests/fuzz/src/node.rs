@@ -6,9 +6,9 @@ use corelog_shard::types::{Instant, Now};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use corelog_wire::api::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
-use crate::disk::MemoryDisk;
+use crate::disk::FuzzDisk;
 
-type Node = corelog_tests::sim::node::Node<MemoryDisk>;
+type Node = corelog_tests::sim::node::Node<FuzzDisk>;
 
 /// Shortly after the fixtures in `tests/formats` were written.
 const NOW: Now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_100 };
@@ -32,7 +32,7 @@ fn config() -> BrokerConfig {
 }
 
 /// Starts a broker. Returns `None` if recovery rejects the data directory.
-pub(crate) fn start(disk: MemoryDisk, shards: u32, accept_loss: bool) -> Option<Node> {
+pub(crate) fn start(disk: FuzzDisk, shards: u32, accept_loss: bool) -> Option<Node> {
     let started = Node::start_with(disk, &config(), NOW, accept_loss, shards);
     let (mut node, _) = started.inspect_err(|(_, error)| assert!(!error.message.is_empty())).ok()?;
     run_until_idle(&mut node);
@@ -41,16 +41,16 @@ pub(crate) fn start(disk: MemoryDisk, shards: u32, accept_loss: bool) -> Option<
 
 /// Completes all pending I/O, messages and connection closes.
 pub(crate) fn run_until_idle(node: &mut Node) {
-    node.settle();
+    node.run_until_idle();
     while let Some(connection) = node.closed.pop() {
         node.event(Event::ConnectionClosed { connection });
-        node.settle();
+        node.run_until_idle();
     }
     assert_ne!(node.fatal.as_deref(), Some(""), "a fatal error needs a message");
 }
 
 pub(crate) fn advance_time(node: &mut Node, us: u64) {
-    node.pass_us(us);
+    node.advance_time_us(us);
     run_until_idle(node);
 }
 

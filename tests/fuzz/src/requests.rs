@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use corelog_shard::shard::Event;
 
 use crate::corruption::Files;
-use crate::disk::MemoryDisk;
+use crate::disk::FuzzDisk;
 use crate::node;
 use corelog_wire_testing::{Entry, entries, generate};
 
@@ -15,33 +15,33 @@ const REQUESTS_MAX: usize = 100;
 
 /// Runs a script.
 pub fn play(script: &[u8]) {
-    static FILES: LazyLock<Files> = LazyLock::new(|| Files::of_format("v2-stopped"));
+    static FILES: LazyLock<Files> = LazyLock::new(|| Files::from_fixture("v2-stopped"));
     thread_local! {
         static REQUESTS: Vec<Entry> =
             entries().into_iter().filter(|entry| entry.is_request && entry.api.served.is_some()).collect();
     }
-    let Some((how, mut script)) = script.split_first() else { return };
-    let disk = MemoryDisk::holding(FILES.files.iter().map(|(path, content)| (path.as_str(), content.clone())));
-    let shards = if how & 1 == 0 { 1 } else { 2 };
+    let Some((mode, mut script)) = script.split_first() else { return };
+    let disk = FuzzDisk::with_files(FILES.files.iter().map(|(path, content)| (path.as_str(), content.clone())));
+    let shards = if mode & 1 == 0 { 1 } else { 2 };
     let mut node = node::start(disk, shards, false).expect("the fixture is valid");
     let connections = [node.connect(), node.connect()];
     for number in 0..REQUESTS_MAX {
-        let Some((&[api, version, how, len], rest)) = script.split_first_chunk::<4>() else { break };
+        let Some((&[api, version, mode, len], rest)) = script.split_first_chunk::<4>() else { break };
         let (choices, rest) = rest.split_at(usize::from(len).min(rest.len()));
         script = rest;
         let frame = REQUESTS.with(|requests| {
             let entry = &requests[usize::from(api) % requests.len()];
             let versions = entry.api.versions;
             let version = versions.min + i16::from(version) % (versions.max - versions.min + 1);
-            let body = if how & 1 == 0 { generate(entry, version, choices, how & 2 != 0) } else { choices.to_vec() };
+            let body = if mode & 1 == 0 { generate(entry, version, choices, mode & 2 != 0) } else { choices.to_vec() };
             let header = [entry.api.key.to_be_bytes(), version.to_be_bytes()].concat();
             let tags: &[u8] = if entry.api.is_flexible(version) { &[0] } else { &[] };
             [&header[..], &(number as u32).to_be_bytes(), &[0, 1, b'c'], tags, &body].concat()
         });
-        node.event(Event::Frame { connection: connections[usize::from(how / 4 % 2)], frame: frame.into() });
+        node.event(Event::Frame { connection: connections[usize::from(mode / 4 % 2)], frame: frame.into() });
         node::run_until_idle(&mut node);
-        if how & 0x80 != 0 {
-            node::advance_time(&mut node, u64::from(how & 0x70) * 100_000);
+        if mode & 0x80 != 0 {
+            node::advance_time(&mut node, u64::from(mode & 0x70) * 100_000);
         }
     }
     node::stop(&mut node);

@@ -52,12 +52,12 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 /// Returns the seeds that are not generated from message schemas, as (target, name, input).
 pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut seeds = disk_formats::seeds();
-    for how in 0..6_u8 {
+    for mode in 0..6_u8 {
         for api in 0..60_u8 {
-            let script = vec![how, 0, 0, 0, 0, 3, api, 1, 2, 3, 4, 5, 3, 0, 5, 2, 7, 7];
-            seeds.push(("client", format!("{how}-{api}"), script));
-            let request = [api, api, how << 1, 6, 5, 4, 3, 2, 1, 0];
-            seeds.push(("requests", format!("{how}-{api}"), [&[how], &request[..], &request[..]].concat()));
+            let script = vec![mode, 0, 0, 0, 0, 3, api, 1, 2, 3, 4, 5, 3, 0, 5, 2, 7, 7];
+            seeds.push(("client", format!("{mode}-{api}"), script));
+            let request = [api, api, mode << 1, 6, 5, 4, 3, 2, 1, 0];
+            seeds.push(("requests", format!("{mode}-{api}"), [&[mode], &request[..], &request[..]].concat()));
         }
     }
     let settings =

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use corelog_fuzz::{corpus, targets};
 use corelog_tests::harness::{by_tier, env_number};
 
-fn files(folder: &Path) -> Vec<PathBuf> {
-    std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect()
+fn files(dir: &Path) -> Vec<PathBuf> {
+    std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect()
 }
 
 fn name(path: &Path) -> &str {
@@ -58,9 +58,9 @@ fn random_inputs() {
 fn regressions() {
     let fuzz = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut inputs = 0;
-    for folder in files(&fuzz.join("regressions")) {
-        for file in files(&folder) {
-            run(name(&folder), name(&file), &std::fs::read(&file).unwrap());
+    for dir in files(&fuzz.join("regressions")) {
+        for file in files(&dir) {
+            run(name(&dir), name(&file), &std::fs::read(&file).unwrap());
             inputs += 1;
         }
     }

@@ -34,7 +34,7 @@ pub struct Broker {
 struct Process {
     child: Child,
     options: Options,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 /// Builder for a broker process.
@@ -51,7 +51,7 @@ pub struct Options {
 
 /// A broker that exited or timed out before it became ready.
 #[derive(Clone, Debug)]
-pub struct Refusal {
+pub struct StartFailure {
     /// The exit status, or `None` if the broker had to be killed.
     pub status: Option<ExitStatus>,
     /// The broker's stderr.
@@ -110,8 +110,8 @@ impl Options {
 
     /// Starts a broker and waits until it is ready.
     pub fn start(self) -> Broker {
-        self.try_start(new_folder(), ANY_PORT)
-            .unwrap_or_else(|refusal| panic!("the broker failed to start: {refusal:?}"))
+        self.try_start(new_work_dir(), ANY_PORT)
+            .unwrap_or_else(|rejection| panic!("the broker failed to start: {rejection:?}"))
     }
 
     /// Runs the broker as `user` after the shell commands in `limits`. Requires root.
@@ -127,21 +127,21 @@ impl Options {
     }
 
     /// Uses a data directory that outlives the broker.
-    pub fn data_dir(mut self, folder: &Path) -> Self {
-        self.data_dir = Some(folder.to_owned());
+    pub fn data_dir(mut self, dir: &Path) -> Self {
+        self.data_dir = Some(dir.to_owned());
         self
     }
 
     /// Starts a broker in a working directory, which is empty or comes from [`Broker::copy_data`].
-    pub fn try_start(self, folder: TempDir, listen: SocketAddr) -> Result<Broker, Refusal> {
-        let (child, Ready { address, metrics }) = launch(&self, folder.path(), listen)?;
-        Ok(Broker { address, metrics, process: Some(Process { child, options: self, folder }) })
+    pub fn try_start(self, dir: TempDir, listen: SocketAddr) -> Result<Broker, StartFailure> {
+        let (child, Ready { address, metrics }) = launch(&self, dir.path(), listen)?;
+        Ok(Broker { address, metrics, process: Some(Process { child, options: self, dir }) })
     }
 
     /// Starts a second broker on the data directory of `other`, and kills it if it becomes ready.
-    pub fn try_start_beside(self, other: &Broker) -> Result<(), Refusal> {
+    pub fn try_start_on_data_of(self, other: &Broker) -> Result<(), StartFailure> {
         let (mut child, _) =
-            launch(&Options { data_dir: Some(other.data_dir()), ..self }, new_folder().path(), ANY_PORT)?;
+            launch(&Options { data_dir: Some(other.data_dir()), ..self }, new_work_dir().path(), ANY_PORT)?;
         let _ = child.kill();
         let _ = child.wait();
         Ok(())
@@ -149,18 +149,18 @@ impl Options {
 }
 
 /// Creates a working directory for a broker. The data directory is its `data` subdirectory.
-pub fn new_folder() -> TempDir {
+pub fn new_work_dir() -> TempDir {
     tempfile::Builder::new().prefix("corelog-test-").tempdir().expect("create a temporary directory")
 }
 
 /// Copies a directory recursively. `to` must not exist.
-pub fn copy_folder(from: &Path, to: &Path) -> std::io::Result<()> {
+pub fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
     std::fs::create_dir(to)?;
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
         let to = to.join(entry.file_name());
         match entry.file_type()?.is_dir() {
-            true => copy_folder(&entry.path(), &to)?,
+            true => copy_dir(&entry.path(), &to)?,
             false => drop(std::fs::copy(entry.path(), to)?),
         }
     }
@@ -189,21 +189,21 @@ impl Broker {
     }
 
     /// Returns true for a child process, false for an external broker.
-    pub fn is_ours(&self) -> bool {
+    pub fn is_child_process(&self) -> bool {
         self.process.is_some()
     }
 
     /// Returns the data directory.
     pub fn data_dir(&self) -> PathBuf {
         let process = self.process();
-        process.options.data_dir.clone().unwrap_or_else(|| data_dir(process.folder.path()))
+        process.options.data_dir.clone().unwrap_or_else(|| data_dir(process.dir.path()))
     }
 
     /// Copies the data of a stopped broker into a new working directory for [`Options::try_start`].
     pub fn copy_data(&self) -> TempDir {
-        let folder = new_folder();
-        copy_folder(&self.data_dir(), &data_dir(folder.path())).expect("copy the data directory");
-        folder
+        let dir = new_work_dir();
+        copy_dir(&self.data_dir(), &data_dir(dir.path())).expect("copy the data directory");
+        dir
     }
 
     /// Returns the resident set size.
@@ -232,12 +232,12 @@ impl Broker {
 
     /// Returns the stdout of the latest start, beginning with the ready line.
     pub fn stdout(&self) -> String {
-        output(self.process().folder.path(), "stdout")
+        output(self.process().dir.path(), "stdout")
     }
 
     /// Returns the stderr of all starts.
     pub fn stderr(&self) -> String {
-        output(self.process().folder.path(), "stderr")
+        output(self.process().dir.path(), "stderr")
     }
 
     /// Returns stderr once it satisfies `condition`, or on timeout. The broker logs asynchronously.
@@ -260,41 +260,41 @@ impl Broker {
     }
 
     /// Restarts a stopped broker on the same data and a new port.
-    pub fn start_again(&mut self) {
-        self.start_again_at(ANY_PORT);
+    pub fn restart(&mut self) {
+        self.restart_at(ANY_PORT);
     }
 
     /// Restarts a stopped broker with a different number of shards.
-    pub fn start_again_on(&mut self, cores: u32) {
+    pub fn restart_with_cores(&mut self, cores: u32) {
         self.process_mut().options.cores = Some(cores);
-        self.start_again();
+        self.restart();
     }
 
     /// Restarts a stopped broker and kills it after a delay, ready or not.
     pub fn start_and_kill(&mut self, cores: u32, after: Duration) {
         let process = self.process_mut();
         process.options.cores = Some(cores);
-        let mut child = spawn(&process.options, process.folder.path(), ANY_PORT);
+        let mut child = spawn(&process.options, process.dir.path(), ANY_PORT);
         if let Some(status) = wait_or_kill(&mut child, after) {
             panic!("the broker exited during startup with {status}: {}", self.stderr());
         }
     }
 
     /// Restarts a stopped broker on `address`, so that clients can reconnect.
-    pub fn start_again_at(&mut self, address: SocketAddr) {
-        self.try_start_again_at(address).unwrap_or_else(|refusal| panic!("the broker failed to restart: {refusal:?}"));
+    pub fn restart_at(&mut self, address: SocketAddr) {
+        self.try_restart_at(address).unwrap_or_else(|rejection| panic!("the broker failed to restart: {rejection:?}"));
     }
 
     /// Restarts a stopped broker, returning startup failures.
-    pub fn try_start_again(&mut self) -> Result<(), Refusal> {
-        self.try_start_again_at(ANY_PORT)
+    pub fn try_restart(&mut self) -> Result<(), StartFailure> {
+        self.try_restart_at(ANY_PORT)
     }
 
-    fn try_start_again_at(&mut self, address: SocketAddr) -> Result<(), Refusal> {
+    fn try_restart_at(&mut self, address: SocketAddr) -> Result<(), StartFailure> {
         let process = self.process_mut();
         let ended = process.child.try_wait().expect("poll the child");
         assert!(ended.is_some(), "the broker is still running");
-        let (child, ready) = launch(&process.options, process.folder.path(), address)?;
+        let (child, ready) = launch(&process.options, process.dir.path(), address)?;
         process.child = child;
         self.address = ready.address;
         self.metrics = ready.metrics;
@@ -308,7 +308,7 @@ impl Broker {
     }
 
     /// Waits for the exit. On timeout, kills the broker and returns `None`.
-    pub fn await_end(&mut self, timeout: Duration) -> Option<ExitStatus> {
+    pub fn wait_for_exit(&mut self, timeout: Duration) -> Option<ExitStatus> {
         wait_or_kill(&mut self.process_mut().child, timeout)
     }
 
@@ -333,8 +333,9 @@ impl Drop for Broker {
         {
             let threads = threads_of(process.child.id());
             let disk = std::fs::read_to_string("/proc/pressure/io").unwrap_or_default();
-            let figures = self.metrics.map_or_else(String::new, |metrics| figures(metrics).unwrap_or_default());
-            println!("the broker's threads:\n{threads}\nI/O pressure:\n{disk}\nmetrics:\n{figures}");
+            let shard_metrics =
+                self.metrics.map_or_else(String::new, |metrics| shard_metrics(metrics).unwrap_or_default());
+            println!("the broker's threads:\n{threads}\nI/O pressure:\n{disk}\nmetrics:\n{shard_metrics}");
         }
     }
 }
@@ -344,7 +345,7 @@ impl Drop for Process {
         let _ = self.child.kill();
         let _ = self.child.wait();
         if thread::panicking() {
-            println!("the broker's stderr:\n{}", output(self.folder.path(), "stderr"));
+            println!("the broker's stderr:\n{}", output(self.dir.path(), "stderr"));
         }
     }
 }
@@ -356,9 +357,9 @@ pub fn binary() -> PathBuf {
         .map(PathBuf::from)
         .unwrap_or_else(|| {
             let own = std::env::current_exe().expect("path of the current executable");
-            let folder = own.parent().expect("parent directory");
+            let dir = own.parent().expect("parent directory");
             // Test executables are in target/<profile>/deps, other binaries next to the broker.
-            let profile = if folder.ends_with("deps") { folder.parent().expect("parent directory") } else { folder };
+            let profile = if dir.ends_with("deps") { dir.parent().expect("parent directory") } else { dir };
             profile.join("corelog")
         });
     assert!(path.is_file(), "{} not found: run `cargo build --workspace` or set CORELOG_BIN", path.display());
@@ -378,32 +379,32 @@ fn threads_of(process: u32) -> String {
 }
 
 /// Scrapes the per-shard metrics, without histogram buckets, for failure reports.
-pub fn figures(metrics: SocketAddr) -> std::io::Result<String> {
-    let page = page(metrics, "/metrics")?;
-    let of_shards = page.lines().filter(|line| line.starts_with("corelog_shard_") && !line.contains("_bucket"));
+pub fn shard_metrics(metrics: SocketAddr) -> std::io::Result<String> {
+    let http_get = http_get(metrics, "/metrics")?;
+    let of_shards = http_get.lines().filter(|line| line.starts_with("corelog_shard_") && !line.contains("_bucket"));
     Ok(of_shards.collect::<Vec<_>>().join("\n"))
 }
 
 /// Sends an HTTP GET and returns the response, headers included.
-pub fn page(address: SocketAddr, path: &str) -> std::io::Result<String> {
+pub fn http_get(address: SocketAddr, path: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&address, WAIT_MAX)?;
     stream.set_read_timeout(Some(WAIT_MAX))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
 }
 
-fn data_dir(folder: &Path) -> PathBuf {
-    folder.join("data")
+fn data_dir(dir: &Path) -> PathBuf {
+    dir.join("data")
 }
 
-fn output(folder: &Path, name: &str) -> String {
-    std::fs::read(folder.join(name)).map_or_else(|e| e.to_string(), |b| String::from_utf8_lossy(&b).into_owned())
+fn output(dir: &Path, name: &str) -> String {
+    std::fs::read(dir.join(name)).map_or_else(|e| e.to_string(), |b| String::from_utf8_lossy(&b).into_owned())
 }
 
 /// Builds the command, wrapped in a shell if the options have setup commands.
-fn command(options: &Options, folder: &Path) -> Command {
+fn command(options: &Options, dir: &Path) -> Command {
     let Some(shell_setup) = &options.shell_setup else { return Command::new(binary()) };
     let mut command = Command::new("sh");
     command.args(["-c", &format!("{shell_setup} && exec \"$0\" \"$@\"")]);
@@ -411,24 +412,24 @@ fn command(options: &Options, folder: &Path) -> Command {
         command.arg(binary());
         return command;
     };
-    let copy = folder.join("corelog");
+    let copy = dir.join("corelog");
     // Copy the binary to where the user can read it. Doing so in this process could leak a writable descriptor into a
     // concurrent fork, and exec would fail with ETXTBSY.
     assert!(Command::new("cp").arg(binary()).arg(&copy).status().expect("run cp").success());
-    chown(folder, Some(user), Some(user)).expect("chown requires root");
+    chown(dir, Some(user), Some(user)).expect("chown requires root");
     command.arg(copy).uid(user).gid(user);
     command
 }
 
-fn spawn(options: &Options, folder: &Path, listen: SocketAddr) -> Child {
-    let stderr = File::options().create(true).append(true).open(folder.join("stderr")).expect("open the stderr file");
+fn spawn(options: &Options, dir: &Path, listen: SocketAddr) -> Child {
+    let stderr = File::options().create(true).append(true).open(dir.join("stderr")).expect("open the stderr file");
     let unless_given = |flag: &str, value: &str| {
         options.arguments.iter().all(|given| given != flag).then(|| format!("{flag}={value}"))
     };
     let cores = options.cores.map(|cores| format!("--cores={cores}"));
-    command(options, folder)
+    command(options, dir)
         .args(["start", "--data-dir"])
-        .arg(options.data_dir.as_deref().unwrap_or(&data_dir(folder)))
+        .arg(options.data_dir.as_deref().unwrap_or(&data_dir(dir)))
         .args(cores)
         .args(unless_given("--listen", &listen.to_string()))
         .args(unless_given("--metrics", if options.has_metrics { "127.0.0.1:0" } else { "off" }))
@@ -436,25 +437,25 @@ fn spawn(options: &Options, folder: &Path, listen: SocketAddr) -> Child {
         .env_remove("CORELOG_BOOTSTRAP")
         .env_remove("RUST_LOG")
         .envs(options.environment.iter().map(|(name, value)| (name, value)))
-        .current_dir(folder)
+        .current_dir(dir)
         .stdin(Stdio::null())
-        .stdout(File::create(folder.join("stdout")).expect("create the stdout file"))
+        .stdout(File::create(dir.join("stdout")).expect("create the stdout file"))
         .stderr(stderr)
         .spawn()
         .expect("spawn the broker")
 }
 
-fn launch(options: &Options, folder: &Path, listen: SocketAddr) -> Result<(Child, Ready), Refusal> {
-    let mut child = spawn(options, folder, listen);
+fn launch(options: &Options, dir: &Path, listen: SocketAddr) -> Result<(Child, Ready), StartFailure> {
+    let mut child = spawn(options, dir, listen);
     let stdout = poll(WAIT_MAX, || {
         let exited = child.try_wait().expect("poll the child").is_some();
-        Some(output(folder, "stdout")).filter(|stdout| exited || stdout.contains('\n'))
+        Some(output(dir, "stdout")).filter(|stdout| exited || stdout.contains('\n'))
     });
     if let Some(ready) = stdout.as_deref().and_then(Ready::parse) {
         return Ok((child, ready));
     }
     let status = wait_or_kill(&mut child, Duration::from_secs(5));
-    Err(Refusal { status, stderr: output(folder, "stderr") })
+    Err(StartFailure { status, stderr: output(dir, "stderr") })
 }
 
 /// The addresses in the broker's `ready HOST:PORT` line.

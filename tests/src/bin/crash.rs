@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use corelog_tests::crash::matrix::{Extent, Fault};
+use corelog_tests::crash::matrix::{Fault, RunConfig};
 
 /// Inject faults into a broker process and check that no acknowledged data is lost
 #[derive(Parser)]
@@ -47,29 +47,29 @@ fn build() -> bool {
 
 fn main() -> ExitCode {
     let Options { cycles, seed, pause, faults } = Options::parse();
-    let extent = Extent { cycles: 0, seed, pause: Duration::from_secs(pause), told_every: 25 };
+    let config = RunConfig { cycles: 0, seed, pause: Duration::from_secs(pause), progress_interval: 25 };
     if !build() {
         eprintln!("crash: failed to build the broker");
         return ExitCode::FAILURE;
     }
-    let shares: usize = faults.iter().map(|fault| fault.share()).sum();
+    let total_weight: usize = faults.iter().map(|fault| fault.weight()).sum();
     let mut table = vec![format!("{:<12} {:>7} {:>14} {:>9}  outcome", "fault", "cycles", "acknowledged", "seconds")];
     let mut failed = false;
     for fault in faults {
         let begun = Instant::now();
-        let extent = Extent { cycles: (cycles * fault.share()).div_ceil(shares), ..extent };
+        let config = RunConfig { cycles: (cycles * fault.weight()).div_ceil(total_weight), ..config };
         // The panic hook prints the message.
-        let outcome = panic::catch_unwind(|| fault.run(extent));
-        let (tally, outcome) = match outcome {
-            Ok(Ok(tally)) => (tally, "ok".to_owned()),
-            Ok(Err(why)) => (Default::default(), format!("skipped: {why}")),
+        let outcome = panic::catch_unwind(|| fault.run(config));
+        let (stats, outcome) = match outcome {
+            Ok(Ok(stats)) => (stats, "ok".to_owned()),
+            Ok(Err(reason)) => (Default::default(), format!("skipped: {reason}")),
             Err(_) => {
                 failed = true;
-                (Default::default(), format!("FAILED, see above; seed {}", extent.seed))
+                (Default::default(), format!("FAILED, see above; seed {}", config.seed))
             }
         };
         let (name, seconds) = (fault.name(), begun.elapsed().as_secs_f64());
-        table.push(format!("{name:<12} {:>7} {:>14} {seconds:>9.0}  {outcome}", tally.cycles, tally.acknowledged));
+        table.push(format!("{name:<12} {:>7} {:>14} {seconds:>9.0}  {outcome}", stats.cycles, stats.acknowledged));
     }
     println!("\n{}", table.join("\n"));
     if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }

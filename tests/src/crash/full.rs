@@ -17,7 +17,7 @@ use crate::harness::client::{Client, WAIT_MAX};
 const DISK_BYTES: u64 = 24 << 20;
 
 /// Free space needed for the next cycle.
-const ROOM_BYTES: i64 = 8 << 20;
+const HEADROOM_BYTES: i64 = 8 << 20;
 
 /// Cycles per disk. Acknowledged records accumulate and would eventually fill it.
 pub const CYCLES_MAX: usize = 10;
@@ -54,24 +54,24 @@ impl SmallDisk {
 /// If an invariant is violated, or produce does not fail and then resume.
 pub fn cycle(world: &mut World) {
     let mut clients = world.clients().expect("connect");
-    let acks = world.some_acks();
+    let acks = world.random_ack_count();
     world.load(&mut clients, acks).expect("produce before the disk is full");
-    world.settle(&mut clients);
+    world.await_responses(&mut clients);
     let mut client = Client::connect(world.broker.address()).expect("connect");
     let end = fill(&mut client);
-    world.check_what_is_read(&mut client);
+    world.check_reads(&mut client);
     if world.random.chance(60) {
-        world.write_into_a_full_disk(&mut clients);
+        world.produce_to_full_disk(&mut clients);
         world.broker.kill();
-        world.died(&mut clients);
-        world.broker.start_again();
+        world.drain_after_crash(&mut clients);
+        world.broker.restart();
         client = Client::connect(world.broker.address()).expect("connect");
-        world.check_what_is_read(&mut client);
+        world.check_reads(&mut client);
     }
     client.delete_records(ballast::TOPIC, 0, end).expect("response");
     let deadline = Instant::now() + WAIT_MAX;
     // Produce may keep failing until write-back has been retried.
-    while client.free_bytes().expect("response") < ROOM_BYTES
+    while client.free_bytes().expect("response") < HEADROOM_BYTES
         || ballast::write(&mut client).expect("response").error == ErrorCode::KAFKA_STORAGE_ERROR
     {
         assert!(Instant::now() < deadline, "produce did not resume: {}", world.broker.stderr());

@@ -19,26 +19,26 @@ use crate::harness::client::{Client, WAIT_MAX, decode};
 use crate::sim::random::Random;
 
 /// The compacted topic.
-const LATEST: &str = "latest";
+const COMPACTED: &str = "latest";
 /// The DeleteRecords target.
 const TRIMMED: &str = "trimmed";
 const GROUP: &str = "committers";
 /// Name prefix of short-lived topics.
-const COMING: &str = "coming-";
+const CHURN_PREFIX: &str = "coming-";
 /// Maximum number of short-lived topics at a time.
-const COMING_MAX: usize = 4;
+const CHURN_TOPICS_MAX: usize = 4;
 const KEYS: u32 = 12;
 /// Large enough to roll segments quickly.
 const VALUE_BYTES: usize = 600;
 
 /// Lower and upper bounds of a value that never decreases.
 #[derive(Clone, Copy, Default)]
-struct Growing {
+struct Monotonic {
     acknowledged: i64,
     attempted: i64,
 }
 
-impl Growing {
+impl Monotonic {
     fn check(&mut self, what: &str, found: i64) {
         let Self { acknowledged, attempted } = *self;
         assert!(found >= acknowledged, "{what} regressed from {acknowledged} to {found}");
@@ -49,27 +49,27 @@ impl Growing {
 
 /// The state that the broker has acknowledged.
 #[derive(Default)]
-pub(super) struct Promises {
+pub(super) struct Invariants {
     next_topic: u32,
     /// Whether each short-lived topic exists; `None` if in doubt.
     topics: BTreeMap<String, Option<bool>>,
-    committed: Growing,
-    log_start: Growing,
-    values: BTreeMap<u32, Growing>,
+    committed: Monotonic,
+    log_start: Monotonic,
+    values: BTreeMap<u32, Monotonic>,
 }
 
-impl Promises {
+impl Invariants {
     /// Creates the fixed topics and waits for the group coordinator.
-    pub(super) fn begin(client: &mut Client) -> Self {
+    pub(super) fn new(client: &mut Client) -> Self {
         let settings = [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01")];
-        assert!(client.create_topic_with(LATEST, 1, &settings).expect("response").is_none());
+        assert!(client.create_topic_with(COMPACTED, 1, &settings).expect("response").is_none());
         assert!(client.create_topic(TRIMMED, 1).expect("response").is_none());
         client.await_coordinator(GROUP).expect("a coordinator");
         Self::default()
     }
 
     /// Runs one random operation. Fails if the connection does.
-    pub(super) fn add(&mut self, client: &mut Client, random: &mut Random) -> Result<()> {
+    pub(super) fn run_random_operation(&mut self, client: &mut Client, random: &mut Random) -> Result<()> {
         match random.below(6) {
             0 => self.create(client),
             1 => self.delete(client, random),
@@ -82,29 +82,29 @@ impl Promises {
     /// Checks the recovered state against the acknowledged state.
     pub(super) fn check(&mut self, client: &mut Client) {
         let names = topics(client);
-        self.topics.retain(|name, is_there| {
+        self.topics.retain(|name, exists| {
             let found = names.contains(name);
             assert!(
-                is_there.is_none_or(|expected| expected == found),
-                "topic {name}: exists is {found}, expected {is_there:?}"
+                exists.is_none_or(|expected| expected == found),
+                "topic {name}: exists is {found}, expected {exists:?}"
             );
-            *is_there = Some(found);
+            *exists = Some(found);
             found
         });
         self.committed.check("the group's offset", committed(client));
         self.log_start.check("the log start", log_start(client));
         let values = newest_values(client);
-        for (key, growing) in &mut self.values {
-            growing.check(&format!("key {key}"), values.get(key).copied().unwrap_or_default());
+        for (key, bounds) in &mut self.values {
+            bounds.check(&format!("key {key}"), values.get(key).copied().unwrap_or_default());
         }
     }
 
     fn create(&mut self, client: &mut Client) -> Result<()> {
-        if self.topics.values().filter(|is_there| **is_there != Some(false)).count() == COMING_MAX {
+        if self.topics.values().filter(|exists| **exists != Some(false)).count() == CHURN_TOPICS_MAX {
             return Ok(());
         }
         self.next_topic += 1;
-        let name = format!("{COMING}{}", self.next_topic);
+        let name = format!("{CHURN_PREFIX}{}", self.next_topic);
         self.topics.insert(name.clone(), None);
         assert_eq!(client.create_topic(&name, 1)?, ErrorCode::NONE);
         self.topics.insert(name.clone(), Some(true));
@@ -114,19 +114,19 @@ impl Promises {
     }
 
     fn delete(&mut self, client: &mut Client, random: &mut Random) -> Result<()> {
-        let there: Vec<_> = self.topics.iter().filter(|(_, is_there)| **is_there == Some(true)).collect();
-        if there.is_empty() {
+        let existing: Vec<_> = self.topics.iter().filter(|(_, exists)| **exists == Some(true)).collect();
+        if existing.is_empty() {
             return Ok(());
         }
-        let name = there[random.below(there.len())].0.clone();
+        let name = existing[random.below(existing.len())].0.clone();
         self.topics.insert(name.clone(), None);
         const VERSION: i16 = 4;
         let names = [&*name];
         let request = DeleteTopicsRequest { topic_names: (&names).into(), timeout_ms: 30_000, ..Default::default() };
         client.send(VERSION, &request)?;
         let frame = client.receive()?;
-        let (_, answer) = decode::<DeleteTopicsRequest<'_>>(&frame, VERSION)?;
-        assert_eq!(answer.responses.first().expect("one result").error_code, ErrorCode::NONE, "{name}");
+        let (_, response) = decode::<DeleteTopicsRequest<'_>>(&frame, VERSION)?;
+        assert_eq!(response.responses.first().expect("one result").error_code, ErrorCode::NONE, "{name}");
         self.topics.insert(name, Some(false));
         Ok(())
     }
@@ -142,8 +142,8 @@ impl Promises {
         await_ready(|| {
             client.send(VERSION, &request)?;
             let frame = client.receive()?;
-            let (_, answer) = decode::<OffsetCommitRequest<'_>>(&frame, VERSION)?;
-            let error = answer.topics.first().and_then(|topic| topic.partitions.first()).map(|p| p.error_code);
+            let (_, response) = decode::<OffsetCommitRequest<'_>>(&frame, VERSION)?;
+            let error = response.topics.first().and_then(|topic| topic.partitions.first()).map(|p| p.error_code);
             Ok((error.expect("one result"), ()))
         })?;
         self.committed.acknowledged = offset;
@@ -170,7 +170,7 @@ impl Promises {
                 (key, value.attempted)
             })
             .collect();
-        let produced = client.produce(LATEST, 0, Some(&batch(records.iter().copied())))?;
+        let produced = client.produce(COMPACTED, 0, Some(&batch(records.iter().copied())))?;
         assert_eq!(produced.error, ErrorCode::NONE);
         for (key, value) in records {
             self.values.entry(key).or_default().acknowledged = value;
@@ -195,11 +195,11 @@ fn batch(records: impl IntoIterator<Item = (u32, i64)>) -> Vec<u8> {
 }
 
 /// Retries a request while the group coordinator is loading.
-fn await_ready<T>(mut ask: impl FnMut() -> Result<(ErrorCode, T)>) -> Result<T> {
+fn await_ready<T>(mut request: impl FnMut() -> Result<(ErrorCode, T)>) -> Result<T> {
     let deadline = Instant::now() + WAIT_MAX;
     loop {
-        match ask()? {
-            (ErrorCode::NONE, answer) => return Ok(answer),
+        match request()? {
+            (ErrorCode::NONE, response) => return Ok(response),
             (error, _) if Instant::now() > deadline || !error.is_retriable() => {
                 return Err(Error::other(format!("coordinator request failed: {error}")));
             }
@@ -212,8 +212,8 @@ fn topics(client: &mut Client) -> Vec<String> {
     const VERSION: i16 = 5;
     client.send(VERSION, &MetadataRequest { topics: None, ..Default::default() }).expect("sent");
     let frame = client.receive().expect("response");
-    let (_, answer) = decode::<MetadataRequest<'_>>(&frame, VERSION).expect("well-formed");
-    answer.topics.iter().filter_map(|topic| topic.name.map(str::to_owned)).collect()
+    let (_, response) = decode::<MetadataRequest<'_>>(&frame, VERSION).expect("well-formed");
+    response.topics.iter().filter_map(|topic| topic.name.map(str::to_owned)).collect()
 }
 
 /// Returns the group's committed offset, or 0 if there is none.
@@ -234,8 +234,8 @@ fn log_start(client: &mut Client) -> i64 {
     let request = ListOffsetsRequest { replica_id: -1, topics: (&topics).into(), ..Default::default() };
     client.send(VERSION, &request).expect("sent");
     let frame = client.receive().expect("response");
-    let (_, answer) = decode::<ListOffsetsRequest<'_>>(&frame, VERSION).expect("well-formed");
-    let found = answer.topics.first().and_then(|topic| topic.partitions.first()).expect("one result");
+    let (_, response) = decode::<ListOffsetsRequest<'_>>(&frame, VERSION).expect("well-formed");
+    let found = response.topics.first().and_then(|topic| topic.partitions.first()).expect("one result");
     assert_eq!(found.error_code, ErrorCode::NONE);
     found.offset
 }
@@ -244,10 +244,10 @@ fn log_start(client: &mut Client) -> i64 {
 fn newest_values(client: &mut Client) -> BTreeMap<u32, i64> {
     let (mut values, mut next) = (BTreeMap::new(), 0);
     loop {
-        let fetched = client.fetch(LATEST, 0, next, 1 << 20).expect("response");
-        assert_eq!(fetched.error, ErrorCode::NONE, "{LATEST} from {next}");
+        let fetched = client.fetch(COMPACTED, 0, next, 1 << 20).expect("response");
+        assert_eq!(fetched.error, ErrorCode::NONE, "{COMPACTED} from {next}");
         if fetched.records.is_empty() {
-            assert_eq!(next, fetched.high_watermark, "{LATEST}: empty fetch below the high watermark");
+            assert_eq!(next, fetched.high_watermark, "{COMPACTED}: empty fetch below the high watermark");
             return values;
         }
         for batch in batches(&fetched.records) {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use super::world::World;
-use super::{END_MAX, ballast};
+use super::{EXIT_TIMEOUT, ballast};
 use crate::harness::broker::Options;
 use crate::harness::client::Client;
 
@@ -17,17 +17,17 @@ const DESCRIPTORS: usize = 1024;
 const CONNECTIONS: usize = DESCRIPTORS + 100;
 
 /// A limit that a test broker never reaches.
-const ENOUGH_BYTES: u64 = 1 << 30;
+const UNLIMITED_BYTES: u64 = 1 << 30;
 /// The limit is lowered in steps of this size until the kernel cannot reclaim more.
 const STEP_BYTES: u64 = 1 << 20;
 /// Keeps the broker from thrashing on its executable's pages.
-const LEFT_BYTES: u64 = 4 << 20;
+const HEADROOM_BYTES: u64 = 4 << 20;
 /// Enough filler records to exceed the memory limit.
 const BALLAST_MAX: usize = 2_000;
 
 /// Lowers the broker's descriptor limit.
 #[must_use]
-pub fn few_descriptors(options: Options) -> Options {
+pub fn limit_descriptors(options: Options) -> Options {
     options.after(&format!("ulimit -n {DESCRIPTORS}"))
 }
 
@@ -43,27 +43,27 @@ pub fn run_out_of_descriptors(world: &mut World) {
     // Make sure that these connections are accepted before the flood.
     world.load(&mut clients, 10).expect("response");
     let address = world.broker.address();
-    let crowd: Vec<_> = (0..CONNECTIONS).map(|_| Client::connect(address).expect("connect")).collect();
-    let acks = world.some_acks();
+    let flood: Vec<_> = (0..CONNECTIONS).map(|_| Client::connect(address).expect("connect")).collect();
+    let acks = world.random_ack_count();
     world.load(&mut clients, acks).expect("produce during the flood");
-    world.settle(&mut clients);
-    drop(crowd);
+    world.await_responses(&mut clients);
+    drop(flood);
     let mut clients = world.clients().expect("connect");
     world.load(&mut clients, acks).expect("produce after the flood");
     world.broker.kill();
-    world.died(&mut clients);
-    world.start_again();
+    world.drain_after_crash(&mut clients);
+    world.restart();
     world.check();
 }
 
 /// A memory cgroup that is removed on drop.
-pub struct MemoryGroup {
-    folder: PathBuf,
+pub struct MemoryCgroup {
+    dir: PathBuf,
     /// Names of the limit and usage files, which differ between cgroup v1 and v2.
     files: (&'static str, &'static str),
 }
 
-impl MemoryGroup {
+impl MemoryCgroup {
     /// Creates a cgroup without a limit.
     ///
     /// # Errors
@@ -75,12 +75,12 @@ impl MemoryGroup {
             ("/sys/fs/cgroup/memory", ("memory.limit_in_bytes", "memory.usage_in_bytes")),
             ("/sys/fs/cgroup", ("memory.max", "memory.current")),
         ] {
-            let folder = Path::new(root).join(&name);
-            if fs::create_dir(&folder).is_err() {
+            let dir = Path::new(root).join(&name);
+            if fs::create_dir(&dir).is_err() {
                 continue;
             }
-            let group = Self { folder, files };
-            if group.folder.join(files.0).is_file() {
+            let group = Self { dir, files };
+            if group.dir.join(files.0).is_file() {
                 return Ok(group);
             }
         }
@@ -90,16 +90,16 @@ impl MemoryGroup {
     /// Makes the broker start in this cgroup.
     #[must_use]
     pub fn options(&self, options: Options) -> Options {
-        options.after(&format!("echo $$ > {}", self.folder.join("cgroup.procs").display()))
+        options.after(&format!("echo $$ > {}", self.dir.join("cgroup.procs").display()))
     }
 
     /// Sets the memory limit. Fails if the kernel cannot reclaim enough.
-    fn bound(&self, bytes: u64) -> Result<()> {
-        fs::write(self.folder.join(self.files.0), bytes.to_string())
+    fn set_limit(&self, bytes: u64) -> Result<()> {
+        fs::write(self.dir.join(self.files.0), bytes.to_string())
     }
 
     fn in_use(&self) -> u64 {
-        let text = fs::read_to_string(self.folder.join(self.files.1)).expect("read cgroup memory usage");
+        let text = fs::read_to_string(self.dir.join(self.files.1)).expect("read cgroup memory usage");
         text.trim().parse().expect("a number")
     }
 
@@ -109,28 +109,28 @@ impl MemoryGroup {
     /// If an invariant is violated or the broker survives.
     pub fn cycle(&self, world: &mut World) {
         let mut clients = world.clients().expect("connect");
-        let acks = world.some_acks();
+        let acks = world.random_ack_count();
         world.load(&mut clients, acks).expect("produce before the limit");
         let mut bytes = self.in_use();
-        while bytes > STEP_BYTES && self.bound(bytes).is_ok() {
+        while bytes > STEP_BYTES && self.set_limit(bytes).is_ok() {
             bytes -= STEP_BYTES;
         }
-        self.bound(bytes + LEFT_BYTES).expect("raise the limit");
+        self.set_limit(bytes + HEADROOM_BYTES).expect("raise the limit");
         let mut client = Client::connect(world.broker.address());
-        let lives = |_| client.as_mut().is_ok_and(|client| ballast::write(client).is_ok());
-        assert!(!(0..BALLAST_MAX).all(lives), "broker survived a limit of {bytes} bytes");
-        let status = world.broker.await_end(END_MAX);
-        world.died(&mut clients);
-        self.bound(ENOUGH_BYTES).expect("lift the limit");
+        let survives = |_| client.as_mut().is_ok_and(|client| ballast::write(client).is_ok());
+        assert!(!(0..BALLAST_MAX).all(survives), "broker survived a limit of {bytes} bytes");
+        let status = world.broker.wait_for_exit(EXIT_TIMEOUT);
+        world.drain_after_crash(&mut clients);
+        self.set_limit(UNLIMITED_BYTES).expect("lift the limit");
         assert!(status.is_some_and(|status| status.code().is_none()), "{status:?}: {}", world.broker.stderr());
-        world.start_again();
+        world.restart();
         world.check();
     }
 }
 
-impl Drop for MemoryGroup {
+impl Drop for MemoryCgroup {
     fn drop(&mut self) {
         // Succeeds only after the broker has exited.
-        let _ = fs::remove_dir(&self.folder);
+        let _ = fs::remove_dir(&self.dir);
     }
 }

@@ -7,8 +7,8 @@ use std::panic;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::limits::{MemoryGroup, few_descriptors, run_out_of_descriptors};
-use super::points::{self, Tour};
+use super::limits::{MemoryCgroup, limit_descriptors, run_out_of_descriptors};
+use super::points::{self, CrashPointSweep};
 use super::power::Machine;
 use super::time::{Clock, pause};
 use super::world::{self, World};
@@ -39,7 +39,7 @@ pub enum Fault {
 
 /// The result of a successful run.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Tally {
+pub struct RunStats {
     /// Cycles completed.
     pub cycles: usize,
     /// Records acknowledged and verified.
@@ -58,7 +58,7 @@ impl fmt::Display for Unavailable {
 
 /// Parameters of a run.
 #[derive(Clone, Copy, Debug)]
-pub struct Extent {
+pub struct RunConfig {
     /// Number of cycles.
     pub cycles: usize,
     /// Random seed.
@@ -66,7 +66,7 @@ pub struct Extent {
     /// Duration of a [`Fault::Pause`].
     pub pause: Duration,
     /// Cycles between progress lines on stdout; 0 disables them.
-    pub told_every: usize,
+    pub progress_interval: usize,
 }
 
 impl Fault {
@@ -99,7 +99,7 @@ impl Fault {
 
     /// Returns the percentage of all cycles that this fault gets.
     #[must_use]
-    pub fn share(self) -> usize {
+    pub fn weight(self) -> usize {
         match self {
             Self::Kill => 20,
             Self::Point | Self::PowerCut => 30,
@@ -115,84 +115,84 @@ impl Fault {
     ///
     /// # Panics
     /// If an invariant is violated.
-    pub fn run(self, extent: Extent) -> Result<Tally, Unavailable> {
+    pub fn run(self, config: RunConfig) -> Result<RunStats, Unavailable> {
         // Use a new thread, because the test may enter a mount namespace.
-        let run = move || self.run_here(extent);
+        let run = move || self.run_on_current_thread(config);
         let thread = thread::Builder::new().name(self.name().to_owned()).spawn(run).expect("spawn thread");
-        thread.join().unwrap_or_else(|why| panic::resume_unwind(why))
+        thread.join().unwrap_or_else(|payload| panic::resume_unwind(payload))
     }
 
-    fn run_here(self, extent: Extent) -> Result<Tally, Unavailable> {
-        let Extent { seed, .. } = extent;
-        let because = |error: std::io::Error| Unavailable(error.to_string());
+    fn run_on_current_thread(self, config: RunConfig) -> Result<RunStats, Unavailable> {
+        let RunConfig { seed, .. } = config;
+        let unavailable = |error: std::io::Error| Unavailable(error.to_string());
         match self {
             Self::Kill => {
                 let mut world = World::new(world::tiny().start(), seed);
-                Ok(repeat(self, extent, &mut world, |world| world.kill_and_check()))
+                Ok(repeat(self, config, &mut world, |world| world.kill_and_check()))
             }
             Self::Point => {
                 assert!(points::are_built_in(), "{HOW_TO_BUILD}");
-                let mut tour = Tour::new(extent.cycles).map_err(because)?;
-                let mut world = World::new(tour.options(world::tiny()).start(), seed);
-                let tally = repeat(self, extent, &mut world, |world| tour.visit(world));
-                tour.finish();
-                Ok(tally)
+                let mut sweep = CrashPointSweep::new(config.cycles).map_err(unavailable)?;
+                let mut world = World::new(sweep.options(world::tiny()).start(), seed);
+                let stats = repeat(self, config, &mut world, |world| sweep.visit(world));
+                sweep.finish();
+                Ok(stats)
             }
             Self::PowerCut => {
-                mounts::enter_namespace().map_err(because)?;
-                let mut machine = Machine::new(seed).map_err(because)?;
+                mounts::enter_namespace().map_err(unavailable)?;
+                let mut machine = Machine::new(seed).map_err(unavailable)?;
                 let mut world = World::new(machine.options(world::tiny()).start(), seed);
-                let tally = repeat(self, extent, &mut world, |world| machine.cycle(world));
+                let stats = repeat(self, config, &mut world, |world| machine.cycle(world));
                 println!("power: {:?}", machine.requests());
-                Ok(tally)
+                Ok(stats)
             }
             Self::FullDisk => {
-                mounts::enter_namespace().map_err(because)?;
-                let mut sum = Tally { cycles: 0, acknowledged: 0 };
-                while sum.cycles < extent.cycles {
-                    let disk = full::SmallDisk::new().map_err(because)?;
+                mounts::enter_namespace().map_err(unavailable)?;
+                let mut sum = RunStats { cycles: 0, acknowledged: 0 };
+                while sum.cycles < config.cycles {
+                    let disk = full::SmallDisk::new().map_err(unavailable)?;
                     let mut world = World::new(disk.options(world::small()).start(), seed + sum.cycles as u64);
                     ballast::prepare(&world);
-                    let cycles = full::CYCLES_MAX.min(extent.cycles - sum.cycles);
-                    let tally = repeat(self, Extent { cycles, ..extent }, &mut world, full::cycle);
-                    sum = Tally { cycles: sum.cycles + cycles, acknowledged: sum.acknowledged + tally.acknowledged };
+                    let cycles = full::CYCLES_MAX.min(config.cycles - sum.cycles);
+                    let stats = repeat(self, RunConfig { cycles, ..config }, &mut world, full::cycle);
+                    sum = RunStats { cycles: sum.cycles + cycles, acknowledged: sum.acknowledged + stats.acknowledged };
                 }
                 Ok(sum)
             }
             Self::Descriptors => {
-                let mut world = World::new(few_descriptors(world::tiny()).start(), seed);
-                Ok(repeat(self, extent, &mut world, run_out_of_descriptors))
+                let mut world = World::new(limit_descriptors(world::tiny()).start(), seed);
+                Ok(repeat(self, config, &mut world, run_out_of_descriptors))
             }
             Self::Memory => {
-                let group = MemoryGroup::new().map_err(because)?;
+                let group = MemoryCgroup::new().map_err(unavailable)?;
                 let mut world = World::new(group.options(world::small()).start(), seed);
                 ballast::prepare(&world);
-                Ok(repeat(self, extent, &mut world, |world| group.cycle(world)))
+                Ok(repeat(self, config, &mut world, |world| group.cycle(world)))
             }
             Self::Pause => {
                 let mut world = World::new(world::tiny().start(), seed);
-                Ok(repeat(self, extent, &mut world, |world| pause(world, extent.pause)))
+                Ok(repeat(self, config, &mut world, |world| pause(world, config.pause)))
             }
             Self::Clock => {
                 assert!(points::are_built_in(), "{HOW_TO_BUILD}");
-                let clock = Clock::new().map_err(because)?;
+                let clock = Clock::new().map_err(unavailable)?;
                 let mut world = World::new(clock.options(world::tiny()).start(), seed);
-                Ok(repeat(self, extent, &mut world, |world| clock.cycle(world)))
+                Ok(repeat(self, config, &mut world, |world| clock.cycle(world)))
             }
         }
     }
 }
 
 /// Runs the cycles, then a clean restart and a full check.
-fn repeat(fault: Fault, extent: Extent, world: &mut World, mut cycle: impl FnMut(&mut World)) -> Tally {
+fn repeat(fault: Fault, config: RunConfig, world: &mut World, mut cycle: impl FnMut(&mut World)) -> RunStats {
     let begun = Instant::now();
-    for done in 1..=extent.cycles {
+    for done in 1..=config.cycles {
         cycle(world);
-        if extent.told_every > 0 && done.is_multiple_of(extent.told_every) {
+        if config.progress_interval > 0 && done.is_multiple_of(config.progress_interval) {
             let (records, seconds) = (world.acknowledged(), begun.elapsed().as_secs_f64());
-            println!("{}: {done} of {} cycles, {records} records, {seconds:.0} s", fault.name(), extent.cycles);
+            println!("{}: {done} of {} cycles, {records} records, {seconds:.0} s", fault.name(), config.cycles);
         }
     }
     world.finish();
-    Tally { cycles: extent.cycles, acknowledged: world.acknowledged() }
+    RunStats { cycles: config.cycles, acknowledged: world.acknowledged() }
 }

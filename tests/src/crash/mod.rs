@@ -17,4 +17,4 @@ pub mod volatile_disk;
 pub mod world;
 
 /// Time for a broker to exit after its connections have closed.
-const END_MAX: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);

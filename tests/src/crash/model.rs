@@ -95,16 +95,16 @@ impl Log {
 
     /// Checks the next record and appends it to the model.
     fn read(&mut self, partition: usize, offset: i64, read: Tag, sent: u32) {
-        let whence = format!("partition {partition}, offset {offset}");
+        let location = format!("partition {partition}, offset {offset}");
         let (producer, number) = read;
-        assert!(number < sent, "{whence}: {read:?} was never sent");
+        assert!(number < sent, "{location}: {read:?} was never sent");
         if let Some(expected) = self.acknowledged.remove(&offset) {
-            assert_eq!(read, expected, "{whence}: another record was acknowledged there");
+            assert_eq!(read, expected, "{location}: another record was acknowledged there");
         }
         let last = self.last[producer].replace(number);
         match producer {
-            PLAIN => assert!(last.is_none_or(|last| last < number), "{whence}: {read:?} after {last:?}"),
-            _ => assert_eq!(number, last.map_or(0, |last| last + 1), "{whence}: {read:?} after {last:?}"),
+            PLAIN => assert!(last.is_none_or(|last| last < number), "{location}: {read:?} after {last:?}"),
+            _ => assert_eq!(number, last.map_or(0, |last| last + 1), "{location}: {read:?} after {last:?}"),
         }
         self.known.push(read);
     }

@@ -23,7 +23,7 @@ pub fn enter_namespace() -> Result<()> {
 
 /// An ext4 file system that is unmounted on drop.
 pub struct Mounted {
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Mounted {
@@ -32,8 +32,10 @@ impl Mounted {
     /// # Errors
     /// If `mkfs.ext4` fails.
     pub fn format(image: &Path) -> Result<()> {
-        let now = "lazy_itable_init=0,lazy_journal_init=0,nodiscard";
-        run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "4096", "-m", "0", "-J", "size=4", "-E", now]).arg(image))
+        let eager_init = "lazy_itable_init=0,lazy_journal_init=0,nodiscard";
+        run(Command::new("mkfs.ext4")
+            .args(["-q", "-F", "-b", "4096", "-m", "0", "-J", "size=4", "-E", eager_init])
+            .arg(image))
     }
 
     /// Mounts `image` on a temporary directory, replaying the ext4 journal if needed.
@@ -41,22 +43,22 @@ impl Mounted {
     /// # Errors
     /// If `mount` fails.
     pub fn new(image: &Path) -> Result<Self> {
-        let folder = tempfile::Builder::new().prefix("corelog-mount-").tempdir()?;
-        run(Command::new("mount").args(["-t", "ext4", "-o", "loop"]).arg(image).arg(folder.path()))?;
-        Ok(Self { folder })
+        let dir = tempfile::Builder::new().prefix("corelog-mount-").tempdir()?;
+        run(Command::new("mount").args(["-t", "ext4", "-o", "loop"]).arg(image).arg(dir.path()))?;
+        Ok(Self { dir })
     }
 
     /// Returns the path for the broker's data directory.
     #[must_use]
     pub fn data_dir(&self) -> PathBuf {
-        self.folder.path().join("data")
+        self.dir.path().join("data")
     }
 }
 
 impl Drop for Mounted {
     fn drop(&mut self) {
         // Unmount lazily, because files may still be open.
-        let _ = umount2(self.folder.path(), MntFlags::MNT_DETACH);
+        let _ = umount2(self.dir.path(), MntFlags::MNT_DETACH);
     }
 }
 
@@ -65,6 +67,6 @@ fn run(command: &mut Command) -> Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(Error::other(format!("{command:?}: {}: {said}", output.status)))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(Error::other(format!("{command:?}: {}: {stderr}", output.status)))
 }

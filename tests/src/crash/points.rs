@@ -10,12 +10,12 @@ use corelog_engine::runtime::crash_points::{PASSED_VARIABLE, POINT_VARIABLE};
 use nix::sys::signal::Signal;
 use tempfile::NamedTempFile;
 
-use super::END_MAX;
+use super::EXIT_TIMEOUT;
 use super::world::{self, World};
-use crate::harness::broker::{ANY_PORT, Options, binary, new_folder};
+use crate::harness::broker::{ANY_PORT, Options, binary, new_work_dir};
 
 /// All disk operations except segment preallocation and the [`RARE`] ones. Each has a point before and after it.
-const DEEDS: &[&str] = &[
+const OPERATIONS: &[&str] = &[
     // The identity of the data directory, in two copies.
     "open superblock a",
     "write superblock a",
@@ -106,7 +106,8 @@ const RARE: &[&str] = &["remove partition directory"];
 
 /// The names of all points.
 fn points() -> impl Iterator<Item = String> {
-    let around = DEEDS.iter().flat_map(|deed| ["before", "after"].map(|moment| format!("{moment} {deed}")));
+    let around =
+        OPERATIONS.iter().flat_map(|operation| ["before", "after"].map(|phase| format!("{phase} {operation}")));
     around.chain(["amid remove deleted partition directory".to_owned()])
 }
 
@@ -128,14 +129,14 @@ pub fn are_built_in() -> bool {
 }
 
 /// Crashes the broker at each point once, then at random points.
-pub struct Tour {
+pub struct CrashPointSweep {
     /// Points not yet reached, with their attempt counts.
-    left: VecDeque<(String, usize)>,
+    pending: VecDeque<(String, usize)>,
     /// The file in which brokers log the points they pass.
     passed: NamedTempFile,
 }
 
-impl Tour {
+impl CrashPointSweep {
     /// Plans a sweep. With fewer `cycles` than points, it visits an evenly spaced sample.
     ///
     /// # Errors
@@ -144,7 +145,7 @@ impl Tour {
         let passed = tempfile::Builder::new().prefix("corelog-points-").tempfile()?;
         // An odd step alternates between the points before and after an operation.
         let step = (Self::len() / cycles.max(1)) | 1;
-        Ok(Self { left: points().step_by(step).map(|point| (point, 0)).collect(), passed })
+        Ok(Self { pending: points().step_by(step).map(|point| (point, 0)).collect(), passed })
     }
 
     /// Makes the broker log the points it passes.
@@ -167,7 +168,7 @@ impl Tour {
     /// # Panics
     /// If an invariant is violated or the point is unreachable.
     pub fn visit(&mut self, world: &mut World) {
-        let Some((point, tries)) = self.left.pop_front() else {
+        let Some((point, tries)) = self.pending.pop_front() else {
             let point = points().nth(world.random.below(Self::len())).expect("index is in range");
             let pass = 1 + world.random.below(PASSES_MAX);
             visit(world, &point, pass, ROUNDS);
@@ -175,7 +176,7 @@ impl Tour {
         };
         if !visit(world, &point, 1, ROUNDS * (tries + 1)) && !self.visit_first_start(&point) {
             match tries < TRIES_MAX {
-                true => self.left.push_back((point, tries + 1)),
+                true => self.pending.push_back((point, tries + 1)),
                 // Some operations depend on the timing of an earlier crash, so accept a pass in any run.
                 false => assert!(self.was_passed(&point), "crash point `{point}` was never reached"),
             }
@@ -191,12 +192,12 @@ impl Tour {
     /// Tries to crash at `point` while initializing a new data directory, then restarts. Returns whether the point was
     /// reached.
     fn visit_first_start(&self, point: &str) -> bool {
-        let folder = new_folder();
-        let options = world::tiny().data_dir(&folder.path().join("data"));
-        let deadly = self.options(options.clone()).environment(POINT_VARIABLE, &format!("{point}:1"));
-        let Err(refusal) = deadly.try_start(new_folder(), ANY_PORT) else { return false };
-        assert!(is_killed(refusal.status), "{point}: {refusal:?}");
-        drop(options.try_start(new_folder(), ANY_PORT).expect("restart after interrupted initialization"));
+        let dir = new_work_dir();
+        let options = world::tiny().data_dir(&dir.path().join("data"));
+        let armed = self.options(options.clone()).environment(POINT_VARIABLE, &format!("{point}:1"));
+        let Err(rejection) = armed.try_start(new_work_dir(), ANY_PORT) else { return false };
+        assert!(is_killed(rejection.status), "{point}: {rejection:?}");
+        drop(options.try_start(new_work_dir(), ANY_PORT).expect("restart after interrupted initialization"));
         true
     }
 
@@ -207,7 +208,7 @@ impl Tour {
     pub fn finish(&self) {
         let passed = std::fs::read_to_string(self.passed.path()).expect("read the crash point log");
         let known: BTreeSet<String> = points().collect();
-        let is_rare = |point: &str| RARE.iter().any(|deed| point.ends_with(deed));
+        let is_rare = |point: &str| RARE.iter().any(|operation| point.ends_with(operation));
         let unknown: BTreeSet<_> = passed.lines().filter(|point| !known.contains(*point) && !is_rare(point)).collect();
         assert!(unknown.is_empty(), "unlisted crash points: {unknown:#?}");
     }
@@ -216,19 +217,19 @@ impl Tour {
 /// Runs the broker through recovery, load and shutdown, armed to crash at hit number `pass` of `point`. Then restarts
 /// and checks it. Returns whether the point was reached.
 fn visit(world: &mut World, point: &str, pass: usize, rounds: usize) -> bool {
-    let cores = world.some_cores();
+    let cores = world.random_core_count();
     world.broker.kill();
     world.broker.change_options(|options| options.cores(cores).environment(POINT_VARIABLE, &format!("{point}:{pass}")));
-    let status = match world.broker.try_start_again() {
-        Err(refusal) => refusal.status,
+    let status = match world.broker.try_restart() {
+        Err(rejection) => rejection.status,
         Ok(()) if load(world, rounds) => Some(world.broker.stop()),
-        Ok(()) => world.broker.await_end(END_MAX),
+        Ok(()) => world.broker.wait_for_exit(EXIT_TIMEOUT),
     };
     let is_reached = is_killed(status);
     let has_stopped = status.is_some_and(|status| status.success());
     assert!(is_reached || has_stopped, "{point}:{pass}: {status:?}; {}", world.broker.stderr());
     world.broker.change_options(|options| options.without_environment(POINT_VARIABLE));
-    world.start_again();
+    world.restart();
     world.check();
     is_reached
 }
@@ -238,9 +239,9 @@ fn load(world: &mut World, rounds: usize) -> bool {
     (0..rounds).all(|_| {
         let Ok(mut clients) = world.clients() else { return false };
         let acks = world.random.below(60);
-        let is_there = world.load(&mut clients, acks).is_ok();
-        world.died(&mut clients);
-        is_there
+        let is_alive = world.load(&mut clients, acks).is_ok();
+        world.drain_after_crash(&mut clients);
+        is_alive
     })
 }
 

@@ -6,7 +6,7 @@ use std::{panic, thread};
 use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
 use super::mounts::{self, Mounted};
-use super::volatile_disk::{Requests, VolatileDisk};
+use super::volatile_disk::{DiskStats, VolatileDisk};
 use super::world::{self, World};
 use crate::harness::broker::{Broker, Options};
 use crate::harness::client::Client;
@@ -38,7 +38,7 @@ impl Machine {
 
     /// Returns the disk's counters.
     #[must_use]
-    pub fn requests(&self) -> Requests {
+    pub fn requests(&self) -> DiskStats {
         self.disk.requests()
     }
 
@@ -64,7 +64,7 @@ impl Machine {
         self.disk.restore();
         self.mounted = Some(Mounted::new(&self.disk.image()).expect("ext4 survives a power cut"));
         broker.change_options(|options| self.options(options));
-        broker.start_again();
+        broker.restart();
     }
 
     /// Cuts the power under load, restarts and checks the broker.
@@ -76,11 +76,11 @@ impl Machine {
         if world.random.chance(80) {
             self.disk.cut_after(world.random.below(REQUESTS_MAX) as u64);
         }
-        let acks = world.some_acks();
+        let acks = world.random_ack_count();
         // The broker may exit when the disk fails.
         let _ = world.load(&mut clients, acks);
         self.cut(&mut world.broker);
-        world.died(&mut clients);
+        world.drain_after_crash(&mut clients);
         self.restart(&mut world.broker);
         world.check();
     }
@@ -99,7 +99,7 @@ impl Machine {
             let mut broker = machine.options(world::tiny()).start();
             Ok(levels.map(|level| machine.loss(&mut broker, level, level)))
         };
-        thread::spawn(lose).join().unwrap_or_else(|why| panic::resume_unwind(why))
+        thread::spawn(lose).join().unwrap_or_else(|payload| panic::resume_unwind(payload))
     }
 
     /// Produces at one durability level, cuts the power and returns the number of lost batches.

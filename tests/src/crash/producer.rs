@@ -30,7 +30,7 @@ pub(super) struct Producer {
     /// By partition: the number of the next record.
     next: [u32; PARTITIONS],
     /// Unacknowledged batches, by partition.
-    unanswered: [VecDeque<Batch>; PARTITIONS],
+    unacknowledged: [VecDeque<Batch>; PARTITIONS],
     /// The partitions and first numbers of the requests in flight, in order.
     requests: VecDeque<(usize, u32)>,
     acknowledged: u64,
@@ -38,8 +38,8 @@ pub(super) struct Producer {
 
 impl Producer {
     pub(super) fn new(index: usize, id: Option<i64>) -> Self {
-        let unanswered = Default::default();
-        Self { index, id, next: [0; PARTITIONS], unanswered, requests: VecDeque::new(), acknowledged: 0 }
+        let unacknowledged = Default::default();
+        Self { index, id, next: [0; PARTITIONS], unacknowledged, requests: VecDeque::new(), acknowledged: 0 }
     }
 
     /// Returns the number of records sent to `partition`.
@@ -59,7 +59,7 @@ impl Producer {
 
     /// Sends a new batch unless the partition is at its in-flight limit.
     pub(super) fn send_new(&mut self, client: &mut Client, random: &mut Random, partition: usize) -> Result<()> {
-        if self.unanswered[partition].len() == IN_FLIGHT_MAX {
+        if self.unacknowledged[partition].len() == IN_FLIGHT_MAX {
             return Ok(());
         }
         let batch = self.new_batch(random, partition);
@@ -91,26 +91,27 @@ impl Producer {
         let sent = client.send_produce(TOPIC, index(partition), Some(&batch.bytes));
         // Even a failed send may have reached the broker.
         self.requests.push_back((partition, batch.first));
-        self.unanswered[partition].push_back(batch);
+        self.unacknowledged[partition].push_back(batch);
         sent.map(drop)
     }
 
     /// Receives the next response and asserts that it reports success.
-    pub(super) fn answer(&mut self, client: &mut Client, logs: &mut [Log]) -> Result<()> {
-        let refused = self.answer_or_refusal(client, logs)?;
-        assert!(refused.is_none(), "producer {}: {refused:?}", self.index);
+    pub(super) fn receive_ack(&mut self, client: &mut Client, logs: &mut [Log]) -> Result<()> {
+        let rejected = self.receive_result(client, logs)?;
+        assert!(rejected.is_none(), "producer {}: {rejected:?}", self.index);
         Ok(())
     }
 
     /// Receives the next response and returns its error, if any. A rejected batch stays unacknowledged.
-    pub(super) fn answer_or_refusal(&mut self, client: &mut Client, logs: &mut [Log]) -> Result<Option<ErrorCode>> {
+    pub(super) fn receive_result(&mut self, client: &mut Client, logs: &mut [Log]) -> Result<Option<ErrorCode>> {
         let Produced { error, base_offset, .. } = client.receive_produced()?;
         let (partition, first) = self.requests.pop_front().expect("a request is in flight");
         if !error.is_none() {
             return Ok(Some(error));
         }
-        let unanswered = &mut self.unanswered[partition];
-        let batch = unanswered.iter().position(|batch| batch.first == first).and_then(|at| unanswered.remove(at));
+        let unacknowledged = &mut self.unacknowledged[partition];
+        let batch =
+            unacknowledged.iter().position(|batch| batch.first == first).and_then(|at| unacknowledged.remove(at));
         let Batch { count, .. } = batch.expect("batch is unacknowledged");
         logs[partition].acknowledge(partition, (self.index, first), count, base_offset);
         self.acknowledged += u64::from(count);
@@ -118,24 +119,24 @@ impl Producer {
     }
 
     /// Resends unacknowledged batches after a reconnect. The plain producer drops them instead.
-    pub(super) fn reconnected(&mut self, client: &mut Client, logs: &mut [Log]) {
+    pub(super) fn retry_unacknowledged(&mut self, client: &mut Client, logs: &mut [Log]) {
         self.requests.clear();
         for partition in 0..PARTITIONS {
-            let unanswered = std::mem::take(&mut self.unanswered[partition]);
+            let unacknowledged = std::mem::take(&mut self.unacknowledged[partition]);
             if self.index == PLAIN {
                 continue;
             }
-            let again = unanswered.back().cloned();
-            for batch in unanswered {
+            let duplicate = unacknowledged.back().cloned();
+            for batch in unacknowledged {
                 self.send(client, partition, batch).expect("sent again");
             }
             // Send the last batch twice: the duplicate must get the same offset.
-            if let Some(batch) = again {
+            if let Some(batch) = duplicate {
                 self.send(client, partition, batch).expect("sent twice");
             }
         }
         while !self.requests.is_empty() {
-            self.answer(client, logs).expect("response to a retry");
+            self.receive_ack(client, logs).expect("response to a retry");
         }
     }
 }

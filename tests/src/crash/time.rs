@@ -17,28 +17,28 @@ use crate::harness::broker::Options;
 
 const HOUR_MS: i64 = 3_600_000;
 /// Keeps every jump below the one-day producer id expiration.
-const OFF_MAX_HOURS: usize = 11;
+const SKEW_MAX_HOURS: usize = 11;
 const JUMPS: usize = 4;
 /// Batches to produce on the connections opened during the pause.
-const AFTERWARDS: usize = 20;
+const ACKS_AFTER_PAUSE: usize = 20;
 
 /// Pauses the broker with requests in flight and connections pending, then checks that it serves both.
 ///
 /// # Panics
 /// If an invariant is violated.
-pub fn pause(world: &mut World, stands: Duration) {
+pub fn pause(world: &mut World, duration: Duration) {
     let mut clients = world.clients().expect("connect");
-    let acks = world.some_acks();
+    let acks = world.random_ack_count();
     world.load(&mut clients, acks).expect("response");
     world.broker.signal(Signal::SIGSTOP);
     let mut waiting = world.clients().expect("connect during the pause");
     // This is the fault itself, not a wait for something.
-    thread::sleep(stands);
+    thread::sleep(duration);
     world.broker.signal(Signal::SIGCONT);
-    world.take_late_answers(&mut clients);
+    world.take_late_responses(&mut clients);
     world.check();
-    world.load(&mut waiting, AFTERWARDS).expect("produce after the pause");
-    world.settle(&mut waiting);
+    world.load(&mut waiting, ACKS_AFTER_PAUSE).expect("produce after the pause");
+    world.await_responses(&mut waiting);
 }
 
 /// Controls the broker's wall clock offset through a file.
@@ -87,14 +87,14 @@ impl Clock {
             world.load(&mut clients, acks).expect("response");
         }
         world.broker.kill();
-        world.died(&mut clients);
+        world.drain_after_crash(&mut clients);
         self.jump(world);
-        world.start_again();
+        world.restart();
         world.check();
     }
 
     fn jump(&self, world: &mut World) {
-        let hours = world.random.below(2 * OFF_MAX_HOURS + 1) as i64 - OFF_MAX_HOURS as i64;
+        let hours = world.random.below(2 * SKEW_MAX_HOURS + 1) as i64 - SKEW_MAX_HOURS as i64;
         self.set(hours * HOUR_MS).expect("write the clock offset");
     }
 }

@@ -21,7 +21,7 @@ use crate::sim::random::Random;
 
 const BLOCK: usize = 4096;
 /// How long the kernel may cache entries and attributes.
-const BELIEVED: Duration = Duration::from_secs(3600);
+const ATTRIBUTE_TTL: Duration = Duration::from_secs(3600);
 /// Maximum unflushed versions kept per block.
 const VERSIONS_MAX: usize = 4;
 
@@ -29,7 +29,7 @@ type Block = [u8; BLOCK];
 
 /// Disk request counters.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Requests {
+pub struct DiskStats {
     /// Writes.
     pub writes: u64,
     /// Flushes.
@@ -38,21 +38,21 @@ pub struct Requests {
     pub blocks_in_doubt: u64,
 }
 
-struct Platter {
+struct DiskState {
     bytes: u64,
     /// Number of power cycles; identifies the current image file.
-    life: u64,
+    generation: u64,
     has_power: bool,
-    left: Option<u64>,
+    requests_until_cut: Option<u64>,
     random: Random,
     /// Durable blocks.
     flushed: HashMap<u64, Box<Block>>,
     /// Unflushed versions of each block, oldest first.
     cached: BTreeMap<u64, Vec<Box<Block>>>,
-    requests: Requests,
+    requests: DiskStats,
 }
 
-impl Platter {
+impl DiskState {
     fn latest(&self, block: u64) -> Option<&Block> {
         let cached = self.cached.get(&block).and_then(|versions| versions.last());
         cached.or_else(|| self.flushed.get(&block)).map(|block| &**block)
@@ -60,9 +60,9 @@ impl Platter {
 
     /// Counts down to a scheduled cut. Fails if the power is off or `image` is stale.
     fn count(&mut self, image: INodeNo) -> Result<(), Errno> {
-        if let Some(left) = &mut self.left {
-            match left.checked_sub(1) {
-                Some(fewer) => *left = fewer,
+        if let Some(requests_until_cut) = &mut self.requests_until_cut {
+            match requests_until_cut.checked_sub(1) {
+                Some(fewer) => *requests_until_cut = fewer,
                 None => self.cut(),
             }
         }
@@ -70,7 +70,7 @@ impl Platter {
     }
 
     fn image(&self) -> INodeNo {
-        INodeNo(2 + self.life)
+        INodeNo(2 + self.generation)
     }
 
     fn read(&self, offset: u64, size: usize) -> Vec<u8> {
@@ -113,13 +113,13 @@ impl Platter {
     }
 
     fn cut(&mut self) {
-        self.left = None;
+        self.requests_until_cut = None;
         self.has_power = false;
         self.requests.blocks_in_doubt += self.cached.len() as u64;
         for (number, mut versions) in std::mem::take(&mut self.cached) {
-            let landed = self.random.below(versions.len() + 1);
-            if landed < versions.len() {
-                self.flushed.insert(number, versions.swap_remove(landed));
+            let survivor = self.random.below(versions.len() + 1);
+            if survivor < versions.len() {
+                self.flushed.insert(number, versions.swap_remove(survivor));
             }
         }
     }
@@ -147,33 +147,33 @@ impl Platter {
 }
 
 /// The FUSE file system that contains the image.
-struct Shown(Arc<Mutex<Platter>>);
+struct ImageFs(Arc<Mutex<DiskState>>);
 
-impl Shown {
-    fn platter(&self) -> MutexGuard<'_, Platter> {
+impl ImageFs {
+    fn state(&self) -> MutexGuard<'_, DiskState> {
         lock(&self.0)
     }
 }
 
-fn lock(platter: &Mutex<Platter>) -> MutexGuard<'_, Platter> {
-    platter.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(state: &Mutex<DiskState>) -> MutexGuard<'_, DiskState> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn name(life: u64) -> String {
-    format!("image-{life}")
+fn name(generation: u64) -> String {
+    format!("image-{generation}")
 }
 
-impl Filesystem for Shown {
+impl Filesystem for ImageFs {
     fn lookup(&self, _: &Request, _: INodeNo, wanted: &OsStr, reply: ReplyEntry) {
-        let platter = self.platter();
-        match *wanted == *name(platter.life) {
-            true => reply.entry(&BELIEVED, &platter.attributes(platter.image()), Generation(0)),
+        let state = self.state();
+        match *wanted == *name(state.generation) {
+            true => reply.entry(&ATTRIBUTE_TTL, &state.attributes(state.image()), Generation(0)),
             false => reply.error(Errno::ENOENT),
         }
     }
 
     fn getattr(&self, _: &Request, file: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        reply.attr(&BELIEVED, &self.platter().attributes(file));
+        reply.attr(&ATTRIBUTE_TTL, &self.state().attributes(file));
     }
 
     fn read(
@@ -187,9 +187,9 @@ impl Filesystem for Shown {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let platter = self.platter();
-        match platter.has_power && file == platter.image() {
-            true => reply.data(&platter.read(offset, size as usize)),
+        let state = self.state();
+        match state.has_power && file == state.image() {
+            true => reply.data(&state.read(offset, size as usize)),
             false => reply.error(Errno::EIO),
         }
     }
@@ -206,11 +206,11 @@ impl Filesystem for Shown {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let mut platter = self.platter();
-        match platter.count(file) {
+        let mut state = self.state();
+        match state.count(file) {
             Ok(()) => {
-                platter.requests.writes += 1;
-                platter.write(offset, data);
+                state.requests.writes += 1;
+                state.write(offset, data);
                 reply.written(data.len() as u32);
             }
             Err(error) => reply.error(error),
@@ -218,11 +218,11 @@ impl Filesystem for Shown {
     }
 
     fn fsync(&self, _: &Request, file: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        let mut platter = self.platter();
-        match platter.count(file) {
+        let mut state = self.state();
+        match state.count(file) {
             Ok(()) => {
-                platter.requests.flushes += 1;
-                platter.flush();
+                state.requests.flushes += 1;
+                state.flush();
                 reply.ok();
             }
             Err(error) => reply.error(error),
@@ -232,10 +232,10 @@ impl Filesystem for Shown {
 
 /// A disk whose power can be cut. Requires root and a private mount namespace.
 pub struct VolatileDisk {
-    platter: Arc<Mutex<Platter>>,
+    state: Arc<Mutex<DiskState>>,
     // Must be unmounted before the directory is removed.
     _session: BackgroundSession,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl VolatileDisk {
@@ -244,50 +244,50 @@ impl VolatileDisk {
     /// # Errors
     /// If FUSE is unavailable or not permitted.
     pub fn new(bytes: u64, seed: u64) -> io::Result<Self> {
-        let platter = Arc::new(Mutex::new(Platter {
+        let state = Arc::new(Mutex::new(DiskState {
             bytes,
-            life: 0,
+            generation: 0,
             has_power: true,
-            left: None,
+            requests_until_cut: None,
             random: Random::new(seed),
             flushed: HashMap::new(),
             cached: BTreeMap::new(),
-            requests: Requests::default(),
+            requests: DiskStats::default(),
         }));
-        let folder = tempfile::Builder::new().prefix("corelog-disk-").tempdir()?;
-        let session = Session::new(Shown(Arc::clone(&platter)), folder.path(), &Config::default())?.spawn()?;
-        Ok(Self { platter, _session: session, folder })
+        let dir = tempfile::Builder::new().prefix("corelog-disk-").tempdir()?;
+        let session = Session::new(ImageFs(Arc::clone(&state)), dir.path(), &Config::default())?.spawn()?;
+        Ok(Self { state, _session: session, dir })
     }
 
     /// Returns the image path for the current power cycle.
     #[must_use]
     pub fn image(&self) -> PathBuf {
-        self.folder.path().join(name(lock(&self.platter).life))
+        self.dir.path().join(name(lock(&self.state).generation))
     }
 
     /// Schedules a power cut after `requests` more writes and flushes.
     pub fn cut_after(&self, requests: u64) {
-        lock(&self.platter).left = Some(requests);
+        lock(&self.state).requests_until_cut = Some(requests);
     }
 
     /// Cuts the power, if it has not been cut yet.
     pub fn cut(&self) {
-        let mut platter = lock(&self.platter);
-        if platter.has_power {
-            platter.cut();
+        let mut state = lock(&self.state);
+        if state.has_power {
+            state.cut();
         }
     }
 
     /// Restores the power.
     pub fn restore(&self) {
-        let mut platter = lock(&self.platter);
-        platter.has_power = true;
-        platter.life += 1;
+        let mut state = lock(&self.state);
+        state.has_power = true;
+        state.generation += 1;
     }
 
     /// Returns the request counters.
     #[must_use]
-    pub fn requests(&self) -> Requests {
-        lock(&self.platter).requests
+    pub fn requests(&self) -> DiskStats {
+        lock(&self.state).requests
     }
 }

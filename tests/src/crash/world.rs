@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use corelog_wire::error_code::ErrorCode;
 
-use super::invariants::Promises;
+use super::invariants::Invariants;
 use super::model::{IDEMPOTENT, Log, PARTITIONS, PLAIN, TOPIC, index};
 use super::producer::{IN_FLIGHT_MAX, Producer};
 use crate::harness::broker::{Broker, Options};
@@ -58,7 +58,7 @@ pub struct World {
     pub random: Random,
     logs: Vec<Log>,
     producers: [Producer; 2],
-    promises: Promises,
+    invariants: Invariants,
     checks: usize,
 }
 
@@ -73,7 +73,7 @@ impl World {
         assert!(client.create_topic(TOPIC, index(PARTITIONS)).expect("response").is_none());
         let id = client.producer_id().expect("a producer id");
         Self {
-            promises: Promises::begin(&mut client),
+            invariants: Invariants::new(&mut client),
             broker,
             random: Random::new(seed),
             logs: (0..PARTITIONS).map(|_| Log::default()).collect(),
@@ -108,10 +108,10 @@ impl World {
     pub fn load(&mut self, clients: &mut Clients, acks: usize) -> Result<()> {
         // The admin operations use the plain producer's connection, so drain it first.
         while self.producers[PLAIN].in_flight() > 0 {
-            self.producers[PLAIN].answer(&mut clients[PLAIN], &mut self.logs)?;
+            self.producers[PLAIN].receive_ack(&mut clients[PLAIN], &mut self.logs)?;
         }
         for _ in 0..self.random.below(4) {
-            self.promises.add(&mut clients[PLAIN], &mut self.random)?;
+            self.invariants.run_random_operation(&mut clients[PLAIN], &mut self.random)?;
         }
         let mut acks_left = acks;
         loop {
@@ -124,7 +124,7 @@ impl World {
                     if acks_left == 0 {
                         return Ok(());
                     }
-                    producer.answer(client, &mut self.logs)?;
+                    producer.receive_ack(client, &mut self.logs)?;
                     acks_left -= 1;
                 }
             }
@@ -132,7 +132,7 @@ impl World {
     }
 
     /// Picks the number of acknowledgements to wait for before the next fault.
-    pub fn some_acks(&mut self) -> usize {
+    pub fn random_ack_count(&mut self) -> usize {
         match self.random.below(8) {
             0 => 0,
             1 => 150 + self.random.below(200),
@@ -141,9 +141,9 @@ impl World {
     }
 
     /// Records the acknowledgements that the broker sent before it died.
-    pub fn died(&mut self, clients: &mut Clients) {
+    pub fn drain_after_crash(&mut self, clients: &mut Clients) {
         for (producer, client) in self.producers.iter_mut().zip(clients) {
-            while producer.in_flight() > 0 && producer.answer(client, &mut self.logs).is_ok() {}
+            while producer.in_flight() > 0 && producer.receive_ack(client, &mut self.logs).is_ok() {}
         }
     }
 
@@ -151,10 +151,10 @@ impl World {
     ///
     /// # Panics
     /// If a request fails.
-    pub fn settle(&mut self, clients: &mut Clients) {
+    pub fn await_responses(&mut self, clients: &mut Clients) {
         for (producer, client) in self.producers.iter_mut().zip(clients) {
             while producer.in_flight() > 0 {
-                producer.answer(client, &mut self.logs).expect("response");
+                producer.receive_ack(client, &mut self.logs).expect("response");
             }
         }
     }
@@ -163,11 +163,11 @@ impl World {
     ///
     /// # Panics
     /// On any error other than `REQUEST_TIMED_OUT`.
-    pub fn take_late_answers(&mut self, clients: &mut Clients) {
+    pub fn take_late_responses(&mut self, clients: &mut Clients) {
         for (producer, client) in self.producers.iter_mut().zip(clients) {
             while producer.in_flight() > 0 {
-                let refused = producer.answer_or_refusal(client, &mut self.logs).expect("response");
-                assert!(refused.is_none_or(|error| error == ErrorCode::REQUEST_TIMED_OUT), "{refused:?}");
+                let rejected = producer.receive_result(client, &mut self.logs).expect("response");
+                assert!(rejected.is_none_or(|error| error == ErrorCode::REQUEST_TIMED_OUT), "{rejected:?}");
             }
         }
     }
@@ -176,12 +176,12 @@ impl World {
     ///
     /// # Panics
     /// On any error other than `KAFKA_STORAGE_ERROR`.
-    pub fn write_into_a_full_disk(&mut self, clients: &mut Clients) {
+    pub fn produce_to_full_disk(&mut self, clients: &mut Clients) {
         for (producer, client) in self.producers.iter_mut().zip(clients) {
             let partition = self.random.below(PARTITIONS);
             producer.send_new(client, &mut self.random, partition).expect("send");
-            let refused = producer.answer_or_refusal(client, &mut self.logs).expect("response");
-            assert!(refused.is_none_or(|error| error == ErrorCode::KAFKA_STORAGE_ERROR), "{refused:?}");
+            let rejected = producer.receive_result(client, &mut self.logs).expect("response");
+            assert!(rejected.is_none_or(|error| error == ErrorCode::KAFKA_STORAGE_ERROR), "{rejected:?}");
         }
     }
 
@@ -189,26 +189,26 @@ impl World {
     ///
     /// # Panics
     /// If an invariant is violated.
-    pub fn check_what_is_read(&mut self, client: &mut Client) {
+    pub fn check_reads(&mut self, client: &mut Client) {
         self.check_tails(client);
-        self.promises.check(client);
+        self.invariants.check(client);
     }
 
     /// Restarts the broker, sometimes changing the core count or killing it during recovery first.
     ///
     /// # Panics
     /// If the broker fails to start.
-    pub fn start_again(&mut self) {
+    pub fn restart(&mut self) {
         if !self.random.chance(40) {
-            return self.broker.start_again();
+            return self.broker.restart();
         }
         while self.random.chance(50) {
             let after = Duration::from_micros(self.random.below(60_000) as u64);
-            let cores = self.some_cores();
+            let cores = self.random_core_count();
             self.broker.start_and_kill(cores, after);
         }
-        let cores = self.some_cores();
-        self.broker.start_again_on(cores);
+        let cores = self.random_core_count();
+        self.broker.restart_with_cores(cores);
     }
 
     /// Runs one cycle of load, `SIGKILL`, restart and check.
@@ -216,17 +216,17 @@ impl World {
     /// # Panics
     /// If an invariant is violated.
     pub fn kill_and_check(&mut self) {
-        let acks = self.some_acks();
+        let acks = self.random_ack_count();
         let mut clients = self.clients().expect("connect");
         self.load(&mut clients, acks).expect("response");
         self.broker.kill();
-        self.died(&mut clients);
-        self.start_again();
+        self.drain_after_crash(&mut clients);
+        self.restart();
         self.check();
     }
 
     /// Picks a core count.
-    pub fn some_cores(&mut self) -> u32 {
+    pub fn random_core_count(&mut self) -> u32 {
         1 + self.random.below(CORES_MAX) as u32
     }
 
@@ -236,10 +236,10 @@ impl World {
     /// If an invariant is violated.
     pub fn check(&mut self) {
         let mut client = self.connect();
-        self.check_what_is_read(&mut client);
+        self.check_reads(&mut client);
         let clients = [self.connect(), self.connect()];
         for (producer, mut client) in self.producers.iter_mut().zip(clients) {
-            producer.reconnected(&mut client, &mut self.logs);
+            producer.retry_unacknowledged(&mut client, &mut self.logs);
         }
         self.check_tails(&mut client);
         self.checks += 1;
@@ -254,9 +254,9 @@ impl World {
     /// If an invariant is violated or the broker has panicked.
     pub fn finish(&mut self) -> usize {
         assert!(self.broker.stop().success());
-        self.broker.start_again();
+        self.broker.restart();
         let mut client = self.connect();
-        self.check_what_is_read(&mut client);
+        self.check_reads(&mut client);
         let records = self.check_all(&mut client);
         let stderr = self.broker.stderr();
         assert!(!stderr.contains("panicked"), "{stderr}");

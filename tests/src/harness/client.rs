@@ -145,8 +145,8 @@ impl Client {
         let request = CreateTopicsRequest { topics: (&topics).into(), ..Default::default() };
         self.send(CREATE_TOPICS_VERSION, &request)?;
         let frame = self.receive()?;
-        let (_, answer) = decode::<CreateTopicsRequest<'_>>(&frame, CREATE_TOPICS_VERSION)?;
-        Ok(answer.topics.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |topic| topic.error_code))
+        let (_, response) = decode::<CreateTopicsRequest<'_>>(&frame, CREATE_TOPICS_VERSION)?;
+        Ok(response.topics.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |topic| topic.error_code))
     }
 
     /// Deletes the records before `offset` and returns the new log start offset.
@@ -156,8 +156,8 @@ impl Client {
         let request = DeleteRecordsRequest { topics: (&topics).into(), timeout_ms: TIMEOUT_MS };
         self.send(DELETE_RECORDS_VERSION, &request)?;
         let frame = self.receive()?;
-        let (_, answer) = decode::<DeleteRecordsRequest<'_>>(&frame, DELETE_RECORDS_VERSION)?;
-        let result = answer.topics.first().and_then(|topic| topic.partitions.first());
+        let (_, response) = decode::<DeleteRecordsRequest<'_>>(&frame, DELETE_RECORDS_VERSION)?;
+        let result = response.topics.first().and_then(|topic| topic.partitions.first());
         let result = result.ok_or_else(|| Error::other("response contains no partition"))?;
         match result.error_code {
             ErrorCode::NONE => Ok(result.low_watermark),
@@ -169,8 +169,8 @@ impl Client {
     pub fn free_bytes(&mut self) -> Result<i64> {
         self.send(DESCRIBE_LOG_DIRS_VERSION, &DescribeLogDirsRequest { topics: Some(Array::default()) })?;
         let frame = self.receive()?;
-        let (_, answer) = decode::<DescribeLogDirsRequest<'_>>(&frame, DESCRIBE_LOG_DIRS_VERSION)?;
-        match answer.results.first() {
+        let (_, response) = decode::<DescribeLogDirsRequest<'_>>(&frame, DESCRIBE_LOG_DIRS_VERSION)?;
+        match response.results.first() {
             Some(directory) if directory.usable_bytes != VOLUME_BYTES_UNKNOWN => Ok(directory.usable_bytes),
             _ => Err(Error::other("the broker reported no usable bytes")),
         }
@@ -180,9 +180,9 @@ impl Client {
     pub fn producer_id(&mut self) -> Result<i64> {
         self.send(1, &InitProducerIdRequest { transaction_timeout_ms: 60_000, ..Default::default() })?;
         let frame = self.receive()?;
-        let (_, answer) = decode::<InitProducerIdRequest<'_>>(&frame, 1)?;
-        match answer.error_code {
-            ErrorCode::NONE => Ok(answer.producer_id),
+        let (_, response) = decode::<InitProducerIdRequest<'_>>(&frame, 1)?;
+        match response.error_code {
+            ErrorCode::NONE => Ok(response.producer_id),
             error => Err(Error::other(format!("InitProducerId failed: {error}"))),
         }
     }
@@ -199,8 +199,8 @@ impl Client {
     /// Reads the response to [`Self::send_produce`].
     pub fn receive_produced(&mut self) -> Result<Produced> {
         let frame = self.receive()?;
-        let (correlation_id, answer) = decode::<ProduceRequest<'_>>(&frame, PRODUCE_VERSION)?;
-        let partition = answer.responses.first().and_then(|topic| topic.partition_responses.first());
+        let (correlation_id, response) = decode::<ProduceRequest<'_>>(&frame, PRODUCE_VERSION)?;
+        let partition = response.responses.first().and_then(|topic| topic.partition_responses.first());
         let partition = partition.ok_or_else(|| Error::other("response contains no partition"))?;
         Ok(Produced { correlation_id, error: partition.error_code, base_offset: partition.base_offset })
     }
@@ -238,11 +238,11 @@ impl Client {
     /// Reads the response to [`Self::send_fetch`].
     pub fn receive_fetched(&mut self) -> Result<Fetched> {
         let frame = self.receive()?;
-        let (_, answer) = decode::<FetchRequest<'_>>(&frame, FETCH_VERSION)?;
-        if !answer.error_code.is_none() {
-            return Ok(Fetched { error: answer.error_code, high_watermark: -1, records: Vec::new() });
+        let (_, response) = decode::<FetchRequest<'_>>(&frame, FETCH_VERSION)?;
+        if !response.error_code.is_none() {
+            return Ok(Fetched { error: response.error_code, high_watermark: -1, records: Vec::new() });
         }
-        let partition = answer.responses.first().and_then(|topic| topic.partitions.first());
+        let partition = response.responses.first().and_then(|topic| topic.partitions.first());
         let partition = partition.ok_or_else(|| Error::other("response contains no partition"))?;
         let mut records = Vec::new();
         if let Some(read) = partition.records {
@@ -274,7 +274,7 @@ pub fn decode<'r, R: Request<'r>>(frame: &'r [u8], version: i16) -> Result<(i32,
     let mut decoder = Decoder::new(frame);
     let wrong = |error| Error::new(ErrorKind::InvalidData, format!("{} response: {error}", R::KEY));
     let header = ResponseHeader::decode(&mut decoder, R::KEY, version).map_err(wrong)?;
-    let answer = R::Response::decode(&mut decoder, version).map_err(wrong)?;
+    let response = R::Response::decode(&mut decoder, version).map_err(wrong)?;
     decoder.finish().map_err(wrong)?;
-    Ok((header.correlation_id, answer))
+    Ok((header.correlation_id, response))
 }

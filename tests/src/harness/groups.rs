@@ -37,9 +37,9 @@ impl Client {
         loop {
             self.send(FIND_COORDINATOR_VERSION, &FindCoordinatorRequest { key: group, ..Default::default() })?;
             let frame = self.receive()?;
-            let (_, answer) = decode::<FindCoordinatorRequest<'_>>(&frame, FIND_COORDINATOR_VERSION)?;
+            let (_, response) = decode::<FindCoordinatorRequest<'_>>(&frame, FIND_COORDINATOR_VERSION)?;
             let is_late = Instant::now() > deadline;
-            match answer.error_code {
+            match response.error_code {
                 ErrorCode::NONE => return Ok(()),
                 error if is_late || !error.is_retriable() => {
                     return Err(Error::other(format!("no coordinator: {error}")));
@@ -70,8 +70,8 @@ impl Client {
         let groups = [group];
         self.send(DESCRIBE_GROUPS_VERSION, &DescribeGroupsRequest { groups: (&groups).into(), ..Default::default() })?;
         let frame = self.receive()?;
-        let (_, answer) = decode::<DescribeGroupsRequest<'_>>(&frame, DESCRIBE_GROUPS_VERSION)?;
-        let group = answer.groups.first().filter(|group| group.error_code.is_none());
+        let (_, response) = decode::<DescribeGroupsRequest<'_>>(&frame, DESCRIBE_GROUPS_VERSION)?;
+        let group = response.groups.first().filter(|group| group.error_code.is_none());
         Ok(group.map(|group| {
             let mut clients: Vec<_> = group.members.iter().map(|member| member.client_id.to_owned()).collect();
             clients.sort_unstable();
@@ -86,12 +86,12 @@ impl Client {
         let request = OffsetFetchRequest { group_id: group, topics: Some((&topics).into()), ..Default::default() };
         self.send(OFFSET_FETCH_VERSION, &request)?;
         let frame = self.receive()?;
-        let (_, answer) = decode::<OffsetFetchRequest<'_>>(&frame, OFFSET_FETCH_VERSION)?;
-        if !answer.error_code.is_none() {
+        let (_, response) = decode::<OffsetFetchRequest<'_>>(&frame, OFFSET_FETCH_VERSION)?;
+        if !response.error_code.is_none() {
             return Ok(None);
         }
         let mut offsets = vec![-1; indexes.len()];
-        for partition in answer.topics.iter().flat_map(|topic| topic.partitions.iter()) {
+        for partition in response.topics.iter().flat_map(|topic| topic.partitions.iter()) {
             if !partition.error_code.is_none() {
                 return Ok(None);
             }
@@ -109,9 +109,9 @@ impl Client {
         let request = LeaveGroupRequest { group_id: group, members: (&members).into(), ..Default::default() };
         self.send(LEAVE_GROUP_VERSION, &request)?;
         let frame = self.receive()?;
-        let (_, answer) = decode::<LeaveGroupRequest<'_>>(&frame, LEAVE_GROUP_VERSION)?;
-        let mut codes = answer.members.iter().map(|member| member.error_code);
-        Ok(Some(answer.error_code)
+        let (_, response) = decode::<LeaveGroupRequest<'_>>(&frame, LEAVE_GROUP_VERSION)?;
+        let mut codes = response.members.iter().map(|member| member.error_code);
+        Ok(Some(response.error_code)
             .filter(|code| !code.is_none())
             .or(codes.find(|code| !code.is_none()))
             .unwrap_or_default())

@@ -30,29 +30,29 @@ struct Version {
     time: u64,
     image: Image,
     /// False if this version exists only in the page cache and can never reach the disk.
-    lands: bool,
+    persists: bool,
 }
 
 /// The effects of a power cut.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Cut {
+pub(super) struct PowerCutStats {
     /// Writes lost entirely.
     pub(super) lost: u64,
     /// Writes lost in part.
     pub(super) torn: u64,
     /// Lost or torn writes that precede a surviving write.
-    pub(super) overtaken: u64,
+    pub(super) reordered: u64,
     /// Overwritten blocks that reverted to their old contents.
     pub(super) stale: u64,
     /// Directory changes lost.
     pub(super) names: u64,
 }
 
-impl Cut {
+impl PowerCutStats {
     pub(super) fn add(&mut self, other: &Self) {
         self.lost += other.lost;
         self.torn += other.torn;
-        self.overtaken += other.overtaken;
+        self.reordered += other.reordered;
         self.stale += other.stale;
         self.names += other.names;
     }
@@ -73,8 +73,8 @@ pub(super) struct File {
     block: usize,
     /// The visible length.
     len: u64,
-    platter_len: u64,
-    platter: Pages,
+    persisted_len: u64,
+    persisted: Pages,
     dirty: BTreeMap<u64, Dirty>,
     /// Unsynced length changes with their times, oldest first.
     lengths: Vec<(u64, Length)>,
@@ -85,7 +85,7 @@ pub(super) struct File {
     /// Blocks in use, including preallocated ones.
     allocated: u64,
     /// A bit may have been flipped past the end of the file.
-    is_spoilt: bool,
+    has_bit_rot: bool,
 }
 
 impl File {
@@ -93,19 +93,19 @@ impl File {
         Self {
             block,
             len: 0,
-            platter_len: 0,
-            platter: Pages::default(),
+            persisted_len: 0,
+            persisted: Pages::default(),
             dirty: BTreeMap::new(),
             lengths: Vec::new(),
             hidden_from: u64::MAX,
             reserved: 0,
             allocated: 0,
-            is_spoilt: false,
+            has_bit_rot: false,
         }
     }
 
     /// Creates a file with durable contents.
-    pub(super) fn holding(block: usize, bytes: &[u8]) -> Self {
+    pub(super) fn with_contents(block: usize, bytes: &[u8]) -> Self {
         let mut this = Self::new(block);
         this.write(0, 0, bytes, true);
         this
@@ -124,7 +124,7 @@ impl File {
     pub(super) fn fits(&self, offset: u64, len: usize, mut free: u64) -> usize {
         let (mut at, end) = (offset, offset + len as u64);
         while at < end {
-            let (index, within) = self.place(at);
+            let (index, within) = self.locate(at);
             if index >= self.reserved && self.visible(index).is_hole() {
                 if free == 0 {
                     return (at - offset) as usize;
@@ -137,7 +137,7 @@ impl File {
     }
 
     /// Returns the additional blocks needed to preallocate `len` bytes.
-    pub(super) fn missing(&self, len: u64) -> u64 {
+    pub(super) fn blocks_needed(&self, len: u64) -> u64 {
         let blocks = len.div_ceil(self.block as u64);
         let written = (self.reserved..blocks).filter(|index| !self.visible(*index).is_hole()).count();
         blocks.saturating_sub(self.reserved) - written as u64
@@ -148,7 +148,7 @@ impl File {
         let mut bytes = Vec::with_capacity(end.saturating_sub(offset) as usize);
         let mut at = offset;
         while at < end {
-            let (index, within) = self.place(at);
+            let (index, within) = self.locate(at);
             let take = (self.block - within).min((end - at) as usize);
             self.visible(index).append_to(&mut bytes, within, take);
             at += take as u64;
@@ -163,33 +163,33 @@ impl File {
             self.len = end;
             self.lengths.push((now, Length::Grow(end)));
         }
-        if durable && !self.lengths.is_empty() && end > self.len_after_any_cut() {
+        if durable && !self.lengths.is_empty() && end > self.min_durable_len() {
             // Persisting this length also persists all earlier length changes.
-            self.settle_lengths(u64::MAX);
+            self.persist_lengths(u64::MAX);
         }
         let (mut at, mut rest) = (offset, bytes);
         while !rest.is_empty() {
-            let (index, within) = self.place(at);
-            let (part, behind) = rest.split_at(rest.len().min(self.block - within));
+            let (index, within) = self.locate(at);
+            let (part, remainder) = rest.split_at(rest.len().min(self.block - within));
             if durable {
                 self.write_through(index, within, part);
             } else {
                 self.write_back(now, index, within, part);
             }
             at += part.len() as u64;
-            rest = behind;
+            rest = remainder;
         }
     }
 
     /// Applies a write that never reaches the disk. If `cached`, it stays visible until a power cut.
-    pub(super) fn lose(&mut self, now: u64, offset: u64, bytes: &[u8], cached: bool) {
+    pub(super) fn lose_write(&mut self, now: u64, offset: u64, bytes: &[u8], cached: bool) {
         let end = offset + bytes.len() as u64;
         if end > self.len {
             self.len = end;
             self.lengths.push((now, Length::Grow(end)));
         }
         for (at, block) in (offset..).step_by(self.block).zip(bytes.chunks_exact(self.block)).filter(|_| cached) {
-            self.change(Version { time: now, image: Image::of(block), lands: false }, self.place(at).0);
+            self.change(Version { time: now, image: Image::of(block), persists: false }, self.locate(at).0);
         }
         self.recount();
     }
@@ -206,11 +206,11 @@ impl File {
     /// Truncates or extends the file.
     pub(super) fn set_len(&mut self, now: u64, len: u64) {
         if len < self.len {
-            let (last, within) = self.place(len);
+            let (last, within) = self.locate(len);
             if within > 0 && !self.visible(last).is_hole() {
                 let mut image = self.visible(last).clone();
-                image.cut(within);
-                self.change(Version { time: now, image, lands: true }, last);
+                image.zero_from(within);
+                self.change(Version { time: now, image, persists: true }, last);
             }
             let kept = len.div_ceil(self.block as u64);
             self.dirty.split_off(&kept);
@@ -224,90 +224,90 @@ impl File {
 
     /// Persists the changes made up to time `began`.
     pub(super) fn sync(&mut self, began: u64) {
-        self.settle_lengths(began);
-        let platter = &mut self.platter;
+        self.persist_lengths(began);
+        let persisted = &mut self.persisted;
         self.dirty.retain(|index, dirty| {
             if dirty.latest.time > began {
                 let done = dirty.older.partition_point(|version| version.time <= began);
-                if let Some(version) = dirty.older.drain(..done).rfind(|version| version.lands) {
-                    *platter.slot(*index) = version.image;
+                if let Some(version) = dirty.older.drain(..done).rfind(|version| version.persists) {
+                    *persisted.slot(*index) = version.image;
                 }
                 return true;
             }
             dirty.older.clear();
-            if dirty.latest.lands {
-                *platter.slot(*index) = std::mem::take(&mut dirty.latest.image);
+            if dirty.latest.persists {
+                *persisted.slot(*index) = std::mem::take(&mut dirty.latest.image);
             }
-            !dirty.latest.lands
+            !dirty.latest.persists
         });
     }
 
     /// Applies a failed sync. As on Linux, the affected pages are marked clean whether or not they were written.
-    pub(super) fn forget(&mut self, began: u64, random: &mut Random) {
-        let platter = &mut self.platter;
+    pub(super) fn fail_sync(&mut self, began: u64, random: &mut Random) {
+        let persisted = &mut self.persisted;
         for (index, dirty) in &mut self.dirty {
             for version in dirty.older.iter_mut().chain([&mut dirty.latest]) {
-                if version.time <= began && version.lands {
+                if version.time <= began && version.persists {
                     if random.chance(50) {
-                        *platter.slot(*index) = version.image.clone();
+                        *persisted.slot(*index) = version.image.clone();
                     }
-                    version.lands = false;
+                    version.persists = false;
                 }
             }
         }
     }
 
     /// Flips a random durable bit. Returns false if there is no suitable block.
-    pub(super) fn rot(&mut self, random: &mut Random) -> bool {
-        let blocks = self.platter_len.div_ceil(self.block as u64).min(self.hidden_from);
+    pub(super) fn flip_random_bit(&mut self, random: &mut Random) -> bool {
+        let blocks = self.persisted_len.div_ceil(self.block as u64).min(self.hidden_from);
         let first = random.below(blocks.max(1) as usize) as u64;
-        let has_bytes = |index: &u64| matches!(self.platter.get(*index), Image::Bytes(_));
-        let written = self.platter.written_from(first).chain(self.platter.written_from(0));
+        let has_bytes = |index: &u64| matches!(self.persisted.get(*index), Image::Bytes(_));
+        let written = self.persisted.written_from(first).chain(self.persisted.written_from(0));
         let Some(index) = written.filter(has_bytes).find(|index| !self.dirty.contains_key(index)) else { return false };
-        self.platter.slot(index).flip(random.below(self.block * 8));
-        self.is_spoilt = true;
+        self.persisted.slot(index).flip(random.below(self.block * 8));
+        self.has_bit_rot = true;
         true
     }
 
     /// Returns true if a power cut would have no effect, even on internal state.
-    fn is_at_rest(&self) -> bool {
+    fn is_clean(&self) -> bool {
         let blocks = self.len.div_ceil(self.block as u64);
-        let is_settled = self.dirty.is_empty() && self.lengths.is_empty() && self.hidden_from == u64::MAX;
-        let is_at_rest = is_settled
-            && self.len == self.platter_len
+        let is_synced = self.dirty.is_empty() && self.lengths.is_empty() && self.hidden_from == u64::MAX;
+        let is_clean = is_synced
+            && self.len == self.persisted_len
             && self.reserved <= blocks
-            && !(self.is_spoilt && self.has_more_in_last_block(self.len));
-        debug_assert!(!is_at_rest || self.platter.written_from(blocks).next().is_none(), "blocks past the end");
-        debug_assert!(!is_at_rest || !self.has_more_in_last_block(self.len), "bytes past the end");
-        is_at_rest
+            && !(self.has_bit_rot && self.has_bytes_past(self.len));
+        debug_assert!(!is_clean || self.persisted.written_from(blocks).next().is_none(), "blocks past the end");
+        debug_assert!(!is_clean || !self.has_bytes_past(self.len), "bytes past the end");
+        is_clean
     }
 
     /// Discards a random part of the unsynced changes.
-    fn power_cut(this: &mut Arc<Self>, random: &mut Random) -> Cut {
-        let lands = [0, 25, 50, 75, 100][random.below(5)];
+    fn power_cut(this: &mut Arc<Self>, random: &mut Random) -> PowerCutStats {
+        let persists = [0, 25, 50, 75, 100][random.below(5)];
         let changes = this.lengths.len();
-        let survive = if lands == 100 { changes } else { random.below(changes + 1) };
-        match this.is_at_rest() {
-            true => Cut::default(),
-            false => Arc::make_mut(this).cut(lands, survive, random),
+        let survive = if persists == 100 { changes } else { random.below(changes + 1) };
+        match this.is_clean() {
+            true => PowerCutStats::default(),
+            false => Arc::make_mut(this).cut(persists, survive, random),
         }
     }
 
     /// Keeps the first `survive` length changes, and each dirty block with probability `persists` percent.
-    fn cut(&mut self, lands: u32, survive: usize, random: &mut Random) -> Cut {
-        let mut cut = Cut::default();
+    fn cut(&mut self, persists: u32, survive: usize, random: &mut Random) -> PowerCutStats {
+        let mut cut = PowerCutStats::default();
         for (_, length) in std::mem::take(&mut self.lengths).into_iter().take(survive) {
-            self.settle_length(length);
+            self.persist_length(length);
         }
         // Counts of surviving and lost blocks, by write time.
         let mut writes: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
         for (index, dirty) in std::mem::take(&mut self.dirty) {
             let latest = dirty.latest.time;
             let mut versions: Vec<Version> = dirty.older.into_iter().chain([dirty.latest]).collect();
-            versions.retain(|version| version.lands);
-            if !random.chance(lands) || versions.is_empty() || index * self.block as u64 >= self.platter_len {
+            versions.retain(|version| version.persists);
+            if !random.chance(persists) || versions.is_empty() || index * self.block as u64 >= self.persisted_len {
                 writes.entry(latest).or_default().1 += 1;
-                cut.stale += u64::from(matches!(self.platter.get(index), Image::Bytes(_)));
+                cut.stale += u64::from(matches!(self.persisted.get(index), Image::Bytes(_)));
                 continue;
             }
             let version = if random.chance(70) { versions.len() - 1 } else { random.below(versions.len()) };
@@ -316,17 +316,17 @@ impl File {
             if version.time != latest {
                 writes.entry(latest).or_default().1 += 1;
             }
-            *self.platter.slot(index) = version.image;
+            *self.persisted.slot(index) = version.image;
         }
         let last = writes.iter().rfind(|(_, (landed, _))| *landed > 0).map_or(0, |(time, _)| *time);
         for (time, (landed, lost)) in writes {
             cut.lost += u64::from(landed == 0);
             cut.torn += u64::from(landed > 0 && lost > 0);
-            cut.overtaken += u64::from(lost > 0 && time < last);
+            cut.reordered += u64::from(lost > 0 && time < last);
         }
         // Discard data past the end of the file.
-        self.cut_platter(self.platter_len);
-        self.len = self.platter_len;
+        self.truncate_persisted(self.persisted_len);
+        self.len = self.persisted_len;
         self.hidden_from = u64::MAX;
         self.reserved = self.reserved.min(self.len.div_ceil(self.block as u64));
         self.recount();
@@ -334,7 +334,7 @@ impl File {
     }
 
     /// Returns the block index and the offset within the block.
-    fn place(&self, at: u64) -> (u64, usize) {
+    fn locate(&self, at: u64) -> (u64, usize) {
         (at / self.block as u64, (at % self.block as u64) as usize)
     }
 
@@ -344,20 +344,20 @@ impl File {
         {
             return &dirty.latest.image;
         }
-        if index < self.hidden_from { self.platter.get(index) } else { &Image::Hole }
+        if index < self.hidden_from { self.persisted.get(index) } else { &Image::Hole }
     }
 
     /// Returns the smallest length possible after a power cut.
-    fn len_after_any_cut(&self) -> u64 {
+    fn min_durable_len(&self) -> u64 {
         let cuts = self.lengths.iter().map(|(_, length)| match length {
             Length::Set(len) => *len,
             Length::Grow(_) => u64::MAX,
         });
-        cuts.fold(self.platter_len, u64::min)
+        cuts.fold(self.persisted_len, u64::min)
     }
 
     fn write_through(&mut self, index: u64, within: usize, part: &[u8]) {
-        let slot = self.platter.slot(index);
+        let slot = self.persisted.slot(index);
         if !self.dirty.is_empty()
             && let Some(dirty) = self.dirty.remove(&index)
         {
@@ -378,15 +378,15 @@ impl File {
             image
         };
         self.allocated += u64::from(takes_space);
-        self.change(Version { time: now, image, lands: true }, index);
+        self.change(Version { time: now, image, persists: true }, index);
     }
 
     /// Recomputes `allocated`.
     fn recount(&mut self) {
-        let on_platter = self.platter.written_from(self.reserved).take_while(|index| *index < self.hidden_from);
-        let beside = self.dirty.range(self.reserved..).map(|(index, _)| *index);
-        let beside = beside.filter(|index| *index >= self.hidden_from || self.platter.get(*index).is_hole());
-        self.allocated = self.reserved + (on_platter.count() + beside.count()) as u64;
+        let on_disk = self.persisted.written_from(self.reserved).take_while(|index| *index < self.hidden_from);
+        let cached = self.dirty.range(self.reserved..).map(|(index, _)| *index);
+        let cached = cached.filter(|index| *index >= self.hidden_from || self.persisted.get(*index).is_hole());
+        self.allocated = self.reserved + (on_disk.count() + cached.count()) as u64;
     }
 
     fn change(&mut self, version: Version, index: u64) {
@@ -405,14 +405,14 @@ impl File {
     }
 
     /// Persists the length changes made up to time `until`.
-    fn settle_lengths(&mut self, until: u64) {
+    fn persist_lengths(&mut self, until: u64) {
         if self.lengths.is_empty() {
             return;
         }
         let done = self.lengths.partition_point(|(time, _)| *time <= until);
         let rest = self.lengths.split_off(done);
         for (_, length) in std::mem::replace(&mut self.lengths, rest) {
-            self.settle_length(length);
+            self.persist_length(length);
         }
         let cuts = self.lengths.iter().filter_map(|(_, length)| match length {
             Length::Set(len) => Some(len.div_ceil(self.block as u64)),
@@ -421,30 +421,30 @@ impl File {
         self.hidden_from = cuts.min().unwrap_or(u64::MAX);
     }
 
-    fn settle_length(&mut self, length: Length) {
+    fn persist_length(&mut self, length: Length) {
         match length {
-            Length::Grow(len) => self.platter_len = self.platter_len.max(len),
+            Length::Grow(len) => self.persisted_len = self.persisted_len.max(len),
             Length::Set(len) => {
-                if len < self.platter_len {
-                    self.cut_platter(len);
+                if len < self.persisted_len {
+                    self.truncate_persisted(len);
                 }
-                self.platter_len = len;
+                self.persisted_len = len;
             }
         }
     }
 
-    fn cut_platter(&mut self, len: u64) {
-        self.platter.truncate(len.div_ceil(self.block as u64));
-        if self.has_more_in_last_block(len) {
-            let (last, within) = self.place(len);
-            self.platter.slot(last).cut(within);
+    fn truncate_persisted(&mut self, len: u64) {
+        self.persisted.truncate(len.div_ceil(self.block as u64));
+        if self.has_bytes_past(len) {
+            let (last, within) = self.locate(len);
+            self.persisted.slot(last).zero_from(within);
         }
     }
 
     /// Returns true if the durable block that contains `len` has non-zero bytes after it.
-    fn has_more_in_last_block(&self, len: u64) -> bool {
-        let (last, within) = self.place(len);
-        within > 0 && self.platter.get(last).has_bytes_from(within)
+    fn has_bytes_past(&self, len: u64) -> bool {
+        let (last, within) = self.locate(len);
+        within > 0 && self.persisted.get(last).has_bytes_from(within)
     }
 }
 
@@ -462,7 +462,7 @@ mod tests {
 
     #[test]
     fn durable_write_persists_only_itself() {
-        let mut file = File::holding(BLOCK, &[0; 4 * BLOCK]);
+        let mut file = File::with_contents(BLOCK, &[0; 4 * BLOCK]);
         file.write(1, 0, &[1; BLOCK], false);
         file.write(2, BLOCK as u64, &[2; BLOCK], true);
         let cuts: Vec<Vec<u8>> = (0..50).map(|seed| after_cut(&file, seed)).collect();
@@ -472,7 +472,7 @@ mod tests {
 
     #[test]
     fn writes_tear_at_block_boundaries() {
-        let mut file = File::holding(BLOCK, &[0; 4 * BLOCK]);
+        let mut file = File::with_contents(BLOCK, &[0; 4 * BLOCK]);
         file.write(1, 0, &[1; 4 * BLOCK], false);
         let cuts: Vec<Vec<u8>> = (0..50).map(|seed| after_cut(&file, seed)).collect();
         assert!(cuts.iter().any(|bytes| bytes[0] != bytes[BLOCK]), "some are torn");
@@ -481,7 +481,7 @@ mod tests {
 
     #[test]
     fn sync_covers_only_earlier_writes() {
-        let mut file = File::holding(BLOCK, &[0; 2 * BLOCK]);
+        let mut file = File::with_contents(BLOCK, &[0; 2 * BLOCK]);
         file.write(1, 0, &[1; BLOCK], false);
         file.write(3, BLOCK as u64, &[2; BLOCK], false);
         file.sync(2);
@@ -507,7 +507,7 @@ mod tests {
 
     #[test]
     fn durable_write_persists_earlier_truncation() {
-        let mut file = File::holding(BLOCK, &[1; 4 * BLOCK]);
+        let mut file = File::with_contents(BLOCK, &[1; 4 * BLOCK]);
         file.set_len(1, 700);
         file.write(2, 2 * BLOCK as u64, &[2; BLOCK], true);
         let expected = [&[1; 700][..], &[0; 2 * BLOCK - 700], &[2; BLOCK]].concat();
@@ -518,7 +518,7 @@ mod tests {
 
     #[test]
     fn clones_are_isolated() {
-        let mut file = File::holding(BLOCK, &[1; 3 * BLOCK]);
+        let mut file = File::with_contents(BLOCK, &[1; 3 * BLOCK]);
         let copy = file.clone();
         file.write(1, 0, &[2; BLOCK], true);
         file.write(2, BLOCK as u64 + 5, &[3; 5], true);

@@ -39,11 +39,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use corelog_shard::io::{DirEntry, Disk, ENOENT, FileId, FileRange, IoError, OpId, OpenMode, Step};
 
-use self::faults::Trouble;
-pub use self::faults::{Fault, Hazard, Mishap};
-use self::latency::Pace;
+use self::faults::FaultInjector;
+pub use self::faults::{Fault, FaultKind, FaultRate};
+use self::latency::LatencyModel;
 use self::space::Space;
-use super::content::{Cut, File, Files};
+use super::content::{File, Files, PowerCutStats};
 use super::namespace::{Names, Namespace, Node, parent};
 use super::random::Random;
 
@@ -96,7 +96,7 @@ pub enum Advance {
 }
 
 #[derive(Clone, Debug)]
-struct Opened {
+struct OpenFile {
     inode: usize,
     path: String,
     mode: OpenMode,
@@ -129,17 +129,17 @@ pub struct FaultDisk {
     /// Free inodes.
     unused: Vec<usize>,
     /// Files unlinked since the last garbage collection.
-    nameless: usize,
+    unlinked: usize,
     names: Namespace,
-    open: BTreeMap<FileId, Opened>,
+    open: BTreeMap<FileId, OpenFile>,
     used_ids: BTreeSet<FileId>,
     locks: BTreeSet<usize>,
     chains: Vec<Chain>,
     /// Steps run through [`Disk`] that the power cut interrupted.
     interrupted: Vec<Step>,
-    trouble: Trouble,
+    faults: FaultInjector,
     space: Space,
-    pace: Pace,
+    latency: LatencyModel,
     /// Virtual time.
     now_us: u64,
     /// Logical clock that orders writes and syncs; ticks once per step.
@@ -158,16 +158,16 @@ impl FaultDisk {
             random: Random::new(seed),
             files: Files::default(),
             unused: Vec::new(),
-            nameless: 0,
+            unlinked: 0,
             names: Namespace::default(),
             open: BTreeMap::new(),
             used_ids: BTreeSet::new(),
             locks: BTreeSet::new(),
             chains: Vec::new(),
             interrupted: Vec::new(),
-            trouble: Trouble::new(seed),
+            faults: FaultInjector::new(seed),
             space: Space::default(),
-            pace: Pace::new(seed),
+            latency: LatencyModel::new(seed),
             now_us: 0,
             clock: 0,
             boundaries: 0,
@@ -290,7 +290,7 @@ impl FaultDisk {
     pub fn restart(&self, seed: u64) -> Self {
         let mut disk = self.clone();
         disk.random = Random::new(seed);
-        disk.trouble.restart(seed);
+        disk.faults.restart(seed);
         for step in self.chains.iter().map(Chain::current).chain(&self.interrupted) {
             disk.clock += 1;
             // Apply steps in progress as unsynced changes.
@@ -300,11 +300,11 @@ impl FaultDisk {
                 step => drop(disk.perform(step, self.clock)),
             }
         }
-        let mut cut = Cut::default();
+        let mut cut = PowerCutStats::default();
         disk.files.power_cut(&mut disk.random, &mut cut);
         cut.names = disk.names.power_cut(&mut disk.random);
-        disk.trouble.note(&cut);
-        disk.forget_process();
+        disk.faults.record_power_cut(&cut);
+        disk.reset_process_state();
         disk
     }
 
@@ -313,23 +313,23 @@ impl FaultDisk {
     pub fn kill(&self, seed: u64) -> Self {
         let mut disk = self.clone();
         disk.random = Random::new(seed);
-        disk.trouble.restart(seed);
+        disk.faults.restart(seed);
         for chain in &self.chains {
             if disk.random.chance(50) {
                 let _ = disk.perform(chain.current(), chain.began);
             }
         }
-        disk.forget_process();
+        disk.reset_process_state();
         disk
     }
 
-    fn forget_process(&mut self) {
+    fn reset_process_state(&mut self) {
         self.open.clear();
         self.used_ids.clear();
         self.locks.clear();
         self.chains.clear();
         self.interrupted.clear();
-        self.space.changed();
+        self.space.invalidate();
         self.boundaries = 0;
         self.cut_at = None;
         self.is_off = false;
@@ -356,7 +356,7 @@ impl FaultDisk {
 
     /// Durably creates or replaces a file, bypassing the fault model.
     pub fn replace(&mut self, path: &str, bytes: &[u8]) {
-        let file = File::holding(self.block, bytes);
+        let file = File::with_contents(self.block, bytes);
         if let Some(inode) = self.inode(path) {
             self.files[inode] = file;
             return;
@@ -369,11 +369,11 @@ impl FaultDisk {
             dir = parent(dir);
         }
         names.insert(path.into(), Node::File(inode));
-        self.names = Namespace::settled(names);
+        self.names = Namespace::synced(names);
     }
 
     /// Durably modifies a file.
-    pub fn damage(&mut self, path: &str, change: impl FnOnce(&mut Vec<u8>)) {
+    pub fn corrupt(&mut self, path: &str, change: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = self.bytes(path).unwrap_or_else(|| panic!("{path} not found"));
         change(&mut bytes);
         self.replace(path, &bytes);
@@ -383,7 +383,7 @@ impl FaultDisk {
     pub fn erase(&mut self, path: &str) {
         let mut names: Names = (*self.names.visible).clone();
         assert!(names.remove(path).is_some(), "{path} not found");
-        self.names = Namespace::settled(names);
+        self.names = Namespace::synced(names);
     }
 
     /// Holds the lock of a file, as another process would.
@@ -415,20 +415,20 @@ impl FaultDisk {
     fn complete(&mut self, step: &Step, began: u64) -> Result<Bytes, IoError> {
         self.boundaries += 1;
         self.clock += 1;
-        let outcome = match self.trouble.strikes(step, &self.open) {
+        let outcome = match self.faults.triggers(step, &self.open) {
             None => self.perform(step, began),
-            Some(mishap) => self.perform_badly(mishap, step, began),
+            Some(fault) => self.perform_with_fault(fault, step, began),
         };
-        outcome.map_err(|errno| IoError { step: 0, errno, what: self.words(step) })
+        outcome.map_err(|errno| IoError { step: 0, errno, what: self.describe(step) })
     }
 
-    fn words(&self, step: &Step) -> String {
+    fn describe(&self, step: &Step) -> String {
         format!("{:?} of {}", kind(step), path(step, &self.open))
     }
 }
 
 /// Returns the path that a step operates on.
-fn path<'a>(step: &'a Step, open: &'a BTreeMap<FileId, Opened>) -> Cow<'a, str> {
+fn path<'a>(step: &'a Step, open: &'a BTreeMap<FileId, OpenFile>) -> Cow<'a, str> {
     match step {
         Step::Open { path, .. }
         | Step::SyncDir { path }
@@ -468,7 +468,7 @@ fn kind(step: &Step) -> StepKind {
 impl Disk for FaultDisk {
     fn run(&mut self, step: Step) -> Result<Bytes, IoError> {
         if self.power_fails() {
-            let what = self.words(&step);
+            let what = self.describe(&step);
             if self.interrupted.is_empty() {
                 self.interrupted.push(step);
             }
@@ -496,7 +496,7 @@ impl Disk for FaultDisk {
                 Node::File(inode) => self.files[inode].len(),
             },
         };
-        Ok(self.names.inside(path).map(entry).collect())
+        Ok(self.names.children(path).map(entry).collect())
     }
 
     fn block_size(&self) -> usize {

@@ -28,7 +28,7 @@ const UNKNOWN: u32 = u32::MAX;
 
 /// How a process ended, in order of increasing data loss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum End {
+pub enum ShutdownKind {
     /// Clean shutdown.
     Stopped,
     /// `SIGKILL`: the page cache survives.
@@ -37,8 +37,8 @@ pub enum End {
     PowerCut,
 }
 
-impl End {
-    fn keeps(self, level: Durability) -> bool {
+impl ShutdownKind {
+    fn preserves(self, level: Durability) -> bool {
         match self {
             Self::Stopped => true,
             Self::Killed => level != Durability::Memory,
@@ -57,12 +57,12 @@ pub struct TopicRules {
     /// Whether the topic is compacted.
     pub is_compacted: bool,
     /// Whether retention may delete records.
-    pub is_limited: bool,
+    pub has_retention: bool,
 }
 
 /// A produced record.
 #[derive(Clone, Copy, Debug)]
-struct Sent {
+struct SentRecord {
     sender: u32,
     key: u32,
     is_idempotent: bool,
@@ -78,19 +78,19 @@ struct Partition {
     records: Vec<u32>,
     batches: KnownBatches,
     /// The highest offset requested by DeleteRecords.
-    may_begin_at: i64,
+    max_log_start: i64,
     /// The highest observed log start offset.
-    begins_at: i64,
+    known_log_start: i64,
     /// The highest observed high watermark.
     visible: i64,
     leader_epoch: i32,
-    groups: BTreeMap<String, Progress>,
+    groups: BTreeMap<String, GroupProgress>,
 }
 
 impl Partition {
-    fn progress(&mut self, group: &str) -> &mut Progress {
+    fn progress(&mut self, group: &str) -> &mut GroupProgress {
         if !self.groups.contains_key(group) {
-            self.groups.insert(group.to_owned(), Progress::default());
+            self.groups.insert(group.to_owned(), GroupProgress::default());
         }
         self.groups.get_mut(group).expect("inserted above")
     }
@@ -102,14 +102,14 @@ struct Topic {
     rules: TopicRules,
     partitions: Vec<Partition>,
     /// Deletion was requested.
-    is_doomed: bool,
+    may_be_deleted: bool,
 }
 
 /// A group's position in a partition.
 #[derive(Clone, Copy, Debug, Default)]
-struct Progress {
+struct GroupProgress {
     /// The offset after the last record that any member consumed.
-    reached: i64,
+    consumed: i64,
     committed: i64,
 }
 
@@ -117,20 +117,20 @@ struct Progress {
 #[derive(Debug, Default)]
 pub struct History {
     topics: BTreeMap<String, Topic>,
-    sent: Vec<Sent>,
+    sent: Vec<SentRecord>,
     /// Acknowledged topic changes not yet checked: name and partition count, 0 if deleted.
-    answered: Vec<(String, usize)>,
+    topic_changes: Vec<(String, usize)>,
     /// Topics with a CreateTopics request in flight.
     creating: BTreeSet<String>,
     /// `creating` has grown since it was last polled.
-    has_announced: bool,
+    has_new_creation: bool,
     /// Acknowledgements not yet checked: topic, partition and end offset.
     acknowledged_to: Vec<(String, i32, i64)>,
     violation: Option<String>,
     /// The disk corrupts data silently, so only integrity violations count.
-    pub may_lose: bool,
+    pub allows_data_loss: bool,
     /// The broker sends segments without verifying them, so clients may see CRC errors.
-    pub sends_unseen: bool,
+    pub is_zero_copy: bool,
     /// Records that were acknowledged.
     pub acknowledged: u64,
     /// Records read, including repeats.
@@ -144,36 +144,36 @@ impl History {
     }
 
     /// Records a violation, unless data loss is allowed.
-    pub fn fail(&mut self, what: String) {
-        if !self.may_lose {
-            self.violation.get_or_insert(what);
+    pub fn fail(&mut self, message: String) {
+        if !self.allows_data_loss {
+            self.violation.get_or_insert(message);
         }
     }
 
     /// Records that the broker served wrong data, which is never allowed.
-    fn fail_wrong(&mut self, what: String) {
-        self.violation.get_or_insert(what);
+    fn fail_integrity(&mut self, message: String) {
+        self.violation.get_or_insert(message);
     }
 
-    fn check(&mut self, holds: bool, what: impl FnOnce() -> String) {
+    fn check(&mut self, holds: bool, message: impl FnOnce() -> String) {
         if !holds {
-            self.fail(what());
+            self.fail(message());
         }
     }
 
     /// Records that CreateTopics was sent.
-    pub fn announce(&mut self, topic: &str) {
+    pub fn begin_create(&mut self, topic: &str) {
         self.creating.insert(topic.to_owned());
-        self.has_announced = true;
+        self.has_new_creation = true;
     }
 
     /// Returns true if a topic creation began since the last call.
-    pub fn take_announced(&mut self) -> bool {
-        std::mem::take(&mut self.has_announced)
+    pub fn take_new_creation(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_creation)
     }
 
     /// Stops tracking a creation that failed or has an unknown outcome.
-    pub fn abandon(&mut self, topic: &str) {
+    pub fn abandon_create(&mut self, topic: &str) {
         self.creating.remove(topic);
     }
 
@@ -184,20 +184,20 @@ impl History {
 
     /// Returns true if the topic may have been deleted and is not being created.
     pub fn may_be_gone(&self, topic: &str) -> bool {
-        self.is_doomed(topic) && !self.creating.contains(topic)
+        self.may_be_deleted(topic) && !self.creating.contains(topic)
     }
 
     /// Records an acknowledged topic creation.
     pub fn create(&mut self, rules: TopicRules, partitions: i32) {
         self.creating.remove(&rules.name);
-        self.answered.push((rules.name.clone(), partitions as usize));
+        self.topic_changes.push((rules.name.clone(), partitions as usize));
         let partitions = vec![Partition::default(); partitions as usize];
-        self.topics.insert(rules.name.clone(), Topic { rules, partitions, is_doomed: false });
+        self.topics.insert(rules.name.clone(), Topic { rules, partitions, may_be_deleted: false });
     }
 
     /// Records an acknowledged increase of the partition count.
     pub fn extend(&mut self, topic: &str, partitions: i32) {
-        self.answered.push((topic.to_owned(), partitions as usize));
+        self.topic_changes.push((topic.to_owned(), partitions as usize));
         let partitions = partitions as usize;
         if let Some(topic) = self.topics.get_mut(topic).filter(|topic| topic.partitions.len() < partitions) {
             topic.partitions.resize(partitions, Partition::default());
@@ -205,31 +205,31 @@ impl History {
     }
 
     /// Records that the topic may be deleted from now on.
-    pub fn doom(&mut self, topic: &str) {
+    pub fn begin_delete(&mut self, topic: &str) {
         if let Some(topic) = self.topics.get_mut(topic) {
-            topic.is_doomed = true;
+            topic.may_be_deleted = true;
         }
     }
 
     /// Records an acknowledged topic deletion.
     pub fn deleted(&mut self, topic: &str) {
-        self.answered.push((topic.to_owned(), 0));
+        self.topic_changes.push((topic.to_owned(), 0));
     }
 
     /// Drains the acknowledged topic changes: name and partition count.
-    pub fn take_answered(&mut self) -> Vec<(String, usize)> {
-        std::mem::take(&mut self.answered)
+    pub fn take_topic_changes(&mut self) -> Vec<(String, usize)> {
+        std::mem::take(&mut self.topic_changes)
     }
 
     /// Returns true if the topic is not required to exist.
-    pub fn is_doomed(&self, topic: &str) -> bool {
-        self.topics.get(topic).is_none_or(|topic| topic.is_doomed)
+    pub fn may_be_deleted(&self, topic: &str) -> bool {
+        self.topics.get(topic).is_none_or(|topic| topic.may_be_deleted)
     }
 
     /// Returns the topics that must exist, with their partition counts.
     pub fn topics(&self) -> impl Iterator<Item = (&TopicRules, i32)> {
-        let there = self.topics.values().filter(|topic| !topic.is_doomed);
-        there.map(|topic| (&topic.rules, topic.partitions.len() as i32))
+        let existing = self.topics.values().filter(|topic| !topic.may_be_deleted);
+        existing.map(|topic| (&topic.rules, topic.partitions.len() as i32))
     }
 
     /// The number of the next record.
@@ -239,14 +239,14 @@ impl History {
 
     /// Registers the record numbered [`Self::next_record`].
     pub fn sent(&mut self, sender: u32, key: u32, is_idempotent: bool, timestamp_ms: i64) {
-        self.sent.push(Sent { sender, key, is_idempotent, timestamp_ms, offset: -1 });
+        self.sent.push(SentRecord { sender, key, is_idempotent, timestamp_ms, offset: -1 });
     }
 
     /// Records an acknowledgement of `records` at base offset `first`.
     pub fn acknowledged(&mut self, topic: &str, partition: i32, first: i64, records: &[u64]) {
         self.acknowledged += records.len() as u64;
         let seen = (first..).zip(records.iter().map(|record| *record as u32));
-        self.place(topic, partition, seen, "acknowledged");
+        self.record_offsets(topic, partition, seen, "acknowledged");
         let end = first + records.len() as i64;
         self.acknowledged_to.push((topic.to_owned(), partition, end));
         if let Some(partition) = self.partition(topic, partition) {
@@ -264,7 +264,7 @@ impl History {
     }
 
     /// Checks and stores observed pairs of offset and record number.
-    fn place(&mut self, topic: &str, partition: i32, mut seen: impl Iterator<Item = (i64, u32)>, how: &str) {
+    fn record_offsets(&mut self, topic: &str, partition: i32, mut seen: impl Iterator<Item = (i64, u32)>, how: &str) {
         let known = self.topics.get_mut(topic).and_then(|topic| topic.partitions.get_mut(partition as usize));
         let Some(known) = known else {
             let is_any = seen.next().is_some();
@@ -308,7 +308,7 @@ impl History {
         };
         let is_compacted = rules.is_compacted;
         let (expected, keyed) =
-            match partitions.get(partition as usize).and_then(|known| self.read_again(known, fetched)) {
+            match partitions.get(partition as usize).and_then(|known| self.match_known_batches(known, fetched)) {
                 Some(next) => {
                     self.read += (next - fetched.from) as u64;
                     (next, Vec::new())
@@ -321,12 +321,12 @@ impl History {
         });
         let ends = expected <= fetched.next && (is_compacted || expected == fetched.next);
         self.check(ends, || format!("{topic}-{partition}: read up to {expected}, but next offset is {}", fetched.next));
-        self.told(topic, partition, fetched.log_start, fetched.high_watermark);
+        self.observe_offsets(topic, partition, fetched.log_start, fetched.high_watermark);
         keyed
     }
 
     /// Fast path: returns the next offset if the result consists only of batches that were already verified.
-    fn read_again(&self, known: &Partition, fetched: &Fetched) -> Option<i64> {
+    fn match_known_batches(&self, known: &Partition, fetched: &Fetched) -> Option<i64> {
         let mut next = fetched.from;
         // The last record of each idempotent producer.
         let mut last = BTreeMap::new();
@@ -355,9 +355,9 @@ impl History {
         let mut last = BTreeMap::new();
         let seen = fetched.records::<()>(|record| {
             self.read += 1;
-            let (offset, what) = (record.offset, || format!("{topic}-{partition} at offset {}", record.offset));
+            let (offset, message) = (record.offset, || format!("{topic}-{partition} at offset {}", record.offset));
             self.check(offset == expected || is_compacted && offset > expected, || {
-                format!("{}: expected offset {expected}", what())
+                format!("{}: expected offset {expected}", message())
             });
             expected = offset + 1;
             match self.identify(record) {
@@ -370,23 +370,23 @@ impl History {
                     if sent.is_idempotent {
                         let before = last.insert(sent.sender, number);
                         self.check(before.is_none_or(|before| before < number), || {
-                            format!("{}: record {number} follows {before:?} of the same producer", what())
+                            format!("{}: record {number} follows {before:?} of the same producer", message())
                         });
                     }
                 }
-                Err(why) => self.fail_wrong(format!("{}: {why}", what())),
+                Err(reason) => self.fail_integrity(format!("{}: {reason}", message())),
             }
             std::ops::ControlFlow::Continue(())
         });
-        self.place(topic, partition, placed.into_iter(), "read");
+        self.record_offsets(topic, partition, placed.into_iter(), "read");
         if let Err(fault) = seen {
-            let what = format!("{topic}-{partition}: {fault}");
-            if self.sends_unseen { self.fail(what) } else { self.fail_wrong(what) }
+            let message = format!("{topic}-{partition}: {fault}");
+            if self.is_zero_copy { self.fail(message) } else { self.fail_integrity(message) }
         }
         // Compaction rewrites batches, so they cannot be cached.
         if !is_compacted
             && self.violation.is_none()
-            && !self.may_lose
+            && !self.allows_data_loss
             && let Some(known) = self.partition(topic, partition)
         {
             let whole = batches(&fetched.records).flatten().filter(|batch| batch.base_offset() >= fetched.from);
@@ -410,29 +410,34 @@ impl History {
     }
 
     /// Checks and stores an observed log start offset and high watermark.
-    pub fn told(&mut self, topic: &str, partition: i32, log_start: i64, high_watermark: i64) {
+    pub fn observe_offsets(&mut self, topic: &str, partition: i32, log_start: i64, high_watermark: i64) {
         let Some(Topic { rules, partitions, .. }) = self.topics.get_mut(topic) else { return };
-        let (is_limited, Some(known)) = (rules.is_limited, partitions.get_mut(partition as usize)) else { return };
-        let (begins_at, may_begin_at) = (known.begins_at, known.may_begin_at);
+        let (has_retention, Some(known)) = (rules.has_retention, partitions.get_mut(partition as usize)) else {
+            return;
+        };
+        let (known_log_start, max_log_start) = (known.known_log_start, known.max_log_start);
         known.visible = known.visible.max(high_watermark);
         if log_start >= 0 {
-            known.begins_at = begins_at.max(log_start);
-            self.check(is_limited || log_start <= may_begin_at, || {
-                format!("{topic}-{partition}: log start offset {log_start} exceeds the requested {may_begin_at}")
+            known.known_log_start = known_log_start.max(log_start);
+            self.check(has_retention || log_start <= max_log_start, || {
+                format!("{topic}-{partition}: log start offset {log_start} exceeds the requested {max_log_start}")
             });
         }
     }
 
     /// Records that DeleteRecords was sent for `offset`.
-    pub fn remove_below(&mut self, topic: &str, partition: i32, offset: i64) {
+    pub fn begin_delete_records(&mut self, topic: &str, partition: i32, offset: i64) {
         if let Some(partition) = self.partition(topic, partition) {
-            partition.may_begin_at = partition.may_begin_at.max(offset);
+            partition.max_log_start = partition.max_log_start.max(offset);
         }
     }
 
     /// Returns the highest observed log start offset.
-    pub fn begins_at(&self, topic: &str, partition: i32) -> i64 {
-        self.topics.get(topic).and_then(|topic| topic.partitions.get(partition as usize)).map_or(0, |it| it.begins_at)
+    pub fn known_log_start(&self, topic: &str, partition: i32) -> i64 {
+        self.topics
+            .get(topic)
+            .and_then(|topic| topic.partitions.get(partition as usize))
+            .map_or(0, |it| it.known_log_start)
     }
 
     /// Returns the highest observed high watermark.
@@ -451,7 +456,7 @@ impl History {
     ///
     /// `at_ms` is the target, or `None` for `MAX_TIMESTAMP`. `visible` is the high watermark at request time, and
     /// `found` the returned offset and timestamp.
-    pub fn found_by_time(
+    pub fn check_timestamp_lookup(
         &mut self,
         topic: &str,
         partition: i32,
@@ -475,8 +480,8 @@ impl History {
             (None, None) => true,
         };
         let known = self.topics.get(topic).and_then(|topic| topic.partitions.get(partition as usize));
-        let there = known.into_iter().flat_map(|known| (0..visible).zip(&known.records));
-        let mut sent = there.filter(|(_, record)| **record != UNKNOWN);
+        let existing = known.into_iter().flat_map(|known| (0..visible).zip(&known.records));
+        let mut sent = existing.filter(|(_, record)| **record != UNKNOWN);
         let missed = sent.find(|(offset, record)| is_missed(*offset, self.sent[**record as usize].timestamp_ms));
         let missed = missed.map(|(offset, _)| offset);
         self.check(missed.is_none(), || {
@@ -487,61 +492,61 @@ impl History {
     /// Checks that deletion or permitted data loss explains an `OFFSET_OUT_OF_RANGE` error.
     pub fn out_of_range(&mut self, topic: &str, partition: i32, offset: i64) {
         let Some(Topic { rules, partitions, .. }) = self.topics.get(topic) else { return };
-        let may_begin_at = partitions.get(partition as usize).map_or(0, |partition| partition.may_begin_at);
-        let may_be = rules.is_limited || rules.level != Durability::Fsync || offset < may_begin_at;
-        self.check(may_be, || format!("{topic}-{partition}: offset {offset} is unexpectedly out of range"));
+        let max_log_start = partitions.get(partition as usize).map_or(0, |partition| partition.max_log_start);
+        let is_allowed = rules.has_retention || rules.level != Durability::Fsync || offset < max_log_start;
+        self.check(is_allowed, || format!("{topic}-{partition}: offset {offset} is unexpectedly out of range"));
     }
 
     /// Checks that topic deletion or permitted loss of producer state explains a produce error.
-    pub fn refused(&mut self, topic: &str, partition: i32, why: &str) {
-        let may_lose =
-            self.topics.get(topic).is_none_or(|topic| topic.is_doomed || topic.rules.level != Durability::Fsync);
-        self.check(may_lose, || format!("{topic}-{partition}: produce failed: {why}"));
+    pub fn rejected(&mut self, topic: &str, partition: i32, reason: &str) {
+        let allows_data_loss =
+            self.topics.get(topic).is_none_or(|topic| topic.may_be_deleted || topic.rules.level != Durability::Fsync);
+        self.check(allows_data_loss, || format!("{topic}-{partition}: produce failed: {reason}"));
     }
 
     /// Checks that topic deletion explains a fetch error.
-    pub fn unreadable(&mut self, topic: &str, partition: i32, why: &str) {
-        self.check(self.is_doomed(topic), || format!("{topic}-{partition} cannot be read: {why}"));
+    pub fn unreadable(&mut self, topic: &str, partition: i32, reason: &str) {
+        self.check(self.may_be_deleted(topic), || format!("{topic}-{partition} cannot be read: {reason}"));
     }
 
     /// Records that a group consumed `from..next`, and checks that it skipped nothing.
     pub fn group_read(&mut self, group: &str, topic: &str, partition: i32, from: i64, next: i64) {
         let Some(Topic { rules, partitions, .. }) = self.topics.get_mut(topic) else { return };
         let (may_skip, Some(known)) =
-            (rules.is_limited || rules.level != Durability::Fsync, partitions.get_mut(partition as usize))
+            (rules.has_retention || rules.level != Durability::Fsync, partitions.get_mut(partition as usize))
         else {
             return;
         };
-        let begins_at = known.begins_at;
+        let known_log_start = known.known_log_start;
         let progress = known.progress(group);
-        let reached = progress.reached.max(begins_at);
-        progress.reached = progress.reached.max(next);
-        self.check(may_skip || from <= reached, || {
-            format!("group {group} skipped offsets {reached}..{from} of {topic}-{partition}")
+        let consumed = progress.consumed.max(known_log_start);
+        progress.consumed = progress.consumed.max(next);
+        self.check(may_skip || from <= consumed, || {
+            format!("group {group} skipped offsets {consumed}..{from} of {topic}-{partition}")
         });
     }
 
     /// Returns the offset after the last record that the group consumed.
-    pub fn group_reached(&self, group: &str, topic: &str, partition: i32) -> i64 {
+    pub fn group_consumed(&self, group: &str, topic: &str, partition: i32) -> i64 {
         let known = self.topics.get(topic).and_then(|topic| topic.partitions.get(partition as usize));
-        known.and_then(|known| known.groups.get(group)).map_or(0, |progress| progress.reached)
+        known.and_then(|known| known.groups.get(group)).map_or(0, |progress| progress.consumed)
     }
 
     /// Checks a committed offset reported by the broker.
     pub fn committed(&mut self, group: &str, topic: &str, partition: i32, offset: i64) {
         // A group may have to rewind if the end of the log can be lost.
-        if self.topics.get(topic).is_none_or(|topic| topic.is_doomed || topic.rules.level != Durability::Fsync) {
+        if self.topics.get(topic).is_none_or(|topic| topic.may_be_deleted || topic.rules.level != Durability::Fsync) {
             return;
         }
         let Some(known) = self.partition(topic, partition) else { return };
         let progress = known.progress(group);
-        let Progress { reached, committed } = *progress;
+        let GroupProgress { consumed, committed } = *progress;
         progress.committed = offset;
         self.check(offset >= committed, || {
             format!("group {group}: committed offset of {topic}-{partition} regressed from {committed} to {offset}")
         });
-        self.check(offset <= reached, || {
-            format!("group {group} committed offset {offset} of {topic}-{partition} but consumed only {reached}")
+        self.check(offset <= consumed, || {
+            format!("group {group} committed offset {offset} of {topic}-{partition} but consumed only {consumed}")
         });
     }
 
@@ -550,26 +555,26 @@ impl History {
         &mut self,
         topic: &str,
         partition: i32,
-        end: End,
+        end: ShutdownKind,
         log_start: i64,
         high_watermark: i64,
         leader_epoch: i32,
     ) {
         let Some(Topic { rules, partitions, .. }) = self.topics.get_mut(topic) else { return };
         let Some(known) = partitions.get_mut(partition as usize) else { return };
-        let Partition { begins_at, visible, .. } = *known;
+        let Partition { known_log_start, visible, .. } = *known;
         let epoch_before = std::mem::replace(&mut known.leader_epoch, leader_epoch);
         let level = rules.level;
-        if end.keeps(level) {
+        if end.preserves(level) {
             self.check(high_watermark >= visible, || {
                 format!(
                     "{topic}-{partition}: high watermark regressed from {visible} to {high_watermark} after \
                  {end:?}"
                 )
             });
-            self.check(log_start >= begins_at, || {
+            self.check(log_start >= known_log_start, || {
                 format!(
-                    "{topic}-{partition}: log start offset regressed from {begins_at} to {log_start} after \
+                    "{topic}-{partition}: log start offset regressed from {known_log_start} to {log_start} after \
                  {end:?}"
                 )
             });
@@ -582,9 +587,9 @@ impl History {
             self.sent[record as usize].offset = -1;
             is_lost = true;
         }
-        (known.visible, known.begins_at) = (high_watermark, log_start.min(begins_at));
+        (known.visible, known.known_log_start) = (high_watermark, log_start.min(known_log_start));
         for progress in known.groups.values_mut() {
-            progress.reached = progress.reached.min(high_watermark);
+            progress.consumed = progress.consumed.min(high_watermark);
         }
         self.check(!is_lost || leader_epoch > epoch_before, || {
             format!("{topic}-{partition} was truncated to {high_watermark} but kept leader epoch {leader_epoch}")

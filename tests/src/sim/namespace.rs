@@ -44,7 +44,7 @@ struct Pending {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Namespace {
     pub(super) visible: Arc<Names>,
-    platter: Arc<Names>,
+    persisted: Arc<Names>,
     pending: Vec<Pending>,
 }
 
@@ -55,13 +55,13 @@ pub(super) fn parent(path: &str) -> &str {
 
 impl Namespace {
     /// Creates a tree in which all `names` are durable.
-    pub(super) fn settled(names: Names) -> Self {
+    pub(super) fn synced(names: Names) -> Self {
         let names = Arc::new(names);
-        Self { visible: Arc::clone(&names), platter: names, pending: Vec::new() }
+        Self { visible: Arc::clone(&names), persisted: names, pending: Vec::new() }
     }
 
     /// Returns the direct children of `dir`.
-    pub(super) fn inside<'a>(&'a self, dir: &'a str) -> impl Iterator<Item = (&'a str, Node)> {
+    pub(super) fn children<'a>(&'a self, dir: &'a str) -> impl Iterator<Item = (&'a str, Node)> {
         let below = if dir.is_empty() { self.visible.range::<str, _>(..) } else { below(&self.visible, dir) };
         let prefix = if dir.is_empty() { 0 } else { dir.len() + 1 };
         below.filter(move |(path, _)| !path.as_bytes()[prefix..].contains(&b'/')).map(|(path, node)| (&**path, *node))
@@ -73,7 +73,7 @@ impl Namespace {
             Change::Create(_, node) => Some(node),
             Change::Remove(_) | Change::Rename(..) => None,
         });
-        let nodes = self.visible.values().chain(self.platter.values()).chain(created);
+        let nodes = self.visible.values().chain(self.persisted.values()).chain(created);
         nodes.filter_map(|node| match node {
             Node::File(inode) => Some(*inode),
             Node::Dir => None,
@@ -104,28 +104,28 @@ impl Namespace {
         self.pending.push(Pending { time, change, unsynced });
         if self.pending.len() > PENDING_MAX {
             for pending in self.pending.drain(..PENDING_MAX / 2) {
-                apply(Arc::make_mut(&mut self.platter), &pending.change);
+                apply(Arc::make_mut(&mut self.persisted), &pending.change);
             }
         }
     }
 
     /// A sync of a directory that began at `began` has completed.
     pub(super) fn sync(&mut self, began: u64, dir: &str) {
-        self.settle(began, |touched| touched == dir);
+        self.apply_sync(began, |touched| touched == dir);
     }
 
     /// A sync of everything that began at `began` has completed.
     pub(super) fn sync_all(&mut self, began: u64) {
-        self.settle(began, |_| true);
+        self.apply_sync(began, |_| true);
     }
 
-    fn settle(&mut self, began: u64, is_synced: impl Fn(&str) -> bool) {
+    fn apply_sync(&mut self, began: u64, is_synced: impl Fn(&str) -> bool) {
         for pending in self.pending.iter_mut().filter(|pending| pending.time <= began) {
             pending.unsynced.retain(|touched| !is_synced(touched));
         }
-        let settled = self.pending.iter().take_while(|pending| pending.unsynced.is_empty()).count();
-        for pending in self.pending.drain(..settled) {
-            apply(Arc::make_mut(&mut self.platter), &pending.change);
+        let synced = self.pending.iter().take_while(|pending| pending.unsynced.is_empty()).count();
+        for pending in self.pending.drain(..synced) {
+            apply(Arc::make_mut(&mut self.persisted), &pending.change);
         }
     }
 
@@ -139,19 +139,19 @@ impl Namespace {
         let mut survive: BTreeMap<String, usize> =
             counts.into_iter().map(|(dir, count)| (dir, random.below(count + 1))).collect();
         for pending in std::mem::take(&mut self.pending) {
-            let mut lands = true;
+            let mut persists = true;
             for dir in &pending.unsynced {
                 let left = survive.get_mut(dir).expect("every directory was counted");
-                lands &= *left > 0;
+                persists &= *left > 0;
                 *left = left.saturating_sub(1);
             }
-            if lands {
-                apply(Arc::make_mut(&mut self.platter), &pending.change);
+            if persists {
+                apply(Arc::make_mut(&mut self.persisted), &pending.change);
             } else {
                 lost += 1;
             }
         }
-        self.visible = Arc::clone(&self.platter);
+        self.visible = Arc::clone(&self.persisted);
         lost
     }
 }
@@ -159,8 +159,8 @@ impl Namespace {
 /// Everything below a directory, at any depth.
 fn below<'a>(names: &'a Names, dir: &str) -> Range<'a, Arc<str>, Node> {
     // The character after the slash.
-    let (first, behind) = (format!("{dir}/"), format!("{dir}0"));
-    names.range::<str, _>((Bound::Included(&*first), Bound::Excluded(&*behind)))
+    let (first, end) = (format!("{dir}/"), format!("{dir}0"));
+    names.range::<str, _>((Bound::Included(&*first), Bound::Excluded(&*end)))
 }
 
 /// Strips `dir` from a path that is equal to or below it.

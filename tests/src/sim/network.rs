@@ -15,15 +15,15 @@ pub(super) enum State {
     /// The broker has closed the connection, but responses are still in flight.
     Closing,
     /// All traffic is dropped without notifying either end.
-    Cut,
+    Blackholed,
 }
 
 /// A connection.
 pub(super) struct Link {
     pub(super) client: usize,
-    pub(super) of_client: cluster::ConnectionId,
+    pub(super) client_connection: cluster::ConnectionId,
     pub(super) node: usize,
-    pub(super) of_broker: ConnectionId,
+    pub(super) broker_connection: ConnectionId,
     pub(super) state: State,
     /// The broker has paused reading.
     pub(super) is_paused: bool,
@@ -36,12 +36,17 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub(super) fn new(client: usize, of_client: cluster::ConnectionId, node: usize, of_broker: ConnectionId) -> Self {
+    pub(super) fn new(
+        client: usize,
+        client_connection: cluster::ConnectionId,
+        node: usize,
+        broker_connection: ConnectionId,
+    ) -> Self {
         Self {
             client,
-            of_client,
+            client_connection,
             node,
-            of_broker,
+            broker_connection,
             state: State::Open,
             is_paused: false,
             to_broker: VecDeque::new(),

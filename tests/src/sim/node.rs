@@ -13,7 +13,7 @@ use corelog_shard::config::BrokerConfig;
 use corelog_shard::io::{Action, Disk, FileRange, LogLevel, OpId, Piece, Step};
 use corelog_shard::recovery::{StartOptions, StartReport, start};
 use corelog_shard::shard::{Event, Shard, StartError};
-use corelog_shard::storage::Logs;
+use corelog_shard::storage::LogStore;
 use corelog_shard::types::{ConnectionId, METADATA_SHARD, Now, ShardId};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::decoder::Decoder;
@@ -26,7 +26,7 @@ use super::disk::{Advance, FaultDisk};
 use super::random::Random;
 
 /// Consecutive iterations without work after which a shard counts as busy-looping.
-const EMPTY_TURNS_MAX: usize = 20;
+const IDLE_POLLS_MAX: usize = 20;
 
 /// The asynchronous disk operations that a [`Node`] needs.
 pub trait NodeDisk: Disk {
@@ -64,7 +64,7 @@ impl NodeDisk for FaultDisk {
 pub struct Node<D = FaultDisk> {
     shards: Vec<Shard>,
     /// Messages in flight, by sender and receiver.
-    mail: BTreeMap<(ShardId, ShardId), VecDeque<corelog_shard::shard::Message>>,
+    shard_messages: BTreeMap<(ShardId, ShardId), VecDeque<corelog_shard::shard::Message>>,
     /// Interleaves message delivery and disk steps.
     random: Random,
     /// The broker's disk.
@@ -78,14 +78,14 @@ pub struct Node<D = FaultDisk> {
     /// The connections that were closed.
     pub closed: Vec<ConnectionId>,
     /// Wraps every call into a shard, so that a test can measure it.
-    pub around: fn(&mut dyn FnMut()),
+    pub call_wrapper: fn(&mut dyn FnMut()),
     stopped: BTreeSet<ShardId>,
     replies: BTreeMap<ConnectionId, VecDeque<Vec<u8>>>,
     /// Reusable buffer for shard actions.
     actions: Vec<Action>,
     correlation_id: i32,
     connections: u64,
-    deepest: usize,
+    max_in_flight: usize,
 }
 
 impl<D: NodeDisk> Node<D> {
@@ -122,22 +122,22 @@ impl<D: NodeDisk> Node<D> {
         };
         let mut node = Self {
             shards,
-            mail: BTreeMap::new(),
+            shard_messages: BTreeMap::new(),
             random: Random::new(1),
             disk,
             now,
             messages: Vec::new(),
             fatal: None,
             closed: Vec::new(),
-            around: |call| call(),
+            call_wrapper: |call| call(),
             stopped: BTreeSet::new(),
             replies: BTreeMap::new(),
             actions: Vec::new(),
             correlation_id: 0,
             connections: 0,
-            deepest: 0,
+            max_in_flight: 0,
         };
-        node.everywhere(|| Event::FreeSpace { bytes: 1 << 40, total_bytes: 2 << 40 });
+        node.broadcast(|| Event::FreeSpace { bytes: 1 << 40, total_bytes: 2 << 40 });
         Ok((node, report))
     }
 
@@ -152,14 +152,14 @@ impl<D: NodeDisk> Node<D> {
     }
 
     /// The logs of the shard that owns a partition.
-    pub fn logs_of(&self, topic: TopicId, partition: i32) -> &Logs {
-        let owner = self.shards[0].seat().owner(topic, partition);
+    pub fn logs_of(&self, topic: TopicId, partition: i32) -> &LogStore {
+        let owner = self.shards[0].topology().owner(topic, partition);
         self.shards[usize::from(owner.0)].logs()
     }
 
     /// Returns the peak number of disk chains in flight.
-    pub fn deepest(&self) -> usize {
-        self.deepest
+    pub fn max_in_flight(&self) -> usize {
+        self.max_in_flight
     }
 
     /// Returns true once all shards have stopped.
@@ -178,31 +178,31 @@ impl<D: NodeDisk> Node<D> {
             Event::Completed { op, .. } => ShardId((op.0 >> 48) as u16),
             _ => METADATA_SHARD,
         };
-        self.event_of(to, event);
+        self.dispatch(to, event);
     }
 
     /// Delivers an event to every shard.
-    fn everywhere(&mut self, event: impl Fn() -> Event) {
+    fn broadcast(&mut self, event: impl Fn() -> Event) {
         for shard in 0..self.shards.len() as u16 {
-            self.event_of(ShardId(shard), event());
+            self.dispatch(ShardId(shard), event());
         }
     }
 
-    fn event_of(&mut self, to: ShardId, event: Event) {
+    fn dispatch(&mut self, to: ShardId, event: Event) {
         let mut event = Some(event);
         let mut empty = 0;
         while self.fatal.is_none() && !self.stopped.contains(&to) {
             let mut actions = std::mem::take(&mut self.actions);
             let (shard, now) = (&mut self.shards[usize::from(to.0)], self.now);
-            (self.around)(&mut || {
+            (self.call_wrapper)(&mut || {
                 if let Some(event) = event.take() {
                     shard.handle(now, event, &mut actions);
                 }
-                shard.end_of_turn(now, &mut actions);
+                shard.poll(now, &mut actions);
             });
             empty = if actions.is_empty() { empty + 1 } else { 0 };
-            assert!(empty < EMPTY_TURNS_MAX, "shard is busy-looping");
-            self.act(to, &mut actions);
+            assert!(empty < IDLE_POLLS_MAX, "shard is busy-looping");
+            self.apply_actions(to, &mut actions);
             self.actions = actions;
             let deadline = self.shards[usize::from(to.0)].next_deadline().map(|at| at.0);
             if deadline.is_none_or(|at_us| at_us > self.now.monotonic.0) {
@@ -211,8 +211,8 @@ impl<D: NodeDisk> Node<D> {
         }
     }
 
-    fn act(&mut self, from: ShardId, actions: &mut Vec<Action>) {
-        let mut answered = BTreeSet::new();
+    fn apply_actions(&mut self, from: ShardId, actions: &mut Vec<Action>) {
+        let mut responded = BTreeSet::new();
         for action in actions.drain(..) {
             match action {
                 Action::Reply { connection, pieces } => {
@@ -223,7 +223,7 @@ impl<D: NodeDisk> Node<D> {
                     let frame = pieces.into_iter().map(bytes).collect::<Vec<_>>().concat();
                     let length = i32::from_be_bytes(*frame.first_chunk().expect("a frame begins with its length"));
                     assert_eq!(length as usize, frame.len() - 4, "one whole frame per reply");
-                    answered.insert(connection);
+                    responded.insert(connection);
                     self.replies.entry(connection).or_default().push_back(frame[4..].to_vec());
                 }
                 Action::Log { level, message } => self.messages.push((level, message)),
@@ -239,19 +239,19 @@ impl<D: NodeDisk> Node<D> {
                 }
                 Action::Send { to } => {
                     let message = self.shards[usize::from(from.0)].take_message();
-                    self.mail.entry((from, to)).or_default().push_back(message);
+                    self.shard_messages.entry((from, to)).or_default().push_back(message);
                 }
                 Action::PauseInput(_) | Action::ResumeInput(_) => {}
                 Action::Close(connection) => self.closed.push(connection),
             }
         }
         // Responses are sent instantly.
-        for connection in answered {
+        for connection in responded {
             let mut more = Vec::new();
             self.shards[usize::from(from.0)].handle(self.now, Event::Drained { connection }, &mut more);
-            self.act(from, &mut more);
+            self.apply_actions(from, &mut more);
         }
-        self.deepest = self.deepest.max(self.disk.in_flight());
+        self.max_in_flight = self.max_in_flight.max(self.disk.in_flight());
     }
 
     /// Completes one disk step or delivers one message. Returns false if no progress is possible.
@@ -259,7 +259,10 @@ impl<D: NodeDisk> Node<D> {
         if self.fatal.is_some() {
             return false;
         }
-        if !self.mail.is_empty() && !self.disk.is_off() && (self.disk.in_flight() == 0 || self.random.chance(70)) {
+        if !self.shard_messages.is_empty()
+            && !self.disk.is_off()
+            && (self.disk.in_flight() == 0 || self.random.chance(70))
+        {
             self.deliver();
             return true;
         }
@@ -273,18 +276,18 @@ impl<D: NodeDisk> Node<D> {
 
     /// Delivers the oldest message of a pair of shards drawn at random.
     fn deliver(&mut self) {
-        let at = self.random.below(self.mail.len());
-        let entry = self.mail.iter_mut().nth(at).expect("a message is queued");
+        let at = self.random.below(self.shard_messages.len());
+        let entry = self.shard_messages.iter_mut().nth(at).expect("a message is queued");
         let (from, to) = *entry.0;
         let message = entry.1.pop_front().expect("empty queues are removed");
         if entry.1.is_empty() {
-            self.mail.remove(&(from, to));
+            self.shard_messages.remove(&(from, to));
         }
-        self.event_of(to, Event::Message { from, message });
+        self.dispatch(to, Event::Message { from, message });
     }
 
     /// Advances until no progress is possible.
-    pub fn settle(&mut self) {
+    pub fn run_until_idle(&mut self) {
         let mut steps = 0;
         while self.advance() {
             steps += 1;
@@ -293,10 +296,10 @@ impl<D: NodeDisk> Node<D> {
     }
 
     /// Advances the clock and ticks every shard.
-    pub fn pass_us(&mut self, us: u64) {
+    pub fn advance_time_us(&mut self, us: u64) {
         self.now.monotonic.0 += us;
         self.now.wall_ms += (us / 1_000) as i64;
-        self.everywhere(|| Event::Tick);
+        self.broadcast(|| Event::Tick);
     }
 
     /// Opens a connection, assigning shards round-robin.
@@ -330,18 +333,18 @@ impl<D: NodeDisk> Node<D> {
     pub fn propose(&mut self, records: &[MetadataRecord]) {
         while let Err(error) = self.shards[0].propose(records) {
             assert_eq!(error, ProposeError::Overloaded);
-            let moves = self.advance();
+            let progressed = self.advance();
             if self.fatal.is_some() {
                 return;
             }
-            assert!(moves, "metadata log is full and makes no progress");
+            assert!(progressed, "metadata log is full and makes no progress");
         }
         self.event(Event::Tick);
     }
 
     /// Requests a clean shutdown. Call [`Self::advance`] to complete it.
     pub fn stop(&mut self) {
-        self.everywhere(|| Event::Stop);
+        self.broadcast(|| Event::Stop);
     }
 }
 

@@ -16,25 +16,25 @@ use corelog_shard::io::EIO;
 use corelog_shard::types::Durability;
 use corelog_wire::compression::Compression;
 
-use super::disk::{Hazard, Mishap, StepKind};
-use super::history::{End, TopicRules};
+use super::disk::{FaultKind, FaultRate, StepKind};
+use super::history::{ShutdownKind, TopicRules};
 use super::random::Random;
-use super::workload::{FoundedTopic, ProducerPlan};
+use super::workload::{ProducerPlan, TopicSpec};
 
 /// Duration of the fault phase in seconds.
 const SECONDS: Range<usize> = 20..90;
 
 /// The normal client request timeout.
-const PATIENCE: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A timeout longer than any run.
-pub const LISTENING: Duration = Duration::from_secs(1_800);
+pub const LONG_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// Partition count of the wide topic, whose log tails together exceed a journal file.
-const WIDE: Range<usize> = 50..250;
+const WIDE_PARTITIONS: Range<usize> = 50..250;
 
 /// Choices of path fragment and disk latency multiplier.
-const SLOWNESS: [(&str, u64); 6] =
+const SLOWDOWNS: [(&str, u64); 6] =
     [("", 1), ("", 1), ("", 50), ("/journal-", 200), ("/checkpoint-", 5_000), ("topics/", 200)];
 
 /// A client's workload and parameters.
@@ -45,36 +45,36 @@ pub enum ClientPlan {
     /// Reads a topic.
     Reader(String),
     /// Reads a partition from the start with a fetch wait that never expires.
-    Listener(String, i32),
+    LongPollReader(String, i32),
     /// Reads as a member of a group.
     Member(GroupConfig),
     /// Sends admin requests: mean interval, and the DeleteRecords topic with its partition count.
     Admin(Duration, Option<(String, i32)>),
     /// Sends duplicates and sequence gaps to a topic.
-    Repeater(String),
+    DuplicateProducer(String),
     /// Pipelines Produce requests: topic, partition, mean interval and maximum in flight.
-    Streamer(String, i32, Duration, usize),
+    PipelinedProducer(String, i32, Duration, usize),
     /// Reads in a fetch session: topic and partition count.
     SessionReader(String, i32),
     /// Uses topics while they are being created.
-    Scout,
+    TopicCreationRacer,
     /// Commits offsets for a topic with a stale generation.
-    Loner(String),
+    SingleMemberGroup(String),
     /// Looks up offsets by timestamp: topic and partition count.
-    TimeSeeker(String, i32),
+    TimestampLookup(String, i32),
     /// Sets client quotas during the fault phase.
-    Limiter,
+    QuotaAdmin,
 }
 
 /// The trigger of a restart fault.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Moment {
+pub enum Trigger {
     /// Immediately.
     Now,
     /// Shortly after the broker opens a file whose path contains this fragment.
     Writing(&'static str),
     /// At the end of a disk stall, which exposes acknowledgements that did not wait for the disk.
-    StandingStill(Duration),
+    AfterDiskStall(Duration),
 }
 
 /// A scheduled fault.
@@ -83,20 +83,20 @@ pub enum Fault {
     /// Restarts the broker.
     Restart {
         /// The kind of shutdown.
-        end: End,
+        end: ShutdownKind,
         /// Shard count after the restart.
         shards: u32,
         /// Delay before the restart.
-        away: Duration,
+        downtime: Duration,
         /// Number of power cuts during recovery.
-        cuts: u32,
+        recovery_power_cuts: u32,
         /// Armed at the fault's scheduled time.
-        moment: Moment,
+        trigger: Trigger,
     },
     /// Resets each connection with this probability in percent.
     Reset(u32),
     /// Like `Reset`, but neither end is notified.
-    Cut(u32),
+    Blackhole(u32),
     /// Adds network latency: delay and duration.
     SlowNetwork(Duration, Duration),
     /// Stalls a core.
@@ -106,11 +106,11 @@ pub enum Fault {
     /// Sets the wall clock skew in milliseconds.
     Clock(i64),
     /// Crashes and restarts a client.
-    ClientDies(usize),
+    ClientCrash(usize),
     /// Temporarily removes all free disk space.
-    Full(Duration),
+    DiskFull(Duration),
     /// Temporarily stops a client from reading responses.
-    Deaf(usize, Duration),
+    StallClient(usize, Duration),
 }
 
 impl Fault {
@@ -131,18 +131,18 @@ impl Fault {
     ];
 
     /// Returns the report label.
-    pub fn words(&self) -> &'static str {
+    pub fn label(&self) -> &'static str {
         Self::KINDS[match self {
             Self::Restart { end, .. } => *end as usize,
             Self::Reset(_) => 3,
-            Self::Cut(_) => 4,
+            Self::Blackhole(_) => 4,
             Self::SlowNetwork(..) => 5,
             Self::StallCore(..) => 6,
             Self::StallDisk(_) => 7,
             Self::Clock(_) => 8,
-            Self::ClientDies(_) => 9,
-            Self::Full(_) => 10,
-            Self::Deaf(..) => 11,
+            Self::ClientCrash(_) => 9,
+            Self::DiskFull(_) => 10,
+            Self::StallClient(..) => 11,
         }]
     }
 }
@@ -151,11 +151,11 @@ impl Fault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskPlan {
     /// No random faults.
-    Sound,
+    Healthy,
     /// Reported errors, transient bad reads and stalls. No data may be lost.
-    Troubled,
+    TransientErrors,
     /// Silent corruption of one class of files. Data may be lost, but wrong data must never be served.
-    Lying,
+    SilentCorruption,
 }
 
 /// The complete input of a simulation run.
@@ -171,19 +171,19 @@ pub struct Plan {
     pub disk: DiskPlan,
     /// Path fragment and latency multiplier. A slow journal lets other writes overtake it, slow checkpoints let the
     /// journal fill up, and slow segments make I/O race with topic deletion.
-    pub disk_slowness: (&'static str, u64),
+    pub disk_slowdown: (&'static str, u64),
     /// Maximum delay of a cross-shard message.
-    pub mail_us: usize,
+    pub message_delay_us: usize,
     /// Maximum delay between an event and the core's next iteration. Longer delays batch more events.
-    pub turn_us: usize,
+    pub poll_delay_us: usize,
     /// Random disk faults.
-    pub hazards: Vec<Hazard>,
+    pub fault_rates: Vec<FaultRate>,
     /// Enables durability probes, which require a healthy disk.
     pub is_probed: bool,
     /// The initial topics.
-    pub topics: Vec<FoundedTopic>,
+    pub topics: Vec<TopicSpec>,
     /// Client request timeout. A long one keeps retries from hiding requests that the broker dropped.
-    pub patience: Duration,
+    pub request_timeout: Duration,
     /// The clients, each with its number.
     pub clients: Vec<(usize, ClientPlan)>,
     /// The faults, each with its number and its time.
@@ -194,34 +194,39 @@ pub struct Plan {
 
 impl Plan {
     /// Generates a random plan.
-    pub fn draw(seed: u64) -> Self {
-        let mut random = Random::of(seed, 0);
+    pub fn generate(seed: u64) -> Self {
+        let mut random = Random::for_stream(seed, 0);
         let shards = 1 + random.below(3) as u32;
         let journal_file = *random.one_of(&[64 << 10, 96 << 10, 256 << 10]);
         let topics = topics(&mut random, journal_file);
         let length = Duration::from_secs(random.within(&SECONDS) as u64);
         let clients: Vec<_> = clients(&mut random, &topics).into_iter().enumerate().collect();
         let faults = faults(&mut random, length, clients.len());
-        let disk = *random.one_of(&[DiskPlan::Sound, DiskPlan::Sound, DiskPlan::Troubled, DiskPlan::Lying]);
-        let hazards = hazards(&mut random, disk);
+        let disk = *random.one_of(&[
+            DiskPlan::Healthy,
+            DiskPlan::Healthy,
+            DiskPlan::TransientErrors,
+            DiskPlan::SilentCorruption,
+        ]);
+        let fault_rates = fault_rates(&mut random, disk);
         let faults = (clients.len()..).zip(faults).map(|(number, (at, fault))| (number, at, fault)).collect();
         let config = config(&mut random, journal_file);
-        let disk_slowness = *random.one_of(&SLOWNESS);
-        let mail_us = *random.one_of(&[40, 40, 5_000]);
-        let patience = *random.one_of(&[PATIENCE, LISTENING]);
-        let turn_us = *random.one_of(&[60, 2_000]);
+        let disk_slowdown = *random.one_of(&SLOWDOWNS);
+        let message_delay_us = *random.one_of(&[40, 40, 5_000]);
+        let request_timeout = *random.one_of(&[REQUEST_TIMEOUT, LONG_TIMEOUT]);
+        let poll_delay_us = *random.one_of(&[60, 2_000]);
         Self {
             seed,
             shards,
             config,
             disk,
-            disk_slowness,
-            mail_us,
-            turn_us,
-            hazards,
-            is_probed: disk == DiskPlan::Sound,
+            disk_slowdown,
+            message_delay_us,
+            poll_delay_us,
+            fault_rates,
+            is_probed: disk == DiskPlan::Healthy,
             topics,
-            patience,
+            request_timeout,
             clients,
             faults,
             length,
@@ -229,11 +234,11 @@ impl Plan {
     }
 
     /// Removes the clients and faults with the given numbers, and optionally shortens the run.
-    pub fn without(mut self, left_out: &BTreeSet<usize>, length: Option<Duration>) -> Self {
-        self.clients.retain(|(number, _)| !left_out.contains(number));
+    pub fn without(mut self, excluded: &BTreeSet<usize>, length: Option<Duration>) -> Self {
+        self.clients.retain(|(number, _)| !excluded.contains(number));
         self.length = length.map_or(self.length, |length| length.min(self.length));
         let length = self.length;
-        self.faults.retain(|(number, at, _)| !left_out.contains(number) && *at < length);
+        self.faults.retain(|(number, at, _)| !excluded.contains(number) && *at < length);
         self
     }
 }
@@ -276,7 +281,7 @@ fn small_config(journal_file: u64, settings: &[(&str, &str)]) -> BrokerConfig {
     config
 }
 
-fn topics(random: &mut Random, journal_file: u64) -> Vec<FoundedTopic> {
+fn topics(random: &mut Random, journal_file: u64) -> Vec<TopicSpec> {
     let mut topics = Vec::new();
     for (name, chance, level) in [
         ("plain", 100, Durability::Fsync),
@@ -289,7 +294,7 @@ fn topics(random: &mut Random, journal_file: u64) -> Vec<FoundedTopic> {
     ] {
         // No smaller than the largest batch.
         let segment = journal_file / *random.one_of(&[1, 2, 4]);
-        let partitions = random.within(if name == "wide" { &WIDE } else { &(1..4) }) as i32;
+        let partitions = random.within(if name == "wide" { &WIDE_PARTITIONS } else { &(1..4) }) as i32;
         if !random.chance(chance) {
             continue;
         }
@@ -307,14 +312,14 @@ fn topics(random: &mut Random, journal_file: u64) -> Vec<FoundedTopic> {
             configs.push(("compression.type", codec.to_owned()));
         }
         let configs = configs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
-        let (is_compacted, is_limited) = (name == "keyed", name == "short");
-        let rules = TopicRules { name: name.to_owned(), level, is_compacted, is_limited };
-        topics.push(FoundedTopic { rules, partitions, configs });
+        let (is_compacted, has_retention) = (name == "keyed", name == "short");
+        let rules = TopicRules { name: name.to_owned(), level, is_compacted, has_retention };
+        topics.push(TopicSpec { rules, partitions, configs });
     }
     topics
 }
 
-fn producer(random: &mut Random, topic: &FoundedTopic) -> ClientPlan {
+fn producer(random: &mut Random, topic: &TopicSpec) -> ClientPlan {
     let is_idempotent = random.chance(70);
     let acks = match random.below(10) {
         _ if is_idempotent => Acks::All,
@@ -349,7 +354,7 @@ fn producer(random: &mut Random, topic: &FoundedTopic) -> ClientPlan {
     ClientPlan::Producer(plan, config)
 }
 
-fn clients(random: &mut Random, topics: &[FoundedTopic]) -> Vec<ClientPlan> {
+fn clients(random: &mut Random, topics: &[TopicSpec]) -> Vec<ClientPlan> {
     let mut clients = Vec::new();
     for topic in topics {
         for _ in 0..1 + random.below(2) {
@@ -387,50 +392,50 @@ fn clients(random: &mut Random, topics: &[FoundedTopic]) -> Vec<ClientPlan> {
     let plain = &topics[0];
     let (name, partition) = (&plain.rules.name, random.below(plain.partitions as usize) as i32);
     for client in [
-        ClientPlan::Repeater(name.clone()),
-        streamer(random, name, partition),
-        ClientPlan::Listener(name.clone(), partition),
+        ClientPlan::DuplicateProducer(name.clone()),
+        pipelined_producer(random, name, partition),
+        ClientPlan::LongPollReader(name.clone(), partition),
         ClientPlan::SessionReader(name.clone(), plain.partitions),
-        ClientPlan::Loner(name.clone()),
-        ClientPlan::Scout,
-        ClientPlan::TimeSeeker(name.clone(), plain.partitions),
+        ClientPlan::SingleMemberGroup(name.clone()),
+        ClientPlan::TopicCreationRacer,
+        ClientPlan::TimestampLookup(name.clone(), plain.partitions),
     ] {
         if random.chance(30) {
             clients.push(client);
         }
     }
     if random.chance(15) {
-        clients.push(ClientPlan::Limiter);
+        clients.push(ClientPlan::QuotaAdmin);
     }
     clients
 }
 
-fn streamer(random: &mut Random, topic: &str, partition: i32) -> ClientPlan {
+fn pipelined_producer(random: &mut Random, topic: &str, partition: i32) -> ClientPlan {
     let (interval_ms, requests_max) = *random.one_of(&[(100, 30), (100, 30), (5, 500)]);
-    ClientPlan::Streamer(topic.to_owned(), partition, Duration::from_millis(interval_ms), requests_max)
+    ClientPlan::PipelinedProducer(topic.to_owned(), partition, Duration::from_millis(interval_ms), requests_max)
 }
 
-fn hazards(random: &mut Random, disk: DiskPlan) -> Vec<Hazard> {
-    let hazard = |what, on, path: &str, per_million| Hazard { what, on, path: path.to_owned(), per_million };
+fn fault_rates(random: &mut Random, disk: DiskPlan) -> Vec<FaultRate> {
+    let rate = |kind, on, path: &str, per_million| FaultRate { kind, on, path: path.to_owned(), per_million };
     match disk {
-        DiskPlan::Sound => Vec::new(),
-        DiskPlan::Troubled => vec![
-            hazard(Mishap::FlippedRead, StepKind::Read, "topics/", 3_000),
-            hazard(Mishap::ShortRead, StepKind::Read, "topics/", 3_000),
-            hazard(Mishap::Error(EIO), StepKind::Read, "topics/", 3_000),
-            hazard(Mishap::Stall { ms_max: 3_000 }, StepKind::Write, "", 50),
-            hazard(Mishap::Error(EIO), *random.one_of(&[StepKind::Write, StepKind::Sync]), "", 100),
-            hazard(Mishap::ShortWrite, StepKind::Write, "", 50),
+        DiskPlan::Healthy => Vec::new(),
+        DiskPlan::TransientErrors => vec![
+            rate(FaultKind::FlippedRead, StepKind::Read, "topics/", 3_000),
+            rate(FaultKind::ShortRead, StepKind::Read, "topics/", 3_000),
+            rate(FaultKind::Error(EIO), StepKind::Read, "topics/", 3_000),
+            rate(FaultKind::Stall { ms_max: 3_000 }, StepKind::Write, "", 50),
+            rate(FaultKind::Error(EIO), *random.one_of(&[StepKind::Write, StepKind::Sync]), "", 100),
+            rate(FaultKind::ShortWrite, StepKind::Write, "", 50),
         ],
-        DiskPlan::Lying => {
+        DiskPlan::SilentCorruption => {
             // The superblock is written and read rarely.
             let places = [("topics/", 300), ("shard-", 300), ("metadata/", 300), ("superblock", 100_000)];
-            let (path, often) = *random.one_of(&places);
+            let (path, per_million) = *random.one_of(&places);
             let on = *random.one_of(&[StepKind::Read, StepKind::Write]);
             vec![
-                hazard(Mishap::Rot, on, path, often),
-                hazard(Mishap::LostWrite, StepKind::Write, path, often / 3),
-                hazard(Mishap::MisdirectedWrite, StepKind::Write, path, often / 3),
+                rate(FaultKind::BitRot, on, path, per_million),
+                rate(FaultKind::LostWrite, StepKind::Write, path, per_million / 3),
+                rate(FaultKind::MisdirectedWrite, StepKind::Write, path, per_million / 3),
             ]
         }
     }
@@ -452,30 +457,36 @@ fn fault(random: &mut Random, clients: usize) -> Fault {
     let short = Duration::from_millis(1 + random.below(3_000) as u64);
     match random.below(18) {
         0..6 => {
-            let end = *random.one_of(&[End::PowerCut, End::PowerCut, End::Killed, End::Killed, End::Stopped]);
+            let end = *random.one_of(&[
+                ShutdownKind::PowerCut,
+                ShutdownKind::PowerCut,
+                ShutdownKind::Killed,
+                ShutdownKind::Killed,
+                ShutdownKind::Stopped,
+            ]);
             let shards = 1 + random.below(3) as u32;
-            let cuts = if random.chance(30) { 1 + random.below(3) as u32 } else { 0 };
+            let recovery_power_cuts = if random.chance(30) { 1 + random.below(3) as u32 } else { 0 };
             // Aim crashes at the windows between dependent writes.
-            let moment = match random.below(8) {
-                _ if end == End::Stopped => Moment::Now,
-                0 | 1 => Moment::Writing("/checkpoint-"),
-                2 => Moment::Writing("/snapshot-"),
-                3 => Moment::Writing(".cleaned"),
-                4 => Moment::Writing("/journal-"),
-                5 | 6 => Moment::StandingStill(Duration::from_millis(1 + random.below(1_000) as u64)),
-                _ => Moment::Now,
+            let trigger = match random.below(8) {
+                _ if end == ShutdownKind::Stopped => Trigger::Now,
+                0 | 1 => Trigger::Writing("/checkpoint-"),
+                2 => Trigger::Writing("/snapshot-"),
+                3 => Trigger::Writing(".cleaned"),
+                4 => Trigger::Writing("/journal-"),
+                5 | 6 => Trigger::AfterDiskStall(Duration::from_millis(1 + random.below(1_000) as u64)),
+                _ => Trigger::Now,
             };
-            Fault::Restart { end, shards, away: short, cuts, moment }
+            Fault::Restart { end, shards, downtime: short, recovery_power_cuts, trigger }
         }
         6 | 7 => Fault::Reset(*random.one_of(&[20, 100])),
-        8 => Fault::Cut(*random.one_of(&[20, 100])),
+        8 => Fault::Blackhole(*random.one_of(&[20, 100])),
         9 => Fault::SlowNetwork(Duration::from_millis(1 + random.below(800) as u64), 3 * short),
         10 => Fault::StallCore(random.below(3) as u32, 3 * short),
         11 => Fault::StallDisk(3 * short),
         // Less than an hour apart, so that no record is from too far in the future.
         12 => Fault::Clock(random.below(3_000_000) as i64 - 1_500_000),
-        13 => Fault::Full(3 * short),
-        14 | 15 => Fault::Deaf(random.below(clients), 5 * short),
-        _ => Fault::ClientDies(random.below(clients)),
+        13 => Fault::DiskFull(3 * short),
+        14 | 15 => Fault::StallClient(random.below(clients), 5 * short),
+        _ => Fault::ClientCrash(random.below(clients)),
     }
 }

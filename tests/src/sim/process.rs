@@ -11,21 +11,21 @@ use corelog_shard::io::Action;
 use corelog_shard::shard::{Event, Message, Shard};
 use corelog_shard::types::{Now, ShardId};
 
-use super::timer::Alarm;
+use super::timer::Timer;
 
 /// Consecutive iterations without work after which a shard counts as busy-looping.
-const EMPTY_TURNS_MAX: u32 = 100;
+const IDLE_POLLS_MAX: u32 = 100;
 
 /// A shard and its event queue.
 pub(super) struct Core {
     pub(super) shard: Shard,
     inbox: VecDeque<Event>,
-    pub(super) next_turn: Alarm,
+    pub(super) poll_timer: Timer,
     /// The core does not run before this time.
-    pub(super) stands_still_until: u64,
+    pub(super) stalled_until: u64,
     pub(super) has_stopped: bool,
     pub(super) connections: usize,
-    empty_turns: u32,
+    idle_polls: u32,
     /// The shard's deadline as of the last iteration.
     deadline_us: Option<u64>,
 }
@@ -34,25 +34,25 @@ pub(super) struct Core {
 pub(super) struct Process {
     pub(super) cores: Vec<Core>,
     /// Messages in flight, by sender and receiver.
-    pub(super) mail: BTreeMap<(ShardId, ShardId), VecDeque<Message>>,
+    pub(super) shard_messages: BTreeMap<(ShardId, ShardId), VecDeque<Message>>,
     /// Distinguishes successive processes on a node.
-    pub(super) life: u32,
+    pub(super) incarnation: u32,
 }
 
 impl Process {
-    pub(super) fn new(shards: Vec<Shard>, life: u32) -> Self {
+    pub(super) fn new(shards: Vec<Shard>, incarnation: u32) -> Self {
         let core = |shard| Core {
             shard,
             inbox: VecDeque::new(),
-            next_turn: Alarm::default(),
-            stands_still_until: 0,
+            poll_timer: Timer::default(),
+            stalled_until: 0,
             has_stopped: false,
             connections: 0,
-            empty_turns: 0,
+            idle_polls: 0,
             deadline_us: None,
         };
         let cores = shards.into_iter().map(core).collect();
-        Self { cores, mail: BTreeMap::new(), life }
+        Self { cores, shard_messages: BTreeMap::new(), incarnation }
     }
 
     pub(super) fn has_stopped(&self) -> bool {
@@ -62,12 +62,12 @@ impl Process {
 
 impl Core {
     /// Queues an event for the next iteration.
-    pub(super) fn tell(&mut self, event: Event) {
+    pub(super) fn enqueue(&mut self, event: Event) {
         self.inbox.push_back(event);
     }
 
     /// Runs one iteration and returns the next deadline. Fails if the shard is busy-looping.
-    pub(super) fn turn(&mut self, now: Now, actions: &mut Vec<Action>) -> Result<Option<u64>, String> {
+    pub(super) fn poll(&mut self, now: Now, actions: &mut Vec<Action>) -> Result<Option<u64>, String> {
         let had_events = !self.inbox.is_empty();
         let before = actions.len();
         while let Some(event) = self.inbox.pop_front() {
@@ -76,12 +76,12 @@ impl Core {
         if self.deadline_us.is_some_and(|at| at <= now.monotonic.0) {
             self.shard.handle(now, Event::Tick, actions);
         }
-        self.shard.end_of_turn(now, actions);
+        self.shard.poll(now, actions);
         let next = self.shard.next_deadline().map(|at| at.0);
         self.deadline_us = next;
         let is_empty = !had_events && actions.len() == before && next.is_some_and(|at| at <= now.monotonic.0);
-        self.empty_turns = if is_empty { self.empty_turns + 1 } else { 0 };
-        match self.empty_turns < EMPTY_TURNS_MAX {
+        self.idle_polls = if is_empty { self.idle_polls + 1 } else { 0 };
+        match self.idle_polls < IDLE_POLLS_MAX {
             true => Ok(next),
             false => Err("shard is busy-looping".to_owned()),
         }

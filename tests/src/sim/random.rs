@@ -14,8 +14,8 @@ impl Random {
     }
 
     /// Derives an independent generator, so that one component's draws do not affect another's.
-    pub fn of(seed: u64, what: u64) -> Self {
-        let mut mixed = Self::new(seed ^ what.wrapping_mul(0xd6e8_feb8_6659_fd93));
+    pub fn for_stream(seed: u64, stream: u64) -> Self {
+        let mut mixed = Self::new(seed ^ stream.wrapping_mul(0xd6e8_feb8_6659_fd93));
         Self::new(mixed.next_u64())
     }
 
@@ -36,8 +36,8 @@ impl Random {
     }
 
     /// Picks an element of a non-empty slice.
-    pub fn one_of<'a, T>(&mut self, several: &'a [T]) -> &'a T {
-        &several[self.below(several.len())]
+    pub fn one_of<'a, T>(&mut self, items: &'a [T]) -> &'a T {
+        &items[self.below(items.len())]
     }
 
     /// Returns true with probability `percent`.

@@ -3,26 +3,26 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use corelog_shard::metrics::FrontFigures;
-use corelog_shard::recovery::Finding;
+use corelog_shard::metrics::ServerStats;
+use corelog_shard::recovery::RecoveryEvent;
 use serde_json::{Value, json};
 
 use super::plan::Fault;
 
 /// Counter label for an interrupted recovery.
-pub(super) const CUT_START: &str = "fault: power cut during recovery";
+pub(super) const RECOVERY_POWER_CUT: &str = "fault: power cut during recovery";
 
 /// Returns the label and length of each backpressure queue.
-pub(super) fn queues(front: &FrontFigures) -> [(&'static str, u64); 3] {
+pub(super) fn queues(stats: &ServerStats) -> [(&'static str, u64); 3] {
     [
-        ("backpressure: produce waiting for log capacity", front.produce_waiting_for_room),
-        ("backpressure: fetch waiting for memory", front.fetches_waiting_for_memory),
-        ("backpressure: response waiting for a slow client", front.connections_waiting_to_be_sent),
+        ("backpressure: produce waiting for log capacity", stats.blocked_produce_requests),
+        ("backpressure: fetch waiting for memory", stats.fetches_waiting_for_memory),
+        ("backpressure: response waiting for a slow client", stats.send_blocked_connections),
     ]
 }
 
 /// Counter label for a connection paused by a quota or the in-flight request limit.
-pub(super) const HELD_BACK: &str = "backpressure: connection paused";
+pub(super) const INPUT_PAUSED: &str = "backpressure: connection paused";
 
 /// Statistics of one or more runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,14 +36,14 @@ pub struct Report {
     /// Disk operation chains completed.
     pub disk_chains: u64,
     /// Counts of faults and broker reactions, by label.
-    pub seen: BTreeMap<String, u64>,
+    pub counters: BTreeMap<String, u64>,
     /// Order-sensitive hash of all events.
     pub hash: u64,
 }
 
 impl Report {
     /// Counts and hashes an event.
-    pub(super) fn note(&mut self, at: u64, what: u64) {
+    pub(super) fn record_event(&mut self, at: u64, what: u64) {
         self.events += 1;
         self.mix(at ^ what.rotate_left(32));
     }
@@ -58,15 +58,15 @@ impl Report {
         self.hash = (self.hash.rotate_left(5) ^ number).wrapping_mul(0x517c_c1b7_2722_0a95);
     }
 
-    pub(super) fn saw(&mut self, what: &str) {
+    pub(super) fn increment(&mut self, what: &str) {
         self.count(what, 1);
     }
 
     /// Adds `times` to a counter.
     pub(super) fn count(&mut self, what: &str, times: u64) {
-        match self.seen.get_mut(what) {
+        match self.counters.get_mut(what) {
             Some(count) => *count += times,
-            None => drop(self.seen.insert(what.to_owned(), times)),
+            None => drop(self.counters.insert(what.to_owned(), times)),
         }
     }
 
@@ -76,18 +76,18 @@ impl Report {
         self.events += other.events;
         self.requests += other.requests;
         self.disk_chains += other.disk_chains;
-        for (what, count) in &other.seen {
-            *self.seen.entry(what.clone()).or_default() += count;
+        for (what, count) in &other.counters {
+            *self.counters.entry(what.clone()).or_default() += count;
         }
         self.mix(other.hash);
     }
 
     /// Returns the coverage gaps: faults, backpressure states and recovery events that never occurred.
     pub fn missing(&self) -> Vec<String> {
-        let waits = queues(&FrontFigures::default()).map(|(words, _)| words);
-        let faults = Fault::KINDS.into_iter().chain([CUT_START, HELD_BACK]).chain(waits).map(str::to_owned);
-        let findings = Finding::ALL.iter().map(|finding| format!("recovery: {finding}"));
-        faults.chain(findings).filter(|what| !self.seen.contains_key(what)).collect()
+        let waits = queues(&ServerStats::default()).map(|(label, _)| label);
+        let faults = Fault::KINDS.into_iter().chain([RECOVERY_POWER_CUT, INPUT_PAUSED]).chain(waits).map(str::to_owned);
+        let findings = RecoveryEvent::ALL.iter().map(|finding| format!("recovery: {finding}"));
+        faults.chain(findings).filter(|what| !self.counters.contains_key(what)).collect()
     }
 
     /// Serializes the report for the parent process.
@@ -98,28 +98,28 @@ impl Report {
             "requests": self.requests,
             "disk_chains": self.disk_chains,
             "hash": self.hash,
-            "seen": self.seen,
+            "seen": self.counters,
         })
     }
 
     /// Parses the output of [`Self::to_json`]. Missing fields are zero.
     pub fn from_json(value: &Value) -> Self {
         let number = |name: &str| value[name].as_u64().unwrap_or(0);
-        let seen = value["seen"].as_object().into_iter().flatten();
+        let counters = value["seen"].as_object().into_iter().flatten();
         Self {
             simulated_us: number("simulated_us"),
             events: number("events"),
             requests: number("requests"),
             disk_chains: number("disk_chains"),
             hash: number("hash"),
-            seen: seen.map(|(what, count)| (what.clone(), count.as_u64().unwrap_or(0))).collect(),
+            counters: counters.map(|(what, count)| (what.clone(), count.as_u64().unwrap_or(0))).collect(),
         }
     }
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (what, count) in &self.seen {
+        for (what, count) in &self.counters {
             writeln!(f, "{count:>12}  {what}")?;
         }
         Ok(())

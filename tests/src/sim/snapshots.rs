@@ -10,7 +10,7 @@ use super::disk::FaultDisk;
 
 /// Snapshot counts over all partitions.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Found {
+pub struct SnapshotCounts {
     /// Snapshots at a segment's base offset or the log end offset.
     pub snapshots: usize,
     /// Orphaned snapshots left by a power cut.
@@ -19,41 +19,41 @@ pub struct Found {
 
 /// A partition's files by their offsets.
 #[derive(Default)]
-struct Folder {
+struct Dir {
     logs: BTreeMap<i64, Vec<u8>>,
     snapshots: BTreeMap<i64, Vec<u8>>,
 }
 
 /// Checks each snapshot against the producer state rebuilt from the segments. For compacted partitions only the last
 /// snapshot is checked, because older ones may refer to removed batches.
-pub fn check(disk: &FaultDisk, is_compacted: impl Fn(&str) -> bool) -> Found {
-    let mut folders: BTreeMap<String, Folder> = BTreeMap::new();
+pub fn check(disk: &FaultDisk, is_compacted: impl Fn(&str) -> bool) -> SnapshotCounts {
+    let mut dirs: BTreeMap<String, Dir> = BTreeMap::new();
     for path in disk.paths().into_iter().filter(|path| path.starts_with("topics/")) {
-        let (folder, name) = path.rsplit_once('/').expect("path has a directory");
+        let (dir, name) = path.rsplit_once('/').expect("path has a directory");
         let Some((Offset(offset), extension)) = corelog_shard::storage::paths::parse_name(name) else { continue };
-        let folder = folders.entry(folder.to_owned()).or_default();
+        let dir = dirs.entry(dir.to_owned()).or_default();
         let bytes = disk.bytes(&path).expect("listed file exists");
         match extension {
-            "log" => drop(folder.logs.insert(offset, bytes)),
-            "snapshot" => drop(folder.snapshots.insert(offset, bytes)),
+            "log" => drop(dir.logs.insert(offset, bytes)),
+            "snapshot" => drop(dir.snapshots.insert(offset, bytes)),
             _ => {}
         }
     }
-    let mut found = Found::default();
-    for (name, folder) in &folders {
+    let mut found = SnapshotCounts::default();
+    for (name, dir) in &dirs {
         match is_compacted(&format!("{name}/")) {
-            true => check_compacted(name, folder),
-            false => check_folder(name, folder, &mut found),
+            true => check_compacted(name, dir),
+            false => check_dir(name, dir, &mut found),
         }
     }
     found
 }
 
 /// Checks that compaction kept each producer's last batch, which carries its sequence number.
-fn check_compacted(name: &str, folder: &Folder) {
-    let batches: Vec<RecordBatch<'_>> = folder.logs.values().flat_map(|bytes| batches_of(bytes)).collect();
-    let (Some(first), Some(last)) = (folder.logs.keys().next(), batches.last()) else { return };
-    let Some(snapshot) = folder.snapshots.get(&last.next_offset()) else { return };
+fn check_compacted(name: &str, dir: &Dir) {
+    let batches: Vec<RecordBatch<'_>> = dir.logs.values().flat_map(|bytes| batches_of(bytes)).collect();
+    let (Some(first), Some(last)) = (dir.logs.keys().next(), batches.last()) else { return };
+    let Some(snapshot) = dir.snapshots.get(&last.next_offset()) else { return };
     let producers = decode(snapshot).unwrap_or_else(|error| panic!("{name}: the last snapshot: {error}"));
     for producer in producers.iter().filter(|producer| producer.last_offset.0 >= *first) {
         let is_last = |batch: &RecordBatch<'_>| {
@@ -63,43 +63,43 @@ fn check_compacted(name: &str, folder: &Folder) {
     }
 }
 
-fn check_folder(name: &str, folder: &Folder, found: &mut Found) {
-    let batches: Vec<RecordBatch<'_>> = folder.logs.values().flat_map(|bytes| batches_of(bytes)).collect();
-    let Some(first) = folder.logs.keys().next().copied() else { return };
+fn check_dir(name: &str, dir: &Dir, found: &mut SnapshotCounts) {
+    let batches: Vec<RecordBatch<'_>> = dir.logs.values().flat_map(|bytes| batches_of(bytes)).collect();
+    let Some(first) = dir.logs.keys().next().copied() else { return };
     let end = batches.last().map_or(first, |batch| batch.next_offset());
     let first_producer = batches.iter().find(|batch| batch.producer_id() >= 0).map_or(i64::MAX, |b| b.base_offset());
-    for &offset in folder.logs.keys().skip(1).chain([&end]).filter(|offset| **offset > first_producer) {
-        assert!(folder.snapshots.contains_key(&offset), "{name}: no snapshot at {offset}");
+    for &offset in dir.logs.keys().skip(1).chain([&end]).filter(|offset| **offset > first_producer) {
+        assert!(dir.snapshots.contains_key(&offset), "{name}: no snapshot at {offset}");
     }
     let mut left = &batches[..];
     let mut expected = BTreeMap::new();
-    for (&offset, bytes) in &folder.snapshots {
+    for (&offset, bytes) in &dir.snapshots {
         let below = left.partition_point(|batch| batch.base_offset() < offset);
         add_producers(&mut expected, &left[..below]);
         left = &left[below..];
         let what = format!("{name}: the snapshot at {offset}");
-        let placed = offset == end || folder.logs.contains_key(&offset);
+        let is_at_boundary = offset == end || dir.logs.contains_key(&offset);
         let producers = match decode(bytes) {
             Ok(producers) => producers,
             Err(error) => {
                 // Retention may delete a segment before recovery has sealed it again.
-                assert!(!placed || offset == first, "{what}: {error}");
+                assert!(!is_at_boundary || offset == first, "{what}: {error}");
                 found.strays += 1;
                 continue;
             }
         };
-        match placed {
+        match is_at_boundary {
             true => found.snapshots += 1,
             false => found.strays += 1,
         }
         // Producers that are absent from the log must have last written before its start.
-        let (there, before): (Vec<&ProducerEntry>, Vec<&ProducerEntry>) =
+        let (present, before): (Vec<&ProducerEntry>, Vec<&ProducerEntry>) =
             producers.iter().partition(|p| expected.contains_key(&p.producer_id));
         assert!(
             before.iter().all(|p| p.last_offset.0 < first),
             "{what} has unknown producers: {before:?}, {expected:?}"
         );
-        assert_eq!(there, expected.values().collect::<Vec<_>>(), "{what} does not match the log");
+        assert_eq!(present, expected.values().collect::<Vec<_>>(), "{what} does not match the log");
     }
 }
 

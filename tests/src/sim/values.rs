@@ -9,7 +9,7 @@ fn length(number: u32) -> usize {
     NUMBER_BYTES + if number % 64 == 63 { 1_000 + spread as usize % 3_000 } else { spread as usize % 200 }
 }
 
-fn filling(number: u32) -> u8 {
+fn fill_byte(number: u32) -> u8 {
     number.wrapping_mul(0x85eb_ca6b).to_be_bytes()[0]
 }
 
@@ -17,7 +17,7 @@ fn filling(number: u32) -> u8 {
 pub(super) fn write_value(number: u32, value: &mut Vec<u8>) {
     value.clear();
     value.extend_from_slice(&number.to_be_bytes());
-    value.resize(length(number), filling(number));
+    value.resize(length(number), fill_byte(number));
 }
 
 /// The number of the record that has this value.
@@ -27,9 +27,10 @@ pub(super) fn number(value: &[u8]) -> Option<u32> {
 
 /// Returns true if `value` has the length and contents of record `number`.
 pub(super) fn is_value(number: u32, value: &[u8]) -> bool {
-    let filling = filling(number);
+    let fill_byte = fill_byte(number);
     // No early exit, so that the loop vectorizes.
-    value.len() == length(number) && value[NUMBER_BYTES..].iter().fold(0, |others, byte| others | (byte ^ filling)) == 0
+    value.len() == length(number)
+        && value[NUMBER_BYTES..].iter().fold(0, |others, byte| others | (byte ^ fill_byte)) == 0
 }
 
 /// Encodes a key number.

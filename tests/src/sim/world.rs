@@ -18,48 +18,48 @@ use corelog_shard::io::Action;
 use corelog_shard::types::{ConnectionId, Instant, Now, ShardId};
 
 use super::disk::FaultDisk;
-use super::history::{End, History};
+use super::history::{History, ShutdownKind};
 use super::network::Link;
 use super::plan::{DiskPlan, Plan};
 use super::process::Process;
 use super::random::Random;
 use super::report::Report;
-use super::timer::Alarm;
+use super::timer::Timer;
 use super::trace;
 use clients::Actor;
 
 /// Wall-clock time at the start of a run, in Unix milliseconds.
-const BEGINNING_MS: i64 = 1_700_000_000_000;
+const START_TIME_MS: i64 = 1_700_000_000_000;
 
 /// The block size of the disks.
 const BLOCK: usize = 512;
 
 /// Time that clients have to finish once faults have stopped.
-const HEALING_MAX: Duration = Duration::from_secs(600);
+const LIVENESS_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// How long the effects of the last fault may persist: half-open connections, recovery, lost requests.
-const AFTERMATH: Duration = Duration::from_secs(60);
+const RECOVERY_GRACE: Duration = Duration::from_secs(60);
 
 /// How long the workload continues after the grace period.
-const CALM: Duration = Duration::from_secs(60);
+const FAULT_FREE_PERIOD: Duration = Duration::from_secs(60);
 
 /// How long the broker may keep request state for disconnected clients.
-const FORGETTING: Duration = Duration::from_secs(10);
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The broker's advertised host name.
 const HOST: &str = "node-0";
 
 /// A simulation event.
 #[derive(Clone, Copy, Debug)]
-enum Occurrence {
+enum SimEvent {
     /// A core runs one event loop iteration.
-    Turn { node: usize, life: u32, core: usize },
+    PollCore { node: usize, incarnation: u32, core: usize },
     /// The periodic free space check is due.
-    FreeSpace { node: usize, life: u32 },
+    FreeSpace { node: usize, incarnation: u32 },
     /// The disk completes a step.
     Disk { node: usize },
     /// A message arrives at another shard.
-    Mail { node: usize, life: u32, from: u16, to: u16 },
+    ShardMessage { node: usize, incarnation: u32, from: u16, to: u16 },
     /// A connection is established.
     Opened { link: u64 },
     /// A frame arrives at the broker.
@@ -67,17 +67,17 @@ enum Occurrence {
     /// A frame arrives at the client.
     ToClient { link: u64 },
     /// The client learns that its connection was closed or refused.
-    Over { client: usize, of_client: u64 },
+    Disconnected { client: usize, client_connection: u64 },
     /// A client's timer fires.
     Client { client: usize },
     /// The broker drops a half-open connection.
-    GivenUp { link: u64 },
+    HalfOpenTimeout { link: u64 },
     /// All shards have stopped.
-    Stopped { node: usize, life: u32 },
+    Stopped { node: usize, incarnation: u32 },
     /// A disk-full fault ends.
-    Room { node: usize },
+    SpaceRestored { node: usize },
     /// A delayed restart fault terminates the process.
-    End { life: u32, index: usize },
+    Shutdown { incarnation: u32, index: usize },
     /// A durability probe is due.
     Probe { node: usize },
     /// A fault of the plan.
@@ -87,67 +87,67 @@ enum Occurrence {
 }
 
 /// A queued event. The key packs time, a random tie-breaker and a sequence number, most significant first.
-struct Planned {
-    place: u128,
-    what: Occurrence,
+struct ScheduledEvent {
+    sort_key: u128,
+    event: SimEvent,
 }
 
-impl Planned {
+impl ScheduledEvent {
     fn at(&self) -> u64 {
-        (self.place >> 64) as u64
+        (self.sort_key >> 64) as u64
     }
 }
 
-impl Ord for Planned {
+impl Ord for ScheduledEvent {
     /// Reversed, because `BinaryHeap` is a max-heap.
     fn cmp(&self, other: &Self) -> Ordering {
-        other.place.cmp(&self.place)
+        other.sort_key.cmp(&self.sort_key)
     }
 }
 
-impl PartialOrd for Planned {
+impl PartialOrd for ScheduledEvent {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Planned {
+impl PartialEq for ScheduledEvent {
     fn eq(&self, other: &Self) -> bool {
-        self.place == other.place
+        self.sort_key == other.sort_key
     }
 }
 
-impl Eq for Planned {}
+impl Eq for ScheduledEvent {}
 
 /// A machine: a disk and, while it is running, a broker process.
 struct Node {
     disk: Option<FaultDisk>,
     process: Option<Process>,
-    lives: u32,
+    incarnations: u32,
     /// How the previous process ended.
-    ended: End,
+    last_shutdown: ShutdownKind,
     shards: u32,
     /// Number of power cuts to inject into the next recovery.
-    cuts: u32,
+    recovery_power_cuts: u32,
     /// Delay between shutdown and restart.
-    away_us: u64,
+    downtime_us: u64,
     /// A clean shutdown was requested.
     is_stopping: bool,
     /// Fires at the next disk completion.
-    disk_alarm: Alarm,
+    disk_alarm: Timer,
     /// End of the current disk-full fault.
     full_until: u64,
     /// Path fragment and index of a fault that triggers when a matching file is opened.
-    fuse: Option<(&'static str, usize)>,
+    crash_trigger: Option<(&'static str, usize)>,
 }
 
 /// The state of one simulation run.
 pub struct World {
     plan: Plan,
     now_us: u64,
-    wall_off_ms: i64,
-    queue: BinaryHeap<Planned>,
-    planned: u32,
+    clock_skew_ms: i64,
+    queue: BinaryHeap<ScheduledEvent>,
+    scheduled_count: u32,
     random: Random,
     nodes: Vec<Node>,
     links: BTreeMap<u64, Link>,
@@ -157,12 +157,12 @@ pub struct World {
     actors: Vec<Actor>,
     senders: u32,
     /// End time and size of the extra network delay, in microseconds.
-    slow: (u64, u64),
+    network_delay: (u64, u64),
     /// Fault injection has stopped.
     is_healed: bool,
     /// From this time on, a client timeout is a violation.
-    calm_from: u64,
-    is_deserted: bool,
+    timeouts_forbidden_from: u64,
+    clients_disconnected: bool,
     /// Client observations and the first violation.
     pub history: History,
     /// Statistics of the run.
@@ -173,37 +173,37 @@ impl World {
     /// Creates a simulation of `plan`.
     pub fn new(plan: Plan) -> Self {
         let mut disk = FaultDisk::new(BLOCK, plan.seed);
-        let (path, slowness) = plan.disk_slowness;
-        disk.set_slowness(path, slowness);
+        let (path, slowness) = plan.disk_slowdown;
+        disk.set_slowdown(path, slowness);
         let node = Node {
             disk: Some(disk),
             process: None,
-            lives: 0,
-            ended: End::Stopped,
+            incarnations: 0,
+            last_shutdown: ShutdownKind::Stopped,
             shards: plan.shards,
-            cuts: 0,
-            away_us: 0,
+            recovery_power_cuts: 0,
+            downtime_us: 0,
             is_stopping: false,
-            disk_alarm: Alarm::default(),
+            disk_alarm: Timer::default(),
             full_until: 0,
-            fuse: None,
+            crash_trigger: None,
         };
         Self {
             now_us: 0,
-            wall_off_ms: 0,
+            clock_skew_ms: 0,
             queue: BinaryHeap::new(),
-            planned: 0,
-            random: Random::of(plan.seed, 1),
+            scheduled_count: 0,
+            random: Random::for_stream(plan.seed, 1),
             nodes: vec![node],
             links: BTreeMap::new(),
             next_link: 1,
             actions: Vec::new(),
             actors: Vec::new(),
             senders: 0,
-            slow: (0, 0),
+            network_delay: (0, 0),
             is_healed: false,
-            calm_from: u64::MAX,
-            is_deserted: false,
+            timeouts_forbidden_from: u64::MAX,
+            clients_disconnected: false,
             history: History::default(),
             report: Report::default(),
             plan,
@@ -213,30 +213,30 @@ impl World {
     /// Runs the plan to completion or to the first violation, which is recorded in [`Self::history`].
     pub fn run(&mut self) {
         self.start(0);
-        self.found_topics();
-        self.hire_clients();
+        self.create_topics();
+        self.spawn_clients();
         let begun = self.now_us;
         for (index, (_, at, _)) in self.plan.faults.clone().into_iter().enumerate() {
-            self.plan_at(begun + at.as_micros() as u64, Occurrence::Fault { index });
+            self.schedule_at(begun + at.as_micros() as u64, SimEvent::Fault { index });
         }
-        self.make_trouble();
+        self.enable_disk_faults();
         self.run_until(begun + self.plan.length.as_micros() as u64, |_| false);
         self.heal();
-        if self.plan.disk == DiskPlan::Lying {
+        if self.plan.disk == DiskPlan::SilentCorruption {
             // Data may have been lost, so the liveness and completeness checks do not apply.
             return self.report.end(self.now_us);
         }
-        self.calm_from = self.now_us + AFTERMATH.as_micros() as u64;
+        self.timeouts_forbidden_from = self.now_us + RECOVERY_GRACE.as_micros() as u64;
         // This phase doubles the cost of a run, so only some seeds have it.
         if self.plan.seed.is_multiple_of(4) {
-            self.run_until(self.calm_from + CALM.as_micros() as u64, |_| false);
+            self.run_until(self.timeouts_forbidden_from + FAULT_FREE_PERIOD.as_micros() as u64, |_| false);
         }
         self.finish_clients();
-        self.run_to_the_end("the last fault");
-        self.hire_auditors();
-        self.run_to_the_end("the final read began");
+        self.run_until_clients_finish("the last fault");
+        self.spawn_auditors();
+        self.run_until_clients_finish("the final read began");
         self.audit();
-        self.desert();
+        self.disconnect_clients();
         self.stop_and_check();
         self.report.end(self.now_us);
     }
@@ -251,33 +251,34 @@ impl World {
     }
 
     fn wall_ms(&self) -> i64 {
-        BEGINNING_MS + (self.now_us / 1_000) as i64 + self.wall_off_ms
+        START_TIME_MS + (self.now_us / 1_000) as i64 + self.clock_skew_ms
     }
 
-    fn plan_at(&mut self, at: u64, what: Occurrence) {
-        self.planned += 1;
+    fn schedule_at(&mut self, at: u64, event: SimEvent) {
+        self.scheduled_count += 1;
         let draw = self.random.next_u64() as u32;
-        let place = u128::from(at.max(self.now_us)) << 64 | u128::from(draw) << 32 | u128::from(self.planned);
-        self.queue.push(Planned { place, what });
+        let sort_key =
+            u128::from(at.max(self.now_us)) << 64 | u128::from(draw) << 32 | u128::from(self.scheduled_count);
+        self.queue.push(ScheduledEvent { sort_key, event });
     }
 
-    fn plan_in(&mut self, us: u64, what: Occurrence) {
-        self.plan_at(self.now_us + us, what);
+    fn schedule_in(&mut self, us: u64, event: SimEvent) {
+        self.schedule_at(self.now_us + us, event);
     }
 
     /// Processes events until time `until`, a violation, or `done`. Returns true in the last case.
     fn run_until(&mut self, until: u64, mut done: impl FnMut(&mut Self) -> bool) -> bool {
         while self.history.violation().is_none() {
-            let at = self.queue.peek().map_or(u64::MAX, Planned::at);
+            let at = self.queue.peek().map_or(u64::MAX, ScheduledEvent::at);
             if at > until {
                 self.now_us = until;
                 return false;
             }
-            let Some(Planned { what, .. }) = self.queue.pop() else { return false };
+            let Some(ScheduledEvent { event, .. }) = self.queue.pop() else { return false };
             self.now_us = at;
-            self.report.note(at, what_number(what));
-            trace::note(at, || format!("{what:?}"));
-            self.happens(what);
+            self.report.record_event(at, event_hash(event));
+            trace::record(at, || format!("{event:?}"));
+            self.dispatch(event);
             if done(self) {
                 return true;
             }
@@ -285,86 +286,88 @@ impl World {
         false
     }
 
-    fn happens(&mut self, what: Occurrence) {
-        match what {
-            Occurrence::Opened { .. }
-            | Occurrence::ToClient { .. }
-            | Occurrence::Over { .. }
-            | Occurrence::Client { .. }
-                if self.is_deserted => {}
-            Occurrence::Turn { node, life, core } => self.turn(node, life, core),
-            Occurrence::FreeSpace { node, life } => self.tell_free_space(node, life),
-            Occurrence::Disk { node } => self.disk_completes(node),
-            Occurrence::Mail { node, life, from, to } => self.mail_arrives(node, life, ShardId(from), ShardId(to)),
-            Occurrence::Opened { link } => self.link_opens(link),
-            Occurrence::ToBroker { link } => self.frame_arrives(link),
-            Occurrence::ToClient { link } => self.answer_arrives(link),
-            Occurrence::Over { client, of_client } => self.link_is_over(client, of_client),
-            Occurrence::Client { client } => self.client_wakes(client),
-            Occurrence::GivenUp { link } => self.hang_up(link),
-            Occurrence::Stopped { node, life } => self.has_stopped(node, life),
-            Occurrence::Room { node } => self.make_room(node),
-            Occurrence::Probe { node } => self.probe_now(node),
-            Occurrence::Fault { index } => self.fault(index),
-            Occurrence::End { life, index } => self.fuse_has_burnt(life, index),
-            Occurrence::Start { node } => self.start(node),
+    fn dispatch(&mut self, event: SimEvent) {
+        match event {
+            SimEvent::Opened { .. }
+            | SimEvent::ToClient { .. }
+            | SimEvent::Disconnected { .. }
+            | SimEvent::Client { .. }
+                if self.clients_disconnected => {}
+            SimEvent::PollCore { node, incarnation, core } => self.poll_core(node, incarnation, core),
+            SimEvent::FreeSpace { node, incarnation } => self.report_free_space(node, incarnation),
+            SimEvent::Disk { node } => self.handle_disk_timer(node),
+            SimEvent::ShardMessage { node, incarnation, from, to } => {
+                self.deliver_shard_message(node, incarnation, ShardId(from), ShardId(to))
+            }
+            SimEvent::Opened { link } => self.handle_connected(link),
+            SimEvent::ToBroker { link } => self.deliver_request(link),
+            SimEvent::ToClient { link } => self.deliver_response(link),
+            SimEvent::Disconnected { client, client_connection } => self.handle_disconnected(client, client_connection),
+            SimEvent::Client { client } => self.handle_client_timer(client),
+            SimEvent::HalfOpenTimeout { link } => self.close_link(link),
+            SimEvent::Stopped { node, incarnation } => self.handle_stopped(node, incarnation),
+            SimEvent::SpaceRestored { node } => self.restore_disk_space(node),
+            SimEvent::Probe { node } => self.probe_if_busy(node),
+            SimEvent::Fault { index } => self.fault(index),
+            SimEvent::Shutdown { incarnation, index } => self.handle_delayed_shutdown(incarnation, index),
+            SimEvent::Start { node } => self.start(node),
         }
     }
 
     /// Runs until all clients have finished. A timeout is a liveness violation.
-    fn run_to_the_end(&mut self, since: &str) {
-        let until = self.now_us + HEALING_MAX.as_micros() as u64;
-        let mut next_look = 0;
-        let ended = self.run_until(until, |world| {
+    fn run_until_clients_finish(&mut self, since: &str) {
+        let until = self.now_us + LIVENESS_TIMEOUT.as_micros() as u64;
+        let mut next_check = 0;
+        let last_shutdown = self.run_until(until, |world| {
             // The check costs more than most events.
-            if world.now_us < next_look {
+            if world.now_us < next_check {
                 return false;
             }
-            next_look = world.now_us + 100_000;
-            world.waits_for().is_none()
+            next_check = world.now_us + 100_000;
+            world.pending_work().is_none()
         });
-        if !ended && self.history.violation().is_none() {
-            let why = self.waits_for().unwrap_or_default();
-            self.history.fail(format!("{} s after {since}: {why}", HEALING_MAX.as_secs()));
+        if !last_shutdown && self.history.violation().is_none() {
+            let why = self.pending_work().unwrap_or_default();
+            self.history.fail(format!("{} s after {since}: {why}", LIVENESS_TIMEOUT.as_secs()));
         }
     }
 
     /// Disconnects all clients mid-request and checks that the broker releases their state.
-    fn desert(&mut self) {
-        self.is_deserted = true;
+    fn disconnect_clients(&mut self) {
+        self.clients_disconnected = true;
         let links: Vec<u64> = self.links.keys().copied().collect();
-        links.into_iter().for_each(|link| self.hang_up(link));
-        self.run_until(self.now_us + FORGETTING.as_micros() as u64, |_| false);
-        self.check_forgotten();
+        links.into_iter().for_each(|link| self.close_link(link));
+        self.run_until(self.now_us + CLEANUP_TIMEOUT.as_micros() as u64, |_| false);
+        self.check_no_request_state();
     }
 
     /// Samples a one-way network latency in microseconds.
     fn latency(&mut self) -> u64 {
         let usual = 20 + self.random.below(200) as u64;
         let rare = if self.random.chance(2) { self.random.below(20_000) as u64 } else { 0 };
-        usual + rare + if self.now_us < self.slow.0 { self.slow.1 } else { 0 }
+        usual + rare + if self.now_us < self.network_delay.0 { self.network_delay.1 } else { 0 }
     }
 }
 
 /// Returns an event's contribution to the run hash.
-fn what_number(what: Occurrence) -> u64 {
-    match what {
-        Occurrence::Turn { core, life, .. } => 1 | (core as u64) << 8 | u64::from(life) << 16,
-        Occurrence::FreeSpace { .. } => 2,
-        Occurrence::Disk { .. } => 3,
-        Occurrence::Mail { from, to, .. } => 4 | u64::from(from) << 8 | u64::from(to) << 16,
-        Occurrence::Opened { link } => 5 | link << 8,
-        Occurrence::ToBroker { link } => 6 | link << 8,
-        Occurrence::ToClient { link } => 7 | link << 8,
-        Occurrence::Over { client, of_client } => 8 | (client as u64) << 8 | of_client << 16,
-        Occurrence::Client { client } => 9 | (client as u64) << 8,
-        Occurrence::Fault { index } => 10 | (index as u64) << 8,
-        Occurrence::Start { .. } => 11,
-        Occurrence::GivenUp { link } => 12 | link << 8,
-        Occurrence::Stopped { .. } => 13,
-        Occurrence::Room { .. } => 14,
-        Occurrence::End { index, .. } => 15 | (index as u64) << 8,
-        Occurrence::Probe { .. } => 16,
+fn event_hash(event: SimEvent) -> u64 {
+    match event {
+        SimEvent::PollCore { core, incarnation, .. } => 1 | (core as u64) << 8 | u64::from(incarnation) << 16,
+        SimEvent::FreeSpace { .. } => 2,
+        SimEvent::Disk { .. } => 3,
+        SimEvent::ShardMessage { from, to, .. } => 4 | u64::from(from) << 8 | u64::from(to) << 16,
+        SimEvent::Opened { link } => 5 | link << 8,
+        SimEvent::ToBroker { link } => 6 | link << 8,
+        SimEvent::ToClient { link } => 7 | link << 8,
+        SimEvent::Disconnected { client, client_connection } => 8 | (client as u64) << 8 | client_connection << 16,
+        SimEvent::Client { client } => 9 | (client as u64) << 8,
+        SimEvent::Fault { index } => 10 | (index as u64) << 8,
+        SimEvent::Start { .. } => 11,
+        SimEvent::HalfOpenTimeout { link } => 12 | link << 8,
+        SimEvent::Stopped { .. } => 13,
+        SimEvent::SpaceRestored { .. } => 14,
+        SimEvent::Shutdown { index, .. } => 15 | (index as u64) << 8,
+        SimEvent::Probe { .. } => 16,
     }
 }
 

@@ -20,9 +20,9 @@ const FETCH_WAIT_MS: i32 = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
-    Answered,
+    Responded,
     /// The connection stayed open without a response, as for acks=0.
-    Silent,
+    NoResponse,
     Closed,
 }
 
@@ -49,7 +49,7 @@ fn frame(api: ApiKey, version: i16, id: i32, body: &[u8]) -> Vec<u8> {
 }
 
 /// Sends a request followed by an ApiVersions sentinel.
-fn ask(client: &mut Client, api: ApiKey, version: i16, body: &[u8], answer: &Entry) -> Outcome {
+fn exchange(client: &mut Client, api: ApiKey, version: i16, body: &[u8], response: &Entry) -> Outcome {
     const ID: i32 = 7;
     const NEXT: i32 = 8;
     let mut bytes = frame(api, version, ID, body);
@@ -57,7 +57,7 @@ fn ask(client: &mut Client, api: ApiKey, version: i16, body: &[u8], answer: &Ent
     if client.send_bytes(&bytes).is_err() {
         return Outcome::Closed;
     }
-    let mut outcome = Outcome::Silent;
+    let mut outcome = Outcome::NoResponse;
     loop {
         let frame = match client.receive() {
             Ok(frame) => frame,
@@ -70,13 +70,13 @@ fn ask(client: &mut Client, api: ApiKey, version: i16, body: &[u8], answer: &Ent
         let (id, rest) = frame.split_first_chunk().expect("a correlation id");
         match i32::from_be_bytes(*id) {
             ID => {
-                assert_eq!(outcome, Outcome::Silent, "{api} version {version}: duplicate response");
+                assert_eq!(outcome, Outcome::NoResponse, "{api} version {version}: duplicate response");
                 // ApiVersions always uses response header v0.
                 let has_tags = version >= api.flexible_from() && api != ApiKey::ApiVersions;
                 let rest = &rest[usize::from(has_tags)..];
-                let left = (answer.decode)(rest, version).expect("decode response");
+                let left = (response.decode)(rest, version).expect("decode response");
                 assert_eq!(left, 0, "{api} version {version}: {rest:?}");
-                outcome = Outcome::Answered;
+                outcome = Outcome::Responded;
             }
             NEXT => return outcome,
             other => panic!("{api} version {version}: unexpected correlation ID {other}"),
@@ -103,13 +103,13 @@ fn every_api_version_responds_or_closes() {
     };
     let connect = || Client::connect(broker.address()).expect("connect");
     let mut client = connect();
-    let (mut asked, mut whole, mut answered) = (0_u64, 0_u64, 0_u64);
+    let (mut sent, mut complete, mut responded) = (0_u64, 0_u64, 0_u64);
     for api in ApiKey::ALL.iter().copied() {
-        let (request, answer) = (message(api, true), message(api, false));
+        let (request, response) = (message(api, true), message(api, false));
         for version in api.advertised_min()..=api.max_version() {
-            let mut ask = |body: &[u8]| {
-                asked += 1;
-                let outcome = ask(&mut client, api, version, body, answer);
+            let mut exchange = |body: &[u8]| {
+                sent += 1;
+                let outcome = exchange(&mut client, api, version, body, response);
                 if outcome == Outcome::Closed {
                     client = connect();
                 }
@@ -117,15 +117,15 @@ fn every_api_version_responds_or_closes() {
             };
             if version < api.min_version() {
                 // Advertised for compatibility with old clients, but not supported.
-                assert_eq!(ask(&[]), Outcome::Closed, "{api} version {version}");
+                assert_eq!(exchange(&[]), Outcome::Closed, "{api} version {version}");
                 continue;
             }
-            let empty = ask(&[]);
+            let empty = exchange(&[]);
             let mut minimal = generate(request, version, &[], false);
             shorten_wait(api, version, &mut minimal);
-            let expected = if minimal.is_empty() { Outcome::Answered } else { Outcome::Closed };
+            let expected = if minimal.is_empty() { Outcome::Responded } else { Outcome::Closed };
             assert_eq!(empty, expected, "{api} version {version} without a body");
-            assert_eq!(ask(&minimal), Outcome::Answered, "{api} version {version}: {minimal:?}");
+            assert_eq!(exchange(&minimal), Outcome::Responded, "{api} version {version}: {minimal:?}");
 
             for seed in 0..FULL_BODIES {
                 let truncate = seed < by_tier(1, 2, FULL_BODIES);
@@ -133,18 +133,18 @@ fn every_api_version_responds_or_closes() {
                 let unknown_tags = seed % 2 == 1 && version >= api.flexible_from();
                 let mut full = generate(request, version, &choices(seed), unknown_tags);
                 shorten_wait(api, version, &mut full);
-                answered += u64::from(ask(&full) == Outcome::Answered);
-                whole += 1;
+                responded += u64::from(exchange(&full) == Outcome::Responded);
+                complete += 1;
                 let step = (full.len() / CUTS_MAX).max(1);
                 for cut in (0..full.len()).step_by(step).filter(|_| truncate) {
-                    ask(&full[..cut]);
+                    exchange(&full[..cut]);
                 }
             }
         }
     }
-    assert!(asked > by_tier(2_000, 2_000, 5_000), "{asked} requests were sent");
+    assert!(sent > by_tier(2_000, 2_000, 5_000), "{sent} requests were sent");
     // A failed Produce with acks=0 closes the connection instead of responding.
-    assert!(answered * 20 > whole * 19, "{answered} of {whole} complete requests got a response");
+    assert!(responded * 20 > complete * 19, "{responded} of {complete} complete requests got a response");
     drop(client);
     assert!(broker.stop().success(), "{}", broker.stderr());
     assert!(!broker.stderr().contains("panicked"), "{}", broker.stderr());

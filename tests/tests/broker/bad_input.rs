@@ -6,7 +6,7 @@ use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use corelog_tests::harness::broker::{Broker, Options, new_folder};
+use corelog_tests::harness::broker::{Broker, Options, new_work_dir};
 use corelog_tests::harness::client::{Client, Fetched, WAIT_MAX, decode, request_bytes};
 use corelog_tests::sim::random::Random;
 use corelog_wire::api::api_versions::ApiVersionsRequest;
@@ -76,7 +76,7 @@ fn fetch(address: SocketAddr, partition: i32, offset: i64) -> Fetched {
 }
 
 /// Asserts that a produce and a fetch complete within [`SERVED_MAX`].
-fn is_served(address: SocketAddr) {
+fn assert_serving(address: SocketAddr) {
     let start = Instant::now();
     let mut client = connect(address);
     let produced = client.produce(TOPIC, 1, Some(&batch(&[b"ordinary"], Compression::None))).expect("response");
@@ -87,8 +87,8 @@ fn is_served(address: SocketAddr) {
 }
 
 /// Asserts that partition 0 ends at `end`, memory is bounded, and the broker serves requests and stops cleanly.
-fn is_well(mut broker: Broker, end: i64) {
-    is_served(broker.address());
+fn assert_healthy_and_stop(mut broker: Broker, end: i64) {
+    assert_serving(broker.address());
     let fetched = connect(broker.address()).fetch(TOPIC, 0, 0, 1 << 20).expect("response");
     assert_eq!((fetched.error.code(), fetched.high_watermark), (0, end));
     let resident = broker.resident_bytes();
@@ -167,7 +167,7 @@ fn malformed_frames_close_connection(cores: u32) {
     }
     let stderr = broker.stderr_when(|stderr| stderr.contains("closing the connection"));
     assert!(stderr.contains("closing the connection"), "{stderr}");
-    is_well(broker, 0);
+    assert_healthy_and_stop(broker, 0);
 }
 
 fn frame(body: &[u8]) -> Vec<u8> {
@@ -213,17 +213,17 @@ fn invalid_batches_are_rejected(cores: u32) {
     for length in [1, 11, 12, 16, 17, 60, 61, good.len() - 1] {
         cases.push(("truncated", Some(good[..length].to_vec())));
     }
-    for (what, records) in &cases {
+    for (case, records) in &cases {
         let mut client = connect(broker.address());
-        let produced = client.produce(TOPIC, 0, records.as_deref()).unwrap_or_else(|error| panic!("{what}: {error}"));
-        assert!(!produced.error.is_none(), "{what}: {produced:?}");
+        let produced = client.produce(TOPIC, 0, records.as_deref()).unwrap_or_else(|error| panic!("{case}: {error}"));
+        assert!(!produced.error.is_none(), "{case}: {produced:?}");
         let fetched = client.fetch(TOPIC, 0, 0, 1 << 20).expect("the connection stays open");
-        assert_eq!(fetched.high_watermark, 0, "{what} was stored");
+        assert_eq!(fetched.high_watermark, 0, "{case} was stored");
     }
     // Control: the unmodified batch is accepted.
     let produced = connect(broker.address()).produce(TOPIC, 0, Some(&good)).expect("response");
     assert!(produced.error.is_none(), "{produced:?}");
-    is_well(broker, 3);
+    assert_healthy_and_stop(broker, 3);
 }
 
 fn decompressed_size_limit_is_enforced(cores: u32) {
@@ -236,7 +236,7 @@ fn decompressed_size_limit_is_enforced(cores: u32) {
             assert_eq!(produced.error.is_none(), accepted, "{codec}, {size} bytes: {produced:?}");
         }
     }
-    is_well(broker, 4);
+    assert_healthy_and_stop(broker, 4);
 }
 
 /// Requests above the limit are rejected. Those within it may exceed the small memory budget without blocking others.
@@ -260,11 +260,11 @@ fn request_size_limit_is_enforced(cores: u32) {
         let _ = client.send_bytes(&[0; 60_000]);
     }
     for _ in 0..20 {
-        is_served(broker.address());
+        assert_serving(broker.address());
     }
     assert!(broker.resident_bytes() < RESIDENT_MAX, "{} bytes are resident", broker.resident_bytes());
     drop(pending);
-    is_well(broker, 0);
+    assert_healthy_and_stop(broker, 0);
 }
 
 fn pipelined_responses_are_ordered(cores: u32) {
@@ -282,11 +282,11 @@ fn pipelined_responses_are_ordered(cores: u32) {
         let frame = client.receive().expect("response");
         assert_eq!(frame[..4], id.to_be_bytes());
         if id % 1000 == 0 {
-            is_served(broker.address());
+            assert_serving(broker.address());
         }
     }
     writing.join().expect("all sent");
-    is_well(broker, 0);
+    assert_healthy_and_stop(broker, 0);
 }
 
 fn slow_readers_use_bounded_memory(cores: u32) {
@@ -315,7 +315,7 @@ fn slow_readers_use_bounded_memory(cores: u32) {
         slow.push(client);
     }
     for number in 0..20 {
-        is_served(broker.address());
+        assert_serving(broker.address());
         // Segment reads must make progress too.
         let start = Instant::now();
         let fetched = fetch(broker.address(), 0, number);
@@ -324,7 +324,7 @@ fn slow_readers_use_bounded_memory(cores: u32) {
         assert!(broker.resident_bytes() < RESIDENT_MAX, "{} bytes are resident", broker.resident_bytes());
     }
     drop(slow);
-    is_well(broker, 60);
+    assert_healthy_and_stop(broker, 60);
 }
 
 fn unwritable_stderr_is_not_fatal(cores: u32) {
@@ -335,7 +335,7 @@ fn unwritable_stderr_is_not_fatal(cores: u32) {
         assert!(client.receive().is_err(), "HTTP must be rejected");
     }
     assert!(connect(broker.address()).create_topic(TOPIC, 2).expect("response").is_none());
-    is_served(broker.address());
+    assert_serving(broker.address());
     assert!(broker.stop().success(), "clean shutdown");
 }
 
@@ -348,7 +348,7 @@ fn idle_connections_stay_open(cores: u32) {
     let before = broker.resident_bytes();
     let idle: Vec<Client> = (0..count).map(|_| connect(broker.address())).collect();
     assert!(idle.iter().all(|client| client.stream().as_raw_fd() > 0));
-    is_served(broker.address());
+    assert_serving(broker.address());
     let more = broker.resident_bytes().saturating_sub(before);
     println!("{count} idle connections: {} bytes each", more / count as u64);
     assert!(broker.resident_bytes() < RESIDENT_MAX);
@@ -357,19 +357,19 @@ fn idle_connections_stay_open(cores: u32) {
         client.send(0, &ApiVersionsRequest::default()).expect("send request");
         client.receive().expect("response");
     }
-    is_well(broker, 0);
+    assert_healthy_and_stop(broker, 0);
 }
 
 fn second_broker_fails_to_start(cores: u32) {
     let broker = start(cores);
     let options = || options(cores);
-    let refusal = options().try_start(new_folder(), broker.address()).err().expect("the port is taken");
-    assert_eq!(refusal.status.and_then(|status| status.code()), Some(1), "{refusal:?}");
-    assert!(refusal.stderr.contains("cannot listen on"), "{refusal:?}");
-    let refusal = options().try_start_beside(&broker).expect_err("the data directory is locked");
-    assert_eq!(refusal.status.and_then(|status| status.code()), Some(1), "{refusal:?}");
-    assert!(refusal.stderr.contains("in use by another process"), "{refusal:?}");
-    is_well(broker, 0);
+    let rejection = options().try_start(new_work_dir(), broker.address()).err().expect("the port is taken");
+    assert_eq!(rejection.status.and_then(|status| status.code()), Some(1), "{rejection:?}");
+    assert!(rejection.stderr.contains("cannot listen on"), "{rejection:?}");
+    let rejection = options().try_start_on_data_of(&broker).expect_err("the data directory is locked");
+    assert_eq!(rejection.status.and_then(|status| status.code()), Some(1), "{rejection:?}");
+    assert!(rejection.stderr.contains("in use by another process"), "{rejection:?}");
+    assert_healthy_and_stop(broker, 0);
 }
 
 fn shutdown_completes_in_flight_requests(cores: u32) {
@@ -379,18 +379,18 @@ fn shutdown_completes_in_flight_requests(cores: u32) {
         client.send_fetch(TOPIC, 0, 0, 1 << 20, 25_000).expect("send request");
     }
     let mut producer = connect(broker.address());
-    is_served(broker.address());
+    assert_serving(broker.address());
     producer.send_produce(TOPIC, 0, Some(&batch(&[b"last"], Compression::None))).expect("send request");
     let stopping = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             // The produce races with the shutdown, but the delayed fetches must complete.
-            let answered = producer.receive_produced().is_ok();
+            let acknowledged = producer.receive_produced().is_ok();
             for client in &mut polls {
                 client.receive_fetched().expect("delayed fetch completes");
                 assert!(client.is_closed_by_broker());
             }
-            assert!(answered || stopping.load(Ordering::SeqCst));
+            assert!(acknowledged || stopping.load(Ordering::SeqCst));
         });
         let start = Instant::now();
         stopping.store(true, Ordering::SeqCst);
@@ -424,8 +424,8 @@ fn topic_creation_backpressure(cores: u32) {
     for client in &mut clients {
         for _ in 0..REQUESTS {
             let frame = client.receive().expect("response");
-            let (_, answer) = decode::<CreateTopicsRequest<'_>>(&frame, CREATE_VERSION).expect("decode response");
-            outcomes.extend(answer.topics.iter().map(|topic| (topic.name.to_owned(), topic.error_code)));
+            let (_, response) = decode::<CreateTopicsRequest<'_>>(&frame, CREATE_VERSION).expect("decode response");
+            outcomes.extend(response.topics.iter().map(|topic| (topic.name.to_owned(), topic.error_code)));
         }
     }
     let mut counts: BTreeMap<ErrorCode, usize> = BTreeMap::new();
@@ -436,18 +436,18 @@ fn topic_creation_backpressure(cores: u32) {
     let known = [ErrorCode::NONE, ErrorCode::REQUEST_TIMED_OUT];
     assert!(counts.keys().all(|error| known.contains(error)), "{counts:?}");
     assert!(counts.get(&ErrorCode::NONE).is_some_and(|created| *created > 0), "{counts:?}");
-    let exist_as_answered = |broker: &Broker, outcomes: &BTreeMap<String, ErrorCode>| {
+    let assert_topics_match = |broker: &Broker, outcomes: &BTreeMap<String, ErrorCode>| {
         let mut client = connect(broker.address());
         client.send(METADATA_VERSION, &MetadataRequest { topics: None, ..Default::default() }).expect("send request");
         let frame = client.receive().expect("response");
-        let (_, answer) = decode::<MetadataRequest<'_>>(&frame, METADATA_VERSION).expect("decode response");
-        let there: BTreeSet<String> = answer.topics.iter().filter_map(|t| t.name.map(str::to_owned)).collect();
+        let (_, response) = decode::<MetadataRequest<'_>>(&frame, METADATA_VERSION).expect("decode response");
+        let existing: BTreeSet<String> = response.topics.iter().filter_map(|t| t.name.map(str::to_owned)).collect();
         for (name, error) in outcomes {
-            assert_eq!(there.contains(name), error.is_none(), "{name}: {error}");
+            assert_eq!(existing.contains(name), error.is_none(), "{name}: {error}");
         }
     };
-    exist_as_answered(&broker, &outcomes);
-    is_served(broker.address());
+    assert_topics_match(&broker, &outcomes);
+    assert_serving(broker.address());
     // Retries eventually succeed.
     let mut client = connect(broker.address());
     let deadline = Instant::now() + WAIT_MAX;
@@ -458,9 +458,9 @@ fn topic_creation_backpressure(cores: u32) {
             outcomes.insert(name.clone(), client.create_topic(&name, 1).expect("response"));
         }
     }
-    exist_as_answered(&broker, &outcomes);
+    assert_topics_match(&broker, &outcomes);
     broker.kill();
-    broker.start_again();
-    exist_as_answered(&broker, &outcomes);
-    is_well(broker, 0);
+    broker.restart();
+    assert_topics_match(&broker, &outcomes);
+    assert_healthy_and_stop(broker, 0);
 }

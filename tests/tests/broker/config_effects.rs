@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 use std::io::Write as _;
 
-use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, new_folder};
+use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, new_work_dir};
 use corelog_tests::harness::client::{Client, decode};
 use corelog_wire::api::api_versions::ApiVersionsRequest;
 use corelog_wire::api::describe_configs::BROKER_RESOURCE;
@@ -15,14 +15,14 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
 
 /// Connects and checks that the broker responds.
-fn served(broker: &Broker) -> Client {
+fn connect(broker: &Broker) -> Client {
     let mut client = Client::connect(broker.address()).expect("connect");
     client.send(2, &ApiVersionsRequest::default()).expect("send request");
     client.receive().expect("response");
     client
 }
 
-fn is_refused(broker: &Broker) -> bool {
+fn is_rejected(broker: &Broker) -> bool {
     Client::connect(broker.address()).is_ok_and(|mut client| client.is_closed_by_broker())
 }
 
@@ -34,18 +34,18 @@ fn set(client: &mut Client, name: &str, value: &str) -> ErrorCode {
     let request = IncrementalAlterConfigsRequest { resources: (&resources).into(), validate_only: false };
     client.send(1, &request).expect("send request");
     let frame = client.receive().expect("response");
-    let (_, answer) = decode::<IncrementalAlterConfigsRequest<'_>>(&frame, 1).expect("decode response");
-    answer.responses.first().expect("one result").error_code
+    let (_, response) = decode::<IncrementalAlterConfigsRequest<'_>>(&frame, 1).expect("decode response");
+    response.responses.first().expect("one result").error_code
 }
 
 #[test]
 fn connection_limits_are_dynamic() {
     let mut broker = Options::new().set("max.connections.per.ip", "3").start();
-    let mut clients: Vec<Client> = (0..3).map(|_| served(&broker)).collect();
-    assert!(is_refused(&broker));
+    let mut clients: Vec<Client> = (0..3).map(|_| connect(&broker)).collect();
+    assert!(is_rejected(&broker));
     assert_eq!(set(&mut clients[0], "max.connections.per.ip.overrides", "127.0.0.1:4"), ErrorCode::NONE);
-    clients.push(served(&broker));
-    assert!(is_refused(&broker));
+    clients.push(connect(&broker));
+    assert!(is_rejected(&broker));
     assert_eq!(set(&mut clients[0], "max.connections", "2"), ErrorCode::NONE);
     assert_eq!(
         set(&mut clients[3], "max.connections", "0"),
@@ -55,16 +55,16 @@ fn connection_limits_are_dynamic() {
     let status = broker.stop();
     assert!(status.success(), "{status} after SIGTERM; stderr:\n{}", broker.stderr());
     drop(clients);
-    broker.start_again();
-    let clients = [served(&broker), served(&broker)];
-    assert!(is_refused(&broker), "the limit must survive a restart");
+    broker.restart();
+    let clients = [connect(&broker), connect(&broker)];
+    assert!(is_rejected(&broker), "the limit must survive a restart");
     drop(clients);
 }
 
 #[test]
 fn compression_type_recompresses() {
     let broker = Broker::start();
-    let mut client = served(&broker);
+    let mut client = connect(&broker);
     let mut builder = BatchBuilder::new();
     let value = b"the same again and again ".repeat(4_000);
     for _ in 0..5 {
@@ -124,17 +124,17 @@ fn accepts_kafka_server_properties() {
     file.write_all(text.as_bytes()).expect("write");
     let path = file.path().to_str().expect("UTF-8");
     let options = Options::new().argument("--config").argument(path);
-    let broker = options.clone().try_start(new_folder(), ANY_PORT).expect("startup succeeds");
-    drop(served(&broker));
+    let broker = options.clone().try_start(new_work_dir(), ANY_PORT).expect("startup succeeds");
+    drop(connect(&broker));
     let stderr = broker.stderr_when(|stderr| stderr.contains("ignoring Kafka settings"));
     let warnings: Vec<_> = stderr.lines().filter(|line| line.contains("ignoring Kafka settings")).collect();
     assert_eq!(warnings.len(), 1, "{stderr}");
     assert!(warnings[0].contains("num.io.threads") && !warnings[0].contains("num.partitions"), "{stderr}");
 
     file.write_all(b"num.partition=3\n").expect("write");
-    let refusal = options.try_start(new_folder(), ANY_PORT).err().expect("startup fails");
+    let rejection = options.try_start(new_work_dir(), ANY_PORT).err().expect("startup fails");
     assert!(
-        refusal.stderr.contains("num.partition: unknown broker config name; did you mean num.partitions?"),
-        "{refusal:?}"
+        rejection.stderr.contains("num.partition: unknown broker config name; did you mean num.partitions?"),
+        "{rejection:?}"
     );
 }

@@ -45,8 +45,8 @@ fn delete(client: &mut Client, topics: &[DeleteTopicState<'_>]) -> Vec<ErrorCode
     let request = DeleteTopicsRequest { topics: topics.into(), timeout_ms: 30_000, ..Default::default() };
     client.send(DELETE_VERSION, &request).expect("send request");
     let frame = client.receive().expect("response");
-    let (_, answer) = decode::<DeleteTopicsRequest<'_>>(&frame, DELETE_VERSION).expect("decode response");
-    answer.responses.iter().map(|topic| topic.error_code).collect()
+    let (_, response) = decode::<DeleteTopicsRequest<'_>>(&frame, DELETE_VERSION).expect("decode response");
+    response.responses.iter().map(|topic| topic.error_code).collect()
 }
 
 fn by_name(name: &str) -> DeleteTopicState<'_> {
@@ -59,8 +59,8 @@ fn topic_id(client: &mut Client, name: &str) -> Option<TopicId> {
         MetadataRequest { topics: Some((&topics).into()), allow_auto_topic_creation: false, ..Default::default() };
     client.send(METADATA_VERSION, &request).expect("send request");
     let frame = client.receive().expect("response");
-    let (_, answer) = decode::<MetadataRequest<'_>>(&frame, METADATA_VERSION).expect("decode response");
-    let topic = answer.topics.first().expect("the topic");
+    let (_, response) = decode::<MetadataRequest<'_>>(&frame, METADATA_VERSION).expect("decode response");
+    let topic = response.topics.first().expect("the topic");
     match topic.error_code {
         ErrorCode::NONE => Some(topic.topic_id),
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION => None,
@@ -78,10 +78,10 @@ fn read(client: &mut Client, topic: &str) -> Vec<Result<Vec<i64>, ErrorCode>> {
         let mut offsets = Vec::new();
         let mut rest = &fetched.records[..];
         while !rest.is_empty() {
-            let (batch, behind) = RecordBatch::split_from(rest).expect("valid batch");
+            let (batch, remainder) = RecordBatch::split_from(rest).expect("valid batch");
             assert!(batch.has_valid_crc());
             offsets.push(batch.base_offset());
-            rest = behind;
+            rest = remainder;
         }
         assert_eq!(fetched.high_watermark, offsets.len() as i64);
         Ok(offsets)
@@ -90,7 +90,7 @@ fn read(client: &mut Client, topic: &str) -> Vec<Result<Vec<i64>, ErrorCode>> {
 }
 
 /// Waits for pending deletions, then lists the partition directories that start with `prefix`.
-fn folders(broker: &Broker, prefix: &str) -> Vec<String> {
+fn dirs(broker: &Broker, prefix: &str) -> Vec<String> {
     poll(REMOVAL_MAX, || {
         let entries = Path::read_dir(&broker.data_dir().join("topics")).expect("a directory for topics");
         let names = entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned());
@@ -136,7 +136,7 @@ fn delete_and_recreate_topic() {
 
     // After a kill, only the recreated topic's records exist.
     broker.kill();
-    broker.start_again();
+    broker.restart();
     let mut client = connect(&broker);
     assert_eq!(topic_id(&mut client, "t"), Some(second));
     assert_eq!(read(&mut client, "t"), vec![Ok(vec![0, 1]); 3]);
@@ -146,19 +146,19 @@ fn delete_and_recreate_topic() {
     let by_id = DeleteTopicState { name: None, topic_id: second };
     assert_eq!(delete(&mut client, &[by_id]), [ErrorCode::NONE]);
     broker.kill();
-    broker.start_again();
+    broker.restart();
     let mut client = connect(&broker);
     assert_eq!(topic_id(&mut client, "t"), None);
-    assert_eq!(folders(&broker, "t-"), Vec::<String>::new());
+    assert_eq!(dirs(&broker, "t-"), Vec::<String>::new());
     assert_eq!(delete(&mut client, &[by_id]), [ErrorCode::UNKNOWN_TOPIC_ID]);
     assert!(client.create_topic("t", PARTITIONS).expect("response").is_none());
     assert_eq!(read(&mut client, "t"), vec![Ok(vec![]); 3]);
     fill(&mut client, "t", 0, 1, b"third");
 
     assert!(broker.stop().success());
-    broker.start_again();
+    broker.restart();
     let mut client = connect(&broker);
     assert_eq!(read(&mut client, "t"), vec![Ok(vec![0]); 3]);
     assert_eq!(read(&mut client, "kept"), vec![Ok((0..12).collect()); 3]);
-    assert_eq!(folders(&broker, "kept-"), ["kept-0", "kept-1", "kept-2"]);
+    assert_eq!(dirs(&broker, "kept-"), ["kept-0", "kept-1", "kept-2"]);
 }

@@ -40,7 +40,7 @@ const METADATA: &[u8] = b"\0\x01\0\0\0\x01\0\x07answers\xff\xff\xff\xff\0\0\0\0"
 const OTHER_METADATA: &[u8] = b"\0\x01\0\0\0\x01\0\x05other\xff\xff\xff\xff\0\0\0\0";
 
 /// Before v4, a member joins without the MEMBER_ID_REQUIRED round trip (KIP-394).
-const OLD: Join<'static> = Join {
+const JOIN_V3: Join<'static> = Join {
     version: 3,
     member: "",
     instance: None,
@@ -48,10 +48,10 @@ const OLD: Join<'static> = Join {
     protocols: &[("range", METADATA)],
     session_ms: 30_000,
 };
-const NEW: Join<'static> = Join { version: 9, ..OLD };
+const JOIN_V9: Join<'static> = Join { version: 9, ..JOIN_V3 };
 
 /// A group and the transcript of its responses.
-struct Lab {
+struct Transcript {
     broker: Broker,
     group: String,
     letters: BTreeMap<String, char>,
@@ -59,7 +59,7 @@ struct Lab {
     client: Client,
 }
 
-impl Lab {
+impl Transcript {
     fn new() -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("a clock after 1970").as_micros();
@@ -67,14 +67,14 @@ impl Lab {
         let broker = Options::new().cores(1).set("group.initial.rebalance.delay.ms", "5000").start_or_external();
         let mut client = Client::connect(broker.address()).expect("connect");
         client.await_coordinator(&group).expect("a coordinator");
-        let mut lab = Self { broker, group, letters: BTreeMap::new(), lines: Vec::new(), client };
-        lab.create_topic();
+        let mut script = Self { broker, group, letters: BTreeMap::new(), lines: Vec::new(), client };
+        script.create_topic();
         // The coordinator may still be loading.
         let deadline = Instant::now() + WAIT_MAX;
-        while lab.commit_code("", None, -1).is_retriable() {
+        while script.commit_code("", None, -1).is_retriable() {
             assert!(Instant::now() < deadline, "timed out waiting for the coordinator");
         }
-        lab
+        script
     }
 
     fn create_topic(&mut self) {
@@ -94,8 +94,8 @@ impl Lab {
         self.letters.entry(id.to_owned()).or_insert(next).to_string()
     }
 
-    fn note(&mut self, what: &str, line: &str) {
-        self.lines.push(format!("{what}: {line}"));
+    fn record(&mut self, label: &str, line: &str) {
+        self.lines.push(format!("{label}: {line}"));
     }
 
     fn send_join(&self, client: &mut Client, join: Join<'_>) {
@@ -117,38 +117,38 @@ impl Lab {
     }
 
     /// Records a JoinGroup response and returns the member ID.
-    fn receive_join(&mut self, what: &str, client: &mut Client, version: i16) -> String {
+    fn receive_join(&mut self, label: &str, client: &mut Client, version: i16) -> String {
         let frame = client.receive().expect("response");
-        let (_, answer) = decode::<JoinGroupRequest<'_>>(&frame, version).expect("decode response");
-        let me = self.letter(answer.member_id);
-        let leader = self.letter(answer.leader);
-        let mut members: Vec<_> = answer.members.iter().map(|member| self.letter(member.member_id)).collect();
+        let (_, response) = decode::<JoinGroupRequest<'_>>(&frame, version).expect("decode response");
+        let me = self.letter(response.member_id);
+        let leader = self.letter(response.leader);
+        let mut members: Vec<_> = response.members.iter().map(|member| self.letter(member.member_id)).collect();
         members.sort_unstable();
         let line = format!(
             "{} {me} generation {} {}/{} leader {leader} of [{}]{}",
-            answer.error_code,
-            answer.generation_id,
-            answer.protocol_type.unwrap_or("null"),
-            answer.protocol_name.unwrap_or("null"),
+            response.error_code,
+            response.generation_id,
+            response.protocol_type.unwrap_or("null"),
+            response.protocol_name.unwrap_or("null"),
             members.join(" "),
-            if answer.skip_assignment { " skips" } else { "" },
+            if response.skip_assignment { " skips" } else { "" },
         );
-        self.note(what, &line);
-        answer.member_id.to_owned()
+        self.record(label, &line);
+        response.member_id.to_owned()
     }
 
-    fn join(&mut self, what: &str, client: &mut Client, join: Join<'_>) -> String {
+    fn join(&mut self, label: &str, client: &mut Client, join: Join<'_>) -> String {
         self.send_join(client, join);
-        self.receive_join(what, client, join.version)
+        self.receive_join(label, client, join.version)
     }
 
     /// Joins `clients` to an empty group without recording. Returns their member IDs, leader first.
-    fn settle(&mut self, clients: &mut [Client], joins: &[Join<'_>]) -> Vec<String> {
+    fn form_group(&mut self, clients: &mut [Client], joins: &[Join<'_>]) -> Vec<String> {
         for (index, (client, join)) in clients.iter_mut().zip(joins).enumerate() {
             self.send_join(client, *join);
             let deadline = Instant::now() + WAIT_MAX;
-            let has_come = |group: Group| group.clients.len() > index;
-            while !self.client.describe_group(&self.group).expect("response").is_some_and(has_come) {
+            let has_joined = |group: Group| group.clients.len() > index;
+            while !self.client.describe_group(&self.group).expect("response").is_some_and(has_joined) {
                 assert!(Instant::now() < deadline, "member {index} is not seen");
             }
         }
@@ -176,26 +176,26 @@ impl Lab {
         client.send(SYNC_VERSION, &request).expect("send request");
     }
 
-    fn receive_sync(&mut self, what: &str, client: &mut Client) {
+    fn receive_sync(&mut self, label: &str, client: &mut Client) {
         let frame = client.receive().expect("response");
-        let (_, answer) = decode::<SyncGroupRequest<'_>>(&frame, SYNC_VERSION).expect("decode response");
-        let assigned = self.letter(std::str::from_utf8(answer.assignment).expect("an id"));
-        let (kind, protocol) = (answer.protocol_type.unwrap_or("null"), answer.protocol_name.unwrap_or("null"));
-        let line = format!("{} {kind}/{protocol} {assigned}", answer.error_code);
-        self.note(what, &line);
+        let (_, response) = decode::<SyncGroupRequest<'_>>(&frame, SYNC_VERSION).expect("decode response");
+        let assigned = self.letter(std::str::from_utf8(response.assignment).expect("an id"));
+        let (kind, protocol) = (response.protocol_type.unwrap_or("null"), response.protocol_name.unwrap_or("null"));
+        let line = format!("{} {kind}/{protocol} {assigned}", response.error_code);
+        self.record(label, &line);
     }
 
-    fn sync(&mut self, what: &str, client: &mut Client, sync: Sync<'_>) {
+    fn sync(&mut self, label: &str, client: &mut Client, sync: Sync<'_>) {
         self.send_sync(client, sync);
-        self.receive_sync(what, client);
+        self.receive_sync(label, client);
     }
 
-    fn heartbeat(&mut self, what: &str, member_id: &str, group_instance_id: Option<&str>, generation_id: i32) {
+    fn heartbeat(&mut self, label: &str, member_id: &str, group_instance_id: Option<&str>, generation_id: i32) {
         let request = HeartbeatRequest { group_id: &self.group, generation_id, member_id, group_instance_id };
         self.client.send(HEARTBEAT_VERSION, &request).expect("send request");
         let frame = self.client.receive().expect("response");
-        let (_, answer) = decode::<HeartbeatRequest<'_>>(&frame, HEARTBEAT_VERSION).expect("decode response");
-        self.note(what, &answer.error_code.to_string());
+        let (_, response) = decode::<HeartbeatRequest<'_>>(&frame, HEARTBEAT_VERSION).expect("decode response");
+        self.record(label, &response.error_code.to_string());
     }
 
     fn commit_code(&mut self, member_id: &str, group_instance_id: Option<&str>, generation: i32) -> ErrorCode {
@@ -212,17 +212,17 @@ impl Lab {
         };
         self.client.send(COMMIT_VERSION, &request).expect("send request");
         let frame = self.client.receive().expect("response");
-        let (_, answer) = decode::<OffsetCommitRequest<'_>>(&frame, COMMIT_VERSION).expect("decode response");
-        let topic = answer.topics.first().expect("the topic");
+        let (_, response) = decode::<OffsetCommitRequest<'_>>(&frame, COMMIT_VERSION).expect("decode response");
+        let topic = response.topics.first().expect("the topic");
         topic.partitions.first().expect("the partition").error_code
     }
 
-    fn commit(&mut self, what: &str, member_id: &str, instance: Option<&str>, generation: i32) {
+    fn commit(&mut self, label: &str, member_id: &str, instance: Option<&str>, generation: i32) {
         let code = self.commit_code(member_id, instance, generation);
-        self.note(what, &code.to_string());
+        self.record(label, &code.to_string());
     }
 
-    fn leave(&mut self, what: &str, members: &[(&str, Option<&str>)]) {
+    fn leave(&mut self, label: &str, members: &[(&str, Option<&str>)]) {
         let mut leaving = Vec::new();
         for (member_id, group_instance_id) in members {
             let group_instance_id = *group_instance_id;
@@ -231,35 +231,35 @@ impl Lab {
         let request = LeaveGroupRequest { group_id: &self.group, members: (&leaving).into(), ..Default::default() };
         self.client.send(LEAVE_VERSION, &request).expect("send request");
         let frame = self.client.receive().expect("response");
-        let (_, answer) = decode::<LeaveGroupRequest<'_>>(&frame, LEAVE_VERSION).expect("decode response");
-        let codes: Vec<_> = answer.members.iter().map(|member| member.error_code.to_string()).collect();
-        let line = format!("{} [{}]", answer.error_code, codes.join(" "));
-        self.note(what, &line);
+        let (_, response) = decode::<LeaveGroupRequest<'_>>(&frame, LEAVE_VERSION).expect("decode response");
+        let codes: Vec<_> = response.members.iter().map(|member| member.error_code.to_string()).collect();
+        let line = format!("{} [{}]", response.error_code, codes.join(" "));
+        self.record(label, &line);
     }
 
-    fn describe(&mut self, what: &str) {
+    fn describe(&mut self, label: &str) {
         let groups = [&*self.group];
         let request = DescribeGroupsRequest { groups: (&groups).into(), ..Default::default() };
         self.client.send(DESCRIBE_VERSION, &request).expect("send request");
         let frame = self.client.receive().expect("response");
-        let (_, answer) = decode::<DescribeGroupsRequest<'_>>(&frame, DESCRIBE_VERSION).expect("decode response");
-        let group = answer.groups.first().expect("the group");
+        let (_, response) = decode::<DescribeGroupsRequest<'_>>(&frame, DESCRIBE_VERSION).expect("decode response");
+        let group = response.groups.first().expect("the group");
         let mut members = Vec::new();
         for member in &group.members {
             let letter = self.letter(member.member_id);
             let assigned = self.letter(std::str::from_utf8(member.member_assignment).expect("an id"));
             let instance = member.group_instance_id.unwrap_or("dynamic");
-            let says = if member.member_metadata.is_empty() { "empty" } else { "set" };
-            members.push(format!("{letter} {instance} meta={says} assigned={assigned}"));
+            let metadata_state = if member.member_metadata.is_empty() { "empty" } else { "set" };
+            members.push(format!("{letter} {instance} meta={metadata_state} assigned={assigned}"));
         }
         members.sort_unstable();
         let (code, kind, protocol) = (group.error_code, group.protocol_type, group.protocol_data);
         let line = format!("{code} {} {kind}/{protocol} [{}]", group.group_state, members.join(", "));
-        self.note(what, &line);
+        self.record(label, &line);
     }
 
     #[track_caller]
-    fn are(&self, expected: &[&str]) {
+    fn assert_lines(&self, expected: &[&str]) {
         assert_eq!(self.lines, expected, "\n{:#?}", self.lines);
     }
 }
@@ -281,31 +281,31 @@ fn sync(member: &str, generation: i32) -> Sync<'_> {
 
 #[test]
 fn member_lifecycle() {
-    let mut lab = Lab::new();
-    let mut one = lab.connect();
-    let told = lab.join("asks for an id", &mut one, NEW);
-    lab.describe("pending member");
-    lab.heartbeat("with an id that has not joined", &told, None, -1);
-    let id = lab.join("joins", &mut one, Join { member: &told, ..NEW });
-    lab.describe("before the assignment");
-    lab.heartbeat("before the assignment", &id, None, 1);
-    lab.commit("before the assignment", &id, None, 1);
-    lab.join("retries the join", &mut one, Join { member: &id, ..NEW });
-    lab.sync("assigns", &mut one, Sync { assigns: std::slice::from_ref(&id), ..sync(&id, 1) });
-    lab.describe("afterwards");
-    lab.sync("retries the sync", &mut one, sync(&id, 1));
-    lab.commit("as a member", &id, None, 1);
-    lab.join("rejoins as the leader", &mut one, Join { member: &id, ..NEW });
-    lab.commit("of the old generation", &id, None, 1);
-    lab.leave("leaves", &[(&id, None)]);
-    lab.leave("leaves again", &[(&id, None)]);
-    lab.describe("at the end");
-    lab.heartbeat("of a former member", &id, None, 2);
-    lab.sync("of a former member", &mut one, sync(&id, 2));
-    lab.join("of a former member", &mut one, Join { member: &id, ..NEW });
-    lab.commit("of a former member", &id, None, 2);
-    lab.commit("without membership", "", None, -1);
-    lab.are(&[
+    let mut script = Transcript::new();
+    let mut one = script.connect();
+    let pending_id = script.join("asks for an id", &mut one, JOIN_V9);
+    script.describe("pending member");
+    script.heartbeat("with an id that has not joined", &pending_id, None, -1);
+    let id = script.join("joins", &mut one, Join { member: &pending_id, ..JOIN_V9 });
+    script.describe("before the assignment");
+    script.heartbeat("before the assignment", &id, None, 1);
+    script.commit("before the assignment", &id, None, 1);
+    script.join("retries the join", &mut one, Join { member: &id, ..JOIN_V9 });
+    script.sync("assigns", &mut one, Sync { assigns: std::slice::from_ref(&id), ..sync(&id, 1) });
+    script.describe("afterwards");
+    script.sync("retries the sync", &mut one, sync(&id, 1));
+    script.commit("as a member", &id, None, 1);
+    script.join("rejoins as the leader", &mut one, Join { member: &id, ..JOIN_V9 });
+    script.commit("of the old generation", &id, None, 1);
+    script.leave("leaves", &[(&id, None)]);
+    script.leave("leaves again", &[(&id, None)]);
+    script.describe("at the end");
+    script.heartbeat("of a former member", &id, None, 2);
+    script.sync("of a former member", &mut one, sync(&id, 2));
+    script.join("of a former member", &mut one, Join { member: &id, ..JOIN_V9 });
+    script.commit("of a former member", &id, None, 2);
+    script.commit("without membership", "", None, -1);
+    script.assert_lines(&[
         "asks for an id: MEMBER_ID_REQUIRED A generation -1 null/null leader - of []",
         "pending member: NONE Empty / []",
         "with an id that has not joined: UNKNOWN_MEMBER_ID",
@@ -333,53 +333,53 @@ fn member_lifecycle() {
 
 #[test]
 fn invalid_requests() {
-    let mut lab = Lab::new();
-    let mut one = lab.connect();
-    for (what, join) in [
-        ("a short session", Join { session_ms: 1, ..NEW }),
-        ("a long session", Join { session_ms: i32::MAX, ..NEW }),
-        ("no protocol type", Join { kind: "", ..NEW }),
-        ("no protocols", Join { protocols: &[], ..NEW }),
-        ("an unknown member", Join { member: "stranger", ..NEW }),
-        ("an unknown member with an instance ID", Join { member: "stranger", instance: Some("i"), ..NEW }),
+    let mut script = Transcript::new();
+    let mut one = script.connect();
+    for (label, join) in [
+        ("a short session", Join { session_ms: 1, ..JOIN_V9 }),
+        ("a long session", Join { session_ms: i32::MAX, ..JOIN_V9 }),
+        ("no protocol type", Join { kind: "", ..JOIN_V9 }),
+        ("no protocols", Join { protocols: &[], ..JOIN_V9 }),
+        ("an unknown member", Join { member: "stranger", ..JOIN_V9 }),
+        ("an unknown member with an instance ID", Join { member: "stranger", instance: Some("i"), ..JOIN_V9 }),
     ] {
-        lab.join(what, &mut one, join);
+        script.join(label, &mut one, join);
     }
-    let group = std::mem::take(&mut lab.group);
-    lab.join("a short session in no group", &mut one, Join { session_ms: 1, ..NEW });
-    lab.group = group;
-    lab.sync("sync of an unknown member", &mut one, sync("stranger", 1));
-    lab.heartbeat("heartbeat of an unknown member", "stranger", None, 1);
-    lab.leave("an unknown member leaves", &[("stranger", None), ("", None), ("", Some("i"))]);
-    lab.commit("an unknown member commits", "stranger", None, 1);
-    lab.commit("an unknown member commits without a generation", "stranger", None, -1);
-    let mut clients = [lab.connect(), lab.connect()];
-    let ids = lab.settle(&mut clients, &[OLD, OLD]);
+    let group = std::mem::take(&mut script.group);
+    script.join("a short session in no group", &mut one, Join { session_ms: 1, ..JOIN_V9 });
+    script.group = group;
+    script.sync("sync of an unknown member", &mut one, sync("stranger", 1));
+    script.heartbeat("heartbeat of an unknown member", "stranger", None, 1);
+    script.leave("an unknown member leaves", &[("stranger", None), ("", None), ("", Some("i"))]);
+    script.commit("an unknown member commits", "stranger", None, 1);
+    script.commit("an unknown member commits without a generation", "stranger", None, -1);
+    let mut clients = [script.connect(), script.connect()];
+    let ids = script.form_group(&mut clients, &[JOIN_V3, JOIN_V3]);
     let leader = Sync { assigns: &ids, ..sync(&ids[0], 1) };
     let [first, second] = &mut clients;
-    lab.sync("a generation too new", second, sync(&ids[1], 2));
-    lab.sync("a generation too old", second, sync(&ids[1], 0));
-    lab.sync("another protocol type", second, Sync { kind: Some("connect"), ..sync(&ids[1], 1) });
-    lab.sync("another protocol", second, Sync { protocol: Some("x"), ..sync(&ids[1], 1) });
-    lab.sync("with an instance ID", second, Sync { instance: Some("i"), ..sync(&ids[1], 1) });
-    lab.sync("the leader", first, leader);
-    lab.sync("another protocol type, later", second, Sync { kind: Some("connect"), ..sync(&ids[1], 1) });
-    lab.sync("without a protocol type", second, Sync { kind: None, protocol: None, ..sync(&ids[1], 1) });
-    for (what, join) in [
-        ("another protocol type joins", Join { kind: "connect", ..OLD }),
-        ("another protocol joins", Join { protocols: &[("x", METADATA)], ..OLD }),
-        ("a member with another protocol", Join { member: &ids[1], protocols: &[("x", METADATA)], ..OLD }),
-        ("a member of another protocol type", Join { member: &ids[1], kind: "connect", ..OLD }),
-        ("an unknown member joins", Join { member: "stranger", ..OLD }),
-        ("a member with an instance ID", Join { version: 9, member: &ids[1], instance: Some("i"), ..OLD }),
+    script.sync("a generation too new", second, sync(&ids[1], 2));
+    script.sync("a generation too old", second, sync(&ids[1], 0));
+    script.sync("another protocol type", second, Sync { kind: Some("connect"), ..sync(&ids[1], 1) });
+    script.sync("another protocol", second, Sync { protocol: Some("x"), ..sync(&ids[1], 1) });
+    script.sync("with an instance ID", second, Sync { instance: Some("i"), ..sync(&ids[1], 1) });
+    script.sync("the leader", first, leader);
+    script.sync("another protocol type, later", second, Sync { kind: Some("connect"), ..sync(&ids[1], 1) });
+    script.sync("without a protocol type", second, Sync { kind: None, protocol: None, ..sync(&ids[1], 1) });
+    for (label, join) in [
+        ("another protocol type joins", Join { kind: "connect", ..JOIN_V3 }),
+        ("another protocol joins", Join { protocols: &[("x", METADATA)], ..JOIN_V3 }),
+        ("a member with another protocol", Join { member: &ids[1], protocols: &[("x", METADATA)], ..JOIN_V3 }),
+        ("a member of another protocol type", Join { member: &ids[1], kind: "connect", ..JOIN_V3 }),
+        ("an unknown member joins", Join { member: "stranger", ..JOIN_V3 }),
+        ("a member with an instance ID", Join { version: 9, member: &ids[1], instance: Some("i"), ..JOIN_V3 }),
     ] {
-        lab.join(what, &mut one, join);
+        script.join(label, &mut one, join);
     }
-    lab.heartbeat("heartbeat of another generation", &ids[0], None, 2);
-    lab.heartbeat("heartbeat without an id", "", None, 1);
-    lab.heartbeat("heartbeat with an instance ID", &ids[0], Some("i"), 1);
-    lab.heartbeat("a good heartbeat", &ids[0], None, 1);
-    for (what, id, instance, generation) in [
+    script.heartbeat("heartbeat of another generation", &ids[0], None, 2);
+    script.heartbeat("heartbeat without an id", "", None, 1);
+    script.heartbeat("heartbeat with an instance ID", &ids[0], Some("i"), 1);
+    script.heartbeat("a good heartbeat", &ids[0], None, 1);
+    for (label, id, instance, generation) in [
         ("a good commit", &*ids[1], None, 1),
         ("a commit of another generation", &*ids[1], None, 2),
         ("a commit without a generation", &*ids[1], None, -1),
@@ -388,11 +388,11 @@ fn invalid_requests() {
         ("a commit of an unknown member", "stranger", None, 1),
         ("a commit with an instance ID", &*ids[1], Some("i"), 1),
     ] {
-        lab.commit(what, id, instance, generation);
+        script.commit(label, id, instance, generation);
     }
-    lab.leave("some leave", &[("stranger", None), (&ids[0], Some("i")), ("", Some("i")), ("", None)]);
-    lab.heartbeat("nobody has left", &ids[0], None, 1);
-    lab.are(&[
+    script.leave("some leave", &[("stranger", None), (&ids[0], Some("i")), ("", Some("i")), ("", None)]);
+    script.heartbeat("nobody has left", &ids[0], None, 1);
+    script.assert_lines(&[
         "a short session: INVALID_SESSION_TIMEOUT - generation -1 null/null leader - of []",
         "a long session: INVALID_SESSION_TIMEOUT - generation -1 null/null leader - of []",
         "no protocol type: INCONSISTENT_GROUP_PROTOCOL - generation -1 null/null leader - of []",
@@ -437,41 +437,41 @@ fn invalid_requests() {
 
 #[test]
 fn rebalance() {
-    let mut lab = Lab::new();
-    let mut clients = [lab.connect(), lab.connect()];
-    let ids = lab.settle(&mut clients, &[OLD, OLD]);
+    let mut script = Transcript::new();
+    let mut clients = [script.connect(), script.connect()];
+    let ids = script.form_group(&mut clients, &[JOIN_V3, JOIN_V3]);
     let [first, second] = &mut clients;
-    lab.sync("the leader assigns", first, Sync { assigns: &ids, ..sync(&ids[0], 1) });
-    lab.join("a follower rejoins unchanged", second, Join { member: &ids[1], ..OLD });
-    lab.send_join(second, Join { member: &ids[1], protocols: &[("range", OTHER_METADATA)], ..OLD });
-    let mut probe = lab.connect();
+    script.sync("the leader assigns", first, Sync { assigns: &ids, ..sync(&ids[0], 1) });
+    script.join("a follower rejoins unchanged", second, Join { member: &ids[1], ..JOIN_V3 });
+    script.send_join(second, Join { member: &ids[1], protocols: &[("range", OTHER_METADATA)], ..JOIN_V3 });
+    let mut probe = script.connect();
     // Poll until the coordinator has processed the JoinGroup.
     let deadline = Instant::now() + WAIT_MAX;
     loop {
-        let lines = lab.lines.len();
-        lab.heartbeat("subscription changed", &ids[0], None, 1);
-        if lab.lines.last().is_some_and(|line| !line.ends_with("NONE")) {
+        let lines = script.lines.len();
+        script.heartbeat("subscription changed", &ids[0], None, 1);
+        if script.lines.last().is_some_and(|line| !line.ends_with("NONE")) {
             break;
         }
-        lab.lines.truncate(lines);
+        script.lines.truncate(lines);
         assert!(Instant::now() < deadline, "no rebalance");
     }
-    lab.describe("waiting");
-    lab.sync("a sync meanwhile", &mut probe, sync(&ids[0], 1));
-    lab.commit("a commit meanwhile", &ids[0], None, 1);
-    lab.commit("a commit without membership meanwhile", "", None, -1);
-    lab.join("the leader rejoins", first, Join { member: &ids[0], ..OLD });
-    lab.receive_join("the follower rejoins", second, OLD.version);
-    lab.commit("a commit of the old generation", &ids[0], None, 1);
-    lab.commit("a commit of the new generation", &ids[0], None, 2);
-    lab.heartbeat("a heartbeat of the new generation", &ids[0], None, 2);
-    lab.send_sync(second, sync(&ids[1], 2));
-    lab.sync("the leader assigns again", first, Sync { assigns: &ids, ..sync(&ids[0], 2) });
-    lab.receive_sync("the follower syncs", second);
-    lab.leave("the leader leaves", &[(&ids[0], None)]);
-    lab.heartbeat("the follower heartbeats", &ids[1], None, 2);
-    lab.join("new leader", second, Join { member: &ids[1], ..OLD });
-    lab.are(&[
+    script.describe("waiting");
+    script.sync("a sync meanwhile", &mut probe, sync(&ids[0], 1));
+    script.commit("a commit meanwhile", &ids[0], None, 1);
+    script.commit("a commit without membership meanwhile", "", None, -1);
+    script.join("the leader rejoins", first, Join { member: &ids[0], ..JOIN_V3 });
+    script.receive_join("the follower rejoins", second, JOIN_V3.version);
+    script.commit("a commit of the old generation", &ids[0], None, 1);
+    script.commit("a commit of the new generation", &ids[0], None, 2);
+    script.heartbeat("a heartbeat of the new generation", &ids[0], None, 2);
+    script.send_sync(second, sync(&ids[1], 2));
+    script.sync("the leader assigns again", first, Sync { assigns: &ids, ..sync(&ids[0], 2) });
+    script.receive_sync("the follower syncs", second);
+    script.leave("the leader leaves", &[(&ids[0], None)]);
+    script.heartbeat("the follower heartbeats", &ids[1], None, 2);
+    script.join("new leader", second, Join { member: &ids[1], ..JOIN_V3 });
+    script.assert_lines(&[
         "the leader assigns: NONE consumer/range A",
         "a follower rejoins unchanged: NONE B generation 1 null/range leader A of []",
         "subscription changed: REBALANCE_IN_PROGRESS",
@@ -494,41 +494,41 @@ fn rebalance() {
 
 #[test]
 fn static_members() {
-    let mut lab = Lab::new();
-    let leader = Join { instance: Some("leader"), protocols: &[("range", METADATA), ("x", METADATA)], ..NEW };
+    let mut script = Transcript::new();
+    let leader = Join { instance: Some("leader"), protocols: &[("range", METADATA), ("x", METADATA)], ..JOIN_V9 };
     let follower = Join { instance: Some("follower"), ..leader };
-    let mut clients = [lab.connect(), lab.connect()];
-    let ids = lab.settle(&mut clients, &[leader, follower]);
+    let mut clients = [script.connect(), script.connect()];
+    let ids = script.form_group(&mut clients, &[leader, follower]);
     let [mut one, mut two] = clients;
-    lab.sync("the leader assigns", &mut one, Sync { assigns: &ids, ..sync(&ids[0], 1) });
-    lab.describe("stable");
-    let back = lab.join("the follower restarts", &mut two, follower);
-    lab.describe("with its new id");
-    lab.sync("same assignment", &mut two, Sync { instance: Some("follower"), ..sync(&back, 1) });
-    lab.heartbeat("the old member ID", &ids[1], Some("follower"), 1);
-    lab.heartbeat("the old member ID without an instance ID", &ids[1], None, 1);
-    lab.commit("the old member ID", &ids[1], Some("follower"), 1);
-    lab.commit("the new member ID", &back, Some("follower"), 1);
-    lab.sync("the old member ID", &mut two, Sync { instance: Some("follower"), ..sync(&ids[1], 1) });
-    lab.join("the old member ID", &mut two, Join { member: &ids[1], ..follower });
-    lab.leave("the old member ID", &[(&ids[1], Some("follower"))]);
-    lab.join("the leader with another instance ID", &mut one, Join { member: &ids[0], ..follower });
-    lab.join(
+    script.sync("the leader assigns", &mut one, Sync { assigns: &ids, ..sync(&ids[0], 1) });
+    script.describe("stable");
+    let rejoined = script.join("the follower restarts", &mut two, follower);
+    script.describe("with its new id");
+    script.sync("same assignment", &mut two, Sync { instance: Some("follower"), ..sync(&rejoined, 1) });
+    script.heartbeat("the old member ID", &ids[1], Some("follower"), 1);
+    script.heartbeat("the old member ID without an instance ID", &ids[1], None, 1);
+    script.commit("the old member ID", &ids[1], Some("follower"), 1);
+    script.commit("the new member ID", &rejoined, Some("follower"), 1);
+    script.sync("the old member ID", &mut two, Sync { instance: Some("follower"), ..sync(&ids[1], 1) });
+    script.join("the old member ID", &mut two, Join { member: &ids[1], ..follower });
+    script.leave("the old member ID", &[(&ids[1], Some("follower"))]);
+    script.join("the leader with another instance ID", &mut one, Join { member: &ids[0], ..follower });
+    script.join(
         "the leader with an unknown instance ID",
         &mut one,
         Join { member: &ids[0], instance: Some("none"), ..leader },
     );
-    lab.join("the new member ID rejoins unchanged", &mut two, Join { member: &back, ..follower });
-    let old_version = lab.join("the leader restarts, version 8", &mut one, Join { version: 8, ..leader });
-    let new_version = lab.join("the leader restarts, version 9", &mut one, leader);
-    lab.heartbeat("fenced", &old_version, Some("leader"), 1);
-    lab.sync("same assignment", &mut one, Sync { instance: Some("leader"), ..sync(&new_version, 1) });
-    lab.leave("an operator removes the follower", &[("", Some("none")), ("", Some("follower"))]);
-    lab.heartbeat("the leader heartbeats", &new_version, Some("leader"), 1);
-    lab.join("rejoins alone", &mut one, Join { member: &new_version, ..leader });
-    lab.leave("it leaves", &[(&new_version, Some("leader"))]);
-    lab.describe("at the end");
-    lab.are(&[
+    script.join("the new member ID rejoins unchanged", &mut two, Join { member: &rejoined, ..follower });
+    let old_version = script.join("the leader restarts, version 8", &mut one, Join { version: 8, ..leader });
+    let new_version = script.join("the leader restarts, version 9", &mut one, leader);
+    script.heartbeat("fenced", &old_version, Some("leader"), 1);
+    script.sync("same assignment", &mut one, Sync { instance: Some("leader"), ..sync(&new_version, 1) });
+    script.leave("an operator removes the follower", &[("", Some("none")), ("", Some("follower"))]);
+    script.heartbeat("the leader heartbeats", &new_version, Some("leader"), 1);
+    script.join("rejoins alone", &mut one, Join { member: &new_version, ..leader });
+    script.leave("it leaves", &[(&new_version, Some("leader"))]);
+    script.describe("at the end");
+    script.assert_lines(&[
         "the leader assigns: NONE consumer/range A",
         "stable: NONE Stable consumer/range [A leader meta=set assigned=A, B follower meta=set assigned=B]",
         "the follower restarts: NONE C generation 1 consumer/range leader A of []",

@@ -13,7 +13,7 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
 const BATCHES: usize = 600;
 const RECORDS: usize = 5;
 const LIST_OFFSETS_VERSION: i16 = 5;
-const REPAIR_MAX: Duration = Duration::from_secs(60);
+const REBUILD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Produces idempotent batches timestamped one second apart from `begin_ms`. Returns their base offsets.
 fn produce(broker: &Broker, begin_ms: i64) -> Vec<i64> {
@@ -41,9 +41,8 @@ fn produce(broker: &Broker, begin_ms: i64) -> Vec<i64> {
 
 /// Lists the partition's files with `extension`, sorted.
 fn files(broker: &Broker, extension: &str) -> Vec<PathBuf> {
-    let folder = broker.data_dir().join("topics/t-0");
-    let entries =
-        folder.read_dir().expect("the partition has a directory").map(|entry| entry.expect("an entry").path());
+    let dir = broker.data_dir().join("topics/t-0");
+    let entries = dir.read_dir().expect("the partition has a directory").map(|entry| entry.expect("an entry").path());
     let mut files: Vec<PathBuf> = entries.filter(|path| path.extension().is_some_and(|e| e == extension)).collect();
     files.sort();
     files
@@ -55,9 +54,9 @@ fn offset_of(path: &Path) -> i64 {
 
 fn dump(files: &[PathBuf]) -> String {
     let output = Command::new(binary()).args(["dump", "--summary"]).args(files).output().expect("running process");
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{said}");
-    said
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{stdout}");
+    stdout
 }
 
 fn offset_at(client: &mut Client, timestamp: i64) -> i64 {
@@ -74,20 +73,20 @@ fn offset_at(client: &mut Client, timestamp: i64) -> i64 {
 }
 
 /// Looks up the middle of each segment by offset and by timestamp.
-fn read(broker: &Broker, begin_ms: i64, begins: &[i64], segments: &[PathBuf]) {
+fn read(broker: &Broker, begin_ms: i64, base_offsets: &[i64], segments: &[PathBuf]) {
     let mut client = Client::connect(broker.address()).expect("connect");
     for (number, segment) in segments.iter().enumerate() {
-        let first = begins.partition_point(|begin| *begin < offset_of(segment));
+        let first = base_offsets.partition_point(|begin| *begin < offset_of(segment));
         let end = segments
             .get(number + 1)
-            .map_or(begins.len(), |next| begins.partition_point(|begin| *begin < offset_of(next)));
+            .map_or(base_offsets.len(), |next| base_offsets.partition_point(|begin| *begin < offset_of(next)));
         let wanted = (first + end) / 2;
-        let fetched = client.fetch("t", 0, begins[wanted] + 2, 1).expect("response");
+        let fetched = client.fetch("t", 0, base_offsets[wanted] + 2, 1).expect("response");
         assert!(fetched.error.is_none(), "{fetched:?}");
         let (batch, _) = RecordBatch::split_from(&fetched.records).expect("a batch");
-        assert_eq!(batch.base_offset(), begins[wanted]);
+        assert_eq!(batch.base_offset(), base_offsets[wanted]);
         assert!(batch.has_valid_crc());
-        assert_eq!(offset_at(&mut client, begin_ms + 1_000 * wanted as i64 - 500), begins[wanted]);
+        assert_eq!(offset_at(&mut client, begin_ms + 1_000 * wanted as i64 - 500), base_offsets[wanted]);
     }
 }
 
@@ -103,36 +102,36 @@ fn missing_indexes_are_rebuilt_on_read() {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970");
     // Recent timestamps avoid retention and producer expiration.
     let begin_ms = i64::try_from(now.as_millis()).expect("in range") - 1_000 * BATCHES as i64;
-    let begins = produce(&broker, begin_ms);
+    let base_offsets = produce(&broker, begin_ms);
     assert!(broker.stop().success());
 
     let segments = files(&broker, "log");
     assert!(segments.len() > 4, "{segments:?}");
     let end = (BATCHES * RECORDS) as i64;
     let snapshots: Vec<i64> = files(&broker, "snapshot").iter().map(|path| offset_of(path)).collect();
-    let begin_of = segments.iter().skip(1).map(|path| offset_of(path));
-    assert_eq!(snapshots, begin_of.chain([end]).collect::<Vec<_>>(), "where segments begin, and at the log end");
+    let segment_bases = segments.iter().skip(1).map(|path| offset_of(path));
+    assert_eq!(snapshots, segment_bases.chain([end]).collect::<Vec<_>>(), "where segments begin, and at the log end");
     for extension in ["log", "index", "timeindex", "snapshot"] {
-        let said = dump(&files(&broker, extension));
-        assert!(extension != "snapshot" || said.contains("  1 producers"), "{said}");
+        let stdout = dump(&files(&broker, extension));
+        assert!(extension != "snapshot" || stdout.contains("  1 producers"), "{stdout}");
     }
 
     let indexes = |broker: &Broker| [files(broker, "index"), files(broker, "timeindex")].concat();
     let content = |path: &PathBuf| (path.clone(), std::fs::read(path).expect("a file"));
-    let whole: BTreeMap<PathBuf, Vec<u8>> = indexes(&broker).iter().map(content).collect();
-    assert!(whole.values().all(|bytes| bytes.len() > 100));
+    let originals: BTreeMap<PathBuf, Vec<u8>> = indexes(&broker).iter().map(content).collect();
+    assert!(originals.values().all(|bytes| bytes.len() > 100));
     for path in indexes(&broker).iter().filter(|path| offset_of(path) != offset_of(&segments[segments.len() - 1])) {
         std::fs::remove_file(path).expect("a file");
     }
-    broker.start_again();
+    broker.restart();
     let begin = Instant::now();
-    while indexes(&broker).len() < whole.len() {
-        assert!(begin.elapsed() < REPAIR_MAX, "{:?} remain of {}", indexes(&broker), whole.len());
-        read(&broker, begin_ms, &begins, &segments);
+    while indexes(&broker).len() < originals.len() {
+        assert!(begin.elapsed() < REBUILD_TIMEOUT, "{:?} remain of {}", indexes(&broker), originals.len());
+        read(&broker, begin_ms, &base_offsets, &segments);
     }
-    read(&broker, begin_ms, &begins, &segments);
+    read(&broker, begin_ms, &base_offsets, &segments);
     assert!(broker.stop().success());
-    for (path, bytes) in &whole {
+    for (path, bytes) in &originals {
         let now = std::fs::read(path).expect("a file");
         assert!(now == *bytes, "{} differs: {} bytes, expected {}", path.display(), now.len(), bytes.len());
     }

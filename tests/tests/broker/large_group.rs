@@ -16,7 +16,7 @@ const SYNC_VERSION: i16 = 5;
 const HEARTBEAT_VERSION: i16 = 4;
 
 /// Bound on one rebalance. It normally takes under a second; the bound catches quadratic behavior.
-const SETTLE_MAX: Duration = Duration::from_secs(20);
+const REBALANCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Member {
     client: Client,
@@ -47,10 +47,10 @@ impl Member {
     /// Returns the error code and, for the leader, all member IDs.
     fn receive_join(&mut self) -> (ErrorCode, Vec<String>) {
         let frame = self.client.receive().expect("response");
-        let (_, answer) = decode::<JoinGroupRequest<'_>>(&frame, JOIN_VERSION).expect("decode response");
-        self.id = answer.member_id.to_owned();
-        self.generation = answer.generation_id;
-        (answer.error_code, answer.members.iter().map(|member| member.member_id.to_owned()).collect())
+        let (_, response) = decode::<JoinGroupRequest<'_>>(&frame, JOIN_VERSION).expect("decode response");
+        self.id = response.member_id.to_owned();
+        self.generation = response.generation_id;
+        (response.error_code, response.members.iter().map(|member| member.member_id.to_owned()).collect())
     }
 
     fn send_sync(&mut self, assigned: &[String]) {
@@ -72,8 +72,8 @@ impl Member {
 
     fn receive_sync(&mut self) {
         let frame = self.client.receive().expect("response");
-        let (_, answer) = decode::<SyncGroupRequest<'_>>(&frame, SYNC_VERSION).expect("decode response");
-        assert_eq!((answer.error_code, answer.assignment), (ErrorCode::NONE, self.id.as_bytes()));
+        let (_, response) = decode::<SyncGroupRequest<'_>>(&frame, SYNC_VERSION).expect("decode response");
+        assert_eq!((response.error_code, response.assignment), (ErrorCode::NONE, self.id.as_bytes()));
     }
 
     fn send_heartbeat(&mut self) {
@@ -84,13 +84,13 @@ impl Member {
 
     fn receive_heartbeat(&mut self) -> ErrorCode {
         let frame = self.client.receive().expect("response");
-        let (_, answer) = decode::<HeartbeatRequest<'_>>(&frame, HEARTBEAT_VERSION).expect("decode response");
-        answer.error_code
+        let (_, response) = decode::<HeartbeatRequest<'_>>(&frame, HEARTBEAT_VERSION).expect("decode response");
+        response.error_code
     }
 }
 
 /// Joins and syncs all members, and returns their common generation.
-fn settle(broker: &Broker, members: &mut [Member], what: &str) -> i32 {
+fn rebalance(broker: &Broker, members: &mut [Member], label: &str) -> i32 {
     let (began, cpu_time) = (Instant::now(), broker.cpu_time());
     // Obtain member IDs first: a rebalance waits only for known and pending members.
     let mut new: Vec<_> = members.iter_mut().filter(|member| member.id.is_empty()).collect();
@@ -114,8 +114,8 @@ fn settle(broker: &Broker, members: &mut [Member], what: &str) -> i32 {
     }
     members.iter_mut().for_each(Member::receive_sync);
     let took = began.elapsed();
-    assert!(took < SETTLE_MAX, "{what}: {took:?}");
-    println!("{what}: {took:?}, {:?} of the broker's CPU", broker.cpu_time().saturating_sub(cpu_time));
+    assert!(took < REBALANCE_TIMEOUT, "{label}: {took:?}");
+    println!("{label}: {took:?}, {:?} of the broker's CPU", broker.cpu_time().saturating_sub(cpu_time));
     let generation = members[0].generation;
     assert!(members.iter().all(|member| member.generation == generation));
     generation
@@ -135,14 +135,14 @@ fn thousand_members_rebalance() {
     let broker = Options::new().cores(2).set("group.initial.rebalance.delay.ms", "3000").start();
     let mut members: Vec<_> = (0..MEMBERS).map(|_| member(&broker)).collect();
     members[0].client.await_coordinator(GROUP).expect("a coordinator");
-    let first = settle(&broker, &mut members, "initial join");
+    let first = rebalance(&broker, &mut members, "initial join");
     assert_eq!(heartbeats(&mut members), [ErrorCode::NONE]);
     let leaving = members.split_off(MEMBERS - 100);
     let ids: Vec<_> = leaving.iter().map(|member| member.id.as_str()).collect();
     assert_eq!(members[0].client.leave_group(GROUP, &ids).expect("response"), ErrorCode::NONE);
     assert_eq!(heartbeats(&mut members), [ErrorCode::REBALANCE_IN_PROGRESS]);
     members.extend((0..100).map(|_| member(&broker)));
-    let second = settle(&broker, &mut members, "a tenth is replaced");
+    let second = rebalance(&broker, &mut members, "a tenth is replaced");
     assert!(second <= first + 2, "from generation {first} to {second}");
     assert_eq!(heartbeats(&mut members), [ErrorCode::NONE]);
 }

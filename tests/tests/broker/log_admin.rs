@@ -27,15 +27,15 @@ fn produce(client: &mut Client, partition: i32, count: usize) {
 }
 
 /// Returns (error, leader epoch, end offset).
-fn end_of_epoch(client: &mut Client, believed: i32, leader_epoch: i32) -> (ErrorCode, i32, i64) {
+fn end_of_epoch(client: &mut Client, current_epoch: i32, leader_epoch: i32) -> (ErrorCode, i32, i64) {
     const VERSION: i16 = 4;
-    let partitions = [OffsetForLeaderPartition { partition: 0, current_leader_epoch: believed, leader_epoch }];
+    let partitions = [OffsetForLeaderPartition { partition: 0, current_leader_epoch: current_epoch, leader_epoch }];
     let topics = [OffsetForLeaderTopic { topic: TOPIC, partitions: (&partitions).into() }];
     let request = OffsetForLeaderEpochRequest { replica_id: -1, topics: (&topics).into() };
     client.send(VERSION, &request).expect("send request");
     let frame = client.receive().expect("response");
-    let (_, answer) = decode::<OffsetForLeaderEpochRequest<'_>>(&frame, VERSION).expect("decode response");
-    let end = answer.topics.first().and_then(|topic| topic.partitions.first()).expect("partition result");
+    let (_, response) = decode::<OffsetForLeaderEpochRequest<'_>>(&frame, VERSION).expect("decode response");
+    let end = response.topics.first().and_then(|topic| topic.partitions.first()).expect("partition result");
     (end.error_code, end.leader_epoch, end.end_offset)
 }
 
@@ -48,7 +48,7 @@ fn unclean_restart_bumps_leader_epoch() {
     assert_eq!(end_of_epoch(&mut client, 0, 0), (ErrorCode::NONE, 0, 3));
     for epoch in 1..4 {
         broker.kill();
-        broker.start_again();
+        broker.restart();
         let mut client = Client::connect(broker.address()).expect("connect");
         assert_eq!(end_of_epoch(&mut client, epoch - 1, 0).0, ErrorCode::FENCED_LEADER_EPOCH);
         let end = i64::from(epoch) * 2 + 1;
@@ -68,8 +68,8 @@ fn delete_records(client: &mut Client, partition: i32, offset: i64) -> (ErrorCod
     let topics = [DeleteRecordsTopic { name: TOPIC, partitions: (&partitions).into() }];
     client.send(VERSION, &DeleteRecordsRequest { topics: (&topics).into(), timeout_ms: 30_000 }).expect("send request");
     let frame = client.receive().expect("response");
-    let (_, answer) = decode::<DeleteRecordsRequest<'_>>(&frame, VERSION).expect("decode response");
-    let result = answer.topics.first().and_then(|topic| topic.partitions.first()).expect("partition result");
+    let (_, response) = decode::<DeleteRecordsRequest<'_>>(&frame, VERSION).expect("decode response");
+    let result = response.topics.first().and_then(|topic| topic.partitions.first()).expect("partition result");
     (result.error_code, result.low_watermark)
 }
 
@@ -102,7 +102,7 @@ fn delete_records_survives_kill() {
         assert_eq!(delete_records(&mut client, 0, end + 1), (ErrorCode::OFFSET_OUT_OF_RANGE, -1));
         assert_eq!(delete_records(&mut client, 0, wanted), (ErrorCode::NONE, log_start), "round {round}");
         broker.kill();
-        broker.start_again();
+        broker.restart();
         client = Client::connect(broker.address()).expect("connect");
         assert_eq!(read(&mut client, 0, log_start - 1), (ErrorCode::OFFSET_OUT_OF_RANGE, false), "round {round}");
         assert_eq!(read(&mut client, 0, log_start), (ErrorCode::NONE, log_start < end), "round {round}");
@@ -110,7 +110,7 @@ fn delete_records_survives_kill() {
         assert_eq!(delete_records(&mut client, 0, 0), (ErrorCode::NONE, log_start), "the log start must not regress");
     }
     assert!(broker.stop().success());
-    broker.start_again();
+    broker.restart();
     let mut client = Client::connect(broker.address()).expect("connect");
     assert_eq!(delete_records(&mut client, 0, 0), (ErrorCode::NONE, log_start));
 }

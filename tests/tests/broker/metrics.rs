@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use corelog_tests::harness::broker::{Broker, Options, page};
+use corelog_tests::harness::broker::{Broker, Options, http_get};
 use corelog_tests::harness::client::Client;
 use corelog_wire::api::api_versions::ApiVersionsRequest;
 use corelog_wire::error_code::ErrorCode;
@@ -15,8 +15,8 @@ const PARTITIONS: i32 = 4;
 
 /// Returns the HTTP status line and body.
 fn get(address: SocketAddr, path: &str) -> (String, String) {
-    let answer = page(address, path).expect("response");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
+    let response = http_get(address, path).expect("response");
+    let (head, body) = response.split_once("\r\n\r\n").expect("a head");
     (head.lines().next().expect("a status").to_owned(), body.to_owned())
 }
 
@@ -61,8 +61,8 @@ fn metrics_match_workload() {
             records[partition] += number + 1;
             bytes[partition] += batch.len();
         }
-        let refused = client.produce(TOPIC, 0, Some(b"no batch")).expect("response");
-        assert!(!refused.error.is_none());
+        let rejected = client.produce(TOPIC, 0, Some(b"no batch")).expect("response");
+        assert!(!rejected.error.is_none());
         let unknown = client.produce("unknown", 0, Some(&batch(1))).expect("response");
         assert_eq!(unknown.error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         let fetched = client.fetch(TOPIC, 1, 0, 1 << 20).expect("response");
@@ -72,7 +72,7 @@ fn metrics_match_workload() {
         client.send(3, &request).expect("send request");
         client.receive().expect("response");
 
-        let shown = samples(&broker);
+        let scraped = samples(&broker);
         let all_records: usize = records.iter().sum();
         let all_bytes: usize = bytes.iter().sum();
         for (name, expected) in [
@@ -97,7 +97,7 @@ fn metrics_match_workload() {
             ("corelog_phase{phase=\"serving\"}", 1),
             ("corelog_partitions_omitted", 0),
         ] {
-            assert_eq!(shown.get(name), Some(&(expected as f64)), "{cores} cores: {name}");
+            assert_eq!(scraped.get(name), Some(&(expected as f64)), "{cores} cores: {name}");
         }
         for (family, expected) in [
             ("corelog_shard_responding", cores as f64),
@@ -106,25 +106,25 @@ fn metrics_match_workload() {
             ("corelog_shard_tail_hits_total", 1.0),
             ("corelog_shard_disk_full", 0.0),
         ] {
-            assert_eq!(sum(&shown, family), expected, "{cores} cores: {family}");
+            assert_eq!(sum(&scraped, family), expected, "{cores} cores: {family}");
         }
         // Each batch was awaited before the next, so each had a commit of its own.
-        assert!(sum(&shown, "corelog_shard_commits_total") >= 20.0);
-        assert!(sum(&shown, "corelog_shard_commit_seconds_count") >= 20.0);
-        assert!(sum(&shown, "corelog_shard_commit_seconds_sum") > 0.0);
-        assert!(sum(&shown, "corelog_shard_journal_written_bytes_total") > all_bytes as f64);
-        assert!(sum(&shown, "corelog_shard_dirty_bytes") == all_bytes as f64);
-        assert!(sum(&shown, "corelog_shard_cpu_seconds_total") > 0.0);
-        assert!(sum(&shown, "corelog_shard_ring_enters_total") > 20.0);
+        assert!(sum(&scraped, "corelog_shard_commits_total") >= 20.0);
+        assert!(sum(&scraped, "corelog_shard_commit_seconds_count") >= 20.0);
+        assert!(sum(&scraped, "corelog_shard_commit_seconds_sum") > 0.0);
+        assert!(sum(&scraped, "corelog_shard_journal_written_bytes_total") > all_bytes as f64);
+        assert!(sum(&scraped, "corelog_shard_dirty_bytes") == all_bytes as f64);
+        assert!(sum(&scraped, "corelog_shard_cpu_seconds_total") > 0.0);
+        assert!(sum(&scraped, "corelog_shard_ring_enters_total") > 20.0);
         let p99 = "kafka_network_requestmetrics_totaltimems{request=\"Produce\",quantile=\"0.99\"}";
-        assert!(shown[p99] > 0.0 && shown[p99] < 30_000.0);
-        assert!(shown["process_resident_memory_bytes"] > 1e6);
+        assert!(scraped[p99] > 0.0 && scraped[p99] < 30_000.0);
+        assert!(scraped["process_resident_memory_bytes"] > 1e6);
 
         // Counters are monotonic.
         client.fetch(TOPIC, 0, 0, 1 << 20).expect("response");
         let next = samples(&broker);
         let is_counter = |name: &str| name.split('{').next().is_some_and(|family| family.ends_with("_total"));
-        for (name, before) in shown.iter().filter(|(name, _)| is_counter(name)) {
+        for (name, before) in scraped.iter().filter(|(name, _)| is_counter(name)) {
             assert!(next[name] >= *before, "{name} fell from {before} to {}", next[name]);
         }
         assert_eq!(next["kafka_network_requestmetrics_requests_total{request=\"Fetch\",version=\"11\"}"], 2.0);
@@ -133,7 +133,7 @@ fn metrics_match_workload() {
         assert!(broker.stop().success());
 
         // A restart resets the counters but not the log sizes.
-        broker.start_again();
+        broker.restart();
         let again = samples(&broker);
         assert_eq!(again["kafka_log_log_size{topic=\"shown\",partition=\"2\"}"], bytes[2] as f64);
         assert_eq!(again["kafka_server_brokertopicmetrics_bytesin_total"], 0.0);
@@ -154,9 +154,9 @@ fn evicted_records_count_as_cache_miss() {
     let before = samples(&broker);
     let read = client.fetch(TOPIC, 0, 0, 1 << 20).expect("response").records.len() as f64;
     let after = samples(&broker);
-    let more = |name| sum(&after, name) - sum(&before, name);
-    assert_eq!((more("corelog_shard_tail_hits_total"), more("corelog_shard_tail_misses_total")), (0.0, 1.0));
-    assert_eq!(more("corelog_shard_segment_read_bytes_total"), read);
+    let delta = |name| sum(&after, name) - sum(&before, name);
+    assert_eq!((delta("corelog_shard_tail_hits_total"), delta("corelog_shard_tail_misses_total")), (0.0, 1.0));
+    assert_eq!(delta("corelog_shard_segment_read_bytes_total"), read);
     assert_eq!(after["kafka_server_brokertopicmetrics_bytesout_total"], read);
     let memory = |purpose| after[&format!("corelog_shard_memory_bytes{{shard=\"0\",purpose=\"{purpose}\"}}")];
     let tail_max = sum(&after, "corelog_shard_tail_capacity_bytes");
@@ -180,7 +180,7 @@ fn consumer_group_lag() {
         for (partition, offset) in [(0, 5), (1, 20), (3, 0)] {
             client.commit_offset("watched", TOPIC, partition, offset);
         }
-        let shown = samples(&broker);
+        let scraped = samples(&broker);
         for (name, expected) in [
             ("kafka_consumergroup_members{consumergroup=\"watched\"}", Some(0.0)),
             ("kafka_consumergroup_lag{consumergroup=\"watched\",topic=\"shown\",partition=\"0\"}", Some(15.0)),
@@ -194,9 +194,9 @@ fn consumer_group_lag() {
             ("corelog_group_state{consumergroup=\"watched\",state=\"Empty\"}", Some(1.0)),
             ("corelog_groups_omitted", Some(0.0)),
         ] {
-            assert_eq!(shown.get(name).copied(), expected, "{cores} cores: {name}");
+            assert_eq!(scraped.get(name).copied(), expected, "{cores} cores: {name}");
         }
-        assert_eq!(sum(&shown, "corelog_shard_groups"), 1.0);
+        assert_eq!(sum(&scraped, "corelog_shard_groups"), 1.0);
         assert!(broker.stop().success());
     }
 }

@@ -6,7 +6,7 @@ use std::io::{Read, Result};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, new_folder};
+use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, new_work_dir};
 use corelog_tests::harness::client::{Client, WAIT_MAX};
 use corelog_tests::harness::wait_until;
 use corelog_wire::compression::Compression;
@@ -40,7 +40,7 @@ fn batch(codec: Compression, values: &[Vec<u8>]) -> Vec<u8> {
 }
 
 /// A broker whose topic has many small segments, written with every codec, and the values of each partition.
-fn filled() -> Result<(Broker, Values)> {
+fn populated_broker() -> Result<(Broker, Values)> {
     let broker = tiny_segments("direct").start();
     let mut client = Client::connect(broker.address())?;
     assert_eq!(client.create_topic(TOPIC, PARTITIONS)?, ErrorCode::NONE);
@@ -88,11 +88,11 @@ fn fetch_all(client: &mut Client, partition: i32, end: i64, bytes_max: i32) -> R
 
 #[test]
 fn direct_and_spliced_reads_match() -> Result<()> {
-    let (mut broker, written) = filled()?;
+    let (mut broker, written) = populated_broker()?;
     // Restart to empty the tail cache.
     broker.stop();
     let copy = broker.copy_data();
-    broker.start_again();
+    broker.restart();
     let spliced = tiny_segments("splice").try_start(copy, ANY_PORT).expect("the broker starts on the copy");
     let (mut one, mut other) = (Client::connect(broker.address())?, Client::connect(spliced.address())?);
     for (partition, values) in &written {
@@ -127,8 +127,8 @@ fn values_of(batches: &[u8]) -> Vec<Vec<u8>> {
 }
 
 fn open_files(broker: &Broker) -> Vec<PathBuf> {
-    let folder = format!("/proc/{}/fd", broker.process_id());
-    let entries = std::fs::read_dir(folder).expect("running process");
+    let dir = format!("/proc/{}/fd", broker.process_id());
+    let entries = std::fs::read_dir(dir).expect("running process");
     entries.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok()).collect()
 }
 
@@ -152,9 +152,9 @@ fn retention_during_splice() -> Result<()> {
         assert_eq!(produced.error, ErrorCode::NONE);
     }
     broker.stop();
-    broker.start_again();
+    broker.restart();
     let segment = broker.data_dir().join("topics/t-0/00000000000000000000.log");
-    let is_open = |broker: &Broker| open_files(broker).iter().any(|path| leads_to(path, &segment));
+    let is_open = |broker: &Broker| open_files(broker).iter().any(|path| links_to(path, &segment));
 
     // The response exceeds the socket buffers, so it stays in flight until read.
     let mut reader = Client::connect(broker.address())?;
@@ -191,13 +191,13 @@ fn retention_during_splice() -> Result<()> {
 }
 
 /// Whether a `/proc/PID/fd` link target is `file`, even if deleted.
-fn leads_to(link: &Path, file: &Path) -> bool {
+fn links_to(link: &Path, file: &Path) -> bool {
     link.to_string_lossy().trim_end_matches(" (deleted)") == file.to_string_lossy()
 }
 
 #[test]
 fn truncated_segment_is_reported() -> Result<()> {
-    let (mut broker, _) = filled()?;
+    let (mut broker, _) = populated_broker()?;
     broker.stop();
     let copy = broker.copy_data();
     let name = "topics/t-0/00000000000000000000.log";
@@ -231,9 +231,9 @@ fn truncated_segment_is_reported() -> Result<()> {
 
 #[test]
 fn rejects_unknown_read_mode() {
-    let refusal = tiny_segments("mmap").try_start(new_folder(), ANY_PORT).err().expect("startup fails");
+    let rejection = tiny_segments("mmap").try_start(new_work_dir(), ANY_PORT).err().expect("startup fails");
     assert!(
-        refusal.stderr.contains("corelog.segment.reads: string must be one of: direct, splice; got \"mmap\""),
-        "{refusal:?}"
+        rejection.stderr.contains("corelog.segment.reads: string must be one of: direct, splice; got \"mmap\""),
+        "{rejection:?}"
     );
 }

@@ -36,10 +36,10 @@ impl Stalled {
     fn shard(broker: &Broker, shard: u16) -> Self {
         let name = format!("shard-{shard}");
         let tasks = fs::read_dir(format!("/proc/{}/task", broker.process_id())).expect("running process");
-        let is_it = |task: &fs::DirEntry| {
+        let is_shard_thread = |task: &fs::DirEntry| {
             fs::read_to_string(task.path().join("comm")).is_ok_and(|comm| comm.trim_end() == name)
         };
-        let task = tasks.map(|task| task.expect("a thread")).find(is_it).expect("each shard has a thread");
+        let task = tasks.map(|task| task.expect("a thread")).find(is_shard_thread).expect("each shard has a thread");
         let id = Pid::from_raw(task.file_name().to_str().and_then(|id| id.parse().ok()).expect("a number"));
         ptrace::seize(id, ptrace::Options::empty()).expect("ptrace");
         ptrace::interrupt(id).expect("ptrace");
@@ -69,7 +69,7 @@ fn batch() -> Vec<u8> {
     builder.build()
 }
 
-fn has_answer(client: &Client) -> bool {
+fn has_response(client: &Client) -> bool {
     let stream = client.stream();
     stream.set_nonblocking(true).expect("a socket");
     let peeked = stream.peek(&mut [0; 1]);
@@ -94,7 +94,7 @@ fn connect_to_each(broker: &Broker) -> [Client; 2] {
         for client in &mut clients {
             client.send(0, &ApiVersionsRequest::default()).expect("send request");
         }
-        let found = poll(WAIT_MAX, || clients.iter().position(has_answer)).expect("the running shard responds");
+        let found = poll(WAIT_MAX, || clients.iter().position(has_response)).expect("the running shard responds");
         drop(stalled);
         for client in &mut clients {
             client.receive().expect("response");
@@ -115,8 +115,8 @@ fn other_shards_keep_serving() {
     let topic = topic_id(&mut client);
     drop(client);
     let partition_of = |shard| {
-        let seat = ShardTopology { me: ShardId(shard), shards: 2 };
-        (0..PARTITIONS).find(|index| seat.owns(topic, *index)).expect("each shard owns a partition")
+        let topology = ShardTopology { shard_id: ShardId(shard), shard_count: 2 };
+        (0..PARTITIONS).find(|index| topology.owns(topic, *index)).expect("each shard owns a partition")
     };
     let mut expected = [0; 2];
     for stalled in [1, 0] {
@@ -125,8 +125,8 @@ fn other_shards_keep_serving() {
         let mut waiting = connect_to_each(&broker);
         let thread = Stalled::shard(&broker, stalled as u16);
         // This request is forwarded to the suspended shard.
-        let there = partition_of(stalled as u16);
-        waiting[running].send_produce(TOPIC, there, Some(&batch())).expect("send request");
+        let stalled_partition = partition_of(stalled as u16);
+        waiting[running].send_produce(TOPIC, stalled_partition, Some(&batch())).expect("send request");
         for _ in 0..SERVED {
             let produced = clients[running].produce(TOPIC, partition_of(running as u16), Some(&batch()));
             let produced = produced.expect("the running shard responds");
@@ -135,12 +135,12 @@ fn other_shards_keep_serving() {
             let fetched = clients[running].fetch(TOPIC, partition_of(running as u16), 0, 1 << 20).expect("response");
             assert_eq!((fetched.error, fetched.high_watermark), (ErrorCode::NONE, expected[running]));
         }
-        assert!(!has_answer(&waiting[running]), "response from a suspended shard");
+        assert!(!has_response(&waiting[running]), "response from a suspended shard");
         drop(thread);
         let produced = waiting[running].receive_produced().expect("response after resuming");
         assert_eq!((produced.error, produced.base_offset), (ErrorCode::NONE, expected[stalled]));
         expected[stalled] += 1;
-        let produced = clients[stalled].produce(TOPIC, there, Some(&batch())).expect("response");
+        let produced = clients[stalled].produce(TOPIC, stalled_partition, Some(&batch())).expect("response");
         assert_eq!(produced.base_offset, expected[stalled]);
         expected[stalled] += 1;
     }

@@ -34,14 +34,19 @@ fn print(what: &dyn std::fmt::Debug) {
 }
 
 /// A topic to create: its name, partitions, replicas, assignments, configs.
-type Wanted<'a> = (&'a str, i32, i16, &'a [(i32, &'a [i32])], &'a [(&'a str, Option<&'a str>)]);
+type TopicSpec<'a> = (&'a str, i32, i16, &'a [(i32, &'a [i32])], &'a [(&'a str, Option<&'a str>)]);
 
 /// Topic, new partition count and assignments.
-type More<'a> = (&'a str, i32, Option<&'a [&'a [i32]]>);
+type PartitionsSpec<'a> = (&'a str, i32, Option<&'a [&'a [i32]]>);
 
 /// Sends CreateTopics. Returns (error, partitions, replication factor) in request order.
-fn create(client: &mut Client, version: i16, wanted: &[Wanted<'_>], validate_only: bool) -> Vec<(ErrorCode, i32, i16)> {
-    let assignments: Vec<Vec<_>> = wanted
+fn create(
+    client: &mut Client,
+    version: i16,
+    specs: &[TopicSpec<'_>],
+    validate_only: bool,
+) -> Vec<(ErrorCode, i32, i16)> {
+    let assignments: Vec<Vec<_>> = specs
         .iter()
         .map(|(_, _, _, assignments, _)| {
             assignments
@@ -53,11 +58,11 @@ fn create(client: &mut Client, version: i16, wanted: &[Wanted<'_>], validate_onl
                 .collect()
         })
         .collect();
-    let configs: Vec<Vec<_>> = wanted
+    let configs: Vec<Vec<_>> = specs
         .iter()
         .map(|(.., configs)| configs.iter().map(|(name, value)| CreatableTopicConfig { name, value: *value }).collect())
         .collect();
-    let topics: Vec<_> = wanted
+    let topics: Vec<_> = specs
         .iter()
         .zip(assignments.iter().zip(&configs))
         .map(|((name, num_partitions, replication_factor, ..), (assignments, configs))| CreatableTopic {
@@ -71,10 +76,10 @@ fn create(client: &mut Client, version: i16, wanted: &[Wanted<'_>], validate_onl
     let request = CreateTopicsRequest { topics: (&topics).into(), timeout_ms: 30_000, validate_only };
     client.send(version, &request).expect("send request");
     let frame = client.receive().expect("response");
-    let (_, answer) = decode::<CreateTopicsRequest<'_>>(&frame, version).expect("decode response");
+    let (_, response) = decode::<CreateTopicsRequest<'_>>(&frame, version).expect("decode response");
     let mut rows = Vec::new();
-    for (name, ..) in wanted {
-        let mut found = answer.topics.iter().filter(|topic| topic.name == *name);
+    for (name, ..) in specs {
+        let mut found = response.topics.iter().filter(|topic| topic.name == *name);
         let topic = found.next().expect("a result for every name");
         assert!(found.next().is_none(), "one result for {name}");
         print(&(
@@ -103,13 +108,13 @@ fn create_topics_matches_kafka() {
     let broker = Options::new().start_or_external();
     let mut client = Client::connect(broker.address()).expect("connect");
     let (old, new) = (name("old"), name("new"));
-    let refused = |error| (error, -1, -1);
+    let rejected = |error| (error, -1, -1);
     assert_eq!(create(&mut client, 7, &[(&old, 2, 1, &[], &[])], false), [(ErrorCode::NONE, 2, 1)]);
 
     let long = "n".repeat(250);
     let invalid_name = ErrorCode::INVALID_TOPIC_EXCEPTION;
     let assignment = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
-    let cases: &[(Wanted<'_>, ErrorCode)] = &[
+    let cases: &[(TopicSpec<'_>, ErrorCode)] = &[
         ((&old, 2, 1, &[], &[]), ErrorCode::TOPIC_ALREADY_EXISTS),
         ((&old, 0, 7, &[(5, &[9])], &[("no", None)]), ErrorCode::TOPIC_ALREADY_EXISTS),
         (("", 1, 1, &[], &[]), invalid_name),
@@ -148,9 +153,9 @@ fn create_topics_matches_kafka() {
         ((&new, 0, 0, &[], &[("retention.ms", Some("x"))]), ErrorCode::INVALID_CONFIG),
         ((&new, 7, 7, &[(3, &[])], &[("retention.ms", Some("x"))]), ErrorCode::INVALID_CONFIG),
     ];
-    for (wanted, expected) in cases {
+    for (specs, expected) in cases {
         for validate_only in [true, false] {
-            assert_eq!(create(&mut client, 7, &[*wanted], validate_only), [refused(*expected)], "{wanted:?}");
+            assert_eq!(create(&mut client, 7, &[*specs], validate_only), [rejected(*expected)], "{specs:?}");
         }
     }
     // Duplicate config keys are accepted.
@@ -173,8 +178,8 @@ fn request_entries_are_independent() {
     let mut client = Client::connect(broker.address()).expect("connect");
     let [good, twice, bad, placed] = ["good", "twice", "bad", "placed"].map(name);
     assert_eq!(create(&mut client, 7, &[(&twice, 1, 1, &[], &[])], false), [(ErrorCode::NONE, 1, 1)]);
-    let again: Wanted<'_> = (&twice, 1, 1, &[], &[]);
-    let wanted: &[Wanted<'_>] = &[
+    let again: TopicSpec<'_> = (&twice, 1, 1, &[], &[]);
+    let specs: &[TopicSpec<'_>] = &[
         (&good, -1, -1, &[], &[]),
         (&bad, 1, 3, &[], &[]),
         (&placed, -1, -1, &[(1, &[NODE]), (0, &[NODE])], &[]),
@@ -186,32 +191,37 @@ fn request_entries_are_independent() {
         (ErrorCode::NONE, 2, 1),
         (ErrorCode::TOPIC_ALREADY_EXISTS, -1, -1),
     ];
-    assert_eq!(create(&mut client, 7, wanted, true), expected);
-    assert_eq!(create(&mut client, 7, wanted, false), expected);
+    assert_eq!(create(&mut client, 7, specs, true), expected);
+    assert_eq!(create(&mut client, 7, specs, false), expected);
 
-    let nothing: &[More<'_>] = &[];
-    assert_eq!(add(&mut client, 3, nothing, false), []);
-    let wanted: &[More<'_>] =
+    let nothing: &[PartitionsSpec<'_>] = &[];
+    assert_eq!(create_partitions(&mut client, 3, nothing, false), []);
+    let specs: &[PartitionsSpec<'_>] =
         &[(&good, 3, None), (&bad, 3, None), (&placed, 2, None), (&twice, 3, Some(&[&[NODE], &[NODE]]))];
     let expected =
         [ErrorCode::NONE, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, ErrorCode::INVALID_PARTITIONS, ErrorCode::NONE];
-    assert_eq!(add(&mut client, 3, wanted, true), expected);
-    assert_eq!(add(&mut client, 3, wanted, false), expected);
+    assert_eq!(create_partitions(&mut client, 3, specs, true), expected);
+    assert_eq!(create_partitions(&mut client, 3, specs, false), expected);
     assert_eq!(
-        add(&mut client, 3, &[(&good, 4, None), (&twice, 3, None)], false),
+        create_partitions(&mut client, 3, &[(&good, 4, None), (&twice, 3, None)], false),
         [ErrorCode::NONE, ErrorCode::INVALID_PARTITIONS]
     );
 }
 
 /// Sends CreatePartitions. Returns the error codes in request order.
-fn add(client: &mut Client, version: i16, wanted: &[More<'_>], validate_only: bool) -> Vec<ErrorCode> {
-    let assignments: Vec<Option<Vec<_>>> = wanted
+fn create_partitions(
+    client: &mut Client,
+    version: i16,
+    specs: &[PartitionsSpec<'_>],
+    validate_only: bool,
+) -> Vec<ErrorCode> {
+    let assignments: Vec<Option<Vec<_>>> = specs
         .iter()
         .map(|(.., all)| {
             all.map(|all| all.iter().map(|ids| CreatePartitionsAssignment { broker_ids: (*ids).into() }).collect())
         })
         .collect();
-    let topics: Vec<_> = wanted
+    let topics: Vec<_> = specs
         .iter()
         .zip(&assignments)
         .map(|((name, count, _), assignments)| CreatePartitionsTopic {
@@ -223,16 +233,16 @@ fn add(client: &mut Client, version: i16, wanted: &[More<'_>], validate_only: bo
     let request = CreatePartitionsRequest { topics: (&topics).into(), timeout_ms: 30_000, validate_only };
     client.send(version, &request).expect("send request");
     let frame = client.receive().expect("response");
-    let (_, answer) = decode::<CreatePartitionsRequest<'_>>(&frame, version).expect("decode response");
+    let (_, response) = decode::<CreatePartitionsRequest<'_>>(&frame, version).expect("decode response");
     let error_of = |name: &str| {
-        let mut found = answer.results.iter().filter(|topic| topic.name == name);
+        let mut found = response.results.iter().filter(|topic| topic.name == name);
         let topic = found.next().expect("a result for every name");
         assert!(found.next().is_none(), "one result for {name}");
         print(&(name, topic.error_code, topic.error_message));
         assert!(topic.error_message.is_none() || !topic.error_code.is_none());
         topic.error_code
     };
-    wanted.iter().map(|(name, ..)| error_of(name)).collect()
+    specs.iter().map(|(name, ..)| error_of(name)).collect()
 }
 
 #[test]
@@ -242,7 +252,7 @@ fn create_partitions_matches_kafka() {
     let (topic, unknown) = (name("parts"), name("unknown"));
     assert_eq!(create(&mut client, 7, &[(&topic, 2, 1, &[], &[])], false), [(ErrorCode::NONE, 2, 1)]);
     let assignment = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
-    let cases: &[(More<'_>, ErrorCode)] = &[
+    let cases: &[(PartitionsSpec<'_>, ErrorCode)] = &[
         ((&unknown, 3, None), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
         ((&unknown, -3, Some(&[])), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
         (("a b", 3, None), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
@@ -264,16 +274,22 @@ fn create_partitions_matches_kafka() {
     ];
     for ((topic, count, assignments), expected) in cases {
         for validate_only in [true, false] {
-            let errors = add(&mut client, 3, &[(topic, *count, *assignments)], validate_only);
+            let errors = create_partitions(&mut client, 3, &[(topic, *count, *assignments)], validate_only);
             assert_eq!(errors, [*expected], "{topic} {count} {assignments:?}");
         }
     }
     for version in 0..=3 {
         let count = 3 + i32::from(version);
         for validate_only in [true, false] {
-            assert_eq!(add(&mut client, version, &[(&topic, count, None)], validate_only), [ErrorCode::NONE]);
+            assert_eq!(
+                create_partitions(&mut client, version, &[(&topic, count, None)], validate_only),
+                [ErrorCode::NONE]
+            );
         }
-        assert_eq!(add(&mut client, version, &[(&topic, count, None)], false), [ErrorCode::INVALID_PARTITIONS]);
+        assert_eq!(
+            create_partitions(&mut client, version, &[(&topic, count, None)], false),
+            [ErrorCode::INVALID_PARTITIONS]
+        );
     }
 }
 
@@ -285,10 +301,10 @@ fn added_partitions_survive_kill() {
     let mut written = vec![0];
     for round in 1..4 {
         let count = 1 + round * 5;
-        assert_eq!(add(&mut client, 3, &[("t", count, None)], false), [ErrorCode::NONE]);
+        assert_eq!(create_partitions(&mut client, 3, &[("t", count, None)], false), [ErrorCode::NONE]);
         if round == 2 {
             broker.kill();
-            broker.start_again();
+            broker.restart();
             client = Client::connect(broker.address()).expect("connect");
         }
         written.resize(count as usize, 0);
@@ -300,7 +316,7 @@ fn added_partitions_survive_kill() {
         let beyond = client.produce("t", count, Some(&batch())).expect("response");
         assert_eq!(beyond.error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         broker.kill();
-        broker.start_again();
+        broker.restart();
         client = Client::connect(broker.address()).expect("connect");
         for (partition, next) in (0..).zip(&written) {
             let fetched = client.fetch("t", partition, 0, 1 << 20).expect("response");
@@ -331,8 +347,8 @@ fn topic_deletion_disabled() {
         };
         client.send(version, &request).expect("send request");
         let frame = client.receive().expect("response");
-        let (_, answer) = decode::<DeleteTopicsRequest<'_>>(&frame, version).expect("decode response");
-        let error = answer.responses.first().expect("the topic").error_code;
+        let (_, response) = decode::<DeleteTopicsRequest<'_>>(&frame, version).expect("decode response");
+        let error = response.responses.first().expect("the topic").error_code;
         let expected = if version < 3 { ErrorCode::INVALID_REQUEST } else { ErrorCode::TOPIC_DELETION_DISABLED };
         assert_eq!(error, expected, "version {version}");
     }
@@ -344,9 +360,9 @@ fn log_dirs(client: &mut Client, version: i16, topic: &str, partitions: &[i32]) 
     let topics = [DescribableLogDirTopic { topic, partitions: partitions.into() }];
     client.send(version, &DescribeLogDirsRequest { topics: Some((&topics).into()) }).expect("send request");
     let frame = client.receive().expect("response");
-    let (_, answer) = decode::<DescribeLogDirsRequest<'_>>(&frame, version).expect("decode response");
-    assert_eq!((answer.error_code, answer.results.len()), (ErrorCode::NONE, 1));
-    let directory = answer.results.first().expect("one directory");
+    let (_, response) = decode::<DescribeLogDirsRequest<'_>>(&frame, version).expect("decode response");
+    assert_eq!((response.error_code, response.results.len()), (ErrorCode::NONE, 1));
+    let directory = response.results.first().expect("one directory");
     print(&(directory.log_dir, directory.error_code, directory.total_bytes, directory.usable_bytes));
     assert_eq!((directory.error_code, directory.is_cordoned), (ErrorCode::NONE, false));
     assert!(directory.topics.len() <= 1);
@@ -377,7 +393,7 @@ fn describe_log_dirs_matches_kafka() {
             if error.is_none() {
                 break;
             }
-            assert!(!broker.is_ours() && begun.elapsed() < WAIT_MAX, "{error}");
+            assert!(!broker.is_child_process() && begun.elapsed() < WAIT_MAX, "{error}");
         }
     }
     let size = 3 * batch.len() as i64;

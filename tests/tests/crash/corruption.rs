@@ -19,7 +19,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use corelog_shard::storage::journal::EntryKind;
 use corelog_shard::storage::journal::format::FLAG_CLOSING;
 use corelog_shard::storage::journal::inspect::{Part, inspect};
-use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, Refusal, binary, copy_folder, new_folder};
+use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, StartFailure, binary, copy_dir, new_work_dir};
 use corelog_tests::harness::by_tier;
 use corelog_tests::harness::client::{Client, Fetched, WAIT_MAX};
 use corelog_tests::sim::random::Random;
@@ -39,7 +39,7 @@ const LATE: &str = "late";
 const SCRATCH: &str = "scratch";
 const FETCH_BYTES: i32 = 1 << 20;
 /// Exit codes of a failed startup: general failure and data corruption.
-const REFUSED: [i32; 2] = [1, 65];
+const REJECTED: [i32; 2] = [1, 65];
 
 type Partition = (&'static str, i32);
 
@@ -57,8 +57,8 @@ fn options() -> Options {
 }
 
 /// A data directory and its acknowledged records.
-struct Prepared {
-    folder: TempDir,
+struct Fixture {
+    dir: TempDir,
     /// By partition: the value of the record at each offset.
     values: BTreeMap<Partition, Vec<Vec<u8>>>,
     /// Idempotent producer ID. Its sequence numbers equal the offsets.
@@ -66,13 +66,13 @@ struct Prepared {
     random: Random,
 }
 
-impl Prepared {
+impl Fixture {
     fn new(seed: u64) -> Self {
-        Self { folder: new_folder(), values: BTreeMap::new(), producer: None, random: Random::new(seed) }
+        Self { dir: new_work_dir(), values: BTreeMap::new(), producer: None, random: Random::new(seed) }
     }
 
     fn data(&self) -> PathBuf {
-        self.folder.path().join("data")
+        self.dir.path().join("data")
     }
 
     fn start(&self) -> (Broker, Client) {
@@ -113,11 +113,11 @@ impl Prepared {
     }
 
     /// Produces across several crashes until every kind of file exists. Leaves the journals idle.
-    fn live(&mut self) -> Broker {
-        let mut lives = 0;
+    fn populate(&mut self) -> Broker {
+        let mut runs = 0;
         loop {
             let (mut broker, mut client) = self.start();
-            match lives {
+            match runs {
                 0 => {
                     assert!(client.create_topic(SCRATCH, 1).expect("response").is_none());
                     self.create(&mut client, BUSY, 2);
@@ -135,8 +135,8 @@ impl Prepared {
                 let count = 2 + self.random.below(4);
                 self.produce(&mut client, (BUSY, number % 2), count);
             }
-            lives += 1;
-            if lives == 6 {
+            runs += 1;
+            if runs == 6 {
                 wait_until_closed(&self.data(), &mut client);
                 return broker;
             }
@@ -155,9 +155,9 @@ impl Prepared {
     }
 
     fn copy(&self) -> TempDir {
-        let folder = new_folder();
-        copy_folder(&self.data(), &folder.path().join("data")).expect("a copy of the data");
-        folder
+        let dir = new_work_dir();
+        copy_dir(&self.data(), &dir.path().join("data")).expect("a copy of the data");
+        dir
     }
 
     fn bytes(&self, file: &str) -> Vec<u8> {
@@ -165,11 +165,11 @@ impl Prepared {
     }
 
     /// Recursively lists a subdirectory of the data directory.
-    fn files(&self, folder: &str) -> Vec<String> {
+    fn files(&self, dir: &str) -> Vec<String> {
         let mut files = Vec::new();
-        for entry in std::fs::read_dir(self.data().join(folder)).expect("a directory") {
+        for entry in std::fs::read_dir(self.data().join(dir)).expect("a directory") {
             let entry = entry.expect("an entry");
-            let name = format!("{folder}/{}", entry.file_name().to_string_lossy());
+            let name = format!("{dir}/{}", entry.file_name().to_string_lossy());
             if entry.path().is_dir() { files.extend(self.files(&name)) } else { files.push(name) }
         }
         files.sort();
@@ -177,26 +177,26 @@ impl Prepared {
     }
 }
 
-fn start(data: &Path) -> Result<(Broker, Client), Refusal> {
+fn start(data: &Path) -> Result<(Broker, Client), StartFailure> {
     start_with(options(), data)
 }
 
-fn start_with(options: Options, data: &Path) -> Result<(Broker, Client), Refusal> {
-    let broker = options.data_dir(data).try_start(new_folder(), ANY_PORT)?;
+fn start_with(options: Options, data: &Path) -> Result<(Broker, Client), StartFailure> {
+    let broker = options.data_dir(data).try_start(new_work_dir(), ANY_PORT)?;
     let client = Client::connect(broker.address()).expect("connect");
     Ok((broker, client))
 }
 
 /// Whether the journal's last commit is a closing commit.
-fn is_closed(folder: &Path) -> bool {
+fn is_closed(dir: &Path) -> bool {
     let mut last = (0, false);
-    for entry in std::fs::read_dir(folder).expect("a directory") {
+    for entry in std::fs::read_dir(dir).expect("a directory") {
         let path = entry.expect("an entry").path();
         if !path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("journal-")) {
             continue;
         }
         for part in inspect(&std::fs::read(path).expect("a journal file"), BLOCK) {
-            if let Part::Commit(_, header) | Part::Behind(_, header) = part {
+            if let Part::Commit(_, header) | Part::Unchained(_, header) = part {
                 last = last.max((header.sequence, header.flags & FLAG_CLOSING != 0));
             }
         }
@@ -216,17 +216,17 @@ fn wait_until_closed(data: &Path, client: &mut Client) {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum How {
+enum Mutation {
     /// Flips one bit at this byte position.
     Flip(usize),
-    Cut(usize),
+    Truncate(usize),
     Remove,
 }
 
 /// Mutations applied together to one copy of the data directory.
 #[derive(Clone, Debug)]
 struct Case {
-    damage: Vec<(String, How)>,
+    corruption: Vec<(String, Mutation)>,
     /// Expected verdict of `corelog dump`.
     dump: Dump,
 }
@@ -240,18 +240,18 @@ enum Dump {
 }
 
 impl Case {
-    fn one(file: &str, how: How, dump: Dump) -> Self {
-        Self { damage: vec![(file.to_owned(), how)], dump }
+    fn one(file: &str, mutation: Mutation, dump: Dump) -> Self {
+        Self { corruption: vec![(file.to_owned(), mutation)], dump }
     }
 
     fn apply(&self, data: &Path) {
-        for (file, how) in &self.damage {
+        for (file, mutation) in &self.corruption {
             let path = data.join(file);
             let mut bytes = std::fs::read(&path).expect("read file");
-            match *how {
-                How::Flip(at) => bytes[at] ^= 0x10,
-                How::Cut(at) => bytes.truncate(at),
-                How::Remove => {
+            match *mutation {
+                Mutation::Flip(at) => bytes[at] ^= 0x10,
+                Mutation::Truncate(at) => bytes.truncate(at),
+                Mutation::Remove => {
                     std::fs::remove_file(&path).expect("removed");
                     continue;
                 }
@@ -260,15 +260,15 @@ impl Case {
         }
     }
 
-    fn is_named(&self, text: &str) -> bool {
-        self.damage.iter().any(|(file, _)| text.contains(file.as_str()))
+    fn is_mentioned_in(&self, text: &str) -> bool {
+        self.corruption.iter().any(|(file, _)| text.contains(file.as_str()))
     }
 
     /// Runs `corelog dump` on the mutated files and returns whether it detected all mutations.
     fn check_dump(&self, data: &Path) -> bool {
         let mut all = true;
-        for (file, how) in &self.damage {
-            if matches!(how, How::Remove) {
+        for (file, mutation) in &self.corruption {
+            if matches!(mutation, Mutation::Remove) {
                 continue;
             }
             let output = Command::new(binary()).arg("dump").arg(data.join(file)).output().expect("dump runs");
@@ -277,7 +277,7 @@ impl Case {
             let found = output.status.code() == Some(65);
             assert_eq!(found, text.contains("CORRUPT at byte "), "{self:?}: {text}");
             assert!(found || self.dump == Dump::Anything, "{self:?}: dump finds nothing wrong: {text}");
-            all &= found || matches!(how, How::Cut(0));
+            all &= found || matches!(mutation, Mutation::Truncate(0));
         }
         all
     }
@@ -285,16 +285,16 @@ impl Case {
 
 /// Parses a segment path into its partition and base offset.
 fn segment_of(file: &str) -> Option<(Partition, i64)> {
-    let (folder, name) = file.strip_prefix("topics/")?.split_once('/')?;
-    let (topic, index) = folder.rsplit_once('-')?;
+    let (dir, name) = file.strip_prefix("topics/")?.split_once('/')?;
+    let (topic, index) = dir.rsplit_once('-')?;
     let topic = [BUSY, QUIET, LATE].into_iter().find(|known| *known == topic)?;
     Some(((topic, index.parse().ok()?), name.strip_suffix(".log")?.parse().ok()?))
 }
 
-impl Prepared {
+impl Fixture {
     /// Returns the offset range of the corrupt segment, the only range in which fetches may fail.
-    fn damaged_offsets(&self, case: &Case) -> Option<(Partition, Range<i64>)> {
-        let (partition, base) = segment_of(&case.damage[0].0)?;
+    fn corrupt_offsets(&self, case: &Case) -> Option<(Partition, Range<i64>)> {
+        let (partition, base) = segment_of(&case.corruption[0].0)?;
         let bases = self.files("topics").into_iter().filter_map(|file| segment_of(&file));
         let next = bases.filter(|(other, next)| *other == partition && *next > base).map(|(_, next)| next).min();
         Some((partition, base..next.unwrap_or(self.values[&partition].len() as i64)))
@@ -302,8 +302,8 @@ impl Prepared {
 
     /// Runs a case and returns its outcome.
     fn check(&self, case: &Case) -> &'static str {
-        let folder = self.copy();
-        let data = folder.path().join("data");
+        let dir = self.copy();
+        let data = dir.path().join("data");
         case.apply(&data);
         let found = case.check_dump(&data);
         let first = self.start_and_read(case, &data);
@@ -317,36 +317,36 @@ impl Prepared {
     fn start_and_read(&self, case: &Case, data: &Path) -> &'static str {
         let (mut broker, mut client) = match start(data) {
             Ok(started) => started,
-            Err(refusal) => {
-                let code = refusal.status.and_then(|status| status.code());
-                assert!(code.is_some_and(|code| REFUSED.contains(&code)), "{case:?}: {refusal:?}");
-                assert!(case.is_named(&refusal.stderr), "{case:?} is not named: {}", refusal.stderr);
-                let cures = ["restore", "put ", "--accept-loss"];
+            Err(rejection) => {
+                let code = rejection.status.and_then(|status| status.code());
+                assert!(code.is_some_and(|code| REJECTED.contains(&code)), "{case:?}: {rejection:?}");
+                assert!(case.is_mentioned_in(&rejection.stderr), "{case:?} is not named: {}", rejection.stderr);
+                let remediations = ["restore", "put ", "--accept-loss"];
                 assert!(
-                    cures.iter().any(|cure| refusal.stderr.contains(cure)),
-                    "{case:?}: no remediation: {refusal:?}"
+                    remediations.iter().any(|remediation| rejection.stderr.contains(remediation)),
+                    "{case:?}: no remediation: {rejection:?}"
                 );
-                assert!(!refusal.stderr.contains("panicked"), "{case:?}: {}", refusal.stderr);
+                assert!(!rejection.stderr.contains("panicked"), "{case:?}: {}", rejection.stderr);
                 return "refused";
             }
         };
-        let damaged = self.damaged_offsets(case);
+        let corrupt = self.corrupt_offsets(case);
         let mut errors = Vec::new();
         for (partition, values) in &self.values {
-            let may_fail = damaged.as_ref().filter(|(of, _)| of == partition).map(|(_, range)| range.clone());
+            let may_fail = corrupt.as_ref().filter(|(of, _)| of == partition).map(|(_, range)| range.clone());
             self.read(case, &mut client, *partition, values, may_fail, &mut errors);
         }
-        let stderr = broker.stderr_when(|stderr| errors.is_empty() || case.is_named(stderr));
-        assert!(errors.is_empty() || case.is_named(&stderr), "{case:?}: {errors:?}, and not named: {stderr}");
+        let stderr = broker.stderr_when(|stderr| errors.is_empty() || case.is_mentioned_in(stderr));
+        assert!(errors.is_empty() || case.is_mentioned_in(&stderr), "{case:?}: {errors:?}, and not named: {stderr}");
         assert!(!stderr.contains("panicked"), "{case:?}: {stderr}");
         let mut scratch = BatchBuilder::new();
         scratch.append(&NewRecord { timestamp: 1, value: Some(b"scratch"), ..Default::default() });
         let produced = client.produce(SCRATCH, 0, Some(&scratch.build())).expect("response");
         assert!(produced.error.is_none(), "{case:?}: {produced:?}");
         // Cover both clean and unclean shutdowns.
-        match case.damage[0].1 {
-            How::Cut(_) => assert!(broker.stop().success(), "{case:?}: {}", broker.stderr()),
-            How::Flip(_) | How::Remove => broker.kill(),
+        match case.corruption[0].1 {
+            Mutation::Truncate(_) => assert!(broker.stop().success(), "{case:?}: {}", broker.stderr()),
+            Mutation::Flip(_) | Mutation::Remove => broker.kill(),
         }
         if errors.is_empty() { "served" } else { "error" }
     }
@@ -365,28 +365,28 @@ impl Prepared {
         let end = values.len() as i64;
         let mut next = 0;
         while next < end {
-            let whence = format!("{case:?}: {topic}-{index} offset {next}");
+            let context = format!("{case:?}: {topic}-{index} offset {next}");
             let Fetched { error, high_watermark, records } =
-                client.fetch(topic, index, next, FETCH_BYTES).unwrap_or_else(|error| panic!("{whence}: {error}"));
+                client.fetch(topic, index, next, FETCH_BYTES).unwrap_or_else(|error| panic!("{context}: {error}"));
             if !error.is_none() {
                 let known = [ErrorCode::KAFKA_STORAGE_ERROR, ErrorCode::CORRUPT_MESSAGE].contains(&error);
-                assert!(known, "{whence}: {error}");
-                assert!(may_fail.as_ref().is_some_and(|range| range.contains(&next)), "{whence}: {error}");
+                assert!(known, "{context}: {error}");
+                assert!(may_fail.as_ref().is_some_and(|range| range.contains(&next)), "{context}: {error}");
                 errors.push(format!("{topic}-{index} offset {next}: {error}"));
                 next += 1;
                 continue;
             }
-            assert_eq!(high_watermark, end, "{whence}: high watermark");
-            assert!(!records.is_empty(), "{whence}: nothing is served");
+            assert_eq!(high_watermark, end, "{context}: high watermark");
+            assert!(!records.is_empty(), "{context}: nothing is served");
             for batch in batches(&records) {
-                let batch = batch.unwrap_or_else(|error| panic!("{whence}: {error}"));
-                assert!(batch.has_valid_crc(), "{whence}: a wrong CRC is served");
+                let batch = batch.unwrap_or_else(|error| panic!("{context}: {error}"));
+                assert!(batch.has_valid_crc(), "{context}: a wrong CRC is served");
                 let payload = batch.decompressed_payload(1 << 20).expect("valid records");
                 for record in batch.records(&payload) {
                     let record = record.expect("valid records");
                     if record.offset >= next {
-                        assert_eq!(record.offset, next, "{whence}: a gap");
-                        assert!(record.value == Some(values[next as usize].as_slice()), "{whence}: wrong value");
+                        assert_eq!(record.offset, next, "{context}: a gap");
+                        assert!(record.value == Some(values[next as usize].as_slice()), "{context}: wrong value");
                         next += 1;
                     }
                 }
@@ -401,7 +401,7 @@ impl Prepared {
         let cases: Vec<_> = cases.iter().step_by(step).collect();
         let left = Mutex::new(cases.iter());
         let outcomes: Mutex<BTreeMap<String, usize>> = Mutex::default();
-        let complaints = Mutex::new(Vec::new());
+        let failures = Mutex::new(Vec::new());
         std::thread::scope(|scope| {
             for _ in 0..6 {
                 scope.spawn(|| {
@@ -410,19 +410,19 @@ impl Prepared {
                         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.check(case)));
                         match outcome {
                             Ok(outcome) => {
-                                let kind = kind_of(&case.damage[0].0);
-                                let how = match case.damage[0].1 {
-                                    How::Flip(_) => "flipped",
-                                    How::Cut(_) => "cut",
-                                    How::Remove => "removed",
+                                let kind = kind_of(&case.corruption[0].0);
+                                let mutation = match case.corruption[0].1 {
+                                    Mutation::Flip(_) => "flipped",
+                                    Mutation::Truncate(_) => "cut",
+                                    Mutation::Remove => "removed",
                                 };
-                                let both = if case.damage.len() > 1 { "both " } else { "" };
-                                let line = format!("{both}{kind} {how}: {outcome}");
+                                let both = if case.corruption.len() > 1 { "both " } else { "" };
+                                let line = format!("{both}{kind} {mutation}: {outcome}");
                                 *outcomes.lock().expect("not poisoned").entry(line).or_default() += 1;
                             }
                             Err(panic) => {
                                 let words = panic.downcast_ref::<String>().cloned();
-                                complaints
+                                failures
                                     .lock()
                                     .expect("not poisoned")
                                     .push(words.unwrap_or_else(|| format!("{case:?}")));
@@ -436,44 +436,44 @@ impl Prepared {
         for (outcome, count) in outcomes.into_inner().expect("not poisoned") {
             println!("  {count:3} {outcome}");
         }
-        let complaints = complaints.into_inner().expect("not poisoned");
-        assert!(complaints.is_empty(), "{} failures:\n{}", complaints.len(), complaints.join("\n\n"));
+        let failures = failures.into_inner().expect("not poisoned");
+        assert!(failures.is_empty(), "{} failures:\n{}", failures.len(), failures.join("\n\n"));
     }
 }
 
 fn kind_of(file: &str) -> String {
-    let (folder, name) = file.rsplit_once('/').unwrap_or(("", file));
-    match (folder, name.rsplit_once('.')) {
-        (folder, Some((_, extension))) if folder.starts_with("topics") => format!(".{extension}"),
-        (folder, None) if folder.starts_with("topics") => name.to_owned(),
-        _ => format!("{folder} {}", name.trim_end_matches(|letter: char| "ab-0123456789".contains(letter))),
+    let (dir, name) = file.rsplit_once('/').unwrap_or(("", file));
+    match (dir, name.rsplit_once('.')) {
+        (dir, Some((_, extension))) if dir.starts_with("topics") => format!(".{extension}"),
+        (dir, None) if dir.starts_with("topics") => name.to_owned(),
+        _ => format!("{dir} {}", name.trim_end_matches(|letter: char| "ab-0123456789".contains(letter))),
     }
 }
 
 /// Adds cases for each slot of an A/B file, and for both together.
-fn cases_of_copies(prepared: &Prepared, stem: &str, cases: &mut Vec<Case>) {
+fn ab_file_cases(fixture: &Fixture, stem: &str, cases: &mut Vec<Case>) {
     let files = [format!("{stem}-a"), format!("{stem}-b")];
     for file in &files {
-        assert!(prepared.data().join(file).is_file(), "{file} is there");
-        let len = prepared.bytes(file).len();
-        cases.push(Case::one(file, How::Flip(20), Dump::Corrupt));
-        cases.push(Case::one(file, How::Cut(len.min(100)), Dump::Corrupt));
-        cases.push(Case::one(file, How::Cut(0), Dump::Anything));
-        cases.push(Case::one(file, How::Remove, Dump::Anything));
+        assert!(fixture.data().join(file).is_file(), "{file} is there");
+        let len = fixture.bytes(file).len();
+        cases.push(Case::one(file, Mutation::Flip(20), Dump::Corrupt));
+        cases.push(Case::one(file, Mutation::Truncate(len.min(100)), Dump::Corrupt));
+        cases.push(Case::one(file, Mutation::Truncate(0), Dump::Anything));
+        cases.push(Case::one(file, Mutation::Remove, Dump::Anything));
     }
-    for (how, dump) in [
-        (How::Flip(50), Dump::Corrupt),
-        (How::Cut(60), Dump::Corrupt),
-        (How::Cut(0), Dump::Anything),
-        (How::Remove, Dump::Anything),
+    for (mutation, dump) in [
+        (Mutation::Flip(50), Dump::Corrupt),
+        (Mutation::Truncate(60), Dump::Corrupt),
+        (Mutation::Truncate(0), Dump::Anything),
+        (Mutation::Remove, Dump::Anything),
     ] {
-        cases.push(Case { damage: files.iter().map(|file| (file.clone(), how)).collect(), dump });
+        cases.push(Case { corruption: files.iter().map(|file| (file.clone(), mutation)).collect(), dump });
     }
 }
 
 /// Adds cases for a journal file's header, commit headers, payloads, unused space and length.
-fn cases_of_journal(prepared: &Prepared, file: &str, cases: &mut Vec<Case>) {
-    let bytes = prepared.bytes(file);
+fn journal_cases(fixture: &Fixture, file: &str, cases: &mut Vec<Case>) {
+    let bytes = fixture.bytes(file);
     let parts = inspect(&bytes, BLOCK);
     let is_used = parts.iter().any(|part| matches!(part, Part::File(_)));
     let commits: Vec<usize> = parts
@@ -483,106 +483,106 @@ fn cases_of_journal(prepared: &Prepared, file: &str, cases: &mut Vec<Case>) {
     let entries: Vec<usize> =
         parts.iter().filter_map(|part| if let Part::Entry(at, _) = part { Some(*at as usize) } else { None }).collect();
     if is_used {
-        cases.push(Case::one(file, How::Flip(20), Dump::Anything));
-        cases.push(Case::one(file, How::Flip(commits[0] + 30), Dump::Anything));
-        cases.push(Case::one(file, How::Flip(commits[commits.len() - 1] + 30), Dump::Anything));
+        cases.push(Case::one(file, Mutation::Flip(20), Dump::Anything));
+        cases.push(Case::one(file, Mutation::Flip(commits[0] + 30), Dump::Anything));
+        cases.push(Case::one(file, Mutation::Flip(commits[commits.len() - 1] + 30), Dump::Anything));
         if let Some(entry) = entries.get(entries.len() / 2) {
-            cases.push(Case::one(file, How::Flip(entry + 40), Dump::Anything));
-            cases.push(Case::one(file, How::Flip(entry + 88 + 4), Dump::Anything));
+            cases.push(Case::one(file, Mutation::Flip(entry + 40), Dump::Anything));
+            cases.push(Case::one(file, Mutation::Flip(entry + 88 + 4), Dump::Anything));
         }
     }
-    cases.push(Case::one(file, How::Flip(bytes.len() - 10), Dump::Anything));
-    cases.push(Case::one(file, How::Cut(bytes.len() / 2 + 1000), Dump::Anything));
-    cases.push(Case::one(file, How::Cut(0), Dump::Anything));
-    cases.push(Case::one(file, How::Remove, Dump::Anything));
+    cases.push(Case::one(file, Mutation::Flip(bytes.len() - 10), Dump::Anything));
+    cases.push(Case::one(file, Mutation::Truncate(bytes.len() / 2 + 1000), Dump::Anything));
+    cases.push(Case::one(file, Mutation::Truncate(0), Dump::Anything));
+    cases.push(Case::one(file, Mutation::Remove, Dump::Anything));
 }
 
 /// Adds cases that do not depend on the file format.
-fn cases_of_topic_file(prepared: &Prepared, file: &str, cases: &mut Vec<Case>) {
-    let len = prepared.bytes(file).len();
+fn plain_file_cases(fixture: &Fixture, file: &str, cases: &mut Vec<Case>) {
+    let len = fixture.bytes(file).len();
     // Only the checkpoint knows a segment's valid length, so `dump` may not detect these.
-    cases.push(Case::one(file, How::Remove, Dump::Anything));
+    cases.push(Case::one(file, Mutation::Remove, Dump::Anything));
     if len > 0 {
-        cases.push(Case::one(file, How::Cut(0), Dump::Anything));
-        cases.push(Case::one(file, How::Cut(len / 2), Dump::Anything));
-        cases.push(Case::one(file, How::Flip(len / 2), Dump::Anything));
+        cases.push(Case::one(file, Mutation::Truncate(0), Dump::Anything));
+        cases.push(Case::one(file, Mutation::Truncate(len / 2), Dump::Anything));
+        cases.push(Case::one(file, Mutation::Flip(len / 2), Dump::Anything));
         // Stay within the CRC-covered part of the batch header, which excludes the leader epoch.
-        cases.push(Case::one(file, How::Flip(len.min(60) / 2), Dump::Anything));
+        cases.push(Case::one(file, Mutation::Flip(len.min(60) / 2), Dump::Anything));
     }
 }
 
-fn all_cases(prepared: &Prepared) -> Vec<Case> {
+fn all_cases(fixture: &Fixture) -> Vec<Case> {
     let mut cases = Vec::new();
     for stem in ["superblock", "shard-0/checkpoint", "metadata/snapshot"] {
-        cases_of_copies(prepared, stem, &mut cases);
+        ab_file_cases(fixture, stem, &mut cases);
     }
-    for folder in ["shard-0", "metadata"] {
-        for file in prepared.files(folder).iter().filter(|file| file.contains("/journal-")) {
-            cases_of_journal(prepared, file, &mut cases);
+    for dir in ["shard-0", "metadata"] {
+        for file in fixture.files(dir).iter().filter(|file| file.contains("/journal-")) {
+            journal_cases(fixture, file, &mut cases);
         }
     }
-    let files = prepared.files("topics");
+    let files = fixture.files("topics");
     for extension in [".log", ".index", ".timeindex", ".snapshot"] {
         let of_kind: Vec<&String> = files.iter().filter(|file| file.ends_with(extension)).collect();
         let busy: Vec<&&String> = of_kind.iter().filter(|file| file.starts_with("topics/busy-0/")).collect();
         assert!(busy.len() >= 3, "{} files {extension} of one partition: {files:?}", busy.len());
         // A sealed one and the active one.
         for file in [busy[1], busy[busy.len() - 1]] {
-            cases_of_topic_file(prepared, file, &mut cases);
+            plain_file_cases(fixture, file, &mut cases);
         }
     }
     for name in ["leader-epoch-checkpoint", "partition.metadata"] {
         let file = format!("topics/busy-1/{name}");
         assert!(files.contains(&file), "{file}: {files:?}");
-        cases_of_topic_file(prepared, &file, &mut cases);
+        plain_file_cases(fixture, &file, &mut cases);
     }
     cases
 }
 
 #[test]
 fn corruption_after_clean_shutdown() {
-    let mut prepared = Prepared::new(1);
-    let mut broker = prepared.live();
+    let mut fixture = Fixture::new(1);
+    let mut broker = fixture.populate();
     assert!(broker.stop().success());
-    prepared.check_all("clean stop", &all_cases(&prepared));
+    fixture.check_all("clean stop", &all_cases(&fixture));
 }
 
 #[test]
 fn corruption_after_kill() {
-    let mut prepared = Prepared::new(2);
-    let mut broker = prepared.live();
+    let mut fixture = Fixture::new(2);
+    let mut broker = fixture.populate();
     broker.kill();
-    prepared.check_all("kill", &all_cases(&prepared));
+    fixture.check_all("kill", &all_cases(&fixture));
 }
 
 /// After a single run, no later journal file exists to reveal that the first is missing.
 #[test]
 fn corruption_after_first_run() {
     for is_clean in [true, false] {
-        let mut prepared = Prepared::new(3);
-        let (mut broker, mut client) = prepared.start();
+        let mut fixture = Fixture::new(3);
+        let (mut broker, mut client) = fixture.start();
         assert!(client.create_topic(SCRATCH, 1).expect("response").is_none());
-        prepared.create(&mut client, BUSY, 2);
-        prepared.create(&mut client, QUIET, 1);
-        prepared.produce(&mut client, (BUSY, 0), 3);
-        prepared.produce(&mut client, (QUIET, 0), 3);
-        wait_until_closed(&prepared.data(), &mut client);
+        fixture.create(&mut client, BUSY, 2);
+        fixture.create(&mut client, QUIET, 1);
+        fixture.produce(&mut client, (BUSY, 0), 3);
+        fixture.produce(&mut client, (QUIET, 0), 3);
+        wait_until_closed(&fixture.data(), &mut client);
         match is_clean {
             true => assert!(broker.stop().success()),
             false => broker.kill(),
         }
         let mut cases = Vec::new();
-        for folder in ["shard-0", "metadata"] {
-            for file in prepared.files(folder) {
+        for dir in ["shard-0", "metadata"] {
+            for file in fixture.files(dir) {
                 match file.contains("/journal-") {
-                    true => cases_of_journal(&prepared, &file, &mut cases),
-                    false => cases_of_topic_file(&prepared, &file, &mut cases),
+                    true => journal_cases(&fixture, &file, &mut cases),
+                    false => plain_file_cases(&fixture, &file, &mut cases),
                 }
             }
-            let all = prepared.files(folder).into_iter().map(|file| (file, How::Remove)).collect();
-            cases.push(Case { damage: all, dump: Dump::Anything });
+            let all = fixture.files(dir).into_iter().map(|file| (file, Mutation::Remove)).collect();
+            cases.push(Case { corruption: all, dump: Dump::Anything });
         }
-        prepared.check_all(if is_clean { "first run, clean stop" } else { "first run, kill" }, &cases);
+        fixture.check_all(if is_clean { "first run, clean stop" } else { "first run, kill" }, &cases);
     }
 }
 
@@ -599,11 +599,11 @@ struct NewCommit {
 }
 
 /// Returns the commits with [`BUSY`] records from `first`, their end offset, and the highest durable sequence.
-fn new_commits(prepared: &Prepared, first: i64) -> (Vec<NewCommit>, i64, u64) {
+fn new_commits(fixture: &Fixture, first: i64) -> (Vec<NewCommit>, i64, u64) {
     let (mut commits, mut end, mut mark) = (Vec::new(), first, 0);
-    for file in prepared.files("shard-0").into_iter().filter(|file| file.contains("/journal-")) {
+    for file in fixture.files("shard-0").into_iter().filter(|file| file.contains("/journal-")) {
         let mut here = (0, 0);
-        let bytes = prepared.bytes(&file);
+        let bytes = fixture.bytes(&file);
         for part in inspect(&bytes, BLOCK) {
             match part {
                 Part::File(header) => mark = mark.max(header.durable_sequence),
@@ -632,92 +632,93 @@ fn new_commits(prepared: &Prepared, first: i64) -> (Vec<NewCommit>, i64, u64) {
 /// counts as a torn write and truncates the log. Records already in segments survive either way.
 #[test]
 fn corrupt_journal_tail() {
-    let mut prepared = Prepared::new(4);
-    let mut broker = prepared.live();
+    let mut fixture = Fixture::new(4);
+    let mut broker = fixture.populate();
     let mut tries = 0;
     let (commits, mark, in_segments) = loop {
         let mut client = Client::connect(broker.address()).expect("connect");
         // Make this the longest partition, so that offsets identify its entries.
-        let first = prepared.values[&(BUSY, 0)].len().max(prepared.values[&(BUSY, 1)].len()) as i64;
-        while (prepared.values[&(BUSY, 0)].len() as i64) < first {
-            prepared.produce(&mut client, (BUSY, 0), 1);
+        let first = fixture.values[&(BUSY, 0)].len().max(fixture.values[&(BUSY, 1)].len()) as i64;
+        while (fixture.values[&(BUSY, 0)].len() as i64) < first {
+            fixture.produce(&mut client, (BUSY, 0), 1);
         }
         for _ in 0..4 {
-            prepared.produce(&mut client, (BUSY, 0), 2);
+            fixture.produce(&mut client, (BUSY, 0), 2);
         }
         // Leave one batch unacknowledged.
-        let (values, batch) = prepared.batch((BUSY, 0), 2);
+        let (values, batch) = fixture.batch((BUSY, 0), 2);
         client.send_produce(BUSY, 0, Some(&batch)).expect("send request");
         broker.kill();
 
-        let (commits, end, mark) = new_commits(&prepared, first);
-        let known = prepared.values.get_mut(&(BUSY, 0)).expect("known partition");
+        let (commits, end, mark) = new_commits(&fixture, first);
+        let known = fixture.values.get_mut(&(BUSY, 0)).expect("known partition");
         assert!(end >= known.len() as i64, "acknowledged records are missing");
         known.extend(values);
         known.truncate(end as usize);
         assert!(commits.len() >= 4, "a commit for each response: {commits:?}");
-        let in_segments = prepared.end_in_segments((BUSY, 0));
+        let in_segments = fixture.end_in_segments((BUSY, 0));
         if commits.last().is_some_and(|commit| commit.sequence > mark && commit.offset >= in_segments) {
             break (commits, mark, in_segments);
         }
         // The journal became idle before the kill, or was written back.
         tries += 1;
         assert!(tries < 20, "the journal always went idle before the kill: {commits:?}");
-        broker = prepared.start().0;
+        broker = fixture.start().0;
     };
-    let (mut torn, mut refused) = (0, 0);
+    let (mut torn, mut rejected) = (0, 0);
     for NewCommit { sequence, file, at, offset, batch } in &commits {
         // In the commit's header, and in the payload of its entry.
         for byte in [at + 30, batch + 70] {
-            let case = Case::one(file, How::Flip(byte), Dump::Anything);
+            let case = Case::one(file, Mutation::Flip(byte), Dump::Anything);
             if *sequence <= mark {
-                let outcome = prepared.check(&case);
+                let outcome = fixture.check(&case);
                 assert!(
                     ["refused", "served"].contains(&outcome),
                     "{case:?}: commit {sequence}, mark {mark}: {outcome}"
                 );
-                refused += 1;
+                rejected += 1;
                 continue;
             }
-            let folder = prepared.copy();
-            let data = folder.path().join("data");
+            let dir = fixture.copy();
+            let data = dir.path().join("data");
             case.apply(&data);
-            let (_broker, mut client) = start(&data).unwrap_or_else(|refusal| panic!("{case:?}: {refusal:?}"));
+            let (_broker, mut client) = start(&data).unwrap_or_else(|rejection| panic!("{case:?}: {rejection:?}"));
             let served = client.fetch(BUSY, 0, 0, 1).expect("response").high_watermark;
             let may_be_served = *offset..=in_segments.max(*offset);
             assert!(may_be_served.contains(&served), "{case:?}: {served} of {may_be_served:?}");
             let mut errors = Vec::new();
-            for (partition, values) in &prepared.values {
+            for (partition, values) in &fixture.values {
                 let end = if *partition == (BUSY, 0) { served as usize } else { values.len() };
-                prepared.read(&case, &mut client, *partition, &values[..end], None, &mut errors);
+                fixture.read(&case, &mut client, *partition, &values[..end], None, &mut errors);
             }
             assert_eq!(errors, Vec::<String>::new());
             torn += usize::from(served == *offset);
         }
     }
-    assert!(torn >= 2 && refused >= 2, "{torn} torn, {refused} refused; marked up to {mark}: {commits:?}");
+    assert!(torn >= 2 && rejected >= 2, "{torn} torn, {rejected} refused; marked up to {mark}: {commits:?}");
 }
 
 /// `--accept-loss` logs the lost file and is not needed again at the next startup.
 #[test]
 fn accept_loss_persists() {
-    let mut prepared = Prepared::new(5);
-    let mut broker = prepared.live();
+    let mut fixture = Fixture::new(5);
+    let mut broker = fixture.populate();
     broker.kill();
-    for file in prepared.files("shard-0").into_iter().filter(|file| file.contains("/journal-")) {
-        let case = Case::one(&file, How::Remove, Dump::Anything);
-        let folder = prepared.copy();
-        let data = folder.path().join("data");
+    for file in fixture.files("shard-0").into_iter().filter(|file| file.contains("/journal-")) {
+        let case = Case::one(&file, Mutation::Remove, Dump::Anything);
+        let dir = fixture.copy();
+        let data = dir.path().join("data");
         case.apply(&data);
-        assert_eq!(prepared.start_and_read(&case, &data), "refused");
+        assert_eq!(fixture.start_and_read(&case, &data), "refused");
         let accepting = options().argument("--accept-loss");
-        let (mut broker, _) = start_with(accepting, &data).unwrap_or_else(|refusal| panic!("{case:?}: {refusal:?}"));
-        let stderr = broker.stderr_when(|stderr| case.is_named(stderr));
-        assert!(case.is_named(&stderr), "{case:?}: {stderr}");
+        let (mut broker, _) =
+            start_with(accepting, &data).unwrap_or_else(|rejection| panic!("{case:?}: {rejection:?}"));
+        let stderr = broker.stderr_when(|stderr| case.is_mentioned_in(stderr));
+        assert!(case.is_mentioned_in(&stderr), "{case:?}: {stderr}");
         // A clean shutdown writes the checkpoint that makes the decision durable.
         assert!(broker.stop().success());
-        let (_broker, mut client) = start(&data).unwrap_or_else(|refusal| panic!("{case:?}: {refusal:?}"));
-        for ((topic, index), values) in &prepared.values {
+        let (_broker, mut client) = start(&data).unwrap_or_else(|rejection| panic!("{case:?}: {rejection:?}"));
+        for ((topic, index), values) in &fixture.values {
             let fetched = client.fetch(topic, *index, 0, FETCH_BYTES).expect("response");
             assert!(fetched.error.is_none() && fetched.high_watermark <= values.len() as i64, "{case:?}: {fetched:?}");
             for batch in batches(&fetched.records) {

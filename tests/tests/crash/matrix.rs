@@ -3,27 +3,27 @@
 use std::process::Command;
 use std::time::Duration;
 
-use corelog_tests::crash::matrix::{Extent, Fault};
-use corelog_tests::crash::points::Tour;
+use corelog_tests::crash::matrix::{Fault, RunConfig};
+use corelog_tests::crash::points::CrashPointSweep;
 use corelog_tests::crash::power::Machine;
 use corelog_tests::harness::by_tier;
 
 #[track_caller]
-fn strikes(fault: Fault, cycles: usize) {
-    let extent = Extent { cycles, seed: 1, pause: Duration::from_secs(2), told_every: 0 };
+fn inject(fault: Fault, cycles: usize) {
+    let extent = RunConfig { cycles, seed: 1, pause: Duration::from_secs(2), progress_interval: 0 };
     let tally = fault.run(extent).unwrap_or_else(|error| panic!("cannot inject fault {}: {error}", fault.name()));
     println!("{}: {} cycles, {} records", fault.name(), tally.cycles, tally.acknowledged);
 }
 
 #[test]
 fn crash_points() {
-    strikes(Fault::Point, by_tier(2, 16, Tour::len()));
+    inject(Fault::Point, by_tier(2, 16, CrashPointSweep::len()));
 }
 
 #[test]
 #[ignore = "needs root"]
 fn power_loss() {
-    strikes(Fault::PowerCut, by_tier(5, 5, 20));
+    inject(Fault::PowerCut, by_tier(5, 5, 20));
 }
 
 /// Shows that the test disk really loses unflushed writes.
@@ -37,32 +37,32 @@ fn power_loss_drops_only_unsynced_records() {
 #[test]
 #[ignore = "needs root"]
 fn disk_full() {
-    strikes(Fault::FullDisk, by_tier(1, 1, 3));
+    inject(Fault::FullDisk, by_tier(1, 1, 3));
 }
 
 #[test]
 fn out_of_file_descriptors() {
-    strikes(Fault::Descriptors, by_tier(1, 1, 3));
+    inject(Fault::Descriptors, by_tier(1, 1, 3));
 }
 
 #[test]
 #[ignore = "needs root"]
 fn out_of_memory() {
-    strikes(Fault::Memory, by_tier(1, 1, 3));
+    inject(Fault::Memory, by_tier(1, 1, 3));
 }
 
 #[test]
 fn process_pause() {
-    strikes(Fault::Pause, by_tier(1, 1, 2));
+    inject(Fault::Pause, by_tier(1, 1, 2));
 }
 
 #[test]
 fn clock_jump() {
-    strikes(Fault::Clock, by_tier(1, 2, 5));
+    inject(Fault::Clock, by_tier(1, 2, 5));
 }
 
 /// Returns the `cargo tree` line of corelog-engine, including its features.
-fn engine(packages: &[&str]) -> String {
+fn engine_features(packages: &[&str]) -> String {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     let mut tree = Command::new(cargo);
     tree.args(["tree", "--offline", "--locked", "--edges", "normal", "--depth", "1", "--format", "{p} {f}"]);
@@ -74,6 +74,6 @@ fn engine(packages: &[&str]) -> String {
 
 #[test]
 fn production_build_has_no_crash_points() {
-    assert!(engine(&["--workspace"]).contains("crash-points"), "test builds enable crash points");
-    assert!(!engine(&["--package", "corelog"]).contains("crash-points"));
+    assert!(engine_features(&["--workspace"]).contains("crash-points"), "test builds enable crash points");
+    assert!(!engine_features(&["--package", "corelog"]).contains("crash-points"));
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use corelog_engine::net::listener::Listener;
-use corelog_engine::reactor::{Decide, Exit, HostConfig, run};
+use corelog_engine::reactor::{Exit, ReactorConfig, StateMachine, run};
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
@@ -28,26 +28,26 @@ type Outcome = Result<Vec<Bytes>, (usize, i32)>;
 
 /// An I/O chain and its reference result.
 #[derive(Clone)]
-struct Played {
+struct RecordedChain {
     steps: Vec<Step>,
     outcome: Outcome,
     /// The directory listed after the chain.
-    folder: &'static str,
+    dir: &'static str,
     entries: Result<Vec<DirEntry>, i32>,
 }
 
-type Script = Vec<Played>;
+type Script = Vec<RecordedChain>;
 
 /// File contents by path; `None` for directories.
 type Tree = BTreeMap<String, Option<Vec<u8>>>;
 
-fn short(error: IoError) -> (usize, i32) {
+fn step_and_errno(error: IoError) -> (usize, i32) {
     assert!(!error.what.is_empty());
     (error.step, error.errno)
 }
 
-fn list(disk: &mut impl Disk, folder: &str) -> Result<Vec<DirEntry>, i32> {
-    let mut entries = disk.list(folder).map_err(|error| error.errno)?;
+fn list(disk: &mut impl Disk, dir: &str) -> Result<Vec<DirEntry>, i32> {
+    let mut entries = disk.list(dir).map_err(|error| error.errno)?;
     entries.sort();
     Ok(entries)
 }
@@ -55,7 +55,7 @@ fn list(disk: &mut impl Disk, folder: &str) -> Result<Vec<DirEntry>, i32> {
 fn step_by_step(disk: &mut impl Disk, steps: &[Step]) -> Outcome {
     let mut reads = Vec::new();
     for (index, step) in steps.iter().enumerate() {
-        let bytes = disk.run(step.clone()).map_err(|error| short(IoError { step: index, ..error }))?;
+        let bytes = disk.run(step.clone()).map_err(|error| step_and_errno(IoError { step: index, ..error }))?;
         if matches!(step, Step::Read { .. }) {
             reads.push(bytes);
         }
@@ -66,10 +66,10 @@ fn step_by_step(disk: &mut impl Disk, steps: &[Step]) -> Outcome {
 const FILES: [&str; 7] = ["a", "b", "d0/a", "d0/b", "d1/a", "d0/s/a", "a/b"];
 const DIRECTORIES: [&str; 4] = ["d0", "d1", "d0/s", "d1/s"];
 const LISTED: [&str; 9] = ["", "d0", "d1", "d0/s", "a", "b", "d0/a", "d1/a", "d1/s"];
-const NOWHERE: [&str; 7] = ["", "..", "../a", "/a", "a//b", "d0/", "none/a"];
+const INVALID_PATHS: [&str; 7] = ["", "..", "../a", "/a", "a//b", "d0/", "none/a"];
 
 /// Generates random steps, including failing ones.
-struct Writer<'a> {
+struct ScriptGenerator<'a> {
     random: Random,
     root: &'a Path,
     block: usize,
@@ -77,7 +77,7 @@ struct Writer<'a> {
     open: BTreeMap<FileId, OpenMode>,
 }
 
-impl Writer<'_> {
+impl ScriptGenerator<'_> {
     fn pick<'a>(&mut self, from: &[&'a str]) -> &'a str {
         from[self.random.below(from.len())]
     }
@@ -85,7 +85,7 @@ impl Writer<'_> {
     /// Picks a file, a directory or, rarely, an invalid path.
     fn path(&mut self) -> String {
         match self.random.below(20) {
-            0 => self.pick(&NOWHERE),
+            0 => self.pick(&INVALID_PATHS),
             1..5 => self.pick(&DIRECTORIES),
             _ => self.pick(&FILES),
         }
@@ -167,7 +167,7 @@ impl Writer<'_> {
         }
     }
 
-    fn ran(&mut self, steps: &[Step], outcome: &Outcome) {
+    fn track_open_files(&mut self, steps: &[Step], outcome: &Outcome) {
         let done = outcome.as_ref().err().map_or(steps.len(), |(failed, _)| *failed);
         for step in &steps[..done] {
             match step {
@@ -188,29 +188,29 @@ fn changes(step: &Step) -> bool {
 fn write(root: &Path, seed: u64) -> (Script, usize) {
     let mut disk = DirectDisk::create(root).unwrap();
     let block = disk.block_size();
-    let mut writer = Writer { random: Random::new(seed), root, block, files: 0, open: BTreeMap::new() };
+    let mut generator = ScriptGenerator { random: Random::new(seed), root, block, files: 0, open: BTreeMap::new() };
     let mut script = Script::new();
     for number in 0..CHAINS {
         // Steps are generated up front, so end the chain at the first one that could invalidate the rest.
-        let mut steps = writer.chain();
+        let mut steps = generator.chain();
         let relied = steps.iter().position(changes).map_or(steps.len(), |changed| changed + 1);
         steps.truncate(relied);
         let outcome = step_by_step(&mut disk, &steps);
-        writer.ran(&steps, &outcome);
-        let folder = LISTED[number % LISTED.len()];
-        script.push(Played { steps, outcome, folder, entries: list(&mut disk, folder) });
+        generator.track_open_files(&steps, &outcome);
+        let dir = LISTED[number % LISTED.len()];
+        script.push(RecordedChain { steps, outcome, dir, entries: list(&mut disk, dir) });
     }
     (script, block)
 }
 
 fn tree(disk: &mut impl Disk, read: &dyn Fn(&str) -> Vec<u8>) -> Tree {
     let mut tree = Tree::new();
-    let mut folders = vec![String::new()];
-    while let Some(folder) = folders.pop() {
-        for DirEntry { name, is_dir, len } in disk.list(&folder).unwrap() {
-            let path = if folder.is_empty() { name } else { format!("{folder}/{name}") };
+    let mut dirs = vec![String::new()];
+    while let Some(dir) = dirs.pop() {
+        for DirEntry { name, is_dir, len } in disk.list(&dir).unwrap() {
+            let path = if dir.is_empty() { name } else { format!("{dir}/{name}") };
             if is_dir {
-                folders.push(path.clone());
+                dirs.push(path.clone());
             }
             let bytes = (!is_dir).then(|| read(&path));
             assert_eq!(bytes.as_ref().map_or(0, Vec::len) as u64, len, "{path}");
@@ -245,20 +245,20 @@ fn simulated_tree(disk: &mut FaultDisk) -> Tree {
 }
 
 /// State machine that submits the script's chains sequentially.
-struct Player {
-    script: std::vec::IntoIter<Played>,
-    expected: Option<Played>,
+struct Replayer {
+    script: std::vec::IntoIter<RecordedChain>,
+    expected: Option<RecordedChain>,
     op: u64,
     seed: u64,
     stop: StopHandle,
 }
 
-impl Player {
+impl Replayer {
     fn next(&mut self, actions: &mut Vec<Action>) {
         self.expected = self.script.next();
         match &self.expected {
             None => self.stop.stop(),
-            Some(Played { steps, .. }) => {
+            Some(RecordedChain { steps, .. }) => {
                 self.op += 1;
                 actions.push(Action::Io { op: OpId(self.op), steps: steps.clone().into() });
             }
@@ -266,7 +266,7 @@ impl Player {
     }
 }
 
-impl Decide for Player {
+impl StateMachine for Replayer {
     type Message = ();
 
     fn handle(&mut self, _now: Now, event: Event<()>, actions: &mut Vec<Action>) {
@@ -274,8 +274,9 @@ impl Decide for Player {
             Event::FreeSpace { .. } if self.op == 0 => self.next(actions),
             Event::Completed { op, result } => {
                 assert_eq!(op, OpId(self.op));
-                let Played { steps, outcome: expected, .. } = self.expected.take().expect("one chain is in flight");
-                let got = result.map_err(short);
+                let RecordedChain { steps, outcome: expected, .. } =
+                    self.expected.take().expect("one chain is in flight");
+                let got = result.map_err(step_and_errno);
                 assert!(got == expected, "seed {} on the ring: {steps:?}\n{got:?}\nfiles {expected:?}", self.seed);
                 self.next(actions);
             }
@@ -284,19 +285,20 @@ impl Decide for Player {
         }
     }
 
-    fn end_of_turn(&mut self, _now: Now, _actions: &mut Vec<Action>) {}
+    fn poll(&mut self, _now: Now, _actions: &mut Vec<Action>) {}
 
     fn next_deadline_us(&self) -> Option<u64> {
         None
     }
 }
 
-fn play_on_ring(root: &Path, script: Script, seed: u64, features: Features) {
+fn replay_on_reactor(root: &Path, script: Script, seed: u64, features: Features) {
     let stop = Stop::new().unwrap();
-    let player = Player { script: script.into_iter(), expected: None, op: 0, seed, stop: stop.handle() };
+    let player = Replayer { script: script.into_iter(), expected: None, op: 0, seed, stop: stop.handle() };
     let listener = Listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let files = DirectDisk::create(root).unwrap().into_files();
-    let exit = run(HostConfig { features, ..HostConfig::default() }, listener, files, player, stop, |_| {}).unwrap();
+    let exit =
+        run(ReactorConfig { features, ..ReactorConfig::default() }, listener, files, player, stop, |_| {}).unwrap();
     assert!(matches!(exit, Exit::Stopped(_)), "{exit:?}");
 }
 
@@ -308,7 +310,7 @@ fn as_chain(disk: &mut FaultDisk, op: OpId, steps: Vec<Step>) -> Outcome {
             Advance::Stepped => {}
             Advance::Done(done, result) => {
                 assert_eq!(done, op);
-                return result.map_err(short);
+                return result.map_err(step_and_errno);
             }
             other => panic!("{other:?}"),
         }
@@ -322,29 +324,29 @@ fn simulated_disk_matches_real_files() {
     let mut errors = BTreeMap::<i32, usize>::new();
     let times = env_number("CORELOG_SEEDS");
     for seed in 0..SCRIPTS * times.unwrap_or(1) {
-        let folder = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
-        let (called, ringed) = (folder.path().join("called"), folder.path().join("ringed"));
-        let (script, block) = write(&called, seed);
+        let dir = tempfile::tempdir_in(program.parent().unwrap()).unwrap();
+        let (syscall_dir, reactor_dir) = (dir.path().join("called"), dir.path().join("ringed"));
+        let (script, block) = write(&syscall_dir, seed);
         let mut stepped = FaultDisk::new(block, seed);
         let mut chained = FaultDisk::new(block, seed);
-        for (number, Played { steps, outcome: expected, folder, entries }) in script.iter().enumerate() {
+        for (number, RecordedChain { steps, outcome: expected, dir, entries }) in script.iter().enumerate() {
             for got in [step_by_step(&mut stepped, steps), as_chain(&mut chained, OpId(number as u64), steps.clone())] {
                 assert!(got == *expected, "seed {seed} chain {number}: {steps:?}\n{got:?}\nfiles {expected:?}");
             }
-            let listed = list(&mut stepped, folder);
+            let listed = list(&mut stepped, dir);
             assert!(listed == *entries, "seed {seed} chain {number}: {steps:?}\n{listed:?}\nfiles {entries:?}");
             if let Err((_, errno)) = expected {
                 *errors.entry(*errno).or_default() += 1;
             }
         }
-        let expected = real_tree(&called);
+        let expected = real_tree(&syscall_dir);
         assert_eq!(difference(&expected, &simulated_tree(&mut stepped)), None, "seed {seed}");
         assert_eq!(difference(&expected, &simulated_tree(&mut chained)), None, "seed {seed}, chains");
-        let epoll = folder.path().join("epoll");
-        corelog_harness::without_io_uring(|| play_on_ring(&epoll, script.clone(), seed, Features::EPOLL));
+        let epoll = dir.path().join("epoll");
+        corelog_harness::without_io_uring(|| replay_on_reactor(&epoll, script.clone(), seed, Features::EPOLL));
         assert_eq!(difference(&expected, &real_tree(&epoll)), None, "seed {seed}, epoll");
-        play_on_ring(&ringed, script, seed, Features::NEWEST);
-        assert_eq!(difference(&expected, &real_tree(&ringed)), None, "seed {seed}, on the ring");
+        replay_on_reactor(&reactor_dir, script, seed, Features::NEWEST);
+        assert_eq!(difference(&expected, &real_tree(&reactor_dir)), None, "seed {seed}, on the ring");
     }
     let seen: Vec<i32> = errors.keys().copied().collect();
     // ENOENT, EWOULDBLOCK, EEXIST, ENOTDIR, EISDIR, EINVAL, ENOTEMPTY

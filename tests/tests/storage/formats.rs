@@ -63,7 +63,7 @@ impl Broker {
         Self { node, connection }
     }
 
-    fn ask<'a, Q: Request<'a>>(&mut self, version: i16, request: &Q) -> Vec<u8> {
+    fn call<'a, Q: Request<'a>>(&mut self, version: i16, request: &Q) -> Vec<u8> {
         self.node.send(self.connection, version, request);
         loop {
             if let Some(reply) = self.node.reply(self.connection) {
@@ -90,11 +90,11 @@ impl Broker {
             value: Some((*value).to_owned()),
         }));
         self.node.propose(&records);
-        self.node.settle();
+        self.node.run_until_idle();
     }
 
     fn new_producer(&mut self) -> i64 {
-        let reply = self.ask(4, &InitProducerIdRequest { transaction_timeout_ms: 1, ..Default::default() });
+        let reply = self.call(4, &InitProducerIdRequest { transaction_timeout_ms: 1, ..Default::default() });
         let response: InitProducerIdResponse = decode(ApiKey::InitProducerId, 4, &reply);
         assert_eq!(response.error_code, ErrorCode::NONE);
         response.producer_id
@@ -114,7 +114,7 @@ impl Broker {
             [TopicProduceData { topic_id: topic.0, partition_data: (&partitions).into(), ..Default::default() }];
         let request =
             ProduceRequest { acks: -1, timeout_ms: 60_000, topic_data: (&topics).into(), ..Default::default() };
-        let reply = self.ask(VERSION, &request);
+        let reply = self.call(VERSION, &request);
         let response: ProduceResponse<'_> = decode(ApiKey::Produce, VERSION, &reply);
         let result = response.responses.first().unwrap().partition_responses.first().unwrap();
         assert_eq!(result.error_code, ErrorCode::NONE, "{:?}", result.error_message);
@@ -131,7 +131,7 @@ impl Broker {
             let topics = [FetchTopic { topic_id: topic.0, partitions: (&partitions).into(), ..Default::default() }];
             let request =
                 FetchRequest { max_bytes: 10_000, session_epoch: -1, topics: (&topics).into(), ..Default::default() };
-            let reply = self.ask(VERSION, &request);
+            let reply = self.call(VERSION, &request);
             let response: FetchResponse<'_> = decode(ApiKey::Fetch, VERSION, &reply);
             let data = response.responses.first().unwrap().partitions.first().unwrap();
             assert_eq!((data.error_code, data.log_start_offset), (ErrorCode::NONE, log_start));
@@ -169,22 +169,22 @@ fn write() -> [FaultDisk; 2] {
         if offset % 5 == 0 && offset / 5 < PLAIN_RECORDS - 2 {
             assert_eq!(broker.produce(PLAIN, offset / 5, Some(producer)), offset / 5);
         }
-        broker.node.pass_us(1_100_000);
-        broker.node.settle();
+        broker.node.advance_time_us(1_100_000);
+        broker.node.run_until_idle();
     }
     for offset in SHORT_RECORDS / 5..PLAIN_RECORDS {
         assert_eq!(broker.produce(PLAIN, offset, Some(producer)), offset);
     }
-    broker.node.settle();
+    broker.node.run_until_idle();
     let killed = broker.node.disk.kill(1);
     broker.node.stop();
-    broker.node.settle();
+    broker.node.run_until_idle();
     assert!(broker.node.has_stopped());
     [broker.node.disk.kill(1), killed]
 }
 
 /// Recovers `disk`, verifies its contents and checks that it accepts new writes.
-fn holds(disk: FaultDisk) {
+fn verify(disk: FaultDisk) {
     let mut broker = Broker::start(disk);
     let image = broker.node.shard().metadata().image();
     assert_eq!(image.topics().map(|topic| topic.name()).collect::<Vec<_>>(), [PLAIN.1, SHORT.1]);
@@ -200,7 +200,7 @@ fn holds(disk: FaultDisk) {
         "expected a trimmed log: {log_start} to {next}"
     );
 
-    let producer = image_producer(&broker);
+    let producer = recovered_producer_id(&broker);
     for offset in PLAIN_RECORDS - 5..PLAIN_RECORDS {
         assert_eq!(broker.produce(PLAIN, offset, Some(producer)), offset, "a duplicate is recognised");
     }
@@ -210,7 +210,7 @@ fn holds(disk: FaultDisk) {
     assert_eq!(broker.read(PLAIN), (0, PLAIN_RECORDS + 1));
 }
 
-fn image_producer(broker: &Broker) -> i64 {
+fn recovered_producer_id(broker: &Broker) -> i64 {
     let logs = broker.node.shard().logs();
     let producers: Vec<i64> =
         logs.partition(logs.find(PLAIN.0, 0).unwrap()).producers.iter().map(|(id, _)| id).collect();
@@ -218,17 +218,17 @@ fn image_producer(broker: &Broker) -> i64 {
     producers[0]
 }
 
-fn folder(name: &str) -> PathBuf {
+fn dir(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("formats").join(name)
 }
 
-fn load(folder: &Path, below: &str, disk: &mut FaultDisk) {
-    for entry in std::fs::read_dir(folder.join(below)).unwrap() {
+fn load(dir: &Path, below: &str, disk: &mut FaultDisk) {
+    for entry in std::fs::read_dir(dir.join(below)).unwrap() {
         let entry = entry.unwrap();
         let name = entry.file_name().into_string().unwrap();
         let path = if below.is_empty() { name } else { format!("{below}/{name}") };
         if entry.file_type().unwrap().is_dir() {
-            load(folder, &path, disk);
+            load(dir, &path, disk);
         } else {
             disk.replace(&path, &std::fs::read(entry.path()).unwrap());
         }
@@ -250,14 +250,14 @@ fn current_format_round_trips() {
             }
         }
     }
-    disks.into_iter().for_each(holds);
+    disks.into_iter().for_each(verify);
 }
 
 #[test]
 fn fixtures_open() {
     for name in FIXTURES {
         let mut disk = FaultDisk::new(BLOCK, 0);
-        load(&folder(name), "", &mut disk);
-        holds(disk);
+        load(&dir(name), "", &mut disk);
+        verify(disk);
     }
 }

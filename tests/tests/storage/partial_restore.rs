@@ -50,7 +50,7 @@ fn create_topic(node: &mut Node, name: &str, topic_id: TopicId) {
         partition_epoch: PartitionEpoch(0),
     };
     node.propose(&[MetadataRecord::Topic { name: name.to_owned(), topic_id, partitions: vec![partition] }]);
-    node.settle();
+    node.run_until_idle();
 }
 
 /// Produces one record and returns its offset.
@@ -92,27 +92,27 @@ fn start(disk: FaultDisk, accept_loss: bool) -> Result<(Node, StartReport), Star
 
 fn stop(mut node: Node) -> FaultDisk {
     node.stop();
-    node.settle();
+    node.run_until_idle();
     assert!(node.has_stopped());
     node.disk.kill(2)
 }
 
 /// Asserts that repeated startups all fail with a corruption error containing `fragment`.
-fn stays_refused(mut disk: FaultDisk, word: &str) -> FaultDisk {
+fn assert_startup_keeps_failing(mut disk: FaultDisk, fragment: &str) -> FaultDisk {
     for _ in 0..12 {
         let Err((after, error)) = Node::start(disk, &config(), NOW, false) else {
-            panic!("startup succeeded, expected: {word}")
+            panic!("startup succeeded, expected: {fragment}")
         };
-        assert_eq!(error.kind, StartErrorKind::Damaged, "{}", error.message);
-        assert!(error.message.contains(word), "{}", error.message);
+        assert_eq!(error.kind, StartErrorKind::Corrupt, "{}", error.message);
+        assert!(error.message.contains(fragment), "{}", error.message);
         disk = after.kill(3);
     }
     disk
 }
 
 /// Restores the files under a path prefix from `older`.
-fn put_back(disk: &mut FaultDisk, older: &FaultDisk, folder: &str) {
-    for path in disk.paths().into_iter().filter(|path| path.starts_with(folder)) {
+fn restore(disk: &mut FaultDisk, older: &FaultDisk, dir: &str) {
+    for path in disk.paths().into_iter().filter(|path| path.starts_with(dir)) {
         match older.bytes(&path) {
             Some(bytes) => disk.replace(&path, &bytes),
             None => disk.erase(&path),
@@ -120,8 +120,8 @@ fn put_back(disk: &mut FaultDisk, older: &FaultDisk, folder: &str) {
     }
 }
 
-fn says(report: &StartReport, words: &str) -> bool {
-    report.lines.iter().any(|(_, line)| line.contains(words))
+fn report_contains(report: &StartReport, fragment: &str) -> bool {
+    report.lines.iter().any(|(_, line)| line.contains(fragment))
 }
 
 #[test]
@@ -136,10 +136,10 @@ fn stale_metadata_requires_accept_loss() {
         produce_to(&mut node, TopicId([number; 16]), b"kept");
     }
     let mut disk = stop(node);
-    put_back(&mut disk, &older, "metadata/");
-    let disk = stays_refused(disk, "acknowledged metadata is lost");
+    restore(&mut disk, &older, "metadata/");
+    let disk = assert_startup_keeps_failing(disk, "acknowledged metadata is lost");
     let (mut node, report) = start(disk, true).unwrap();
-    assert!(says(&report, "moved 7 partition directories"), "{:?}", report.lines);
+    assert!(report_contains(&report, "moved 7 partition directories"), "{:?}", report.lines);
     assert_eq!(produce(&mut node), 1);
     let (node, _) = start(stop(node), false).unwrap();
     let strays: Vec<_> = node.disk.paths().into_iter().filter(|path| path.starts_with("topics/stray.")).collect();
@@ -155,10 +155,10 @@ fn stale_shard_requires_accept_loss() {
     let (mut node, _) = start(older.clone(), false).unwrap();
     assert_eq!(produce(&mut node), 1);
     let mut disk = stop(node);
-    put_back(&mut disk, &older, "shard-");
-    let disk = stays_refused(disk, "is older than the rest of the data directory");
+    restore(&mut disk, &older, "shard-");
+    let disk = assert_startup_keeps_failing(disk, "is older than the rest of the data directory");
     let (mut node, report) = start(disk, true).unwrap();
-    assert!(says(&report, "is older than the rest"), "{:?}", report.lines);
+    assert!(report_contains(&report, "is older than the rest"), "{:?}", report.lines);
     assert_eq!(produce(&mut node), 1, "the lost offset is reused");
     let (mut node, _) = start(node.disk.kill(4), false).unwrap();
     assert_eq!(produce(&mut node), 2, "accepting the loss must persist");
@@ -175,9 +175,9 @@ fn missing_partition_directory_requires_accept_loss() {
     }
     let mut disk = stop(node);
     disk.run(Step::RemoveDir { path: "topics/t-0".to_owned() }).unwrap();
-    let disk = stays_refused(disk, "topics/t-0 is missing");
+    let disk = assert_startup_keeps_failing(disk, "topics/t-0 is missing");
     let (mut node, report) = start(disk, true).unwrap();
-    assert!(says(&report, "now starts at offset 20"), "{:?}", report.lines);
+    assert!(report_contains(&report, "now starts at offset 20"), "{:?}", report.lines);
     assert_eq!((produce(&mut node), produce_to(&mut node, TopicId([2; 16]), b"on")), (20, 20));
     let (mut node, _) = start(node.disk.restart(4), false).unwrap();
     assert_eq!(produce(&mut node), 21, "accepting the loss must persist");
@@ -195,9 +195,9 @@ fn missing_active_segment_requires_accept_loss() {
     let mut disk = stop(node);
     let segment = "topics/t-0/00000000000000000000.log";
     disk.erase(segment);
-    let disk = stays_refused(disk, &format!("{segment} is missing"));
+    let disk = assert_startup_keeps_failing(disk, &format!("{segment} is missing"));
     let (mut node, report) = start(disk, true).unwrap();
-    assert!(says(&report, "now starts at offset 60"), "{:?}", report.lines);
+    assert!(report_contains(&report, "now starts at offset 60"), "{:?}", report.lines);
     for number in 60..120 {
         assert_eq!(produce_to(&mut node, TOPIC, &[1; 3_000]), number);
     }
@@ -206,8 +206,8 @@ fn missing_active_segment_requires_accept_loss() {
 }
 
 /// Total size of the segments under a path prefix.
-fn in_segments(disk: &FaultDisk, folder: &str) -> usize {
-    let logs = disk.paths().into_iter().filter(|path| path.starts_with(folder) && path.ends_with(".log"));
+fn segment_bytes(disk: &FaultDisk, dir: &str) -> usize {
+    let logs = disk.paths().into_iter().filter(|path| path.starts_with(dir) && path.ends_with(".log"));
     logs.map(|path| disk.bytes(&path).unwrap().len()).sum()
 }
 
@@ -218,22 +218,22 @@ fn segments_survive_loss_of_shard_directory() {
     for number in 0..60 {
         assert_eq!(produce_to(&mut node, TOPIC, &[1; 3_000]), number);
     }
-    node.settle();
+    node.run_until_idle();
     let mut killed = node.disk.clone().kill(1);
     let mut stopped = stop(node);
     for disk in [&mut killed, &mut stopped] {
         disk.run(Step::RemoveDir { path: "shard-0".to_owned() }).unwrap();
     }
     // After a clean shutdown the checkpoint is mandatory.
-    let refused = start(stopped, true).err().unwrap();
-    assert!(refused.message.contains("--accept-loss does not help"), "{}", refused.message);
-    let written = in_segments(&killed, "topics/");
+    let rejected = start(stopped, true).err().unwrap();
+    assert!(rejected.message.contains("--accept-loss does not help"), "{}", rejected.message);
+    let written = segment_bytes(&killed, "topics/");
     assert!(written > 0);
-    let disk = stays_refused(killed, "shard-0");
+    let disk = assert_startup_keeps_failing(killed, "shard-0");
     let (mut node, report) = start(disk, true).unwrap();
-    assert!(says(&report, "moved 1 partition directories"), "{:?}", report.lines);
+    assert!(report_contains(&report, "moved 1 partition directories"), "{:?}", report.lines);
     produce(&mut node);
-    assert_eq!(in_segments(&stop(node), "topics/stray."), written);
+    assert_eq!(segment_bytes(&stop(node), "topics/stray."), written);
 }
 
 #[test]
@@ -247,13 +247,13 @@ fn stale_superblock_removes_no_shard() {
     let newest = stop(node);
     for parts in [&["superblock-"][..], &["superblock-", "metadata/"]] {
         let mut disk = newest.clone();
-        parts.iter().for_each(|part| put_back(&mut disk, &older, part));
+        parts.iter().for_each(|part| restore(&mut disk, &older, part));
         for _ in 0..12 {
             let Err((after, error)) = Node::start(disk, &config(), NOW, true) else { panic!("startup succeeded") };
             assert!(error.message.contains("superblock is older"), "{}", error.message);
             disk = after.kill(3);
         }
-        parts.iter().for_each(|part| put_back(&mut disk, &newest, part));
+        parts.iter().for_each(|part| restore(&mut disk, &newest, part));
         let (mut node, _) = Node::start_with(disk, &config(), NOW, false, 2).map_err(|(_, error)| error).unwrap();
         assert_eq!(produce(&mut node), 2);
     }
@@ -278,7 +278,7 @@ fn reshards_emptied_partition() {
     for number in 0..60 {
         assert_eq!(produce_to(&mut node, TOPIC, &[1; 3_000]), number);
     }
-    node.settle();
+    node.run_until_idle();
     let connection = node.connect();
     let partitions = [DeleteRecordsPartition { partition_index: 0, offset: -1 }];
     let topics = [DeleteRecordsTopic { name: "t", partitions: (&partitions).into() }];
@@ -287,7 +287,7 @@ fn reshards_emptied_partition() {
     let response: DeleteRecordsResponse<'_> = decode(ApiKey::DeleteRecords, 2, &reply);
     let result = response.topics.first().unwrap().partitions.first().unwrap();
     assert_eq!((result.error_code, result.low_watermark), (ErrorCode::NONE, 60));
-    node.settle();
+    node.run_until_idle();
     let disk = node.disk.kill(1);
     let (mut node, _) = Node::start_with(disk, &config(), NOW, false, 2).map_err(|(_, error)| error).unwrap();
     assert_eq!(produce(&mut node), 60);
@@ -309,10 +309,10 @@ fn writable_after_lost_leader_epoch() {
             disk.replace(&path, &vec![0; bytes.len()]);
         }
     }
-    let refused = start(disk.clone(), false).err().unwrap();
-    assert_eq!(refused.kind, StartErrorKind::Damaged, "{}", refused.message);
+    let rejected = start(disk.clone(), false).err().unwrap();
+    assert_eq!(rejected.kind, StartErrorKind::Corrupt, "{}", rejected.message);
     let (mut node, report) = start(disk, true).unwrap();
-    assert!(says(&report, "leader epochs lost from the metadata log: 1"), "{:?}", report.lines);
+    assert!(report_contains(&report, "leader epochs lost from the metadata log: 1"), "{:?}", report.lines);
     assert_eq!(produce(&mut node), 2);
     let (mut node, _) = start(node.disk.kill(3), false).unwrap();
     assert_eq!(produce(&mut node), 3);

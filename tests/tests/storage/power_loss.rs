@@ -24,78 +24,78 @@ use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{FaultDisk, StepKind};
 use corelog_tests::sim::random::Random;
 
-use model::{End, Ledger, config};
-use world::{World, cuts_of_start};
+use model::{NodeModel, Shutdown, config};
+use world::{World, interrupted_recoveries};
 
 /// A crashed disk and its expected contents.
-struct Job {
+struct CrashState {
     number: u64,
     disk: FaultDisk,
-    model: Ledger,
-    end: End,
+    model: NodeModel,
+    end: Shutdown,
 }
 
 /// Stop checking after this many failures.
 const FAILURES_MAX: usize = 8;
 
 /// Recovers the disk and verifies it against the model. Some cases also continue writing or crash again.
-fn check(job: Job) {
-    let Job { number, disk, mut model, end } = job;
-    let again = number % 16 == 5;
-    if again {
+fn check(job: CrashState) {
+    let CrashState { number, disk, mut model, end } = job;
+    let crash_again = number % 16 == 5;
+    if crash_again {
         let mut random = Random::new(number);
-        for cut in cuts_of_start(&disk, &model, Some((3, &mut random))) {
+        for cut in interrupted_recoveries(&disk, &model, Some((3, &mut random))) {
             let mut model = model.clone();
-            model.restart(cut.restart(random.next_u64()), End::PowerCut);
+            model.restart(cut.restart(random.next_u64()), Shutdown::PowerCut);
         }
     }
     let mut node = model.restart(disk, end);
-    node.settle();
-    model.note_topics(&node);
-    model.check_folders(&node);
+    node.run_until_idle();
+    model.sync_topics(&node);
+    model.check_dirs(&node);
     if number % 4 == 1 {
-        model.go_on(&mut node);
-        if again {
+        model.check_writable(&mut node);
+        if crash_again {
             let mut random = Random::new(number);
             for _ in 0..random.below(20) {
                 node.advance();
             }
             let mut model = model.clone();
-            model.restart(node.disk.restart(number), End::PowerCut);
+            model.restart(node.disk.restart(number), Shutdown::PowerCut);
         }
         let disk = model.stop(node);
-        let node = model.restart(disk, End::Clean);
-        model.check_folders(&node);
+        let node = model.restart(disk, Shutdown::Clean);
+        model.check_dirs(&node);
     }
 }
 
 /// Worker loop that checks crash states and collects failures.
-fn check_all(jobs: &Mutex<Receiver<Job>>, failures: &Mutex<Vec<String>>) {
+fn check_all(jobs: &Mutex<Receiver<CrashState>>, failures: &Mutex<Vec<String>>) {
     loop {
         let job = jobs.lock().unwrap().recv();
         let Ok(job) = job else { return };
         if failures.lock().unwrap().len() >= FAILURES_MAX {
             continue;
         }
-        let what = format!("CORELOG_CUT={} ({:?})", job.number, job.end);
+        let label = format!("CORELOG_CUT={} ({:?})", job.number, job.end);
         if let Err(panic) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| check(job))) {
-            let words = panic.downcast_ref::<String>().cloned().unwrap_or_default();
-            failures.lock().unwrap().push(format!("{what}: {words}"));
+            let message = panic.downcast_ref::<String>().cloned().unwrap_or_default();
+            failures.lock().unwrap().push(format!("{label}: {message}"));
         }
     }
 }
 
 /// Runs the script on one shard, simulating a crash at every `stride`th boundary and during rare step kinds.
-fn cut_everywhere(seed: u64, stride: u64, journal_file: u64, turns: usize, size_max: usize) -> (World, Report) {
-    cut_shards_everywhere(1, seed, stride, journal_file, turns, size_max)
+fn run_with_crashes(seed: u64, stride: u64, journal_file: u64, iterations: usize, size_max: usize) -> (World, Report) {
+    run_shards_with_crashes(1, seed, stride, journal_file, iterations, size_max)
 }
 
-fn cut_shards_everywhere(
+fn run_shards_with_crashes(
     shards: u32,
     seed: u64,
     stride: u64,
     journal_file: u64,
-    turns: usize,
+    iterations: usize,
     size_max: usize,
 ) -> (World, Report) {
     let (send, receive) = sync_channel(4);
@@ -107,7 +107,7 @@ fn cut_shards_everywhere(
         for _ in 0..2 {
             scope.spawn(|| check_all(&receive, &failures));
         }
-        let mut probe = |disk: &FaultDisk, model: &Ledger| {
+        let mut probe = |disk: &FaultDisk, model: &NodeModel| {
             report.boundaries += 1;
             let number = report.boundaries;
             let kinds = disk.kinds_in_flight();
@@ -122,13 +122,13 @@ fn cut_shards_everywhere(
             report.cuts += 1;
             let killed = number % 5 == 3;
             let (disk, end) = match killed && !disk.is_off() {
-                true => (disk.kill(number), End::Killed),
-                false => (disk.restart(number), End::PowerCut),
+                true => (disk.kill(number), Shutdown::Killed),
+                false => (disk.restart(number), Shutdown::PowerCut),
             };
-            let _ = send.send(Job { number, disk, model: model.clone(), end });
+            let _ = send.send(CrashState { number, disk, model: model.clone(), end });
         };
         let mut world = World::with_shards(config(journal_file, journal_file * 16), seed, size_max, shards);
-        script(&mut world, turns, &mut probe);
+        script(&mut world, iterations, &mut probe);
         drop(send);
         world
     });
@@ -144,31 +144,31 @@ struct Report {
     kinds: BTreeMap<StepKind, u64>,
 }
 
-fn script(world: &mut World, turns: usize, probe: &mut world::Probe<'_>) {
+fn script(world: &mut World, iterations: usize, probe: &mut world::Probe<'_>) {
     let size = world.model.config.journal.file_bytes;
     world.create("plain", 2, Durability::Fsync, size / 2, None);
     world.create("short", 1, Durability::Fsync, size / 4, Some(size / 2));
     world.create("written", 1, Durability::Write, size / 3, None);
-    world.run(turns, probe);
+    world.run(iterations, probe);
     world.create("memory", 1, Durability::Memory, size / 3, Some(size));
     world.create("tiny", 3, Durability::Fsync, size, None);
     world.create("gone", 2, Durability::Fsync, size / 4, None);
-    world.run(turns, probe);
+    world.run(iterations, probe);
     world.cut_and_start(probe);
-    world.run(turns, probe);
+    world.run(iterations, probe);
     world.delete("gone");
-    world.run(turns / 8, probe);
-    world.settle(probe);
+    world.run(iterations / 8, probe);
+    world.run_until_idle(probe);
     world.create("gone", 1, Durability::Fsync, size / 4, None);
-    world.run(turns, probe);
+    world.run(iterations, probe);
     world.stop_and_start(probe);
-    world.run(turns / 2, probe);
+    world.run(iterations / 2, probe);
     world.kill_and_start(probe);
-    world.run(turns / 2, probe);
+    world.run(iterations / 2, probe);
     world.delete("gone");
-    world.settle(probe);
+    world.run_until_idle(probe);
     world.stop_and_start(probe);
-    world.settle(probe);
+    world.run_until_idle(probe);
 }
 
 #[test]
@@ -177,25 +177,25 @@ fn acknowledged_records_survive_power_loss() {
     let stride = if scripts.is_some() { 1 } else { by_tier(211, 53, 17) };
     let seeds = env_number("CORELOG_SEED").map_or(0..scripts.unwrap_or(1), |seed| seed..seed + 1);
     for seed in seeds {
-        let (world, report) = cut_everywhere(seed, stride, 64 << 10, 80, 14_000);
-        let seen = &world.seen;
-        println!("script {seed}: {report:?}\n{seen:?}");
+        let (world, report) = run_with_crashes(seed, stride, 64 << 10, 80, 14_000);
+        let coverage = &world.coverage;
+        println!("script {seed}: {report:?}\n{coverage:?}");
         let model = &world.model;
         println!("{} acknowledged, {} duplicates", model.acknowledged, model.duplicates);
         assert!(report.boundaries > 2_000 && model.acknowledged > 300, "the script is long enough");
         assert!(model.duplicates > 5, "duplicates were sent");
-        assert!(seen.deepest >= 4, "only {} chains were in flight at once", seen.deepest);
+        assert!(coverage.max_in_flight >= 4, "only {} chains were in flight at once", coverage.max_in_flight);
         // Each journal has four files, so both have wrapped.
-        assert!(seen.journal_ordinal > 20 && seen.metadata_ordinal > 6, "files were recycled");
-        assert!(seen.checkpoints > 5 && seen.snapshots > 2, "too few checkpoints or snapshots");
-        assert!(seen.carried > 20, "tails were carried");
-        assert!(seen.closings > 0, "the journal was closed");
+        assert!(coverage.journal_ordinal > 20 && coverage.metadata_ordinal > 6, "files were recycled");
+        assert!(coverage.checkpoints > 5 && coverage.snapshots > 2, "too few checkpoints or snapshots");
+        assert!(coverage.carried > 20, "tails were carried");
+        assert!(coverage.closing_commits > 0, "the journal was closed");
         assert!(
-            seen.segments > 20 && seen.log_starts > 0 && seen.removed_segments,
+            coverage.segments > 20 && coverage.log_starts > 0 && coverage.removed_segments,
             "too few segment rolls or deletions"
         );
-        assert!(seen.producer_snapshots > 10, "only {} producer snapshots", seen.producer_snapshots);
-        assert_eq!(seen.restarts.len(), 3, "all shutdown kinds are covered");
+        assert!(coverage.producer_snapshots > 10, "only {} producer snapshots", coverage.producer_snapshots);
+        assert_eq!(coverage.restarts.len(), 3, "all shutdown kinds are covered");
         assert_eq!(model.deleted.len(), 2, "topics were deleted");
         let interrupted = |kind| report.kinds.get(&kind).copied().unwrap_or(0) > 0;
         for kind in [
@@ -221,14 +221,18 @@ fn power_loss_on_two_shards() {
     let stride = if scripts.is_some() { 1 } else { by_tier(401, 127, 41) };
     let seeds = env_number("CORELOG_SEED").map_or(0..scripts.unwrap_or(1), |seed| seed..seed + 1);
     for seed in seeds {
-        let (world, report) = cut_shards_everywhere(2, seed, stride, 64 << 10, 80, 14_000);
-        println!("script {seed}: {report:?}\n{:?}", world.seen);
+        let (world, report) = run_shards_with_crashes(2, seed, stride, 64 << 10, 80, 14_000);
+        println!("script {seed}: {report:?}\n{:?}", world.coverage);
         let model = &world.model;
         assert!(report.boundaries > 2_000 && model.acknowledged > 300, "the script is long enough");
-        assert!(model.duplicates > 5 && world.seen.log_starts > 0 && world.seen.carried > 0, "{:?}", world.seen);
-        assert_eq!(world.seen.restarts.len(), 3, "all shutdown kinds are covered");
+        assert!(
+            model.duplicates > 5 && world.coverage.log_starts > 0 && world.coverage.carried > 0,
+            "{:?}",
+            world.coverage
+        );
+        assert_eq!(world.coverage.restarts.len(), 3, "all shutdown kinds are covered");
         assert_eq!(model.deleted.len(), 2, "topics were deleted");
-        assert!(world.seen.journal_ordinal > 10, "files were recycled");
+        assert!(world.coverage.journal_ordinal > 10, "files were recycled");
     }
 }
 
@@ -237,8 +241,8 @@ fn power_loss_on_two_shards() {
 fn power_loss_with_large_batches() {
     let stride = if env_number("CORELOG_SEEDS").is_some() { 3 } else { by_tier(127, 127, 41) };
     let seed = env_number("CORELOG_SEED").unwrap_or(7);
-    let (world, report) = cut_everywhere(seed, stride, 1 << 20, 25, 250_000);
-    println!("script {seed}: {report:?}\n{:?}", world.seen);
-    assert!(world.seen.journal_ordinal > 8 && world.seen.checkpoints > 3, "files were recycled");
+    let (world, report) = run_with_crashes(seed, stride, 1 << 20, 25, 250_000);
+    println!("script {seed}: {report:?}\n{:?}", world.coverage);
+    assert!(world.coverage.journal_ordinal > 8 && world.coverage.checkpoints > 3, "files were recycled");
     assert!(report.cuts > by_tier(10, 20, 30), "only {} cuts", report.cuts);
 }

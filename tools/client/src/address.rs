@@ -41,22 +41,22 @@ impl FromStr for Address {
     type Err = ParseAddressError;
 
     fn from_str(text: &str) -> Result<Self, ParseAddressError> {
-        let wrong = || ParseAddressError(text.to_owned());
+        let invalid = || ParseAddressError(text.to_owned());
         let trimmed = text.trim();
         let (host, port) = match trimmed.strip_prefix('[') {
             Some(rest) => {
-                let (host, behind) = rest.split_once(']').ok_or_else(wrong)?;
-                (host, if behind.is_empty() { None } else { Some(behind.strip_prefix(':').ok_or_else(wrong)?) })
+                let (host, suffix) = rest.split_once(']').ok_or_else(invalid)?;
+                (host, if suffix.is_empty() { None } else { Some(suffix.strip_prefix(':').ok_or_else(invalid)?) })
             }
             None => match trimmed.split_once(':') {
                 Some((host, port)) => (host, Some(port)),
                 None => (trimmed, None),
             },
         };
-        let port = port.map_or(Ok(DEFAULT_PORT), str::parse).map_err(|_| wrong())?;
+        let port = port.map_or(Ok(DEFAULT_PORT), str::parse).map_err(|_| invalid())?;
         let is_number = host.bytes().all(|byte| byte.is_ascii_digit());
         if is_number || port == 0 || host.contains(|letter: char| letter.is_whitespace() || "/@".contains(letter)) {
-            return Err(wrong());
+            return Err(invalid());
         }
         Ok(Self::new(host, port))
     }

@@ -33,7 +33,7 @@ use corelog_wire::ids::TopicId;
 
 use crate::address::Address;
 use crate::call::{Call, Target};
-use crate::connection::Answer;
+use crate::connection::Response;
 
 /// First DeleteTopics version that uses `topics` instead of `topic_names`.
 const DELETE_BY_STATE: i16 = 6;
@@ -43,20 +43,20 @@ const CHANGE_TIMEOUT_MS: i32 = 30_000;
 
 /// An error code and message returned by the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
+pub struct ApiError {
     /// The error code.
     pub error: ErrorCode,
     /// The broker's error message.
     pub message: Option<String>,
 }
 
-impl Refused {
+impl ApiError {
     pub(crate) fn read(error: ErrorCode, message: Option<&str>) -> Result<(), Self> {
         if error.is_none() { Ok(()) } else { Err(Self { error, message: message.map(str::to_owned) }) }
     }
 }
 
-impl std::fmt::Display for Refused {
+impl std::fmt::Display for ApiError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self.message.as_deref().map(|message| message.trim().trim_end_matches('.')) {
             Some(message) if !message.is_empty() => write!(f, "{message} ({})", self.error),
@@ -65,7 +65,7 @@ impl std::fmt::Display for Refused {
     }
 }
 
-impl std::error::Error for Refused {}
+impl std::error::Error for ApiError {}
 
 /// The result for one topic or group of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,7 +73,7 @@ pub struct Outcome {
     /// Topic name or group id.
     pub name: String,
     /// Success, or the broker's error.
-    pub result: Result<(), Refused>,
+    pub result: Result<(), ApiError>,
 }
 
 /// A topic to create.
@@ -113,16 +113,16 @@ pub fn create_topics(topics: Vec<NewTopic>, validate_only: bool) -> Call {
             &CreateTopicsRequest { topics: (&topics).into(), timeout_ms: CHANGE_TIMEOUT_MS, validate_only },
         )
     });
-    call.to(Target::Controller).changing()
+    call.to(Target::Controller).mutating()
 }
 
 /// The CreateTopics result for one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Created {
+pub struct CreatedTopic {
     /// Topic name.
     pub name: String,
     /// Success, or the broker's error.
-    pub result: Result<(), Refused>,
+    pub result: Result<(), ApiError>,
     /// Topic id, or zero if not reported.
     pub id: TopicId,
     /// Partition count, if reported.
@@ -132,11 +132,11 @@ pub struct Created {
 }
 
 /// Decodes the response to [`create_topics`].
-pub fn topics_created(answer: &Answer) -> Result<Vec<Created>, DecodeError> {
-    let response: CreateTopicsResponse<'_> = answer.decode()?;
-    let created = |topic: corelog_wire::api::create_topics::CreatableTopicResult<'_>| Created {
+pub fn topics_created(response: &Response) -> Result<Vec<CreatedTopic>, DecodeError> {
+    let response: CreateTopicsResponse<'_> = response.decode()?;
+    let created = |topic: corelog_wire::api::create_topics::CreatableTopicResult<'_>| CreatedTopic {
         name: topic.name.to_owned(),
-        result: Refused::read(topic.error_code, topic.error_message),
+        result: ApiError::read(topic.error_code, topic.error_message),
         id: topic.topic_id,
         partitions: (topic.num_partitions > 0).then_some(topic.num_partitions),
         replication_factor: (topic.replication_factor > 0).then_some(topic.replication_factor),
@@ -158,15 +158,15 @@ pub fn delete_topics(names: Vec<String>) -> Call {
         };
         encode_request(header, &request)
     });
-    call.to(Target::Controller).changing()
+    call.to(Target::Controller).mutating()
 }
 
 /// Decodes the response to [`delete_topics`].
-pub fn topics_deleted(answer: &Answer) -> Result<Vec<Outcome>, DecodeError> {
-    let response: DeleteTopicsResponse<'_> = answer.decode()?;
+pub fn topics_deleted(response: &Response) -> Result<Vec<Outcome>, DecodeError> {
+    let response: DeleteTopicsResponse<'_> = response.decode()?;
     let outcome = |topic: corelog_wire::api::delete_topics::DeletableTopicResult<'_>| Outcome {
         name: topic.name.unwrap_or_default().to_owned(),
-        result: Refused::read(topic.error_code, topic.error_message),
+        result: ApiError::read(topic.error_code, topic.error_message),
     };
     Ok(response.responses.iter().map(outcome).collect())
 }
@@ -180,12 +180,12 @@ pub fn delete_records(topic: &str, partition: i32, offset: i64) -> Call {
         let topics = [DeleteRecordsTopic { name: &topic, partitions: (&partitions).into() }];
         encode_request(header, &DeleteRecordsRequest { topics: (&topics).into(), timeout_ms: CHANGE_TIMEOUT_MS })
     });
-    call.to(target).changing()
+    call.to(target).mutating()
 }
 
 /// Decodes the response to [`delete_records`] into the new log start offset.
-pub fn records_deleted(answer: &Answer) -> Result<Result<i64, ErrorCode>, DecodeError> {
-    let response: DeleteRecordsResponse<'_> = answer.decode()?;
+pub fn records_deleted(response: &Response) -> Result<Result<i64, ErrorCode>, DecodeError> {
+    let response: DeleteRecordsResponse<'_> = response.decode()?;
     let mut partitions = response.topics.iter().flat_map(|topic| topic.partitions.iter());
     Ok(partitions.next().map_or(Err(ErrorCode::UNKNOWN_SERVER_ERROR), |partition| match partition.error_code {
         ErrorCode::NONE => Ok(partition.low_watermark),
@@ -204,15 +204,15 @@ pub fn create_partitions(topics: Vec<(String, i32)>, validate_only: bool) -> Cal
             CreatePartitionsRequest { topics: (&topics).into(), timeout_ms: CHANGE_TIMEOUT_MS, validate_only };
         encode_request(header, &request)
     });
-    call.to(Target::Controller).changing()
+    call.to(Target::Controller).mutating()
 }
 
 /// Decodes the response to [`create_partitions`].
-pub fn partitions_created(answer: &Answer) -> Result<Vec<Outcome>, DecodeError> {
-    let response: CreatePartitionsResponse<'_> = answer.decode()?;
+pub fn partitions_created(response: &Response) -> Result<Vec<Outcome>, DecodeError> {
+    let response: CreatePartitionsResponse<'_> = response.decode()?;
     let outcome = |topic: corelog_wire::api::create_partitions::CreatePartitionsTopicResult<'_>| Outcome {
         name: topic.name.to_owned(),
-        result: Refused::read(topic.error_code, topic.error_message),
+        result: ApiError::read(topic.error_code, topic.error_message),
     };
     Ok(response.results.iter().map(outcome).collect())
 }
@@ -265,8 +265,8 @@ pub fn describe_topics(names: Option<Vec<String>>) -> Call {
 }
 
 /// Decodes the response to [`describe_topics`], sorted by name.
-pub fn topics_described(answer: &Answer) -> Result<Vec<TopicDescription>, DecodeError> {
-    let response: MetadataResponse<'_> = answer.decode()?;
+pub fn topics_described(response: &Response) -> Result<Vec<TopicDescription>, DecodeError> {
+    let response: MetadataResponse<'_> = response.decode()?;
     let partition = |partition: corelog_wire::api::metadata::MetadataResponsePartition<'_>| PartitionDescription {
         index: partition.partition_index,
         error: partition.error_code,
@@ -319,10 +319,10 @@ pub fn describe_cluster() -> Call {
 }
 
 /// Decodes the response to [`describe_cluster`].
-pub fn cluster_described(answer: &Answer) -> Result<Result<ClusterDescription, Refused>, DecodeError> {
-    let response: DescribeClusterResponse<'_> = answer.decode()?;
-    if let Err(refused) = Refused::read(response.error_code, response.error_message) {
-        return Ok(Err(refused));
+pub fn cluster_described(response: &Response) -> Result<Result<ClusterDescription, ApiError>, DecodeError> {
+    let response: DescribeClusterResponse<'_> = response.decode()?;
+    if let Err(rejected) = ApiError::read(response.error_code, response.error_message) {
+        return Ok(Err(rejected));
     }
     let broker = |broker: corelog_wire::api::describe_cluster::DescribeClusterBroker<'_>| BrokerDescription {
         id: broker.broker_id,
@@ -376,14 +376,14 @@ pub fn describe_log_dirs(broker: i32) -> Call {
 }
 
 /// Decodes the response to [`describe_log_dirs`].
-pub fn log_dirs_described(answer: &Answer) -> Result<Result<Vec<LogDir>, Refused>, DecodeError> {
-    let response: DescribeLogDirsResponse<'_> = answer.decode()?;
-    if let Err(refused) = Refused::read(response.error_code, None) {
-        return Ok(Err(refused));
+pub fn log_dirs_described(response: &Response) -> Result<Result<Vec<LogDir>, ApiError>, DecodeError> {
+    let response: DescribeLogDirsResponse<'_> = response.decode()?;
+    if let Err(rejected) = ApiError::read(response.error_code, None) {
+        return Ok(Err(rejected));
     }
     let known = |bytes: i64| (bytes != VOLUME_BYTES_UNKNOWN).then_some(bytes);
-    let directory = |one: DescribeLogDirsResult<'_>| {
-        let replicas = one.topics.iter().flat_map(|topic| {
+    let directory = |entry: DescribeLogDirsResult<'_>| {
+        let replicas = entry.topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(move |replica| LogDirReplica {
                 topic: topic.name.to_owned(),
                 partition: replica.partition_index,
@@ -395,10 +395,10 @@ pub fn log_dirs_described(answer: &Answer) -> Result<Result<Vec<LogDir>, Refused
         let mut replicas: Vec<_> = replicas.collect();
         replicas.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         LogDir {
-            path: one.log_dir.to_owned(),
-            error: one.error_code,
-            total_bytes: known(one.total_bytes),
-            usable_bytes: known(one.usable_bytes),
+            path: entry.log_dir.to_owned(),
+            error: entry.error_code,
+            total_bytes: known(entry.total_bytes),
+            usable_bytes: known(entry.usable_bytes),
             replicas,
         }
     };
@@ -415,11 +415,11 @@ pub struct Resource {
 }
 
 /// The result for one resource of a request.
-pub type OfResource<T> = (Resource, Result<T, Refused>);
+pub type ResourceResult<T> = (Resource, Result<T, ApiError>);
 
 /// One entry of a DescribeConfigs response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Setting {
+pub struct ConfigEntry {
     /// Config key.
     pub name: String,
     /// The value, or `None` if unset or sensitive.
@@ -438,7 +438,7 @@ pub struct Setting {
     pub documentation: Option<String>,
 }
 
-impl Setting {
+impl ConfigEntry {
     fn read(setting: DescribeConfigsResourceResult<'_>) -> Self {
         let owned = |text: Option<&str>| text.map(str::to_owned);
         let synonyms = setting.synonyms.iter();
@@ -477,20 +477,20 @@ pub fn describe_configs(resources: Vec<Resource>, keys: Option<Vec<String>>, doc
 }
 
 /// Decodes the response to [`describe_configs`].
-pub fn configs_described(answer: &Answer) -> Result<Vec<OfResource<Vec<Setting>>>, DecodeError> {
-    let response: DescribeConfigsResponse<'_> = answer.decode()?;
-    let described = |one: corelog_wire::api::describe_configs::DescribeConfigsResult<'_>| {
-        let resource = Resource { kind: one.resource_type, name: one.resource_name.to_owned() };
-        let mut settings: Vec<_> = one.configs.iter().map(Setting::read).collect();
+pub fn configs_described(response: &Response) -> Result<Vec<ResourceResult<Vec<ConfigEntry>>>, DecodeError> {
+    let response: DescribeConfigsResponse<'_> = response.decode()?;
+    let described = |entry: corelog_wire::api::describe_configs::DescribeConfigsResult<'_>| {
+        let resource = Resource { kind: entry.resource_type, name: entry.resource_name.to_owned() };
+        let mut settings: Vec<_> = entry.configs.iter().map(ConfigEntry::read).collect();
         settings.sort_by(|a, b| a.name.cmp(&b.name));
-        (resource, Refused::read(one.error_code, one.error_message).map(|()| settings))
+        (resource, ApiError::read(entry.error_code, entry.error_message).map(|()| settings))
     };
     Ok(response.results.iter().map(described).collect())
 }
 
 /// One operation of an IncrementalAlterConfigs request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
+pub struct ConfigChange {
     /// Config key.
     pub name: String,
     /// An operation code from [`corelog_wire::api::incremental_alter_configs`].
@@ -500,9 +500,9 @@ pub struct Change {
 }
 
 /// Builds an IncrementalAlterConfigs request. The changes to each resource are atomic.
-pub fn alter_configs(changes: Vec<(Resource, Vec<Change>)>, validate_only: bool) -> Call {
+pub fn alter_configs(changes: Vec<(Resource, Vec<ConfigChange>)>, validate_only: bool) -> Call {
     let call = Call::new(ApiKey::IncrementalAlterConfigs, move |header| {
-        let lines: Vec<Vec<AlterableConfig<'_>>> = changes
+        let entries: Vec<Vec<AlterableConfig<'_>>> = changes
             .iter()
             .map(|(_, changes)| {
                 changes
@@ -517,24 +517,24 @@ pub fn alter_configs(changes: Vec<(Resource, Vec<Change>)>, validate_only: bool)
             .collect();
         let resources: Vec<_> = changes
             .iter()
-            .zip(&lines)
-            .map(|((resource, _), lines)| AlterConfigsResource {
+            .zip(&entries)
+            .map(|((resource, _), entries)| AlterConfigsResource {
                 resource_type: resource.kind,
                 resource_name: &resource.name,
-                configs: lines.into(),
+                configs: entries.into(),
             })
             .collect();
         encode_request(header, &IncrementalAlterConfigsRequest { resources: (&resources).into(), validate_only })
     });
-    call.changing()
+    call.mutating()
 }
 
 /// Decodes the response to [`alter_configs`].
-pub fn configs_altered(answer: &Answer) -> Result<Vec<OfResource<()>>, DecodeError> {
-    let response: IncrementalAlterConfigsResponse<'_> = answer.decode()?;
-    let altered = |one: corelog_wire::api::incremental_alter_configs::AlterConfigsResourceResponse<'_>| {
-        let resource = Resource { kind: one.resource_type, name: one.resource_name.to_owned() };
-        (resource, Refused::read(one.error_code, one.error_message))
+pub fn configs_altered(response: &Response) -> Result<Vec<ResourceResult<()>>, DecodeError> {
+    let response: IncrementalAlterConfigsResponse<'_> = response.decode()?;
+    let altered = |entry: corelog_wire::api::incremental_alter_configs::AlterConfigsResourceResponse<'_>| {
+        let resource = Resource { kind: entry.resource_type, name: entry.resource_name.to_owned() };
+        (resource, ApiError::read(entry.error_code, entry.error_message))
     };
     Ok(response.responses.iter().map(altered).collect())
 }

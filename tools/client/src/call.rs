@@ -13,7 +13,7 @@ use corelog_wire::encoder::{EncodeError, Segments};
 use corelog_wire::header::RequestHeader;
 
 use crate::cluster::{Cluster, Tag};
-use crate::connection::{Answer, Connection, ConnectionError, SendError};
+use crate::connection::{Connection, ConnectionError, Response, SendError};
 
 /// The broker that a call is routed to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub struct Call {
     /// Highest acceptable API version.
     pub version_max: i16,
     /// Whether the request changes state and so must not be retried.
-    pub changes_something: bool,
+    pub is_mutating: bool,
     /// Total time limit. Defaults to the client's request timeout.
     pub timeout: Option<Duration>,
     /// The request encoder.
@@ -57,7 +57,7 @@ impl Call {
             api,
             target: Target::Any,
             version_max: i16::MAX,
-            changes_something: false,
+            is_mutating: false,
             timeout: None,
             encode: Box::new(encode),
         }
@@ -72,8 +72,8 @@ impl Call {
 
     /// Marks the call as mutating, which disables retries.
     #[must_use]
-    pub fn changing(mut self) -> Self {
-        self.changes_something = true;
+    pub fn mutating(mut self) -> Self {
+        self.is_mutating = true;
         self
     }
 }
@@ -106,7 +106,7 @@ pub enum CallError {
 struct Pending {
     call: Call,
     deadline: Duration,
-    is_under_way: bool,
+    is_in_flight: bool,
     last_failure: Option<String>,
 }
 
@@ -114,21 +114,21 @@ struct Pending {
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     pending: BTreeMap<u64, Pending>,
-    done: BTreeMap<u64, Result<Answer, CallError>>,
+    done: BTreeMap<u64, Result<Response, CallError>>,
     /// Total number of completed calls.
-    news: u64,
+    event_count: u64,
     next: u64,
 }
 
 impl Calls {
     pub(crate) fn begin(&mut self, now: Duration, cluster: &mut Cluster, call: Call) -> CallId {
         if let Target::Leader(topic, _) = &call.target {
-            cluster.metadata.want(topic);
+            cluster.metadata.track(topic);
         }
         let id = self.next;
         self.next += 1;
         let deadline = call.timeout.map_or_else(|| cluster.request_deadline(now), |timeout| now + timeout);
-        self.pending.insert(id, Pending { call, deadline, is_under_way: false, last_failure: None });
+        self.pending.insert(id, Pending { call, deadline, is_in_flight: false, last_failure: None });
         CallId(id)
     }
 
@@ -137,19 +137,19 @@ impl Calls {
         for (id, pending) in &mut self.pending {
             if pending.deadline <= now {
                 let api = pending.call.api;
-                let error = if pending.is_under_way && pending.call.changes_something {
+                let error = if pending.is_in_flight && pending.call.is_mutating {
                     CallError::Unknown(api, ConnectionError::TimedOut(api))
                 } else {
                     CallError::TimedOut(api, pending.last_failure.take().or_else(|| cluster.first_failure()))
                 };
                 ended.push((*id, error));
-            } else if !pending.is_under_way
+            } else if !pending.is_in_flight
                 && let Some(connection) = connection_to(now, cluster, &pending.call.target)
             {
                 let call = &pending.call;
                 let deadline = Some(pending.deadline);
                 match connection.send_with(call.api, call.version_max, deadline, Tag::Call(*id), &call.encode) {
-                    Ok(_) => pending.is_under_way = true,
+                    Ok(_) => pending.is_in_flight = true,
                     Err(error) => ended.push((*id, CallError::Unsendable(error))),
                 }
             }
@@ -160,33 +160,33 @@ impl Calls {
         }
     }
 
-    pub(crate) fn answered(&mut self, id: u64, result: Result<Answer, ConnectionError>) {
+    pub(crate) fn handle_response(&mut self, id: u64, result: Result<Response, ConnectionError>) {
         let Some(mut pending) = self.pending.remove(&id) else { return };
         match result {
-            Ok(answer) => {
-                self.end(id, Ok(answer));
+            Ok(response) => {
+                self.end(id, Ok(response));
             }
-            Err(error) if pending.call.changes_something => {
+            Err(error) if pending.call.is_mutating => {
                 self.end(id, Err(CallError::Unknown(pending.call.api, error)));
             }
             Err(error) => {
-                pending.is_under_way = false;
+                pending.is_in_flight = false;
                 pending.last_failure = Some(error.to_string());
                 self.pending.insert(id, pending);
             }
         }
     }
 
-    fn end(&mut self, id: u64, result: Result<Answer, CallError>) {
-        self.news += 1;
+    fn end(&mut self, id: u64, result: Result<Response, CallError>) {
+        self.event_count += 1;
         self.done.insert(id, result);
     }
 
-    pub(crate) fn news(&self) -> u64 {
-        self.news
+    pub(crate) fn event_count(&self) -> u64 {
+        self.event_count
     }
 
-    pub(crate) fn take(&mut self, id: CallId) -> Option<Result<Answer, CallError>> {
+    pub(crate) fn take(&mut self, id: CallId) -> Option<Result<Response, CallError>> {
         self.done.remove(&id.0)
     }
 

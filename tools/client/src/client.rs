@@ -15,11 +15,11 @@ use corelog_wire::record_batch::NewRecord;
 use crate::address::Address;
 use crate::call::{Call, CallError, CallId, Calls};
 use crate::cluster::{Action, Cluster, ConnectionId, Tag};
-use crate::connection::{Answer, ConnectionError};
+use crate::connection::{ConnectionError, Response};
 use crate::consumer::{Consumer, ConsumerConfig, Position, ReadError, ReadEvent};
 use crate::group_member::{GroupConfig, GroupEvent, GroupMember};
 use crate::metadata::Metadata;
-use crate::producer::{Delivery, Producer, ProducerConfig, Refusal};
+use crate::producer::{Delivery, EnqueueError, Producer, ProducerConfig};
 
 /// Client configuration.
 #[derive(Clone, Debug)]
@@ -79,55 +79,57 @@ impl Client {
     }
 
     /// Reports that an [`Action::Connect`] succeeded.
-    pub fn opened(&mut self, now: Duration, id: ConnectionId) {
-        self.cluster.opened(now, id);
+    pub fn handle_connected(&mut self, now: Duration, id: ConnectionId) {
+        self.cluster.handle_connected(now, id);
     }
 
     /// Returns a non-empty buffer for the next socket read, or `None` if the connection is not open.
-    pub fn room(&mut self, id: ConnectionId) -> Option<&mut [u8]> {
-        self.cluster.room(id)
+    pub fn read_buffer(&mut self, id: ConnectionId) -> Option<&mut [u8]> {
+        self.cluster.read_buffer(id)
     }
 
     /// Reports that `count` bytes were read into [`Self::read_buffer`].
-    pub fn received(&mut self, now: Duration, id: ConnectionId, count: usize) {
-        self.cluster.received(now, id, count);
-        self.settle(now);
+    pub fn handle_read(&mut self, now: Duration, id: ConnectionId, count: usize) {
+        self.cluster.handle_read(now, id, count);
+        self.dispatch_responses(now);
     }
 
     /// Declares that the caller reports socket writes via [`Self::handle_written`]. By default, queued bytes count as
     /// written.
     pub fn expect_writes(&mut self) {
-        self.producer.hear_of_writes();
+        self.producer.track_writes();
     }
 
     /// Reports that `count` more bytes were written to the socket.
-    pub fn written(&mut self, now: Duration, id: ConnectionId, count: usize) {
-        for tag in self.cluster.written(id, count) {
+    pub fn handle_written(&mut self, now: Duration, id: ConnectionId, count: usize) {
+        for tag in self.cluster.handle_written(id, count) {
             if let Tag::Produce(serial) = tag {
-                self.producer.written(now, &self.cluster, serial);
+                self.producer.handle_written(now, &self.cluster, serial);
             }
         }
     }
 
     /// Reports that a connection failed or could not be opened.
-    pub fn closed(&mut self, now: Duration, id: ConnectionId, error: ConnectionError) {
-        self.cluster.closed(now, id, error);
-        self.settle(now);
+    pub fn handle_closed(&mut self, now: Duration, id: ConnectionId, error: ConnectionError) {
+        self.cluster.handle_closed(now, id, error);
+        self.dispatch_responses(now);
     }
 
     /// Routes completed requests to the components that sent them.
-    fn settle(&mut self, now: Duration) {
+    fn dispatch_responses(&mut self, now: Duration) {
         while let Some((tag, result)) = self.cluster.next_outcome() {
             match tag {
-                Tag::Metadata => self.cluster.metadata_answered(now, &result),
-                Tag::ProducerId => self.producer.identified(now, &result),
-                Tag::Produce(serial) => self.producer.answered(now, &mut self.cluster, serial, &result),
-                Tag::Offsets(serial) => self.consumer.offsets_answered(now, &mut self.cluster, serial, &result),
-                Tag::Fetch(serial) => self.consumer.fetch_answered(now, &mut self.cluster, serial, &result),
-                Tag::Call(id) => self.calls.answered(id, result),
+                Tag::Metadata => self.cluster.handle_metadata_response(now, &result),
+                Tag::ProducerId => self.producer.handle_init_producer_id_response(now, &result),
+                Tag::Produce(serial) => self.producer.handle_response(now, &mut self.cluster, serial, &result),
+                Tag::Offsets(serial) => {
+                    self.consumer.handle_list_offsets_response(now, &mut self.cluster, serial, &result)
+                }
+                Tag::Fetch(serial) => self.consumer.handle_fetch_response(now, &mut self.cluster, serial, &result),
+                Tag::Call(id) => self.calls.handle_response(id, result),
                 Tag::Group(serial) => {
                     if let Some(group) = &mut self.group {
-                        group.answered(now, &mut self.cluster, &mut self.consumer, serial, &result);
+                        group.handle_response(now, &mut self.cluster, &mut self.consumer, serial, &result);
                     }
                 }
             }
@@ -137,7 +139,7 @@ impl Client {
     /// Advances the client and appends the socket operations to perform to `actions`.
     pub fn poll(&mut self, now: Duration, actions: &mut Vec<Action>) {
         self.cluster.tick(now);
-        self.settle(now);
+        self.dispatch_responses(now);
         self.calls.poll(now, &mut self.cluster);
         self.producer.poll(now, &mut self.cluster);
         if let Some(group) = &mut self.group {
@@ -159,9 +161,9 @@ impl Client {
 
     /// Returns the total number of deliveries, read events, group events and completed calls. A driver must not block
     /// if it has increased.
-    pub fn news(&self) -> u64 {
-        let group = self.group.as_ref().map_or(0, GroupMember::news);
-        self.producer.news() + self.consumer.news() + group + self.calls.news()
+    pub fn event_count(&self) -> u64 {
+        let group = self.group.as_ref().map_or(0, GroupMember::event_count);
+        self.producer.event_count() + self.consumer.event_count() + group + self.calls.event_count()
     }
 
     /// Returns the cached cluster metadata.
@@ -170,8 +172,8 @@ impl Client {
     }
 
     /// Includes a topic in all future metadata refreshes.
-    pub fn want_topic(&mut self, topic: &str) {
-        self.cluster.metadata.want(topic);
+    pub fn track_topic(&mut self, topic: &str) {
+        self.cluster.metadata.track(topic);
     }
 
     /// Schedules a metadata refresh.
@@ -205,7 +207,7 @@ impl Client {
         partition: Option<i32>,
         record: &NewRecord<'_>,
         token: u64,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), EnqueueError> {
         self.producer.accept(now, &mut self.cluster, topic, partition, record, token)
     }
 
@@ -215,8 +217,8 @@ impl Client {
     }
 
     /// Returns the reason that deliveries are stalled, if known.
-    pub fn write_obstacle(&self) -> Option<String> {
-        self.producer.obstacle(&self.cluster)
+    pub fn write_stall_reason(&self) -> Option<String> {
+        self.producer.stall_reason(&self.cluster)
     }
 
     /// Sets whether batches are sent without lingering.
@@ -250,12 +252,12 @@ impl Client {
     }
 
     /// Returns the reason that consuming is stalled, if it is.
-    pub fn obstacle(&self) -> Option<String> {
-        let of_partition = self.consumer.obstacle(&self.cluster);
+    pub fn read_stall_reason(&self) -> Option<String> {
+        let of_partition = self.consumer.stall_reason(&self.cluster);
         of_partition.or_else(|| {
             let failure = match self.cluster.is_ready() {
                 // With a working connection, only an unreachable coordinator can stall the member.
-                true => self.group.as_ref().filter(|group| !group.is_settled())?.obstacle(&self.cluster),
+                true => self.group.as_ref().filter(|group| !group.is_stable())?.stall_reason(&self.cluster),
                 false => self.cluster.first_failure(),
             };
             Some(format!("cannot reach broker at {}", failure?))
@@ -272,14 +274,14 @@ impl Client {
             let event = self.consumer.take_event()?;
             match (&event, &mut self.group) {
                 (ReadEvent::Failed { topic, partition, error: ReadError::OutOfRange(offset) }, Some(group))
-                    if group.has(topic, *partition) =>
+                    if group.owns(topic, *partition) =>
                 {
                     // A recreated topic is read from the beginning, regardless of the reset policy.
-                    let is_anew = self.consumer.is_orphan(&self.cluster, topic, *partition);
-                    let position = if is_anew { Position::Beginning } else { group.reset() };
+                    let is_recreated = self.consumer.is_topic_recreated(&self.cluster, topic, *partition);
+                    let position = if is_recreated { Position::Beginning } else { group.reset() };
                     self.consumer.assign(&mut self.cluster, topic, *partition, position);
-                    group.begins_anew(&self.cluster, topic, *partition);
-                    group.tell(GroupEvent::OutOfRange(topic.clone(), *partition, *offset));
+                    group.reset_partition(&self.cluster, topic, *partition);
+                    group.emit(GroupEvent::OutOfRange(topic.clone(), *partition, *offset));
                 }
                 _ => return Some(event),
             }
@@ -304,7 +306,7 @@ impl Client {
     /// assigned.
     ///
     /// `leader_epoch` is [`Fetched::leader_epoch`](crate::consumer::Fetched::leader_epoch), or -1.
-    pub fn consumed(&mut self, topic: &str, partition: i32, next: i64, leader_epoch: i32) -> bool {
+    pub fn mark_consumed(&mut self, topic: &str, partition: i32, next: i64, leader_epoch: i32) -> bool {
         let topic_id = self.consumer.topic_id(topic, partition);
         self.group.as_mut().is_some_and(|group| group.mark_consumed(topic, partition, next, leader_epoch, topic_id))
     }
@@ -318,14 +320,14 @@ impl Client {
     }
 
     /// Returns whether partitions are being revoked. Records taken now may be consumed again by the next owner.
-    pub fn is_giving_up(&self) -> bool {
-        self.group.as_ref().is_some_and(GroupMember::is_giving_up)
+    pub fn is_revoking(&self) -> bool {
+        self.group.as_ref().is_some_and(GroupMember::is_revoking)
     }
 
     /// Schedules a commit of the processed offsets.
     pub fn commit_group(&mut self) {
         if let Some(group) = &mut self.group {
-            group.commit_soon();
+            group.request_commit();
         }
     }
 
@@ -335,8 +337,8 @@ impl Client {
     }
 
     /// Returns whether the member has its assignment and start offsets, and no rebalance is in progress.
-    pub fn is_group_settled(&self) -> bool {
-        self.group.as_ref().is_some_and(GroupMember::is_settled)
+    pub fn is_group_stable(&self) -> bool {
+        self.group.as_ref().is_some_and(GroupMember::is_stable)
     }
 
     /// Returns whether a JoinGroup or SyncGroup request is waiting for other members.
@@ -358,7 +360,7 @@ impl Client {
 
     /// Returns whether the client is neither in a group nor joining one.
     pub fn is_out_of_group(&self) -> bool {
-        self.group.as_ref().is_none_or(GroupMember::is_out)
+        self.group.as_ref().is_none_or(GroupMember::is_closed)
     }
 
     /// Starts a call.
@@ -367,7 +369,7 @@ impl Client {
     }
 
     /// Removes and returns the result of a completed call.
-    pub fn take_answer(&mut self, id: CallId) -> Option<Result<Answer, CallError>> {
+    pub fn take_response(&mut self, id: CallId) -> Option<Result<Response, CallError>> {
         self.calls.take(id)
     }
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use corelog_wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 
 use crate::address::Address;
-use crate::connection::{Answer, Connection, ConnectionError, Yield};
+use crate::connection::{Connection, ConnectionError, ConnectionEvent, Response};
 use crate::limits::{CONNECT_TIMEOUT, NEXT_BOOTSTRAP_AFTER, RECONNECT_BACKOFF_MAX, RETRY_BACKOFF};
 use crate::metadata::Metadata;
 
@@ -32,7 +32,7 @@ pub enum Action {
 
 /// The purpose of a connection. Responses arrive in request order, so long-blocking requests need their own connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Use {
+pub(crate) enum Purpose {
     /// Everything except group coordination.
     Data,
     /// Requests to the group coordinator, where JoinGroup blocks until all members have joined.
@@ -52,23 +52,23 @@ pub(crate) enum Tag {
 }
 
 /// A completed request.
-pub(crate) type Outcome = (Tag, Result<Answer, ConnectionError>);
+pub(crate) type Outcome = (Tag, Result<Response, ConnectionError>);
 
 /// Connection and backoff state of an address.
 #[derive(Debug, Default)]
-struct Contact {
+struct Endpoint {
     connection: Option<ConnectionId>,
     /// Earliest time of the next connection attempt.
     not_before: Duration,
     backoff: Duration,
     /// The last error, cleared when a connection becomes ready.
     failure: Option<ConnectionError>,
-    is_proven: bool,
+    ever_connected: bool,
 }
 
 #[derive(Debug)]
 struct Link {
-    contact: (Address, Use),
+    endpoint: (Address, Purpose),
     /// Start of the connection attempt.
     since: Duration,
     state: LinkState,
@@ -95,13 +95,13 @@ pub(crate) struct Cluster {
     bootstrap: Vec<Address>,
     /// Round-robin index of the next address to try.
     next_bootstrap: usize,
-    contacts: BTreeMap<(Address, Use), Contact>,
+    endpoints: BTreeMap<(Address, Purpose), Endpoint>,
     links: BTreeMap<ConnectionId, Link>,
     next_id: u64,
     actions: Vec<Action>,
     outcomes: VecDeque<Outcome>,
     /// Scratch buffer, empty between calls.
-    yields: Vec<Yield<Tag>>,
+    events: Vec<ConnectionEvent<Tag>>,
     pub(crate) metadata: Metadata,
     /// Incremented when metadata arrives or a connection becomes ready or fails, so that blocked components retry.
     pub(crate) changes: u64,
@@ -121,12 +121,12 @@ impl Cluster {
             may_create_topics,
             bootstrap,
             next_bootstrap: 0,
-            contacts: BTreeMap::new(),
+            endpoints: BTreeMap::new(),
             links: BTreeMap::new(),
             next_id: 0,
             actions: Vec::new(),
             outcomes: VecDeque::new(),
-            yields: Vec::new(),
+            events: Vec::new(),
             metadata: Metadata::new(),
             changes: 0,
         }
@@ -146,49 +146,49 @@ impl Cluster {
                 return None;
             }
         };
-        self.address(now, (address, Use::Data))
+        self.address(now, (address, Purpose::Data))
     }
 
     /// Like [`Self::broker`], for the dedicated coordinator connection.
     pub(crate) fn coordinator(&mut self, now: Duration, address: &Address) -> Option<&mut Connection<Tag>> {
-        self.address(now, (address.clone(), Use::Coordination))
+        self.address(now, (address.clone(), Purpose::Coordination))
     }
 
     /// Returns the end of the reconnect backoff if the coordinator connection has failed.
     pub(crate) fn coordinator_lost_until(&self, address: &Address) -> Option<Duration> {
-        let contact = self.contacts.get(&(address.clone(), Use::Coordination))?;
-        (contact.failure.is_some() && contact.connection.is_none()).then_some(contact.not_before)
+        let endpoint = self.endpoints.get(&(address.clone(), Purpose::Coordination))?;
+        (endpoint.failure.is_some() && endpoint.connection.is_none()).then_some(endpoint.not_before)
     }
 
     /// Describes the last failure of the coordinator connection.
     pub(crate) fn coordinator_failure(&self, address: &Address) -> Option<String> {
-        let contact = self.contacts.get(&(address.clone(), Use::Coordination))?;
-        Some(format!("{address}: {}", self.reason(address, contact)?))
+        let endpoint = self.endpoints.get(&(address.clone(), Purpose::Coordination))?;
+        Some(format!("{address}: {}", self.reason(address, endpoint)?))
     }
 
     /// Closes the coordinator connection and fails its in-flight requests. Keeps the failure and backoff state.
-    pub(crate) fn hang_up(&mut self, address: &Address) {
-        let contact = self.contacts.get_mut(&(address.clone(), Use::Coordination));
-        if let Some(id) = contact.and_then(|contact| contact.connection.take()) {
+    pub(crate) fn disconnect_coordinator(&mut self, address: &Address) {
+        let endpoint = self.endpoints.get_mut(&(address.clone(), Purpose::Coordination));
+        if let Some(id) = endpoint.and_then(|endpoint| endpoint.connection.take()) {
             let link = self.links.remove(&id).expect("an endpoint's connection has a link");
             self.actions.push(Action::Close(id));
             if let LinkState::Open(connection) = link.state {
-                self.outcomes.extend(connection.into_unanswered().map(|tag| (tag, Err(ConnectionError::Closed))));
+                self.outcomes.extend(connection.into_pending_tags().map(|tag| (tag, Err(ConnectionError::Closed))));
             }
         }
     }
 
     /// Closes the coordinator connection and discards its failure and backoff state.
     pub(crate) fn forget_coordinator(&mut self, address: &Address) {
-        self.hang_up(address);
-        self.contacts.remove(&(address.clone(), Use::Coordination));
+        self.disconnect_coordinator(address);
+        self.endpoints.remove(&(address.clone(), Purpose::Coordination));
     }
 
     /// Returns any ready connection. Otherwise tries bootstrap and known broker addresses in rotation.
     pub(crate) fn any(&mut self, now: Duration) -> Option<&mut Connection<Tag>> {
-        let found = self.data_links().find(|link| link.is_ready()).map(|link| link.contact.clone());
-        if let Some(contact) = found {
-            return self.address(now, contact);
+        let found = self.data_links().find(|link| link.is_ready()).map(|link| link.endpoint.clone());
+        if let Some(endpoint) = found {
+            return self.address(now, endpoint);
         }
         if self.data_links().any(|link| now < link.since + NEXT_BOOTSTRAP_AFTER) {
             return None; // A recent attempt is still pending.
@@ -196,32 +196,32 @@ impl Cluster {
         let known: Vec<Address> = self.metadata.brokers().map(|(_, address)| address.clone()).collect();
         let count = self.bootstrap.len() + known.len();
         let addresses = self.bootstrap.iter().chain(&known).cycle().skip(self.next_bootstrap % count).take(count);
-        let may = |contact: Option<&Contact>| {
-            contact.is_none_or(|contact| contact.connection.is_none() && contact.not_before <= now)
+        let is_eligible = |endpoint: Option<&Endpoint>| {
+            endpoint.is_none_or(|endpoint| endpoint.connection.is_none() && endpoint.not_before <= now)
         };
-        let mut contacts = addresses.map(|address| (address.clone(), Use::Data)).enumerate();
-        let (turn, contact) = contacts.find(|(_, to)| may(self.contacts.get(to)))?;
-        self.next_bootstrap = (self.next_bootstrap + turn + 1) % count;
-        self.address(now, contact)
+        let mut endpoints = addresses.map(|address| (address.clone(), Purpose::Data)).enumerate();
+        let (skipped, endpoint) = endpoints.find(|(_, to)| is_eligible(self.endpoints.get(to)))?;
+        self.next_bootstrap = (self.next_bootstrap + skipped + 1) % count;
+        self.address(now, endpoint)
     }
 
     fn data_links(&self) -> impl Iterator<Item = &Link> {
-        self.links.values().filter(|link| link.contact.1 == Use::Data)
+        self.links.values().filter(|link| link.endpoint.1 == Purpose::Data)
     }
 
-    fn address(&mut self, now: Duration, to: (Address, Use)) -> Option<&mut Connection<Tag>> {
-        let contact = match self.contacts.get_mut(&to) {
-            Some(contact) => contact,
-            None => self.contacts.entry(to.clone()).or_default(),
+    fn address(&mut self, now: Duration, to: (Address, Purpose)) -> Option<&mut Connection<Tag>> {
+        let endpoint = match self.endpoints.get_mut(&to) {
+            Some(endpoint) => endpoint,
+            None => self.endpoints.entry(to.clone()).or_default(),
         };
-        let Some(id) = contact.connection else {
-            if contact.not_before <= now {
+        let Some(id) = endpoint.connection else {
+            if endpoint.not_before <= now {
                 let id = ConnectionId(self.next_id);
                 self.next_id += 1;
-                contact.connection = Some(id);
+                endpoint.connection = Some(id);
                 let state = LinkState::Connecting { deadline: now + CONNECT_TIMEOUT };
                 self.actions.push(Action::Connect(id, to.0.clone()));
-                self.links.insert(id, Link { contact: to, since: now, state });
+                self.links.insert(id, Link { endpoint: to, since: now, state });
             }
             return None;
         };
@@ -231,35 +231,35 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn opened(&mut self, now: Duration, id: ConnectionId) {
+    pub(crate) fn handle_connected(&mut self, now: Duration, id: ConnectionId) {
         let deadline = self.request_deadline(now);
         if let Some(link) = self.links.get_mut(&id) {
             link.state = LinkState::Open(Connection::open(&self.client_id, deadline));
         }
     }
 
-    pub(crate) fn room(&mut self, id: ConnectionId) -> Option<&mut [u8]> {
+    pub(crate) fn read_buffer(&mut self, id: ConnectionId) -> Option<&mut [u8]> {
         match &mut self.links.get_mut(&id)?.state {
-            LinkState::Open(connection) => Some(connection.room()),
+            LinkState::Open(connection) => Some(connection.read_buffer()),
             LinkState::Connecting { .. } => None,
         }
     }
 
-    pub(crate) fn received(&mut self, now: Duration, id: ConnectionId, count: usize) {
+    pub(crate) fn handle_read(&mut self, now: Duration, id: ConnectionId, count: usize) {
         let deadline = self.request_deadline(now);
-        let Some(Link { contact: to, state: LinkState::Open(connection), .. }) = self.links.get_mut(&id) else {
+        let Some(Link { endpoint: to, state: LinkState::Open(connection), .. }) = self.links.get_mut(&id) else {
             return;
         };
-        let result = connection.received(count, &mut self.yields);
-        connection.hear(deadline);
-        for one in self.yields.drain(..) {
+        let result = connection.handle_read(count, &mut self.events);
+        connection.extend_deadlines(deadline);
+        for one in self.events.drain(..) {
             match one {
-                Yield::Ready => {
+                ConnectionEvent::Ready => {
                     self.changes += 1;
-                    let contact = self.contacts.get_mut(to).expect("a link has an endpoint");
-                    (contact.backoff, contact.failure, contact.is_proven) = (Duration::ZERO, None, true);
+                    let endpoint = self.endpoints.get_mut(to).expect("a link has an endpoint");
+                    (endpoint.backoff, endpoint.failure, endpoint.ever_connected) = (Duration::ZERO, None, true);
                 }
-                Yield::Answer(tag, answer) => self.outcomes.push_back((tag, Ok(answer))),
+                ConnectionEvent::Response(tag, response) => self.outcomes.push_back((tag, Ok(response))),
             }
         }
         if let Err(error) = result {
@@ -268,7 +268,7 @@ impl Cluster {
     }
 
     /// Records `count` written bytes and returns the tags of the one-way requests that are now fully written.
-    pub(crate) fn written(&mut self, id: ConnectionId, count: usize) -> Vec<Tag> {
+    pub(crate) fn handle_written(&mut self, id: ConnectionId, count: usize) -> Vec<Tag> {
         match self.links.get_mut(&id).map(|link| &mut link.state) {
             Some(LinkState::Open(connection)) => connection.written(count).collect(),
             _ => Vec::new(),
@@ -276,30 +276,30 @@ impl Cluster {
     }
 
     /// Fails the connection's in-flight requests and starts the reconnect backoff.
-    pub(crate) fn closed(&mut self, now: Duration, id: ConnectionId, error: ConnectionError) {
+    pub(crate) fn handle_closed(&mut self, now: Duration, id: ConnectionId, error: ConnectionError) {
         let Some(link) = self.links.remove(&id) else { return };
         self.changes += 1;
         let error = match error {
             // Disconnecting right after ApiVersions suggests a SASL listener.
             ConnectionError::Broken(reason) if link.is_ready() && !self.metadata.is_known() => {
-                ConnectionError::Unwelcome(reason)
+                ConnectionError::ClosedAfterHandshake(reason)
             }
             error => error,
         };
-        let contact = self.contacts.get_mut(&link.contact).expect("a link has an endpoint");
-        contact.connection = None;
-        contact.backoff = (contact.backoff * 2).clamp(RETRY_BACKOFF, RECONNECT_BACKOFF_MAX);
-        contact.not_before = now + contact.backoff;
-        contact.failure = Some(error.clone());
+        let endpoint = self.endpoints.get_mut(&link.endpoint).expect("a link has an endpoint");
+        endpoint.connection = None;
+        endpoint.backoff = (endpoint.backoff * 2).clamp(RETRY_BACKOFF, RECONNECT_BACKOFF_MAX);
+        endpoint.not_before = now + endpoint.backoff;
+        endpoint.failure = Some(error.clone());
         self.metadata.mark_stale();
         if let LinkState::Open(connection) = link.state {
-            self.outcomes.extend(connection.into_unanswered().map(|tag| (tag, Err(error.clone()))));
+            self.outcomes.extend(connection.into_pending_tags().map(|tag| (tag, Err(error.clone()))));
         }
     }
 
     fn close(&mut self, now: Duration, id: ConnectionId, error: ConnectionError) {
         self.actions.push(Action::Close(id));
-        self.closed(now, id, error);
+        self.handle_closed(now, id, error);
     }
 
     /// Closes timed-out connections and refreshes metadata if due.
@@ -321,14 +321,14 @@ impl Cluster {
     /// Requests metadata if a refresh is due.
     pub(crate) fn refresh(&mut self, now: Duration) {
         if self.metadata.due_at().is_some_and(|at| at <= now) {
-            self.ask_metadata(now);
+            self.request_metadata(now);
         }
     }
 
-    fn ask_metadata(&mut self, now: Duration) {
+    fn request_metadata(&mut self, now: Duration) {
         let deadline = self.request_deadline(now);
         let may_create = self.may_create_topics;
-        let names = self.metadata.wanted();
+        let names = self.metadata.tracked_topics();
         let topics: Vec<_> =
             names.iter().map(|name| MetadataRequestTopic { name: Some(name), ..Default::default() }).collect();
         let request = MetadataRequest {
@@ -338,20 +338,20 @@ impl Cluster {
         };
         let sent = self.any(now).map(|connection| connection.send(&request, i16::MAX, Some(deadline), Tag::Metadata));
         if let Some(sent) = sent {
-            self.metadata.asked(now);
+            self.metadata.mark_requested(now);
             if sent.is_err() {
                 // This broker has no compatible Metadata version; retry later.
-                self.metadata.failed();
+                self.metadata.mark_failed();
             }
         }
     }
 
-    pub(crate) fn metadata_answered(&mut self, now: Duration, result: &Result<Answer, ConnectionError>) {
+    pub(crate) fn handle_metadata_response(&mut self, now: Duration, result: &Result<Response, ConnectionError>) {
         self.changes += 1;
         let response = result.as_ref().ok().and_then(|answer| answer.decode::<MetadataResponse<'_>>().ok());
         match response {
             Some(response) => self.metadata.apply(now, &response),
-            None => self.metadata.failed(),
+            None => self.metadata.mark_failed(),
         }
     }
 
@@ -378,17 +378,22 @@ impl Cluster {
             LinkState::Connecting { deadline } => Some(*deadline),
             LinkState::Open(connection) => connection.deadline(),
         });
-        let retries = self.contacts.values().filter(|contact| contact.connection.is_none() && contact.not_before > now);
+        let retries =
+            self.endpoints.values().filter(|endpoint| endpoint.connection.is_none() && endpoint.not_before > now);
         // A refresh needs a ready connection, and becoming ready triggers a poll anyway.
         let metadata = self.metadata.due_at().filter(|_| self.is_ready());
-        links.chain(retries.map(|contact| contact.not_before)).chain(metadata).chain(self.next_bootstrap_at(now)).min()
+        links
+            .chain(retries.map(|endpoint| endpoint.not_before))
+            .chain(metadata)
+            .chain(self.next_bootstrap_at(now))
+            .min()
     }
 
     /// Returns the time at which another address is tried because the current attempts are still pending.
     fn next_bootstrap_at(&self, now: Duration) -> Option<Duration> {
         let is_untried = |address: &Address| {
-            let contact = self.contacts.get(&(address.clone(), Use::Data));
-            contact.is_none_or(|contact| contact.connection.is_none())
+            let endpoint = self.endpoints.get(&(address.clone(), Purpose::Data));
+            endpoint.is_none_or(|endpoint| endpoint.connection.is_none())
         };
         let mut addresses = self.bootstrap.iter().chain(self.metadata.brokers().map(|(_, address)| address));
         let at = self.data_links().map(|link| link.since + NEXT_BOOTSTRAP_AFTER).max()?;
@@ -402,20 +407,20 @@ impl Cluster {
 
     /// Returns the addresses whose last connection failed, with the errors.
     pub(crate) fn failures(&self) -> impl Iterator<Item = (&Address, &ConnectionError)> {
-        self.contacts.iter().filter_map(|((address, _), contact)| Some((address, contact.failure.as_ref()?)))
+        self.endpoints.iter().filter_map(|((address, _), endpoint)| Some((address, endpoint.failure.as_ref()?)))
     }
 
     /// Describes the first failed address.
     pub(crate) fn first_failure(&self) -> Option<String> {
-        let mut contacts = self.contacts.iter();
-        contacts.find_map(|((address, _), contact)| Some(format!("{address}: {}", self.reason(address, contact)?)))
+        let mut endpoints = self.endpoints.iter();
+        endpoints.find_map(|((address, _), endpoint)| Some(format!("{address}: {}", self.reason(address, endpoint)?)))
     }
 
     /// Describes an address's failure, with a hint if it is an advertised address that has never worked.
-    fn reason(&self, address: &Address, contact: &Contact) -> Option<String> {
-        let failure = contact.failure.as_ref()?;
-        let is_hearsay = !contact.is_proven && !self.bootstrap.contains(address);
-        let source = match is_hearsay {
+    fn reason(&self, address: &Address, endpoint: &Endpoint) -> Option<String> {
+        let failure = endpoint.failure.as_ref()?;
+        let is_only_advertised = !endpoint.ever_connected && !self.bootstrap.contains(address);
+        let source = match is_only_advertised {
             true => " (address advertised by the cluster: check advertised.listeners or `corelog start --advertise`)",
             false => "",
         };
@@ -423,7 +428,7 @@ impl Cluster {
     }
 
     /// Returns the reason that a partition is unavailable: a topic error, no leader, or an unreachable leader.
-    pub(crate) fn obstacle(&self, topic: &str, partition: i32) -> Option<String> {
+    pub(crate) fn stall_reason(&self, topic: &str, partition: i32) -> Option<String> {
         let error =
             || self.metadata.topic(topic)?.error.filter(|error| !error.is_none()).map(|error| error.to_string());
         let Some((leader, _)) = self.metadata.leader(topic, partition) else {
@@ -431,29 +436,29 @@ impl Cluster {
             return Some(error().unwrap_or_else(|| "no leader".to_owned()));
         };
         let address = self.metadata.broker(leader)?;
-        let contact = self.contacts.get(&(address.clone(), Use::Data));
-        let failure = contact.and_then(|contact| self.reason(address, contact));
+        let endpoint = self.endpoints.get(&(address.clone(), Purpose::Data));
+        let failure = endpoint.and_then(|endpoint| self.reason(address, endpoint));
         failure.map(|failure| format!("broker {leader} at {address}: {failure}")).or_else(error)
     }
 
     /// Like [`Self::stall_reason`], but `None` exactly when the leader's connection is ready.
-    pub(crate) fn write_obstacle(&self, topic: &str, partition: i32) -> Option<String> {
+    pub(crate) fn write_stall_reason(&self, topic: &str, partition: i32) -> Option<String> {
         let leader = self.metadata.leader(topic, partition).and_then(|(leader, _)| self.metadata.broker(leader));
         let is_ready = |address: &Address| {
-            let contact = self.contacts.get(&(address.clone(), Use::Data));
-            contact.and_then(|contact| self.links.get(&contact.connection?)).is_some_and(Link::is_ready)
+            let endpoint = self.endpoints.get(&(address.clone(), Purpose::Data));
+            endpoint.and_then(|endpoint| self.links.get(&endpoint.connection?)).is_some_and(Link::is_ready)
         };
         if leader.is_some_and(is_ready) {
             return None;
         }
-        Some(self.obstacle(topic, partition).unwrap_or_else(|| "not yet connected to the leader".to_owned()))
+        Some(self.stall_reason(topic, partition).unwrap_or_else(|| "not yet connected to the leader".to_owned()))
     }
 
     /// Returns whether all bootstrap addresses have failed and no connection is ready.
     pub(crate) fn is_unreachable(&self) -> bool {
         let failed = |address: &Address| {
-            let contact = self.contacts.get(&(address.clone(), Use::Data));
-            contact.is_some_and(|to| to.failure.is_some() && to.connection.is_none())
+            let endpoint = self.endpoints.get(&(address.clone(), Purpose::Data));
+            endpoint.is_some_and(|to| to.failure.is_some() && to.connection.is_none())
         };
         !self.is_ready() && self.bootstrap.iter().all(failed)
     }

@@ -19,7 +19,7 @@ use corelog_wire::frame::encode_request;
 use corelog_wire::header::{RequestHeader, ResponseHeader};
 use corelog_wire::message::{Message, Request, VersionRange};
 
-use crate::limits::{ANSWER_BYTES_MAX, READ_BYTES_MIN};
+use crate::limits::{READ_BYTES_MIN, RESPONSE_BYTES_MAX};
 
 /// Size of a frame's length prefix.
 const PREFIX: usize = 4;
@@ -32,16 +32,16 @@ pub enum ConnectionError {
     Broken(String),
     /// The broker disconnected right after ApiVersions.
     #[error("{0} at the first request; the listener may require SASL, which is not supported")]
-    Unwelcome(String),
+    ClosedAfterHandshake(String),
     /// The server sent a TLS alert.
     #[error("the listener requires TLS, which is not supported")]
-    WantsTls,
+    TlsRequired,
     /// The server violated the Kafka protocol.
     #[error("not a Kafka broker: {0}")]
     NotKafka(String),
     /// The broker rejected ApiVersions.
     #[error("ApiVersions failed with {0}")]
-    Refused(ErrorCode),
+    Rejected(ErrorCode),
     /// A request timed out.
     #[error("{0} request timed out")]
     TimedOut(ApiKey),
@@ -63,7 +63,7 @@ pub enum SendError {
 
 /// An undecoded response frame.
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct Response {
     /// The API.
     pub api: ApiKey,
     /// The API version.
@@ -72,7 +72,7 @@ pub struct Answer {
     pub frame: Bytes,
 }
 
-impl Answer {
+impl Response {
     /// Decodes the body, borrowing from the frame.
     pub fn decode<'r, M: Message<'r>>(&'r self) -> Result<M, DecodeError> {
         let mut decoder = Decoder::new(&self.frame);
@@ -83,11 +83,11 @@ impl Answer {
 
 /// An event produced by received bytes.
 #[derive(Clone, Debug)]
-pub enum Yield<T> {
+pub enum ConnectionEvent<T> {
     /// Version negotiation is complete.
     Ready,
     /// A response, with the tag of its request.
-    Answer(T, Answer),
+    Response(T, Response),
 }
 
 #[derive(Debug)]
@@ -150,17 +150,17 @@ impl<T> Connection<T> {
             filled: 0,
             output: Vec::new(),
         };
-        connection.ask_versions(ApiKey::ApiVersions.max_version(), deadline);
+        connection.request_versions(ApiKey::ApiVersions.max_version(), deadline);
         connection
     }
 
-    fn ask_versions(&mut self, version: i16, deadline: Duration) {
+    fn request_versions(&mut self, version: i16, deadline: Duration) {
         let request = ApiVersionsRequest {
             client_software_name: "corelog",
             client_software_version: env!("CARGO_PKG_VERSION"),
             ..Default::default()
         };
-        self.put(ApiKey::ApiVersions, version, Some(deadline), None, |header| encode_request(header, &request))
+        self.enqueue(ApiKey::ApiVersions, version, Some(deadline), None, |header| encode_request(header, &request))
             .expect("ApiVersions can be written in every version");
     }
 
@@ -171,9 +171,9 @@ impl<T> Connection<T> {
 
     /// Returns the highest common version of `api`, up to `version_max`.
     pub fn version(&self, api: ApiKey, version_max: i16) -> Option<i16> {
-        let (theirs, ours) = (self.versions.as_ref()?.get(&api.key())?, api.versions());
-        let version = theirs.max.min(ours.max).min(version_max);
-        (version >= theirs.min && version >= ours.min).then_some(version)
+        let (remote, local) = (self.versions.as_ref()?.get(&api.key())?, api.versions());
+        let version = remote.max.min(local.max).min(version_max);
+        (version >= remote.min && version >= local.min).then_some(version)
     }
 
     /// Returns the versions of `api` that the broker supports.
@@ -195,7 +195,7 @@ impl<T> Connection<T> {
     }
 
     /// Queues a request that has no response and must be written by `deadline`. [`Self::written`] returns its tag.
-    pub fn send_unanswered<'a, R: Request<'a>>(
+    pub fn send_one_way<'a, R: Request<'a>>(
         &mut self,
         request: &R,
         version_max: i16,
@@ -203,7 +203,7 @@ impl<T> Connection<T> {
         tag: T,
     ) -> Result<i16, SendError> {
         let version = self.version(R::KEY, version_max).ok_or(SendError::Unsupported(R::KEY))?;
-        self.put(R::KEY, version, None, None, |header| encode_request(header, request))?;
+        self.enqueue(R::KEY, version, None, None, |header| encode_request(header, request))?;
         self.unwritten.push_back(Unwritten { api: R::KEY, end: self.queued, deadline, tag });
         Ok(version)
     }
@@ -227,11 +227,11 @@ impl<T> Connection<T> {
         encode: impl FnOnce(&RequestHeader<'_>) -> Result<Segments, EncodeError>,
     ) -> Result<i16, SendError> {
         let version = self.version(api, version_max).ok_or(SendError::Unsupported(api))?;
-        self.put(api, version, deadline, Some(tag), encode)?;
+        self.enqueue(api, version, deadline, Some(tag), encode)?;
         Ok(version)
     }
 
-    fn put(
+    fn enqueue(
         &mut self,
         api: ApiKey,
         version: i16,
@@ -279,7 +279,7 @@ impl<T> Connection<T> {
 
     /// Extends all response deadlines to at least `deadline`, so that a large response on a slow link does not time
     /// out.
-    pub fn hear(&mut self, deadline: Duration) {
+    pub fn extend_deadlines(&mut self, deadline: Duration) {
         self.in_flight.iter_mut().for_each(|request| request.deadline = request.deadline.max(deadline));
     }
 
@@ -290,13 +290,13 @@ impl<T> Connection<T> {
     }
 
     /// Consumes the connection and returns the tags of its incomplete requests.
-    pub fn into_unanswered(self) -> impl Iterator<Item = T> {
+    pub fn into_pending_tags(self) -> impl Iterator<Item = T> {
         let unwritten = self.unwritten.into_iter().map(|request| request.tag);
         self.in_flight.into_iter().filter_map(|request| request.tag).chain(unwritten)
     }
 
     /// Returns a non-empty buffer for the next socket read. Report the result with [`Self::handle_read`].
-    pub fn room(&mut self) -> &mut [u8] {
+    pub fn read_buffer(&mut self) -> &mut [u8] {
         let rest = self.frame_length().map_or(PREFIX, |length| PREFIX + length).saturating_sub(self.filled).max(1);
         if self.input.len() - self.filled < rest {
             self.input.truncate(self.filled);
@@ -309,12 +309,12 @@ impl<T> Connection<T> {
     ///
     /// # Errors
     /// On a protocol violation or failed handshake. The connection must then be closed.
-    pub fn received(&mut self, count: usize, yields: &mut Vec<Yield<T>>) -> Result<(), ConnectionError> {
+    pub fn handle_read(&mut self, count: usize, events: &mut Vec<ConnectionEvent<T>>) -> Result<(), ConnectionError> {
         assert!(count <= self.input.len() - self.filled, "read exceeds the buffer");
         self.filled += count;
         while let Some(length) = self.frame_length() {
-            if length > ANSWER_BYTES_MAX {
-                return Err(self.stranger(length));
+            if length > RESPONSE_BYTES_MAX {
+                return Err(self.oversized_frame_error(length));
             }
             if self.filled < PREFIX + length {
                 break;
@@ -322,18 +322,18 @@ impl<T> Connection<T> {
             let mut frame = self.input.split_to(PREFIX + length);
             self.filled -= PREFIX + length;
             let frame = frame.split_off(PREFIX).freeze();
-            if let Some(one) = self.answered(frame)? {
-                yields.push(one);
+            if let Some(event) = self.handle_frame(frame)? {
+                events.push(event);
             }
         }
         Ok(())
     }
 
     /// Guesses from an implausible length prefix which protocol the server speaks.
-    fn stranger(&self, length: usize) -> ConnectionError {
+    fn oversized_frame_error(&self, length: usize) -> ConnectionError {
         match self.input.first_chunk::<PREFIX>() {
             // A TLS alert record.
-            Some([0x15, 0x03, ..]) => ConnectionError::WantsTls,
+            Some([0x15, 0x03, ..]) => ConnectionError::TlsRequired,
             Some(b"HTTP") => ConnectionError::NotKafka("received an HTTP response".to_owned()),
             _ => ConnectionError::NotKafka(format!("invalid response size {length}")),
         }
@@ -345,39 +345,39 @@ impl<T> Connection<T> {
         Some(u32::from_be_bytes(*prefix) as usize)
     }
 
-    fn answered(&mut self, frame: Bytes) -> Result<Option<Yield<T>>, ConnectionError> {
+    fn handle_frame(&mut self, frame: Bytes) -> Result<Option<ConnectionEvent<T>>, ConnectionError> {
         let not_kafka = |reason: &str| ConnectionError::NotKafka(reason.to_owned());
         let request = self.in_flight.pop_front().ok_or_else(|| not_kafka("unsolicited response"))?;
         let id = frame.first_chunk().map(|id| i32::from_be_bytes(*id));
         if id != Some(request.correlation_id) {
             return Err(not_kafka("correlation id mismatch"));
         }
-        let answer = Answer { api: request.api, version: request.version, frame };
+        let response = Response { api: request.api, version: request.version, frame };
         match request.tag {
-            Some(tag) => Ok(Some(Yield::Answer(tag, answer))),
-            None => Ok(self.versions_answered(answer, request.deadline)?.then_some(Yield::Ready)),
+            Some(tag) => Ok(Some(ConnectionEvent::Response(tag, response))),
+            None => Ok(self.handle_api_versions(response, request.deadline)?.then_some(ConnectionEvent::Ready)),
         }
     }
 
     /// Stores the broker's version ranges and returns `true`. On UNSUPPORTED_VERSION, which is encoded as version 0
     /// (KIP-511), retries with a lower version instead.
-    fn versions_answered(&mut self, answer: Answer, deadline: Duration) -> Result<bool, ConnectionError> {
-        let garbled = |error: DecodeError| ConnectionError::NotKafka(error.to_string());
+    fn handle_api_versions(&mut self, answer: Response, deadline: Duration) -> Result<bool, ConnectionError> {
+        let malformed = |error: DecodeError| ConnectionError::NotKafka(error.to_string());
         let mut decoder = Decoder::new(&answer.frame);
-        ResponseHeader::decode(&mut decoder, ApiKey::ApiVersions, answer.version).map_err(garbled)?;
-        let error = decoder.clone().int16().map(ErrorCode).map_err(garbled)?;
-        let refused = error == ErrorCode::UNSUPPORTED_VERSION && answer.version > 0;
-        let version = if refused { 0 } else { answer.version };
-        let response = ApiVersionsResponse::decode(&mut decoder, version).map_err(garbled)?;
-        if refused {
+        ResponseHeader::decode(&mut decoder, ApiKey::ApiVersions, answer.version).map_err(malformed)?;
+        let error = decoder.clone().int16().map(ErrorCode).map_err(malformed)?;
+        let rejected = error == ErrorCode::UNSUPPORTED_VERSION && answer.version > 0;
+        let version = if rejected { 0 } else { answer.version };
+        let response = ApiVersionsResponse::decode(&mut decoder, version).map_err(malformed)?;
+        if rejected {
             // Brokers before KIP-511 list no ranges but support version 0.
-            let theirs = response.api_keys.iter().find(|api| api.api_key == ApiKey::ApiVersions.key());
-            let version = theirs.map_or(0, |theirs| theirs.max_version).clamp(0, answer.version - 1);
-            self.ask_versions(version, deadline);
+            let remote = response.api_keys.iter().find(|api| api.api_key == ApiKey::ApiVersions.key());
+            let version = remote.map_or(0, |remote| remote.max_version).clamp(0, answer.version - 1);
+            self.request_versions(version, deadline);
             return Ok(false);
         }
         if !error.is_none() {
-            return Err(ConnectionError::Refused(error));
+            return Err(ConnectionError::Rejected(error));
         }
         let range = |api: corelog_wire::api::api_versions::ApiVersion| {
             (api.api_key, VersionRange { min: api.min_version, max: api.max_version })

@@ -21,7 +21,7 @@ use crate::cluster::Cluster;
 use crate::connection::SendError;
 use crate::limits::RETRY_BACKOFF;
 
-pub use fetched::{Fetched, RecordsFault};
+pub use fetched::{Fetched, RecordsError};
 
 /// A start position in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub struct ConsumerConfig {
     /// Size limit per partition (`max.partition.fetch.bytes`).
     pub partition_bytes_max: i32,
     /// Whether to hide aborted and open transactions (`isolation.level`).
-    pub committed_only: bool,
+    pub read_committed: bool,
     /// Whether to verify batch CRCs (`check.crcs`).
     pub check_crcs: bool,
 }
@@ -72,7 +72,7 @@ impl Default for ConsumerConfig {
             bytes_min: 1,
             bytes_max: 50 << 20,
             partition_bytes_max: 4 << 20,
-            committed_only: true,
+            read_committed: true,
             check_crcs: true,
         }
     }
@@ -86,7 +86,7 @@ pub enum ReadError {
     OutOfRange(i64),
     /// The broker returned an error.
     #[error("{0}")]
-    Refused(ErrorCode),
+    Rejected(ErrorCode),
     /// The broker does not support the request.
     #[error(transparent)]
     Unsendable(SendError),
@@ -121,13 +121,13 @@ impl ReadEvent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     /// The start position needs a ListOffsets request.
-    Unplaced(Position),
-    Placing(Position),
+    Unresolved(Position),
+    Resolving(Position),
     /// The next offset to read.
     At(i64),
     Fetching(i64),
     /// A fetch result awaits the application. Holds its start offset and the next fetch offset.
-    Held(i64, i64),
+    Buffered(i64, i64),
     Failed,
 }
 
@@ -160,12 +160,12 @@ pub(crate) struct Consumer {
     /// Keyed by an id that is never reused, so that late responses for replaced assignments are ignored.
     assignments: BTreeMap<u64, Assignment>,
     by_name: BTreeMap<(Arc<str>, i32), u64>,
-    next_place: u64,
+    next_assignment_id: u64,
     requests: BTreeMap<u64, Request>,
     next_serial: u64,
     /// Pending events by sequence number, at most one per partition.
     events: BTreeMap<u64, ReadEvent>,
-    news: u64,
+    event_count: u64,
     /// Whether something changed since requests were last sent.
     is_dirty: bool,
     seen_changes: u64,
@@ -177,11 +177,11 @@ impl Consumer {
             config,
             assignments: BTreeMap::new(),
             by_name: BTreeMap::new(),
-            next_place: 0,
+            next_assignment_id: 0,
             requests: BTreeMap::new(),
             next_serial: 0,
             events: BTreeMap::new(),
-            news: 0,
+            event_count: 0,
             is_dirty: false,
             seen_changes: 0,
         }
@@ -189,14 +189,14 @@ impl Consumer {
 
     /// Starts consuming a partition at `position`, discarding its buffered records.
     pub(crate) fn assign(&mut self, cluster: &mut Cluster, topic: &str, partition: i32, position: Position) {
-        let topic = cluster.metadata.want(topic);
+        let topic = cluster.metadata.track(topic);
         let state = match position {
             Position::Offset(offset) => State::At(offset),
-            other => State::Unplaced(other),
+            other => State::Unresolved(other),
         };
         self.is_dirty = true;
         self.unassign(&topic, partition);
-        self.by_name.insert((topic.clone(), partition), self.next_place);
+        self.by_name.insert((topic.clone(), partition), self.next_assignment_id);
         let topic_id = cluster.metadata.topic_id(&topic).unwrap_or(TopicId::ZERO);
         let assignment = Assignment {
             topic,
@@ -207,46 +207,46 @@ impl Consumer {
             last_failure: None,
             last_event: None,
         };
-        self.assignments.insert(self.next_place, assignment);
-        self.next_place += 1;
+        self.assignments.insert(self.next_assignment_id, assignment);
+        self.next_assignment_id += 1;
     }
 
     /// Stops consuming a partition and discards its buffered records.
     pub(crate) fn unassign(&mut self, topic: &str, partition: i32) {
-        let Some(place) = self.by_name.remove(&(topic.into(), partition)) else { return };
+        let Some(assignment_id) = self.by_name.remove(&(topic.into(), partition)) else { return };
         // Freed buffer space may unblock other fetches.
         self.is_dirty = true;
-        if let Some(event) = self.assignments.remove(&place).and_then(|gone| gone.last_event) {
+        if let Some(event) = self.assignments.remove(&assignment_id).and_then(|gone| gone.last_event) {
             self.events.remove(&event);
         }
     }
 
     /// Returns the next offset to be returned to the application, if known.
     pub(crate) fn position(&self, topic: &str, partition: i32) -> Option<i64> {
-        let place = self.by_name.get(&(topic.into(), partition))?;
-        match self.assignments[place].state {
-            State::At(offset) | State::Fetching(offset) | State::Held(offset, _) => Some(offset),
-            State::Unplaced(_) | State::Placing(_) | State::Failed => None,
+        let assignment_id = self.by_name.get(&(topic.into(), partition))?;
+        match self.assignments[assignment_id].state {
+            State::At(offset) | State::Fetching(offset) | State::Buffered(offset, _) => Some(offset),
+            State::Unresolved(_) | State::Resolving(_) | State::Failed => None,
         }
     }
 
     /// Returns the topic id that a partition's position belongs to, if known.
     pub(crate) fn topic_id(&self, topic: &str, partition: i32) -> Option<TopicId> {
-        let place = self.by_name.get(&(topic.into(), partition))?;
-        Some(self.assignments[place].topic_id).filter(|id| !id.is_zero())
+        let assignment_id = self.by_name.get(&(topic.into(), partition))?;
+        Some(self.assignments[assignment_id].topic_id).filter(|id| !id.is_zero())
     }
 
     /// Returns whether the topic id has changed since the position was resolved.
-    pub(crate) fn is_orphan(&self, cluster: &Cluster, topic: &Arc<str>, partition: i32) -> bool {
-        let place = self.by_name.get(&(topic.clone(), partition));
-        place.is_some_and(|place| self.assignments[place].is_orphan(cluster))
+    pub(crate) fn is_topic_recreated(&self, cluster: &Cluster, topic: &Arc<str>, partition: i32) -> bool {
+        let assignment_id = self.by_name.get(&(topic.clone(), partition));
+        assignment_id.is_some_and(|assignment_id| self.assignments[assignment_id].is_topic_recreated(cluster))
     }
 
     /// Describes the first stalled partition.
-    pub(crate) fn obstacle(&self, cluster: &Cluster) -> Option<String> {
+    pub(crate) fn stall_reason(&self, cluster: &Cluster) -> Option<String> {
         self.assignments.values().filter(|assignment| assignment.state != State::Failed).find_map(|assignment| {
             let Assignment { topic, partition, last_failure, .. } = assignment;
-            let reason = cluster.obstacle(topic, *partition).or_else(|| last_failure.clone())?;
+            let reason = cluster.stall_reason(topic, *partition).or_else(|| last_failure.clone())?;
             Some(format!("partition {partition} of topic {topic} cannot be read: {reason}"))
         })
     }
@@ -259,9 +259,9 @@ impl Consumer {
     pub(crate) fn take_event(&mut self) -> Option<ReadEvent> {
         let (_, event) = self.events.pop_first()?;
         if let ReadEvent::Fetched(fetched) = &event {
-            let assignment = self.assignments.get_mut(&fetched.place);
+            let assignment = self.assignments.get_mut(&fetched.assignment_id);
             if let Some(assignment) = assignment
-                && let State::Held(_, next) = assignment.state
+                && let State::Buffered(_, next) = assignment.state
             {
                 assignment.state = State::At(next);
                 self.is_dirty = true;
@@ -281,25 +281,26 @@ impl Consumer {
         // The flag is set again if a request has to wait for its connection.
         if self.is_dirty || self.assignments.values().any(is_due) {
             self.is_dirty = false;
-            self.ask(now, cluster);
+            self.send_requests(now, cluster);
         }
     }
 
-    fn fail(&mut self, place: u64, error: ReadError) {
-        let Some(assignment) = self.assignments.get_mut(&place) else { return };
+    fn fail(&mut self, assignment_id: u64, error: ReadError) {
+        let Some(assignment) = self.assignments.get_mut(&assignment_id) else { return };
         assignment.state = State::Failed;
         let (topic, partition) = (assignment.topic.clone(), assignment.partition);
-        self.tell(place, ReadEvent::Failed { topic, partition, error });
+        self.emit(assignment_id, ReadEvent::Failed { topic, partition, error });
     }
 
-    fn tell(&mut self, place: u64, event: ReadEvent) {
-        self.news += 1;
-        self.assignments.get_mut(&place).expect("the partition is assigned").last_event = Some(self.news);
-        self.events.insert(self.news, event);
+    fn emit(&mut self, assignment_id: u64, event: ReadEvent) {
+        self.event_count += 1;
+        self.assignments.get_mut(&assignment_id).expect("the partition is assigned").last_event =
+            Some(self.event_count);
+        self.events.insert(self.event_count, event);
     }
 
-    pub(crate) fn news(&self) -> u64 {
-        self.news
+    pub(crate) fn event_count(&self) -> u64 {
+        self.event_count
     }
 
     /// Returns the next backoff expiry.
@@ -311,19 +312,19 @@ impl Consumer {
 
 impl Assignment {
     fn wants_request(&self) -> bool {
-        matches!(self.state, State::Unplaced(_) | State::At(_))
+        matches!(self.state, State::Unresolved(_) | State::At(_))
     }
 
-    fn is_orphan(&self, cluster: &Cluster) -> bool {
+    fn is_topic_recreated(&self, cluster: &Cluster) -> bool {
         let id = cluster.metadata.topic_id(&self.topic);
         !self.topic_id.is_zero() && id.is_some_and(|id| id != self.topic_id)
     }
 
     /// Reverts to the state before the failed request and starts the retry backoff.
-    fn step_back(&mut self, now: Duration, failure: String) {
+    fn back_off(&mut self, now: Duration, failure: String) {
         self.last_failure = Some(failure);
         self.state = match self.state {
-            State::Placing(position) => State::Unplaced(position),
+            State::Resolving(position) => State::Unresolved(position),
             State::Fetching(offset) => State::At(offset),
             other => other,
         };

@@ -23,14 +23,14 @@ use crate::address::Address;
 use crate::call::{Call, CallError};
 use crate::client::{Client, ClientConfig};
 use crate::cluster::{Action, ConnectionId};
-use crate::connection::{Answer, ConnectionError};
+use crate::connection::{ConnectionError, Response};
 use crate::limits::NEXT_ADDRESS_AFTER;
 
 /// After this long without a poll, sockets are read before timeouts are checked, since responses may be waiting.
-const ABSENCE_MAX: Duration = Duration::from_secs(1);
+const POLL_GAP_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum buffers per vectored write.
-const WRITE_PIECES_MAX: usize = 64;
+const IOVECS_MAX: usize = 64;
 
 /// No broker was reachable. Lists each failed address with its error.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,7 +54,7 @@ struct Socket {
     /// Start of the connection attempt.
     since: Duration,
     /// Remaining resolved addresses of the host.
-    others: VecDeque<SocketAddr>,
+    fallbacks: VecDeque<SocketAddr>,
     output: VecDeque<Bytes>,
 }
 
@@ -81,7 +81,7 @@ pub struct Driver {
     sockets: BTreeMap<ConnectionId, Socket>,
     started: Instant,
     /// End of the previous poll.
-    last_turn: Duration,
+    last_poll: Duration,
     actions: Vec<Action>,
 }
 
@@ -97,7 +97,7 @@ impl Driver {
             client,
             sockets: BTreeMap::new(),
             started: Instant::now(),
-            last_turn: Duration::ZERO,
+            last_poll: Duration::ZERO,
             actions: Vec::new(),
         }
     }
@@ -135,23 +135,23 @@ impl Driver {
     }
 
     /// Performs pending I/O. Blocks for up to `wait_max` unless the client has new events.
-    pub fn turn(&mut self, wait_max: Duration) {
-        let news = self.client.news();
-        let is_late = self.started.elapsed() > self.last_turn + ABSENCE_MAX;
-        let is_woken = is_late && self.exchange(Duration::ZERO);
-        self.act();
+    pub fn poll(&mut self, wait_max: Duration) {
+        let event_count = self.client.event_count();
+        let is_late = self.started.elapsed() > self.last_poll + POLL_GAP_MAX;
+        let is_woken = is_late && self.poll_sockets(Duration::ZERO);
+        self.run_actions();
         let now = self.started.elapsed();
-        let wait_max = if is_woken || self.client.news() > news { Duration::ZERO } else { wait_max };
+        let wait_max = if is_woken || self.client.event_count() > event_count { Duration::ZERO } else { wait_max };
         let deadlines = [self.client.deadline(now), self.next_address_at()].into_iter().flatten();
         let until = deadlines.map(|at| at.saturating_sub(now)).fold(wait_max, Duration::min);
-        self.exchange(until);
-        self.leave_silent_addresses(self.started.elapsed());
-        self.act();
-        self.last_turn = self.started.elapsed();
+        self.poll_sockets(until);
+        self.try_fallback_addresses(self.started.elapsed());
+        self.run_actions();
+        self.last_poll = self.started.elapsed();
     }
 
     /// Waits for socket readiness, then reads and writes. Returns whether the waker fired.
-    fn exchange(&mut self, wait_max: Duration) -> bool {
+    fn poll_sockets(&mut self, wait_max: Duration) -> bool {
         let (ready, is_woken) = self.wait(wait_max);
         for (id, flags) in ready {
             if flags.intersects(PollFlags::POLLOUT | PollFlags::POLLERR | PollFlags::POLLHUP) {
@@ -175,7 +175,7 @@ impl Driver {
             if now >= deadline {
                 return None;
             }
-            self.turn(deadline - now);
+            self.poll(deadline - now);
         }
     }
 
@@ -199,19 +199,19 @@ impl Driver {
     }
 
     /// Runs a call to completion.
-    pub fn call(&mut self, call: Call) -> Result<Answer, CallError> {
+    pub fn call(&mut self, call: Call) -> Result<Response, CallError> {
         let now = self.started.elapsed();
         let id = self.client.call(now, call);
         loop {
-            if let Some(result) = self.client.take_answer(id) {
+            if let Some(result) = self.client.take_response(id) {
                 return result;
             }
-            self.turn(Duration::from_secs(60));
+            self.poll(Duration::from_secs(60));
         }
     }
 
     /// Polls the client and performs its actions until there are none left.
-    fn act(&mut self) {
+    fn run_actions(&mut self) {
         let mut actions = std::mem::take(&mut self.actions);
         loop {
             self.client.poll(self.started.elapsed(), &mut actions);
@@ -273,7 +273,7 @@ impl Driver {
     fn open(&mut self, id: ConnectionId, address: &Address) {
         match (address.host.as_str(), address.port).to_socket_addrs() {
             Ok(found) => self.open_next(id, found.collect(), "the host has no addresses".to_owned()),
-            Err(error) => self.lost(id, format!("cannot resolve host ({error})")),
+            Err(error) => self.fail(id, format!("cannot resolve host ({error})")),
         }
     }
 
@@ -283,29 +283,29 @@ impl Driver {
             match begin_connect(address) {
                 Ok(stream) => {
                     let (since, output) = (self.started.elapsed(), VecDeque::new());
-                    let socket = Socket { stream, is_open: false, since, others: addresses, output };
+                    let socket = Socket { stream, is_open: false, since, fallbacks: addresses, output };
                     self.sockets.insert(id, socket);
                     return;
                 }
-                Err(error) => reason = words(error),
+                Err(error) => reason = describe_errno(error),
             }
         }
-        self.lost(id, reason);
+        self.fail(id, reason);
     }
 
     /// Returns the time at which a pending connection attempt falls back to its next address.
     fn next_address_at(&self) -> Option<Duration> {
-        let waiting = self.sockets.values().filter(|socket| !socket.is_open && !socket.others.is_empty());
+        let waiting = self.sockets.values().filter(|socket| !socket.is_open && !socket.fallbacks.is_empty());
         waiting.map(|socket| socket.since + NEXT_ADDRESS_AFTER).min()
     }
 
     /// Moves timed-out connection attempts on to their next address.
-    fn leave_silent_addresses(&mut self, now: Duration) {
+    fn try_fallback_addresses(&mut self, now: Duration) {
         let is_silent = |_: &ConnectionId, socket: &mut Socket| {
-            !socket.is_open && !socket.others.is_empty() && socket.since + NEXT_ADDRESS_AFTER <= now
+            !socket.is_open && !socket.fallbacks.is_empty() && socket.since + NEXT_ADDRESS_AFTER <= now
         };
         for (id, socket) in self.sockets.extract_if(.., is_silent).collect::<Vec<_>>() {
-            self.open_next(id, socket.others, "connection attempt timed out".to_owned());
+            self.open_next(id, socket.fallbacks, "connection attempt timed out".to_owned());
         }
     }
 
@@ -319,23 +319,23 @@ impl Driver {
             Ok(0) => {
                 socket.is_open = true;
                 let now = self.started.elapsed();
-                self.client.opened(now, id);
+                self.client.handle_connected(now, id);
             }
             Ok(code) => {
                 let socket = self.sockets.remove(&id).expect("checked above");
-                self.open_next(id, socket.others, words(Errno::from_raw(code)));
+                self.open_next(id, socket.fallbacks, describe_errno(Errno::from_raw(code)));
             }
-            Err(error) => self.lost(id, words(error)),
+            Err(error) => self.fail(id, describe_errno(error)),
         }
     }
 
     fn write(&mut self, id: ConnectionId) {
         let Some(socket) = self.sockets.get_mut(&id) else { return };
         while !socket.output.is_empty() {
-            let pieces: Vec<_> = socket.output.iter().take(WRITE_PIECES_MAX).map(|bytes| IoSlice::new(bytes)).collect();
-            match socket.stream.write_vectored(&pieces) {
+            let iovecs: Vec<_> = socket.output.iter().take(IOVECS_MAX).map(|bytes| IoSlice::new(bytes)).collect();
+            match socket.stream.write_vectored(&iovecs) {
                 Ok(mut written) => {
-                    self.client.written(self.started.elapsed(), id, written);
+                    self.client.handle_written(self.started.elapsed(), id, written);
                     while let Some(first) = socket.output.front_mut().filter(|_| written > 0) {
                         let part = written.min(first.len());
                         first.advance(part);
@@ -348,7 +348,7 @@ impl Driver {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => {
-                    self.lost(id, error.to_string());
+                    self.fail(id, error.to_string());
                     return;
                 }
             }
@@ -358,26 +358,26 @@ impl Driver {
     fn readable(&mut self, id: ConnectionId) {
         loop {
             let Some(socket) = self.sockets.get_mut(&id).filter(|socket| socket.is_open) else { return };
-            let Some(room) = self.client.room(id) else { return };
+            let Some(room) = self.client.read_buffer(id) else { return };
             let size = room.len();
             match socket.stream.read(room) {
-                Ok(0) => return self.lost(id, "the broker closed the connection".to_owned()),
+                Ok(0) => return self.fail(id, "the broker closed the connection".to_owned()),
                 Ok(count) => {
-                    self.client.received(self.started.elapsed(), id, count);
+                    self.client.handle_read(self.started.elapsed(), id, count);
                     if count < size {
                         return;
                     }
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return self.lost(id, error.to_string()),
+                Err(error) => return self.fail(id, error.to_string()),
             }
         }
     }
 
-    fn lost(&mut self, id: ConnectionId, reason: String) {
+    fn fail(&mut self, id: ConnectionId, reason: String) {
         self.sockets.remove(&id);
-        self.client.closed(self.started.elapsed(), id, ConnectionError::Broken(reason));
+        self.client.handle_closed(self.started.elapsed(), id, ConnectionError::Broken(reason));
     }
 }
 
@@ -396,7 +396,7 @@ fn begin_connect(address: SocketAddr) -> Result<TcpStream, Errno> {
     Ok(stream)
 }
 
-fn words(error: Errno) -> String {
+fn describe_errno(error: Errno) -> String {
     error.desc().to_lowercase()
 }
 
@@ -415,9 +415,9 @@ mod tests {
         let tried = |driver: &Driver| driver.sockets[&id].stream.peer_addr().unwrap();
         let began = driver.sockets[&id].since;
         assert_eq!(driver.next_address_at(), Some(began + NEXT_ADDRESS_AFTER));
-        driver.leave_silent_addresses(began);
+        driver.try_fallback_addresses(began);
         assert_eq!(tried(&driver), silent);
-        driver.leave_silent_addresses(began + NEXT_ADDRESS_AFTER);
+        driver.try_fallback_addresses(began + NEXT_ADDRESS_AFTER);
         assert_eq!(tried(&driver), next);
         assert_eq!(driver.next_address_at(), None, "the last address gets the remaining time");
     }

@@ -30,12 +30,12 @@ use corelog_wire::ids::TopicId;
 
 use crate::address::Address;
 use crate::cluster::Cluster;
-use crate::connection::{Answer, ConnectionError, SendError};
+use crate::connection::{ConnectionError, Response, SendError};
 use crate::consumer::{Consumer, Position};
 use crate::limits::{COMMIT_BEFORE_REBALANCE_MAX, RETRY_BACKOFF, TOPIC_NAME_BYTES_MAX};
 use assignor::{Assignor, Member, PartitionCounts};
-pub(crate) use coordinator::{Found, find_coordinator, read_coordinator};
-use coordinator::{Verdict, verdict};
+pub(crate) use coordinator::{CoordinatorLookup, find_coordinator, read_coordinator};
+use coordinator::{ErrorAction, classify};
 use subscription::Partitions;
 
 /// Consumer group configuration.
@@ -86,13 +86,13 @@ impl GroupConfig {
 pub enum GroupError {
     /// The coordinator returned an error.
     #[error("{0} failed with {1}")]
-    Refused(ApiKey, ErrorCode),
+    Rejected(ApiKey, ErrorCode),
     /// The coordinator does not support the request.
     #[error(transparent)]
     Unsendable(SendError),
     /// A response or assignment was malformed.
     #[error("{0}")]
-    Nonsense(String),
+    Malformed(String),
     /// The coordinator did not respond in time.
     #[error("timed out waiting for the coordinator")]
     TimedOut,
@@ -121,9 +121,9 @@ pub enum GroupEvent {
 
 /// Offset state of an assigned partition.
 #[derive(Clone, Copy, Debug, Default)]
-struct Owned {
+struct OwnedPartition {
     /// Whether the committed offset has been fetched and consumption has started.
-    is_placed: bool,
+    has_position: bool,
     /// Offset after the last processed record, and that record's leader epoch.
     consumed: Option<(i64, i32)>,
     committed: Option<i64>,
@@ -131,7 +131,7 @@ struct Owned {
     topic_id: TopicId,
 }
 
-impl Owned {
+impl OwnedPartition {
     /// Returns the offset and leader epoch that still need committing.
     fn uncommitted(&self) -> Option<(i64, i32)> {
         self.consumed.filter(|(offset, _)| self.committed != Some(*offset))
@@ -142,7 +142,7 @@ impl Owned {
 #[derive(Debug)]
 enum Phase {
     /// Committing before revoking partitions and rejoining.
-    GivingUp { what: Partitions, until: Duration, has_committed: bool },
+    Revoking { revoked: Partitions, until: Duration, has_committed: bool },
     /// JoinGroup is due or in flight.
     Joining,
     /// The leader waits for the metadata of all subscribed topics.
@@ -154,7 +154,7 @@ enum Phase {
     /// Committing, then sending LeaveGroup.
     Leaving { until: Duration, has_committed: bool },
     /// The membership has ended.
-    Out,
+    Closed,
 }
 
 /// Offsets to commit, by topic and partition.
@@ -177,13 +177,13 @@ pub(crate) struct GroupMember {
     assignor: Assignor,
     /// The generation in which `owned` was assigned.
     assigned_by: Option<i32>,
-    owned: BTreeMap<(Arc<str>, i32), Owned>,
+    owned: BTreeMap<(Arc<str>, i32), OwnedPartition>,
     /// Present while this member is the group leader.
-    led: Option<Led>,
+    leader_state: Option<LeaderState>,
     /// Serial of the in-flight FindCoordinator request.
-    finding: Option<u64>,
+    find_request: Option<u64>,
     /// Serial of the in-flight JoinGroup, SyncGroup or LeaveGroup request.
-    step: Option<u64>,
+    phase_request: Option<u64>,
     heartbeat: Option<u64>,
     commit: Option<(u64, NextOffsets)>,
     fetch: Option<u64>,
@@ -192,18 +192,18 @@ pub(crate) struct GroupMember {
     commit_at: Duration,
     is_commit_wanted: bool,
     /// The latest retriable error of the final commit.
-    refusal: Option<ErrorCode>,
+    rejection: Option<ErrorCode>,
     /// Whether the application is still processing records.
     is_busy: bool,
     /// The reason sent in JoinGroup (KIP-800).
     reason: &'static str,
     events: VecDeque<GroupEvent>,
-    news: u64,
+    event_count: u64,
 }
 
 /// The group's subscribed topics and their partition counts at the last assignment.
 #[derive(Debug)]
-struct Led {
+struct LeaderState {
     topics: BTreeSet<Arc<str>>,
     counts: PartitionCounts,
     seen_changes: u64,
@@ -215,7 +215,7 @@ impl GroupMember {
         assert!(!config.assignors.is_empty(), "at least one assignor is required");
         assert!(!matches!(config.reset, Position::Offset(_)), "the reset position must not be an offset");
         assert!(config.topics.iter().all(|topic| topic.len() <= TOPIC_NAME_BYTES_MAX), "topic name too long");
-        let topics = config.topics.iter().map(|topic| cluster.metadata.want(topic)).collect();
+        let topics = config.topics.iter().map(|topic| cluster.metadata.track(topic)).collect();
         Self {
             assignor: config.assignors[0],
             config,
@@ -228,9 +228,9 @@ impl GroupMember {
             generation: -1,
             assigned_by: None,
             owned: BTreeMap::new(),
-            led: None,
-            finding: None,
-            step: None,
+            leader_state: None,
+            find_request: None,
+            phase_request: None,
             heartbeat: None,
             commit: None,
             fetch: None,
@@ -238,11 +238,11 @@ impl GroupMember {
             heartbeat_at: Duration::ZERO,
             commit_at: Duration::ZERO,
             is_commit_wanted: false,
-            refusal: None,
+            rejection: None,
             is_busy: false,
             reason: "",
             events: VecDeque::new(),
-            news: 0,
+            event_count: 0,
         }
     }
 
@@ -256,30 +256,30 @@ impl GroupMember {
         leader_epoch: i32,
         topic_id: Option<TopicId>,
     ) -> bool {
-        let owned = self.owned.get_mut(&(topic.into(), partition)).filter(|owned| owned.is_placed);
-        let is_its_own = owned.is_some();
+        let owned = self.owned.get_mut(&(topic.into(), partition)).filter(|owned| owned.has_position);
+        let is_owned = owned.is_some();
         if let Some(owned) = owned
             && owned.committed.max(owned.consumed.map(|(before, _)| before)).is_none_or(|before| next >= before)
         {
             owned.consumed = Some((next, leader_epoch));
             owned.topic_id = topic_id.unwrap_or(owned.topic_id);
         }
-        is_its_own
+        is_owned
     }
 
     /// Discards a partition's offsets after an out-of-range reset.
-    pub(crate) fn begins_anew(&mut self, cluster: &Cluster, topic: &Arc<str>, partition: i32) {
-        let place = (topic.clone(), partition);
-        if let Some(owned) = self.owned.get_mut(&place) {
+    pub(crate) fn reset_partition(&mut self, cluster: &Cluster, topic: &Arc<str>, partition: i32) {
+        let key = (topic.clone(), partition);
+        if let Some(owned) = self.owned.get_mut(&key) {
             (owned.consumed, owned.committed) = (None, None);
             owned.topic_id = cluster.metadata.topic_id(topic).unwrap_or_default();
         }
         if let Some((_, offsets)) = &mut self.commit {
-            offsets.remove(&place);
+            offsets.remove(&key);
         }
     }
 
-    pub(crate) fn commit_soon(&mut self) {
+    pub(crate) fn request_commit(&mut self) {
         self.is_commit_wanted = true;
     }
 
@@ -291,8 +291,8 @@ impl GroupMember {
         self.is_busy
     }
 
-    pub(crate) fn is_giving_up(&self) -> bool {
-        matches!(&self.phase, Phase::GivingUp { what, .. } if !what.is_empty())
+    pub(crate) fn is_revoking(&self) -> bool {
+        matches!(&self.phase, Phase::Revoking { revoked, .. } if !revoked.is_empty())
     }
 
     /// Returns whether all processed offsets are committed.
@@ -301,29 +301,29 @@ impl GroupMember {
     }
 
     /// Returns whether the member is stable and has fetched all committed offsets.
-    pub(crate) fn is_settled(&self) -> bool {
-        matches!(self.phase, Phase::Stable) && self.owned.values().all(|owned| owned.is_placed)
+    pub(crate) fn is_stable(&self) -> bool {
+        matches!(self.phase, Phase::Stable) && self.owned.values().all(|owned| owned.has_position)
     }
 
     /// Returns whether JoinGroup or SyncGroup is in flight.
     pub(crate) fn is_waiting_for_members(&self) -> bool {
-        matches!(self.phase, Phase::Joining | Phase::Syncing { .. }) && self.step.is_some()
+        matches!(self.phase, Phase::Joining | Phase::Syncing { .. }) && self.phase_request.is_some()
     }
 
     /// Describes the failure of the coordinator connection, if any.
-    pub(crate) fn obstacle(&self, cluster: &Cluster) -> Option<String> {
+    pub(crate) fn stall_reason(&self, cluster: &Cluster) -> Option<String> {
         cluster.coordinator_failure(self.coordinator.as_ref().or(self.lost_coordinator.as_ref())?)
     }
 
-    pub(crate) fn is_out(&self) -> bool {
-        matches!(self.phase, Phase::Out)
+    pub(crate) fn is_closed(&self) -> bool {
+        matches!(self.phase, Phase::Closed)
     }
 
     pub(crate) fn partitions(&self) -> impl Iterator<Item = &(Arc<str>, i32)> {
         self.owned.keys()
     }
 
-    pub(crate) fn has(&self, topic: &Arc<str>, partition: i32) -> bool {
+    pub(crate) fn owns(&self, topic: &Arc<str>, partition: i32) -> bool {
         self.owned.contains_key(&(topic.clone(), partition))
     }
 
@@ -335,27 +335,27 @@ impl GroupMember {
         self.events.pop_front()
     }
 
-    pub(crate) fn news(&self) -> u64 {
-        self.news
+    pub(crate) fn event_count(&self) -> u64 {
+        self.event_count
     }
 
-    pub(crate) fn tell(&mut self, event: GroupEvent) {
-        self.news += 1;
+    pub(crate) fn emit(&mut self, event: GroupEvent) {
+        self.event_count += 1;
         self.events.push_back(event);
     }
 
     /// Stops consuming, then commits and leaves within `timeout`.
     pub(crate) fn leave(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer, timeout: Duration) {
-        if matches!(self.phase, Phase::Leaving { .. } | Phase::Out) {
+        if matches!(self.phase, Phase::Leaving { .. } | Phase::Closed) {
             return;
         }
         self.owned.keys().for_each(|(topic, partition)| consumer.unassign(topic, *partition));
         self.phase = Phase::Leaving { until: now + timeout, has_committed: self.config.commit_interval.is_none() };
         // Reconnect, since requests would queue behind a pending JoinGroup or SyncGroup.
-        if self.step.take().is_some()
+        if self.phase_request.take().is_some()
             && let Some(coordinator) = &self.coordinator
         {
-            cluster.hang_up(coordinator);
+            cluster.disconnect_coordinator(coordinator);
         }
     }
 
@@ -363,7 +363,7 @@ impl GroupMember {
     pub(crate) fn poll(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer) {
         loop {
             let phase = std::mem::discriminant(&self.phase);
-            self.act(now, cluster, consumer);
+            self.poll_phase(now, cluster, consumer);
             // A new phase may have work to do immediately.
             if std::mem::discriminant(&self.phase) == phase {
                 break;
@@ -371,14 +371,14 @@ impl GroupMember {
         }
     }
 
-    fn act(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer) {
+    fn poll_phase(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer) {
         match self.phase {
-            Phase::Out => return,
-            Phase::GivingUp { until, .. } if until <= now => return self.give_up(consumer),
+            Phase::Closed => return,
+            Phase::Revoking { until, .. } if until <= now => return self.finish_revoke(consumer),
             Phase::Leaving { until, has_committed } => {
                 let is_static = self.config.instance_id.is_some() && (has_committed || self.is_committed());
                 if until <= now || self.member_id.is_empty() || is_static {
-                    return self.left(cluster, GroupError::TimedOut);
+                    return self.finish_leave(cluster, GroupError::TimedOut);
                 }
             }
             _ => {}
@@ -389,11 +389,11 @@ impl GroupMember {
         self.fetch_offsets(now, cluster);
         self.commit_offsets(now, cluster);
         match &self.phase {
-            Phase::GivingUp { what, has_committed, .. } => {
-                let is_committed = self.config.commit_interval.is_none() || self.is_committed_of(what);
-                let is_free = what.is_empty() || !self.is_busy;
+            Phase::Revoking { revoked, has_committed, .. } => {
+                let is_committed = self.config.commit_interval.is_none() || self.are_committed(revoked);
+                let is_free = revoked.is_empty() || !self.is_busy;
                 if *has_committed || is_committed && is_free {
-                    self.give_up(consumer);
+                    self.finish_revoke(consumer);
                 }
             }
             _ => self.advance(now, cluster, consumer),
@@ -401,87 +401,87 @@ impl GroupMember {
     }
 
     /// Returns whether the revoked partitions are committed. An empty set means all partitions.
-    fn is_committed_of(&self, what: &Partitions) -> bool {
-        let is_asked = |place: &(Arc<str>, i32)| what.is_empty() || what.contains(place);
+    fn are_committed(&self, revoked: &Partitions) -> bool {
+        let is_selected = |key: &(Arc<str>, i32)| revoked.is_empty() || revoked.contains(key);
         self.commit.is_none()
-            && self.owned.iter().all(|(place, owned)| owned.uncommitted().is_none() || !is_asked(place))
+            && self.owned.iter().all(|(key, owned)| owned.uncommitted().is_none() || !is_selected(key))
     }
 
-    pub(crate) fn answered(
+    pub(crate) fn handle_response(
         &mut self,
         now: Duration,
         cluster: &mut Cluster,
         consumer: &mut Consumer,
         serial: u64,
-        result: &Result<Answer, ConnectionError>,
+        result: &Result<Response, ConnectionError>,
     ) {
         let is = |slot: Option<u64>| slot == Some(serial);
-        if is(self.finding) {
-            self.finding = None;
-            return self.found(now, cluster, consumer, result);
+        if is(self.find_request) {
+            self.find_request = None;
+            return self.handle_find_coordinator_response(now, cluster, consumer, result);
         }
         // Ignore responses to abandoned requests.
-        let (is_step, is_heartbeat, is_fetch) = (is(self.step), is(self.heartbeat), is(self.fetch));
+        let (is_step, is_heartbeat, is_fetch) = (is(self.phase_request), is(self.heartbeat), is(self.fetch));
         let is_commit = is(self.commit.as_ref().map(|(serial, _)| *serial));
         if !(is_step || is_heartbeat || is_fetch || is_commit) {
             return;
         }
         let committing = if is_commit { self.commit.take() } else { None };
-        for (is_it, slot) in
-            [(is_step, &mut self.step), (is_heartbeat, &mut self.heartbeat), (is_fetch, &mut self.fetch)]
+        for (is_match, slot) in
+            [(is_step, &mut self.phase_request), (is_heartbeat, &mut self.heartbeat), (is_fetch, &mut self.fetch)]
         {
-            if is_it {
+            if is_match {
                 *slot = None;
             }
         }
-        let Ok(answer) = result else { return self.lose_coordinator(now, cluster) };
-        let judged = if let Some((_, offsets)) = committing {
-            self.committed(answer, &offsets)
+        let Ok(response) = result else { return self.lose_coordinator(now, cluster) };
+        let status = if let Some((_, offsets)) = committing {
+            self.handle_commit_response(response, &offsets)
         } else if is_heartbeat {
-            Self::heartbeat_answered(answer)
+            Self::handle_heartbeat_response(response)
         } else if is_fetch {
-            self.offsets_fetched(cluster, consumer, answer)
+            self.handle_offset_fetch_response(cluster, consumer, response)
         } else {
             match self.phase {
-                Phase::Joining => self.joined(now, cluster, answer),
-                Phase::Syncing { .. } => self.synced(now, answer),
-                Phase::Leaving { .. } => self.farewell_answered(cluster, answer),
+                Phase::Joining => self.handle_join_response(now, cluster, response),
+                Phase::Syncing { .. } => self.handle_sync_response(now, response),
+                Phase::Leaving { .. } => self.handle_leave_response(cluster, response),
                 _ => return,
             }
         };
-        self.follow(now, cluster, consumer, answer.api, judged);
+        self.handle_status(now, cluster, consumer, response.api, status);
     }
 
     /// Reacts to the error code of a coordinator response.
-    fn follow(
+    fn handle_status(
         &mut self,
         now: Duration,
         cluster: &mut Cluster,
         consumer: &mut Consumer,
         api: ApiKey,
-        judged: Result<ErrorCode, GroupError>,
+        status: Result<ErrorCode, GroupError>,
     ) {
-        let error = match judged {
+        let error = match status {
             Ok(error) => error,
             Err(error) => return self.fail(cluster, consumer, error),
         };
-        match verdict(error) {
-            Verdict::Fine => {}
-            Verdict::Again => self.pause(now),
-            Verdict::Elsewhere => self.lose_coordinator(now, cluster),
-            Verdict::Rejoin => {
-                self.pause(now);
+        match classify(error) {
+            ErrorAction::Proceed => {}
+            ErrorAction::Retry => self.back_off(now),
+            ErrorAction::Rediscover => self.lose_coordinator(now, cluster),
+            ErrorAction::Rejoin => {
+                self.back_off(now);
                 self.rejoin(now, "the group is rebalancing");
             }
-            Verdict::Forgotten { .. } if matches!(self.phase, Phase::Leaving { .. }) => {
-                self.left(cluster, GroupError::Refused(api, error));
+            ErrorAction::Evicted { .. } if matches!(self.phase, Phase::Leaving { .. }) => {
+                self.finish_leave(cluster, GroupError::Rejected(api, error));
             }
-            Verdict::Forgotten { keeps_id } => self.forgotten(now, consumer, keeps_id),
-            Verdict::Fatal => self.fail(cluster, consumer, GroupError::Refused(api, error)),
+            ErrorAction::Evicted { keeps_id } => self.handle_eviction(now, consumer, keeps_id),
+            ErrorAction::Fatal => self.fail(cluster, consumer, GroupError::Rejected(api, error)),
         }
     }
 
-    fn pause(&mut self, now: Duration) {
+    fn back_off(&mut self, now: Duration) {
         self.not_before = now + RETRY_BACKOFF;
     }
 
@@ -490,35 +490,35 @@ impl GroupMember {
         match self.phase {
             Phase::Stable => {
                 let is_cooperative = self.config.assignors.iter().all(|assignor| assignor.is_cooperative());
-                let what = if is_cooperative { Partitions::new() } else { self.owned.keys().cloned().collect() };
-                self.begin_giving_up(now, what);
+                let revoked = if is_cooperative { Partitions::new() } else { self.owned.keys().cloned().collect() };
+                self.begin_revoke(now, revoked);
             }
             Phase::Assigning { .. } | Phase::Syncing { .. } => self.phase = Phase::Joining,
-            Phase::GivingUp { .. } | Phase::Joining | Phase::Leaving { .. } | Phase::Out => return,
+            Phase::Revoking { .. } | Phase::Joining | Phase::Leaving { .. } | Phase::Closed => return,
         }
         self.reason = reason;
     }
 
-    fn begin_giving_up(&mut self, now: Duration, what: Partitions) {
-        self.phase = Phase::GivingUp { what, until: now + COMMIT_BEFORE_REBALANCE_MAX, has_committed: false };
+    fn begin_revoke(&mut self, now: Duration, revoked: Partitions) {
+        self.phase = Phase::Revoking { revoked, until: now + COMMIT_BEFORE_REBALANCE_MAX, has_committed: false };
     }
 
     /// Unassigns the revoked partitions and moves to [`Phase::Joining`].
-    fn give_up(&mut self, consumer: &mut Consumer) {
-        let Phase::GivingUp { what, .. } = std::mem::replace(&mut self.phase, Phase::Joining) else {
+    fn finish_revoke(&mut self, consumer: &mut Consumer) {
+        let Phase::Revoking { revoked, .. } = std::mem::replace(&mut self.phase, Phase::Joining) else {
             unreachable!("not revoking")
         };
-        for (topic, partition) in &what {
+        for (topic, partition) in &revoked {
             consumer.unassign(topic, *partition);
         }
-        self.owned.retain(|place, _| !what.contains(place));
-        if !what.is_empty() {
-            self.tell(GroupEvent::Revoked(what.into_iter().collect()));
+        self.owned.retain(|key, _| !revoked.contains(key));
+        if !revoked.is_empty() {
+            self.emit(GroupEvent::Revoked(revoked.into_iter().collect()));
         }
     }
 
     /// Drops all partitions and rejoins after UNKNOWN_MEMBER_ID or ILLEGAL_GENERATION.
-    fn forgotten(&mut self, now: Duration, consumer: &mut Consumer, keeps_id: bool) {
+    fn handle_eviction(&mut self, now: Duration, consumer: &mut Consumer, keeps_id: bool) {
         if !keeps_id {
             self.member_id.clear();
         }
@@ -526,44 +526,44 @@ impl GroupMember {
         self.lose_all(consumer);
         self.phase = Phase::Joining;
         self.reason = "the member was removed from the group";
-        self.pause(now);
+        self.back_off(now);
     }
 
     fn lose_all(&mut self, consumer: &mut Consumer) {
         let lost: Vec<_> = std::mem::take(&mut self.owned).into_keys().collect();
         lost.iter().for_each(|(topic, partition)| consumer.unassign(topic, *partition));
-        (self.assigned_by, self.led) = (None, None);
-        (self.step, self.heartbeat, self.commit, self.fetch) = (None, None, None, None);
+        (self.assigned_by, self.leader_state) = (None, None);
+        (self.phase_request, self.heartbeat, self.commit, self.fetch) = (None, None, None, None);
         if !lost.is_empty() {
-            self.tell(GroupEvent::Lost(lost));
+            self.emit(GroupEvent::Lost(lost));
         }
     }
 
     /// Ends the membership with a fatal error.
     fn fail(&mut self, cluster: &mut Cluster, consumer: &mut Consumer, error: GroupError) {
         if let Phase::Leaving { .. } = self.phase {
-            return self.left(cluster, error);
+            return self.finish_leave(cluster, error);
         }
         self.lose_all(consumer);
         self.end(cluster);
-        self.tell(GroupEvent::Failed(error));
+        self.emit(GroupEvent::Failed(error));
     }
 
     /// Completes leaving. If offsets remain uncommitted, reports a commit failure with `reason`.
-    fn left(&mut self, cluster: &mut Cluster, reason: GroupError) {
+    fn finish_leave(&mut self, cluster: &mut Cluster, reason: GroupError) {
         let is_over = matches!(self.phase, Phase::Leaving { has_committed: true, .. });
         if !is_over && !self.is_committed() {
-            let refused = self.refusal.map(|error| GroupError::Refused(ApiKey::OffsetCommit, error));
-            let reason = refused.filter(|_| reason == GroupError::TimedOut).unwrap_or(reason);
-            self.tell(GroupEvent::CommitFailed(reason));
+            let rejected = self.rejection.map(|error| GroupError::Rejected(ApiKey::OffsetCommit, error));
+            let reason = rejected.filter(|_| reason == GroupError::TimedOut).unwrap_or(reason);
+            self.emit(GroupEvent::CommitFailed(reason));
         }
         self.owned.clear();
         self.end(cluster);
-        self.tell(GroupEvent::Left);
+        self.emit(GroupEvent::Left);
     }
 
     fn end(&mut self, cluster: &mut Cluster) {
-        self.phase = Phase::Out;
+        self.phase = Phase::Closed;
         for coordinator in [self.coordinator.take(), self.lost_coordinator.take()].into_iter().flatten() {
             cluster.forget_coordinator(&coordinator);
         }
@@ -572,8 +572,8 @@ impl GroupMember {
     /// Returns the time of the next required [`Self::poll`].
     pub(crate) fn deadline(&self, now: Duration) -> Option<Duration> {
         let of_phase = match &self.phase {
-            Phase::Out => return None,
-            Phase::GivingUp { until, .. } | Phase::Leaving { until, .. } | Phase::Assigning { until, .. } => {
+            Phase::Closed => return None,
+            Phase::Revoking { until, .. } | Phase::Leaving { until, .. } | Phase::Assigning { until, .. } => {
                 Some(*until)
             }
             Phase::Stable if self.heartbeat.is_none() => Some(self.heartbeat_at),

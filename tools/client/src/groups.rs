@@ -27,19 +27,19 @@ use corelog_wire::frame::encode_request;
 use corelog_wire::header::RequestHeader;
 use corelog_wire::ids::TopicId;
 
-use crate::admin::{Outcome, Refused};
+use crate::admin::{ApiError, Outcome};
 use crate::call::{Call, CallError, Target};
-use crate::connection::Answer;
+use crate::connection::Response;
 use crate::driver::Driver;
 use crate::group_member::subscription::{Partitions, decode_assignment};
-use crate::group_member::{Found, find_coordinator, read_coordinator};
+use crate::group_member::{CoordinatorLookup, find_coordinator, read_coordinator};
 use crate::limits::RETRY_BACKOFF;
 
 /// Last OffsetCommit and OffsetFetch version that identifies topics by name.
 const BY_NAME_MAX: i16 = 9;
 
 /// First OffsetFetch version with batched groups (KIP-709).
-const MANY_GROUPS: i16 = 8;
+const BATCHED_VERSION: i16 = 8;
 
 /// First OffsetFetch version with `require_stable` (KIP-447).
 const STABLE_FROM: i16 = 7;
@@ -72,8 +72,8 @@ pub fn list_groups(broker: i32, states: Vec<String>) -> Call {
 }
 
 /// Decodes the response to [`list_groups`].
-pub fn groups_listed(answer: &Answer) -> Result<(ErrorCode, Vec<ListedGroup>), DecodeError> {
-    let response: ListGroupsResponse<'_> = answer.decode()?;
+pub fn groups_listed(response: &Response) -> Result<(ErrorCode, Vec<ListedGroup>), DecodeError> {
+    let response: ListGroupsResponse<'_> = response.decode()?;
     let group = |group: corelog_wire::api::list_groups::ListedGroup<'_>| ListedGroup {
         id: group.group_id.to_owned(),
         protocol_type: group.protocol_type.to_owned(),
@@ -126,16 +126,16 @@ pub fn describe_group(coordinator: i32, group: Arc<str>) -> Call {
 }
 
 /// Decodes the response to [`describe_group`]. Returns `None` if it lists no group.
-pub fn group_described(answer: &Answer) -> Result<Option<GroupDescription>, DecodeError> {
-    let response: DescribeGroupsResponse<'_> = answer.decode()?;
+pub fn group_described(response: &Response) -> Result<Option<GroupDescription>, DecodeError> {
+    let response: DescribeGroupsResponse<'_> = response.decode()?;
     let Some(group) = response.groups.first() else { return Ok(None) };
-    let is_of_consumers = group.protocol_type == "consumer";
+    let is_consumer_group = group.protocol_type == "consumer";
     let member = |member: corelog_wire::api::describe_groups::DescribedGroupMember<'_>| MemberDescription {
         id: member.member_id.to_owned(),
         instance_id: member.group_instance_id.map(str::to_owned),
         client_id: member.client_id.to_owned(),
         host: member.client_host.trim_start_matches('/').to_owned(),
-        assigned: decode_assignment(member.member_assignment).ok().filter(|_| is_of_consumers),
+        assigned: decode_assignment(member.member_assignment).ok().filter(|_| is_consumer_group),
     };
     let mut members: Vec<_> = group.members.iter().map(member).collect();
     members.sort_by(|a, b| a.id.cmp(&b.id));
@@ -155,22 +155,22 @@ pub fn delete_group(coordinator: i32, group: Arc<str>) -> Call {
     let call = Call::new(ApiKey::DeleteGroups, move |header| {
         encode_request(header, &DeleteGroupsRequest { groups_names: (&[&*group]).into() })
     });
-    call.to(Target::Broker(coordinator)).changing()
+    call.to(Target::Broker(coordinator)).mutating()
 }
 
 /// Decodes the response to [`delete_group`].
-pub fn groups_deleted(answer: &Answer) -> Result<Vec<Outcome>, DecodeError> {
-    let response: DeleteGroupsResponse<'_> = answer.decode()?;
+pub fn groups_deleted(response: &Response) -> Result<Vec<Outcome>, DecodeError> {
+    let response: DeleteGroupsResponse<'_> = response.decode()?;
     let outcome = |one: corelog_wire::api::delete_groups::DeletableGroupResult<'_>| Outcome {
         name: one.group_id.to_owned(),
-        result: Refused::read(one.error_code, one.error_message),
+        result: ApiError::read(one.error_code, one.error_message),
     };
     Ok(response.results.iter().map(outcome).collect())
 }
 
 /// A topic reference, whose form depends on the API version.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TopicName {
+pub enum TopicRef {
     /// A topic name.
     Name(String),
     /// A topic id.
@@ -181,7 +181,7 @@ pub enum TopicName {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommittedOffset {
     /// The topic.
-    pub topic: TopicName,
+    pub topic: TopicRef,
     /// The partition.
     pub partition: i32,
     /// The next offset to read; -1 if nothing was committed.
@@ -205,7 +205,7 @@ pub struct CommittedOffsets {
 
 /// Some partitions of a topic.
 #[derive(Clone, Debug)]
-pub(crate) struct NamedPartitions {
+pub(crate) struct TopicPartitions {
     pub(crate) name: Arc<str>,
     /// Zero if unknown.
     pub(crate) id: TopicId,
@@ -216,65 +216,65 @@ pub(crate) struct NamedPartitions {
 pub(crate) fn encode_offset_fetch(
     header: &RequestHeader<'_>,
     group_id: &str,
-    topics: Option<&[NamedPartitions]>,
+    topics: Option<&[TopicPartitions]>,
     waits_for_transactions: bool,
 ) -> Result<Segments, EncodeError> {
     let require_stable = waits_for_transactions && header.request_api_version >= STABLE_FROM;
-    if header.request_api_version < MANY_GROUPS {
-        let topics: Option<Vec<_>> = topics.map(|topics| topics.iter().map(NamedPartitions::of_one_group).collect());
+    if header.request_api_version < BATCHED_VERSION {
+        let topics: Option<Vec<_>> = topics.map(|topics| topics.iter().map(TopicPartitions::to_legacy_topic).collect());
         let topics = topics.as_ref().map(Array::from);
         return encode_request(header, &OffsetFetchRequest { group_id, topics, require_stable, ..Default::default() });
     }
-    let topics: Option<Vec<_>> = topics.map(|topics| topics.iter().map(NamedPartitions::of_many_groups).collect());
+    let topics: Option<Vec<_>> = topics.map(|topics| topics.iter().map(TopicPartitions::to_batched_topic).collect());
     let topics = topics.as_ref().map(Array::from);
     let groups = [OffsetFetchRequestGroup { group_id, topics, ..Default::default() }];
     let request = OffsetFetchRequest { groups: (&groups).into(), require_stable, ..Default::default() };
     encode_request(header, &OffsetFetchRequest { topics: Some(Array::EMPTY), ..request })
 }
 
-impl NamedPartitions {
-    fn of_one_group(&self) -> OffsetFetchRequestTopic<'_> {
+impl TopicPartitions {
+    fn to_legacy_topic(&self) -> OffsetFetchRequestTopic<'_> {
         OffsetFetchRequestTopic { name: &self.name, partition_indexes: (&self.partitions).into() }
     }
 
-    fn of_many_groups(&self) -> OffsetFetchRequestTopics<'_> {
+    fn to_batched_topic(&self) -> OffsetFetchRequestTopics<'_> {
         let partition_indexes = (&self.partitions).into();
         OffsetFetchRequestTopics { name: &self.name, topic_id: self.id, partition_indexes }
     }
 }
 
 /// Decodes an OffsetFetch response for a single group.
-pub(crate) fn read_offset_fetch(answer: &Answer) -> Result<CommittedOffsets, DecodeError> {
+pub(crate) fn read_offset_fetch(answer: &Response) -> Result<CommittedOffsets, DecodeError> {
     let response: OffsetFetchResponse<'_> = answer.decode()?;
-    if answer.version < MANY_GROUPS {
-        let lines = response.topics.iter().flat_map(|topic| {
-            topic.partitions.iter().map(move |line| CommittedOffset {
-                topic: TopicName::Name(topic.name.to_owned()),
-                partition: line.partition_index,
-                offset: line.committed_offset,
-                leader_epoch: line.committed_leader_epoch,
-                metadata: line.metadata.unwrap_or_default().to_owned(),
-                error: line.error_code,
+    if answer.version < BATCHED_VERSION {
+        let entries = response.topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(move |entry| CommittedOffset {
+                topic: TopicRef::Name(topic.name.to_owned()),
+                partition: entry.partition_index,
+                offset: entry.committed_offset,
+                leader_epoch: entry.committed_leader_epoch,
+                metadata: entry.metadata.unwrap_or_default().to_owned(),
+                error: entry.error_code,
             })
         });
-        return Ok(CommittedOffsets { error: response.error_code, partitions: lines.collect() });
+        return Ok(CommittedOffsets { error: response.error_code, partitions: entries.collect() });
     }
     let Some(group) = response.groups.first() else { return Ok(CommittedOffsets::default()) };
-    let lines = group.topics.iter().flat_map(|topic| {
+    let entries = group.topics.iter().flat_map(|topic| {
         let name = match answer.version > BY_NAME_MAX {
-            true => TopicName::Id(topic.topic_id),
-            false => TopicName::Name(topic.name.to_owned()),
+            true => TopicRef::Id(topic.topic_id),
+            false => TopicRef::Name(topic.name.to_owned()),
         };
-        topic.partitions.iter().map(move |line| CommittedOffset {
+        topic.partitions.iter().map(move |entry| CommittedOffset {
             topic: name.clone(),
-            partition: line.partition_index,
-            offset: line.committed_offset,
-            leader_epoch: line.committed_leader_epoch,
-            metadata: line.metadata.unwrap_or_default().to_owned(),
-            error: line.error_code,
+            partition: entry.partition_index,
+            offset: entry.committed_offset,
+            leader_epoch: entry.committed_leader_epoch,
+            metadata: entry.metadata.unwrap_or_default().to_owned(),
+            error: entry.error_code,
         })
     });
-    Ok(CommittedOffsets { error: group.error_code, partitions: lines.collect() })
+    Ok(CommittedOffsets { error: group.error_code, partitions: entries.collect() })
 }
 
 /// Builds an OffsetFetch request for all of a group's offsets.
@@ -286,75 +286,85 @@ pub fn committed_offsets(coordinator: i32, group: Arc<str>) -> Call {
 }
 
 /// Decodes the response to [`committed_offsets`]. Topics are identified by name.
-pub fn offsets_fetched(answer: &Answer) -> Result<CommittedOffsets, DecodeError> {
-    read_offset_fetch(answer)
+pub fn offsets_fetched(response: &Response) -> Result<CommittedOffsets, DecodeError> {
+    read_offset_fetch(response)
 }
 
 /// A topic name and its per-partition request entries.
-pub type OfTopic<T> = (Arc<str>, Vec<T>);
+pub type TopicEntries<T> = (Arc<str>, Vec<T>);
 
 /// A topic, a partition and its result.
-pub type OfPartition = (String, i32, Result<(), ErrorCode>);
+pub type PartitionResult = (String, i32, Result<(), ErrorCode>);
 
 /// Builds an OffsetCommit request on behalf of an empty group.
-pub fn commit_offsets(coordinator: i32, group: Arc<str>, offsets: Vec<OfTopic<(i32, i64)>>) -> Call {
+pub fn commit_offsets(coordinator: i32, group: Arc<str>, offsets: Vec<TopicEntries<(i32, i64)>>) -> Call {
     let call = Call::new(ApiKey::OffsetCommit, move |header| {
-        let line = |(partition_index, committed_offset): &(i32, i64)| OffsetCommitRequestPartition {
+        let entry = |(partition_index, committed_offset): &(i32, i64)| OffsetCommitRequestPartition {
             partition_index: *partition_index,
             committed_offset: *committed_offset,
             committed_leader_epoch: -1,
             committed_metadata: Some(""),
         };
-        let lines: Vec<Vec<_>> = offsets.iter().map(|(_, lines)| lines.iter().map(line).collect()).collect();
+        let entries: Vec<Vec<_>> = offsets.iter().map(|(_, entries)| entries.iter().map(entry).collect()).collect();
         let topics: Vec<_> = offsets
             .iter()
-            .zip(&lines)
-            .map(|((name, _), lines)| OffsetCommitRequestTopic { name, partitions: lines.into(), ..Default::default() })
+            .zip(&entries)
+            .map(|((name, _), entries)| OffsetCommitRequestTopic {
+                name,
+                partitions: entries.into(),
+                ..Default::default()
+            })
             .collect();
         encode_request(
             header,
             &OffsetCommitRequest { group_id: &group, topics: (&topics).into(), ..Default::default() },
         )
     });
-    let mut call = call.to(Target::Broker(coordinator)).changing();
+    let mut call = call.to(Target::Broker(coordinator)).mutating();
     call.version_max = BY_NAME_MAX;
     call
 }
 
 /// Decodes the response to [`commit_offsets`].
-pub fn offsets_committed(answer: &Answer) -> Result<Vec<OfPartition>, DecodeError> {
-    let response: OffsetCommitResponse<'_> = answer.decode()?;
-    let lines = response.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(move |line| (topic.name.to_owned(), line.partition_index, done(line.error_code)))
+pub fn offsets_committed(response: &Response) -> Result<Vec<PartitionResult>, DecodeError> {
+    let response: OffsetCommitResponse<'_> = response.decode()?;
+    let entries = response.topics.iter().flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(move |entry| (topic.name.to_owned(), entry.partition_index, to_result(entry.error_code)))
     });
-    Ok(lines.collect())
+    Ok(entries.collect())
 }
 
 /// Builds an OffsetDelete request.
-pub fn delete_offsets(coordinator: i32, group: Arc<str>, partitions: Vec<OfTopic<i32>>) -> Call {
+pub fn delete_offsets(coordinator: i32, group: Arc<str>, partitions: Vec<TopicEntries<i32>>) -> Call {
     let call = Call::new(ApiKey::OffsetDelete, move |header| {
-        let line = |partition: &i32| OffsetDeleteRequestPartition { partition_index: *partition };
-        let lines: Vec<Vec<_>> = partitions.iter().map(|(_, lines)| lines.iter().map(line).collect()).collect();
+        let entry = |partition: &i32| OffsetDeleteRequestPartition { partition_index: *partition };
+        let entries: Vec<Vec<_>> = partitions.iter().map(|(_, entries)| entries.iter().map(entry).collect()).collect();
         let topics: Vec<_> = partitions
             .iter()
-            .zip(&lines)
-            .map(|((name, _), lines)| OffsetDeleteRequestTopic { name, partitions: lines.into() })
+            .zip(&entries)
+            .map(|((name, _), entries)| OffsetDeleteRequestTopic { name, partitions: entries.into() })
             .collect();
         encode_request(header, &OffsetDeleteRequest { group_id: &group, topics: (&topics).into() })
     });
-    call.to(Target::Broker(coordinator)).changing()
+    call.to(Target::Broker(coordinator)).mutating()
 }
 
 /// Decodes the response to [`delete_offsets`] into the group-level error and per-partition results.
-pub fn offsets_deleted(answer: &Answer) -> Result<(ErrorCode, Vec<OfPartition>), DecodeError> {
-    let response: OffsetDeleteResponse<'_> = answer.decode()?;
-    let lines = response.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(move |line| (topic.name.to_owned(), line.partition_index, done(line.error_code)))
+pub fn offsets_deleted(response: &Response) -> Result<(ErrorCode, Vec<PartitionResult>), DecodeError> {
+    let response: OffsetDeleteResponse<'_> = response.decode()?;
+    let entries = response.topics.iter().flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(move |entry| (topic.name.to_owned(), entry.partition_index, to_result(entry.error_code)))
     });
-    Ok((response.error_code, lines.collect()))
+    Ok((response.error_code, entries.collect()))
 }
 
-fn done(error: ErrorCode) -> Result<(), ErrorCode> {
+fn to_result(error: ErrorCode) -> Result<(), ErrorCode> {
     if error.is_none() { Ok(()) } else { Err(error) }
 }
 
@@ -366,7 +376,7 @@ pub enum CoordinatorError {
     NotFound(ErrorCode, Option<String>),
     /// A response was malformed.
     #[error("malformed {0} response: {1}")]
-    Nonsense(ApiKey, String),
+    Malformed(ApiKey, String),
     /// A request got no response.
     #[error(transparent)]
     Call(CallError),
@@ -374,41 +384,41 @@ pub enum CoordinatorError {
 
 /// Finds a group's coordinator and runs `call` against it, retrying until `timeout` while the coordinator is moving or
 /// loading. `error` extracts the error code from a decoded response.
-pub fn of_coordinator<T>(
+pub fn call_coordinator<T>(
     driver: &mut Driver,
     group: &Arc<str>,
     timeout: Duration,
     call: impl Fn(i32) -> Call,
-    read: impl Fn(&Answer) -> Result<T, DecodeError>,
+    read: impl Fn(&Response) -> Result<T, DecodeError>,
     error: impl Fn(&T) -> ErrorCode,
 ) -> Result<T, CoordinatorError> {
     let deadline = Instant::now() + timeout;
     loop {
         let key = group.clone();
-        let finding = Call::new(ApiKey::FindCoordinator, move |header| find_coordinator(header, &key));
-        let answer = driver.call(finding).map_err(CoordinatorError::Call)?;
-        let found = read_coordinator(&answer)
-            .map_err(|error| CoordinatorError::Nonsense(ApiKey::FindCoordinator, error.to_string()))?;
+        let lookup = Call::new(ApiKey::FindCoordinator, move |header| find_coordinator(header, &key));
+        let response = driver.call(lookup).map_err(CoordinatorError::Call)?;
+        let found = read_coordinator(&response)
+            .map_err(|error| CoordinatorError::Malformed(ApiKey::FindCoordinator, error.to_string()))?;
         match found {
-            Found::At(id, _) => {
+            CoordinatorLookup::At(id, _) => {
                 let call = call(id);
                 let api = call.api;
-                let answer = driver.call(call).map_err(CoordinatorError::Call)?;
-                let value = read(&answer).map_err(|error| CoordinatorError::Nonsense(api, error.to_string()))?;
-                let is_elsewhere = matches!(
+                let response = driver.call(call).map_err(CoordinatorError::Call)?;
+                let value = read(&response).map_err(|error| CoordinatorError::Malformed(api, error.to_string()))?;
+                let should_retry = matches!(
                     error(&value),
                     ErrorCode::NOT_COORDINATOR
                         | ErrorCode::COORDINATOR_NOT_AVAILABLE
                         | ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
                 );
-                if !is_elsewhere || Instant::now() >= deadline {
+                if !should_retry || Instant::now() >= deadline {
                     return Ok(value);
                 }
             }
-            Found::Nowhere(error, message) if !error.is_retriable() || Instant::now() >= deadline => {
+            CoordinatorLookup::Unavailable(error, message) if !error.is_retriable() || Instant::now() >= deadline => {
                 return Err(CoordinatorError::NotFound(error, message));
             }
-            Found::Nowhere(..) => {}
+            CoordinatorLookup::Unavailable(..) => {}
         }
         driver.until(RETRY_BACKOFF, |_| None::<()>);
     }

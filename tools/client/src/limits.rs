@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Maximum response size, well above Kafka's default `fetch.max.bytes` of 55 MiB.
-pub const ANSWER_BYTES_MAX: usize = 256 << 20;
+pub const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// Minimum read buffer size, so that one read can return several small responses.
 pub const READ_BYTES_MIN: usize = 64 << 10;
@@ -42,7 +42,7 @@ pub const DECOMPRESSED_BATCH_BYTES_MAX: usize = 1 << 30;
 pub const COMMIT_BEFORE_REBALANCE_MAX: Duration = Duration::from_secs(5);
 
 /// Time allowed for a JoinGroup response beyond the rebalance timeout.
-pub const ANSWER_GRACE: Duration = Duration::from_secs(5);
+pub const RESPONSE_GRACE: Duration = Duration::from_secs(5);
 
 /// Maximum group size that the leader accepts.
 pub const GROUP_MEMBERS_MAX: usize = 100_000;

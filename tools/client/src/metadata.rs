@@ -55,7 +55,7 @@ impl Topic {
     }
 
     /// Returns whether every partition has a leader or the topic has a non-retriable error.
-    fn is_settled(&self) -> bool {
+    fn is_resolved(&self) -> bool {
         match self.error {
             Some(ErrorCode::NONE) => self.partitions.iter().all(|partition| partition.leader.is_some()),
             Some(error) => !error.is_retriable(),
@@ -71,10 +71,10 @@ pub struct Metadata {
     cluster_id: Option<String>,
     controller_id: Option<i32>,
     topics: BTreeMap<Arc<str>, Topic>,
-    answered_at: Option<Duration>,
-    asked_at: Option<Duration>,
+    updated_at: Option<Duration>,
+    requested_at: Option<Duration>,
     is_stale: bool,
-    is_under_way: bool,
+    is_in_flight: bool,
 }
 
 impl Default for Metadata {
@@ -91,15 +91,15 @@ impl Metadata {
             cluster_id: None,
             controller_id: None,
             topics: BTreeMap::new(),
-            answered_at: None,
-            asked_at: None,
+            updated_at: None,
+            requested_at: None,
             is_stale: true,
-            is_under_way: false,
+            is_in_flight: false,
         }
     }
 
     /// Includes a topic in future refreshes and returns its interned name.
-    pub fn want(&mut self, topic: &str) -> Arc<str> {
+    pub fn track(&mut self, topic: &str) -> Arc<str> {
         if let Some((name, _)) = self.topics.get_key_value(topic) {
             return name.clone();
         }
@@ -152,7 +152,7 @@ impl Metadata {
 
     /// Returns whether any refresh has succeeded.
     pub fn is_known(&self) -> bool {
-        self.answered_at.is_some()
+        self.updated_at.is_some()
     }
 
     /// Schedules an early refresh.
@@ -162,37 +162,37 @@ impl Metadata {
 
     /// Returns the time of the next refresh, or `None` while one is in flight.
     pub fn due_at(&self) -> Option<Duration> {
-        if self.is_under_way {
+        if self.is_in_flight {
             return None;
         }
-        let aged = self.answered_at.map_or(Duration::ZERO, |at| at + METADATA_AGE_MAX);
-        let soon = self.asked_at.map_or(Duration::ZERO, |at| at + RETRY_BACKOFF);
+        let aged = self.updated_at.map_or(Duration::ZERO, |at| at + METADATA_AGE_MAX);
+        let soon = self.requested_at.map_or(Duration::ZERO, |at| at + RETRY_BACKOFF);
         Some(if self.is_stale { soon } else { aged.max(soon) })
     }
 
-    pub(crate) fn wanted(&self) -> Vec<Arc<str>> {
+    pub(crate) fn tracked_topics(&self) -> Vec<Arc<str>> {
         self.topics.keys().cloned().collect()
     }
 
-    pub(crate) fn asked(&mut self, now: Duration) {
-        self.asked_at = Some(now);
-        self.is_under_way = true;
+    pub(crate) fn mark_requested(&mut self, now: Duration) {
+        self.requested_at = Some(now);
+        self.is_in_flight = true;
         self.is_stale = false;
     }
 
-    pub(crate) fn failed(&mut self) {
-        self.is_under_way = false;
+    pub(crate) fn mark_failed(&mut self) {
+        self.is_in_flight = false;
         self.is_stale = true;
     }
 
     /// Updates the cache from a response.
     pub(crate) fn apply(&mut self, now: Duration, response: &MetadataResponse<'_>) {
-        self.is_under_way = false;
+        self.is_in_flight = false;
         if !response.error_code.is_none() {
             self.is_stale = true;
             return;
         }
-        self.answered_at = Some(now);
+        self.updated_at = Some(now);
         self.cluster_id = response.cluster_id.map(str::to_owned).or(self.cluster_id.take());
         self.controller_id = (response.controller_id >= 0).then_some(response.controller_id);
         let port = |port: i32| u16::try_from(port).ok();
@@ -209,7 +209,7 @@ impl Metadata {
                 }
             }
         }
-        self.is_stale |= self.topics.values().any(|topic| !topic.is_settled());
+        self.is_stale |= self.topics.values().any(|topic| !topic.is_resolved());
     }
 }
 
@@ -249,7 +249,7 @@ mod tests {
             topics: (&topics).into(),
             ..Default::default()
         };
-        metadata.asked(now);
+        metadata.mark_requested(now);
         metadata.apply(now, &response);
     }
 
@@ -257,7 +257,7 @@ mod tests {
     fn caches_until_max_age() {
         let mut metadata = Metadata::new();
         assert_eq!(metadata.due_at(), Some(Duration::ZERO));
-        metadata.want("t");
+        metadata.track("t");
         apply(&mut metadata, SECOND, ErrorCode::NONE, &[partition(1, 1), partition(0, 2)]);
         assert_eq!(metadata.partition_count("t"), Some(2));
         assert_eq!((metadata.leader("t", 0), metadata.leader("t", 1)), (Some((2, 5)), Some((1, 5))));
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn refreshes_unresolved_topics_early() {
         let mut metadata = Metadata::new();
-        metadata.want("t");
+        metadata.track("t");
         apply(&mut metadata, SECOND, ErrorCode::LEADER_NOT_AVAILABLE, &[]);
         assert_eq!(metadata.due_at(), Some(SECOND + RETRY_BACKOFF));
         apply(&mut metadata, 2 * SECOND, ErrorCode::NONE, &[partition(0, -1)]);
@@ -286,18 +286,18 @@ mod tests {
     #[test]
     fn topic_tracked_during_request_is_refreshed() {
         let mut metadata = Metadata::new();
-        metadata.asked(SECOND);
+        metadata.mark_requested(SECOND);
         assert_eq!(metadata.due_at(), None);
-        metadata.want("t");
-        metadata.failed();
+        metadata.track("t");
+        metadata.mark_failed();
         assert_eq!(metadata.due_at(), Some(SECOND + RETRY_BACKOFF));
-        assert_eq!(metadata.wanted().len(), 1);
+        assert_eq!(metadata.tracked_topics().len(), 1);
     }
 
     #[test]
     fn retriable_error_keeps_leaders() {
         let mut metadata = Metadata::new();
-        metadata.want("t");
+        metadata.track("t");
         apply(&mut metadata, SECOND, ErrorCode::NONE, &[partition(0, 1)]);
         apply(&mut metadata, SECOND, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, &[]);
         assert_eq!(metadata.leader("t", 0), Some((1, 5)));
@@ -307,7 +307,7 @@ mod tests {
     #[test]
     fn ignores_invalid_partition_indexes() {
         let mut metadata = Metadata::new();
-        metadata.want("t");
+        metadata.track("t");
         apply(&mut metadata, SECOND, ErrorCode::NONE, &[partition(i32::MAX, 1), partition(-1, 1), partition(0, 1)]);
         assert_eq!(metadata.partition_count("t"), Some(1));
     }

@@ -13,7 +13,7 @@ use corelog_wire::frame::encode_request;
 
 use crate::call::{Call, CallError, CallId, Target};
 use crate::client::Client;
-use crate::connection::Answer;
+use crate::connection::Response;
 use crate::consumer::Position;
 use crate::driver::Driver;
 use crate::limits::RETRY_BACKOFF;
@@ -29,7 +29,7 @@ pub enum OffsetsError {
     TimedOut(Option<String>),
     /// A partition returned a non-retriable error.
     #[error("partition {0}: {1}")]
-    Refused(i32, ErrorCode),
+    Rejected(i32, ErrorCode),
     /// A request got no response.
     #[error(transparent)]
     Call(CallError),
@@ -37,19 +37,19 @@ pub enum OffsetsError {
 
 /// Builds a ListOffsets request. `timestamp` is in Unix milliseconds, or a sentinel from
 /// [`corelog_wire::api::list_offsets`].
-pub fn list_offsets(broker: i32, topic: &Arc<str>, partitions: Vec<i32>, timestamp: i64, committed_only: bool) -> Call {
+pub fn list_offsets(broker: i32, topic: &Arc<str>, partitions: Vec<i32>, timestamp: i64, read_committed: bool) -> Call {
     let topic = topic.clone();
     let call = Call::new(ApiKey::ListOffsets, move |header| {
-        let lines = partitions.iter().map(|partition| ListOffsetsPartition {
+        let entries = partitions.iter().map(|partition| ListOffsetsPartition {
             partition_index: *partition,
             timestamp,
             ..Default::default()
         });
-        let partitions: Vec<_> = lines.collect();
+        let partitions: Vec<_> = entries.collect();
         let topics = [ListOffsetsTopic { name: &topic, partitions: (&partitions).into() }];
         let request = ListOffsetsRequest {
             replica_id: -1,
-            isolation_level: i8::from(committed_only && header.request_api_version >= 2),
+            isolation_level: i8::from(read_committed && header.request_api_version >= 2),
             topics: (&topics).into(),
             ..Default::default()
         };
@@ -67,18 +67,18 @@ pub fn offsets(
     topic: &str,
     partitions: &[i32],
     position: Position,
-    committed_only: bool,
+    read_committed: bool,
     timeout: Duration,
 ) -> Result<Offsets, OffsetsError> {
     let timestamp = position.timestamp();
     let deadline = Instant::now() + timeout;
     let name: Arc<str> = topic.into();
     let mut known = Offsets::new();
-    let mut last = None;
+    let mut last_error = None;
     loop {
         let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
         let (client, now) = driver.client_mut();
-        client.want_topic(topic);
+        client.track_topic(topic);
         for partition in partitions.iter().filter(|partition| !known.contains_key(*partition)) {
             if let Some((leader, _)) = client.metadata().leader(topic, *partition) {
                 by_leader.entry(leader).or_default().push(*partition);
@@ -87,35 +87,40 @@ pub fn offsets(
         let calls: Vec<CallId> = by_leader
             .into_iter()
             .map(|(leader, partitions)| {
-                let mut call = list_offsets(leader, &name, partitions, timestamp, committed_only);
+                let mut call = list_offsets(leader, &name, partitions, timestamp, read_committed);
                 call.timeout = Some(deadline.saturating_duration_since(Instant::now()));
                 client.call(now, call)
             })
             .collect();
         for id in calls {
-            let answer = driver.until(Duration::MAX, |client| client.take_answer(id)).expect("a call ends");
-            take(&answer.map_err(OffsetsError::Call)?, &mut known, &mut last)?;
+            let response = driver.until(Duration::MAX, |client| client.take_response(id)).expect("a call ends");
+            merge_response(&response.map_err(OffsetsError::Call)?, &mut known, &mut last_error)?;
         }
         if partitions.iter().all(|partition| known.contains_key(partition)) {
             return Ok(known);
         }
         if Instant::now() >= deadline {
-            return Err(OffsetsError::TimedOut(last));
+            return Err(OffsetsError::TimedOut(last_error));
         }
         // Back off, but retry as soon as missing leaders become known.
-        let is_led = |client: &Client| partitions.iter().all(|one| client.metadata().leader(topic, *one).is_some());
-        let was_led = is_led(driver.client());
+        let has_leaders =
+            |client: &Client| partitions.iter().all(|one| client.metadata().leader(topic, *one).is_some());
+        let had_leaders = has_leaders(driver.client());
         driver.client_mut().0.refresh_metadata();
-        driver.until(RETRY_BACKOFF, |client| (!was_led && is_led(client)).then_some(()));
+        driver.until(RETRY_BACKOFF, |client| (!had_leaders && has_leaders(client)).then_some(()));
     }
 }
 
 /// Adds a response's offsets to `known`, skipping partitions with retriable errors.
-fn take(answer: &Answer, known: &mut Offsets, last: &mut Option<String>) -> Result<(), OffsetsError> {
-    let response = match answer.decode::<ListOffsetsResponse<'_>>() {
+fn merge_response(
+    response: &Response,
+    known: &mut Offsets,
+    last_error: &mut Option<String>,
+) -> Result<(), OffsetsError> {
+    let response = match response.decode::<ListOffsetsResponse<'_>>() {
         Ok(response) => response,
         Err(error) => {
-            *last = Some(error.to_string());
+            *last_error = Some(error.to_string());
             return Ok(());
         }
     };
@@ -124,8 +129,8 @@ fn take(answer: &Answer, known: &mut Offsets, last: &mut Option<String>) -> Resu
             ErrorCode::NONE => {
                 known.insert(partition.partition_index, partition.offset);
             }
-            error if error.is_retriable() => *last = Some(error.to_string()),
-            error => return Err(OffsetsError::Refused(partition.partition_index, error)),
+            error if error.is_retriable() => *last_error = Some(error.to_string()),
+            error => return Err(OffsetsError::Rejected(partition.partition_index, error)),
         }
     }
     Ok(())

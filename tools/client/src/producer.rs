@@ -23,10 +23,10 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::NewRecord;
 
 use crate::cluster::{Cluster, Tag};
-use crate::connection::{Answer, ConnectionError, SendError};
+use crate::connection::{ConnectionError, Response, SendError};
 use crate::limits::{EXPIRY_CHECK, REQUESTS_IN_FLIGHT_MAX, RETRY_BACKOFF};
 use crate::partitioner::partition_of;
-use partition_queue::{Batch, Lane};
+use partition_queue::{Batch, PartitionQueue};
 
 /// The acknowledgement required for delivery (`acks`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +102,7 @@ impl Default for ProducerConfig {
 
 /// The reason that a record was not queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum EnqueueError {
     /// The buffer is full. Retry after a delivery.
     Full,
     /// The topic's metadata is not yet known. Retry after a refresh.
@@ -116,7 +116,7 @@ pub enum Refusal {
 pub enum DeliveryError {
     /// The broker returned a non-retriable error code and an optional message.
     #[error("{0}{detail}", detail = crate::detail(.1))]
-    Refused(ErrorCode, Option<String>),
+    Rejected(ErrorCode, Option<String>),
     /// The delivery timeout expired. Includes the last failure, unless the batch was only ever queued.
     #[error("delivery timed out{}", crate::detail(.0))]
     TimedOut(Option<String>),
@@ -144,14 +144,14 @@ pub struct Delivery {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Identity {
+enum ProducerIdState {
     /// Idempotence is off.
-    Anonymous,
+    Disabled,
     /// An id will be requested once no Produce request is in flight.
     Missing {
         not_before: Duration,
     },
-    UnderWay,
+    Requested,
     Known {
         id: i64,
         epoch: i16,
@@ -168,17 +168,17 @@ struct Request {
 
 /// A topic's queue indexes by partition, and its current sticky partition.
 #[derive(Debug, Default)]
-struct TopicLanes {
-    lanes: Vec<Option<usize>>,
+struct TopicQueues {
+    queues: Vec<Option<usize>>,
     sticky: Option<i32>,
 }
 
 #[derive(Debug)]
 pub(crate) struct Producer {
     config: ProducerConfig,
-    identity: Identity,
-    topics: BTreeMap<Arc<str>, TopicLanes>,
-    lanes: Vec<Lane>,
+    producer_id: ProducerIdState,
+    topics: BTreeMap<Arc<str>, TopicQueues>,
+    queues: Vec<PartitionQueue>,
     /// Sendable queues by leader. Each queue appears at most once.
     ready: BTreeMap<i32, VecDeque<usize>>,
     /// Sendable queues whose leader is unknown.
@@ -190,47 +190,50 @@ pub(crate) struct Producer {
     requests: BTreeMap<u64, Request>,
     in_flight: BTreeMap<i32, usize>,
     /// Time of each broker's last acknowledgement.
-    taken_at: BTreeMap<i32, Duration>,
+    acked_at: BTreeMap<i32, Duration>,
     next_serial: u64,
     buffered_bytes: usize,
     next_expiry: Duration,
     /// Value of [`Cluster::changes`] at the last leader lookup.
     seen_changes: u64,
-    sticky_turn: usize,
+    next_sticky: usize,
     is_flushing: bool,
     /// Whether the driver reports socket writes.
-    hears_of_writes: bool,
+    tracks_writes: bool,
     deliveries: VecDeque<Delivery>,
-    news: u64,
+    event_count: u64,
 }
 
 impl Producer {
     pub(crate) fn new(config: ProducerConfig) -> Self {
         assert!((1..=REQUESTS_IN_FLIGHT_MAX).contains(&config.requests_in_flight), "requests_in_flight must be 1 to 5");
         assert!(!config.idempotent || config.acks == Acks::All, "idempotence requires acks=all");
-        let identity =
-            if config.idempotent { Identity::Missing { not_before: Duration::ZERO } } else { Identity::Anonymous };
+        let producer_id = if config.idempotent {
+            ProducerIdState::Missing { not_before: Duration::ZERO }
+        } else {
+            ProducerIdState::Disabled
+        };
         Self {
             config,
-            identity,
+            producer_id,
             topics: BTreeMap::new(),
-            lanes: Vec::new(),
+            queues: Vec::new(),
             ready: BTreeMap::new(),
             leaderless: Vec::new(),
             lingering: VecDeque::new(),
             backing_off: VecDeque::new(),
             requests: BTreeMap::new(),
             in_flight: BTreeMap::new(),
-            taken_at: BTreeMap::new(),
+            acked_at: BTreeMap::new(),
             next_serial: 0,
             buffered_bytes: 0,
             next_expiry: Duration::ZERO,
             seen_changes: 0,
-            sticky_turn: config.first_partition,
+            next_sticky: config.first_partition,
             is_flushing: false,
-            hears_of_writes: false,
+            tracks_writes: false,
             deliveries: VecDeque::new(),
-            news: 0,
+            event_count: 0,
         }
     }
 
@@ -244,36 +247,36 @@ impl Producer {
         partition: Option<i32>,
         record: &NewRecord<'_>,
         token: u64,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), EnqueueError> {
         let size = partition_queue::record_size(record);
         if self.buffered_bytes > 0 && self.buffered_bytes + size > self.config.buffer_bytes {
-            return Err(Refusal::Full);
+            return Err(EnqueueError::Full);
         }
         let Some(count) = cluster.metadata.partition_count(topic) else {
-            cluster.metadata.want(topic);
-            return Err(Refusal::Unknown);
+            cluster.metadata.track(topic);
+            return Err(EnqueueError::Unknown);
         };
         if partition
             .is_some_and(|partition| usize::try_from(partition).is_ok_and(|index| index >= count) || partition < 0)
         {
-            return Err(Refusal::NoPartition);
+            return Err(EnqueueError::NoPartition);
         }
         let partition = match (partition, record.key) {
             (Some(partition), _) => partition,
             (None, Some(key)) => partition_of(key, count),
             (None, None) => self.sticky(cluster, topic, count),
         };
-        let index = self.lane(cluster, topic, partition);
-        if self.lanes[index].would_overflow(size, self.config.batch_bytes) {
+        let index = self.queue(cluster, topic, partition);
+        if self.queues[index].would_overflow(size, self.config.batch_bytes) {
             self.close(cluster, index);
         }
         self.buffered_bytes += size;
-        let lane = &mut self.lanes[index];
-        if lane.append(now, &self.config, record, size, token, self.next_serial) {
+        let queue = &mut self.queues[index];
+        if queue.append(now, &self.config, record, size, token, self.next_serial) {
             self.lingering.push_back((now + self.config.linger, index, self.next_serial));
             self.next_serial += 1;
         }
-        if lane.is_full(self.config.batch_bytes) {
+        if queue.is_full(self.config.batch_bytes) {
             self.close(cluster, index);
         }
         Ok(())
@@ -281,55 +284,55 @@ impl Producer {
 
     /// Returns the current sticky partition, skipping partitions without a leader.
     fn sticky(&mut self, cluster: &Cluster, topic: &str, count: usize) -> i32 {
-        let turn = self.sticky_turn % count;
-        let mut next = (turn..count).chain(0..turn).map(|index| index as i32);
+        let start = self.next_sticky % count;
+        let mut next = (start..count).chain(0..start).map(|index| index as i32);
         let mut choose =
-            || next.find(|partition| cluster.metadata.leader(topic, *partition).is_some()).unwrap_or(turn as i32);
+            || next.find(|partition| cluster.metadata.leader(topic, *partition).is_some()).unwrap_or(start as i32);
         match self.topics.get_mut(topic) {
-            Some(lanes) => *lanes.sticky.get_or_insert_with(choose),
+            Some(queues) => *queues.sticky.get_or_insert_with(choose),
             None => choose(),
         }
     }
 
-    fn lane(&mut self, cluster: &mut Cluster, topic: &str, partition: i32) -> usize {
+    fn queue(&mut self, cluster: &mut Cluster, topic: &str, partition: i32) -> usize {
         let index = partition as usize;
-        if let Some(Some(lane)) = self.topics.get(topic).and_then(|topic| topic.lanes.get(index)) {
-            return *lane;
+        if let Some(Some(queue)) = self.topics.get(topic).and_then(|topic| topic.queues.get(index)) {
+            return *queue;
         }
-        let name = cluster.metadata.want(topic);
+        let name = cluster.metadata.track(topic);
         let topic = self.topics.entry(name.clone()).or_default();
-        if topic.lanes.len() <= index {
-            topic.lanes.resize(index + 1, None);
+        if topic.queues.len() <= index {
+            topic.queues.resize(index + 1, None);
         }
-        let lane = self.lanes.len();
-        topic.lanes[index] = Some(lane);
-        self.lanes.push(Lane::new(name, partition));
-        lane
+        let queue = self.queues.len();
+        topic.queues[index] = Some(queue);
+        self.queues.push(PartitionQueue::new(name, partition));
+        queue
     }
 
     /// Closes a queue's open batch and schedules the queue for sending.
     fn close(&mut self, cluster: &Cluster, index: usize) {
-        let lane = &mut self.lanes[index];
-        if !lane.close() {
+        let queue = &mut self.queues[index];
+        if !queue.close() {
             return;
         }
-        let (topic, partition) = (lane.topic.clone(), lane.partition);
+        let (topic, partition) = (queue.topic.clone(), queue.partition);
         let topic = self.topics.get_mut(&topic).expect("a queue's topic is registered");
         if topic.sticky == Some(partition) {
             topic.sticky = None;
-            self.sticky_turn = partition as usize + 1;
+            self.next_sticky = partition as usize + 1;
         }
         self.enqueue(cluster, index);
     }
 
     /// Adds a sendable queue to its leader's ready list.
     fn enqueue(&mut self, cluster: &Cluster, index: usize) {
-        let lane = &mut self.lanes[index];
-        if lane.is_queued || !lane.can_send(&self.config) {
+        let queue = &mut self.queues[index];
+        if queue.is_queued || !queue.can_send(&self.config) {
             return;
         }
-        lane.is_queued = true;
-        match cluster.metadata.leader(&lane.topic, lane.partition) {
+        queue.is_queued = true;
+        match cluster.metadata.leader(&queue.topic, queue.partition) {
             Some((leader, _)) => self.ready.entry(leader).or_default().push_back(index),
             None => self.leaderless.push(index),
         }
@@ -340,7 +343,7 @@ impl Producer {
         self.close_lingering(now, cluster);
         while self.backing_off.front().is_some_and(|(at, _)| *at <= now) {
             let (_, index) = self.backing_off.pop_front().expect("checked above");
-            self.lanes[index].is_backing_off = false;
+            self.queues[index].is_backing_off = false;
             self.enqueue(cluster, index);
         }
         if now >= self.next_expiry && self.buffered_bytes > 0 {
@@ -354,18 +357,18 @@ impl Producer {
         if !self.leaderless.is_empty() {
             cluster.metadata.mark_stale();
         }
-        if self.ready.is_empty() || !self.has_identity(now, cluster) {
+        if self.ready.is_empty() || !self.ensure_producer_id(now, cluster) {
             return;
         }
         for broker in self.ready.keys().copied().collect::<Vec<_>>() {
             self.send_to(now, cluster, broker);
         }
-        self.ready.retain(|_, lanes| !lanes.is_empty());
+        self.ready.retain(|_, queues| !queues.is_empty());
     }
 
     fn close_lingering(&mut self, now: Duration, cluster: &Cluster) {
         while let Some((at, index, serial)) = self.lingering.front().copied() {
-            let is_open = self.lanes[index].open_serial() == Some(serial);
+            let is_open = self.queues[index].open_serial() == Some(serial);
             if is_open && at > now && !self.is_flushing {
                 break;
             }
@@ -379,53 +382,57 @@ impl Producer {
     fn look_up_leaders(&mut self, cluster: &Cluster) {
         let queued = std::mem::take(&mut self.ready).into_values().flatten();
         for index in queued.chain(std::mem::take(&mut self.leaderless)).collect::<Vec<_>>() {
-            self.lanes[index].is_queued = false;
+            self.queues[index].is_queued = false;
             self.enqueue(cluster, index);
         }
     }
 
     /// Returns whether a producer id is available or unnecessary. Otherwise requests one, once nothing is in flight.
-    fn has_identity(&mut self, now: Duration, cluster: &mut Cluster) -> bool {
-        match self.identity {
-            Identity::Anonymous | Identity::Known { .. } => return true,
-            Identity::UnderWay => return false,
-            Identity::Missing { not_before } if now < not_before || !self.requests.is_empty() => return false,
-            Identity::Missing { .. } => {}
+    fn ensure_producer_id(&mut self, now: Duration, cluster: &mut Cluster) -> bool {
+        match self.producer_id {
+            ProducerIdState::Disabled | ProducerIdState::Known { .. } => return true,
+            ProducerIdState::Requested => return false,
+            ProducerIdState::Missing { not_before } if now < not_before || !self.requests.is_empty() => return false,
+            ProducerIdState::Missing { .. } => {}
         }
         let deadline = cluster.request_deadline(now);
         // Brokers validate the timeout even without a transactional id.
         let request = InitProducerIdRequest { transaction_timeout_ms: 60_000, ..Default::default() };
         if let Some(connection) = cluster.any(now) {
             match connection.send(&request, i16::MAX, Some(deadline), Tag::ProducerId) {
-                Ok(_) => self.identity = Identity::UnderWay,
+                Ok(_) => self.producer_id = ProducerIdState::Requested,
                 Err(error) => self.fail_all(&DeliveryError::Unsendable(error)),
             }
         }
         false
     }
 
-    pub(crate) fn identified(&mut self, now: Duration, result: &Result<Answer, ConnectionError>) {
-        self.identity = Identity::Missing { not_before: now + RETRY_BACKOFF };
+    pub(crate) fn handle_init_producer_id_response(
+        &mut self,
+        now: Duration,
+        result: &Result<Response, ConnectionError>,
+    ) {
+        self.producer_id = ProducerIdState::Missing { not_before: now + RETRY_BACKOFF };
         let Ok(answer) = result else { return };
         let Ok(response) = answer.decode::<InitProducerIdResponse>() else { return };
         match response.error_code {
             ErrorCode::NONE => {
-                self.identity = Identity::Known { id: response.producer_id, epoch: response.producer_epoch };
-                self.lanes.iter_mut().for_each(Lane::restart_numbers);
-                self.give_up_doubtful();
+                self.producer_id = ProducerIdState::Known { id: response.producer_id, epoch: response.producer_epoch };
+                self.queues.iter_mut().for_each(PartitionQueue::reset_sequence);
+                self.fail_in_doubt_batches();
             }
             error if error.is_retriable() => {}
-            error => self.fail_all(&DeliveryError::Refused(error, None)),
+            error => self.fail_all(&DeliveryError::Rejected(error, None)),
         }
     }
 
     /// Fails batches that may have been written under the old producer id, since resending could duplicate them.
-    fn give_up_doubtful(&mut self) {
-        for index in 0..self.lanes.len() {
-            let lane = &mut self.lanes[index];
-            let (doubtful, sound) = lane.waiting.drain(..).partition::<Vec<_>, _>(|batch| batch.may_be_written);
-            lane.waiting.extend(sound);
-            for batch in doubtful {
+    fn fail_in_doubt_batches(&mut self) {
+        for index in 0..self.queues.len() {
+            let queue = &mut self.queues[index];
+            let (in_doubt, unwritten) = queue.waiting.drain(..).partition::<Vec<_>, _>(|batch| batch.may_be_written);
+            queue.waiting.extend(unwritten);
+            for batch in in_doubt {
                 let reason = batch.last_failure.clone();
                 self.deliver(index, batch, Err(DeliveryError::TimedOut(reason)));
             }
@@ -434,9 +441,9 @@ impl Producer {
 
     /// Fails all queued batches.
     fn fail_all(&mut self, error: &DeliveryError) {
-        for index in 0..self.lanes.len() {
-            self.lanes[index].close();
-            while let Some(batch) = self.lanes[index].waiting.pop_front() {
+        for index in 0..self.queues.len() {
+            self.queues[index].close();
+            while let Some(batch) = self.queues[index].waiting.pop_front() {
                 self.deliver(index, batch, Err(error.clone()));
             }
         }
@@ -445,27 +452,27 @@ impl Producer {
     /// Fails queued batches whose delivery timeout has expired.
     fn expire(&mut self, now: Duration, cluster: &Cluster) {
         let timeout = self.config.delivery_timeout;
-        for index in 0..self.lanes.len() {
-            let progress = self.lanes[index].last_progress(cluster, &self.taken_at);
-            let is_overdue = |batch: &Batch| batch.waits_since(progress) + timeout <= now;
-            if self.lanes[index].open().is_some_and(is_overdue) {
+        for index in 0..self.queues.len() {
+            let progress = self.queues[index].last_progress(cluster, &self.acked_at);
+            let is_overdue = |batch: &Batch| batch.timeout_start(progress) + timeout <= now;
+            if self.queues[index].open().is_some_and(is_overdue) {
                 self.close(cluster, index);
             }
-            while self.lanes[index].waiting.front().is_some_and(is_overdue) {
-                let batch = self.lanes[index].waiting.pop_front().expect("checked above");
+            while self.queues[index].waiting.front().is_some_and(is_overdue) {
+                let batch = self.queues[index].waiting.pop_front().expect("checked above");
                 let reason = batch.last_failure.clone().or_else(|| {
-                    let lane = &self.lanes[index];
-                    cluster.write_obstacle(&lane.topic, lane.partition)
+                    let queue = &self.queues[index];
+                    cluster.write_stall_reason(&queue.topic, queue.partition)
                 });
-                self.give_up(now, index, batch, DeliveryError::TimedOut(reason));
+                self.fail_batch(now, index, batch, DeliveryError::TimedOut(reason));
             }
         }
     }
 
     /// Fails a batch, and discards the producer id if that leaves a sequence gap.
-    fn give_up(&mut self, now: Duration, index: usize, batch: Batch, error: DeliveryError) {
-        if batch.has_number() && matches!(self.identity, Identity::Known { .. }) {
-            self.identity = Identity::Missing { not_before: now };
+    fn fail_batch(&mut self, now: Duration, index: usize, batch: Batch, error: DeliveryError) {
+        if batch.has_sequence() && matches!(self.producer_id, ProducerIdState::Known { .. }) {
+            self.producer_id = ProducerIdState::Missing { not_before: now };
         }
         self.deliver(index, batch, Err(error));
     }
@@ -473,11 +480,11 @@ impl Producer {
     fn deliver(&mut self, index: usize, batch: Batch, result: Result<i64, DeliveryError>) {
         self.buffered_bytes -= batch.record_bytes;
         let may_be_written = batch.may_be_written && result.is_err();
-        let lane = &self.lanes[index];
-        self.news += 1;
+        let queue = &self.queues[index];
+        self.event_count += 1;
         self.deliveries.push_back(Delivery {
-            topic: lane.topic.clone(),
-            partition: lane.partition,
+            topic: queue.topic.clone(),
+            partition: queue.partition,
             result,
             may_be_written,
             tokens: batch.tokens,
@@ -485,11 +492,11 @@ impl Producer {
     }
 
     /// Describes the first stalled partition.
-    pub(crate) fn obstacle(&self, cluster: &Cluster) -> Option<String> {
-        self.lanes.iter().filter(|lane| !lane.is_idle()).find_map(|lane| {
-            let failure = || lane.waiting.front()?.last_failure.clone();
-            let reason = cluster.write_obstacle(&lane.topic, lane.partition).or_else(failure)?;
-            Some(format!("partition {} of topic {} cannot be written: {reason}", lane.partition, lane.topic))
+    pub(crate) fn stall_reason(&self, cluster: &Cluster) -> Option<String> {
+        self.queues.iter().filter(|queue| !queue.is_idle()).find_map(|queue| {
+            let failure = || queue.waiting.front()?.last_failure.clone();
+            let reason = cluster.write_stall_reason(&queue.topic, queue.partition).or_else(failure)?;
+            Some(format!("partition {} of topic {} cannot be written: {reason}", queue.partition, queue.topic))
         })
     }
 
@@ -497,8 +504,8 @@ impl Producer {
         self.deliveries.pop_front()
     }
 
-    pub(crate) fn news(&self) -> u64 {
-        self.news
+    pub(crate) fn event_count(&self) -> u64 {
+        self.event_count
     }
 
     /// Returns whether the delivery reports of all accepted records have been taken.
@@ -511,8 +518,8 @@ impl Producer {
     }
 
     /// Defers acks=0 deliveries until the driver reports the socket write.
-    pub(crate) fn hear_of_writes(&mut self) {
-        self.hears_of_writes = true;
+    pub(crate) fn track_writes(&mut self) {
+        self.tracks_writes = true;
     }
 
     pub(crate) fn buffered_bytes(&self) -> usize {
@@ -526,12 +533,12 @@ impl Producer {
         }
         let lingering = self.lingering.front().map(|(at, ..)| *at);
         let backing_off = self.backing_off.front().map(|(at, _)| *at);
-        let identity = match self.identity {
-            Identity::Missing { not_before } if self.requests.is_empty() => Some(not_before),
+        let producer_id = match self.producer_id {
+            ProducerIdState::Missing { not_before } if self.requests.is_empty() => Some(not_before),
             _ => None,
         };
         // If already due, the request awaits a connection, which triggers a poll anyway.
-        let identity = identity.filter(|at| *at > now);
-        [lingering, backing_off, identity, Some(self.next_expiry)].into_iter().flatten().min()
+        let producer_id = producer_id.filter(|at| *at > now);
+        [lingering, backing_off, producer_id, Some(self.next_expiry)].into_iter().flatten().min()
     }
 }

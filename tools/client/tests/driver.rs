@@ -26,7 +26,7 @@ fn reason(address: &str, timeout: Duration) -> String {
 }
 
 #[test]
-fn refused_connection_fails_fast() {
+fn rejected_connection_fails_fast() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);
@@ -37,8 +37,8 @@ fn refused_connection_fails_fast() {
 
 #[test]
 fn reports_dns_failure() {
-    let said = reason("no.such.host.invalid:9092", WAIT_MAX);
-    assert!(said.contains("no.such.host.invalid:9092: cannot resolve host"), "{said}");
+    let message = reason("no.such.host.invalid:9092", WAIT_MAX);
+    assert!(message.contains("no.such.host.invalid:9092: cannot resolve host"), "{message}");
 }
 
 #[test]
@@ -52,8 +52,8 @@ fn tries_all_resolved_addresses() {
         stream.read_exact(&mut request).unwrap();
         u32::from_be_bytes(request)
     });
-    let said = reason(&format!("localhost:{port}"), WAIT_MAX);
-    assert!(said.contains("the broker closed the connection") || said.contains("reset"), "{said}");
+    let message = reason(&format!("localhost:{port}"), WAIT_MAX);
+    assert!(message.contains("the broker closed the connection") || message.contains("reset"), "{message}");
     assert!((10..100).contains(&serving.join().unwrap()), "expected an ApiVersions request");
 }
 
@@ -76,8 +76,8 @@ fn reports_non_kafka_server() {
         // Wait for the client to disconnect.
         let _ = stream.read_to_end(&mut Vec::new());
     });
-    let said = reason(&address.to_string(), WAIT_MAX);
-    assert!(said.contains("not a Kafka broker"), "{said}");
+    let message = reason(&address.to_string(), WAIT_MAX);
+    assert!(message.contains("not a Kafka broker"), "{message}");
     serving.join().unwrap();
 }
 
@@ -100,14 +100,14 @@ fn waker_interrupts_poll() {
     let waker = driver.waker().unwrap();
     // A wakeup before the poll is not lost.
     waker.wake();
-    driver.turn(WAIT_MAX);
+    driver.poll(WAIT_MAX);
     let waking = std::thread::spawn(move || waker.wake());
     let began = Instant::now();
     // Connection events also end a poll, so repeat until the thread has run.
     while !waking.is_finished() {
-        driver.turn(Duration::from_millis(10));
+        driver.poll(Duration::from_millis(10));
     }
-    driver.turn(Duration::from_millis(10));
+    driver.poll(Duration::from_millis(10));
     assert!(began.elapsed() < WAIT_MAX);
 }
 
@@ -117,12 +117,12 @@ fn poll_returns_when_reader_closes() {
     let mut driver = driver(&listener.local_addr().unwrap().to_string());
     let (reader, writer) = std::io::pipe().unwrap();
     driver.watch_reader(writer.as_fd()).unwrap();
-    driver.turn(Duration::ZERO);
+    driver.poll(Duration::ZERO);
     assert!(!driver.has_lost_reader());
     drop(reader);
     let began = Instant::now();
     while !driver.has_lost_reader() {
-        driver.turn(WAIT_MAX);
+        driver.poll(WAIT_MAX);
     }
     assert!(began.elapsed() < WAIT_MAX);
 }

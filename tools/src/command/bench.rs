@@ -35,7 +35,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 ))]
 pub(crate) struct Bench {
     #[command(subcommand)]
-    verb: Verb,
+    verb: BenchCommand,
     /// Print the result as JSON
     #[arg(long, global = true)]
     json: bool,
@@ -47,7 +47,7 @@ pub(crate) struct Bench {
 }
 
 #[derive(Debug, Subcommand)]
-enum Verb {
+enum BenchCommand {
     #[command(flatten)]
     Load(Box<Workload>),
     /// Compare two brokers and report statistically significant differences
@@ -85,20 +85,20 @@ enum Workload {
 impl Bench {
     pub(crate) fn run(self) -> Result<(), Failure> {
         // `bench report` has its own `--output`.
-        let output = self.output.as_deref().filter(|_| !matches!(self.verb, Verb::Report(_)));
+        let output = self.output.as_deref().filter(|_| !matches!(self.verb, BenchCommand::Report(_)));
         output.map_or(Ok(()), check_writable).map_err(Failure::new)?;
         let stop = Arc::new(AtomicBool::new(false));
         let stopping = stop.clone();
         on_interrupt(move || stopping.store(true, Ordering::Relaxed))?;
         let mut outcomes = Vec::new();
         let result = match &self.verb {
-            Verb::Load(workload) => self.load(workload, &stop, &mut outcomes),
-            Verb::Machine(limits) => {
+            BenchCommand::Load(workload) => self.load(workload, &stop, &mut outcomes),
+            BenchCommand::Machine(limits) => {
                 let say = |name: &str| drop(writeln!(std::io::stderr(), "measuring: {name}"));
                 limits.run(&stop, say, &mut outcomes).map_err(Failure::new)
             }
-            Verb::Compare(compare) => return compare::run(compare, &stop, self.json, output),
-            Verb::Report(report) => return report.run(self.json),
+            BenchCommand::Compare(compare) => return compare::run(compare, &stop, self.json, output),
+            BenchCommand::Report(report) => return report.run(self.json),
         };
         let kept = output.map_or(Ok(()), |file| outcomes.iter().try_for_each(|outcome| append(file, outcome)));
         let interrupted = outcomes.iter().find_map(|outcome| outcome.interrupted.clone());

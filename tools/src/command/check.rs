@@ -6,7 +6,7 @@ use crate::size;
 use clap::Args;
 use corelog_engine::config;
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
-use corelog_engine::runtime::preflight::{Finding, findings};
+use corelog_engine::runtime::preflight::{CheckResult, findings};
 use corelog_shard::config::BrokerConfig;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -36,13 +36,13 @@ impl Check {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let mut config = config::load(None, &[], &[]).map_err(|error| Failure::new(error.to_string()))?;
         config.data_dir = self.data_dir.to_string_lossy().into_owned();
-        let findings = look(&config, self.cores, self.io_backend);
+        let findings = run_checks(&config, self.cores, self.io_backend);
         let mut out = std::io::stdout().lock();
         for finding in &findings {
-            let Finding { name, ok, seen, cure } = finding;
+            let CheckResult { name, ok, observed: seen, remediation } = finding;
             let written = match ok {
                 true => writeln!(out, "ok       {name}: {seen}"),
-                false => writeln!(out, "MISSING  {name}: {seen}\n         fix: {cure}"),
+                false => writeln!(out, "MISSING  {name}: {seen}\n         fix: {remediation}"),
             };
             // Ignore a closed pipe: the exit status still reports the result.
             let _ = written;
@@ -58,10 +58,10 @@ impl Check {
 ///
 /// Low disk space is tolerated once the journals exist, so that the broker can serve reads and apply retention.
 pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice) -> Result<(), Failure> {
-    let missing: Vec<String> = look(config, cores, backend)
+    let missing: Vec<String> = run_checks(config, cores, backend)
         .into_iter()
         .filter(|finding| !(finding.ok || finding.name == FREE_SPACE && has_journals(config, cores)))
-        .map(|Finding { name, seen, cure, .. }| format!("{name}: {seen} (fix: {cure})"))
+        .map(|CheckResult { name, observed: seen, remediation, .. }| format!("{name}: {seen} (fix: {remediation})"))
         .collect();
     match missing.as_slice() {
         [] => Ok(()),
@@ -69,20 +69,20 @@ pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>, backend: Backen
     }
 }
 
-fn look(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice) -> Vec<Finding> {
+fn run_checks(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice) -> Vec<CheckResult> {
     let data_dir = Path::new(&config.data_dir);
     let mut findings = findings(data_dir, backend, shards(config, cores));
-    findings.push(free_space(&with_own_files(config, data_dir), shards(config, cores), data_dir));
+    findings.push(free_space(&with_existing_file_sizes(config, data_dir), shards(config, cores), data_dir));
     findings.extend(config::machine_memory().map(|machine| memory(config.memory.total, machine)));
     findings
 }
 
 /// Checks that the memory budget fits the machine or container.
-fn memory(given: u64, machine: u64) -> Finding {
+fn memory(given: u64, machine: u64) -> CheckResult {
     let ok = given <= machine;
     let seen = format!("{} for the broker, {} total", size::show(given), size::show(machine));
-    let cure = if ok { String::new() } else { "lower --memory, or omit it to use the default".to_owned() };
-    Finding { name: "memory", ok, seen, cure }
+    let remediation = if ok { String::new() } else { "lower --memory, or omit it to use the default".to_owned() };
+    CheckResult { name: "memory", ok, observed: seen, remediation }
 }
 
 /// Returns the number of shards that the broker would start.
@@ -92,17 +92,17 @@ fn shards(config: &BrokerConfig, cores: Option<u32>) -> u32 {
 }
 
 /// Checks that there is space for the missing journal files, plus a reserve for checkpoints and deletions.
-fn free_space(config: &BrokerConfig, shards: u32, data_dir: &Path) -> Finding {
+fn free_space(config: &BrokerConfig, shards: u32, data_dir: &Path) -> CheckResult {
     let name = FREE_SPACE;
     let reserve = 2 * config.journal.file_bytes * u64::from(shards);
-    let needed = first_files(config, shards).saturating_sub(allocated_in(data_dir, shards)) + reserve;
+    let needed = initial_journal_bytes(config, shards).saturating_sub(allocated_in(data_dir, shards)) + reserve;
     let at = data_dir.ancestors().find(|path| path.exists() && !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
     match nix::sys::statvfs::statvfs(at) {
         Ok(space) => {
             let free = space.blocks_available().saturating_mul(space.fragment_size());
             let seen = format!("{}: {} free", at.display(), size::show(free));
             let ok = free >= needed;
-            let cure = if ok {
+            let remediation = if ok {
                 String::new()
             } else {
                 format!(
@@ -112,32 +112,32 @@ fn free_space(config: &BrokerConfig, shards: u32, data_dir: &Path) -> Finding {
                     size::show(needed)
                 )
             };
-            Finding { name, ok, seen, cure }
+            CheckResult { name, ok, observed: seen, remediation }
         }
-        Err(errno) => Finding {
+        Err(errno) => CheckResult {
             name,
             ok: false,
-            seen: format!("{}: {}", at.display(), errno.desc()),
-            cure: "use a data directory that this user can access".to_owned(),
+            observed: format!("{}: {}", at.display(), errno.desc()),
+            remediation: "use a data directory that this user can access".to_owned(),
         },
     }
 }
 
 /// Returns the total size of the journal files created at startup. Journals grow later on demand.
-fn first_files(config: &BrokerConfig, shards: u32) -> u64 {
+fn initial_journal_bytes(config: &BrokerConfig, shards: u32) -> u64 {
     2 * config.journal.file_bytes * u64::from(shards) + 2 * config.journal.metadata_file_bytes
 }
 
 /// Returns whether the initial journal files exist.
 fn has_journals(config: &BrokerConfig, cores: Option<u32>) -> bool {
     let (shards, data_dir) = (shards(config, cores), Path::new(&config.data_dir));
-    allocated_in(data_dir, shards) >= first_files(&with_own_files(config, data_dir), shards)
+    allocated_in(data_dir, shards) >= initial_journal_bytes(&with_existing_file_sizes(config, data_dir), shards)
 }
 
 /// Overrides the configured journal file sizes with those on disk, which are fixed when the directory is created.
-fn with_own_files(config: &BrokerConfig, data_dir: &Path) -> BrokerConfig {
+fn with_existing_file_sizes(config: &BrokerConfig, data_dir: &Path) -> BrokerConfig {
     let mut config = config.clone();
-    let len = |folder: &Path| Some(folder.join("journal-0000").metadata().ok()?.len()).filter(|len| *len > 0);
+    let len = |dir: &Path| Some(dir.join("journal-0000").metadata().ok()?.len()).filter(|len| *len > 0);
     let shard = data_dir.read_dir().into_iter().flatten().flatten().find(is_shard);
     config.journal.file_bytes = shard.and_then(|shard| len(&shard.path())).unwrap_or(config.journal.file_bytes);
     config.journal.metadata_file_bytes = len(&data_dir.join("metadata")).unwrap_or(config.journal.metadata_file_bytes);
@@ -160,8 +160,8 @@ fn allocated_in(data_dir: &Path, shards: u32) -> u64 {
 }
 
 /// Returns the total size of the journal files in a directory.
-fn allocated(folder: &Path) -> u64 {
-    let Ok(entries) = folder.read_dir() else { return 0 };
+fn allocated(dir: &Path) -> u64 {
+    let Ok(entries) = dir.read_dir() else { return 0 };
     let journal = |entry: &std::fs::DirEntry| entry.file_name().to_string_lossy().starts_with("journal-");
     entries.flatten().filter(journal).filter_map(|entry| Some(entry.metadata().ok()?.len())).sum()
 }
@@ -174,54 +174,53 @@ mod tests {
     fn memory_budget_must_fit_machine() {
         assert!(memory(4 << 30, 4 << 30).ok);
         let found = memory(5 << 30, 4 << 30);
-        assert!(!found.ok && found.seen == "5 GiB for the broker, 4 GiB total", "{found:?}");
-        assert!(found.cure.contains("--memory"));
+        assert!(!found.ok && found.observed == "5 GiB for the broker, 4 GiB total", "{found:?}");
+        assert!(found.remediation.contains("--memory"));
     }
 
     #[test]
     fn journal_must_fit_disk() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut config = BrokerConfig::default();
-        let found = free_space(&config, 1, &folder.path().join("not/there/yet"));
-        assert!(found.ok && found.cure.is_empty(), "{found:?}");
-        assert!(found.seen.starts_with(&folder.path().display().to_string()), "{found:?}");
+        let found = free_space(&config, 1, &dir.path().join("not/there/yet"));
+        assert!(found.ok && found.remediation.is_empty(), "{found:?}");
+        assert!(found.observed.starts_with(&dir.path().display().to_string()), "{found:?}");
         config.journal.file_bytes = 1 << 60;
-        let found = free_space(&config, 1, folder.path());
-        assert!(!found.ok && found.cure.contains("free up disk space"), "{found:?}");
+        let found = free_space(&config, 1, dir.path());
+        assert!(!found.ok && found.remediation.contains("free up disk space"), "{found:?}");
         assert!(require(&config, Some(1), BackendChoice::Auto).is_err());
     }
 
     #[test]
     fn full_disk_does_not_prevent_restart() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut config = BrokerConfig::default();
-        config.data_dir = folder.path().to_str().unwrap().to_owned();
+        config.data_dir = dir.path().to_str().unwrap().to_owned();
         // Larger than the disk.
         config.journal.file_bytes = 1 << 42;
         assert!(require(&config, Some(1), BackendChoice::Auto).is_err());
-        for (folder, len) in [("shard-0", config.journal.file_bytes), ("metadata", config.journal.metadata_file_bytes)]
-        {
-            let folder = Path::new(&config.data_dir).join(folder);
-            std::fs::create_dir(&folder).unwrap();
+        for (dir, len) in [("shard-0", config.journal.file_bytes), ("metadata", config.journal.metadata_file_bytes)] {
+            let dir = Path::new(&config.data_dir).join(dir);
+            std::fs::create_dir(&dir).unwrap();
             for name in ["journal-0000", "journal-0001"] {
-                std::fs::File::create(folder.join(name)).unwrap().set_len(len).unwrap();
+                std::fs::File::create(dir.join(name)).unwrap().set_len(len).unwrap();
             }
         }
-        assert!(!free_space(&config, 1, folder.path()).ok, "`corelog check` should still fail");
+        assert!(!free_space(&config, 1, dir.path()).ok, "`corelog check` should still fail");
         require(&config, Some(1), BackendChoice::Auto).unwrap_or_else(|failure| panic!("{failure}"));
         config.journal.file_bytes = 1 << 43;
         require(&config, Some(1), BackendChoice::Auto)
             .unwrap_or_else(|failure| panic!("the files keep their length: {failure}"));
-        let refused = require(&config, Some(2), BackendChoice::Auto).unwrap_err().to_string();
-        assert!(refused.contains("for the journals of 2 cores") && refused.contains("--cores"), "{refused}");
+        let rejected = require(&config, Some(2), BackendChoice::Auto).unwrap_err().to_string();
+        assert!(rejected.contains("for the journals of 2 cores") && rejected.contains("--cores"), "{rejected}");
     }
 
     #[test]
     fn existing_journal_files_count_as_allocated() {
-        let folder = tempfile::tempdir().unwrap();
-        std::fs::write(folder.path().join("journal-0000"), [0; 4096]).unwrap();
-        std::fs::write(folder.path().join("checkpoint-a"), [0; 4096]).unwrap();
-        assert_eq!(allocated(folder.path()), 4096);
-        assert_eq!(allocated(&folder.path().join("missing")), 0);
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("journal-0000"), [0; 4096]).unwrap();
+        std::fs::write(dir.path().join("checkpoint-a"), [0; 4096]).unwrap();
+        assert_eq!(allocated(dir.path()), 4096);
+        assert_eq!(allocated(&dir.path().join("missing")), 0);
     }
 }

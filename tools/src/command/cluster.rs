@@ -1,9 +1,9 @@
 //! `corelog cluster`: describes brokers and log directories.
 
-use super::topic::ask;
+use super::topic::request;
 use crate::connect::{Connect, no_such_topic};
 use crate::exit::{CLIENT_HELP, Failure};
-use crate::output::{Output, OutputEnd, Table, count, show};
+use crate::output::{Output, OutputError, Table, count, show};
 use crate::size;
 use clap::{Args, Subcommand};
 use corelog_client::admin::{self, ClusterDescription, LogDir, LogDirReplica, TopicDescription};
@@ -47,11 +47,11 @@ struct LogDirs {
 impl Cluster {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let mut driver = self.connect.connect()?;
-        let cluster = ask(&mut driver, admin::describe_cluster(), admin::cluster_described)?;
-        let cluster = cluster.map_err(|refused| Failure::new(format!("cannot describe the cluster: {refused}")))?;
+        let cluster = request(&mut driver, admin::describe_cluster(), admin::cluster_described)?;
+        let cluster = cluster.map_err(|rejected| Failure::new(format!("cannot describe the cluster: {rejected}")))?;
         match &self.command {
             ClusterCommand::Info => {
-                let topics = ask(&mut driver, admin::describe_topics(None), admin::topics_described)?;
+                let topics = request(&mut driver, admin::describe_topics(None), admin::topics_described)?;
                 self.show(&cluster, &topics)
             }
             ClusterCommand::LogDirs(log_dirs) => log_dirs.run(&mut driver, &cluster, self.json),
@@ -115,24 +115,24 @@ impl LogDirs {
     fn run(&self, driver: &mut Driver, cluster: &ClusterDescription, json: bool) -> Result<(), Failure> {
         let mut directories: Vec<(i32, LogDir)> = Vec::new();
         for broker in &cluster.brokers {
-            let found = ask(driver, admin::describe_log_dirs(broker.id), admin::log_dirs_described)?;
-            let found = found.map_err(|refused| {
-                Failure::new(format!("cannot describe the log directories of broker {}: {refused}", broker.id))
+            let found = request(driver, admin::describe_log_dirs(broker.id), admin::log_dirs_described)?;
+            let found = found.map_err(|rejected| {
+                Failure::new(format!("cannot describe the log directories of broker {}: {rejected}", broker.id))
             })?;
             directories.extend(found.into_iter().map(|directory| (broker.id, directory)));
         }
         for topic in &self.topic {
-            let lies =
+            let has_topic =
                 |(_, directory): &(i32, LogDir)| directory.replicas.iter().any(|replica| replica.topic == *topic);
-            if !directories.iter().any(lies) {
+            if !directories.iter().any(has_topic) {
                 return Err(Failure::new(no_such_topic(topic)));
             }
         }
-        let is_asked = |replica: &LogDirReplica| self.topic.is_empty() || self.topic.contains(&replica.topic);
-        directories.iter_mut().for_each(|(_, directory)| directory.replicas.retain(is_asked));
+        let is_selected = |replica: &LogDirReplica| self.topic.is_empty() || self.topic.contains(&replica.topic);
+        directories.iter_mut().for_each(|(_, directory)| directory.replicas.retain(is_selected));
         show(|out| match (json, out.is_terminal()) {
             (true, _) => out.json(&as_json(&directories)),
-            (false, true) => for_people(out, &directories),
+            (false, true) => print_terminal(out, &directories),
             (false, false) => {
                 let mut table = Table::new(&["BROKER", "DIRECTORY", "TOPIC", "PARTITION", "BYTES"]);
                 for (broker, directory) in &directories {
@@ -157,10 +157,10 @@ fn bytes(directory: &LogDir) -> u64 {
 }
 
 /// Prints one table per log directory, then totals per topic.
-fn for_people(out: &mut Output, directories: &[(i32, LogDir)]) -> Result<(), OutputEnd> {
+fn print_terminal(out: &mut Output, directories: &[(i32, LogDir)]) -> Result<(), OutputError> {
     let mut topics: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for (broker, directory) in directories {
-        let room = match (directory.usable_bytes, directory.total_bytes) {
+        let free_space = match (directory.usable_bytes, directory.total_bytes) {
             (Some(usable), Some(total)) => format!(
                 ", {} free of {}",
                 size::show(u64::try_from(usable).unwrap_or(0)),
@@ -168,10 +168,10 @@ fn for_people(out: &mut Output, directories: &[(i32, LogDir)]) -> Result<(), Out
             ),
             _ => String::new(),
         };
-        let wrong = if directory.error.is_none() { String::new() } else { format!(", {}", directory.error) };
+        let error = if directory.error.is_none() { String::new() } else { format!(", {}", directory.error) };
         let replicas = count(directory.replicas.len() as u64, "replica");
         let all = size::show(bytes(directory));
-        out.heading(&format!("broker {broker}, {}: {replicas}, {all}{room}{wrong}", directory.path))?;
+        out.heading(&format!("broker {broker}, {}: {replicas}, {all}{free_space}{error}", directory.path))?;
         let mut table = Table::new(&["TOPIC", "PARTITION", "BYTES", ""]);
         for replica in &directory.replicas {
             let state = if replica.is_future { "future replica" } else { "" };

@@ -1,11 +1,11 @@
 //! `corelog config`: describes and alters topic and broker settings.
 
-use super::topic::ask;
+use super::topic::request;
 use crate::connect::{Connect, no_such_topic};
 use crate::exit::{CLIENT_HELP, Failure};
 use crate::output::{Table, show};
 use clap::{Args, Subcommand};
-use corelog_client::admin::{self, Change, Refused, Resource, Setting};
+use corelog_client::admin::{self, ApiError, ConfigChange, ConfigEntry, Resource};
 use corelog_client::call::Target as Broker;
 use corelog_client::driver::Driver;
 use corelog_shard::config::nearest;
@@ -53,7 +53,7 @@ enum ConfigCommand {
 struct Get {
     /// Targets (topic:NAME, broker:ID or broker) and keys to show [default: explicitly set keys]
     #[arg(required = true, value_name = "TARGET|KEY")]
-    word: Vec<Word>,
+    word: Vec<Argument>,
     /// Include settings that have their default value
     #[arg(long, short = 'a')]
     all: bool,
@@ -70,7 +70,7 @@ struct Get {
 struct Set {
     /// Targets (topic:NAME, broker:ID or broker) and changes: KEY=VALUE, or KEY+=ITEM and KEY-=ITEM for lists
     #[arg(required = true, value_name = "TARGET|KEY=VALUE")]
-    word: Vec<Word>,
+    word: Vec<Argument>,
     /// Reset a setting to its default; may be repeated
     #[arg(long, value_name = "KEY")]
     unset: Vec<String>,
@@ -97,7 +97,7 @@ impl Target {
     }
 
     /// Returns the broker to send the request to. Per-broker settings are only available from that broker.
-    fn asks(&self) -> Broker {
+    fn destination(&self) -> Broker {
         match self {
             Self::Broker(id) => Broker::Broker(*id),
             Self::Topic(_) | Self::AllBrokers => Broker::Any,
@@ -117,13 +117,13 @@ impl fmt::Display for Target {
 
 /// A positional argument.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Word {
+enum Argument {
     Target(Target),
     Key(String),
     Change(String, i8, String),
 }
 
-impl FromStr for Word {
+impl FromStr for Argument {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -161,21 +161,21 @@ impl Config {
     }
 }
 
-fn senseless(message: impl ToString) -> Failure {
+fn usage_error(message: impl ToString) -> Failure {
     Failure::with_status(2, message)
 }
 
-fn targets(words: &[Word]) -> Result<Vec<Target>, Failure> {
+fn targets(words: &[Argument]) -> Result<Vec<Target>, Failure> {
     let mut targets: Vec<Target> = Vec::new();
     for word in words {
-        if let Word::Target(target) = word
+        if let Argument::Target(target) = word
             && !targets.contains(target)
         {
             targets.push(target.clone());
         }
     }
     if targets.is_empty() {
-        return Err(senseless("missing target; expected topic:NAME, broker:ID or broker"));
+        return Err(usage_error("missing target; expected topic:NAME, broker:ID or broker"));
     }
     Ok(targets)
 }
@@ -187,14 +187,14 @@ fn check_brokers(driver: &Driver, targets: &[Target]) -> Result<(), Failure> {
         if let Target::Broker(id) = target
             && metadata.broker(*id).is_none()
         {
-            let there: Vec<_> = metadata.brokers().map(|(id, _)| id.to_string()).collect();
-            return Err(Failure::new(format!("broker {id} does not exist; broker ids: {}", there.join(", "))));
+            let ids: Vec<_> = metadata.brokers().map(|(id, _)| id.to_string()).collect();
+            return Err(Failure::new(format!("broker {id} does not exist; broker ids: {}", ids.join(", "))));
         }
     }
     Ok(())
 }
 
-fn refused(target: &Target, cause: &Refused) -> String {
+fn error_message(target: &Target, cause: &ApiError) -> String {
     match (target, cause.error) {
         (Target::Topic(name), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => no_such_topic(name),
         _ => format!("{target}: {cause}"),
@@ -203,15 +203,15 @@ fn refused(target: &Target, cause: &Refused) -> String {
 
 impl Get {
     fn run(&self, connect: &Connect, json: bool) -> Result<(), Failure> {
-        if let Some(Word::Change(key, ..)) = self.word.iter().find(|word| matches!(word, Word::Change(..))) {
-            return Err(senseless(format!("`get` does not take values; use `corelog config set` to set {key}")));
+        if let Some(Argument::Change(key, ..)) = self.word.iter().find(|word| matches!(word, Argument::Change(..))) {
+            return Err(usage_error(format!("`get` does not take values; use `corelog config set` to set {key}")));
         }
         let targets = targets(&self.word)?;
         let keys: Vec<String> = self
             .word
             .iter()
             .filter_map(|word| match word {
-                Word::Key(key) => Some(key.clone()),
+                Argument::Key(key) => Some(key.clone()),
                 _ => None,
             })
             .collect();
@@ -220,19 +220,24 @@ impl Get {
         let mut found = Vec::new();
         for target in &targets {
             let call = admin::describe_configs(vec![target.resource()], None, self.docs || json);
-            let described = ask(&mut driver, call.to(target.asks()), admin::configs_described)?;
+            let described = request(&mut driver, call.to(target.destination()), admin::configs_described)?;
             let (_, settings) = described
                 .into_iter()
                 .next()
                 .ok_or_else(|| Failure::new(format!("{target} is missing from the response")))?;
-            let settings = settings.map_err(|error| Failure::new(refused(target, &error)))?;
-            found.push((target, self.wanted(target, settings, &keys)?));
+            let settings = settings.map_err(|error| Failure::new(error_message(target, &error)))?;
+            found.push((target, self.selected(target, settings, &keys)?));
         }
         self.show(&found, keys.is_empty(), json)
     }
 
     /// Filters `settings` by `keys` and `--all`. Fails on an unknown key.
-    fn wanted(&self, target: &Target, settings: Vec<Setting>, keys: &[String]) -> Result<Vec<Setting>, Failure> {
+    fn selected(
+        &self,
+        target: &Target,
+        settings: Vec<ConfigEntry>,
+        keys: &[String],
+    ) -> Result<Vec<ConfigEntry>, Failure> {
         if let Some(key) = keys.iter().find(|key| settings.iter().all(|setting| setting.name != **key)) {
             let names = settings.iter().map(|setting| setting.name.as_str());
             let near = nearest(key, names).map_or(String::new(), |near| format!("; did you mean {near}?"));
@@ -242,7 +247,7 @@ impl Get {
                 _ => format!("{target} has no setting {key}{near}"),
             }));
         }
-        let is_set = |setting: &Setting| {
+        let is_set = |setting: &ConfigEntry| {
             matches!(
                 setting.source,
                 kinds::TOPIC_SOURCE
@@ -251,18 +256,18 @@ impl Get {
                     | kinds::STATIC_BROKER_SOURCE
             )
         };
-        let is_own = |setting: &Setting| match target {
+        let is_own = |setting: &ConfigEntry| match target {
             Target::Topic(_) => setting.source == kinds::TOPIC_SOURCE,
             Target::Broker(_) | Target::AllBrokers => is_set(setting),
         };
-        let is_wanted = |setting: &Setting| match keys.is_empty() {
+        let is_wanted = |setting: &ConfigEntry| match keys.is_empty() {
             true => self.all || is_own(setting),
             false => keys.contains(&setting.name),
         };
         Ok(settings.into_iter().filter(is_wanted).collect())
     }
 
-    fn show(&self, found: &[(&Target, Vec<Setting>)], is_by_default: bool, json: bool) -> Result<(), Failure> {
+    fn show(&self, found: &[(&Target, Vec<ConfigEntry>)], is_by_default: bool, json: bool) -> Result<(), Failure> {
         show(|out| {
             if json {
                 let targets: Vec<_> = found
@@ -305,23 +310,23 @@ impl Get {
 
 impl Set {
     fn run(&self, connect: &Connect, json: bool) -> Result<(), Failure> {
-        if let Some(Word::Key(key)) = self.word.iter().find(|word| matches!(word, Word::Key(_))) {
-            return Err(senseless(format!(
+        if let Some(Argument::Key(key)) = self.word.iter().find(|word| matches!(word, Argument::Key(_))) {
+            return Err(usage_error(format!(
                 "\"{key}\" is neither KEY=VALUE nor a target: topic:NAME, broker:ID or broker"
             )));
         }
         let targets = targets(&self.word)?;
         let set = self.word.iter().filter_map(|word| match word {
-            Word::Change(name, operation, value) => {
-                Some(Change { name: name.clone(), operation: *operation, value: Some(value.clone()) })
+            Argument::Change(name, operation, value) => {
+                Some(ConfigChange { name: name.clone(), operation: *operation, value: Some(value.clone()) })
             }
             _ => None,
         });
         let unset =
-            self.unset.iter().map(|name| Change { name: name.clone(), operation: DELETE_OPERATION, value: None });
-        let changes: Vec<Change> = set.chain(unset).collect();
+            self.unset.iter().map(|name| ConfigChange { name: name.clone(), operation: DELETE_OPERATION, value: None });
+        let changes: Vec<ConfigChange> = set.chain(unset).collect();
         if changes.is_empty() {
-            return Err(senseless("nothing to change; specify KEY=VALUE or --unset KEY"));
+            return Err(usage_error("nothing to change; specify KEY=VALUE or --unset KEY"));
         }
         let mut driver = connect.connect()?;
         check_brokers(&driver, &targets)?;
@@ -329,10 +334,10 @@ impl Set {
         let mut changed = Vec::new();
         for target in &targets {
             let call = admin::alter_configs(vec![(target.resource(), changes.clone())], self.validate_only);
-            let outcome = ask(&mut driver, call.to(target.asks()), admin::configs_altered)?;
+            let outcome = request(&mut driver, call.to(target.destination()), admin::configs_altered)?;
             match outcome.into_iter().next() {
                 Some((_, Ok(()))) => changed.push(target.to_string()),
-                Some((_, Err(error))) => failures.push(refused(target, &error)),
+                Some((_, Err(error))) => failures.push(error_message(target, &error)),
                 None => failures.push(format!("{target} is missing from the response")),
             }
         }
@@ -374,7 +379,7 @@ fn kind(kind: i8) -> &'static str {
     }
 }
 
-fn json_of(setting: &Setting) -> Value {
+fn json_of(setting: &ConfigEntry) -> Value {
     let synonyms: Vec<_> = setting
         .synonyms
         .iter()
@@ -398,25 +403,26 @@ mod tests {
 
     #[test]
     fn parses_positional_arguments() {
-        let target = |target| Ok(Word::Target(target));
+        let target = |target| Ok(Argument::Target(target));
         assert_eq!("topic:a".parse(), target(Target::Topic("a".to_owned())));
         assert_eq!("broker:7".parse(), target(Target::Broker(7)));
         assert_eq!("broker".parse(), target(Target::AllBrokers));
-        assert_eq!("retention.ms".parse(), Ok(Word::Key("retention.ms".to_owned())));
-        let change = |key: &str, operation, value: &str| Ok(Word::Change(key.to_owned(), operation, value.to_owned()));
+        assert_eq!("retention.ms".parse(), Ok(Argument::Key("retention.ms".to_owned())));
+        let change =
+            |key: &str, operation, value: &str| Ok(Argument::Change(key.to_owned(), operation, value.to_owned()));
         assert_eq!("a=1".parse(), change("a", SET_OPERATION, "1"));
         assert_eq!("a=".parse(), change("a", SET_OPERATION, ""));
         assert_eq!("a+=b=c".parse(), change("a", APPEND_OPERATION, "b=c"));
         assert_eq!("a-=b".parse(), change("a", SUBTRACT_OPERATION, "b"));
         assert_eq!("a=topic:b".parse(), change("a", SET_OPERATION, "topic:b"));
-        for (text, wanted) in [
+        for (text, selected) in [
             ("=1", "no key"),
             ("topic:", "a target is"),
             ("group:g", "a target is"),
             ("broker:x", "invalid broker id"),
             ("topic", "a target is"),
         ] {
-            assert!(text.parse::<Word>().unwrap_err().contains(wanted), "{text}");
+            assert!(text.parse::<Argument>().unwrap_err().contains(selected), "{text}");
         }
     }
 }

@@ -10,11 +10,11 @@ use crate::connect::{self, Connect};
 use crate::exit::{CLIENT_HELP, Failure};
 use crate::format::{FORMAT_HELP, Format, json_of};
 use crate::interrupt::{INTERRUPTED, on_interrupt};
-use crate::offset_spec::{Place, now_ms};
-use crate::output::{Output, OutputEnd, say};
-use crate::stall::{Verdict, Vigil};
+use crate::offset_spec::{OffsetSpec, now_ms};
+use crate::output::{Output, OutputError, notice};
+use crate::stall::{StallAction, StallMonitor};
 use clap::Args;
-use corelog_client::consumer::{Fetched, Position, ReadError, ReadEvent, RecordsFault};
+use corelog_client::consumer::{Fetched, Position, ReadError, ReadEvent, RecordsError};
 use corelog_client::driver::Driver;
 use corelog_client::group_member::assignor::Assignor;
 use corelog_client::offsets::{Offsets, offsets};
@@ -27,7 +27,7 @@ use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 /// Maximum poll duration before checking for stalls and new partitions.
-const TURN_MAX: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
@@ -51,7 +51,7 @@ pub(crate) struct Consume {
     /// 2026-01-31, 2026-01-31T12:00:00 in UTC, or an age such as 15m). With --group, applies only to partitions without
     /// a committed offset
     #[arg(long, short = 'o', value_name = "POSITION", default_value = "beginning", allow_hyphen_values = true)]
-    from: Place,
+    from: OffsetSpec,
     /// Partition to consume; may be repeated [default: all]
     #[arg(long, short = 'p', value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     partition: Vec<i32>,
@@ -99,52 +99,52 @@ impl Consume {
             on_interrupt(|| std::process::exit(INTERRUPTED))?;
         }
         let mut config = self.connect.config();
-        config.consumer.committed_only = !self.uncommitted;
+        config.consumer.read_committed = !self.uncommitted;
         let mut driver = self.connect.connect_with(config)?;
-        let there = connect::partitions(&mut driver, &self.topic, false, self.connect.timeout())?;
+        let partition_count = connect::partitions(&mut driver, &self.topic, false, self.connect.timeout())?;
         let watched = driver.watch_reader(std::io::stdout().as_fd());
         watched.map_err(|error| Failure::new(format!("cannot poll standard output: {error}")))?;
         if let Some(group) = &self.group {
-            return self.run_in_group(&mut driver, group, there);
+            return self.run_in_group(&mut driver, group, partition_count);
         }
-        let partitions = self.partitions(there)?;
+        let partitions = self.partitions(partition_count)?;
         let ends = self.assign(&mut driver, &partitions)?;
-        match self.show(&mut driver, ends, there) {
+        match self.show(&mut driver, ends, partition_count) {
             Ok(result) => result,
             Err(end) => end.result(),
         }
     }
 
-    fn partitions(&self, there: usize) -> Result<Vec<i32>, Failure> {
+    fn partitions(&self, partition_count: usize) -> Result<Vec<i32>, Failure> {
         let mut partitions = self.partition.clone();
         partitions.sort_unstable();
         partitions.dedup();
-        match partitions.iter().find(|partition| **partition as usize >= there) {
-            None if partitions.is_empty() => Ok((0..there as i32).collect()),
+        match partitions.iter().find(|partition| **partition as usize >= partition_count) {
+            None if partitions.is_empty() => Ok((0..partition_count as i32).collect()),
             None => Ok(partitions),
-            Some(missing) => Err(connect::no_such_partition(&self.topic, *missing, there)),
+            Some(missing) => Err(connect::no_such_partition(&self.topic, *missing, partition_count)),
         }
     }
 
     /// Assigns the partitions at `--from`. Returns the offsets to stop at, which are empty without `--exit`.
     fn assign(&self, driver: &mut Driver, partitions: &[i32]) -> Result<BTreeMap<i32, i64>, Failure> {
-        let asked = |driver: &mut Driver, position: Position| self.offsets(driver, partitions, position);
-        let needs_range = matches!(self.from, Place::Offset(_) | Place::Last(_));
-        let begins = if needs_range { asked(driver, Position::Beginning)? } else { Offsets::new() };
-        let ends = if needs_range || self.exit { asked(driver, Position::End)? } else { Offsets::new() };
+        let list_offsets = |driver: &mut Driver, position: Position| self.offsets(driver, partitions, position);
+        let needs_range = matches!(self.from, OffsetSpec::Offset(_) | OffsetSpec::Last(_));
+        let starts = if needs_range { list_offsets(driver, Position::Beginning)? } else { Offsets::new() };
+        let ends = if needs_range || self.exit { list_offsets(driver, Position::End)? } else { Offsets::new() };
         let (client, _) = driver.client_mut();
         for partition in partitions {
-            let range = || (begins[partition], ends[partition]);
+            let range = || (starts[partition], ends[partition]);
             let position = match self.from {
-                Place::Beginning => Position::Beginning,
-                Place::End => Position::End,
-                Place::Timestamp(timestamp) => Position::Timestamp(timestamp),
-                Place::Ago(ago) => Position::Timestamp((now_ms() - ago.as_millis() as i64).max(0)),
-                Place::Last(count) => {
+                OffsetSpec::Beginning => Position::Beginning,
+                OffsetSpec::End => Position::End,
+                OffsetSpec::Timestamp(timestamp) => Position::Timestamp(timestamp),
+                OffsetSpec::Ago(ago) => Position::Timestamp((now_ms() - ago.as_millis() as i64).max(0)),
+                OffsetSpec::Last(count) => {
                     let (begin, end) = range();
                     Position::Offset((end.saturating_sub_unsigned(count)).max(begin))
                 }
-                Place::Offset(offset) => {
+                OffsetSpec::Offset(offset) => {
                     let (begin, end) = range();
                     if offset < begin || offset > end {
                         let topic = &self.topic;
@@ -169,56 +169,61 @@ impl Consume {
     }
 
     /// Polls the client once, first warning or failing if reads have been stalled for too long.
-    fn wait(&self, driver: &mut Driver, vigil: &mut Vigil) -> Result<(), Failure> {
-        let obstacle = self.obstacle(driver);
-        match (vigil.look(obstacle.is_some()), obstacle) {
-            (Verdict::Tell, Some(reason)) => say(format_args!("{reason}; still trying")),
-            (Verdict::GiveUp, Some(reason)) => {
+    fn wait(&self, driver: &mut Driver, stall_monitor: &mut StallMonitor) -> Result<(), Failure> {
+        let stall_reason = self.stall_reason(driver);
+        match (stall_monitor.check(stall_reason.is_some()), stall_reason) {
+            (StallAction::Warn, Some(reason)) => notice(format_args!("{reason}; still trying")),
+            (StallAction::GiveUp, Some(reason)) => {
                 let timeout = self.connect.timeout();
                 return Err(Failure::new(format!("{reason}; timed out after {timeout:?} (see --timeout)")));
             }
             _ => {}
         }
         let began = Instant::now();
-        driver.turn(TURN_MAX);
-        vigil.pass(began.elapsed());
+        driver.poll(POLL_TIMEOUT);
+        stall_monitor.advance(began.elapsed());
         Ok(())
     }
 
     /// Returns the reason that reads are stalled, if they are.
-    fn obstacle(&self, driver: &Driver) -> Option<String> {
+    fn stall_reason(&self, driver: &Driver) -> Option<String> {
         let client = driver.client();
         match client.metadata().topic(&self.topic)?.error {
             Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION) => Some(format!("topic {} no longer exists", self.topic)),
-            _ => client.obstacle(),
+            _ => client.read_stall_reason(),
         }
     }
 
     /// Creates a stall monitor, which times out only with `--exit`.
-    fn vigil(&self) -> Vigil {
-        Vigil::new(self.exit.then(|| self.connect.timeout()))
+    fn stall_monitor(&self) -> StallMonitor {
+        StallMonitor::new(self.exit.then(|| self.connect.timeout()))
     }
 
     /// Assigns newly added partitions, unless `--partition` or `--exit` is set.
-    fn follow_new_partitions(&self, driver: &mut Driver, there: &mut usize) {
+    fn follow_new_partitions(&self, driver: &mut Driver, partition_count: &mut usize) {
         let (client, _) = driver.client_mut();
         let count = client.metadata().partition_count(&self.topic).unwrap_or(0);
-        if self.exit || !self.partition.is_empty() || count <= *there {
+        if self.exit || !self.partition.is_empty() || count <= *partition_count {
             return;
         }
-        for partition in *there..count {
+        for partition in *partition_count..count {
             client.assign(&self.topic, partition as i32, Position::Beginning);
         }
-        *there = count;
+        *partition_count = count;
     }
 
-    fn show(&self, driver: &mut Driver, mut ends: Offsets, mut there: usize) -> Result<Result<(), Failure>, OutputEnd> {
+    fn show(
+        &self,
+        driver: &mut Driver,
+        mut ends: Offsets,
+        mut partition_count: usize,
+    ) -> Result<Result<(), Failure>, OutputError> {
         let mut out = Output::new();
-        let mut vigil = self.vigil();
+        let mut stall_monitor = self.stall_monitor();
         let id = driver.client().metadata().topic_id(&self.topic);
-        let mut left = self.count.unwrap_or(u64::MAX);
+        let mut remaining = self.count.unwrap_or(u64::MAX);
         let mut text = Vec::new();
-        while left > 0 && !(self.exit && ends.is_empty()) {
+        while remaining > 0 && !(self.exit && ends.is_empty()) {
             let Some(event) = driver.client_mut().0.take_read() else {
                 out.flush()?;
                 // A partition that starts at its end offset yields no fetch result.
@@ -228,10 +233,10 @@ impl Consume {
                     break;
                 }
                 if driver.has_lost_reader() {
-                    return Err(OutputEnd::Closed);
+                    return Err(OutputError::Closed);
                 }
-                self.follow_new_partitions(driver, &mut there);
-                if let Err(failure) = self.wait(driver, &mut vigil) {
+                self.follow_new_partitions(driver, &mut partition_count);
+                if let Err(failure) = self.wait(driver, &mut stall_monitor) {
                     return Ok(Err(failure));
                 }
                 continue;
@@ -240,7 +245,7 @@ impl Consume {
                 ReadEvent::Fetched(fetched) => fetched,
                 ReadEvent::Failed { partition, error: ReadError::OutOfRange(offset), .. } => {
                     out.flush()?;
-                    let end = match self.go_on_elsewhere(driver, partition, offset, id) {
+                    let end = match self.reset_out_of_range(driver, partition, offset, id) {
                         Ok(end) => end,
                         Err(failure) => return Ok(Err(failure)),
                     };
@@ -258,7 +263,7 @@ impl Consume {
             };
             let end = ends.get(&fetched.partition).copied().unwrap_or(i64::MAX);
             text.clear();
-            let shown = self.write(&fetched, end, &mut left, &mut text, |_, _| {});
+            let shown = self.write(&fetched, end, &mut remaining, &mut text, |_, _| {});
             out.bytes(&text)?;
             if let Err(fault) = shown {
                 out.flush()?;
@@ -276,7 +281,7 @@ impl Consume {
 
     /// Repositions a partition after OFFSET_OUT_OF_RANGE and returns its log end offset. `id` is the topic id at
     /// startup.
-    fn go_on_elsewhere(
+    fn reset_out_of_range(
         &self,
         driver: &mut Driver,
         partition: i32,
@@ -291,13 +296,13 @@ impl Consume {
         if offset >= begin && client.metadata().topic_id(topic) == id {
             // The log may have grown past `offset` again since the truncation.
             let next = end.min(offset);
-            say(format_args!(
+            notice(format_args!(
                 "partition {partition} of topic {topic} was truncated below offset {offset}; resuming at \
                  {next}"
             ));
             client.assign(topic, partition, Position::Offset(next));
         } else {
-            say(format_args!(
+            notice(format_args!(
                 "partition {partition} of topic {topic} no longer has offset {offset}; resuming at the \
                  log start"
             ));
@@ -319,15 +324,15 @@ impl Consume {
         &self,
         fetched: &Fetched,
         end: i64,
-        left: &mut u64,
+        remaining: &mut u64,
         text: &mut Vec<u8>,
-        mut then: impl FnMut(&mut Vec<u8>, i64),
-    ) -> Result<i64, RecordsFault> {
-        let broken_off = fetched.records(|record| {
-            if *left == 0 || record.offset >= end {
+        mut after_record: impl FnMut(&mut Vec<u8>, i64),
+    ) -> Result<i64, RecordsError> {
+        let flow = fetched.records(|record| {
+            if *remaining == 0 || record.offset >= end {
                 return ControlFlow::Break(record.offset);
             }
-            *left -= 1;
+            *remaining -= 1;
             match self.json {
                 true => {
                     // Writing to memory cannot fail.
@@ -335,10 +340,10 @@ impl Consume {
                 }
                 false => self.format.write(&fetched.topic, fetched.partition, record, text),
             }
-            then(text, record.offset + 1);
+            after_record(text, record.offset + 1);
             ControlFlow::Continue(())
         })?;
-        Ok(match broken_off {
+        Ok(match flow {
             ControlFlow::Break(offset) => offset,
             ControlFlow::Continue(()) => fetched.next,
         })

@@ -1,8 +1,8 @@
 //! `corelog dump`: prints and verifies data files.
 
 use crate::dump::{DumpError, Options, Report, dump};
-use crate::exit::{DAMAGED, FAILED, Failure, HELP};
-use crate::output::say;
+use crate::exit::{CORRUPT, FAILED, Failure, HELP};
+use crate::output::notice;
 use clap::Args;
 use std::io::{BufWriter, ErrorKind, Write};
 use std::path::PathBuf;
@@ -47,7 +47,7 @@ impl Dump {
             };
             unread += 1;
             let _ = out.flush();
-            say(format_args!("{} {problem}", path.display()));
+            notice(format_args!("{} {problem}", path.display()));
         }
         match out.flush() {
             Err(error) if error.kind() != ErrorKind::BrokenPipe => {
@@ -59,7 +59,7 @@ impl Dump {
         match (corrupt, unread) {
             (0, 0) => Ok(()),
             (0, _) => Err(Failure { status: FAILED, message: String::new() }),
-            _ => Err(Failure::with_status(DAMAGED, format!("{} corrupt", files(corrupt)))),
+            _ => Err(Failure::with_status(CORRUPT, format!("{} corrupt", files(corrupt)))),
         }
     }
 }

@@ -7,14 +7,14 @@ mod reset;
 
 use crate::connect::Connect;
 use crate::exit::{CLIENT_HELP, Failure};
-use crate::output::say;
+use crate::output::notice;
 use clap::{Args, Subcommand};
 use corelog_client::admin::{self, TopicDescription};
 use corelog_client::call::Call;
-use corelog_client::connection::Answer;
+use corelog_client::connection::Response;
 use corelog_client::consumer::Position;
 use corelog_client::driver::Driver;
-use corelog_client::groups::{self, CommittedOffsets, GroupDescription, ListedGroup, TopicName};
+use corelog_client::groups::{self, CommittedOffsets, GroupDescription, ListedGroup, TopicRef};
 use corelog_client::offsets::{Offsets, offsets};
 use corelog_shard::config::nearest;
 use corelog_wire::decoder::DecodeError;
@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Retry backoff while a coordinator is loading.
-const LOADING_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
@@ -63,13 +63,14 @@ enum GroupCommand {
 
 impl Group {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let mut asker = Asker { driver: self.connect.connect()?, timeout: self.connect.timeout(), json: self.json };
+        let mut group_admin =
+            GroupAdmin { driver: self.connect.connect()?, timeout: self.connect.timeout(), json: self.json };
         match &self.command {
-            GroupCommand::List(list) => list.run(&mut asker),
-            GroupCommand::Describe(describe) => describe.run(&mut asker),
-            GroupCommand::ResetOffsets(reset) => reset.run(&mut asker),
-            GroupCommand::Delete(delete) => delete.run(&mut asker),
-            GroupCommand::DeleteOffsets(delete) => delete.run(&mut asker),
+            GroupCommand::List(list) => list.run(&mut group_admin),
+            GroupCommand::Describe(describe) => describe.run(&mut group_admin),
+            GroupCommand::ResetOffsets(reset) => reset.run(&mut group_admin),
+            GroupCommand::Delete(delete) => delete.run(&mut group_admin),
+            GroupCommand::DeleteOffsets(delete) => delete.run(&mut group_admin),
         }
     }
 }
@@ -90,59 +91,59 @@ impl FromStr for TopicAndPartitions {
             None => (text, None),
             Some((topic, numbers)) => (topic, Some(numbers)),
         };
-        let wrong = || format!("\"{text}\" is not TOPIC or TOPIC:PARTITION,PARTITION, such as orders:0,3");
+        let invalid = || format!("\"{text}\" is not TOPIC or TOPIC:PARTITION,PARTITION, such as orders:0,3");
         let number = |text: &str| text.parse().ok().filter(|number: &i32| *number >= 0);
         let mut partitions: Option<Vec<i32>> = match partitions {
             None => None,
-            Some(numbers) => Some(numbers.split(',').map(number).collect::<Option<_>>().ok_or_else(wrong)?),
+            Some(numbers) => Some(numbers.split(',').map(number).collect::<Option<_>>().ok_or_else(invalid)?),
         };
         if let Some(partitions) = &mut partitions {
             partitions.sort_unstable();
             partitions.dedup();
         }
-        if topic.is_empty() { Err(wrong()) } else { Ok(Self { topic: topic.to_owned(), partitions }) }
+        if topic.is_empty() { Err(invalid()) } else { Ok(Self { topic: topic.to_owned(), partitions }) }
     }
 }
 
 /// Admin client and options common to the group subcommands.
-struct Asker {
+struct GroupAdmin {
     driver: Driver,
     timeout: Duration,
     json: bool,
 }
 
-impl Asker {
+impl GroupAdmin {
     /// Sends a request and decodes its response.
-    fn ask<T>(&mut self, call: Call, read: impl FnOnce(&Answer) -> Result<T, DecodeError>) -> Result<T, Failure> {
-        super::topic::ask(&mut self.driver, call, read)
+    fn request<T>(&mut self, call: Call, read: impl FnOnce(&Response) -> Result<T, DecodeError>) -> Result<T, Failure> {
+        super::topic::request(&mut self.driver, call, read)
     }
 
     /// Sends a request to the group's coordinator.
-    fn ask_coordinator<T>(
+    fn request_coordinator<T>(
         &mut self,
         group: &Arc<str>,
         call: impl Fn(i32) -> Call,
-        read: impl Fn(&Answer) -> Result<T, DecodeError>,
+        read: impl Fn(&Response) -> Result<T, DecodeError>,
         error: impl Fn(&T) -> ErrorCode,
     ) -> Result<T, Failure> {
-        let answer = groups::of_coordinator(&mut self.driver, group, self.timeout, call, read, error);
-        answer.map_err(|error| Failure::new(format!("group {group}: {error}")))
+        let response = groups::call_coordinator(&mut self.driver, group, self.timeout, call, read, error);
+        response.map_err(|error| Failure::new(format!("group {group}: {error}")))
     }
 
     /// Lists the groups of all brokers, sorted by id and filtered by `states` unless that is empty.
     fn list(&mut self, states: &[String]) -> Result<Vec<ListedGroup>, Failure> {
-        let cluster = self.ask(admin::describe_cluster(), admin::cluster_described)?;
-        let cluster = cluster.map_err(|refused| Failure::new(format!("cannot describe the cluster: {refused}")))?;
+        let cluster = self.request(admin::describe_cluster(), admin::cluster_described)?;
+        let cluster = cluster.map_err(|rejected| Failure::new(format!("cannot describe the cluster: {rejected}")))?;
         let deadline = Instant::now() + self.timeout;
         let mut all = Vec::new();
         for broker in cluster.brokers {
             let listed = loop {
                 let (error, listed) =
-                    self.ask(groups::list_groups(broker.id, states.to_vec()), groups::groups_listed)?;
+                    self.request(groups::list_groups(broker.id, states.to_vec()), groups::groups_listed)?;
                 match error {
                     ErrorCode::NONE => break listed,
                     error if error.is_retriable() && Instant::now() < deadline => {
-                        self.driver.until(LOADING_PAUSE, |_| None::<()>);
+                        self.driver.until(RETRY_BACKOFF, |_| None::<()>);
                     }
                     error => {
                         return Err(Failure::new(format!("cannot list groups on broker {}: {error}", broker.id)));
@@ -159,7 +160,7 @@ impl Asker {
 
     /// Describes a group, or returns `None` if it does not exist. Members are only listed for classic groups.
     fn describe(&mut self, group: &Arc<str>) -> Result<Option<GroupDescription>, Failure> {
-        let described = self.ask_coordinator(
+        let described = self.request_coordinator(
             group,
             |broker| groups::describe_group(broker, group.clone()),
             groups::group_described,
@@ -170,8 +171,8 @@ impl Asker {
             Some(GroupDescription { error, message, .. })
                 if !error.is_none() && error != ErrorCode::GROUP_ID_NOT_FOUND =>
             {
-                let words = message.map_or(String::new(), |message| format!(": {message}"));
-                Err(Failure::new(format!("cannot describe group {group}{words} ({error})")))
+                let detail = message.map_or(String::new(), |message| format!(": {message}"));
+                Err(Failure::new(format!("cannot describe group {group}{detail} ({error})")))
             }
             _ => {
                 let listed = self.list(&[])?.into_iter().find(|listed| *listed.id == **group);
@@ -180,7 +181,7 @@ impl Asker {
                 };
                 if let Some(ListedGroup { kind, .. }) = listed.as_ref().filter(is_other) {
                     let kind = kind.to_lowercase();
-                    say(format_args!("group {group} uses the {kind} protocol; its members are not shown"));
+                    notice(format_args!("group {group} uses the {kind} protocol; its members are not shown"));
                 }
                 Ok(listed.map(|listed| GroupDescription {
                     id: listed.id,
@@ -205,7 +206,7 @@ impl Asker {
 
     /// Fetches the committed offsets of a group, by topic.
     fn committed(&mut self, group: &Arc<str>) -> Result<BTreeMap<String, Offsets>, Failure> {
-        let CommittedOffsets { error, partitions } = self.ask_coordinator(
+        let CommittedOffsets { error, partitions } = self.request_coordinator(
             group,
             |broker| groups::committed_offsets(broker, group.clone()),
             groups::offsets_fetched,
@@ -216,7 +217,7 @@ impl Asker {
         }
         let mut committed: BTreeMap<String, Offsets> = BTreeMap::new();
         for line in partitions {
-            if let (TopicName::Name(topic), true, true) = (line.topic, line.error.is_none(), line.offset >= 0) {
+            if let (TopicRef::Name(topic), true, true) = (line.topic, line.error.is_none(), line.offset >= 0) {
                 committed.entry(topic).or_default().insert(line.partition, line.offset);
             }
         }
@@ -228,9 +229,9 @@ impl Asker {
         if names.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let topics = self.ask(admin::describe_topics(Some(names)), admin::topics_described)?;
-        let there = topics.into_iter().filter(|topic| topic.error.is_none());
-        Ok(there.map(|topic| (topic.name.clone(), topic)).collect())
+        let topics = self.request(admin::describe_topics(Some(names)), admin::topics_described)?;
+        let existing = topics.into_iter().filter(|topic| topic.error.is_none());
+        Ok(existing.map(|topic| (topic.name.clone(), topic)).collect())
     }
 
     /// Resolves `position` to an offset in each partition.
@@ -244,7 +245,7 @@ fn or_dash(number: Option<impl ToString>) -> String {
     number.map_or("-".to_owned(), |number| number.to_string())
 }
 
-fn shown(text: &str) -> String {
+fn text_or_dash(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
 

@@ -9,14 +9,14 @@ use crate::connect::{self, Connect};
 use crate::exit::{CLIENT_HELP, Failure};
 use crate::interrupt::on_interrupt;
 use crate::offset_spec::now_ms;
-use crate::output::{Progress, count, say, show};
+use crate::output::{Progress, count, notice, show};
 use crate::size;
 use clap::Args;
 use corelog_client::driver::{Driver, Waker};
-use corelog_client::producer::{Acks, Delivery, Refusal};
+use corelog_client::producer::{Acks, Delivery, EnqueueError};
 use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::NewRecord;
-use monitor::Watch;
+use monitor::DeliveryMonitor;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -34,7 +34,7 @@ const BLOCK_BYTES: usize = 256 << 10;
 const BLOCKS_WAITING_MAX: usize = 8;
 
 /// Maximum poll duration between stall checks while records are pending.
-const TURN_MAX: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum line length, well above any broker's record size limit.
 const LINE_BYTES_MAX: usize = 128 << 20;
@@ -134,7 +134,7 @@ enum InputError {
 
 /// Delivery results so far.
 #[derive(Debug, Default)]
-struct Written {
+struct DeliveryStats {
     records: u64,
     bytes: u64,
     partitions: BTreeMap<i32, Range>,
@@ -146,9 +146,9 @@ struct Written {
     /// Number and error message of the first unacknowledged line.
     failure: Option<(u64, String)>,
     /// Records passed to the client.
-    given: u64,
+    submitted: u64,
     /// Records with a delivery report, successful or not.
-    settled: u64,
+    completed: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -158,10 +158,10 @@ struct Range {
     last: i64,
 }
 
-impl Written {
-    fn take(&mut self, delivery: Delivery) {
+impl DeliveryStats {
+    fn record(&mut self, delivery: Delivery) {
         let records = delivery.tokens.len() as u64;
-        self.settled += records;
+        self.completed += records;
         match delivery.result {
             Ok(base) => {
                 self.records += records;
@@ -193,20 +193,20 @@ impl Written {
     }
 
     /// Formats the totals that follow the first error message.
-    fn in_words(&self) -> String {
+    fn summary(&self) -> String {
         let verb = if self.records == 1 { "was" } else { "were" };
-        let is_behind = self.failure.as_ref().is_some_and(|(first, _)| self.last > *first);
-        let place = if is_behind { ", some of them after it" } else { " before it" };
-        let mut words = format!("{} {verb} written{place}", count(self.records, "record"));
+        let is_after = self.failure.as_ref().is_some_and(|(first, _)| self.last > *first);
+        let place = if is_after { ", some of them after it" } else { " before it" };
+        let mut message = format!("{} {verb} written{place}", count(self.records, "record"));
         // A single failure is already covered by the error message.
         if self.failed + self.unknown > 1 {
             for (number, outcome) in [(self.failed, "failed"), (self.unknown, "unconfirmed")] {
                 if number > 0 {
-                    words += &format!(", {number} {outcome}");
+                    message += &format!(", {number} {outcome}");
                 }
             }
         }
-        words
+        message
     }
 }
 
@@ -219,14 +219,14 @@ fn read_lines(
     waker: &Waker,
     is_interrupted: &AtomicBool,
 ) {
-    let mut kept = Vec::new();
+    let mut buffer = Vec::new();
     while !is_interrupted.load(Ordering::Acquire) {
-        let begin = kept.len();
-        kept.resize(begin + BLOCK_BYTES, 0);
-        let read = match source.read(&mut kept[begin..]) {
+        let begin = buffer.len();
+        buffer.resize(begin + BLOCK_BYTES, 0);
+        let read = match source.read(&mut buffer[begin..]) {
             Ok(read) => read,
             Err(error) if error.kind() == ErrorKind::Interrupted => {
-                kept.truncate(begin);
+                buffer.truncate(begin);
                 continue;
             }
             Err(error) => {
@@ -234,18 +234,18 @@ fn read_lines(
                 return waker.wake();
             }
         };
-        kept.truncate(begin + read);
-        let whole = match kept[begin..].iter().rposition(|byte| *byte == b'\n') {
+        buffer.truncate(begin + read);
+        let whole = match buffer[begin..].iter().rposition(|byte| *byte == b'\n') {
             Some(end) => begin + end + 1,
-            None if read == 0 => kept.len(),
-            None if kept.len() > LINE_BYTES_MAX => {
+            None if read == 0 => buffer.len(),
+            None if buffer.len() > LINE_BYTES_MAX => {
                 let _ = lines.send(Input::Failed(InputError::LineTooLong(name.to_owned())));
                 return waker.wake();
             }
             None => 0,
         };
-        let rest = kept.split_off(whole);
-        let block = std::mem::replace(&mut kept, rest);
+        let rest = buffer.split_off(whole);
+        let block = std::mem::replace(&mut buffer, rest);
         if !block.is_empty() && lines.send(Input::Lines(block)).is_err() {
             return;
         }
@@ -290,53 +290,53 @@ impl Produce {
         })?;
         let is_over = is_interrupted.clone();
         std::thread::spawn(move || read_lines(source.0, &source.1, &sender, &waker, &is_over));
-        let mut writing = Writing {
+        let mut session = Session {
             driver,
-            written: Written::default(),
-            watch: Watch::new(),
-            looked_at: Instant::now(),
+            stats: DeliveryStats::default(),
+            monitor: DeliveryMonitor::new(),
+            checked_at: Instant::now(),
             is_interrupted,
         };
-        let sent = self.send(&mut writing, &lines);
-        writing.drain();
-        self.report(sent, &writing.written)
+        let sent = self.send(&mut session, &lines);
+        session.drain();
+        self.report(sent, &session.stats)
     }
 
     /// Submits lines until the input ends or a delivery fails.
-    fn send(&self, writing: &mut Writing, lines: &Receiver<Input>) -> Result<(), InputError> {
+    fn send(&self, session: &mut Session, lines: &Receiver<Input>) -> Result<(), InputError> {
         let headers: Vec<(&[u8], Option<&[u8]>)> =
             self.header.iter().map(|(key, value)| (key.as_bytes(), Some(value.as_bytes()))).collect();
         let is_piped = self.file.is_some() || !std::io::stdin().is_terminal();
         let mut progress = Progress::new(is_piped);
         let mut number = 0;
-        while writing.written.failure.is_none() {
+        while session.stats.failure.is_none() {
             match lines.try_recv() {
                 Ok(Input::Lines(block)) => {
                     let timestamp = now_ms();
                     for line in block.strip_suffix(b"\n").unwrap_or(&block).split(|byte| *byte == b'\n') {
                         number += 1;
                         let (key, value) = self.split(line, number)?;
-                        self.give(writing, &NewRecord { timestamp, key, value, headers: &headers }, number);
-                        if writing.written.failure.is_some() {
+                        self.submit(session, &NewRecord { timestamp, key, value, headers: &headers }, number);
+                        if session.stats.failure.is_some() {
                             return Ok(());
                         }
-                        writing.written.bytes += line.len() as u64 + 1;
+                        session.stats.bytes += line.len() as u64 + 1;
                     }
-                    writing.turn(Duration::ZERO);
+                    session.poll(Duration::ZERO);
                 }
                 Ok(Input::End) => return Ok(()),
                 Ok(Input::Failed(reason)) => return Err(reason),
                 // Lines read before Ctrl-C are still produced.
-                Err(TryRecvError::Empty) if writing.is_interrupted.load(Ordering::Acquire) => {
+                Err(TryRecvError::Empty) if session.is_interrupted.load(Ordering::Acquire) => {
                     return self.interrupted();
                 }
-                Err(TryRecvError::Empty) => writing.turn(Duration::from_secs(60)),
+                Err(TryRecvError::Empty) => session.poll(Duration::from_secs(60)),
                 Err(TryRecvError::Disconnected) => return self.interrupted(),
             }
-            let written = &writing.written;
+            let stats = &session.stats;
             progress.show(|elapsed| {
-                let rate = written.bytes as f64 / elapsed.as_secs_f64();
-                format!("{}, {} ({}/s)", count(number, "line"), size::show(written.bytes), size::show(rate as u64))
+                let rate = stats.bytes as f64 / elapsed.as_secs_f64();
+                format!("{}, {} ({}/s)", count(number, "line"), size::show(stats.bytes), size::show(rate as u64))
             });
         }
         Ok(())
@@ -365,29 +365,29 @@ impl Produce {
     }
 
     /// Submits a record, polling while the client applies backpressure. Does nothing after a failed delivery.
-    fn give(&self, writing: &mut Writing, record: &NewRecord<'_>, number: u64) {
-        while writing.written.failure.is_none() {
-            let (client, now) = writing.driver.client_mut();
+    fn submit(&self, session: &mut Session, record: &NewRecord<'_>, number: u64) {
+        while session.stats.failure.is_none() {
+            let (client, now) = session.driver.client_mut();
             let result = client.produce(now, &self.topic, self.partition, record, number);
-            let written = &mut writing.written;
+            let stats = &mut session.stats;
             match result {
                 Ok(()) => {
-                    written.given += 1;
+                    stats.submitted += 1;
                     return;
                 }
-                Err(Refusal::Full | Refusal::Unknown) => writing.turn(Duration::from_millis(100)),
-                Err(Refusal::NoPartition) => {
-                    written.failed += 1;
-                    written.fail(number, || format!("line {number} could not be written: unknown partition"));
+                Err(EnqueueError::Full | EnqueueError::Unknown) => session.poll(Duration::from_millis(100)),
+                Err(EnqueueError::NoPartition) => {
+                    stats.failed += 1;
+                    stats.fail(number, || format!("line {number} could not be written: unknown partition"));
                 }
             }
         }
     }
 
     /// Prints the summary and returns the first failure, if any.
-    fn report(&self, sent: Result<(), InputError>, written: &Written) -> Result<(), Failure> {
+    fn report(&self, sent: Result<(), InputError>, stats: &DeliveryStats) -> Result<(), Failure> {
         if self.json {
-            let partitions: Vec<_> = written
+            let partitions: Vec<_> = stats
                 .partitions
                 .iter()
                 .map(|(partition, range)| {
@@ -402,9 +402,9 @@ impl Produce {
                 .collect();
             let value = json!({
                 "topic": self.topic,
-                "records": written.records,
-                "failed": written.failed,
-                "unknown": written.unknown,
+                "records": stats.records,
+                "failed": stats.failed,
+                "unknown": stats.unknown,
                 "partitions": partitions,
             });
             show(|out| out.json(&value))?;
@@ -414,43 +414,43 @@ impl Produce {
                 (first, last) if first == last => format!("partition {partition} offset {first}"),
                 (first, last) => format!("partition {partition} offsets {first} to {last}"),
             };
-            let places: Vec<_> = written.partitions.iter().take(4).map(place).collect();
-            let more = if written.partitions.len() > 4 { ", ..." } else { "" };
+            let places: Vec<_> = stats.partitions.iter().take(4).map(place).collect();
+            let more = if stats.partitions.len() > 4 { ", ..." } else { "" };
             let colon = if places.is_empty() { "" } else { ": " };
-            let (records, places) = (count(written.records, "record"), places.join(", "));
+            let (records, places) = (count(stats.records, "record"), places.join(", "));
             let _ = writeln!(std::io::stderr(), "{records} written to {}{colon}{places}{more}", self.topic);
         }
-        let reason = match (sent, &written.failure) {
+        let reason = match (sent, &stats.failure) {
             (_, Some((_, reason))) => reason.clone(),
             (Err(error), None) => error.to_string(),
             (Ok(()), None) => return Ok(()),
         };
-        Err(Failure::new(format!("{reason}; {}", written.in_words())))
+        Err(Failure::new(format!("{reason}; {}", stats.summary())))
     }
 }
 
 /// State of a running `produce` command.
-struct Writing {
+struct Session {
     driver: Driver,
-    written: Written,
-    watch: Watch,
-    looked_at: Instant,
+    stats: DeliveryStats,
+    monitor: DeliveryMonitor,
+    checked_at: Instant,
     is_interrupted: Arc<AtomicBool>,
 }
 
-impl Writing {
+impl Session {
     /// Polls the client, collects delivery reports and warns about stalls.
-    fn turn(&mut self, wait_max: Duration) {
-        let is_waiting = self.written.given > self.written.settled;
-        self.driver.turn(if is_waiting { wait_max.min(TURN_MAX) } else { wait_max });
+    fn poll(&mut self, wait_max: Duration) {
+        let is_waiting = self.stats.submitted > self.stats.completed;
+        self.driver.poll(if is_waiting { wait_max.min(POLL_TIMEOUT) } else { wait_max });
         self.take_deliveries();
-        let passed = self.looked_at.elapsed();
-        self.looked_at += passed;
-        let (settled, client) = (self.written.settled, self.driver.client());
-        let lines = (self.written.given - settled, settled);
+        let elapsed = self.checked_at.elapsed();
+        self.checked_at += elapsed;
+        let (completed, client) = (self.stats.completed, self.driver.client());
+        let lines = (self.stats.submitted - completed, completed);
         let is_interrupted = self.is_interrupted.load(Ordering::Acquire);
-        if let Some(words) = self.watch.look(passed, lines, is_interrupted, || client.write_obstacle()) {
-            say(words);
+        if let Some(message) = self.monitor.check(elapsed, lines, is_interrupted, || client.write_stall_reason()) {
+            notice(message);
         }
     }
 
@@ -459,13 +459,13 @@ impl Writing {
         self.driver.client_mut().0.set_flushing(true);
         self.take_deliveries();
         while !self.driver.client().is_drained() {
-            self.turn(TURN_MAX);
+            self.poll(POLL_TIMEOUT);
         }
     }
 
     fn take_deliveries(&mut self) {
         while let Some(delivery) = self.driver.client_mut().0.take_delivery() {
-            self.written.take(delivery);
+            self.stats.record(delivery);
         }
     }
 }
@@ -477,34 +477,34 @@ mod tests {
 
     #[test]
     fn summary_reports_records_written_after_failure() {
-        let deliver = |written: &mut Written, lines: std::ops::Range<u64>, is_written: bool| {
+        let deliver = |stats: &mut DeliveryStats, lines: std::ops::Range<u64>, is_written: bool| {
             let result = if is_written { Ok(0) } else { Err(DeliveryError::TimedOut(None)) };
             let (topic, tokens) = ("t".into(), lines.collect());
-            written.take(Delivery { topic, partition: 0, result, may_be_written: false, tokens });
+            stats.record(Delivery { topic, partition: 0, result, may_be_written: false, tokens });
         };
-        let mut written = Written::default();
-        deliver(&mut written, 1..3, true);
-        assert_eq!(written.in_words(), "2 records were written before it");
-        deliver(&mut written, 7..8, false);
-        assert_eq!(written.in_words(), "2 records were written before it");
-        deliver(&mut written, 8..9, true);
-        assert_eq!(written.in_words(), "3 records were written, some of them after it");
-        deliver(&mut written, 3..5, false);
-        assert_eq!(written.in_words(), "3 records were written, some of them after it, 3 failed");
-        let (line, reason) = written.failure.unwrap();
+        let mut stats = DeliveryStats::default();
+        deliver(&mut stats, 1..3, true);
+        assert_eq!(stats.summary(), "2 records were written before it");
+        deliver(&mut stats, 7..8, false);
+        assert_eq!(stats.summary(), "2 records were written before it");
+        deliver(&mut stats, 8..9, true);
+        assert_eq!(stats.summary(), "3 records were written, some of them after it");
+        deliver(&mut stats, 3..5, false);
+        assert_eq!(stats.summary(), "3 records were written, some of them after it, 3 failed");
+        let (line, reason) = stats.failure.unwrap();
         assert_eq!((line, reason.starts_with("line 3 could not be written to t, partition 0: ")), (3, true));
     }
 
     #[test]
     fn unknown_outcome_is_not_counted_as_failed() {
-        let mut written = Written::default();
+        let mut stats = DeliveryStats::default();
         for (may_be_written, line) in [(true, 2), (false, 5), (true, 7)] {
             let result = Err(DeliveryError::TimedOut(Some("it is away".to_owned())));
-            written.take(Delivery { topic: "t".into(), partition: 0, result, may_be_written, tokens: vec![line] });
+            stats.record(Delivery { topic: "t".into(), partition: 0, result, may_be_written, tokens: vec![line] });
         }
-        assert_eq!((written.failed, written.unknown), (1, 2));
-        assert_eq!(written.in_words(), "0 records were written before it, 1 failed, 2 unconfirmed");
+        assert_eq!((stats.failed, stats.unknown), (1, 2));
+        assert_eq!(stats.summary(), "0 records were written before it, 1 failed, 2 unconfirmed");
         let reason = "line 2 may or may not have been written to t, partition 0: delivery timed out: it is away";
-        assert_eq!(written.failure, Some((2, reason.to_owned())));
+        assert_eq!(stats.failure, Some((2, reason.to_owned())));
     }
 }

@@ -1,7 +1,7 @@
 //! `corelog start`: runs a broker until it receives a shutdown signal.
 
 use super::check;
-use crate::exit::{DAMAGED, Failure, HELP};
+use crate::exit::{CORRUPT, Failure, HELP};
 use crate::size;
 use clap::Args;
 use corelog_engine::admin::METRICS_ADDRESS;
@@ -79,7 +79,7 @@ impl Metrics {
 }
 
 /// Prints the ready line. Scripts depend on its `ready HOST:PORT` prefix.
-fn announce(ready: &Ready, where_and_how: &str) {
+fn print_ready_line(ready: &Ready, summary: &str) {
     let Ready { address, metrics, cores, io_backend, report, recovery } = ready;
     let found = match (report.is_new, report.was_clean) {
         (true, _) => "new".to_owned(),
@@ -92,7 +92,7 @@ fn announce(ready: &Ready, where_and_how: &str) {
     // A closed stdout must not stop the broker.
     let _ = writeln!(
         std::io::stdout(),
-        "ready {address} cluster {cluster}, {where_and_how} on {cores}; {found}; I/O backend {io_backend}{metrics}; stop with Ctrl-C"
+        "ready {address} cluster {cluster}, {summary} on {cores}; {found}; I/O backend {io_backend}{metrics}; stop with Ctrl-C"
     );
 }
 
@@ -131,20 +131,21 @@ impl Start {
                 config.listen.port
             );
         }
-        if let Some(machine) = config::machine_memory().filter(|all| config.memory.total + config::MEMORY_BESIDE > *all)
+        if let Some(machine) =
+            config::machine_memory().filter(|all| config.memory.total + config::MEMORY_OVERHEAD > *all)
         {
             tracing::warn!(
                 "the memory budget of {} is too close to the system limit of {}; leave {} of headroom, or \
                  the broker may be OOM-killed",
                 size::show(config.memory.total),
                 size::show(machine),
-                size::show(config::MEMORY_BESIDE)
+                size::show(config::MEMORY_OVERHEAD)
             );
         }
         // Must run before any thread is spawned: threads inherit the signal mask.
         let stop =
             Stop::on_signals().map_err(|error| Failure::new(format!("cannot set up signal handling: {error}")))?;
-        let where_and_how = format!(
+        let summary = format!(
             "node {}, data in {}, {} of memory",
             config.node_id,
             config.data_dir,
@@ -161,11 +162,11 @@ impl Start {
             metrics,
             io_backend: self.io_backend,
         };
-        match broker::run(options, stop, |ready| announce(ready, &where_and_how)) {
+        match broker::run(options, stop, |ready| print_ready_line(ready, &summary)) {
             Ok(Exit::Stopped(_)) => Ok(()),
             Ok(Exit::Fatal { message }) => Err(Failure::with_status(EXIT_FATAL as u8, message)),
-            Err(BrokerError::Start(error)) if error.kind == StartErrorKind::Damaged => {
-                Err(Failure::with_status(DAMAGED, error.message))
+            Err(BrokerError::Start(error)) if error.kind == StartErrorKind::Corrupt => {
+                Err(Failure::with_status(CORRUPT, error.message))
             }
             Err(error) => Err(Failure::new(error.to_string())),
         }

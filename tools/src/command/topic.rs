@@ -2,9 +2,11 @@
 
 use crate::connect::{Connect, no_such_topic};
 use crate::exit::{CLIENT_HELP, Failure};
-use crate::output::{Output, OutputEnd, Table, count, say, show};
+use crate::output::{Output, OutputError, Table, count, notice, show};
 use clap::{Args, Subcommand};
-use corelog_client::admin::{self, Change, Created, NewTopic, Refused, Resource, Setting, TopicDescription};
+use corelog_client::admin::{
+    self, ApiError, ConfigChange, ConfigEntry, CreatedTopic, NewTopic, Resource, TopicDescription,
+};
 use corelog_client::consumer::Position;
 use corelog_client::driver::Driver;
 use corelog_client::offsets::{Offsets, offsets};
@@ -149,34 +151,34 @@ impl Topic {
 }
 
 /// Sends a request and decodes its response.
-pub(crate) fn ask<T>(
+pub(crate) fn request<T>(
     driver: &mut Driver,
     call: corelog_client::call::Call,
-    read: impl FnOnce(&corelog_client::connection::Answer) -> Result<T, corelog_wire::decoder::DecodeError>,
+    read: impl FnOnce(&corelog_client::connection::Response) -> Result<T, corelog_wire::decoder::DecodeError>,
 ) -> Result<T, Failure> {
     let api = call.api;
-    let answer = driver.call(call).map_err(|error| Failure::new(error.to_string()))?;
-    read(&answer).map_err(|error| Failure::new(format!("malformed {api} response: {error}")))
+    let response = driver.call(call).map_err(|error| Failure::new(error.to_string()))?;
+    read(&response).map_err(|error| Failure::new(format!("malformed {api} response: {error}")))
 }
 
 /// Converts a broker error into a user-facing failure. `action` is a past participle, such as "created".
-fn refused(topic: &str, deed: &str, cause: &Refused) -> Failure {
+fn topic_failure(topic: &str, action: &str, cause: &ApiError) -> Failure {
     Failure::new(match cause.error {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID => no_such_topic(topic),
         ErrorCode::TOPIC_ALREADY_EXISTS => {
             format!("topic {topic} already exists; use --if-not-exists to ignore this")
         }
         ErrorCode::TOPIC_DELETION_DISABLED => {
-            format!("topic {topic} was not {deed}: deletion is disabled (delete.topic.enable=false)")
+            format!("topic {topic} was not {action}: deletion is disabled (delete.topic.enable=false)")
         }
-        _ => format!("topic {topic} was not {deed}: {cause}"),
+        _ => format!("topic {topic} was not {action}: {cause}"),
     })
 }
 
 /// Extracts the only entry of a single-topic response.
-fn only<T>(mut answers: Vec<T>, topic: &str) -> Result<T, Failure> {
+fn single<T>(mut responses: Vec<T>, topic: &str) -> Result<T, Failure> {
     let none = || Failure::new(format!("topic {topic} is missing from the response"));
-    answers.pop().filter(|_| answers.is_empty()).ok_or_else(none)
+    responses.pop().filter(|_| responses.is_empty()).ok_or_else(none)
 }
 
 impl Create {
@@ -188,7 +190,7 @@ impl Create {
             configs: self.config.clone(),
         };
         let call = admin::create_topics(vec![topic], self.validate_only);
-        let created = only(ask(driver, call, admin::topics_created)?, &self.name)?;
+        let created = single(request(driver, call, admin::topics_created)?, &self.name)?;
         match &created.result {
             Ok(()) => show(|out| self.show(out, &created, json)),
             Err(error) if error.error == ErrorCode::TOPIC_ALREADY_EXISTS && self.if_not_exists => {
@@ -198,11 +200,11 @@ impl Create {
                     (false, false) => Ok(()),
                 })
             }
-            Err(error) => Err(refused(&self.name, "created", error)),
+            Err(error) => Err(topic_failure(&self.name, "created", error)),
         }
     }
 
-    fn show(&self, out: &mut Output, created: &Created, json: bool) -> Result<(), OutputEnd> {
+    fn show(&self, out: &mut Output, created: &CreatedTopic, json: bool) -> Result<(), OutputError> {
         let id = (!created.id.is_zero()).then(|| created.id.to_string());
         if json {
             return out.json(&json!({
@@ -238,7 +240,7 @@ impl Create {
 
 impl List {
     fn run(&self, driver: &mut Driver, json: bool) -> Result<(), Failure> {
-        let mut topics = ask(driver, admin::describe_topics(None), admin::topics_described)?;
+        let mut topics = request(driver, admin::describe_topics(None), admin::topics_described)?;
         topics.retain(|topic| self.internal || !topic.is_internal);
         show(|out| {
             if json {
@@ -273,28 +275,28 @@ fn summary(topic: &TopicDescription) -> Value {
 }
 
 /// A topic with its offsets and config overrides.
-struct Described {
+struct TopicDetails {
     topic: TopicDescription,
-    begins: Offsets,
+    starts: Offsets,
     ends: Offsets,
-    settings: Vec<Setting>,
+    settings: Vec<ConfigEntry>,
 }
 
 impl Describe {
     fn run(&self, driver: &mut Driver, json: bool, wait: Duration) -> Result<(), Failure> {
         let names = (!self.name.is_empty()).then(|| self.name.clone());
-        let mut topics = ask(driver, admin::describe_topics(names), admin::topics_described)?;
+        let mut topics = request(driver, admin::describe_topics(names), admin::topics_described)?;
         if let Some(topic) = topics.iter().find(|topic| !topic.error.is_none() && !self.name.is_empty()) {
-            return Err(refused(&topic.name, "described", &Refused { error: topic.error, message: None }));
+            return Err(topic_failure(&topic.name, "described", &ApiError { error: topic.error, message: None }));
         }
         topics.retain(|topic| topic.error.is_none() && (!topic.is_internal || !self.name.is_empty()));
         // Fetch metadata for all topics in one request.
-        topics.iter().for_each(|topic| driver.client_mut().0.want_topic(&topic.name));
+        topics.iter().for_each(|topic| driver.client_mut().0.track_topic(&topic.name));
         let described =
             topics.into_iter().map(|topic| described(driver, topic, wait)).collect::<Result<Vec<_>, _>>()?;
         show(|out| {
             if json {
-                let topics: Vec<_> = described.iter().map(Described::json).collect();
+                let topics: Vec<_> = described.iter().map(TopicDetails::json).collect();
                 return out.json(&topics.into());
             }
             if !out.is_terminal() {
@@ -306,7 +308,7 @@ impl Describe {
                 if index > 0 {
                     out.line("")?;
                 }
-                topic.for_people(out)?;
+                topic.print_terminal(out)?;
             }
             Ok(())
         })
@@ -316,21 +318,21 @@ impl Describe {
 const PARTITION_HEADINGS: &[&str] =
     &["TOPIC", "PARTITION", "LEADER", "EPOCH", "REPLICAS", "IN SYNC", "FIRST OFFSET", "NEXT OFFSET"];
 
-fn described(driver: &mut Driver, topic: TopicDescription, wait: Duration) -> Result<Described, Failure> {
+fn described(driver: &mut Driver, topic: TopicDescription, wait: Duration) -> Result<TopicDetails, Failure> {
     let led: Vec<i32> = topic.partitions.iter().filter(|one| one.leader.is_some()).map(|one| one.index).collect();
     // Describe the topic even if its offsets are unavailable.
-    let mut asked = |position| offsets(driver, &topic.name, &led, position, false, wait);
-    let known = asked(Position::Beginning).and_then(|begins| Ok((begins, asked(Position::End)?)));
-    let (begins, ends) = known.unwrap_or_else(|error| {
-        say(format_args!("cannot list offsets of topic {}: {error}", topic.name));
+    let mut list_offsets = |position| offsets(driver, &topic.name, &led, position, false, wait);
+    let known = list_offsets(Position::Beginning).and_then(|starts| Ok((starts, list_offsets(Position::End)?)));
+    let (starts, ends) = known.unwrap_or_else(|error| {
+        notice(format_args!("cannot list offsets of topic {}: {error}", topic.name));
         Default::default()
     });
     let resource = Resource { kind: TOPIC_RESOURCE, name: topic.name.clone() };
     let call = admin::describe_configs(vec![resource], None, false);
-    let (_, settings) = only(ask(driver, call, admin::configs_described)?, &topic.name)?;
-    let mut settings = settings.map_err(|error| refused(&topic.name, "described", &error))?;
+    let (_, settings) = single(request(driver, call, admin::configs_described)?, &topic.name)?;
+    let mut settings = settings.map_err(|error| topic_failure(&topic.name, "described", &error))?;
     settings.retain(|setting| setting.source == TOPIC_SOURCE);
-    Ok(Described { topic, begins, ends, settings })
+    Ok(TopicDetails { topic, starts, ends, settings })
 }
 
 fn ids(ids: &[i32]) -> String {
@@ -338,7 +340,7 @@ fn ids(ids: &[i32]) -> String {
     if ids.is_empty() { "-".to_owned() } else { ids.join(",") }
 }
 
-impl Described {
+impl TopicDetails {
     fn rows(&self, table: &mut Table) {
         let number = |number: Option<i64>| number.map_or("-".to_owned(), |number| number.to_string());
         for partition in &self.topic.partitions {
@@ -349,13 +351,13 @@ impl Described {
                 partition.leader_epoch.to_string(),
                 ids(&partition.replicas),
                 ids(&partition.isr),
-                number(self.begins.get(&partition.index).copied()),
+                number(self.starts.get(&partition.index).copied()),
                 number(self.ends.get(&partition.index).copied()),
             ]);
         }
     }
 
-    fn for_people(&self, out: &mut Output) -> Result<(), OutputEnd> {
+    fn print_terminal(&self, out: &mut Output) -> Result<(), OutputError> {
         let id = if self.topic.id.is_zero() { String::new() } else { format!(", id {}", self.topic.id) };
         let partitions = count(self.topic.partitions.len() as u64, "partition");
         out.heading(&format!("{}: {partitions}{id}", self.topic.name))?;
@@ -380,7 +382,7 @@ impl Described {
                     "leaderEpoch": partition.leader_epoch,
                     "replicas": partition.replicas,
                     "isr": partition.isr,
-                    "firstOffset": self.begins.get(&partition.index),
+                    "firstOffset": self.starts.get(&partition.index),
                     "nextOffset": self.ends.get(&partition.index),
                 })
             })
@@ -396,25 +398,25 @@ impl Described {
 
 impl Alter {
     fn run(&self, driver: &mut Driver, json: bool) -> Result<(), Failure> {
-        let set = self.config.iter().map(|(name, value)| Change {
+        let set = self.config.iter().map(|(name, value)| ConfigChange {
             name: name.clone(),
             operation: SET_OPERATION,
             value: Some(value.clone()),
         });
         let unset =
-            self.unset.iter().map(|name| Change { name: name.clone(), operation: DELETE_OPERATION, value: None });
+            self.unset.iter().map(|name| ConfigChange { name: name.clone(), operation: DELETE_OPERATION, value: None });
         let changes: Vec<_> = set.chain(unset).collect();
         let resource = Resource { kind: TOPIC_RESOURCE, name: self.name.clone() };
         // Alter settings first: that step is atomic, whereas adding partitions cannot be undone.
         if !changes.is_empty() {
             let call = admin::alter_configs(vec![(resource, changes)], false);
-            let (_, result) = only(ask(driver, call, admin::configs_altered)?, &self.name)?;
-            result.map_err(|error| refused(&self.name, "changed", &error))?;
+            let (_, result) = single(request(driver, call, admin::configs_altered)?, &self.name)?;
+            result.map_err(|error| topic_failure(&self.name, "changed", &error))?;
         }
         if let Some(partitions) = self.partitions {
             let call = admin::create_partitions(vec![(self.name.clone(), partitions)], false);
-            let outcome = only(ask(driver, call, admin::partitions_created)?, &self.name)?;
-            outcome.result.map_err(|error| refused(&self.name, "given more partitions", &error))?;
+            let outcome = single(request(driver, call, admin::partitions_created)?, &self.name)?;
+            outcome.result.map_err(|error| topic_failure(&self.name, "given more partitions", &error))?;
         }
         show(|out| match (json, out.is_terminal()) {
             (true, _) => {
@@ -432,8 +434,8 @@ impl Alter {
 
 impl Delete {
     fn run(&self, driver: &mut Driver, json: bool) -> Result<(), Failure> {
-        let outcomes = ask(driver, admin::delete_topics(self.name.clone()), admin::topics_deleted)?;
-        let is_missing = |error: &Refused| {
+        let outcomes = request(driver, admin::delete_topics(self.name.clone()), admin::topics_deleted)?;
+        let is_missing = |error: &ApiError| {
             matches!(error.error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID)
         };
         let deleted: Vec<&str> =
@@ -454,7 +456,7 @@ impl Delete {
             .iter()
             .filter_map(|one| Some((&one.name, one.result.as_ref().err()?)))
             .filter(|(_, error)| !(self.if_exists && is_missing(error)))
-            .map(|(name, error)| refused(name, "deleted", error).message)
+            .map(|(name, error)| topic_failure(name, "deleted", error).message)
             .collect();
         if failures.is_empty() { Ok(()) } else { Err(Failure::new(failures.join("\ncorelog: "))) }
     }

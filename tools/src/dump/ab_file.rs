@@ -2,7 +2,7 @@
 
 use super::{DumpError, Options, Report};
 use bytes::Bytes;
-use corelog_shard::storage::ab_file::{CONTENT_BYTES_MAX, Copy, HEADER_BYTES, Kind};
+use corelog_shard::storage::ab_file::{CONTENT_BYTES_MAX, HEADER_BYTES, Kind, Slot};
 use corelog_shard::storage::checkpoint::{self, Checkpoint};
 use corelog_shard::types::Offset;
 use corelog_wire::ids::TopicId;
@@ -11,20 +11,20 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// Returns the newest valid checkpoint in a shard directory.
-pub(super) fn newest_checkpoint(folder: &Path) -> Option<Checkpoint> {
-    Checkpoint::from_copy(&newest(&checkpoint::KIND, folder)?).ok()
+pub(super) fn newest_checkpoint(dir: &Path) -> Option<Checkpoint> {
+    Checkpoint::from_copy(&newest(&checkpoint::KIND, dir)?).ok()
 }
 
 /// Returns the first journal file ordinal that recovery needs, according to the directory's checkpoint or snapshot.
-pub(super) fn first_ordinal_needed(folder: &Path) -> Option<u64> {
+pub(super) fn first_ordinal_needed(dir: &Path) -> Option<u64> {
     let kinds = [checkpoint::KIND, corelog_shard::metadata::SNAPSHOT];
-    kinds.iter().find_map(|kind| newest(kind, folder)).map(|copy| copy.first_ordinal)
+    kinds.iter().find_map(|kind| newest(kind, dir)).map(|copy| copy.first_ordinal)
 }
 
 /// Returns the valid slot with the highest generation.
-fn newest(kind: &Kind, folder: &Path) -> Option<Copy> {
+fn newest(kind: &Kind, dir: &Path) -> Option<Slot> {
     let read = |generation| {
-        let file = File::open(Path::new(&kind.path(folder.to_str()?, generation))).ok()?;
+        let file = File::open(Path::new(&kind.path(dir.to_str()?, generation))).ok()?;
         kind.decode(&bytes(&file, file.metadata().ok()?.len()).ok()?).ok()?
     };
     [read(0), read(1)].into_iter().flatten().max_by_key(|copy| copy.generation)
@@ -38,7 +38,7 @@ fn bytes(file: &File, len: u64) -> std::io::Result<Bytes> {
 }
 
 /// Prints a slot's header and returns the slot if it is valid.
-fn header(kind: &Kind, file: &File, len: u64, report: &mut Report<'_>) -> Result<Option<Copy>, DumpError> {
+fn header(kind: &Kind, file: &File, len: u64, report: &mut Report<'_>) -> Result<Option<Slot>, DumpError> {
     let bytes = bytes(file, len).map_err(DumpError::Unreadable)?;
     match kind.decode(&bytes) {
         Ok(Some(copy)) => {

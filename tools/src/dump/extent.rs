@@ -30,7 +30,7 @@ pub(super) enum Extent {
 
 impl Extent {
     /// Returns whether a batch starting at `position` must be valid.
-    pub(super) fn relies_on(&self, position: u64) -> bool {
+    pub(super) fn covers(&self, position: u64) -> bool {
         match *self {
             Self::Sealed { len, .. } | Self::Earlier { len } => position < len,
             Self::Flushed { batches_end, .. } => position < batches_end,
@@ -39,10 +39,10 @@ impl Extent {
     }
 
     /// Describes a mismatch between the file length and the checkpoint.
-    pub(super) fn fault_of_len(&self, len: u64) -> Option<String> {
+    pub(super) fn length_mismatch(&self, len: u64) -> Option<String> {
         match *self {
-            Self::Sealed { len: wanted, .. } if wanted != len => {
-                Some(format!("the checkpoint expects {wanted} bytes, the file has {len}"))
+            Self::Sealed { len: expected, .. } if expected != len => {
+                Some(format!("the checkpoint expects {expected} bytes, the file has {len}"))
             }
             Self::Flushed { position, .. } if position > len => {
                 Some(format!("the checkpoint expects at least {position} bytes, the file has {len}"))
@@ -71,9 +71,9 @@ impl Extent {
 /// Returns the extent of the `len`-byte segment at `path`.
 pub(super) fn extent_of(path: &Path, len: u64, base: Option<Offset>) -> Extent {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let Some((folder, base)) = path.parent().zip(base) else { return Extent::Last };
+    let Some((dir, base)) = path.parent().zip(base) else { return Extent::Last };
     let number = path.file_name().and_then(|name| Some(parse_cleaned_name(name.to_str()?)?.2));
-    by_checkpoint(folder, base, number, len).unwrap_or_else(|| match is_last(folder, base) {
+    by_checkpoint(dir, base, number, len).unwrap_or_else(|| match is_last(dir, base) {
         true => Extent::Last,
         false => Extent::Earlier { len },
     })
@@ -81,9 +81,9 @@ pub(super) fn extent_of(path: &Path, len: u64, base: Option<Offset>) -> Extent {
 
 /// Looks the segment up in the shard checkpoints. `number` is set for compaction output that has not been renamed yet,
 /// which is live only once its replacement is journaled.
-fn by_checkpoint(folder: &Path, base: Offset, number: Option<u64>, len: u64) -> Option<Extent> {
-    let name = folder.file_name()?.to_str()?;
-    let topics = folder.parent().filter(|topics| topics.file_name().is_some_and(|name| name == "topics"))?;
+fn by_checkpoint(dir: &Path, base: Offset, number: Option<u64>, len: u64) -> Option<Extent> {
+    let name = dir.file_name()?.to_str()?;
+    let topics = dir.parent().filter(|topics| topics.file_name().is_some_and(|name| name == "topics"))?;
     let mut known = None;
     for entry in topics.parent()?.read_dir().ok()?.flatten() {
         if !entry.file_name().to_string_lossy().starts_with("shard-") {
@@ -94,10 +94,10 @@ fn by_checkpoint(folder: &Path, base: Offset, number: Option<u64>, len: u64) -> 
         let mut partitions = checkpoint.partitions.iter();
         let Some(partition) = partitions.find(|p| format!("{}-{}", p.topic, p.index) == name) else { continue };
         if let Some(number) = number {
-            let counts = partition.sealed.iter().find(|s| (s.base_offset, s.cleaned) == (base, number)).cloned();
+            let current = partition.sealed.iter().find(|s| (s.base_offset, s.cleaned) == (base, number)).cloned();
             let newer = || newest_replacement(&entry.path(), partition, base).filter(|r| r.number == number);
-            let counts = counts.or_else(|| newer().map(|newer| newer.segment));
-            return Some(counts.map_or(Extent::Unknown, |s| Extent::Sealed { len: s.len, cleaned: true }));
+            let current = current.or_else(|| newer().map(|newer| newer.segment));
+            return Some(current.map_or(Extent::Unknown, |s| Extent::Sealed { len: s.len, cleaned: true }));
         }
         if partition.flushed_segment == base {
             return Some(Extent::Flushed {
@@ -107,8 +107,8 @@ fn by_checkpoint(folder: &Path, base: Offset, number: Option<u64>, len: u64) -> 
         }
         if let Some(sealed) = partition.sealed.iter().find(|segment| segment.base_offset == base) {
             let newer = if sealed.len == len { None } else { newest_replacement(&entry.path(), partition, base) };
-            let counts = newer.as_ref().map_or(sealed, |newer| &newer.segment);
-            return Some(Extent::Sealed { len: counts.len, cleaned: counts.cleaned > 0 });
+            let current = newer.as_ref().map_or(sealed, |newer| &newer.segment);
+            return Some(Extent::Sealed { len: current.len, cleaned: current.cleaned > 0 });
         }
     }
     known
@@ -116,7 +116,7 @@ fn by_checkpoint(folder: &Path, base: Offset, number: Option<u64>, len: u64) -> 
 
 /// Returns the latest compaction replacement at `base` journaled after the checkpoint.
 fn newest_replacement(shard: &Path, partition: &PartitionCheckpoint, base: Offset) -> Option<Replacement> {
-    let ours = |entry: &EntryHeader| {
+    let is_match = |entry: &EntryHeader| {
         entry.kind == EntryKind::Replaced
             && (entry.topic_id, entry.partition, entry.base_offset) == (partition.topic_id, partition.index, base)
     };
@@ -127,7 +127,7 @@ fn newest_replacement(shard: &Path, partition: &PartitionCheckpoint, base: Offse
             let Part::Entry(offset, entry) = part else { continue };
             let payload =
                 bytes.get(offset as usize + ENTRY_HEADER_LEN..).and_then(|b| b.get(..entry.payload_len as usize));
-            let read = payload.filter(|_| ours(&entry)).and_then(|payload| Replacement::decode(payload).ok());
+            let read = payload.filter(|_| is_match(&entry)).and_then(|payload| Replacement::decode(payload).ok());
             let is_newer = |r: &Replacement| r.number > newest.as_ref().map_or(partition.cleanings, |n| n.number);
             newest = read.filter(is_newer).or(newest);
         }
@@ -135,8 +135,8 @@ fn newest_replacement(shard: &Path, partition: &PartitionCheckpoint, base: Offse
     newest
 }
 
-fn is_last(folder: &Path, base: Offset) -> bool {
-    let Ok(entries) = folder.read_dir() else { return true };
+fn is_last(dir: &Path, base: Offset) -> bool {
+    let Ok(entries) = dir.read_dir() else { return true };
     !entries.flatten().any(|entry| {
         let path = entry.path();
         path.extension().is_some_and(|extension| extension == "log") && base_offset(&path).is_some_and(|at| at > base)

@@ -34,10 +34,11 @@ pub(super) fn dump(
     let header = parts.iter().find_map(|part| if let Part::File(header) = part { Some(header) } else { None });
     let incarnation = header.map_or(u64::MAX, |header| header.incarnation);
     // Without a file header, infer the first sequence from the recognizable commits.
-    let behind =
-        parts.iter().filter_map(|part| if let Part::Behind(_, commit) = part { Some(commit.sequence) } else { None });
-    let first = header.map_or(behind.min().unwrap_or(0), |header| header.first_sequence);
-    let mut place = Place { next: first, commit: 0..0, sequence: 0 };
+    let unchained = parts
+        .iter()
+        .filter_map(|part| if let Part::Unchained(_, commit) = part { Some(commit.sequence) } else { None });
+    let first = header.map_or(unchained.min().unwrap_or(0), |header| header.first_sequence);
+    let mut cursor = Cursor { next: first, commit: 0..0, sequence: 0 };
     let needed = path.parent().and_then(first_ordinal_needed);
     let mut mark = None;
     let (mut commits, mut entries) = (0_u64, 0_u64);
@@ -45,30 +46,30 @@ pub(super) fn dump(
         match part {
             Part::Commit(offset, commit) => {
                 commits += 1;
-                place.pass(*offset, commit.sequence, commit.body_len);
+                cursor.advance(*offset, commit.sequence, commit.body_len);
             }
             Part::Entry(..) => entries += 1,
             _ => {}
         }
-        if let Part::Corrupt(range, words) = part {
-            let sequence = place.broken(range);
-            let mark = *mark.get_or_insert_with(|| mark_of(path, &parts, incarnation));
+        if let Part::Corrupt(range, reason) = part {
+            let sequence = cursor.sequence_at(range);
+            let mark = *mark.get_or_insert_with(|| durable_sequence(path, &parts, incarnation));
             let at = range.start;
             if sequence > mark {
                 report.line(format_args!(
-                    "  torn write at byte {at} ({words}); commit {sequence} was not known durable"
+                    "  torn write at byte {at} ({reason}); commit {sequence} was not known durable"
                 ))?;
             } else if let Some(first) = needed.filter(|first| header.is_some_and(|header| header.ordinal < *first)) {
                 report.line(format_args!(
-                    "  invalid data at byte {at} ({words}), but the file is obsolete: replay starts at \
+                    "  invalid data at byte {at} ({reason}), but the file is obsolete: replay starts at \
                      ordinal {first}"
                 ))?;
             } else {
-                report.fault(at, format_args!("{words}; commits up to {mark} were known durable"))?;
+                report.fault(at, format_args!("{reason}; commits up to {mark} were known durable"))?;
             }
             continue;
         }
-        let detail = matches!(part, Part::Entry(..) | Part::Commit(..) | Part::Behind(..));
+        let detail = matches!(part, Part::Entry(..) | Part::Commit(..) | Part::Unchained(..));
         if !(detail && options.summary) {
             report.line(format_args!("  {part}"))?;
         }
@@ -83,8 +84,9 @@ pub(super) fn dump(
         }
     }
     // A preallocated file has no header to state its length. An empty file may still be awaiting allocation.
-    if let Some(whole) = len_beside(path).filter(|whole| header.is_none() && (1..*whole).contains(&len)) {
-        report.fault(len, format_args!("file is truncated; other journal files have {whole} bytes"))?;
+    if let Some(expected) = sibling_file_len(path).filter(|expected| header.is_none() && (1..*expected).contains(&len))
+    {
+        report.fault(len, format_args!("file is truncated; other journal files have {expected} bytes"))?;
     }
     report.line(format_args!("  {commits} commits with {entries} entries, {len} bytes"))
 }
@@ -96,7 +98,7 @@ fn read(file: &File, len: u64) -> std::io::Result<Vec<u8>> {
 }
 
 /// Current position in the commit chain.
-struct Place {
+struct Cursor {
     /// Next expected sequence.
     next: u64,
     /// Byte range of the last commit.
@@ -105,26 +107,26 @@ struct Place {
     sequence: u64,
 }
 
-impl Place {
-    fn pass(&mut self, offset: u64, sequence: u64, body_len: u64) {
+impl Cursor {
+    fn advance(&mut self, offset: u64, sequence: u64, body_len: u64) {
         self.commit = offset..offset.saturating_add(COMMIT_HEADER_LEN as u64).saturating_add(body_len);
         self.sequence = sequence;
         self.next = sequence + 1;
     }
 
     /// Returns the sequence of the commit that the corrupt `range` belongs to.
-    fn broken(&self, range: &Range<u64>) -> u64 {
+    fn sequence_at(&self, range: &Range<u64>) -> u64 {
         if self.commit.contains(&range.start) { self.sequence } else { self.next }
     }
 }
 
 /// Returns the highest sequence of `incarnation` that any file of the journal records as durable.
-fn mark_of(path: &Path, parts: &[Part], incarnation: u64) -> u64 {
+fn durable_sequence(path: &Path, parts: &[Part], incarnation: u64) -> u64 {
     let mark_in = |parts: &[Part]| parts.iter().map(|part| mark_in(part, incarnation)).max().unwrap_or(0);
     let mut mark = mark_in(parts);
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    let Some(Ok(folder)) = path.parent().map(Path::read_dir) else { return mark };
-    for entry in folder.flatten() {
+    let Some(Ok(dir)) = path.parent().map(Path::read_dir) else { return mark };
+    for entry in dir.flatten() {
         let other = entry.path();
         if other == path || !entry.file_name().to_string_lossy().starts_with("journal-") {
             continue;
@@ -141,7 +143,7 @@ fn mark_of(path: &Path, parts: &[Part], incarnation: u64) -> u64 {
 }
 
 /// Returns the journal file length recorded in a sibling file's header.
-fn len_beside(path: &Path) -> Option<u64> {
+fn sibling_file_len(path: &Path) -> Option<u64> {
     let path = std::path::absolute(path).ok()?;
     path.parent()?.read_dir().ok()?.flatten().find_map(|entry| {
         let is_journal = entry.file_name().to_string_lossy().starts_with("journal-");
@@ -156,7 +158,7 @@ fn mark_in(part: &Part, incarnation: u64) -> u64 {
         // A later incarnation continues after the last recovered commit.
         Part::File(header) if header.incarnation > incarnation => header.previous_end.max(header.durable_sequence),
         Part::File(header) => header.durable_sequence,
-        Part::Commit(_, commit) | Part::Behind(_, commit) => commit.durable_sequence,
-        Part::Entry(..) | Part::Earlier(_) | Part::Blank(_) | Part::Other(_) | Part::Corrupt(..) => 0,
+        Part::Commit(_, commit) | Part::Unchained(_, commit) => commit.durable_sequence,
+        Part::Entry(..) | Part::Stale(_) | Part::Blank(_) | Part::Other(_) | Part::Corrupt(..) => 0,
     }
 }

@@ -16,7 +16,7 @@ const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
 /// Minimum write-back block size.
 const BLOCK_BYTES_MIN: u64 = 512;
 /// Read size when scanning for trailing zeros.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Reads the batch at `position` into `buffer`. The inner error means that the batch is malformed.
 pub(super) fn read_batch(
@@ -38,7 +38,7 @@ pub(super) fn read_batch(
     Ok(RecordBatch::split_from(buffer).map(|_| ()))
 }
 
-struct Walk {
+struct Scan {
     position: u64,
     next_offset: Option<i64>,
     first_offset: Option<i64>,
@@ -63,63 +63,63 @@ pub(super) fn dump(
         report.line(format_args!("  no base offset in the file name; the first offset is not checked"))?;
     }
     let may_have_gaps = extent.may_have_gaps();
-    let mut walk =
-        Walk { position: 0, next_offset, first_offset: None, leader_epoch: -1, may_have_gaps, batches: 0, records: 0 };
+    let mut scan =
+        Scan { position: 0, next_offset, first_offset: None, leader_epoch: -1, may_have_gaps, batches: 0, records: 0 };
     let mut buffer = Vec::new();
-    while walk.position < len {
-        if let Err(error) = read_batch(file, len, walk.position, &mut buffer)? {
+    while scan.position < len {
+        if let Err(error) = read_batch(file, len, scan.position, &mut buffer)? {
             let size = if let MalformedBatch::Incomplete(size) = error { size } else { HEADER_LEN };
-            end(file, len, walk.position, size as u64, &extent, &error.to_string(), report)?;
+            end(file, len, scan.position, size as u64, &extent, &error.to_string(), report)?;
             break;
         }
         let (batch, _) = RecordBatch::split_from(&buffer).expect("the batch was just read");
         let size = batch.size() as u64;
-        match fault(&batch, &walk) {
+        match fault(&batch, &scan) {
             None => {
-                show(&batch, walk.position, options, report)?;
-                show_records(&batch, walk.position, options, report)?;
+                show(&batch, scan.position, options, report)?;
+                show_records(&batch, scan.position, options, report)?;
             }
-            Some(fault) if extent.relies_on(walk.position) => {
-                show(&batch, walk.position, options, report)?;
-                report.fault(walk.position, format_args!("{fault}"))?;
+            Some(fault) if extent.covers(scan.position) => {
+                show(&batch, scan.position, options, report)?;
+                report.fault(scan.position, format_args!("{fault}"))?;
             }
             Some(fault) => {
-                end(file, len, walk.position, size, &extent, &fault, report)?;
+                end(file, len, scan.position, size, &extent, &fault, report)?;
                 break;
             }
         }
-        walk.first_offset = walk.first_offset.or(Some(batch.base_offset()));
-        walk.next_offset = Some(batch.next_offset());
-        walk.leader_epoch = batch.partition_leader_epoch();
-        walk.batches += 1;
-        walk.records += u64::try_from(batch.record_count()).unwrap_or(0);
-        walk.position += size;
+        scan.first_offset = scan.first_offset.or(Some(batch.base_offset()));
+        scan.next_offset = Some(batch.next_offset());
+        scan.leader_epoch = batch.partition_leader_epoch();
+        scan.batches += 1;
+        scan.records += u64::try_from(batch.record_count()).unwrap_or(0);
+        scan.position += size;
     }
-    if let Some(fault) = extent.fault_of_len(len) {
+    if let Some(fault) = extent.length_mismatch(len) {
         report.fault(len, format_args!("{fault}"))?;
     }
-    match (walk.first_offset, walk.next_offset) {
+    match (scan.first_offset, scan.next_offset) {
         (Some(first), Some(next)) => report.line(format_args!(
             "  {} batches, {} records, offsets {first} to {}, {} of {len} bytes",
-            walk.batches,
-            walk.records,
+            scan.batches,
+            scan.records,
             next - 1,
-            walk.position
+            scan.position
         )),
         _ => report.line(format_args!("  no batches, {len} bytes")),
     }
 }
 
 /// Validates a complete batch and describes the first problem found.
-fn fault(batch: &RecordBatch<'_>, walk: &Walk) -> Option<String> {
+fn fault(batch: &RecordBatch<'_>, scan: &Scan) -> Option<String> {
     if !batch.has_valid_crc() {
         let (stored, computed) = (batch.crc(), batch.computed_crc());
         return Some(format!("the CRC is {stored:#010x}, computed {computed:#010x}"));
     }
     // Only compaction leaves gaps.
     let follows =
-        |expected: i64| expected == batch.base_offset() || walk.may_have_gaps && expected < batch.base_offset();
-    if let Some(expected) = walk.next_offset.filter(|expected| !follows(*expected)) {
+        |expected: i64| expected == batch.base_offset() || scan.may_have_gaps && expected < batch.base_offset();
+    if let Some(expected) = scan.next_offset.filter(|expected| !follows(*expected)) {
         return Some(format!("base offset is {}, expected {expected}", batch.base_offset()));
     }
     if batch.last_offset_delta() < 0 {
@@ -129,7 +129,7 @@ fn fault(batch: &RecordBatch<'_>, walk: &Walk) -> Option<String> {
         return Some(format!("the record count is {}", batch.record_count()));
     }
     let epoch = batch.partition_leader_epoch();
-    (epoch < walk.leader_epoch).then(|| format!("leader epoch {epoch} follows {}", walk.leader_epoch))
+    (epoch < scan.leader_epoch).then(|| format!("leader epoch {epoch} follows {}", scan.leader_epoch))
 }
 
 /// Classifies an unreadable batch of `size` bytes at `position` as either an unflushed tail or corruption.
@@ -139,11 +139,11 @@ fn end(
     position: u64,
     size: u64,
     extent: &Extent,
-    why: &str,
+    reason: &str,
     report: &mut Report<'_>,
 ) -> Result<(), DumpError> {
-    if extent.relies_on(position) {
-        return report.fault(position, format_args!("{why}; the rest of the file is unreadable"));
+    if extent.covers(position) {
+        return report.fault(position, format_args!("{reason}; the rest of the file is unreadable"));
     }
     let data_end = zeros_from(file, position, len)?;
     if data_end == position {
@@ -155,21 +155,21 @@ fn end(
     let cut = written_end < position + size && (data_end < len || len.is_multiple_of(BLOCK_BYTES_MIN));
     if cut || matches!(extent, Extent::Flushed { .. } | Extent::Unknown) {
         return report.line(format_args!(
-            "  unflushed tail at byte {position} ({why}); the remaining records are in the journal"
+            "  unflushed tail at byte {position} ({reason}); the remaining records are in the journal"
         ));
     }
-    report.fault(position, format_args!("{why}"))
+    report.fault(position, format_args!("{reason}"))
 }
 
 /// Returns the position at which the file's trailing zeros start, at least `from`.
 fn zeros_from(file: &File, from: u64, len: u64) -> Result<u64, DumpError> {
-    let mut piece = vec![0; PIECE_BYTES];
+    let mut chunk = vec![0; CHUNK_BYTES];
     let mut end = len;
     while end > from {
-        let start = end.saturating_sub(PIECE_BYTES as u64).max(from);
-        let piece = &mut piece[..usize::try_from(end - start).expect("at most one chunk")];
-        file.read_exact_at(piece, start).map_err(DumpError::Unreadable)?;
-        if let Some(last) = piece.iter().rposition(|byte| *byte != 0) {
+        let start = end.saturating_sub(CHUNK_BYTES as u64).max(from);
+        let chunk = &mut chunk[..usize::try_from(end - start).expect("at most one chunk")];
+        file.read_exact_at(chunk, start).map_err(DumpError::Unreadable)?;
+        if let Some(last) = chunk.iter().rposition(|byte| *byte != 0) {
             return Ok(start + last as u64 + 1);
         }
         end = start;

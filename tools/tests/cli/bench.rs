@@ -29,7 +29,7 @@ fn latencies(outcome: &Value) -> Vec<&str> {
 #[test]
 fn produce_at_rate_and_verify() {
     let cluster = in_memory();
-    let topic = name("bench");
+    let topic = unique_name("bench");
     for more in [
         &["--compression", "lz4", "--idempotent"][..],
         &["--linger", "5", "--record-size", "12-900", "--keys", "zipf:100"],
@@ -41,18 +41,18 @@ fn produce_at_rate_and_verify() {
         assert!(sent > 0.0 && sent < 4000.0 && seen > 0.0, "{outcome}");
         assert_eq!(latencies(&outcome), ["ack", "end to end"]);
         assert_eq!(outcome["options"]["rate"], "2000");
-        if cluster.is_ours() {
+        if cluster.is_managed() {
             assert_eq!((&outcome["broker"], &outcome["durability"]), (&"Corelog".into(), &"in memory".into()));
         }
     }
-    let listed = cluster.done(&["topic", "list"]);
+    let listed = cluster.run_ok(&["topic", "list"]);
     assert!(!listed.contains(&topic), "the topic should be deleted: {listed}");
 }
 
 #[test]
 fn verifies_records_of_several_runs() {
     let cluster = in_memory();
-    let topic = name("twice");
+    let topic = unique_name("twice");
     let here = ["--topic", &topic, "--record-size", "20", "--batch-bytes", "1000", "--verify"];
     let written: f64 = (0..2)
         .map(|_| cluster.bench(&[&["produce", "--rate", "1000", "--keep"], &here[..]].concat()))
@@ -60,13 +60,13 @@ fn verifies_records_of_several_runs() {
         .sum();
     let outcome = cluster.bench(&[&["consume", "--existing"], &here[..]].concat());
     assert!(number(&outcome["output"]["records"]) >= written && written > 0.0, "{outcome}");
-    cluster.done(&["topic", "delete", &topic]);
+    cluster.run_ok(&["topic", "delete", &topic]);
 }
 
 #[test]
 fn prefills_compressed_records() {
     let cluster = in_memory();
-    let topic = name("compressed");
+    let topic = unique_name("compressed");
     let small = ["--topic", &topic, "--batch-bytes", "8000", "--compression"];
     let outcome = cluster.bench(&[&["consume", "--fill", "1001"], &small[..], &["zstd"]].concat());
     assert!(number(&outcome["output"]["records"]) >= 1001.0, "{outcome}");
@@ -80,20 +80,20 @@ fn prefills_compressed_records() {
 #[ignore = "full tier"]
 fn partition_count_above_request_limit() {
     let cluster = in_memory();
-    let topic = name("wide");
+    let topic = unique_name("wide");
     let outcome = cluster.bench(&["produce", "--topic", &topic, "--partitions", "10001", "--rate", "100", "--keep"]);
     assert_eq!(outcome["options"]["partitions"], "10001");
-    let read = cluster.done(&["consume", &topic, "--exit", "--format", "%p\\n"]).lines().count();
+    let read = cluster.run_ok(&["consume", &topic, "--exit", "--format", "%p\\n"]).lines().count();
     assert!(read > 0 && read as f64 >= number(&outcome["input"]["records"]), "{read} of {outcome}");
     let member = ["consume", &topic, "--exit", "--format", "%p\\n", "--group", &topic, "--no-commit"];
-    assert_eq!(cluster.done(&member).lines().count(), read);
-    cluster.done(&["topic", "delete", &topic]);
+    assert_eq!(cluster.run_ok(&member).lines().count(), read);
+    cluster.run_ok(&["topic", "delete", &topic]);
 }
 
 #[test]
 fn acks_0_reports_no_ack_latency() {
     let cluster = in_memory();
-    let topic = name("unheard");
+    let topic = unique_name("unheard");
     let outcome = cluster.bench(&["produce", "--topic", &topic, "--acks", "0", "--rate", "1000"]);
     assert_eq!((latencies(&outcome), &outcome["durability"]), (vec!["send"], &"never".into()));
     assert!(number(&outcome["input"]["records"]) > 0.0, "{outcome}");
@@ -102,23 +102,23 @@ fn acks_0_reports_no_ack_latency() {
 #[test]
 fn commits_stop_on_sigint() {
     let cluster = in_memory();
-    let topic = name("endless");
+    let topic = unique_name("endless");
     let mut command = cluster.command(&["bench", "commits", "--topic", &topic, "--commits", "1000000000", "--json"]);
     let mut bench = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    corelog_harness::wait_until("the first commit arrives", || cluster.done(&["group", "list"]).contains("commits-"));
+    corelog_harness::wait_until("the first commit arrives", || cluster.run_ok(&["group", "list"]).contains("commits-"));
     kill(Pid::from_raw(bench.id() as i32), Signal::SIGINT).unwrap();
-    assert_eq!(end_of(&mut bench).code(), Some(1));
-    let said = bench.wait_with_output().unwrap();
-    let outcome: Value = serde_json::from_str(&text(&said.stdout)).unwrap();
+    assert_eq!(wait_for_exit(&mut bench).code(), Some(1));
+    let result = bench.wait_with_output().unwrap();
+    let outcome: Value = serde_json::from_str(&text(&result.stdout)).unwrap();
     assert_eq!(outcome["interrupted"], "interrupted");
     assert!(number(&outcome["figures"]["commits/s"]) > 0.0, "{outcome}");
-    assert!(!cluster.done(&["topic", "list"]).contains(&topic));
+    assert!(!cluster.run_ok(&["topic", "list"]).contains(&topic));
 }
 
 #[test]
 fn every_workload_produces_a_result() {
     let cluster = in_memory();
-    let topic = name("kinds");
+    let topic = unique_name("kinds");
     let small = ["--topic", &topic, "--batch-bytes", "8000"];
     let run = |arguments: &[&str]| cluster.bench(&[arguments, &small].concat());
     assert!(number(&run(&["produce", "--max", "--clients", "2"])["input"]["records"]) > 0.0);
@@ -130,7 +130,7 @@ fn every_workload_produces_a_result() {
     }
     let outcome = run(&["mixed", "--fill", "5000", "--rate", "500", "--consumers", "6"]);
     assert!(number(&outcome["output"]["records"]) > 0.0 && number(&outcome["figures"]["catch-up records/s"]) > 0.0);
-    let outcomes = cluster.done(&[&["bench", "partitions", "--steps", "1,7", "--json"], SHORT, &small].concat());
+    let outcomes = cluster.run_ok(&[&["bench", "partitions", "--steps", "1,7", "--json"], SHORT, &small].concat());
     let outcomes: Vec<Value> = outcomes.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(outcomes.iter().map(|one| &one["options"]["partitions"]).collect::<Vec<_>>(), ["1", "7"]);
 
@@ -154,14 +154,14 @@ fn generator_runs_without_broker() {
 #[test]
 fn saves_result_and_resource_usage() {
     let cluster = Cluster::spawn(&["--set", "corelog.durability=memory"]);
-    let (broker, folder) = cluster.broker.as_ref().unwrap();
-    let (pid, file) = (broker.process.process_id().to_string(), folder.path().join("results"));
+    let (broker, dir) = cluster.broker.as_ref().unwrap();
+    let (pid, file) = (broker.process.process_id().to_string(), dir.path().join("results"));
     let file = file.to_str().unwrap();
-    let log = folder.path().join("latencies.hlog");
+    let log = dir.path().join("latencies.hlog");
     let kept = ["--output", file, "--name", "mine", "--hlog", log.to_str().unwrap()];
     let arguments = [&["bench", "end-to-end", "--rate", "500", "--broker-pid", &pid], &kept[..]].concat();
     for runs in 1..3 {
-        let table = cluster.done(&[&arguments, SHORT].concat());
+        let table = cluster.run_ok(&[&arguments, SHORT].concat());
         let lines = rows(&table);
         assert!(lines.iter().any(|cells| cells[..3] == ["mine", "Latency of end to end, ms", "p99"]), "{table}");
         let kept = std::fs::read_to_string(Path::new(file)).unwrap();
@@ -176,10 +176,10 @@ fn saves_result_and_resource_usage() {
 #[test]
 fn rejects_invalid_workloads() {
     let cluster = Cluster::start();
-    let topic = name("there");
-    cluster.done(&["topic", "create", &topic, "--partitions", "3"]);
-    let missing = name("missing");
-    for (arguments, wanted) in [
+    let topic = unique_name("there");
+    cluster.run_ok(&["topic", "create", &topic, "--partitions", "3"]);
+    let missing = unique_name("missing");
+    for (arguments, expected_text) in [
         (&["produce", "--topic", &topic, "--partitions", "4"][..], "has 3 partitions, not 4; use --replace"),
         (&["produce", "--topic", &missing, "--existing"], "does not exist; omit --existing"),
         (&["produce", "--topic", "a b"], "topic a b"),
@@ -198,15 +198,15 @@ fn rejects_invalid_workloads() {
         // The test broker's message.max.bytes is 64 KiB.
         (&["produce", "--topic", &topic, "--record-size", "70000"], "MESSAGE_TOO_LARGE"),
     ] {
-        if cluster.is_ours() || wanted != "MESSAGE_TOO_LARGE" {
-            cluster.refused(&[&["bench"], arguments].concat(), 1, wanted);
+        if cluster.is_managed() || expected_text != "MESSAGE_TOO_LARGE" {
+            cluster.assert_fails(&[&["bench"], arguments].concat(), 1, expected_text);
         }
     }
-    let listed = cluster.done(&["topic", "list"]);
+    let listed = cluster.run_ok(&["topic", "list"]);
     assert!(!listed.contains(&missing), "{listed}");
-    let said = corelog(&["bench", "produce", "-b", "127.0.0.1:1"]);
-    assert_eq!((said.status.code(), text(&said.stdout)), (Some(1), String::new()));
-    assert!(text(&said.stderr).contains("no broker at 127.0.0.1:1: connection refused"));
+    let result = corelog(&["bench", "produce", "-b", "127.0.0.1:1"]);
+    assert_eq!((result.status.code(), text(&result.stdout)), (Some(1), String::new()));
+    assert!(text(&result.stderr).contains("no broker at 127.0.0.1:1: connection refused"));
 }
 
 /// On drop, kills the process group whose id is stored in this file.
@@ -222,13 +222,13 @@ impl Drop for Restarted {
 #[test]
 fn recovery_measures_restart() {
     let cluster = Cluster::spawn(&[]);
-    let (broker, folder) = cluster.broker.as_ref().unwrap();
-    let restarted = Restarted(folder.path().join("group"));
+    let (broker, dir) = cluster.broker.as_ref().unwrap();
+    let restarted = Restarted(dir.path().join("group"));
     let start = format!(
         "{} start --listen {} --cores 2 --memory 128MiB --metrics off --set message.max.bytes=65536 --data-dir {}",
         env!("CARGO_BIN_EXE_corelog"),
         cluster.bootstrap,
-        folder.path().join("data").display(),
+        dir.path().join("data").display(),
     );
     // Retry, since the killed process may briefly keep its file locks.
     let again = format!("setsid sh -c 'until {start}; do sleep 0.1; done' >/dev/null 2>&1 &");
@@ -242,8 +242,8 @@ fn recovery_measures_restart() {
 #[test]
 fn broker_crash_yields_partial_result() {
     let mut cluster = Cluster::spawn(&[]);
-    let (broker, folder) = cluster.broker.take().unwrap();
-    let file = folder.path().join("results");
+    let (broker, dir) = cluster.broker.take().unwrap();
+    let file = dir.path().join("results");
     let mut command = cluster.command(&["bench", "produce", "--rate", "1000", "--warm-up", "0", "--json"]);
     let bench = command.args(["--duration", "600"]).stdout(File::create(&file).unwrap()).stderr(Stdio::piped()).spawn();
     let mut bench = bench.unwrap();
@@ -251,10 +251,13 @@ fn broker_crash_yields_partial_result() {
         rows(&cluster.run(&["topic", "describe", "corelog-bench"]).out).iter().any(|cells| cells[7] != "0")
     });
     drop(broker);
-    assert_eq!(end_of(&mut bench).code(), Some(1));
-    let mut said = String::new();
-    bench.stderr.take().unwrap().read_to_string(&mut said).unwrap();
-    assert!(said.contains("the run ended early: 127.0.0.1:") && said.contains("the results are partial"), "{said}");
+    assert_eq!(wait_for_exit(&mut bench).code(), Some(1));
+    let mut result = String::new();
+    bench.stderr.take().unwrap().read_to_string(&mut result).unwrap();
+    assert!(
+        result.contains("the run ended early: 127.0.0.1:") && result.contains("the results are partial"),
+        "{result}"
+    );
     let outcome: Value = serde_json::from_str(&std::fs::read_to_string(&file).unwrap()).unwrap();
     assert!(outcome["interrupted"].as_str().unwrap().contains("127.0.0.1:"), "{outcome}");
     assert!(number(&outcome["input"]["records"]) > 0.0, "{outcome}");

@@ -46,7 +46,7 @@ impl Broker {
     /// Sends a signal and returns the exit code, stdout after the ready line, and stderr.
     pub(crate) fn stop(mut self, signal: Signal) -> (Option<i32>, String, String) {
         self.process.signal(signal);
-        let status = self.process.await_end(WAIT_MAX).expect("the broker did not stop");
+        let status = self.process.wait_for_exit(WAIT_MAX).expect("the broker did not stop");
         (status.code(), self.process.stdout().split_off(self.ready.len()), self.process.stderr())
     }
 }

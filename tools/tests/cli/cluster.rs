@@ -17,7 +17,7 @@ pub(crate) struct Cluster {
 }
 
 /// Exit status and output of a command.
-pub(crate) struct Said {
+pub(crate) struct CommandOutput {
     pub(crate) status: i32,
     pub(crate) out: String,
     pub(crate) err: String,
@@ -37,10 +37,10 @@ impl Cluster {
 
     /// Always starts a child process, for tests that control the broker.
     pub(crate) fn spawn(more: &[&str]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let arguments = [&["--set", "group.initial.rebalance.delay.ms=500"], more].concat();
-        let broker = Broker::start_on(2, &folder.path().join("data"), &arguments);
-        Self { bootstrap: broker.address().to_owned(), broker: Some((broker, folder)) }
+        let broker = Broker::start_on(2, &dir.path().join("data"), &arguments);
+        Self { bootstrap: broker.address().to_owned(), broker: Some((broker, dir)) }
     }
 
     /// Kills the broker and returns its directory.
@@ -49,12 +49,12 @@ impl Cluster {
     }
 
     /// Restarts the broker on the same address.
-    pub(crate) fn revive(&mut self, folder: tempfile::TempDir, more: &[&str]) {
+    pub(crate) fn restart(&mut self, dir: tempfile::TempDir, more: &[&str]) {
         let arguments = [&["--listen", self.bootstrap.as_str()], more].concat();
-        self.broker = Some((Broker::start_on(2, &folder.path().join("data"), &arguments), folder));
+        self.broker = Some((Broker::start_on(2, &dir.path().join("data"), &arguments), dir));
     }
 
-    pub(crate) fn is_ours(&self) -> bool {
+    pub(crate) fn is_managed(&self) -> bool {
         self.broker.is_some()
     }
 
@@ -65,7 +65,7 @@ impl Cluster {
     }
 
     /// Runs a command to completion with `input` on stdin.
-    pub(crate) fn run_with(&self, arguments: &[&str], input: &[u8]) -> Said {
+    pub(crate) fn run_with(&self, arguments: &[&str], input: &[u8]) -> CommandOutput {
         let mut command = self.command(arguments);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let mut stdin = child.stdin.take().unwrap();
@@ -74,48 +74,52 @@ impl Cluster {
         let writing = std::thread::spawn(move || drop(stdin.write_all(&input)));
         let output = child.wait_with_output().unwrap();
         writing.join().unwrap();
-        Said { status: output.status.code().unwrap(), out: text(&output.stdout), err: text(&output.stderr) }
+        CommandOutput { status: output.status.code().unwrap(), out: text(&output.stdout), err: text(&output.stderr) }
     }
 
-    pub(crate) fn run(&self, arguments: &[&str]) -> Said {
+    pub(crate) fn run(&self, arguments: &[&str]) -> CommandOutput {
         self.run_with(arguments, b"")
     }
 
     /// Asserts that a command succeeds with an empty stderr, and returns its stdout.
-    pub(crate) fn done_with(&self, arguments: &[&str], input: &[u8]) -> String {
-        let said = self.run_with(arguments, input);
-        assert_eq!((said.status, said.err.as_str()), (0, ""), "{arguments:?}");
-        said.out
+    pub(crate) fn run_ok_with(&self, arguments: &[&str], input: &[u8]) -> String {
+        let result = self.run_with(arguments, input);
+        assert_eq!((result.status, result.err.as_str()), (0, ""), "{arguments:?}");
+        result.out
     }
 
-    pub(crate) fn done(&self, arguments: &[&str]) -> String {
-        self.done_with(arguments, b"")
+    pub(crate) fn run_ok(&self, arguments: &[&str]) -> String {
+        self.run_ok_with(arguments, b"")
     }
 
     pub(crate) fn json(&self, arguments: &[&str]) -> Value {
-        let out = self.done(&[arguments, &["--json"]].concat());
+        let out = self.run_ok(&[arguments, &["--json"]].concat());
         assert_eq!(out.lines().count(), 1, "a pipe gets one line: {out}");
         serde_json::from_str(&out).unwrap()
     }
 
     /// Asserts that a command fails with `status` and a one-line error containing the given text.
-    pub(crate) fn refused(&self, arguments: &[&str], status: i32, wanted: &str) {
-        let said = self.run(arguments);
-        assert_eq!((said.status, said.out.as_str()), (status, ""), "{arguments:?}: {}", said.err);
-        assert!(said.err.starts_with("corelog: ") && said.err.contains(wanted), "{arguments:?}: {}", said.err);
-        assert_eq!(said.err.lines().count(), 1, "{arguments:?}: {}", said.err);
+    pub(crate) fn assert_fails(&self, arguments: &[&str], status: i32, expected_text: &str) {
+        let result = self.run(arguments);
+        assert_eq!((result.status, result.out.as_str()), (status, ""), "{arguments:?}: {}", result.err);
+        assert!(
+            result.err.starts_with("corelog: ") && result.err.contains(expected_text),
+            "{arguments:?}: {}",
+            result.err
+        );
+        assert_eq!(result.err.lines().count(), 1, "{arguments:?}: {}", result.err);
     }
 }
 
 /// Returns a name that is unique across tests and runs.
-pub(crate) fn name(what: &str) -> String {
+pub(crate) fn unique_name(prefix: &str) -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
-    format!("{what}-{since}-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
+    format!("{prefix}-{since}-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Waits for a process to exit.
-pub(crate) fn end_of(child: &mut Child) -> std::process::ExitStatus {
+pub(crate) fn wait_for_exit(child: &mut Child) -> std::process::ExitStatus {
     corelog_harness::poll(WAIT_MAX, || child.try_wait().unwrap()).expect("the command did not exit")
 }
 
@@ -123,7 +127,7 @@ pub(crate) fn end_of(child: &mut Child) -> std::process::ExitStatus {
 pub(crate) fn fill(cluster: &Cluster, topic: &str, partitions: i32, lines: i32) {
     for partition in 0..partitions {
         let text: String = (0..lines).map(|line| format!("{partition}-{line}\n")).collect();
-        cluster.done_with(&["produce", topic, "--partition", &partition.to_string()], text.as_bytes());
+        cluster.run_ok_with(&["produce", topic, "--partition", &partition.to_string()], text.as_bytes());
     }
 }
 

@@ -10,20 +10,20 @@ fn in_memory() -> String {
 }
 
 /// Runs a minimal comparison.
-fn compare(folder: &std::path::Path, base: &str, more: &[&str]) -> std::process::Output {
-    let (folder, new) = (folder.to_str().unwrap(), in_memory());
-    let short = ["--pairs", "1", "--seconds", "0.5", "--rate", "500", "--dir", folder];
+fn compare(dir: &std::path::Path, base: &str, more: &[&str]) -> std::process::Output {
+    let (dir, new) = (dir.to_str().unwrap(), in_memory());
+    let short = ["--pairs", "1", "--seconds", "0.5", "--rate", "500", "--dir", dir];
     corelog(&[&["bench", "compare", "--base", base, "--new", &new], &short[..], more].concat())
 }
 
 #[test]
 fn compares_broker_with_itself() {
-    let folder = tempfile::tempdir().unwrap();
-    let (report, kept) = (folder.path().join("report.html"), folder.path().join("runs.json"));
+    let dir = tempfile::tempdir().unwrap();
+    let (report, kept) = (dir.path().join("report.html"), dir.path().join("runs.json"));
     let options = ["--report", report.to_str().unwrap(), "--output", kept.to_str().unwrap()];
-    let said = compare(folder.path(), &in_memory(), &options);
-    assert!(said.status.success(), "{}", text(&said.stderr));
-    let out = text(&said.stdout);
+    let result = compare(dir.path(), &in_memory(), &options);
+    assert!(result.status.success(), "{}", text(&result.stderr));
+    let out = text(&result.stdout);
     let table = rows(&out);
     assert_eq!(table.len(), 6, "{table:?}");
     assert!(table.iter().all(|cells| cells[5] == "same"), "one pair proves nothing: {table:?}");
@@ -33,23 +33,27 @@ fn compares_broker_with_itself() {
     assert_eq!(runs.iter().map(|run| &run["name"]).collect::<Vec<_>>(), ["base", "new"]);
     std::fs::remove_file(report).unwrap();
     std::fs::remove_file(kept).unwrap();
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "broker data was not removed");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "broker data was not removed");
 }
 
 #[test]
 fn unwritable_report_fails_early() {
-    let folder = tempfile::tempdir().unwrap();
-    let said = compare(folder.path(), "no/such/broker", &["--report", "/no/such/report.html"]);
-    assert!(text(&said.stderr).contains("cannot write to /no/such/report.html: "), "{}", text(&said.stderr));
+    let dir = tempfile::tempdir().unwrap();
+    let result = compare(dir.path(), "no/such/broker", &["--report", "/no/such/report.html"]);
+    assert!(text(&result.stderr).contains("cannot write to /no/such/report.html: "), "{}", text(&result.stderr));
 }
 
 #[test]
 fn startup_failure_includes_broker_output() {
-    let folder = tempfile::tempdir().unwrap();
-    let said = compare(folder.path(), "sh -c 'echo no room on {port}'", &[]);
-    assert_eq!(said.status.code(), Some(1));
-    let error = text(&said.stderr);
+    let dir = tempfile::tempdir().unwrap();
+    let result = compare(dir.path(), "sh -c 'echo no room on {port}'", &[]);
+    assert_eq!(result.status.code(), Some(1));
+    let error = text(&result.stderr);
     assert!(error.contains("cannot start the base broker: process exited; output:\nno room on "), "{error}");
-    let said = compare(folder.path(), "no/such/broker", &[]);
-    assert!(text(&said.stderr).contains("--base: no/such/broker is neither an executable"), "{}", text(&said.stderr));
+    let result = compare(dir.path(), "no/such/broker", &[]);
+    assert!(
+        text(&result.stderr).contains("--base: no/such/broker is neither an executable"),
+        "{}",
+        text(&result.stderr)
+    );
 }

@@ -1,7 +1,7 @@
 //! `corelog dump` on valid and corrupted files.
 
 use bytes::Bytes;
-use corelog_shard::storage::ab_file::Copy;
+use corelog_shard::storage::ab_file::Slot;
 use corelog_shard::storage::checkpoint::{self, Checkpoint, PartitionCheckpoint, SealedSegment};
 use corelog_shard::storage::journal::format::{CommitHeader, FileHeader};
 use corelog_shard::storage::journal::{Durability, EntryHeader, EntryKind, JournalKind};
@@ -13,7 +13,7 @@ use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const DAMAGED: i32 = 65;
+const CORRUPT: i32 = 65;
 
 /// Runs `corelog dump` and returns its exit status and stdout.
 fn dump_with(options: &[&str], files: &[&Path]) -> (i32, String) {
@@ -22,19 +22,19 @@ fn dump_with(options: &[&str], files: &[&Path]) -> (i32, String) {
 }
 
 #[track_caller]
-fn sound(file: &Path, wanted: &str) -> String {
-    let (status, said) = dump_with(&[], &[file]);
-    assert_eq!(status, 0, "{said}");
-    assert!(said.contains(wanted) && !said.contains("CORRUPT"), "{said}");
-    said
+fn assert_valid(file: &Path, expected_text: &str) -> String {
+    let (status, stdout) = dump_with(&[], &[file]);
+    assert_eq!(status, 0, "{stdout}");
+    assert!(stdout.contains(expected_text) && !stdout.contains("CORRUPT"), "{stdout}");
+    stdout
 }
 
 #[track_caller]
-fn corrupt(file: &Path, position: usize, wanted: &str) {
-    let (status, said) = dump_with(&[], &[file]);
-    assert_eq!(status, DAMAGED, "{said}");
+fn assert_corrupt(file: &Path, position: usize, expected_text: &str) {
+    let (status, stdout) = dump_with(&[], &[file]);
+    assert_eq!(status, CORRUPT, "{stdout}");
     let at = format!("CORRUPT at byte {position}: ");
-    assert!(said.lines().any(|line| line.contains(&at) && line.contains(wanted)), "{said}");
+    assert!(stdout.lines().any(|line| line.contains(&at) && line.contains(expected_text)), "{stdout}");
 }
 
 fn batch(base_offset: i64, records: i32, compression: Compression, timestamp: i64) -> Vec<u8> {
@@ -63,11 +63,11 @@ fn segment(base_offset: i64) -> (Vec<u8>, Vec<usize>) {
     (bytes, starts)
 }
 
-struct Folder {
+struct DataDir {
     root: tempfile::TempDir,
 }
 
-impl Folder {
+impl DataDir {
     fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(root.path().join("topics/orders-0")).unwrap();
@@ -102,7 +102,7 @@ impl Folder {
             topic: "orders".into(),
             index: 0,
             log_start: Offset(0),
-            has_folder: true,
+            has_dir: true,
             flushed_segment: Offset(40),
             flushed_position: position as u64,
             flushed_offset: Offset(60),
@@ -118,7 +118,7 @@ impl Folder {
             first_dirty: Offset(0),
         };
         let content = Checkpoint { metadata_offset: 5, partitions: vec![partition] }.to_bytes();
-        let copy = Copy { version: checkpoint::KIND.version, generation, first_ordinal: 7, incarnation: 3, content };
+        let copy = Slot { version: checkpoint::KIND.version, generation, first_ordinal: 7, incarnation: 3, content };
         let bytes = checkpoint::KIND.encode(&copy, 4096);
         self.write(&checkpoint::KIND.path("shard-0", generation), &bytes)
     }
@@ -126,22 +126,22 @@ impl Folder {
 
 #[test]
 fn valid_segment() {
-    let folder = Folder::new();
+    let dir = DataDir::new();
     let (bytes, starts) = segment(0);
-    let path = folder.segment(0, &bytes);
-    let said = sound(&path, "4 batches, 40 records, offsets 0 to 39");
-    assert!(said.contains(&format!("10..19 at {}, ", starts[1])), "{said}");
-    assert!(said.contains("10 records, zstd, leader epoch 2, created 2000..2009"), "{said}");
-    let (status, said) = dump_with(&["--records"], &[&path]);
+    let path = dir.segment(0, &bytes);
+    let stdout = assert_valid(&path, "4 batches, 40 records, offsets 0 to 39");
+    assert!(stdout.contains(&format!("10..19 at {}, ", starts[1])), "{stdout}");
+    assert!(stdout.contains("10 records, zstd, leader epoch 2, created 2000..2009"), "{stdout}");
+    let (status, stdout) = dump_with(&["--records"], &[&path]);
     assert_eq!(status, 0);
-    assert!(said.contains(r#"    39 4009 key "key-9" value "some \"value\" \xff" [trace=null]"#), "{said}");
-    let (_, said) = dump_with(&["--summary"], &[&path]);
-    assert!(!said.contains("10..19") && said.contains("4 batches"), "{said}");
+    assert!(stdout.contains(r#"    39 4009 key "key-9" value "some \"value\" \xff" [trace=null]"#), "{stdout}");
+    let (_, stdout) = dump_with(&["--summary"], &[&path]);
+    assert!(!stdout.contains("10..19") && stdout.contains("4 batches"), "{stdout}");
 }
 
 #[test]
 fn producer_snapshots() {
-    let folder = Folder::new();
+    let dir = DataDir::new();
     let producer = |producer_id, last_offset| ProducerEntry {
         producer_id,
         producer_epoch: ProducerEpoch(3),
@@ -152,113 +152,116 @@ fn producer_snapshots() {
         coordinator_epoch: -1,
         transaction_first_offset: Offset::NONE,
     };
-    let write = |bytes: &[u8]| folder.write("topics/orders-0/00000000000000000040.snapshot", bytes);
+    let write = |bytes: &[u8]| dir.write("topics/orders-0/00000000000000000040.snapshot", bytes);
     let whole = producer_snapshot::encode(&[producer(7, Offset(19)), producer(9, Offset(39))]);
-    let said = sound(&write(&whole), "2 producers");
+    let stdout = assert_valid(&write(&whole), "2 producers");
     assert!(
-        said.contains("  producer 7 epoch 3, last sequence 14, last offset 19 (delta 4), timestamp 1000"),
-        "{said}"
+        stdout.contains("  producer 7 epoch 3, last sequence 14, last offset 19 (delta 4), timestamp 1000"),
+        "{stdout}"
     );
-    corrupt(
+    assert_corrupt(
         &write(&producer_snapshot::encode(&[producer(7, Offset(19)), producer(9, Offset(40))])),
         10 + 46,
         "beyond the snapshot",
     );
-    corrupt(
+    assert_corrupt(
         &write(&producer_snapshot::encode(&[producer(7, Offset(19)), producer(7, Offset(20))])),
         10 + 46,
         "duplicate producer id",
     );
     let mut bad = whole.clone();
     bad[30] ^= 1;
-    corrupt(&write(&bad), 2, "CRC mismatch");
-    corrupt(&write(&whole[..4]), 4, "truncated header");
-    corrupt(&write(&[0, 2, 0, 0, 0, 0]), 0, "unsupported version 2");
+    assert_corrupt(&write(&bad), 2, "CRC mismatch");
+    assert_corrupt(&write(&whole[..4]), 4, "truncated header");
+    assert_corrupt(&write(&[0, 2, 0, 0, 0, 0]), 0, "unsupported version 2");
 }
 
 #[test]
 fn detects_bit_flips_in_segment() {
-    let folder = Folder::new();
+    let dir = DataDir::new();
     let (bytes, starts) = segment(0);
-    folder.checkpoint(1, bytes.len(), 0, 0);
+    dir.checkpoint(1, bytes.len(), 0, 0);
     for at in [0, 8, 13, 16, 17, 21, 40, 61, 70] {
         let mut bad = bytes.clone();
         bad[starts[1] + at] ^= 0x10;
-        let path = folder.segment(0, &bad);
-        let (status, said) = dump_with(&[], &[&path]);
+        let path = dir.segment(0, &bad);
+        let (status, stdout) = dump_with(&[], &[&path]);
         // An inflated leader epoch is only detected at the next batch.
         let position = starts[if at == 13 { 2 } else { 1 }];
-        assert_eq!(status, DAMAGED, "byte {at}: {said}");
-        assert!(said.contains(&format!("CORRUPT at byte {position}: ")), "byte {at}: {said}");
+        assert_eq!(status, CORRUPT, "byte {at}: {stdout}");
+        assert!(stdout.contains(&format!("CORRUPT at byte {position}: ")), "byte {at}: {stdout}");
     }
 }
 
 #[test]
 fn sealed_segment_must_be_complete() {
-    let folder = Folder::new();
+    let dir = DataDir::new();
     let (bytes, starts) = segment(0);
-    folder.checkpoint(1, bytes.len(), 0, 0);
-    sound(&folder.segment(0, &bytes), &format!("sealed segment of {} bytes", bytes.len()));
-    corrupt(&folder.segment(0, &bytes[..bytes.len() - 1]), starts[3], "cut off");
-    corrupt(&folder.segment(0, &bytes[..starts[3]]), starts[3], "the checkpoint expects");
+    dir.checkpoint(1, bytes.len(), 0, 0);
+    assert_valid(&dir.segment(0, &bytes), &format!("sealed segment of {} bytes", bytes.len()));
+    assert_corrupt(&dir.segment(0, &bytes[..bytes.len() - 1]), starts[3], "cut off");
+    assert_corrupt(&dir.segment(0, &bytes[..starts[3]]), starts[3], "the checkpoint expects");
     let mut longer = bytes.clone();
     longer.resize(bytes.len() + 100, 0);
-    corrupt(&folder.segment(0, &longer), longer.len(), "the checkpoint expects");
+    assert_corrupt(&dir.segment(0, &longer), longer.len(), "the checkpoint expects");
 }
 
 #[test]
 fn only_last_segment_may_be_partial_without_checkpoint() {
-    let folder = Folder::new();
+    let dir = DataDir::new();
     let bytes = segment(0).0;
     let mut reserved = bytes.clone();
     reserved.resize(64 << 10, 0);
-    let path = folder.segment(0, &reserved);
-    sound(&path, &format!("from byte {} on: {} reserved bytes, all zero", bytes.len(), reserved.len() - bytes.len()));
+    let path = dir.segment(0, &reserved);
+    assert_valid(
+        &path,
+        &format!("from byte {} on: {} reserved bytes, all zero", bytes.len(), reserved.len() - bytes.len()),
+    );
     // Truncate mid-batch at a block boundary.
     let mut cut = batch(0, 100, Compression::None, 1_000)[..1024].to_vec();
     cut.resize(4096, 0);
-    sound(&folder.segment(0, &cut), "the remaining records are in the journal");
-    folder.segment(40, &segment(40).0);
-    let path = folder.segment(0, &reserved);
-    corrupt(&path, bytes.len(), "the rest of the file is unreadable");
+    assert_valid(&dir.segment(0, &cut), "the remaining records are in the journal");
+    dir.segment(40, &segment(40).0);
+    let path = dir.segment(0, &reserved);
+    assert_corrupt(&path, bytes.len(), "the rest of the file is unreadable");
 }
 
 #[test]
 fn detects_corrupt_last_batch_ending_in_zero() {
-    let folder = Folder::new();
+    let dir = DataDir::new();
     let mut builder = BatchBuilder::new();
     builder.append(&NewRecord { timestamp: 1, value: Some(b"no headers"), ..Default::default() });
     let mut bytes = builder.build();
     assert_eq!(bytes.last(), Some(&0), "the number of headers");
     bytes[70] ^= 1;
-    corrupt(&folder.segment(0, &bytes), 0, "the CRC is");
+    assert_corrupt(&dir.segment(0, &bytes), 0, "the CRC is");
     bytes.resize(64 << 10, 0);
-    corrupt(&folder.segment(0, &bytes), 0, "the CRC is");
+    assert_corrupt(&dir.segment(0, &bytes), 0, "the CRC is");
 }
 
 #[test]
 fn active_segment_is_verified_up_to_flushed_position() {
-    let folder = Folder::new();
+    let dir = DataDir::new();
     let (bytes, starts) = segment(40);
-    folder.checkpoint(1, 1, starts[2] + 10, starts[2]);
+    dir.checkpoint(1, 1, starts[2] + 10, starts[2]);
     let mut stale = bytes.clone();
     stale[starts[2] + 30..].fill(0x55);
-    let path = folder.segment(40, &stale);
-    sound(&path, &format!("unflushed tail at byte {} ", starts[2]));
+    let path = dir.segment(40, &stale);
+    assert_valid(&path, &format!("unflushed tail at byte {} ", starts[2]));
     stale[starts[1] + 70] ^= 1;
-    corrupt(&folder.segment(40, &stale), starts[1], "the CRC is");
-    corrupt(&folder.segment(40, &bytes[..starts[2]]), starts[2], "the checkpoint expects at least");
-    sound(&folder.segment(80, &[0x77; 700]), "not in the checkpoint");
+    assert_corrupt(&dir.segment(40, &stale), starts[1], "the CRC is");
+    assert_corrupt(&dir.segment(40, &bytes[..starts[2]]), starts[2], "the checkpoint expects at least");
+    assert_valid(&dir.segment(80, &[0x77; 700]), "not in the checkpoint");
     // The newer checkpoint takes precedence.
-    folder.checkpoint(2, 1, 0, 0);
-    sound(&folder.segment(40, &stale), "checkpointed up to byte 0");
+    dir.checkpoint(2, 1, 0, 0);
+    assert_valid(&dir.segment(40, &stale), "checkpointed up to byte 0");
 }
 
 #[test]
 fn indexes_are_checked_against_their_segment() {
-    let folder = Folder::new();
+    let dir = DataDir::new();
     let (bytes, starts) = segment(40);
-    folder.segment(40, &bytes);
+    dir.segment(40, &bytes);
     let offsets = |shift: u32| {
         let entry = |index: u32| OffsetEntry {
             relative_offset: 10 * index + 9,
@@ -269,16 +272,16 @@ fn indexes_are_checked_against_their_segment() {
     let index = "topics/orders-0/00000000000000000040.index";
     let mut reserved = offsets(0);
     reserved.resize(80, 0);
-    let said = sound(&folder.write(index, &reserved), "3 entries");
+    let stdout = assert_valid(&dir.write(index, &reserved), "3 entries");
     assert!(
-        said.contains(&format!("offset 59 at position {}", starts[1])) && said.contains("from byte 24 on"),
-        "{said}"
+        stdout.contains(&format!("offset 59 at position {}", starts[1])) && stdout.contains("from byte 24 on"),
+        "{stdout}"
     );
-    corrupt(&folder.write(index, &offsets(1)), 8, "no batch of the segment begins at position");
-    corrupt(&folder.write(index, &offsets(0)[..20]), 16, "the last entry has 4 of 8 bytes");
+    assert_corrupt(&dir.write(index, &offsets(1)), 8, "no batch of the segment begins at position");
+    assert_corrupt(&dir.write(index, &offsets(0)[..20]), 16, "the last entry has 4 of 8 bytes");
     let mut unordered = offsets(0);
     unordered.rotate_left(8);
-    corrupt(&folder.write(index, &unordered), 16, "is out of order");
+    assert_corrupt(&dir.write(index, &unordered), 16, "is out of order");
 
     let times = |timestamp: i64| {
         encode_times(&[
@@ -287,39 +290,42 @@ fn indexes_are_checked_against_their_segment() {
         ])
     };
     let timeindex = "topics/orders-0/00000000000000000040.timeindex";
-    sound(&folder.write(timeindex, &times(4_009)), "timestamp 4009 at offset 79");
-    corrupt(&folder.write(timeindex, &times(4_010)), 12, "the batch with offset 79 has timestamp 4009, not 4010");
-    corrupt(&folder.write(timeindex, &times(2_000)), 12, "is out of order");
+    assert_valid(&dir.write(timeindex, &times(4_009)), "timestamp 4009 at offset 79");
+    assert_corrupt(&dir.write(timeindex, &times(4_010)), 12, "the batch with offset 79 has timestamp 4009, not 4010");
+    assert_corrupt(&dir.write(timeindex, &times(2_000)), 12, "is out of order");
 }
 
 #[test]
 fn text_files() {
-    let folder = Folder::new();
-    let epochs = |text: &str| folder.write("topics/orders-0/leader-epoch-checkpoint", text.as_bytes());
-    sound(&epochs("0\n2\n1 0\n4 50\n"), "leader epoch 4 from offset 50");
-    corrupt(&epochs("0\n2\n1 0\n4 x\n"), 8, "\"4 x\" is not a leader epoch and an offset");
-    corrupt(&epochs("0\n2\n4 0\n1 50\n"), 8, "is out of order");
-    corrupt(&epochs("0\n3\n1 0\n4 50\n"), 13, "expected 3 leader epochs, found 2");
-    corrupt(&epochs("7\n0\n"), 0, "unsupported version 7");
-    corrupt(&epochs(""), 0, "invalid version \"\"");
-    let metadata = |text: &[u8]| folder.write("topics/orders-0/partition.metadata", text);
-    sound(&metadata(b"version: 0\ntopic_id: CQkJCQkJCQkJCQkJCQkJCQ\n"), "topic id CQkJCQkJCQkJCQkJCQkJCQ");
-    corrupt(&metadata(b"version: 0\ntopic_id: nonsense\n"), 11, "\"nonsense\" is not an identifier");
-    corrupt(&metadata(b"version: 0\n"), 11, "missing or invalid topic id");
-    corrupt(&metadata(b"version: 0\n\xff\xff"), 11, "invalid UTF-8");
+    let dir = DataDir::new();
+    let epochs = |text: &str| dir.write("topics/orders-0/leader-epoch-checkpoint", text.as_bytes());
+    assert_valid(&epochs("0\n2\n1 0\n4 50\n"), "leader epoch 4 from offset 50");
+    assert_corrupt(&epochs("0\n2\n1 0\n4 x\n"), 8, "\"4 x\" is not a leader epoch and an offset");
+    assert_corrupt(&epochs("0\n2\n4 0\n1 50\n"), 8, "is out of order");
+    assert_corrupt(&epochs("0\n3\n1 0\n4 50\n"), 13, "expected 3 leader epochs, found 2");
+    assert_corrupt(&epochs("7\n0\n"), 0, "unsupported version 7");
+    assert_corrupt(&epochs(""), 0, "invalid version \"\"");
+    let metadata = |text: &[u8]| dir.write("topics/orders-0/partition.metadata", text);
+    assert_valid(&metadata(b"version: 0\ntopic_id: CQkJCQkJCQkJCQkJCQkJCQ\n"), "topic id CQkJCQkJCQkJCQkJCQkJCQ");
+    assert_corrupt(&metadata(b"version: 0\ntopic_id: nonsense\n"), 11, "\"nonsense\" is not an identifier");
+    assert_corrupt(&metadata(b"version: 0\n"), 11, "missing or invalid topic id");
+    assert_corrupt(&metadata(b"version: 0\n\xff\xff"), 11, "invalid UTF-8");
 }
 
 #[test]
 fn checkpoints() {
-    let folder = Folder::new();
-    let path = folder.checkpoint(4, 3000, 8192, 8000);
-    let said = sound(&path, "generation 4, written by incarnation 3");
-    assert!(said.contains("orders-0 (topic id CQkJCQkJCQkJCQkJCQkJCQ): log start 0, flushed to offset 60"), "{said}");
-    assert!(said.contains("sealed segment 0: 3000 bytes, offsets to 39"), "{said}");
+    let dir = DataDir::new();
+    let path = dir.checkpoint(4, 3000, 8192, 8000);
+    let stdout = assert_valid(&path, "generation 4, written by incarnation 3");
+    assert!(
+        stdout.contains("orders-0 (topic id CQkJCQkJCQkJCQkJCQkJCQ): log start 0, flushed to offset 60"),
+        "{stdout}"
+    );
+    assert!(stdout.contains("sealed segment 0: 3000 bytes, offsets to 39"), "{stdout}");
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[100] ^= 1;
-    corrupt(&folder.write("shard-0/checkpoint-a", &bytes), 0, "checksum mismatch");
-    sound(&folder.write("shard-0/checkpoint-b", &[0; 4096]), "empty: never written");
+    assert_corrupt(&dir.write("shard-0/checkpoint-a", &bytes), 0, "checksum mismatch");
+    assert_valid(&dir.write("shard-0/checkpoint-b", &[0; 4096]), "empty: never written");
 }
 
 const BLOCK: usize = 4096;
@@ -377,7 +383,7 @@ fn journal(durable_sequence_of_the_last: u64) -> (Vec<u8>, Vec<usize>) {
             metadata_offset: 1,
             predecessor,
             body_len: (entry.len() + payload.len()) as u64,
-            copy_generation: 0,
+            checkpoint_generation: 0,
             slots: 1,
             entry_headers_crc: crc32c::crc32c(&entry),
             directory: 11,
@@ -394,37 +400,37 @@ fn journal(durable_sequence_of_the_last: u64) -> (Vec<u8>, Vec<usize>) {
 
 #[test]
 fn valid_journal() {
-    let folder = Folder::new();
+    let dir = DataDir::new();
     let (bytes, starts) = journal(51);
-    let path = folder.write("shard-0/journal-0000", &bytes);
-    let said = sound(&path, "3 commits with 3 entries");
-    assert!(said.contains(&format!("{}: commit 52 of incarnation 2", starts[2])), "{said}");
-    let (status, said) = dump_with(&["--records"], &[&path]);
+    let path = dir.write("shard-0/journal-0000", &bytes);
+    let stdout = assert_valid(&path, "3 commits with 3 entries");
+    assert!(stdout.contains(&format!("{}: commit 52 of incarnation 2", starts[2])), "{stdout}");
+    let (status, stdout) = dump_with(&["--records"], &[&path]);
     assert_eq!(status, 0);
-    assert!(said.contains(r#"    29 1009 key "key-9""#), "{said}");
-    sound(&folder.write("shard-0/journal-0001", &vec![0; FILE_LEN]), "0 commits");
+    assert!(stdout.contains(r#"    29 1009 key "key-9""#), "{stdout}");
+    assert_valid(&dir.write("shard-0/journal-0001", &vec![0; FILE_LEN]), "0 commits");
 }
 
 #[test]
 fn invalid_commit_is_corruption_only_if_durable() {
-    let folder = Folder::new();
+    let dir = DataDir::new();
     // Corrupt the second commit, which the third records as durable.
     let (mut bytes, starts) = journal(51);
     bytes[starts[1] + 200] ^= 1;
-    let path = folder.write("shard-0/journal-0000", &bytes);
-    let (status, said) = dump_with(&[], &[&path]);
-    assert_eq!(status, DAMAGED, "{said}");
-    assert!(said.contains("commits up to 51 were known durable"), "{said}");
+    let path = dir.write("shard-0/journal-0000", &bytes);
+    let (status, stdout) = dump_with(&[], &[&path]);
+    assert_eq!(status, CORRUPT, "{stdout}");
+    assert!(stdout.contains("commits up to 51 were known durable"), "{stdout}");
     // The file has ordinal 3, and replay starts at 7.
-    let checkpoint = folder.checkpoint(1, 0, 0, 0);
-    sound(&path, "the file is obsolete");
+    let checkpoint = dir.checkpoint(1, 0, 0, 0);
+    assert_valid(&path, "the file is obsolete");
     std::fs::remove_file(checkpoint).unwrap();
 
     // A commit that is not recorded as durable is a torn write.
     let (mut bytes, starts) = journal(49);
     bytes[starts[2] + 200] ^= 1;
-    let path = folder.write("shard-0/journal-0000", &bytes);
-    sound(&path, "torn write at byte");
+    let path = dir.write("shard-0/journal-0000", &bytes);
+    assert_valid(&path, "torn write at byte");
 
     // The next incarnation's file header records commit 52 as recovered.
     let next = FileHeader {
@@ -445,33 +451,33 @@ fn invalid_commit_is_corruption_only_if_durable() {
     };
     let mut other = next.encode().to_vec();
     other.resize(FILE_LEN, 0);
-    folder.write("shard-0/journal-0001", &other);
-    let (status, said) = dump_with(&["--summary"], &[&path]);
-    assert_eq!(status, DAMAGED, "{said}");
-    assert!(said.contains("commits up to 52 were known durable"), "{said}");
+    dir.write("shard-0/journal-0001", &other);
+    let (status, stdout) = dump_with(&["--summary"], &[&path]);
+    assert_eq!(status, CORRUPT, "{stdout}");
+    assert!(stdout.contains("commits up to 52 were known durable"), "{stdout}");
 }
 
 #[test]
 fn continues_after_bad_file() {
-    let folder = Folder::new();
+    let dir = DataDir::new();
     let (bytes, _) = segment(0);
-    let good = folder.segment(0, &bytes);
-    let bad = folder.write("topics/orders-0/leader-epoch-checkpoint", b"9\n");
-    let missing = folder.root.path().join("missing.log");
-    let (status, said) = dump_with(&["--summary"], &[&bad, &missing, &good]);
-    assert_eq!(status, DAMAGED);
-    assert!(said.contains("unsupported version 9") && said.contains("4 batches, 40 records"), "{said}");
+    let good = dir.segment(0, &bytes);
+    let bad = dir.write("topics/orders-0/leader-epoch-checkpoint", b"9\n");
+    let missing = dir.root.path().join("missing.log");
+    let (status, stdout) = dump_with(&["--summary"], &[&bad, &missing, &good]);
+    assert_eq!(status, CORRUPT);
+    assert!(stdout.contains("unsupported version 9") && stdout.contains("4 batches, 40 records"), "{stdout}");
     let (status, _) = dump_with(&[], &[&good, &missing]);
     assert_eq!(status, 1);
-    let empty = folder.write("shard-0/superblock-a", &Bytes::from(vec![0; 4096]));
-    corrupt(&empty, 0, "magic number or checksum");
+    let empty = dir.write("shard-0/superblock-a", &Bytes::from(vec![0; 4096]));
+    assert_corrupt(&empty, 0, "magic number or checksum");
 }
 
 #[test]
 fn random_mutations_do_not_panic() {
-    let folder = Folder::new();
-    folder.checkpoint(1, 700, 300, 200);
-    let checkpoint = std::fs::read(folder.root.path().join("shard-0/checkpoint-b")).unwrap();
+    let dir = DataDir::new();
+    dir.checkpoint(1, 700, 300, 200);
+    let checkpoint = std::fs::read(dir.root.path().join("shard-0/checkpoint-b")).unwrap();
     let (records, _) = segment(40);
     let mut rng = fastrand::Rng::with_seed(1);
     let mut next = move |below: usize| rng.usize(..below);
@@ -486,20 +492,20 @@ fn random_mutations_do_not_panic() {
             bytes
         };
         let files = [
-            folder.segment(40, &mutated(&records)),
-            folder.write("topics/orders-0/00000000000000000040.index", &mutated(&[7; 80])),
-            folder.write("topics/orders-0/00000000000000000040.timeindex", &mutated(&[7; 84])),
-            folder.write("topics/orders-0/leader-epoch-checkpoint", &mutated(b"0\n2\n1 0\n4 50\n")),
-            folder.write(
+            dir.segment(40, &mutated(&records)),
+            dir.write("topics/orders-0/00000000000000000040.index", &mutated(&[7; 80])),
+            dir.write("topics/orders-0/00000000000000000040.timeindex", &mutated(&[7; 84])),
+            dir.write("topics/orders-0/leader-epoch-checkpoint", &mutated(b"0\n2\n1 0\n4 50\n")),
+            dir.write(
                 "topics/orders-0/partition.metadata",
                 &mutated(b"version: 0\ntopic_id: CQkJCQkJCQkJCQkJCQkJCQ\n"),
             ),
-            folder.write("shard-0/journal-0000", &mutated(&journal(51).0)),
-            folder.write("shard-0/checkpoint-b", &mutated(&checkpoint)),
-            folder.write("shard-0/superblock-a", &mutated(&[7; 4096])),
+            dir.write("shard-0/journal-0000", &mutated(&journal(51).0)),
+            dir.write("shard-0/checkpoint-b", &mutated(&checkpoint)),
+            dir.write("shard-0/superblock-a", &mutated(&[7; 4096])),
         ];
-        let (status, said) = dump_with(&["--records"], &files.each_ref().map(PathBuf::as_path));
-        assert!(status == 0 || status == DAMAGED, "round {round}, status {status}: {said}");
+        let (status, stdout) = dump_with(&["--records"], &files.each_ref().map(PathBuf::as_path));
+        assert!(status == 0 || status == CORRUPT, "round {round}, status {status}: {stdout}");
     }
 }
 

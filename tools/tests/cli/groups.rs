@@ -5,12 +5,12 @@ use super::*;
 #[test]
 fn resumes_at_committed_offsets() {
     let cluster = Cluster::start();
-    let (topic, group) = (name("group"), name("group"));
-    cluster.done(&["topic", "create", &topic, "--partitions", "3"]);
+    let (topic, group) = (unique_name("group"), unique_name("group"));
+    cluster.run_ok(&["topic", "create", &topic, "--partitions", "3"]);
     fill(&cluster, &topic, 3, 10);
     let consume = |more: &[&str]| {
         let arguments = [&["consume", &topic, "--group", &group, "--exit"], more].concat();
-        let out = cluster.done(&arguments);
+        let out = cluster.run_ok(&arguments);
         let mut lines: Vec<String> = out.lines().map(str::to_owned).collect();
         lines.sort();
         lines
@@ -18,18 +18,18 @@ fn resumes_at_committed_offsets() {
     assert_eq!(consume(&["--no-commit"]).len(), 30);
     assert_eq!(consume(&[]).len(), 30, "the first run should not commit");
     assert!(consume(&[]).is_empty(), "the second run should commit");
-    cluster.done_with(&["produce", &topic, "--partition", "1"], b"more\n");
+    cluster.run_ok_with(&["produce", &topic, "--partition", "1"], b"more\n");
     assert_eq!(consume(&["--assignor", "cooperative-sticky"]), ["more"]);
 
-    let listed = cluster.done(&["group", "list"]);
+    let listed = cluster.run_ok(&["group", "list"]);
     assert!(listed.lines().any(|line| line == format!("{group}\tEmpty\tclassic\tconsumer")), "{listed}");
     let listed = cluster.json(&["group", "list", "--state", "empty"]);
     assert!(listed.as_array().unwrap().iter().any(|one| one["group"] == group.as_str() && one["state"] == "Empty"));
-    let stable = cluster.done(&["group", "list", "--state", "stable"]);
+    let stable = cluster.run_ok(&["group", "list", "--state", "stable"]);
     assert!(!stable.contains(&group), "{stable}");
 
-    cluster.done_with(&["produce", &topic, "--partition", "2"], b"one\ntwo\n");
-    let described = cluster.done(&["group", "describe", &group]);
+    cluster.run_ok_with(&["produce", &topic, "--partition", "2"], b"one\ntwo\n");
+    let described = cluster.run_ok(&["group", "describe", &group]);
     let expected = [["0", "10", "10", "0"], ["1", "11", "11", "0"], ["2", "10", "12", "2"]];
     for (row, expected) in rows(&described).iter().zip(expected) {
         assert_eq!(
@@ -45,29 +45,29 @@ fn resumes_at_committed_offsets() {
 #[test]
 fn count_commits_only_printed_records() {
     let cluster = Cluster::start();
-    let (topic, group) = (name("count"), name("count"));
-    cluster.done(&["topic", "create", &topic]);
+    let (topic, group) = (unique_name("count"), unique_name("count"));
+    cluster.run_ok(&["topic", "create", &topic]);
     fill(&cluster, &topic, 1, 10);
-    let some = |count: &str| cluster.done(&["consume", &topic, "--group", &group, "--count", count]);
+    let some = |count: &str| cluster.run_ok(&["consume", &topic, "--group", &group, "--count", count]);
     assert_eq!(some("3"), "0-0\n0-1\n0-2\n");
     assert_eq!(some("2"), "0-3\n0-4\n");
-    assert_eq!(cluster.done(&["consume", &topic, "--group", &group, "--exit"]).lines().count(), 5);
-    let other = name("count");
-    assert_eq!(cluster.done(&["consume", &topic, "--group", &other, "--exit", "--from", "end"]), "");
+    assert_eq!(cluster.run_ok(&["consume", &topic, "--group", &group, "--exit"]).lines().count(), 5);
+    let other = unique_name("count");
+    assert_eq!(cluster.run_ok(&["consume", &topic, "--group", &other, "--exit", "--from", "end"]), "");
     assert_eq!(
-        cluster.done(&["consume", &topic, "--group", &other, "--exit", "--from", "beginning"]),
+        cluster.run_ok(&["consume", &topic, "--group", &other, "--exit", "--from", "beginning"]),
         "",
         "the end offset should be committed"
     );
-    let timed = name("count");
-    assert_eq!(cluster.done(&["consume", &topic, "--group", &timed, "--exit", "--from", "@1h"]).lines().count(), 10);
+    let timed = unique_name("count");
+    assert_eq!(cluster.run_ok(&["consume", &topic, "--group", &timed, "--exit", "--from", "@1h"]).lines().count(), 10);
 }
 
 #[test]
 fn describes_member_and_commits_on_interrupt() {
     let cluster = Cluster::start();
-    let (topic, group) = (name("member"), name("member"));
-    cluster.done(&["topic", "create", &topic, "--partitions", "2"]);
+    let (topic, group) = (unique_name("member"), unique_name("member"));
+    cluster.run_ok(&["topic", "create", &topic, "--partitions", "2"]);
     fill(&cluster, &topic, 2, 5);
     let mut command = cluster.command(&["consume", &topic, "--group", &group, "--instance-id", "one"]);
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -77,7 +77,7 @@ fn describes_member_and_commits_on_interrupt() {
         out.read_line(&mut line).unwrap();
     }
     assert_eq!(line.lines().count(), 10);
-    let members = cluster.done(&["group", "describe", &group, "--members"]);
+    let members = cluster.run_ok(&["group", "describe", &group, "--members"]);
     let cells = rows(&members);
     assert_eq!(cells.len(), 1, "{members}");
     assert!(cells[0][0].starts_with("one-"), "a static member's id begins with its name: {members}");
@@ -88,19 +88,23 @@ fn describes_member_and_commits_on_interrupt() {
     assert_eq!(described["partitions"][1]["client"], "corelog");
 
     let reset = ["group", "reset-offsets", &group, "--topic", &topic, "--to", "earliest", "--execute"];
-    cluster.refused(&reset, 1, "is Stable with 1 member (corelog at 127.0.0.1); stop its members before resetting");
-    cluster.refused(&["group", "delete", &group], 1, "it is not empty; stop its members first");
-    cluster.refused(&["group", "delete-offsets", &group, "--topic", &topic], 1, "no committed offsets for topic");
+    cluster.assert_fails(
+        &reset,
+        1,
+        "is Stable with 1 member (corelog at 127.0.0.1); stop its members before resetting",
+    );
+    cluster.assert_fails(&["group", "delete", &group], 1, "it is not empty; stop its members first");
+    cluster.assert_fails(&["group", "delete-offsets", &group, "--topic", &topic], 1, "no committed offsets for topic");
 
     // Two simultaneous signals count as one.
     for signal in [Signal::SIGSTOP, Signal::SIGINT, Signal::SIGTERM, Signal::SIGCONT] {
         kill(Pid::from_raw(child.id() as i32), signal).unwrap();
     }
-    assert_eq!(end_of(&mut child).code(), Some(0));
+    assert_eq!(wait_for_exit(&mut child).code(), Some(0));
     let mut err = String::new();
     child.stderr.take().unwrap().read_to_string(&mut err).unwrap();
     assert_eq!(err, "");
-    let committed = cluster.done(&["group", "describe", &group]);
+    let committed = cluster.run_ok(&["group", "describe", &group]);
     let committed: Vec<String> = rows(&committed).iter().map(|row| row[2..5].join(" ")).collect();
     assert_eq!(committed, ["5 5 0", "5 5 0"], "printed records are committed on exit");
 }
@@ -108,23 +112,23 @@ fn describes_member_and_commits_on_interrupt() {
 #[test]
 fn reset_offsets_requires_execute() {
     let cluster = Cluster::start();
-    let (topic, group) = (name("reset"), name("reset"));
-    cluster.done(&["topic", "create", &topic, "--partitions", "2"]);
+    let (topic, group) = (unique_name("reset"), unique_name("reset"));
+    cluster.run_ok(&["topic", "create", &topic, "--partitions", "2"]);
     fill(&cluster, &topic, 2, 10);
-    assert_eq!(cluster.done(&["consume", &topic, "--group", &group, "--exit"]).lines().count(), 20);
+    assert_eq!(cluster.run_ok(&["consume", &topic, "--group", &group, "--exit"]).lines().count(), 20);
     let moved = |arguments: &[&str]| {
-        let said = cluster.run(&[&["group", "reset-offsets", &group], arguments].concat());
-        assert_eq!(said.status, 0, "{arguments:?}: {}", said.err);
-        let rows: Vec<String> = rows(&said.out).iter().map(|row| row[1..].join(" ")).collect();
-        (rows, said.err)
+        let result = cluster.run(&[&["group", "reset-offsets", &group], arguments].concat());
+        assert_eq!(result.status, 0, "{arguments:?}: {}", result.err);
+        let rows: Vec<String> = rows(&result.out).iter().map(|row| row[1..].join(" ")).collect();
+        (rows, result.err)
     };
-    let left = || cluster.done(&["consume", &topic, "--group", &group, "--exit", "--no-commit"]).lines().count();
-    let (rows, said) = moved(&["--topic", &topic, "--to", "earliest"]);
+    let left = || cluster.run_ok(&["consume", &topic, "--group", &group, "--exit", "--no-commit"]).lines().count();
+    let (rows, result) = moved(&["--topic", &topic, "--to", "earliest"]);
     assert_eq!(rows, ["0 10 0 -10", "1 10 0 -10"]);
-    assert_eq!(said, "corelog: dry run; use --execute to set 2 offsets\n");
+    assert_eq!(result, "corelog: dry run; use --execute to set 2 offsets\n");
     assert_eq!(left(), 0, "a dry run changes nothing");
-    let (rows, said) = moved(&["--all-topics", "--to", "earliest", "--execute"]);
-    assert_eq!((rows.len(), said.as_str()), (2, ""));
+    let (rows, result) = moved(&["--all-topics", "--to", "earliest", "--execute"]);
+    assert_eq!((rows.len(), result.as_str()), (2, ""));
     assert_eq!(left(), 20);
     let one = format!("{topic}:1");
     assert_eq!(moved(&["--topic", &one, "--to", "7", "--execute"]).0, ["1 0 7 7"]);
@@ -139,47 +143,47 @@ fn reset_offsets_requires_execute() {
     assert_eq!((&json["executed"], &json["offsets"][0]["new"]), (&Value::Bool(false), &3.into()));
 
     // Resetting an unknown group creates it.
-    let new = name("reset");
-    let said = cluster.run(&["group", "reset-offsets", &new, "--topic", &one, "--to", "9"]);
-    assert!(said.status == 0 && said.err.contains(&format!("group {new} does not exist yet; dry run")));
-    cluster.done(&["group", "reset-offsets", &new, "--topic", &one, "--to", "9", "--execute"]);
-    let described = cluster.done(&["group", "describe", &new]);
+    let new = unique_name("reset");
+    let result = cluster.run(&["group", "reset-offsets", &new, "--topic", &one, "--to", "9"]);
+    assert!(result.status == 0 && result.err.contains(&format!("group {new} does not exist yet; dry run")));
+    cluster.run_ok(&["group", "reset-offsets", &new, "--topic", &one, "--to", "9", "--execute"]);
+    let described = cluster.run_ok(&["group", "describe", &new]);
     assert_eq!(self::rows(&described), [[topic.as_str(), "1", "9", "10", "1", "-", "-", "-"]]);
 }
 
 #[test]
 fn deletes_groups_and_offsets() {
     let cluster = Cluster::start();
-    let (topic, group) = (name("delete"), name("delete"));
-    cluster.done(&["topic", "create", &topic, "--partitions", "3"]);
+    let (topic, group) = (unique_name("delete"), unique_name("delete"));
+    cluster.run_ok(&["topic", "create", &topic, "--partitions", "3"]);
     fill(&cluster, &topic, 3, 2);
-    cluster.done(&["consume", &topic, "--group", &group, "--exit"]);
-    let out = cluster.done(&["group", "delete-offsets", &group, "--topic", &format!("{topic}:0,2")]);
+    cluster.run_ok(&["consume", &topic, "--group", &group, "--exit"]);
+    let out = cluster.run_ok(&["group", "delete-offsets", &group, "--topic", &format!("{topic}:0,2")]);
     assert_eq!(out, format!("{topic}\t0\n{topic}\t2\n"));
-    assert_eq!(rows(&cluster.done(&["group", "describe", &group])).len(), 1);
+    assert_eq!(rows(&cluster.run_ok(&["group", "describe", &group])).len(), 1);
     let json = cluster.json(&["group", "delete-offsets", &group, "--topic", &topic]);
     assert_eq!(json["deleted"][0]["partition"], 1);
 
-    cluster.done(&["group", "reset-offsets", &group, "--topic", &topic, "--to", "latest", "--execute"]);
-    let missing = name("missing");
-    let said = cluster.run(&["group", "delete", &missing, &group]);
-    assert_eq!((said.status, said.out), (1, format!("{group}\n")), "the other is deleted");
-    assert!(said.err.starts_with(&format!("corelog: group {missing} does not exist")), "{}", said.err);
-    assert_eq!(cluster.done(&["group", "delete", &missing, "--if-exists"]), "");
-    let listed = cluster.done(&["group", "list"]);
+    cluster.run_ok(&["group", "reset-offsets", &group, "--topic", &topic, "--to", "latest", "--execute"]);
+    let missing = unique_name("missing");
+    let result = cluster.run(&["group", "delete", &missing, &group]);
+    assert_eq!((result.status, result.out), (1, format!("{group}\n")), "the other is deleted");
+    assert!(result.err.starts_with(&format!("corelog: group {missing} does not exist")), "{}", result.err);
+    assert_eq!(cluster.run_ok(&["group", "delete", &missing, "--if-exists"]), "");
+    let listed = cluster.run_ok(&["group", "list"]);
     assert!(!listed.contains(&group), "{listed}");
-    cluster.refused(&["group", "describe", &group], 1, &format!("group {group} does not exist"));
+    cluster.assert_fails(&["group", "describe", &group], 1, &format!("group {group} does not exist"));
 }
 
 #[test]
 fn group_errors() {
     let cluster = Cluster::start();
-    let (topic, group) = (name("said"), name("said"));
-    cluster.done(&["topic", "create", &topic]);
+    let (topic, group) = (unique_name("said"), unique_name("said"));
+    cluster.run_ok(&["topic", "create", &topic]);
     let near = format!("{group}s");
-    cluster.done(&["group", "reset-offsets", &near, "--topic", &topic, "--to", "0", "--execute"]);
+    cluster.run_ok(&["group", "reset-offsets", &near, "--topic", &topic, "--to", "0", "--execute"]);
     let one = format!("{topic}:1");
-    for (arguments, status, wanted) in [
+    for (arguments, status, expected_text) in [
         (
             &["group", "describe", &group][..],
             1,
@@ -209,8 +213,8 @@ fn group_errors() {
         (&["consume", &topic, "--group", &group, "--assignor", "fair"], 2, "expected range, roundrobin or".to_owned()),
         (&["consume", &topic, "--instance-id", "a"], 2, "--group".to_owned()),
     ] {
-        let said = cluster.run(arguments);
-        assert_eq!((said.status, said.out.as_str()), (status, ""), "{arguments:?}: {}", said.err);
-        assert!(said.err.contains(&wanted), "{arguments:?}: {}", said.err);
+        let result = cluster.run(arguments);
+        assert_eq!((result.status, result.out.as_str()), (status, ""), "{arguments:?}: {}", result.err);
+        assert!(result.err.contains(&expected_text), "{arguments:?}: {}", result.err);
     }
 }

@@ -29,24 +29,24 @@ use std::time::{Duration, Instant};
 #[test]
 fn topic_lifecycle() {
     let cluster = Cluster::start();
-    let topic = name("life");
+    let topic = unique_name("life");
     let topic = topic.as_str();
-    let out = cluster.done(&["topic", "create", topic, "--partitions", "3", "--config", "retention.ms=86400000"]);
+    let out = cluster.run_ok(&["topic", "create", topic, "--partitions", "3", "--config", "retention.ms=86400000"]);
     let cells: Vec<_> = out.trim_end().split('\t').collect();
     assert_eq!(cells[..3], [topic, "3", "1"]);
     assert_eq!(cells[3].len(), 22, "the topic's id");
-    let listed = cluster.done(&["topic", "list"]);
+    let listed = cluster.run_ok(&["topic", "list"]);
     assert!(listed.lines().any(|line| line == format!("{topic}\t3\t1")), "{listed}");
 
-    cluster.done_with(&["produce", topic, "--partition", "1"], b"one\ntwo\n");
-    let out = cluster.done(&["topic", "describe", topic]);
+    cluster.run_ok_with(&["produce", topic, "--partition", "1"], b"one\ntwo\n");
+    let out = cluster.run_ok(&["topic", "describe", topic]);
     let lines: Vec<Vec<&str>> = out.lines().map(|line| line.split('\t').collect()).collect();
     let offsets: Vec<_> = lines.iter().map(|cells| (cells[1], cells[6], cells[7])).collect();
     assert_eq!(offsets, [("0", "0", "0"), ("1", "0", "2"), ("2", "0", "0")]);
     assert!(lines.iter().all(|cells| cells[2] == "1" && cells[4] == "1" && cells[5] == "1"), "{out}");
 
     assert_eq!(
-        cluster.done(&[
+        cluster.run_ok(&[
             "topic",
             "alter",
             topic,
@@ -67,36 +67,36 @@ fn topic_lifecycle() {
     assert_eq!(described["partitions"].as_array().unwrap().len(), 5);
     assert_eq!(described["partitions"][1]["nextOffset"], 2);
 
-    assert_eq!(cluster.done(&["topic", "delete", topic]), format!("{topic}\n"));
-    let listed = cluster.done(&["topic", "list"]);
+    assert_eq!(cluster.run_ok(&["topic", "delete", topic]), format!("{topic}\n"));
+    let listed = cluster.run_ok(&["topic", "list"]);
     assert!(!listed.contains(topic), "{listed}");
 }
 
 #[test]
 fn topic_if_exists_and_if_not_exists() {
     let cluster = Cluster::start();
-    let topic = name("there");
+    let topic = unique_name("there");
     let created = cluster.json(&["topic", "create", &topic]);
     assert_eq!((&created["created"], &created["partitions"]), (&Value::Bool(true), &1.into()));
-    cluster.refused(&["topic", "create", &topic], 1, &format!("topic {topic} already exists"));
-    assert_eq!(cluster.done(&["topic", "create", &topic, "--if-not-exists"]), "");
+    cluster.assert_fails(&["topic", "create", &topic], 1, &format!("topic {topic} already exists"));
+    assert_eq!(cluster.run_ok(&["topic", "create", &topic, "--if-not-exists"]), "");
     assert_eq!(cluster.json(&["topic", "create", &topic, "--if-not-exists"])["created"], false);
-    let missing = name("missing");
-    let said = cluster.run(&["topic", "delete", &missing, &topic]);
-    assert_eq!((said.status, said.out), (1, format!("{topic}\n")), "the other is deleted");
-    assert!(said.err.contains(&format!("topic {missing} does not exist")), "{}", said.err);
-    assert_eq!(cluster.done(&["topic", "delete", &missing, "--if-exists"]), "");
+    let missing = unique_name("missing");
+    let result = cluster.run(&["topic", "delete", &missing, &topic]);
+    assert_eq!((result.status, result.out), (1, format!("{topic}\n")), "the other is deleted");
+    assert!(result.err.contains(&format!("topic {missing} does not exist")), "{}", result.err);
+    assert_eq!(cluster.run_ok(&["topic", "delete", &missing, "--if-exists"]), "");
     assert_eq!(cluster.json(&["topic", "create", &missing, "--validate-only"])["created"], false);
-    cluster.refused(&["topic", "describe", &missing], 1, &format!("topic {missing} does not exist"));
+    cluster.assert_fails(&["topic", "describe", &missing], 1, &format!("topic {missing} does not exist"));
 }
 
 #[test]
 fn topic_errors() {
     let cluster = Cluster::start();
-    let topic = name("refused");
-    cluster.done(&["topic", "create", &topic, "--partitions", "2"]);
-    let missing = name("missing");
-    for (arguments, wanted) in [
+    let topic = unique_name("refused");
+    cluster.run_ok(&["topic", "create", &topic, "--partitions", "2"]);
+    let missing = unique_name("missing");
+    for (arguments, expected_text) in [
         (&["topic", "create", "a b"][..], "topic a b was not created: "),
         (&["topic", "create", &missing, "--config", "retention.mss=1"], "retention.mss"),
         (&["topic", "create", &missing, "--config", "retention.ms=soon"], "INVALID_CONFIG"),
@@ -107,35 +107,35 @@ fn topic_errors() {
         (&["topic", "alter", &missing, "--config", "retention.ms=1"], " does not exist"),
         (&["topic", "describe", &missing], "see `corelog topic list`"),
     ] {
-        cluster.refused(arguments, 1, wanted);
+        cluster.assert_fails(arguments, 1, expected_text);
     }
-    let listed = cluster.done(&["topic", "list"]);
+    let listed = cluster.run_ok(&["topic", "list"]);
     assert!(!listed.contains(&missing), "{listed}");
 }
 
 #[test]
 fn config_get_and_set() {
     let cluster = Cluster::start();
-    let (one, two) = (name("config"), name("config"));
-    cluster.done(&["topic", "create", &one]);
-    cluster.done(&["topic", "create", &two]);
+    let (one, two) = (unique_name("config"), unique_name("config"));
+    cluster.run_ok(&["topic", "create", &one]);
+    cluster.run_ok(&["topic", "create", &two]);
     let (target, other) = (format!("topic:{one}"), format!("topic:{two}"));
-    assert_eq!(cluster.done(&["config", "get", &target]), "");
-    assert_eq!(cluster.done(&["config", "set", &target, &other, "retention.ms=60000", "segment.ms=7200000"]), "");
+    assert_eq!(cluster.run_ok(&["config", "get", &target]), "");
+    assert_eq!(cluster.run_ok(&["config", "set", &target, &other, "retention.ms=60000", "segment.ms=7200000"]), "");
     assert_eq!(
-        cluster.done(&["config", "get", &target, &other, "retention.ms"]),
+        cluster.run_ok(&["config", "get", &target, &other, "retention.ms"]),
         format!("{target}\tretention.ms\t60000\ttopic\n{other}\tretention.ms\t60000\ttopic\n")
     );
     assert_eq!(cluster.json(&["config", "set", &target, "--unset", "retention.ms"])["changed"][0], target);
-    assert_eq!(cluster.done(&["config", "get", &target]), format!("{target}\tsegment.ms\t7200000\ttopic\n"));
-    let out = cluster.done(&["config", "get", &target, "retention.ms"]);
+    assert_eq!(cluster.run_ok(&["config", "get", &target]), format!("{target}\tsegment.ms\t7200000\ttopic\n"));
+    let out = cluster.run_ok(&["config", "get", &target, "retention.ms"]);
     assert_eq!(out, format!("{target}\tretention.ms\t604800000\tdefault\n"));
-    cluster.done(&["config", "set", &target, "cleanup.policy+=compact"]);
+    cluster.run_ok(&["config", "set", &target, "cleanup.policy+=compact"]);
     assert_eq!(
-        cluster.done(&["config", "get", &target, "cleanup.policy"]),
+        cluster.run_ok(&["config", "get", &target, "cleanup.policy"]),
         format!("{target}\tcleanup.policy\tdelete,compact\ttopic\n")
     );
-    cluster.done(&["config", "set", &target, "cleanup.policy-=delete"]);
+    cluster.run_ok(&["config", "set", &target, "cleanup.policy-=delete"]);
     let found = cluster.json(&["config", "get", &target, "cleanup.policy"]);
     let setting = &found[0]["settings"][0];
     assert_eq!(
@@ -143,38 +143,38 @@ fn config_get_and_set() {
         (&"compact".into(), &"list".into(), &false.into(), &"topic".into())
     );
     assert!(setting["documentation"].as_str().unwrap().len() > 20);
-    let all = cluster.done(&["config", "get", &target, "--all", "--docs"]);
+    let all = cluster.run_ok(&["config", "get", &target, "--all", "--docs"]);
     assert!(all.lines().count() > 20 && all.lines().all(|line| line.split('\t').count() == 6), "{all}");
 
-    assert_eq!(cluster.done(&["config", "set", &other, "segment.ms=1", "--validate-only"]), "");
-    assert!(cluster.done(&["config", "get", &other, "segment.ms"]).contains("7200000"));
-    let out = cluster.done(&["config", "get", "broker:1", "message.max.bytes"]);
+    assert_eq!(cluster.run_ok(&["config", "set", &other, "segment.ms=1", "--validate-only"]), "");
+    assert!(cluster.run_ok(&["config", "get", &other, "segment.ms"]).contains("7200000"));
+    let out = cluster.run_ok(&["config", "get", "broker:1", "message.max.bytes"]);
     assert!(out.starts_with("broker:1\tmessage.max.bytes\t"), "{out}");
 }
 
 #[test]
 fn config_errors() {
     let cluster = Cluster::start();
-    let topic = name("config");
-    cluster.done(&["topic", "create", &topic]);
+    let topic = unique_name("config");
+    cluster.run_ok(&["topic", "create", &topic]);
     let target = format!("topic:{topic}");
-    for (arguments, wanted) in [
+    for (arguments, expected_text) in [
         (&["config", "get", &target, "retention.mss"][..], "did you mean retention.ms?"),
         (&["config", "get", "broker:77"], "broker 77 does not exist; broker ids: 1"),
         (&["config", "get", "topic:missing"], "topic missing does not exist"),
         (&["config", "set", &target, "retention.ms=soon"], "INVALID_CONFIG"),
         (&["config", "set", "broker:77", "a=b"], "broker 77 does not exist"),
     ] {
-        cluster.refused(arguments, 1, wanted);
+        cluster.assert_fails(arguments, 1, expected_text);
     }
 }
 
 #[test]
 fn cluster_info() {
     let cluster = Cluster::start();
-    let topic = name("info");
-    cluster.done(&["topic", "create", &topic, "--partitions", "3"]);
-    let out = cluster.done(&["cluster", "info"]);
+    let topic = unique_name("info");
+    cluster.run_ok(&["topic", "create", &topic, "--partitions", "3"]);
+    let out = cluster.run_ok(&["cluster", "info"]);
     let cells: Vec<_> = out.trim_end().split('\t').collect();
     assert_eq!((cells[0], cells[1], cells[3]), ("1", cluster.bootstrap.as_str(), "yes"), "{out}");
     assert!(cells[4].parse::<u32>().unwrap() >= 3, "{out}");
@@ -189,17 +189,17 @@ fn produce_consume_round_trip() {
     let cluster = Cluster::start();
     let lines: String = (0..3000).map(|number| format!("key-{}:value {number}\n", number % 50)).collect();
     for (codec, acks) in [("none", "all"), ("gzip", "1"), ("snappy", "all"), ("lz4", "0"), ("zstd", "all")] {
-        let topic = name(codec);
-        cluster.done(&["topic", "create", &topic, "--partitions", "1"]);
+        let topic = unique_name(codec);
+        cluster.run_ok(&["topic", "create", &topic, "--partitions", "1"]);
         let arguments = ["produce", &topic, "--key-separator", ":", "--compression", codec, "--acks", acks];
         let began = Instant::now();
-        assert_eq!(cluster.done_with(&arguments, lines.as_bytes()), "");
+        assert_eq!(cluster.run_ok_with(&arguments, lines.as_bytes()), "");
         assert!(began.elapsed() < WAIT_MAX / 2, "acks {acks}: produce took too long");
         // With acks=0 the records may not be appended yet, so wait for them with --count.
-        let read = cluster.done(&["consume", &topic, "--count", "3000", "--format", "%k:%s\\n"]);
+        let read = cluster.run_ok(&["consume", &topic, "--count", "3000", "--format", "%k:%s\\n"]);
         assert_eq!(read, lines, "{codec}");
         if acks != "0" {
-            assert_eq!(cluster.done(&["consume", &topic, "--exit", "--format", "%k:%s\\n"]), lines, "{codec}");
+            assert_eq!(cluster.run_ok(&["consume", &topic, "--exit", "--format", "%k:%s\\n"]), lines, "{codec}");
         }
     }
 }
@@ -207,39 +207,39 @@ fn produce_consume_round_trip() {
 #[test]
 fn produce_partitioning() {
     let cluster = Cluster::start();
-    let topic = name("places");
-    cluster.done(&["topic", "create", &topic, "--partitions", "6"]);
+    let topic = unique_name("places");
+    cluster.run_ok(&["topic", "create", &topic, "--partitions", "6"]);
     let lines: String = (0..300).map(|number| format!("{}\t{number}\n", number % 20)).collect();
-    cluster.done_with(&["produce", &topic, "--key-separator", "\\t"], lines.as_bytes());
-    let read = cluster.done(&["consume", &topic, "--exit", "--format", "%k %p\\n"]);
+    cluster.run_ok_with(&["produce", &topic, "--key-separator", "\\t"], lines.as_bytes());
+    let read = cluster.run_ok(&["consume", &topic, "--exit", "--format", "%k %p\\n"]);
     let places: std::collections::BTreeSet<&str> = read.lines().collect();
     assert_eq!((read.lines().count(), places.len()), (300, 20), "a key has one partition");
-    let read = cluster.done(&["produce", &topic, "--partition", "4", "--json"]);
+    let read = cluster.run_ok(&["produce", &topic, "--partition", "4", "--json"]);
     assert_eq!(serde_json::from_str::<Value>(&read).unwrap()["records"], 0, "nothing came in");
     let before = read_count(&cluster, &topic, "4");
-    cluster.done_with(&["produce", &topic, "--partition", "4", "--key-separator", "="], b"a=1\nb=2\nc=3");
+    cluster.run_ok_with(&["produce", &topic, "--partition", "4", "--key-separator", "="], b"a=1\nb=2\nc=3");
     assert_eq!(read_count(&cluster, &topic, "4"), before + 3, "the final newline is optional");
 }
 
 fn read_count(cluster: &Cluster, topic: &str, partition: &str) -> usize {
-    cluster.done(&["consume", topic, "--exit", "--partition", partition]).lines().count()
+    cluster.run_ok(&["consume", topic, "--exit", "--partition", partition]).lines().count()
 }
 
 #[test]
 fn headers_nulls_and_binary_round_trip() {
     let cluster = Cluster::start();
-    let topic = name("bytes");
-    cluster.done(&["topic", "create", &topic]);
+    let topic = unique_name("bytes");
+    cluster.run_ok(&["topic", "create", &topic]);
     let headers = ["--header", "source=shop", "--header", "empty=", "--header", "source=again"];
     let produce = [&["produce", topic.as_str(), "--key-separator", "::", "--tombstones"], &headers[..]].concat();
-    let written = cluster.done_with(&[&produce[..], &["--json"]].concat(), b"k::v::w\n::\n\xff\xfe::\x00\x01\n");
+    let written = cluster.run_ok_with(&[&produce[..], &["--json"]].concat(), b"k::v::w\n::\n\xff\xfe::\x00\x01\n");
     let written: Value = serde_json::from_str(&written).unwrap();
     assert_eq!((&written["records"], &written["partitions"][0]["lastOffset"]), (&3.into(), &2.into()));
-    let read = cluster.done(&["consume", &topic, "--exit", "--format", "%o %K %S %h\\n"]);
+    let read = cluster.run_ok(&["consume", &topic, "--exit", "--format", "%o %K %S %h\\n"]);
     let expected: String =
         ["0 1 4", "1 0 -1", "2 2 2"].map(|line| format!("{line} source=shop,empty=,source=again\n")).concat();
     assert_eq!(read, expected);
-    let out = cluster.done(&["consume", &topic, "--exit", "--json"]);
+    let out = cluster.run_ok(&["consume", &topic, "--exit", "--json"]);
     let records: Vec<Value> = out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!((&records[0]["key"], &records[0]["value"]), (&"k".into(), &"v::w".into()));
     assert_eq!((&records[1]["key"], &records[1]["value"]), (&"".into(), &Value::Null));
@@ -251,12 +251,12 @@ fn headers_nulls_and_binary_round_trip() {
 #[test]
 fn consume_from_position() {
     let cluster = Cluster::start();
-    let topic = name("from");
-    cluster.done(&["topic", "create", &topic]);
+    let topic = unique_name("from");
+    cluster.run_ok(&["topic", "create", &topic]);
     let lines: String = (0..100).map(|number| format!("{number}\n")).collect();
-    cluster.done_with(&["produce", &topic], lines.as_bytes());
+    cluster.run_ok_with(&["produce", &topic], lines.as_bytes());
     let from = |place: &str| {
-        let out = cluster.done(&["consume", &topic, "--exit", "--from", place]);
+        let out = cluster.run_ok(&["consume", &topic, "--exit", "--from", place]);
         out.lines().map(|line| line.parse().unwrap()).collect::<Vec<u32>>()
     };
     assert_eq!(from("beginning").len(), 100);
@@ -269,80 +269,88 @@ fn consume_from_position() {
     assert_eq!(from("@1h").len(), 100);
     assert!(from("@32503680000000").is_empty());
     assert!(from("@2100-01-01").is_empty());
-    let some = cluster.done(&["consume", &topic, "--from", "41", "--count", "3"]);
+    let some = cluster.run_ok(&["consume", &topic, "--from", "41", "--count", "3"]);
     assert_eq!(some, "41\n42\n43\n");
-    assert_eq!(cluster.done(&["consume", &topic, "--count", "0"]), "");
-    cluster.refused(&["consume", &topic, "--from", "101"], 1, "offset 101 is out of range (0 to 99)");
-    cluster.refused(&["consume", &topic, "--partition", "1"], 1, "has no partition 1 (partition count: 1)");
-    let missing = name("missing");
-    cluster.refused(&["consume", &missing], 1, &format!("topic {missing} does not exist; see `corelog topic list`"));
-    assert!(!cluster.done(&["topic", "list"]).contains(&missing), "consume must not create the topic");
+    assert_eq!(cluster.run_ok(&["consume", &topic, "--count", "0"]), "");
+    cluster.assert_fails(&["consume", &topic, "--from", "101"], 1, "offset 101 is out of range (0 to 99)");
+    cluster.assert_fails(&["consume", &topic, "--partition", "1"], 1, "has no partition 1 (partition count: 1)");
+    let missing = unique_name("missing");
+    cluster.assert_fails(
+        &["consume", &missing],
+        1,
+        &format!("topic {missing} does not exist; see `corelog topic list`"),
+    );
+    assert!(!cluster.run_ok(&["topic", "list"]).contains(&missing), "consume must not create the topic");
 }
 
 #[test]
 fn consume_exits_on_empty_topic() {
     let cluster = Cluster::start();
-    let topic = name("empty");
-    cluster.done(&["topic", "create", &topic, "--partitions", "4"]);
-    assert_eq!(cluster.done(&["consume", &topic, "--exit"]), "");
-    cluster.refused(&["consume", &topic, "--from", "7"], 1, "is empty and its next offset is 0");
+    let topic = unique_name("empty");
+    cluster.run_ok(&["topic", "create", &topic, "--partitions", "4"]);
+    assert_eq!(cluster.run_ok(&["consume", &topic, "--exit"]), "");
+    cluster.assert_fails(&["consume", &topic, "--from", "7"], 1, "is empty and its next offset is 0");
 }
 
 #[test]
 fn produce_errors_include_line_number() {
     let cluster = Cluster::start();
-    let topic = name("lines");
-    cluster.done(&["topic", "create", &topic]);
-    let said = cluster.run_with(&["produce", &topic, "--key-separator", ":"], b"a:1\nb:2\nc\nd:4\n");
-    assert_eq!(said.status, 1);
-    let wanted = "corelog: line 3 does not contain the key separator \":\"; 2 records were written before it\n";
-    assert_eq!(said.err, wanted);
-    assert_eq!(cluster.done(&["consume", &topic, "--exit", "--format", "%k%s\\n"]), "a1\nb2\n");
+    let topic = unique_name("lines");
+    cluster.run_ok(&["topic", "create", &topic]);
+    let result = cluster.run_with(&["produce", &topic, "--key-separator", ":"], b"a:1\nb:2\nc\nd:4\n");
+    assert_eq!(result.status, 1);
+    let expected_text = "corelog: line 3 does not contain the key separator \":\"; 2 records were written before it\n";
+    assert_eq!(result.err, expected_text);
+    assert_eq!(cluster.run_ok(&["consume", &topic, "--exit", "--format", "%k%s\\n"]), "a1\nb2\n");
 
     let long = [b"short\n".to_vec(), vec![b'x'; 3_000_000], b"\n".to_vec()].concat();
-    let said = cluster.run_with(&["produce", &topic], &long);
-    assert_eq!(said.status, 1, "{}", said.err);
-    assert!(said.err.starts_with("corelog: line 2 could not be written to "), "{}", said.err);
+    let result = cluster.run_with(&["produce", &topic], &long);
+    assert_eq!(result.status, 1, "{}", result.err);
+    assert!(result.err.starts_with("corelog: line 2 could not be written to "), "{}", result.err);
     assert!(
-        said.err.contains("MESSAGE_TOO_LARGE") && said.err.ends_with("1 record was written before it\n"),
+        result.err.contains("MESSAGE_TOO_LARGE") && result.err.ends_with("1 record was written before it\n"),
         "{}",
-        said.err
+        result.err
     );
 
-    cluster.refused(&["produce", &topic, "--file", "/no/such/file"], 1, "/no/such/file cannot be read: No such file");
-    cluster.refused(&["produce", &topic, "--file", "/"], 1, "/ cannot be read: Is a directory");
-    cluster.refused(&["produce", &topic, "--partition", "1"], 1, "has no partition 1 (partition count: 1)");
-    cluster.refused(&["produce", "a b"], 1, "invalid topic name \"a b\"");
+    cluster.assert_fails(
+        &["produce", &topic, "--file", "/no/such/file"],
+        1,
+        "/no/such/file cannot be read: No such file",
+    );
+    cluster.assert_fails(&["produce", &topic, "--file", "/"], 1, "/ cannot be read: Is a directory");
+    cluster.assert_fails(&["produce", &topic, "--partition", "1"], 1, "has no partition 1 (partition count: 1)");
+    cluster.assert_fails(&["produce", "a b"], 1, "invalid topic name \"a b\"");
 }
 
 #[test]
 fn produce_file_auto_creates_topic() {
     let cluster = Cluster::start();
-    let topic = name("file");
+    let topic = unique_name("file");
     let mut file = tempfile::NamedTempFile::new().unwrap();
     for number in 0..20_000 {
         writeln!(file, "line {number}").unwrap();
     }
     let path = file.path().to_str().unwrap();
-    assert_eq!(cluster.done(&["produce", &topic, "--file", path]), "");
-    let read = cluster.done(&["consume", &topic, "--exit"]);
+    assert_eq!(cluster.run_ok(&["produce", &topic, "--file", path]), "");
+    let read = cluster.run_ok(&["consume", &topic, "--exit"]);
     assert_eq!(read, std::fs::read_to_string(path).unwrap());
 }
 
 #[test]
 fn produce_fails_without_auto_creation() {
     let cluster = Cluster::start_with(&["--set", "auto.create.topics.enable=false"]);
-    if cluster.is_ours() {
-        cluster.refused(&["produce", "nowhere"], 1, "topic nowhere does not exist; see `corelog topic list`");
-        assert_eq!(cluster.done(&["topic", "list"]), "");
+    if cluster.is_managed() {
+        cluster.assert_fails(&["produce", "nowhere"], 1, "topic nowhere does not exist; see `corelog topic list`");
+        assert_eq!(cluster.run_ok(&["topic", "list"]), "");
     }
 }
 
 #[test]
 fn consume_follows_until_interrupted() {
     let cluster = Cluster::start();
-    let topic = name("follow");
-    cluster.done(&["topic", "create", &topic]);
+    let topic = unique_name("follow");
+    cluster.run_ok(&["topic", "create", &topic]);
     let mut child = cluster
         .command(&["consume", &topic, "--from", "beginning"])
         .stdout(Stdio::piped())
@@ -351,13 +359,13 @@ fn consume_follows_until_interrupted() {
         .unwrap();
     let mut out = BufReader::new(child.stdout.take().unwrap());
     for line in ["first\n", "second\n"] {
-        cluster.done_with(&["produce", &topic], line.as_bytes());
+        cluster.run_ok_with(&["produce", &topic], line.as_bytes());
         let mut read = String::new();
         out.read_line(&mut read).unwrap();
         assert_eq!(read, line);
     }
     kill(Pid::from_raw(child.id() as i32), Signal::SIGINT).unwrap();
-    end_of(&mut child);
+    wait_for_exit(&mut child);
     let mut err = String::new();
     child.stderr.take().unwrap().read_to_string(&mut err).unwrap();
     assert_eq!(err, "");
@@ -366,16 +374,16 @@ fn consume_follows_until_interrupted() {
 #[test]
 fn consume_exits_on_closed_pipe() {
     let cluster = Cluster::start();
-    let topic = name("pipe");
-    cluster.done(&["topic", "create", &topic]);
+    let topic = unique_name("pipe");
+    cluster.run_ok(&["topic", "create", &topic]);
     let lines: String = (0..200_000).map(|number| format!("line {number}\n")).collect();
-    cluster.done_with(&["produce", &topic], lines.as_bytes());
+    cluster.run_ok_with(&["produce", &topic], lines.as_bytes());
     let mut child =
         cluster.command(&["consume", &topic]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut first = String::new();
     BufReader::new(child.stdout.take().unwrap()).read_line(&mut first).unwrap();
     assert_eq!(first, "line 0\n");
-    assert_eq!(end_of(&mut child).code(), Some(0));
+    assert_eq!(wait_for_exit(&mut child).code(), Some(0));
     let mut err = String::new();
     child.stderr.take().unwrap().read_to_string(&mut err).unwrap();
     assert_eq!(err, "");
@@ -384,8 +392,8 @@ fn consume_exits_on_closed_pipe() {
 #[test]
 fn produce_flushes_on_interrupt() {
     let cluster = Cluster::start();
-    let topic = name("typed");
-    cluster.done(&["topic", "create", &topic]);
+    let topic = unique_name("typed");
+    cluster.run_ok(&["topic", "create", &topic]);
     let mut child = cluster
         .command(&["produce", &topic, "--json"])
         .stdin(Stdio::piped())
@@ -396,23 +404,23 @@ fn produce_flushes_on_interrupt() {
     let mut stdin = child.stdin.take().unwrap();
     stdin.write_all(b"one\ntwo\nhalf a li").unwrap();
     // Complete lines are sent without waiting for more input.
-    assert_eq!(cluster.done(&["consume", &topic, "--count", "2"]), "one\ntwo\n");
+    assert_eq!(cluster.run_ok(&["consume", &topic, "--count", "2"]), "one\ntwo\n");
     kill(Pid::from_raw(child.id() as i32), Signal::SIGINT).unwrap();
-    assert_eq!(end_of(&mut child).code(), Some(0));
+    assert_eq!(wait_for_exit(&mut child).code(), Some(0));
     drop(stdin);
     let mut out = String::new();
     child.stdout.take().unwrap().read_to_string(&mut out).unwrap();
     assert_eq!(serde_json::from_str::<Value>(&out).unwrap()["records"], 2);
-    assert_eq!(cluster.done(&["consume", &topic, "--exit"]), "one\ntwo\n");
+    assert_eq!(cluster.run_ok(&["consume", &topic, "--exit"]), "one\ntwo\n");
 }
 
 #[test]
 fn cluster_log_dirs() {
     let cluster = Cluster::start();
-    let topic = name("logs");
-    cluster.done(&["topic", "create", &topic, "--partitions", "2"]);
+    let topic = unique_name("logs");
+    cluster.run_ok(&["topic", "create", &topic, "--partitions", "2"]);
     fill(&cluster, &topic, 1, 100);
-    let out = cluster.done(&["cluster", "log-dirs", "--topic", &topic]);
+    let out = cluster.run_ok(&["cluster", "log-dirs", "--topic", &topic]);
     let cells = rows(&out);
     assert_eq!(cells.len(), 2, "{out}");
     assert!(cells.iter().all(|row| row[0] == "1" && row[1].starts_with('/') && row[2] == topic), "{out}");
@@ -423,8 +431,8 @@ fn cluster_log_dirs() {
     let sum: u64 = replicas.iter().map(|replica| replica["bytes"].as_u64().unwrap()).sum();
     assert_eq!(json[0]["bytes"], sum);
     assert!(json[0]["volumeFreeBytes"].as_u64().unwrap() > 0);
-    let missing = name("missing");
-    cluster.refused(&["cluster", "log-dirs", "--topic", &missing], 1, &format!("topic {missing} does not exist"));
+    let missing = unique_name("missing");
+    cluster.assert_fails(&["cluster", "log-dirs", "--topic", &missing], 1, &format!("topic {missing} does not exist"));
 }
 
 #[test]
@@ -433,7 +441,7 @@ fn unreachable_broker_error() {
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);
     let cluster = Cluster { bootstrap: address.clone(), broker: None };
-    let wanted = format!(
+    let expected_text = format!(
         "no broker at {address}: connection refused; start one with `corelog start`, or use --bootstrap \
          HOST:PORT\n"
     );
@@ -449,19 +457,19 @@ fn unreachable_broker_error() {
         &["consume", "a"],
     ] {
         let began = Instant::now();
-        let said = cluster.run(arguments);
-        assert_eq!((said.status, said.out), (1, String::new()), "{arguments:?}");
-        assert_eq!(said.err, format!("corelog: {wanted}"), "{arguments:?}");
+        let result = cluster.run(arguments);
+        assert_eq!((result.status, result.out), (1, String::new()), "{arguments:?}");
+        assert_eq!(result.err, format!("corelog: {expected_text}"), "{arguments:?}");
         assert!(began.elapsed() < Duration::from_secs(20), "a refused connection should fail fast");
     }
-    cluster.refused(&["topic", "list", "--bootstrap", "no.such.host.invalid:1"], 1, "cannot resolve host");
+    cluster.assert_fails(&["topic", "list", "--bootstrap", "no.such.host.invalid:1"], 1, "cannot resolve host");
 }
 
 #[test]
 fn one_reachable_bootstrap_address_suffices() {
     let cluster = Cluster::start();
-    let topic = name("second");
-    cluster.done(&["topic", "create", &topic]);
+    let topic = unique_name("second");
+    cluster.run_ok(&["topic", "create", &topic]);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let dead = listener.local_addr().unwrap();
     drop(listener);
@@ -470,12 +478,12 @@ fn one_reachable_bootstrap_address_suffices() {
     for other in [dead, silent.local_addr().unwrap()] {
         let bootstrap = format!("{other},{}", cluster.bootstrap);
         let began = Instant::now();
-        let out = cluster.done(&["topic", "describe", &topic, "--bootstrap", &bootstrap]);
+        let out = cluster.run_ok(&["topic", "describe", &topic, "--bootstrap", &bootstrap]);
         assert!(out.starts_with(&topic), "{out}");
         assert!(began.elapsed() < Duration::from_secs(20), "should not wait for the request timeout");
     }
     let both = format!("{dead},127.0.0.1:1");
-    cluster.refused(&["topic", "list", "--bootstrap", &both], 1, "no broker at any of ");
+    cluster.assert_fails(&["topic", "list", "--bootstrap", &both], 1, "no broker at any of ");
 }
 
 #[test]
@@ -488,18 +496,18 @@ fn non_kafka_listener_error() {
         let _ = stream.read(&mut request).unwrap();
         stream.write_all(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n").unwrap();
     });
-    cluster.refused(&["topic", "list"], 1, "not a Kafka broker");
+    cluster.assert_fails(&["topic", "list"], 1, "not a Kafka broker");
     serving.join().unwrap();
     // Accepts connections but never responds.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let cluster = Cluster { bootstrap: listener.local_addr().unwrap().to_string(), broker: None };
-    cluster.refused(&["topic", "list", "--timeout", "0.3"], 1, "no broker");
+    cluster.assert_fails(&["topic", "list", "--timeout", "0.3"], 1, "no broker");
 }
 
 #[test]
 fn produce_fails_when_broker_dies() {
     let mut cluster = Cluster::spawn(&[]);
-    cluster.done(&["topic", "create", "gone"]);
+    cluster.run_ok(&["topic", "create", "gone"]);
     let mut child = cluster
         .command(&["produce", "gone", "--timeout", "10"])
         .stdin(Stdio::piped())
@@ -508,14 +516,14 @@ fn produce_fails_when_broker_dies() {
         .unwrap();
     let mut stdin = child.stdin.take().unwrap();
     stdin.write_all(b"one\n").unwrap();
-    assert_eq!(cluster.done(&["consume", "gone", "--count", "1", "--timeout", "30"]).as_str(), "one\n");
+    assert_eq!(cluster.run_ok(&["consume", "gone", "--count", "1", "--timeout", "30"]).as_str(), "one\n");
     // Seeing line 2 implies that line 1 was acknowledged. Line 2's acknowledgement races with the kill.
     stdin.write_all(b"two\n").unwrap();
-    assert_eq!(cluster.done(&["consume", "gone", "--count", "2", "--timeout", "30"]).as_str(), "one\ntwo\n");
+    assert_eq!(cluster.run_ok(&["consume", "gone", "--count", "2", "--timeout", "30"]).as_str(), "one\ntwo\n");
     cluster.broker = None;
     stdin.write_all(b"three\nfour\n").unwrap();
     drop(stdin);
-    assert_eq!(end_of(&mut child).code(), Some(1));
+    assert_eq!(wait_for_exit(&mut child).code(), Some(1));
     let mut err = String::new();
     child.stderr.take().unwrap().read_to_string(&mut err).unwrap();
     // Skip stall warnings.
@@ -532,13 +540,13 @@ fn produce_fails_when_broker_dies() {
 
 #[test]
 fn shell_completions() {
-    for (shell, wanted) in
+    for (shell, expected_text) in
         [("bash", "complete -F _corelog"), ("zsh", "#compdef corelog"), ("fish", "complete -c corelog")]
     {
         let output = corelog(&["completions", shell]);
         let script = text(&output.stdout);
         assert_eq!(output.status.code(), Some(0));
-        assert!(script.contains(wanted) && script.contains("key-separator"), "{shell}");
+        assert!(script.contains(expected_text) && script.contains("key-separator"), "{shell}");
     }
     let output = corelog(&["completions", "bash"]);
     let mut bash = Command::new("bash").arg("-n").stdin(Stdio::piped()).spawn().unwrap();
@@ -549,9 +557,9 @@ fn shell_completions() {
 #[test]
 fn terminal_output() {
     let cluster = Cluster::start();
-    let topic = name("table");
-    cluster.done(&["topic", "create", &topic, "--partitions", "2"]);
-    for (arguments, wanted) in [
+    let topic = unique_name("table");
+    cluster.run_ok(&["topic", "create", &topic, "--partitions", "2"]);
+    for (arguments, expected_text) in [
         (&["topic", "list"][..], "\x1b[1mTOPIC"),
         (&["topic", "describe", &topic], "2 partitions, id "),
         (&["cluster", "info"], "1 broker, "),
@@ -571,8 +579,8 @@ fn terminal_output() {
         let mut shown = Vec::new();
         // Reading a pty fails with EIO once the other side is closed.
         let _ = File::from(pty.master).read_to_end(&mut shown);
-        assert_eq!(end_of(&mut child).code(), Some(0));
+        assert_eq!(wait_for_exit(&mut child).code(), Some(0));
         let shown = text(&shown);
-        assert!(shown.contains(wanted), "{arguments:?}: {shown}");
+        assert!(shown.contains(expected_text), "{arguments:?}: {shown}");
     }
 }

@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::time::Duration;
 
-use corelog_harness::broker::{ANY_PORT, Broker, Options, new_folder, page};
+use corelog_harness::broker::{ANY_PORT, Broker, Options, http_get, new_work_dir};
 use corelog_harness::{poll, without_io_uring};
 use serde_json::Value;
 
@@ -23,7 +23,7 @@ fn run(line: &str) -> String {
 /// Checks that the broker reports `backend` and round-trips records, then stops it and returns its log.
 fn round_trip(mut broker: Broker, backend: &str) -> String {
     assert!(broker.stdout().contains(&format!("I/O backend {backend};")), "{}", broker.stdout());
-    let metrics = page(broker.metrics(), "/metrics").unwrap();
+    let metrics = http_get(broker.metrics(), "/metrics").unwrap();
     assert!(metrics.contains(&format!("corelog_io_backend{{backend=\"{backend}\"}} 1")), "{metrics}");
     let input = tempfile::NamedTempFile::new().unwrap();
     let lines: String = (0..5_000).map(|number| format!("line {number}\n")).collect();
@@ -61,14 +61,14 @@ fn low_memlock_falls_back() {
 fn explicit_backend_neither_warns_nor_falls_back() {
     let log = round_trip(options("io-uring").argument("--io-backend=epoll").start(), "epoll");
     assert!(!log.contains("io_uring"), "{log}");
-    let error = without_io_uring(|| options("io-uring").try_start(new_folder(), ANY_PORT).err().unwrap());
+    let error = without_io_uring(|| options("io-uring").try_start(new_work_dir(), ANY_PORT).err().unwrap());
     assert!(error.stderr.contains("io_uring is unavailable"), "{error:?}");
 }
 
 #[test]
 fn bench_runs_without_io_uring() {
     without_io_uring(|| {
-        let (broker, scratch) = (options("auto").set("corelog.durability", "memory").start(), new_folder());
+        let (broker, scratch) = (options("auto").set("corelog.durability", "memory").start(), new_work_dir());
         let (address, pid, path) = (broker.bootstrap(), broker.process_id(), scratch.path().display());
         let output = format!("--output {path}/results");
         run(&format!("bench machine --dir {path} --duration 0.05 {output}"));
@@ -85,7 +85,7 @@ fn bench_runs_without_io_uring() {
 /// The test holds the lock in place of a broker that has not created its journals yet.
 #[test]
 fn new_directory_is_not_written_while_locked() {
-    let data = new_folder();
+    let data = new_work_dir();
     let lock = File::open(data.path()).unwrap();
     lock.lock().unwrap();
     std::thread::scope(|scope| {

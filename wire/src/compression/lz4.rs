@@ -19,7 +19,7 @@ const FLAG_BLOCK_CHECKSUM: u8 = 0b0001_0000;
 const FLAG_CONTENT_SIZE: u8 = 0b0000_1000;
 const FLAG_CONTENT_CHECKSUM: u8 = 0b0000_0100;
 /// The reserved bit and the dictionary id flag.
-const FLAGS_REFUSED: u8 = 0b0000_0011;
+const FLAGS_UNSUPPORTED: u8 = 0b0000_0011;
 /// The block size bits of the BD byte. The others are reserved.
 const BLOCK_SIZE: u8 = 0b0111_0000;
 /// Set in a block's length if the block is stored uncompressed.
@@ -53,7 +53,7 @@ impl<'a> Decoder<'a> {
         let descriptor = rest;
         let [flags, sizes] = *take(&mut rest, 2)? else { return None };
         let is_known = flags & (FLAG_VERSION | FLAG_INDEPENDENT_BLOCKS) == VERSION | FLAG_INDEPENDENT_BLOCKS;
-        if !is_known || flags & FLAGS_REFUSED != 0 || sizes & !BLOCK_SIZE != 0 {
+        if !is_known || flags & FLAGS_UNSUPPORTED != 0 || sizes & !BLOCK_SIZE != 0 {
             return None;
         }
         let block_len_max = match sizes >> 4 {
@@ -111,7 +111,7 @@ impl<'a> Decoder<'a> {
         }
         self.read = 0;
         if word & BLOCK_IS_PLAIN != 0 {
-            self.make_room(stored.len());
+            self.ensure_capacity(stored.len());
             self.block[..stored.len()].copy_from_slice(stored);
             self.len = stored.len();
         } else {
@@ -127,19 +127,19 @@ impl<'a> Decoder<'a> {
 
     /// Decompresses a block and returns its length. The length is not stored, so the buffer grows until the block fits.
     fn decompress(&mut self, stored: &[u8]) -> Option<usize> {
-        self.make_room(stored.len().saturating_mul(EXPANSION).min(self.block_len_max));
+        self.ensure_capacity(stored.len().saturating_mul(EXPANSION).min(self.block_len_max));
         loop {
             match decompress_into(stored, &mut self.block) {
                 Ok(len) => return Some(len),
                 Err(DecompressError::OutputTooSmall { .. }) if self.block.len() < self.block_len_max => {
-                    self.make_room((self.block.len() * EXPANSION).min(self.block_len_max));
+                    self.ensure_capacity((self.block.len() * EXPANSION).min(self.block_len_max));
                 }
                 Err(_) => return None,
             }
         }
     }
 
-    fn make_room(&mut self, len: usize) {
+    fn ensure_capacity(&mut self, len: usize) {
         if self.block.len() < len {
             self.block = alloc::vec![0; len];
         }
@@ -147,22 +147,22 @@ impl<'a> Decoder<'a> {
 
     /// Verifies the content size and checksum, and that no input remains.
     fn check_end(&mut self) -> bool {
-        let is_whole = self.content_len.is_none_or(|len| len == self.produced);
-        let is_sound =
+        let length_matches = self.content_len.is_none_or(|len| len == self.produced);
+        let checksum_matches =
             self.flags & FLAG_CONTENT_CHECKSUM == 0 || take_u32(&mut self.rest) == Some(self.checksum.finish_32());
-        is_whole && is_sound && self.rest.is_empty()
+        length_matches && checksum_matches && self.rest.is_empty()
     }
 }
 
 fn take<'a>(rest: &mut &'a [u8], count: usize) -> Option<&'a [u8]> {
-    let (taken, behind) = rest.split_at_checked(count)?;
-    *rest = behind;
+    let (taken, tail) = rest.split_at_checked(count)?;
+    *rest = tail;
     Some(taken)
 }
 
 fn take_u32(rest: &mut &[u8]) -> Option<u32> {
-    let (bytes, behind) = rest.split_first_chunk()?;
-    *rest = behind;
+    let (bytes, tail) = rest.split_first_chunk()?;
+    *rest = tail;
     Some(u32::from_le_bytes(*bytes))
 }
 

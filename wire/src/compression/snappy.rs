@@ -16,7 +16,7 @@ const BLOCK_LEN: usize = 32 * 1024;
 /// The format's maximum compression ratio: a 3-byte copy yields up to 64 bytes.
 const EXPANSION_MAX: usize = 22;
 
-pub(super) enum Refusal {
+pub(super) enum BlockError {
     Corrupt,
     TooLarge,
 }
@@ -44,7 +44,7 @@ impl<'a> Decoder<'a> {
     }
 
     /// Returns the number of bytes read, or 0 at the end. `block_len_max` limits the decompressed block size.
-    pub(super) fn read(&mut self, out: &mut [u8], block_len_max: usize) -> Result<usize, Refusal> {
+    pub(super) fn read(&mut self, out: &mut [u8], block_len_max: usize) -> Result<usize, BlockError> {
         while self.read == self.block.len() {
             if self.rest.is_empty() {
                 return Ok(0);
@@ -57,22 +57,22 @@ impl<'a> Decoder<'a> {
         Ok(count)
     }
 
-    fn next_block(&mut self, block_len_max: usize) -> Result<(), Refusal> {
+    fn next_block(&mut self, block_len_max: usize) -> Result<(), BlockError> {
         let compressed = if self.is_stream {
-            let (len, rest) = self.rest.split_first_chunk().ok_or(Refusal::Corrupt)?;
-            let len = usize::try_from(i32::from_be_bytes(*len)).map_err(|_| Refusal::Corrupt)?;
-            let (compressed, rest) = rest.split_at_checked(len).ok_or(Refusal::Corrupt)?;
+            let (len, rest) = self.rest.split_first_chunk().ok_or(BlockError::Corrupt)?;
+            let len = usize::try_from(i32::from_be_bytes(*len)).map_err(|_| BlockError::Corrupt)?;
+            let (compressed, rest) = rest.split_at_checked(len).ok_or(BlockError::Corrupt)?;
             self.rest = rest;
             compressed
         } else {
             core::mem::take(&mut self.rest)
         };
-        let len = raw::decompress_len(compressed).map_err(|_| Refusal::Corrupt)?;
+        let len = raw::decompress_len(compressed).map_err(|_| BlockError::Corrupt)?;
         if len > compressed.len().saturating_mul(EXPANSION_MAX) {
-            return Err(Refusal::Corrupt);
+            return Err(BlockError::Corrupt);
         }
         if len > block_len_max {
-            return Err(Refusal::TooLarge);
+            return Err(BlockError::TooLarge);
         }
         if self.block.capacity() < len {
             self.block = vec![0; len];
@@ -80,8 +80,8 @@ impl<'a> Decoder<'a> {
             self.block.resize(len, 0);
         }
         self.read = 0;
-        let written = raw::Decoder::new().decompress(compressed, &mut self.block).map_err(|_| Refusal::Corrupt)?;
-        if written == len { Ok(()) } else { Err(Refusal::Corrupt) }
+        let written = raw::Decoder::new().decompress(compressed, &mut self.block).map_err(|_| BlockError::Corrupt)?;
+        if written == len { Ok(()) } else { Err(BlockError::Corrupt) }
     }
 }
 

@@ -184,7 +184,7 @@ fn zstd_window_is_enforced_after_context_reuse() {
 #[test]
 fn large_incompressible_input_round_trips() {
     // Larger than one growth step of the output buffer.
-    let input = noise(DECOMPRESSED_PIECE_BYTES_MAX + MIB);
+    let input = noise(DECOMPRESS_GROWTH_BYTES_MAX + MIB);
     for compression in Compression::ALL {
         let output = decompress(compression, &compressed(compression, &input), input.len());
         assert!(output.as_deref() == Ok(&input[..]), "{compression}");
@@ -285,10 +285,10 @@ proptest! {
     fn corrupt_input_never_panics(
         compression in any_codec(),
         len in 1usize..5000,
-        damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..5),
+        corruption in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..5),
     ) {
         let mut bytes = compressed(compression, &sample(len));
-        for (at, value) in damage {
+        for (at, value) in corruption {
             let at = at.index(bytes.len());
             bytes[at] = value;
         }

@@ -11,7 +11,7 @@ use core::cell::Cell;
 use zstd::zstd_safe::{DCtx, InBuffer, OutBuffer, ResetDirective, find_frame_compressed_size};
 
 use super::std::thread_local;
-use crate::limits::ZSTD_CONTEXT_KEPT_BYTES_MAX;
+use crate::limits::ZSTD_CACHED_CONTEXT_BYTES_MAX;
 
 const MAGIC: [u8; 4] = 0xFD2F_B528_u32.to_le_bytes();
 const FLAG_SINGLE_SEGMENT: u8 = 0b0010_0000;
@@ -46,24 +46,25 @@ pub(super) struct Decoder<'a> {
     /// `None` after an error, so that a failed context is never reused.
     context: Option<DCtx<'static>>,
     input: InBuffer<'a>,
-    is_behind_frame: bool,
+    at_frame_end: bool,
 }
 
 impl<'a> Decoder<'a> {
     pub(super) fn new(input: &'a [u8]) -> Self {
         let window = Window::of(input);
-        let kept = CACHED.take().filter(|(served, _)| Some(*served) == window).map(|(_, context)| context);
-        Self { window, context: kept.or_else(DCtx::try_create), input: InBuffer::around(input), is_behind_frame: false }
+        let cached =
+            CACHED.take().filter(|(cached_window, _)| Some(*cached_window) == window).map(|(_, context)| context);
+        Self { window, context: cached.or_else(DCtx::try_create), input: InBuffer::around(input), at_frame_end: false }
     }
 
     /// Reads into the non-empty `out`. Returns the byte count, 0 at the end, or `None` if the input is invalid.
     pub(super) fn read(&mut self, out: &mut [u8]) -> Option<usize> {
         let mut context = self.context.take()?;
         let mut out = OutBuffer::around(out);
-        while out.pos() == 0 && !(self.is_behind_frame && self.input.pos() == self.input.src.len()) {
+        while out.pos() == 0 && !(self.at_frame_end && self.input.pos() == self.input.src.len()) {
             let before = self.input.pos();
-            self.is_behind_frame = context.decompress_stream(&mut out, &mut self.input).ok()? == 0;
-            if out.pos() == 0 && self.input.pos() == before && !self.is_behind_frame {
+            self.at_frame_end = context.decompress_stream(&mut out, &mut self.input).ok()? == 0;
+            if out.pos() == 0 && self.input.pos() == before && !self.at_frame_end {
                 return None;
             }
         }
@@ -75,7 +76,7 @@ impl<'a> Decoder<'a> {
 impl Drop for Decoder<'_> {
     fn drop(&mut self) {
         if let Some((window, mut context)) = self.window.zip(self.context.take())
-            && context.sizeof() <= ZSTD_CONTEXT_KEPT_BYTES_MAX
+            && context.sizeof() <= ZSTD_CACHED_CONTEXT_BYTES_MAX
             && context.reset(ResetDirective::SessionOnly).is_ok()
         {
             CACHED.set(Some((window, context)));

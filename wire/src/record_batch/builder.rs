@@ -226,7 +226,7 @@ impl BatchBuilder {
             record_count: self.record_count,
         };
         let payload_len = batch.len() - HEADER_LEN;
-        batch[..HEADER_LEN].copy_from_slice(&header.unsealed(payload_len));
+        batch[..HEADER_LEN].copy_from_slice(&header.encode_without_crc(payload_len));
         let crc = crc_of(&batch[ATTRIBUTES_AT..]);
         batch[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
     }

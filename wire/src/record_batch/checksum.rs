@@ -5,11 +5,11 @@
 //! bit-reversed: the top bit is the coefficient of x^0.
 
 /// The input size from which `crc_fast` outperforms the CRC32 instruction.
-const LONG_MIN: usize = 512;
+const SIMD_BYTES_MIN: usize = 512;
 
 /// Computes the CRC32C of `bytes` with the fastest implementation for their size.
 pub fn crc_of(bytes: &[u8]) -> u32 {
-    if bytes.len() < LONG_MIN { crc32c::crc32c(bytes) } else { crc_fast::crc32_iscsi(bytes) }
+    if bytes.len() < SIMD_BYTES_MIN { crc32c::crc32c(bytes) } else { crc_fast::crc32_iscsi(bytes) }
 }
 
 const POLYNOMIAL: u32 = 0x82F6_3B78;
@@ -55,7 +55,7 @@ pub(super) fn crc_with_new_head(old_crc: u32, old_head: &[u8], new_head: &[u8], 
 }
 
 /// The CRC32C of a head and a tail (below 2 GiB) of which only the CRC and the length are known.
-pub(super) fn crc_of_both(head: &[u8], tail_crc: u32, tail_len: usize) -> u32 {
+pub(super) fn crc_combine(head: &[u8], tail_crc: u32, tail_len: usize) -> u32 {
     shifted(crc32c::crc32c(head), tail_len) ^ tail_crc
 }
 
@@ -90,7 +90,7 @@ mod tests {
             }
             let new_crc = crc_with_new_head(old_crc, &bytes[..40], &message[..40], tail);
             assert_eq!((new_crc, new_crc), (crc32c::crc32c(&message), crc_of(&message)), "tail length {tail}");
-            assert_eq!(crc_of_both(&message[..40], crc32c::crc32c(&message[40..]), tail), new_crc);
+            assert_eq!(crc_combine(&message[..40], crc32c::crc32c(&message[40..]), tail), new_crc);
         }
     }
 }

@@ -12,11 +12,11 @@ use super::{
 
 /// Builds a batch from the records that compaction retains.
 #[derive(Debug)]
-pub struct Compacted {
+pub struct CompactedBatchBuilder {
     builder: BatchBuilder,
 }
 
-impl Compacted {
+impl CompactedBatchBuilder {
     /// Starts an empty copy of `batch`. `delete_horizon_ms`, if given, replaces the base timestamp or previous horizon.
     pub fn new(batch: &RecordBatch<'_>, delete_horizon_ms: Option<i64>) -> Self {
         let attributes = batch.attributes();
@@ -52,7 +52,7 @@ impl Compacted {
 }
 
 /// Returns `batch` with all records removed. The header preserves its offsets and sequence numbers.
-pub fn emptied(batch: &RecordBatch<'_>) -> [u8; HEADER_LEN] {
+pub fn without_records(batch: &RecordBatch<'_>) -> [u8; HEADER_LEN] {
     let mut header = *batch.header();
     let before = batch.attributes();
     let attributes = Attributes::default()
@@ -115,7 +115,7 @@ mod tests {
                 let (before, _) = RecordBatch::split_from(&source).unwrap();
                 let payload = before.decompressed_payload(1 << 20).unwrap();
                 for horizon in [None, Some(NOW + 5_000)] {
-                    let mut compacted = Compacted::new(&before, horizon);
+                    let mut compacted = CompactedBatchBuilder::new(&before, horizon);
                     let kept = |record: &Record<'_>| record.offset % 3 == 0;
                     let wanted = before.records(&payload).map(Result::unwrap).filter(kept);
                     wanted.for_each(|record| compacted.keep(&before, &record));
@@ -142,7 +142,7 @@ mod tests {
     fn empty_batch_preserves_offsets_and_sequences() {
         let source = batch(Compression::Zstd, None);
         let (before, _) = RecordBatch::split_from(&source).unwrap();
-        let bytes = emptied(&before);
+        let bytes = without_records(&before);
         assert_eq!(records(&bytes), []);
         let (after, _) = RecordBatch::split_from(&bytes).unwrap();
         let span = |b: &RecordBatch<'_>| {

@@ -1,6 +1,6 @@
 //! Batch header encoding for pre-encoded records.
 
-use super::checksum::crc_of_both;
+use super::checksum::crc_combine;
 use super::{
     ATTRIBUTES_AT, Attributes, CRC_AT, HEADER_LEN, LENGTH_OVERHEAD, MAGIC, NO_LEADER_EPOCH, NO_PRODUCER_EPOCH,
     NO_PRODUCER_ID, NO_SEQUENCE, NO_TIMESTAMP,
@@ -43,15 +43,15 @@ impl Default for BatchHeader {
 impl BatchHeader {
     /// Encodes the header from the payload's length (below 2 GiB) and CRC32C, so that a payload can be reused without
     /// rereading it.
-    pub fn sealed(&self, payload_len: usize, payload_crc: u32) -> [u8; HEADER_LEN] {
-        let mut header = self.unsealed(payload_len);
-        let crc = crc_of_both(&header[ATTRIBUTES_AT..], payload_crc, payload_len);
+    pub fn encode(&self, payload_len: usize, payload_crc: u32) -> [u8; HEADER_LEN] {
+        let mut header = self.encode_without_crc(payload_len);
+        let crc = crc_combine(&header[ATTRIBUTES_AT..], payload_crc, payload_len);
         header[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
         header
     }
 
     /// The header without its CRC.
-    pub(super) fn unsealed(&self, payload_len: usize) -> [u8; HEADER_LEN] {
+    pub(super) fn encode_without_crc(&self, payload_len: usize) -> [u8; HEADER_LEN] {
         let length = i32::try_from(HEADER_LEN - LENGTH_OVERHEAD + payload_len).expect("a batch is below 2 GiB");
         let mut header = [0; HEADER_LEN];
         let mut rest = &mut header[..];
@@ -74,9 +74,9 @@ impl BatchHeader {
 }
 
 fn put<const N: usize>(rest: &mut &mut [u8], bytes: [u8; N]) {
-    let (to, behind) = core::mem::take(rest).split_at_mut(N);
+    let (to, tail) = core::mem::take(rest).split_at_mut(N);
     to.copy_from_slice(&bytes);
-    *rest = behind;
+    *rest = tail;
 }
 
 #[cfg(test)]
@@ -102,6 +102,6 @@ mod tests {
             record_count: 3,
             ..Default::default()
         };
-        assert_eq!(header.sealed(view.payload().len(), crc32c::crc32c(view.payload())), *view.header());
+        assert_eq!(header.encode(view.payload().len(), crc32c::crc32c(view.payload())), *view.header());
     }
 }

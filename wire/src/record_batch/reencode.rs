@@ -124,13 +124,13 @@ mod tests {
     fn rejects_oversized_and_corrupt_input() {
         let source = batch(Compression::Zstd);
         let (batch, _) = RecordBatch::split_from(&source).unwrap();
-        let refused = Reencoding::new(&batch, Compression::Gzip, None, 100).err();
-        assert_eq!(refused, Some(CompressionError::TooLarge { bytes_max: 100 }));
-        let mut damaged = source.clone();
-        damaged.truncate(source.len() - 1);
-        let length = i32::try_from(damaged.len() - LENGTH_OVERHEAD).unwrap();
-        damaged[LENGTH_AT..LENGTH_AT + 4].copy_from_slice(&length.to_be_bytes());
-        let (batch, _) = RecordBatch::split_from(&damaged).unwrap();
+        let rejected = Reencoding::new(&batch, Compression::Gzip, None, 100).err();
+        assert_eq!(rejected, Some(CompressionError::TooLarge { bytes_max: 100 }));
+        let mut corrupt = source.clone();
+        corrupt.truncate(source.len() - 1);
+        let length = i32::try_from(corrupt.len() - LENGTH_OVERHEAD).unwrap();
+        corrupt[LENGTH_AT..LENGTH_AT + 4].copy_from_slice(&length.to_be_bytes());
+        let (batch, _) = RecordBatch::split_from(&corrupt).unwrap();
         assert_eq!(
             Reencoding::new(&batch, Compression::Gzip, None, 1 << 20).err(),
             Some(CompressionError::Corrupt(Compression::Zstd))

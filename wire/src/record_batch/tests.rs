@@ -21,7 +21,7 @@ pub(super) fn parse(bytes: &[u8]) -> RecordBatch<'_> {
 }
 
 /// Recomputes the CRC.
-pub(super) fn reseal(batch: &mut [u8]) {
+pub(super) fn update_crc(batch: &mut [u8]) {
     let crc = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
     batch[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
 }
@@ -31,7 +31,7 @@ pub(super) fn with_payload(batch: &[u8], payload: &[u8]) -> Vec<u8> {
     let mut batch = [&batch[..HEADER_LEN], payload].concat();
     let length = (batch.len() - LENGTH_OVERHEAD) as i32;
     batch[LENGTH_AT..LEADER_EPOCH_AT].copy_from_slice(&length.to_be_bytes());
-    reseal(&mut batch);
+    update_crc(&mut batch);
     batch
 }
 

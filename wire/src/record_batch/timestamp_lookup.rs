@@ -17,7 +17,7 @@ pub fn find_offset_by_timestamp(
     walk(batch, decompressed_bytes_max, &mut 0, |record| {
         let offset = batch.base_offset().wrapping_add(i64::from(record.offset_delta));
         if record.timestamp < timestamp || offset < from {
-            return Ok(Walk::On);
+            return Ok(Walk::Continue);
         }
         found = Some((offset, record.timestamp));
         Ok(Walk::Stop)
@@ -37,7 +37,7 @@ pub fn find_max_timestamp(
         if batch.base_offset().wrapping_add(i64::from(record.offset_delta)) >= from {
             summary.add(record);
         }
-        Ok(Walk::On)
+        Ok(Walk::Continue)
     })?;
     let offset = batch.base_offset().wrapping_add(i64::from(summary.offset_delta_of_max));
     Ok((summary.max > NO_TIMESTAMP).then_some((offset, summary.max)))

@@ -11,7 +11,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use super::walk::{Outline, TimestampSummary, Walk, walk};
+use super::walk::{RecordSummary, TimestampSummary, Walk, walk};
 use super::{
     CRC_AT, HeaderPatch, MAGIC, MalformedBatch, NO_LEADER_EPOCH, NO_PRODUCER_ID, NO_TIMESTAMP, RecordBatch,
     RecordFault, RecordsError, TimestampType, patched_header,
@@ -103,7 +103,7 @@ pub struct Validated {
     /// The codec.
     pub compression: Compression,
     /// The decompressed size of the records, or the payload size if they were not scanned.
-    pub plain_bytes: usize,
+    pub uncompressed_bytes: usize,
     /// [`NO_PRODUCER_ID`] if the producer is not idempotent.
     pub producer_id: i64,
     /// The producer's epoch, not negative if there is a producer id.
@@ -149,13 +149,13 @@ pub struct BatchRejection {
     /// Up to [`RECORD_ERRORS_MAX`] per-record errors.
     pub record_errors: Vec<RecordError>,
     /// The uncompressed bytes scanned before the failure.
-    pub walked_bytes: usize,
+    pub scanned_bytes: usize,
 }
 
 impl BatchRejection {
     #[cold]
     fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), record_errors: Vec::new(), walked_bytes: 0 }
+        Self { code, message: message.into(), record_errors: Vec::new(), scanned_bytes: 0 }
     }
 
     #[cold]
@@ -167,7 +167,7 @@ impl BatchRejection {
 /// Validates one partition's produce data, which must be exactly one v2 batch. The caller checks `max.message.bytes`.
 pub fn validate<'a>(records: &'a [u8], rules: &ProduceRules) -> Result<(RecordBatch<'a>, Validated), BatchRejection> {
     assert!(rules.timestamp_before_max_ms >= 0 && rules.timestamp_after_max_ms >= 0, "time bounds are not negative");
-    let batch = only_batch(records, rules.produce_version)?;
+    let batch = single_batch(records, rules.produce_version)?;
     if !batch.has_valid_crc() {
         let message =
             format!("Record is corrupt (stored crc = {}, computed crc = {})", batch.crc(), batch.computed_crc());
@@ -176,7 +176,7 @@ pub fn validate<'a>(records: &'a [u8], rules: &ProduceRules) -> Result<(RecordBa
     let compression = check_attributes(&batch, rules.produce_version)?;
     check_offsets(&batch, rules.records_max)?;
     check_producer(&batch)?;
-    let (timestamps, plain_bytes) = check_records(&batch, compression, rules)?;
+    let (timestamps, uncompressed_bytes) = check_records(&batch, compression, rules)?;
 
     let (max_timestamp, offset_delta_of_max_timestamp, timestamp_patch) = match rules.timestamp_type {
         TimestampType::LogAppendTime => (rules.now_ms, 0, Some((TimestampType::LogAppendTime, rules.now_ms))),
@@ -195,7 +195,7 @@ pub fn validate<'a>(records: &'a [u8], rules: &ProduceRules) -> Result<(RecordBa
         offset_delta_of_max_timestamp,
         timestamp_patch,
         compression,
-        plain_bytes,
+        uncompressed_bytes,
         producer_id: batch.producer_id(),
         producer_epoch: batch.producer_epoch(),
         base_sequence: batch.base_sequence(),
@@ -211,7 +211,7 @@ fn crc_with(batch: &RecordBatch<'_>, timestamp: (TimestampType, i64)) -> u32 {
     u32::from_be_bytes(super::field(&patched_header(batch, &patch), CRC_AT))
 }
 
-fn only_batch(records: &[u8], produce_version: i16) -> Result<RecordBatch<'_>, BatchRejection> {
+fn single_batch(records: &[u8], produce_version: i16) -> Result<RecordBatch<'_>, BatchRejection> {
     let (batch, rest) = RecordBatch::split_from(records).map_err(|malformed| match malformed {
         MalformedBatch::Magic(magic @ 0..=1) if produce_version < PRODUCE_VERSION_OF_FORMAT_V2 => BatchRejection::new(
             ErrorCode::UNSUPPORTED_FOR_MESSAGE_FORMAT,
@@ -308,15 +308,15 @@ fn check_records(
 ) -> Result<(TimestampSummary, usize), BatchRejection> {
     let depth_needed = if compression == Compression::None { Depth::PlainRecords } else { Depth::AllRecords };
     let mut keys_missing = false;
-    let mut plain_bytes = batch.payload().len();
+    let mut uncompressed_bytes = batch.payload().len();
     let timestamps = if rules.depth >= depth_needed || rules.keys_required {
         let mut timestamps = TimestampSummary::EMPTY;
         let record_bytes_max = match compression {
             Compression::None => usize::MAX,
             _ => rules.decompressed_record_bytes_max,
         };
-        plain_bytes = 0;
-        walk(batch, rules.decompressed_bytes_max, &mut plain_bytes, |record| {
+        uncompressed_bytes = 0;
+        walk(batch, rules.decompressed_bytes_max, &mut uncompressed_bytes, |record| {
             if record.offset_delta != record.index {
                 return Err(RecordFault::OffsetDelta(record.offset_delta));
             }
@@ -325,9 +325,9 @@ fn check_records(
             }
             keys_missing |= !record.has_key;
             timestamps.add(record);
-            Ok(Walk::On)
+            Ok(Walk::Continue)
         })
-        .map_err(|error| BatchRejection { walked_bytes: plain_bytes, ..reject_records(error) })?;
+        .map_err(|error| BatchRejection { scanned_bytes: uncompressed_bytes, ..reject_records(error) })?;
         timestamps
     } else {
         let max = batch.max_timestamp();
@@ -337,9 +337,9 @@ fn check_records(
 
     let bounds = TimestampBounds::new(rules);
     if (rules.keys_required && keys_missing) || !bounds.contain(&timestamps) {
-        return Err(reject_single_records(batch, rules, &bounds, plain_bytes));
+        return Err(reject_single_records(batch, rules, &bounds, uncompressed_bytes));
     }
-    Ok((timestamps, plain_bytes))
+    Ok((timestamps, uncompressed_bytes))
 }
 
 /// The inclusive range of accepted timestamps. Unbounded with LogAppendTime.
@@ -391,15 +391,15 @@ fn reject_single_records(
     batch: &RecordBatch<'_>,
     rules: &ProduceRules,
     bounds: &TimestampBounds,
-    mut walked_bytes: usize,
+    mut scanned_bytes: usize,
 ) -> BatchRejection {
     let mut record_errors = Vec::new();
     let mut wrong_timestamps = false;
     let mut count = 0;
-    let judge = |record: Outline| {
+    let check_record = |record: RecordSummary| {
         let lacks_key = rules.keys_required && !record.has_key;
         if !lacks_key && bounds.contains(record.timestamp) {
-            return Ok(Walk::On);
+            return Ok(Walk::Continue);
         }
         wrong_timestamps |= !lacks_key;
         count += 1;
@@ -412,23 +412,23 @@ fn reject_single_records(
             };
             record_errors.push(RecordError { index: record.index, message });
         }
-        Ok(Walk::On)
+        Ok(Walk::Continue)
     };
-    let walked = walk(batch, rules.decompressed_bytes_max, &mut walked_bytes, judge);
+    let walked = walk(batch, rules.decompressed_bytes_max, &mut scanned_bytes, check_record);
     if walked.is_err() || count == 0 {
         // Only the header was checked before, and the records contradict it.
         let message = format!("Timestamp {} in the batch header is out of range", batch.max_timestamp());
-        return BatchRejection { walked_bytes, ..BatchRejection::new(ErrorCode::INVALID_TIMESTAMP, message) };
+        return BatchRejection { scanned_bytes, ..BatchRejection::new(ErrorCode::INVALID_TIMESTAMP, message) };
     }
     if wrong_timestamps {
         let message = "One or more records have been rejected due to invalid timestamp";
-        BatchRejection { record_errors, walked_bytes, ..BatchRejection::new(ErrorCode::INVALID_TIMESTAMP, message) }
+        BatchRejection { record_errors, scanned_bytes, ..BatchRejection::new(ErrorCode::INVALID_TIMESTAMP, message) }
     } else {
         let message = format!(
             "One or more records have been rejected due to {count} record errors: Compacted topic cannot \
          accept message without key"
         );
-        BatchRejection { record_errors, walked_bytes, ..BatchRejection::invalid(message) }
+        BatchRejection { record_errors, scanned_bytes, ..BatchRejection::invalid(message) }
     }
 }
 

@@ -70,7 +70,7 @@ impl From<Malformed> for RecordFault {
 
 /// The structure of one record.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Outline {
+pub(super) struct RecordSummary {
     /// The index in the batch.
     pub(super) index: i32,
     pub(super) offset_delta: i32,
@@ -83,7 +83,7 @@ pub(super) struct Outline {
 
 /// Whether to continue after a record.
 pub(super) enum Walk {
-    On,
+    Continue,
     Stop,
 }
 
@@ -92,17 +92,17 @@ pub(super) enum Walk {
 pub(super) fn walk(
     batch: &RecordBatch<'_>,
     decompressed_bytes_max: usize,
-    walked_bytes: &mut usize,
-    visit: impl FnMut(Outline) -> Result<Walk, RecordFault>,
+    scanned_bytes: &mut usize,
+    visit: impl FnMut(RecordSummary) -> Result<Walk, RecordFault>,
 ) -> Result<(), RecordsError> {
     let compression = batch.attributes().compression().ok_or(RecordsError::UNKNOWN_COMPRESSION)?;
     if compression == Compression::None {
-        return walk_source(batch, SliceSource { rest: batch.payload() }, batch.payload().len(), walked_bytes, visit);
+        return walk_source(batch, SliceSource { rest: batch.payload() }, batch.payload().len(), scanned_bytes, visit);
     }
     let reader = Reader::new(compression, batch.payload(), decompressed_bytes_max);
     let mut window = [0; RECORD_WINDOW_BYTES];
     let source = StreamSource { reader, window: &mut window, start: 0, end: 0, consumed: 0 };
-    walk_source(batch, source, decompressed_bytes_max, walked_bytes, visit)
+    walk_source(batch, source, decompressed_bytes_max, scanned_bytes, visit)
 }
 
 #[inline(always)]
@@ -110,8 +110,8 @@ fn walk_source<S: Source>(
     batch: &RecordBatch<'_>,
     mut source: S,
     bytes_max: usize,
-    walked_bytes: &mut usize,
-    mut visit: impl FnMut(Outline) -> Result<Walk, RecordFault>,
+    scanned_bytes: &mut usize,
+    mut visit: impl FnMut(RecordSummary) -> Result<Walk, RecordFault>,
 ) -> Result<(), RecordsError> {
     let count = batch.record_count();
     if count < 0 {
@@ -128,9 +128,9 @@ fn walk_source<S: Source>(
     let start = source.mark();
     let mut visit_all = || {
         for index in 0..count {
-            let step = source.outline(index, base_timestamp, append_time).and_then(&mut visit);
+            let step = source.summary(index, base_timestamp, append_time).and_then(&mut visit);
             match step {
-                Ok(Walk::On) => {}
+                Ok(Walk::Continue) => {}
                 Ok(Walk::Stop) => return Ok(()),
                 Err(fault) => return Err(RecordsError { index: Some(index), fault }),
             }
@@ -142,17 +142,17 @@ fn walk_source<S: Source>(
         }
     };
     let outcome = visit_all();
-    *walked_bytes += source.since(start);
+    *scanned_bytes += source.since(start);
     outcome
 }
 
 #[inline(always)]
-fn read_outline<S: Source>(
+fn read_summary<S: Source>(
     source: &mut S,
     index: i32,
     base_timestamp: i64,
     append_time: Option<i64>,
-) -> Result<Outline, RecordFault> {
+) -> Result<RecordSummary, RecordFault> {
     let length = source.varint()?;
     let body_len = usize::try_from(length).map_err(|_| RecordFault::NegativeLength(length))?;
     let body_start = source.mark();
@@ -171,32 +171,37 @@ fn read_outline<S: Source>(
         return Err(RecordFault::BodyLength(length));
     }
     let timestamp = append_time.unwrap_or(base_timestamp.wrapping_add(timestamp_delta));
-    Ok(Outline { index, offset_delta, timestamp, has_key: key_len >= 0, body_len })
+    Ok(RecordSummary { index, offset_delta, timestamp, has_key: key_len >= 0, body_len })
 }
 
 /// Fast path for records with no headers and varints of at most two bytes. Returns the summary and encoded length, or
 /// `None` to fall back to [`read_summary`], which takes three times the instructions.
 #[inline(always)]
-fn usual(bytes: &[u8], index: i32, base_timestamp: i64, append_time: Option<i64>) -> Option<(Outline, usize)> {
-    let (length, length_len) = short(u16::from_le_bytes(*bytes.first_chunk()?).into())?;
+fn parse_fast(
+    bytes: &[u8],
+    index: i32,
+    base_timestamp: i64,
+    append_time: Option<i64>,
+) -> Option<(RecordSummary, usize)> {
+    let (length, length_len) = short_varint(u16::from_le_bytes(*bytes.first_chunk()?).into())?;
     let body_len = unsigned(length)?;
     let end = length_len + body_len;
     let body = bytes.get(length_len..end)?;
     // Attributes, two deltas and the key's length.
     let front = u64::from_le_bytes(*body.first_chunk()?) >> 8;
-    let (timestamp_delta, timestamp_len) = short(front)?;
+    let (timestamp_delta, timestamp_len) = short_varint(front)?;
     let front = front >> (8 * timestamp_len);
-    let (offset_delta, offset_len) = short(front)?;
-    let (key, key_len) = short(front >> (8 * offset_len))?;
+    let (offset_delta, offset_len) = short_varint(front)?;
+    let (key, key_len) = short_varint(front >> (8 * offset_len))?;
     let has_key = key != NULL;
     let value_at = 1 + timestamp_len + offset_len + key_len + if has_key { unsigned(key)? } else { 0 };
-    let (value, value_len) = short(u16::from_le_bytes(*body.get(value_at..)?.first_chunk()?).into())?;
+    let (value, value_len) = short_varint(u16::from_le_bytes(*body.get(value_at..)?.first_chunk()?).into())?;
     let headers_at = value_at + value_len + if value == NULL { 0 } else { unsigned(value)? };
     if headers_at + 1 != body_len || body[headers_at] != 0 {
         return None;
     }
     let timestamp = append_time.unwrap_or(base_timestamp.wrapping_add(unzigzag_64(timestamp_delta)));
-    Some((Outline { index, offset_delta: unzigzag_32(offset_delta as u32), timestamp, has_key, body_len }, end))
+    Some((RecordSummary { index, offset_delta: unzigzag_32(offset_delta as u32), timestamp, has_key, body_len }, end))
 }
 
 /// The zigzag encoding of the null length, -1.
@@ -204,7 +209,7 @@ const NULL: u64 = 1;
 
 /// Reads a one- or two-byte varint from the low end of `word`. Returns its zigzag bits and length.
 #[inline(always)]
-fn short(word: u64) -> Option<(u64, usize)> {
+fn short_varint(word: u64) -> Option<(u64, usize)> {
     match (word & 0x80, word & 0x8000) {
         (0, _) => Some((word & 0x7f, 1)),
         (_, 0) => Some((word & 0x7f | word >> 1 & 0x3f80, 2)),
@@ -245,7 +250,12 @@ fn skip_headers<S: Source>(source: &mut S, count: i32, body_len: usize) -> Resul
 /// The input of a scan: a slice or a decompression stream.
 trait Source {
     /// The next record.
-    fn outline(&mut self, index: i32, base_timestamp: i64, append_time: Option<i64>) -> Result<Outline, RecordFault>;
+    fn summary(
+        &mut self,
+        index: i32,
+        base_timestamp: i64,
+        append_time: Option<i64>,
+    ) -> Result<RecordSummary, RecordFault>;
     fn varint(&mut self) -> Result<i32, RecordFault>;
     fn varlong(&mut self) -> Result<i64, RecordFault>;
     fn skip(&mut self, count: usize) -> Result<(), RecordFault>;
@@ -263,20 +273,30 @@ struct SliceSource<'a> {
 impl SliceSource<'_> {
     /// Not inlined, to reduce register pressure in the fast path.
     #[inline(never)]
-    fn unusual(&mut self, index: i32, base_timestamp: i64, append_time: Option<i64>) -> Result<Outline, RecordFault> {
-        read_outline(self, index, base_timestamp, append_time)
+    fn parse_slow(
+        &mut self,
+        index: i32,
+        base_timestamp: i64,
+        append_time: Option<i64>,
+    ) -> Result<RecordSummary, RecordFault> {
+        read_summary(self, index, base_timestamp, append_time)
     }
 }
 
 impl Source for SliceSource<'_> {
     #[inline(always)]
-    fn outline(&mut self, index: i32, base_timestamp: i64, append_time: Option<i64>) -> Result<Outline, RecordFault> {
-        match usual(self.rest, index, base_timestamp, append_time) {
-            Some((outline, len)) => {
+    fn summary(
+        &mut self,
+        index: i32,
+        base_timestamp: i64,
+        append_time: Option<i64>,
+    ) -> Result<RecordSummary, RecordFault> {
+        match parse_fast(self.rest, index, base_timestamp, append_time) {
+            Some((summary, len)) => {
                 self.rest = &self.rest[len..];
-                Ok(outline)
+                Ok(summary)
             }
-            None => self.unusual(index, base_timestamp, append_time),
+            None => self.parse_slow(index, base_timestamp, append_time),
         }
     }
 
@@ -355,8 +375,13 @@ impl StreamSource<'_, '_> {
 
 impl Source for StreamSource<'_, '_> {
     #[inline(always)]
-    fn outline(&mut self, index: i32, base_timestamp: i64, append_time: Option<i64>) -> Result<Outline, RecordFault> {
-        read_outline(self, index, base_timestamp, append_time)
+    fn summary(
+        &mut self,
+        index: i32,
+        base_timestamp: i64,
+        append_time: Option<i64>,
+    ) -> Result<RecordSummary, RecordFault> {
+        read_summary(self, index, base_timestamp, append_time)
     }
 
     #[inline(always)]
@@ -422,7 +447,7 @@ impl TimestampSummary {
     pub(super) const EMPTY: Self = Self { max: i64::MIN, offset_delta_of_max: 0, min: i64::MAX };
 
     #[inline(always)]
-    pub(super) fn add(&mut self, record: Outline) {
+    pub(super) fn add(&mut self, record: RecordSummary) {
         let is_greater = record.timestamp > self.max;
         self.max = if is_greater { record.timestamp } else { self.max };
         self.offset_delta_of_max = if is_greater { record.offset_delta } else { self.offset_delta_of_max };
@@ -475,11 +500,11 @@ mod tests {
     proptest! {
         #[test]
         fn fast_path_matches_slow_path(bytes in record(), append_time in prop::option::of(5_i64..6)) {
-            let mut careful = SliceSource { rest: &bytes };
-            let told = read_outline(&mut careful, 3, 1_000, append_time);
-            if let Some((outline, len)) = usual(&bytes, 3, 1_000, append_time) {
-                prop_assert_eq!(told, Ok(outline));
-                prop_assert_eq!(careful.rest.len(), bytes.len() - len);
+            let mut slow = SliceSource { rest: &bytes };
+            let expected = read_summary(&mut slow, 3, 1_000, append_time);
+            if let Some((summary, len)) = parse_fast(&bytes, 3, 1_000, append_time) {
+                prop_assert_eq!(expected, Ok(summary));
+                prop_assert_eq!(slow.rest.len(), bytes.len() - len);
             }
         }
     }
@@ -490,9 +515,9 @@ mod tests {
         let mut record = alloc::vec![0xa6, 0x03, 0, 20, 0xc8, 0x01, 6, 1, 2, 3, 0x90, 0x03];
         record.resize(record.len() + 200, 9);
         record.push(0);
-        let (outline, len) = usual(&record, 100, 1_000, None).expect("the fast path should apply");
+        let (summary, len) = parse_fast(&record, 100, 1_000, None).expect("the fast path should apply");
         assert_eq!(len, record.len());
-        assert_eq!((outline.timestamp, outline.offset_delta, outline.body_len), (1_010, 100, len - 2));
-        assert!(outline.has_key);
+        assert_eq!((summary.timestamp, summary.offset_delta, summary.body_len), (1_010, 100, len - 2));
+        assert!(summary.has_key);
     }
 }

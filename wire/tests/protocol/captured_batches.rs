@@ -13,9 +13,9 @@ use corelog_wire::record_batch::{ProduceRules, batches, validate};
 
 /// Returns the file name, version and frame (without length prefix) of each matching capture.
 fn captured(message: &str, side: &str) -> Vec<(String, i16, Vec<u8>)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
     let mut frames = Vec::new();
-    for file in std::fs::read_dir(folder).unwrap() {
+    for file in std::fs::read_dir(dir).unwrap() {
         let file = file.unwrap();
         let name = file.file_name().into_string().unwrap();
         let Some((_, rest)) = name.split_once(&format!("-{message}-v")) else { continue };

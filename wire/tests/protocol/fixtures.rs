@@ -47,9 +47,9 @@ fn check(fixture: &Fixture, bytes: &[u8]) {
 
 #[test]
 fn every_fixture_decodes() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
     let mut checked = 0;
-    for file in std::fs::read_dir(folder).unwrap() {
+    for file in std::fs::read_dir(dir).unwrap() {
         let file = file.unwrap();
         let name = file.file_name().into_string().unwrap();
         if name == "README.md" {

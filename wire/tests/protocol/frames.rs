@@ -24,7 +24,7 @@ fn encoded<'a>(message: &impl Message<'a>, version: i16) -> Vec<u8> {
     encoder.into_segments().concat()
 }
 
-fn refused<'a>(message: &impl Message<'a>, version: i16) -> (EncodeErrorKind, &'static str) {
+fn encode_error<'a>(message: &impl Message<'a>, version: i16) -> (EncodeErrorKind, &'static str) {
     let error = message.encode(&mut Encoder::new(), version).unwrap_err();
     (error.kind, error.field)
 }
@@ -79,13 +79,13 @@ fn gaps_count_toward_lengths() {
                     ..Default::default()
                 },
                 PartitionData { partition_index: 4, records: Some(second_records), ..Default::default() },
-                PartitionData { partition_index: 5, records: Some(Records::Elsewhere(0)), ..Default::default() },
+                PartitionData { partition_index: 5, records: Some(Records::External(0)), ..Default::default() },
             ];
             let responses = [FetchableTopicResponse { partitions: (&partitions).into(), ..Default::default() }];
             let response = FetchResponse { responses: (&responses).into(), ..Default::default() };
             encode_response_with_gaps(77, ApiKey::Fetch, version, &response).unwrap()
         };
-        let filled: Vec<Bytes> = frame(Records::Elsewhere(second.len()))
+        let filled: Vec<Bytes> = frame(Records::External(second.len()))
             .into_iter()
             .map(|segment| match segment {
                 Segment::Bytes(bytes) => bytes,
@@ -140,7 +140,7 @@ fn null_and_empty_arrays_differ() {
         assert_eq!(MetadataRequest::decode(&mut Decoder::new(&all_bytes), version).unwrap().topics, None);
         assert_eq!(MetadataRequest::decode(&mut Decoder::new(&none_bytes), version).unwrap().topics, none.topics);
     }
-    assert_eq!(refused(&all, 0), (EncodeErrorKind::UnexpectedNull, "MetadataRequest.topics"));
+    assert_eq!(encode_error(&all, 0), (EncodeErrorKind::UnexpectedNull, "MetadataRequest.topics"));
     let error = MetadataRequest::decode(&mut Decoder::new(&[0xff; 4]), 0).unwrap_err();
     assert_eq!((error.kind, error.field), (DecodeErrorKind::UnexpectedNull, "MetadataRequest.topics"));
 }
@@ -151,7 +151,7 @@ fn rejects_null_in_non_nullable_version() {
     let request = MetadataRequest { topics: Some((&topics).into()), ..Default::default() };
     let bytes = encoded(&request, 12);
     assert_eq!(MetadataRequest::decode(&mut Decoder::new(&bytes), 12).unwrap(), request);
-    assert_eq!(refused(&request, 9), (EncodeErrorKind::UnexpectedNull, "MetadataRequestTopic.name"));
+    assert_eq!(encode_error(&request, 9), (EncodeErrorKind::UnexpectedNull, "MetadataRequestTopic.name"));
     // One topic whose name is null.
     let error = MetadataRequest::decode(&mut Decoder::new(&[2, 0, 0, 1, 0, 0, 0]), 9).unwrap_err();
     assert_eq!((error.kind, error.field), (DecodeErrorKind::UnexpectedNull, "MetadataRequestTopic.name"));
@@ -161,7 +161,10 @@ fn rejects_null_in_non_nullable_version() {
 fn only_ignorable_fields_are_dropped() {
     let request =
         MetadataRequest { allow_auto_topic_creation: false, topics: Some(Array::EMPTY), ..Default::default() };
-    assert_eq!(refused(&request, 3), (EncodeErrorKind::NotInVersion(3), "MetadataRequest.allow_auto_topic_creation"));
+    assert_eq!(
+        encode_error(&request, 3),
+        (EncodeErrorKind::NotInVersion(3), "MetadataRequest.allow_auto_topic_creation")
+    );
     let request = FetchRequest { rack_id: "here", session_epoch: 3, ..Default::default() };
     let bytes = encoded(&request, 4);
     let decoded = FetchRequest::decode(&mut Decoder::new(&bytes), 4).unwrap();

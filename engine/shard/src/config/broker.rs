@@ -36,14 +36,14 @@ pub struct Endpoint {
 impl Endpoint {
     /// Parses `HOST:PORT`, or `[ADDRESS]:PORT` for IPv6.
     pub fn parse(text: &str) -> Result<Self, ConfigErrorKind> {
-        let wrong = || ConfigErrorKind::Malformed(text.into(), "HOST:PORT, such as 127.0.0.1:9092 or [::1]:9092");
-        let (host, port) = text.trim().rsplit_once(':').ok_or_else(wrong)?;
+        let malformed = || ConfigErrorKind::Malformed(text.into(), "HOST:PORT, such as 127.0.0.1:9092 or [::1]:9092");
+        let (host, port) = text.trim().rsplit_once(':').ok_or_else(malformed)?;
         let host = match host.strip_prefix('[') {
-            Some(rest) => rest.strip_suffix(']').ok_or_else(wrong)?,
-            None if host.contains([':', '/', ' ']) => return Err(wrong()),
+            Some(rest) => rest.strip_suffix(']').ok_or_else(malformed)?,
+            None if host.contains([':', '/', ' ']) => return Err(malformed()),
             None => host,
         };
-        Ok(Self { host: host.to_owned(), port: port.parse().map_err(|_| wrong())? })
+        Ok(Self { host: host.to_owned(), port: port.parse().map_err(|_| malformed())? })
     }
 
     /// Returns `true` for a wildcard address, which cannot be advertised to clients.
@@ -104,9 +104,9 @@ pub struct CleanerConfig {
     /// `log.cleaner.backoff.ms`.
     pub backoff_ms: u64,
     /// `log.cleaner.dedupe.buffer.size`: offset map size, further capped by the shard's memory budget.
-    pub keys_bytes: u64,
+    pub offset_map_bytes: u64,
     /// `log.cleaner.io.buffer.load.factor`: maximum load factor of the offset map.
-    pub load: Ratio,
+    pub load_factor: Ratio,
     /// `log.cleaner.io.buffer.size`: half of it is read at a time.
     pub buffer_bytes: u64,
     /// `log.cleaner.io.max.bytes.per.second`, read and written; `u64::MAX` for no limit.
@@ -130,7 +130,7 @@ const METADATA_FILES_MAX: usize = 4;
 const JOURNAL_FILE_BYTES_STEP: u64 = 4096;
 const MESSAGE_MAX_BYTES: &str = "message.max.bytes";
 /// Exclusive. Kafka has the same minimum per cleaner thread.
-const CLEANER_KEYS_BYTES_MIN: u64 = 1 << 20;
+const OFFSET_MAP_BYTES_MIN: u64 = 1 << 20;
 
 /// Effective configuration of a broker.
 #[derive(Clone, Debug)]
@@ -232,8 +232,8 @@ impl Default for BrokerConfig {
             cleaner: CleanerConfig {
                 is_enabled: false,
                 backoff_ms: 0,
-                keys_bytes: 0,
-                load: Ratio::default(),
+                offset_map_bytes: 0,
+                load_factor: Ratio::default(),
                 buffer_bytes: 0,
                 bytes_per_second: 0,
             },
@@ -290,14 +290,14 @@ impl BrokerConfig {
         if has_no_effect(row) {
             self.unused.insert(name.to_owned());
         }
-        self.put_in_force(row.name)?;
+        self.apply_key(row.name)?;
         self.derive();
         Ok(())
     }
 
     /// Checks cross-key constraints. Call after the last [`Self::set`].
     pub fn validate(&self) -> Result<(), ConfigError> {
-        self.check_together()?;
+        self.check_constraints()?;
         // An oversized dynamic value is tolerated: see `TopicConfig::check_message_bytes`.
         if !self.dynamic.has(MESSAGE_MAX_BYTES) {
             self.check_message_bytes()?;
@@ -306,8 +306,8 @@ impl BrokerConfig {
     }
 
     /// Like [`Self::validate`], except for the message size limit, which also depends on the shard count.
-    pub(super) fn check_together(&self) -> Result<(), ConfigError> {
-        self.topic_defaults.check(|_| true).map_err(of_broker)?;
+    pub(super) fn check_constraints(&self) -> Result<(), ConfigError> {
+        self.topic_defaults.check(|_| true).map_err(with_broker_key)?;
         if self.topic_defaults.retention_ms == 0 {
             let message = "0 would delete all records immediately; use -1 for unlimited retention";
             return Err(ConfigError::new("log.retention.ms", message));
@@ -320,7 +320,7 @@ impl BrokerConfig {
                 return Err(ConfigError::new(key, format!("{step} is not a multiple of {JOURNAL_FILE_BYTES_STEP}")));
             }
         }
-        if self.cleaner.keys_bytes <= CLEANER_KEYS_BYTES_MIN {
+        if self.cleaner.offset_map_bytes <= OFFSET_MAP_BYTES_MIN {
             let message = "must be greater than 1 MiB";
             return Err(ConfigError::new("log.cleaner.dedupe.buffer.size", message));
         }
@@ -343,14 +343,14 @@ impl BrokerConfig {
                 return Err(ConfigError::new(key, message));
             }
         }
-        self.only_listener("listeners", &self.listeners)?;
-        self.only_listener("advertised.listeners", &self.advertised_listeners)?;
+        self.check_single_listener("listeners", &self.listeners)?;
+        self.check_single_listener("advertised.listeners", &self.advertised_listeners)?;
         Ok(())
     }
 
     /// Checks that the journal file size and memory budget allow `message.max.bytes`.
     pub fn check_message_bytes(&self) -> Result<(), ConfigError> {
-        self.topic_defaults.check_message_bytes().map_err(of_broker)
+        self.topic_defaults.check_message_bytes().map_err(with_broker_key)
     }
 
     /// Adopts the journal file sizes of an existing data directory, overriding the configured ones.
@@ -378,9 +378,9 @@ impl BrokerConfig {
         if self.memory.total >= needed {
             return Ok(());
         }
-        let (there, each, needed) = (self.memory.total >> 20, MEMORY_BYTES_MIN >> 20, needed >> 20);
+        let (available, each, needed) = (self.memory.total >> 20, MEMORY_BYTES_MIN >> 20, needed >> 20);
         let message = format!(
-            "{there} MiB are not enough for {shards} shards at {each} MiB each; raise --memory to \
+            "{available} MiB are not enough for {shards} shards at {each} MiB each; raise --memory to \
              {needed} MiB or lower --cores"
         );
         Err(ConfigError::new("corelog.memory.bytes", message))
@@ -401,7 +401,7 @@ impl BrokerConfig {
         if shards == 1 {
             return self;
         }
-        self.memory = self.memory.of_shard(u64::from(shards));
+        self.memory = self.memory.per_shard(u64::from(shards));
         self.derive();
         self
     }
@@ -409,8 +409,8 @@ impl BrokerConfig {
     /// Returns the node's partition limit, derived from the memory budget.
     #[must_use]
     pub fn partitions_max(&self) -> usize {
-        let room = self.memory.total / limits::PARTITIONS_MEMORY_SHARE / limits::PARTITION_BYTES;
-        usize::try_from(room).unwrap_or(usize::MAX).clamp(limits::PARTITIONS_ALWAYS, limits::PARTITIONS_MAX)
+        let capacity = self.memory.total / limits::PARTITIONS_MEMORY_DIVISOR / limits::PARTITION_BYTES;
+        usize::try_from(capacity).unwrap_or(usize::MAX).clamp(limits::PARTITION_LIMIT_MIN, limits::PARTITIONS_MAX)
     }
 
     /// Returns the keys that were set but have no effect, sorted.
@@ -425,7 +425,7 @@ impl BrokerConfig {
     }
 
     /// Like [`Self::explicit`], but treats `node.id` and `broker.id` as aliases.
-    pub(super) fn at_start(&self, name: &str) -> Option<String> {
+    pub(super) fn static_value(&self, name: &str) -> Option<String> {
         let is_id = |name: &str| matches!(name, "node.id" | "broker.id");
         match is_id(name) && self.explicit.keys().any(|set| is_id(set)) {
             true => Some(self.node_id.to_string()),
@@ -434,8 +434,8 @@ impl BrokerConfig {
     }
 
     /// Returns the highest-precedence value set for a key, not counting its default.
-    pub(super) fn in_force(&self, name: &str) -> Option<&Value> {
-        let Dynamic { own, cluster } = &self.dynamic;
+    pub(super) fn effective_value(&self, name: &str) -> Option<&Value> {
+        let Dynamic { per_broker: own, cluster } = &self.dynamic;
         own.get(name).or_else(|| cluster.get(name)).or_else(|| self.explicit.get(name))
     }
 
@@ -444,11 +444,11 @@ impl BrokerConfig {
     }
 
     /// Applies a key's effective value, or its default.
-    pub(super) fn put_in_force(&mut self, name: &'static str) -> Result<(), ConfigError> {
+    pub(super) fn apply_key(&mut self, name: &'static str) -> Result<(), ConfigError> {
         let row = row(name).expect("key is known");
         match &row.effect {
             Effect::Field(set) => {
-                let value = match (self.in_force(name), row.default) {
+                let value = match (self.effective_value(name), row.default) {
                     (Some(value), _) => value.clone(),
                     (None, Some(default)) => row.parse(default)?,
                     (None, None) => return Ok(()),
@@ -456,7 +456,7 @@ impl BrokerConfig {
                 set(self, &value).map_err(|kind| ConfigError::new(name, kind))
             }
             Effect::TopicDefault => self.set_topic_default(name),
-            Effect::Nothing => Ok(()),
+            Effect::Ignored => Ok(()),
         }
     }
 
@@ -464,7 +464,7 @@ impl BrokerConfig {
     fn set_topic_default(&mut self, name: &str) -> Result<(), ConfigError> {
         for row in TOPIC_KEYS.iter().filter(|row| row.synonyms.iter().any(|synonym| synonym.name == name)) {
             let set = |synonym: &super::Synonym| {
-                Some(row.kind.of_topic(&self.in_force(synonym.name)?.times(synonym.factor)).to_string())
+                Some(row.kind.normalize(&self.effective_value(synonym.name)?.scaled(synonym.factor)).to_string())
             };
             let Some(text) = row.synonyms.iter().find_map(set).or_else(|| row.default.map(ToString::to_string)) else {
                 continue;
@@ -490,21 +490,22 @@ impl BrokerConfig {
             // A batch must also fit in the dirty budget, alongside log tails that stay in memory.
             frame_message_bytes_max: (self.memory.frames / 4).min(self.memory.dirty / 3 * 2),
         };
-        let listen = self.for_clients(&self.listeners).next().map(|listener| listener.endpoint.clone());
-        let advertised = self.for_clients(&self.advertised_listeners).next().map(|listener| listener.endpoint.clone());
+        let listen = self.client_listeners(&self.listeners).next().map(|listener| listener.endpoint.clone());
+        let advertised =
+            self.client_listeners(&self.advertised_listeners).next().map(|listener| listener.endpoint.clone());
         self.listen = listen.unwrap_or_else(|| self.listen.clone());
         self.advertised = advertised;
     }
 
     /// Filters out controller listeners.
-    fn for_clients<'a>(&'a self, listeners: &'a [Listener]) -> impl Iterator<Item = &'a Listener> {
+    fn client_listeners<'a>(&'a self, listeners: &'a [Listener]) -> impl Iterator<Item = &'a Listener> {
         listeners.iter().filter(|listener| !self.controller_listeners.contains(&listener.name))
     }
 
     /// Rejects client listeners with an unsupported security protocol. Call before overriding `listeners`, so that an
     /// override cannot silently disable encryption.
     pub fn check_protocols(&self) -> Result<(), ConfigError> {
-        self.for_clients(&self.listeners).try_for_each(|listener| self.check_protocol("listeners", &listener.name))
+        self.client_listeners(&self.listeners).try_for_each(|listener| self.check_protocol("listeners", &listener.name))
     }
 
     fn check_protocol(&self, key: &str, name: &str) -> Result<(), ConfigError> {
@@ -519,8 +520,8 @@ impl BrokerConfig {
     }
 
     /// Requires a non-empty list to have exactly one client listener, using PLAINTEXT.
-    fn only_listener(&self, key: &str, listeners: &[Listener]) -> Result<(), ConfigError> {
-        for (index, listener) in self.for_clients(listeners).enumerate() {
+    fn check_single_listener(&self, key: &str, listeners: &[Listener]) -> Result<(), ConfigError> {
+        for (index, listener) in self.client_listeners(listeners).enumerate() {
             let name = &listener.name;
             if index > 0 {
                 let message = format!("{name} is a second client listener, but only one is supported");
@@ -528,7 +529,7 @@ impl BrokerConfig {
             }
             self.check_protocol(key, name)?;
         }
-        match listeners.is_empty() || self.for_clients(listeners).next().is_some() {
+        match listeners.is_empty() || self.client_listeners(listeners).next().is_some() {
             true => Ok(()),
             false => Err(ConfigError::new(key, "names no listener for clients, only the controller's")),
         }
@@ -537,12 +538,13 @@ impl BrokerConfig {
 
 /// Returns `true` if neither the key nor any topic key that it supplies a default for has an effect.
 fn has_no_effect(row: &ConfigKey<BrokerConfig>) -> bool {
-    let gives = |of_topic: &ConfigKey<TopicConfig>| of_topic.synonyms.iter().any(|synonym| synonym.name == row.name);
+    let is_synonym_of =
+        |of_topic: &ConfigKey<TopicConfig>| of_topic.synonyms.iter().any(|synonym| synonym.name == row.name);
     match row.effect {
-        Effect::Nothing => true,
+        Effect::Ignored => true,
         Effect::Field(_) => false,
         Effect::TopicDefault => {
-            TOPIC_KEYS.iter().filter(|row| gives(row)).all(|row| matches!(row.effect, Effect::Nothing))
+            TOPIC_KEYS.iter().filter(|row| is_synonym_of(row)).all(|row| matches!(row.effect, Effect::Ignored))
         }
     }
 }
@@ -553,7 +555,7 @@ pub(super) fn row(name: &str) -> Option<&'static ConfigKey<BrokerConfig>> {
 }
 
 /// Replaces the topic key in `error` with its broker synonym.
-fn of_broker(error: ConfigError) -> ConfigError {
+fn with_broker_key(error: ConfigError) -> ConfigError {
     let row = find(TOPIC_KEYS, &error.key).expect("error names a topic key");
     let key = row.synonyms.first().map_or(row.name, |synonym| synonym.name);
     ConfigError::new(key, error.kind)

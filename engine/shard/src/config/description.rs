@@ -35,7 +35,7 @@ pub struct ConfigDescription {
     /// Whether the key is reported as read-only.
     pub read_only: bool,
     /// All values set for the key, highest precedence first.
-    pub places: Vec<ConfigPlace>,
+    pub synonyms: Vec<ConfigSynonym>,
 }
 
 impl ConfigDescription {
@@ -48,7 +48,7 @@ impl ConfigDescription {
 
 /// The value of a key at one config source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConfigPlace {
+pub struct ConfigSynonym {
     /// Key name at that source.
     pub name: &'static str,
     /// `None` if sensitive.
@@ -67,68 +67,69 @@ const SHOWN_WHEN_SET: [&str; 3] = [
 /// Describes the requested keys of a topic with the given overrides.
 pub fn describe_topic(
     broker: &BrokerConfig,
-    own: &BTreeMap<String, String>,
-    wanted: impl Fn(&str) -> bool,
+    overrides: &BTreeMap<String, String>,
+    is_requested: impl Fn(&str) -> bool,
 ) -> Vec<ConfigDescription> {
-    let (_, ignored) = broker.topic_defaults.with_stored(own);
-    let in_force = |name: &str| own.get(name).filter(|_| !ignored.iter().any(|error| error.key == name));
+    let (_, ignored) = broker.topic_defaults.with_stored(overrides);
+    let valid_override = |name: &str| overrides.get(name).filter(|_| !ignored.iter().any(|error| error.key == name));
     let describe = |row: &'static ConfigKey<TopicConfig>| {
-        let mut places = Vec::new();
-        if let Some(text) = in_force(row.name) {
+        let mut synonyms = Vec::new();
+        if let Some(text) = valid_override(row.name) {
             let value = row.parse(text).map_or_else(|_| text.clone(), |value| value.to_string());
-            places.push(ConfigPlace { name: row.name, value: Some(value), source: TOPIC_SOURCE });
+            synonyms.push(ConfigSynonym { name: row.name, value: Some(value), source: TOPIC_SOURCE });
         }
-        let own_value = places.first().and_then(|place| place.value.clone());
+        let own_value = synonyms.first().and_then(|synonym| synonym.value.clone());
         let names: Vec<&'static str> = row.synonyms.iter().map(|synonym| synonym.name).collect();
         if let Some(first) = names.first() {
-            places.extend(broker_places(broker, &names, first));
+            synonyms.extend(broker_synonyms(broker, &names, first));
         }
         ConfigDescription {
             name: row.name,
             value: own_value.or_else(|| topic_default(broker, row)),
-            source: places.first().map_or(DEFAULT_SOURCE, |place| place.source),
+            source: synonyms.first().map_or(DEFAULT_SOURCE, |synonym| synonym.source),
             kind: row.kind,
             doc: documentation(row),
             // MirrorMaker copies writable keys to target clusters, which may not know Corelog's.
             read_only: row.name.starts_with("corelog."),
-            places,
+            synonyms,
         }
     };
-    TOPIC_KEYS.iter().filter(|row| wanted(row.name)).map(describe).collect()
+    TOPIC_KEYS.iter().filter(|row| is_requested(row.name)).map(describe).collect()
 }
 
 /// Describes the requested keys of a group or client metrics subscription.
-pub(super) fn describe_own<C>(
+pub(super) fn describe_resource<C>(
     broker: &BrokerConfig,
     table: &'static [ConfigKey<C>],
-    own: &BTreeMap<String, String>,
+    overrides: &BTreeMap<String, String>,
     own_source: i8,
-    wanted: impl Fn(&str) -> bool,
+    is_requested: impl Fn(&str) -> bool,
 ) -> Vec<ConfigDescription> {
     let describe = |row: &'static ConfigKey<C>| {
-        let own_value = own.get(row.name).map(|text| row.parse(text).map_or(text.clone(), |value| value.to_string()));
-        let mut places: Vec<ConfigPlace> = Vec::new();
-        places.extend(own_value.clone().map(|value| ConfigPlace {
+        let own_value =
+            overrides.get(row.name).map(|text| row.parse(text).map_or(text.clone(), |value| value.to_string()));
+        let mut synonyms: Vec<ConfigSynonym> = Vec::new();
+        synonyms.extend(own_value.clone().map(|value| ConfigSynonym {
             name: row.name,
             value: Some(value),
             source: own_source,
         }));
         let names: Vec<&'static str> = row.synonyms.iter().map(|synonym| synonym.name).collect();
         if let Some(first) = names.first() {
-            places.extend(broker_places(broker, &names, first));
+            synonyms.extend(broker_synonyms(broker, &names, first));
         }
-        let of_broker = names.iter().find_map(|name| broker.in_force(name)).map(ToString::to_string);
+        let broker_value = names.iter().find_map(|name| broker.effective_value(name)).map(ToString::to_string);
         ConfigDescription {
             name: row.name,
-            value: own_value.or(of_broker).or_else(|| row.default.map(ToString::to_string)),
-            source: places.first().map_or(DEFAULT_SOURCE, |place| place.source),
+            value: own_value.or(broker_value).or_else(|| row.default.map(ToString::to_string)),
+            source: synonyms.first().map_or(DEFAULT_SOURCE, |synonym| synonym.source),
             kind: row.kind,
             doc: documentation(row),
             read_only: false,
-            places,
+            synonyms,
         }
     };
-    table.iter().filter(|row| wanted(row.name)).map(describe).collect()
+    table.iter().filter(|row| is_requested(row.name)).map(describe).collect()
 }
 
 impl BrokerConfig {
@@ -137,75 +138,77 @@ impl BrokerConfig {
     pub fn value_at(&self, source: i8, name: &str) -> Option<String> {
         let of = |values: &Values| values.get(name).map(ToString::to_string);
         match source {
-            DYNAMIC_BROKER_SOURCE => of(&self.dynamic.own),
+            DYNAMIC_BROKER_SOURCE => of(&self.dynamic.per_broker),
             DYNAMIC_DEFAULT_BROKER_SOURCE => of(&self.dynamic.cluster),
-            STATIC_BROKER_SOURCE => self.at_start(name),
+            STATIC_BROKER_SOURCE => self.static_value(name),
             _ => row(name)?.default.map(ToString::to_string),
         }
     }
 }
 
 /// Describes the requested keys of this broker.
-pub fn describe_broker(broker: &BrokerConfig, wanted: impl Fn(&str) -> bool) -> Vec<ConfigDescription> {
+pub fn describe_broker(broker: &BrokerConfig, is_requested: impl Fn(&str) -> bool) -> Vec<ConfigDescription> {
     let describe = |row: &'static ConfigKey<BrokerConfig>| {
-        let places = broker_places(broker, &names_of(row.name), row.name);
+        let synonyms = broker_synonyms(broker, &names_of(row.name), row.name);
         let value = match row.name {
             // These are aliases.
             "node.id" | "broker.id" => Some(broker.node_id.to_string()),
             // The directory may come from the other key or from the command line.
             "log.dir" | "log.dirs" => Some(broker.data_dir.clone()),
-            name => broker.in_force(name).map(ToString::to_string).or_else(|| row.default.map(ToString::to_string)),
+            name => {
+                broker.effective_value(name).map(ToString::to_string).or_else(|| row.default.map(ToString::to_string))
+            }
         };
         ConfigDescription {
             name: row.name,
-            value: shown(row.kind, value),
-            source: places.first().map_or(DEFAULT_SOURCE, |place| place.source),
+            value: visible_value(row.kind, value),
+            source: synonyms.first().map_or(DEFAULT_SOURCE, |synonym| synonym.source),
             kind: row.kind,
             doc: documentation(row),
             read_only: !is_dynamic(row.name),
-            places,
+            synonyms,
         }
     };
-    let is_shown = |name: &str| !SHOWN_WHEN_SET.contains(&name) || broker.in_force(name).is_some();
+    let is_shown = |name: &str| !SHOWN_WHEN_SET.contains(&name) || broker.effective_value(name).is_some();
     let rows = BROKER_KEYS.iter().chain(ignored::keys());
-    rows.filter(|row| wanted(row.name) && is_shown(row.name)).map(describe).collect()
+    rows.filter(|row| is_requested(row.name) && is_shown(row.name)).map(describe).collect()
 }
 
 /// Describes the requested dynamic cluster-wide defaults.
-pub fn describe_cluster(broker: &BrokerConfig, wanted: impl Fn(&str) -> bool) -> Vec<ConfigDescription> {
+pub fn describe_cluster(broker: &BrokerConfig, is_requested: impl Fn(&str) -> bool) -> Vec<ConfigDescription> {
     let describe = |(&name, value): (&&'static str, &Value)| {
         let row = row(name).expect("dynamic keys are known");
-        let mut places = broker_places(broker, &names_of(name), name);
-        places.retain(|place| place.source == DYNAMIC_DEFAULT_BROKER_SOURCE);
+        let mut synonyms = broker_synonyms(broker, &names_of(name), name);
+        synonyms.retain(|synonym| synonym.source == DYNAMIC_DEFAULT_BROKER_SOURCE);
         ConfigDescription {
             name,
-            value: shown(row.kind, Some(value.to_string())),
+            value: visible_value(row.kind, Some(value.to_string())),
             source: DYNAMIC_DEFAULT_BROKER_SOURCE,
             kind: row.kind,
             doc: documentation(row),
             read_only: false,
-            places,
+            synonyms,
         }
     };
-    broker.dynamic.cluster.iter().filter(|(name, _)| wanted(name)).map(describe).collect()
+    broker.dynamic.cluster.iter().filter(|(name, _)| is_requested(name)).map(describe).collect()
 }
 
 /// Returns the key's documentation, with a note if it is ignored.
 fn documentation<C>(row: &ConfigKey<C>) -> Cow<'static, str> {
     match row.effect {
-        Effect::Nothing => Cow::Owned(format!("{} It has no effect in this version of Corelog.", row.doc)),
+        Effect::Ignored => Cow::Owned(format!("{} It has no effect in this version of Corelog.", row.doc)),
         Effect::Field(_) | Effect::TopicDefault => Cow::Borrowed(row.doc),
     }
 }
 
-fn shown(kind: Kind, value: Option<String>) -> Option<String> {
+fn visible_value(kind: Kind, value: Option<String>) -> Option<String> {
     value.filter(|_| kind != Kind::Password)
 }
 
 /// Returns all broker synonyms of `name`, highest precedence first.
 fn names_of(name: &'static str) -> Vec<&'static str> {
-    let stands_here = |row: &&ConfigKey<TopicConfig>| row.synonyms.iter().any(|synonym| synonym.name == name);
-    match TOPIC_KEYS.iter().find(stands_here) {
+    let has_synonym = |row: &&ConfigKey<TopicConfig>| row.synonyms.iter().any(|synonym| synonym.name == name);
+    match TOPIC_KEYS.iter().find(has_synonym) {
         Some(row) => row.synonyms.iter().map(|synonym| synonym.name).collect(),
         None => [name].into(),
     }
@@ -214,23 +217,23 @@ fn names_of(name: &'static str) -> Vec<&'static str> {
 /// Returns the value that a topic inherits for a key.
 fn topic_default(broker: &BrokerConfig, row: &ConfigKey<TopicConfig>) -> Option<String> {
     let set = row.synonyms.iter().find_map(|synonym| {
-        let value = row.kind.of_topic(&broker.in_force(synonym.name)?.times(synonym.factor));
+        let value = row.kind.normalize(&broker.effective_value(synonym.name)?.scaled(synonym.factor));
         Some(value.to_string())
     });
     set.or_else(|| row.default.map(ToString::to_string))
 }
 
 /// Lists the broker's values for `names` in precedence order, starting at the first one named `from`.
-fn broker_places(broker: &BrokerConfig, names: &[&'static str], from: &str) -> Vec<ConfigPlace> {
-    let place = |name: &'static str, value: String, source: i8| {
+fn broker_synonyms(broker: &BrokerConfig, names: &[&'static str], from: &str) -> Vec<ConfigSynonym> {
+    let synonym = |name: &'static str, value: String, source: i8| {
         let kind = row(name).map_or(Kind::Text, |row| row.kind);
-        ConfigPlace { name, value: shown(kind, Some(value)), source }
+        ConfigSynonym { name, value: visible_value(kind, Some(value)), source }
     };
     [DYNAMIC_BROKER_SOURCE, DYNAMIC_DEFAULT_BROKER_SOURCE, STATIC_BROKER_SOURCE, DEFAULT_SOURCE]
         .into_iter()
         .flat_map(|source| names.iter().map(move |&name| (source, name)))
-        .filter_map(|(source, name)| Some(place(name, broker.value_at(source, name)?, source)))
-        .skip_while(|place| place.name != from)
+        .filter_map(|(source, name)| Some(synonym(name, broker.value_at(source, name)?, source)))
+        .skip_while(|synonym| synonym.name != from)
         .collect()
 }
 
@@ -248,22 +251,22 @@ mod tests {
     }
 
     /// Value, source and synonyms of a key.
-    type Seen = (Option<String>, i8, Vec<(&'static str, String, i8)>);
+    type Described = (Option<String>, i8, Vec<(&'static str, String, i8)>);
 
-    fn of_topic(broker: &BrokerConfig, own: &[(&str, &str)], key: &str) -> Seen {
-        let own = own.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-        only(describe_topic(broker, &own, |name| name == key))
+    fn of_topic(broker: &BrokerConfig, overrides: &[(&str, &str)], key: &str) -> Described {
+        let overrides = overrides.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
+        only(describe_topic(broker, &overrides, |name| name == key))
     }
 
-    fn only(mut described: Vec<ConfigDescription>) -> Seen {
+    fn only(mut described: Vec<ConfigDescription>) -> Described {
         assert_eq!(described.len(), 1);
         let config = described.remove(0);
-        let value = |place: &ConfigPlace| place.value.clone().unwrap();
-        let places = config.places.iter().map(|place| (place.name, value(place), place.source)).collect();
-        (config.value, config.source, places)
+        let value = |synonym: &ConfigSynonym| synonym.value.clone().unwrap();
+        let synonyms = config.synonyms.iter().map(|synonym| (synonym.name, value(synonym), synonym.source)).collect();
+        (config.value, config.source, synonyms)
     }
 
-    fn place(name: &'static str, value: &str, source: i8) -> (&'static str, String, i8) {
+    fn synonym(name: &'static str, value: &str, source: i8) -> (&'static str, String, i8) {
         (name, value.to_string(), source)
     }
 
@@ -274,10 +277,10 @@ mod tests {
     #[test]
     fn synonyms_are_in_precedence_order() {
         let config = broker(&[("message.max.bytes", "2000")]);
-        let below = [place("message.max.bytes", "2000", 4), place("message.max.bytes", "1048588", 5)];
+        let below = [synonym("message.max.bytes", "2000", 4), synonym("message.max.bytes", "1048588", 5)];
         assert_eq!(of_topic(&config, &[], "max.message.bytes"), (some("2000"), 4, below.to_vec()));
         let mut all = below.to_vec();
-        all.insert(0, place("max.message.bytes", "3000", 1));
+        all.insert(0, synonym("max.message.bytes", "3000", 1));
         assert_eq!(of_topic(&config, &[("max.message.bytes", " 3000 ")], "max.message.bytes"), (some("3000"), 1, all));
     }
 
@@ -287,29 +290,29 @@ mod tests {
         let hours = broker(&[("log.retention.hours", "2")]);
         assert_eq!(of_topic(&hours, &[], "retention.ms"), (some("7200000"), 5, Vec::new()));
         let both = broker(&[("log.retention.hours", "2"), ("log.retention.ms", "5")]);
-        let places = [
-            place("log.retention.ms", "5", 4),
-            place("log.retention.hours", "2", 4),
-            place("log.retention.hours", "168", 5),
+        let synonyms = [
+            synonym("log.retention.ms", "5", 4),
+            synonym("log.retention.hours", "2", 4),
+            synonym("log.retention.hours", "168", 5),
         ];
-        assert_eq!(of_topic(&both, &[], "retention.ms"), (some("5"), 4, places.to_vec()));
-        assert_eq!(only(describe_broker(&both, |name| name == "log.retention.hours")).2, places[1..]);
+        assert_eq!(of_topic(&both, &[], "retention.ms"), (some("5"), 4, synonyms.to_vec()));
+        assert_eq!(only(describe_broker(&both, |name| name == "log.retention.hours")).2, synonyms[1..]);
         assert_eq!(only(describe_broker(&hours, |name| name == "log.retention.ms")), (None, 5, Vec::new()));
     }
 
     #[test]
     fn values_are_formatted_like_kafka() {
         let config = broker(&[]);
-        for (key, text, shown) in [
+        for (key, text, visible_value) in [
             ("cleanup.policy", "compact, delete", "compact,delete"),
             ("min.cleanable.dirty.ratio", "1", "1.0"),
             ("min.cleanable.dirty.ratio", "0.25", "0.25"),
             ("preallocate", "TRUE", "true"),
         ] {
-            assert_eq!(of_topic(&config, &[(key, text)], key).0, some(shown), "{key}");
+            assert_eq!(of_topic(&config, &[(key, text)], key).0, some(visible_value), "{key}");
         }
         let flush = of_topic(&config, &[], "flush.messages");
-        assert_eq!(flush.2, [place("log.flush.interval.messages", "9223372036854775807", 5)]);
+        assert_eq!(flush.2, [synonym("log.flush.interval.messages", "9223372036854775807", 5)]);
         assert_eq!(of_topic(&config, &[], "leader.replication.throttled.replicas"), (some(""), 5, Vec::new()));
     }
 

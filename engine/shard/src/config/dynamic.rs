@@ -19,7 +19,7 @@ pub(super) type Values = BTreeMap<&'static str, Value>;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Dynamic {
     /// For this broker.
-    pub(super) own: Values,
+    pub(super) per_broker: Values,
     /// For all brokers.
     pub(super) cluster: Values,
 }
@@ -27,7 +27,7 @@ pub(super) struct Dynamic {
 impl Dynamic {
     /// Whether there is a value for the key.
     pub(super) fn has(&self, name: &str) -> bool {
-        self.own.contains_key(name) || self.cluster.contains_key(name)
+        self.per_broker.contains_key(name) || self.cluster.contains_key(name)
     }
 }
 
@@ -37,7 +37,7 @@ pub(super) fn is_dynamic(name: &str) -> bool {
 }
 
 /// Parses the value of a dynamically updatable key.
-pub(super) fn read(name: &str, text: &str) -> Result<(&'static ConfigKey<BrokerConfig>, Value), ConfigError> {
+pub(super) fn parse(name: &str, text: &str) -> Result<(&'static ConfigKey<BrokerConfig>, Value), ConfigError> {
     match row(name) {
         Some(row) if is_dynamic(name) => Ok((row, row.parse(text)?)),
         Some(_) => Err(ConfigError::new(name, ConfigErrorKind::NotDynamic)),
@@ -54,8 +54,8 @@ pub fn broker_list_default(name: &str) -> Option<&'static str> {
 
 /// Returns `true` if the broker key is known but has no effect.
 #[must_use]
-pub fn is_inert(name: &str) -> bool {
-    row(name).is_some_and(|row| matches!(row.effect, Effect::Nothing))
+pub fn is_ignored(name: &str) -> bool {
+    row(name).is_some_and(|row| matches!(row.effect, Effect::Ignored))
 }
 
 impl BrokerConfig {
@@ -64,60 +64,61 @@ impl BrokerConfig {
     pub fn set_dynamic(
         &mut self,
         cluster: &BTreeMap<String, String>,
-        own: &BTreeMap<String, String>,
+        per_broker: &BTreeMap<String, String>,
     ) -> Vec<ConfigError> {
-        let mut refused = Vec::new();
-        let mut read_all = |settings: &BTreeMap<String, String>| -> Values {
-            let one = |(name, text): (&String, &String)| match read(name, text) {
+        let mut rejected = Vec::new();
+        let mut parse_all = |settings: &BTreeMap<String, String>| -> Values {
+            let one = |(name, text): (&String, &String)| match parse(name, text) {
                 Ok((row, value)) => Some((row.name, value)),
                 Err(error) => {
-                    refused.push(error);
+                    rejected.push(error);
                     None
                 }
             };
             settings.iter().filter_map(one).collect()
         };
-        let after = Dynamic { cluster: read_all(cluster), own: read_all(own) };
-        let names = |layers: &Dynamic| layers.own.keys().chain(layers.cluster.keys()).copied().collect::<Vec<_>>();
+        let after = Dynamic { cluster: parse_all(cluster), per_broker: parse_all(per_broker) };
+        let names =
+            |layers: &Dynamic| layers.per_broker.keys().chain(layers.cluster.keys()).copied().collect::<Vec<_>>();
         let touched: BTreeSet<&'static str> = names(&self.dynamic).into_iter().chain(names(&after)).collect();
         self.dynamic = after;
         for name in touched {
-            if let Err(error) = self.put_in_force(name) {
-                refused.push(error);
-                self.forget_dynamic(name);
+            if let Err(error) = self.apply_key(name) {
+                rejected.push(error);
+                self.remove_dynamic(name);
             }
         }
         self.derive();
-        while let Err(error) = self.check_together() {
-            let Some(name) = self.culprit(&error) else { break };
-            self.forget_dynamic(name);
-            refused.push(ConfigError { key: name.to_string(), ..error });
+        while let Err(error) = self.check_constraints() {
+            let Some(name) = self.conflicting_key(&error) else { break };
+            self.remove_dynamic(name);
+            rejected.push(ConfigError { key: name.to_string(), ..error });
             self.derive();
         }
-        refused
+        rejected
     }
 
     /// Finds the dynamic key to drop to resolve `error`: the key that it names, or else one that conflicts with it.
-    fn culprit(&self, error: &ConfigError) -> Option<&'static str> {
+    fn conflicting_key(&self, error: &ConfigError) -> Option<&'static str> {
         if let Some(named) = row(&error.key).filter(|row| self.dynamic.has(row.name)) {
             return Some(named.name);
         }
-        let mut set = self.dynamic.own.keys().chain(self.dynamic.cluster.keys()).copied();
+        let mut set = self.dynamic.per_broker.keys().chain(self.dynamic.cluster.keys()).copied();
         set.find(|name| {
             let mut without = self.clone();
-            without.forget_dynamic(name);
+            without.remove_dynamic(name);
             without.derive();
-            without.check_together().as_ref() != Err(error)
+            without.check_constraints().as_ref() != Err(error)
         })
     }
 
     /// Removes the dynamic values of a key. Returns `true` if there were any.
-    fn forget_dynamic(&mut self, name: &'static str) -> bool {
-        let there_was = self.dynamic.own.remove(name).is_some() | self.dynamic.cluster.remove(name).is_some();
-        if there_was {
-            self.put_in_force(name).expect("static value was valid at startup");
+    fn remove_dynamic(&mut self, name: &'static str) -> bool {
+        let removed = self.dynamic.per_broker.remove(name).is_some() | self.dynamic.cluster.remove(name).is_some();
+        if removed {
+            self.apply_key(name).expect("static value was valid at startup");
         }
-        there_was
+        removed
     }
 }
 
@@ -206,8 +207,8 @@ mod tests {
         pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect()
     }
 
-    fn names(refused: &[ConfigError]) -> Vec<&str> {
-        refused.iter().map(|error| error.key.as_str()).collect()
+    fn names(rejected: &[ConfigError]) -> Vec<&str> {
+        rejected.iter().map(|error| error.key.as_str()).collect()
     }
 
     #[test]
@@ -222,23 +223,23 @@ mod tests {
         let mut config = BrokerConfig::default();
         config.set("log.retention.hours", "1").unwrap();
         config.set("max.connections", "10").unwrap();
-        let in_force = |config: &BrokerConfig| (config.topic_defaults.retention_ms, config.connections.total_max);
-        assert_eq!(in_force(&config), (3_600_000, 10));
+        let effective = |config: &BrokerConfig| (config.topic_defaults.retention_ms, config.connections.total_max);
+        assert_eq!(effective(&config), (3_600_000, 10));
         let cluster = map(&[("log.retention.ms", "7"), ("max.connections", "20")]);
         assert_eq!(config.set_dynamic(&cluster, &BTreeMap::new()), []);
-        assert_eq!(in_force(&config), (7, 20));
+        assert_eq!(effective(&config), (7, 20));
         assert_eq!(config.set_dynamic(&cluster, &map(&[("log.retention.ms", "-5"), ("max.connections", "30")])), []);
-        assert_eq!(in_force(&config), (-1, 30));
+        assert_eq!(effective(&config), (-1, 30));
         assert_eq!(config.set_dynamic(&cluster, &BTreeMap::new()), []);
-        assert_eq!(in_force(&config), (7, 20));
+        assert_eq!(effective(&config), (7, 20));
         assert_eq!(config.set_dynamic(&BTreeMap::new(), &BTreeMap::new()), []);
-        assert_eq!(in_force(&config), (3_600_000, 10));
+        assert_eq!(effective(&config), (3_600_000, 10));
     }
 
     #[test]
     fn invalid_values_are_skipped_and_reported() {
         let mut config = BrokerConfig::default();
-        let own = map(&[
+        let per_broker = map(&[
             ("num.partitions", "3"),
             ("log.retention.ms", "soon"),
             ("no.such.key", "1"),
@@ -247,8 +248,8 @@ mod tests {
             ("log.segment.bytes", "10"),
             ("log.cleanup.policy", "compact"),
         ]);
-        let refused = config.set_dynamic(&BTreeMap::new(), &own);
-        let mut keys = names(&refused);
+        let rejected = config.set_dynamic(&BTreeMap::new(), &per_broker);
+        let mut keys = names(&rejected);
         keys.sort_unstable();
         let expected =
             ["listeners", "log.retention.ms", "log.roll.ms", "log.segment.bytes", "no.such.key", "num.partitions"];
@@ -266,8 +267,8 @@ mod tests {
         config.set("max.connections.per.ip.overrides", "127.0.0.1:100").unwrap();
         assert_eq!(config.validate(), Ok(()));
         for (key, value) in [("log.cleaner.max.compaction.lag.ms", "5000"), ("max.connections.per.ip.overrides", "")] {
-            let refused = config.set_dynamic(&map(&[("log.retention.ms", "7000")]), &map(&[(key, value)]));
-            assert_eq!(names(&refused), [key]);
+            let rejected = config.set_dynamic(&map(&[("log.retention.ms", "7000")]), &map(&[(key, value)]));
+            assert_eq!(names(&rejected), [key]);
             assert_eq!((config.validate(), config.topic_defaults.retention_ms), (Ok(()), 7_000));
         }
     }
@@ -280,9 +281,9 @@ mod tests {
         assert_eq!(config.validate(), Ok(()));
         let mut config = config.for_shard(16);
         assert!(config.check_message_bytes().is_err());
-        let refused =
+        let rejected =
             config.set_dynamic(&map(&[("max.connections", "0"), ("log.retention.ms", "7")]), &BTreeMap::new());
-        assert_eq!((&names(&refused)[..], config.topic_defaults.retention_ms), (&["max.connections"][..], 7));
+        assert_eq!((&names(&rejected)[..], config.topic_defaults.retention_ms), (&["max.connections"][..], 7));
     }
 
     #[test]
@@ -291,30 +292,30 @@ mod tests {
         let sizes = |config: &BrokerConfig| {
             (config.topic_defaults.max_message_bytes, config.topic_defaults.message_bytes_max())
         };
-        for (cluster, own, expected) in [
+        for (cluster, per_broker, expected) in [
             (&[][..], &[("message.max.bytes", "2000000000")][..], (2_000_000_000, 16_777_216)),
             (&[("message.max.bytes", "2000000000")], &[("message.max.bytes", "5000")], (5_000, 5_000)),
             (&[("message.max.bytes", "2147483647")], &[], (2_147_483_647, 16_777_216)),
         ] {
-            assert_eq!(config.set_dynamic(&map(cluster), &map(own)), []);
+            assert_eq!(config.set_dynamic(&map(cluster), &map(per_broker)), []);
             assert_eq!(sizes(&config), expected);
             assert_eq!(config.check_message_bytes().is_ok(), expected.0 == expected.1);
         }
         assert_eq!(config.set_dynamic(&BTreeMap::new(), &BTreeMap::new()), []);
         config.set("message.max.bytes", "2000000000").unwrap();
-        let refused = config.validate().unwrap_err().to_string();
-        assert!(refused.starts_with("message.max.bytes: 2000000000 is above 16777216"), "{refused}");
+        let rejected = config.validate().unwrap_err().to_string();
+        assert!(rejected.starts_with("message.max.bytes: 2000000000 is above 16777216"), "{rejected}");
     }
 
     #[test]
     fn errors_suggest_a_fix() {
-        let why = |name: &str| read(name, "1").err().unwrap().to_string();
-        assert!(why("num.partitions").contains("cannot be updated dynamically"));
-        assert!(why("ssl.keystore.location").contains("set it at startup"));
+        let message = |name: &str| parse(name, "1").err().unwrap().to_string();
+        assert!(message("num.partitions").contains("cannot be updated dynamically"));
+        assert!(message("ssl.keystore.location").contains("set it at startup"));
         assert_eq!(
-            why("log.retension.ms"),
+            message("log.retension.ms"),
             "log.retension.ms: unknown broker config name; did you mean log.retention.ms?"
         );
-        assert_eq!(why("colour"), "colour: unknown broker config name");
+        assert_eq!(message("colour"), "colour: unknown broker config name");
     }
 }

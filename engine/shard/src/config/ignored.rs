@@ -16,7 +16,7 @@ macro_rules! ignored {
             default: $default,
             synonyms: &[],
             doc: $doc,
-            effect: Effect::Nothing,
+            effect: Effect::Ignored,
         }),*]
     };
 }

@@ -29,7 +29,7 @@ pub enum Effect<C: 'static> {
     /// Updates the default of the topic key that lists this key as a synonym.
     TopicDefault,
     /// None: the value is only validated, stored and described.
-    Nothing,
+    Ignored,
 }
 
 /// A broker key that supplies the default of a topic or group key.
@@ -99,7 +99,7 @@ impl Kind {
             Self::Boolean => Err(ConfigErrorKind::NotBoolean(text.into())),
             Self::Short(min, max) | Self::Int(min, max) | Self::Long(min, max) => match text.parse::<i64>() {
                 Ok(number) if (min..=max).contains(&number) => Ok(Value::Number(number)),
-                Ok(number) => Err(outside(number, min, max)),
+                Ok(number) => Err(out_of_range(number, min, max)),
                 Err(_) => Err(ConfigErrorKind::NotNumber(
                     text.into(),
                     match self {
@@ -116,16 +116,16 @@ impl Kind {
                 Err(_) => Err(ConfigErrorKind::NotNumber(text.into(), "DOUBLE")),
             },
             Self::Text | Self::Password | Self::Class => Ok(Value::Text(text.to_owned())),
-            Self::AnyCase(words) if words.iter().any(|word| word.eq_ignore_ascii_case(text)) => {
+            Self::AnyCase(choices) if choices.iter().any(|word| word.eq_ignore_ascii_case(text)) => {
                 Ok(Value::Text(text.to_owned()))
             }
-            Self::Choice(words) if words.contains(&text) => Ok(Value::Text(text.to_owned())),
-            Self::AnyCase(words) | Self::Choice(words) => Err(ConfigErrorKind::NotOneOf(text.into(), words)),
-            Self::List(words) => {
+            Self::Choice(choices) if choices.contains(&text) => Ok(Value::Text(text.to_owned())),
+            Self::AnyCase(choices) | Self::Choice(choices) => Err(ConfigErrorKind::NotOneOf(text.into(), choices)),
+            Self::List(choices) => {
                 let list: Vec<String> =
                     text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(ToOwned::to_owned).collect();
-                match list.iter().find(|item| !words.is_empty() && !words.contains(&item.as_str())) {
-                    Some(item) => Err(ConfigErrorKind::NotOneOf(item.into(), words)),
+                match list.iter().find(|item| !choices.is_empty() && !choices.contains(&item.as_str())) {
+                    Some(item) => Err(ConfigErrorKind::NotOneOf(item.into(), choices)),
                     None => Ok(Value::List(list)),
                 }
             }
@@ -133,7 +133,7 @@ impl Kind {
     }
 
     /// Adapts a broker value to a topic key of this type: if -1 means unlimited, lower values become -1.
-    pub(super) fn of_topic(self, value: &Value) -> Value {
+    pub(super) fn normalize(self, value: &Value) -> Value {
         match (self, value) {
             (Self::Long(-1, _), Value::Number(..-1)) => Value::Number(-1),
             _ => value.clone(),
@@ -142,7 +142,7 @@ impl Kind {
 }
 
 /// Returns the error for a number outside `min..=max`.
-pub(super) fn outside(number: i64, min: i64, max: i64) -> ConfigErrorKind {
+pub(super) fn out_of_range(number: i64, min: i64, max: i64) -> ConfigErrorKind {
     match number < min {
         true => ConfigErrorKind::TooSmall(number.to_string(), min.to_string()),
         false => ConfigErrorKind::TooLarge(number.to_string(), max.to_string()),
@@ -213,7 +213,7 @@ impl Value {
     }
 
     /// Applies a [`Synonym`]'s unit conversion. Converted negative values become -1 (unlimited), as in Kafka.
-    pub(super) fn times(&self, factor: i64) -> Self {
+    pub(super) fn scaled(&self, factor: i64) -> Self {
         match self {
             Self::Number(number) if factor != 1 => match number {
                 ..0 => Self::Number(-1),
@@ -282,10 +282,10 @@ mod tests {
 
     #[test]
     fn scaling_saturates_and_keeps_unlimited() {
-        assert_eq!(Value::Number(-1).times(60_000), Value::Number(-1));
-        assert_eq!(Value::Number(-5).times(60_000), Value::Number(-1));
-        assert_eq!(Value::Number(-2).times(1), Value::Number(-2));
-        assert_eq!(Value::Number(2).times(60_000), Value::Number(120_000));
-        assert_eq!(Value::Number(i64::MAX).times(60_000), Value::Number(i64::MAX));
+        assert_eq!(Value::Number(-1).scaled(60_000), Value::Number(-1));
+        assert_eq!(Value::Number(-5).scaled(60_000), Value::Number(-1));
+        assert_eq!(Value::Number(-2).scaled(1), Value::Number(-2));
+        assert_eq!(Value::Number(2).scaled(60_000), Value::Number(120_000));
+        assert_eq!(Value::Number(i64::MAX).scaled(60_000), Value::Number(i64::MAX));
     }
 }

@@ -45,7 +45,7 @@ impl MemoryBudget {
 
     /// Returns the budget of one of `shards` shards. `total` and `frames` stay node-wide.
     #[must_use]
-    pub const fn of_shard(self, shards: u64) -> Self {
+    pub const fn per_shard(self, shards: u64) -> Self {
         let (ring, tail, reads) = (self.ring / shards, self.tail / shards, self.reads / shards);
         Self { ring, tail, dirty: tail - tail / 4, reads, cleaner: self.cleaner / shards, ..self }
     }

@@ -10,13 +10,13 @@ pub fn nearest<'a>(word: &str, candidates: impl Iterator<Item = &'a str>) -> Opt
     if word.len() > WORD_BYTES_MAX {
         return None;
     }
-    let enough = word.len().div_ceil(3);
+    let max_distance = word.len().div_ceil(3);
     candidates
         // Cheap prefilter: one request can contain thousands of unknown keys.
-        .filter(|candidate| candidate.len().abs_diff(word.len()) <= enough)
+        .filter(|candidate| candidate.len().abs_diff(word.len()) <= max_distance)
         .map(|candidate| (distance(word, candidate), candidate))
         .min()
-        .filter(|(distance, _)| *distance <= enough)
+        .filter(|(distance, _)| *distance <= max_distance)
         .map(|(_, candidate)| candidate)
 }
 

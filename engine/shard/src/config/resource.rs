@@ -8,9 +8,9 @@ mod group;
 pub use client_metrics::{ClientMetricsConfig, MatchField};
 
 use super::broker::{BrokerConfig, row};
-use super::description::{ConfigDescription, describe_own};
+use super::description::{ConfigDescription, describe_resource};
 use super::error::ConfigError;
-use super::key::{ConfigKey, Effect, Kind, Value, find, outside};
+use super::key::{ConfigKey, Effect, Kind, Value, find, out_of_range};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -39,9 +39,9 @@ pub fn check_group(broker: &BrokerConfig, configs: &BTreeMap<String, String>) ->
         if !configs.contains_key(&session) && !configs.contains_key(&heartbeat) {
             continue;
         }
-        let of_broker = |key: &str| broker_number(broker, &format!("group.{key}"));
-        let session_ms = number(&session).or_else(|| of_broker(&session));
-        let heartbeat_ms = number(&heartbeat).or_else(|| of_broker(&heartbeat));
+        let broker_default = |key: &str| broker_number(broker, &format!("group.{key}"));
+        let session_ms = number(&session).or_else(|| broker_default(&session));
+        let heartbeat_ms = number(&heartbeat).or_else(|| broker_default(&heartbeat));
         if session_ms <= heartbeat_ms {
             return Err(ConfigError::new(&session, format!("must be greater than {heartbeat}")));
         }
@@ -57,13 +57,13 @@ fn check_bounds(broker: &BrokerConfig, name: &str, value: i64) -> Result<(), Con
     let (min, max) = (bound("min").unwrap_or(i64::MIN), bound("max").unwrap_or(i64::MAX));
     match (min..=max).contains(&value) {
         true => Ok(()),
-        false => Err(ConfigError::new(name, outside(value, min, max))),
+        false => Err(ConfigError::new(name, out_of_range(value, min, max))),
     }
 }
 
 /// Returns the effective value of an integer broker key.
 fn broker_number(broker: &BrokerConfig, name: &str) -> Option<i64> {
-    match broker.in_force(name) {
+    match broker.effective_value(name) {
         Some(Value::Number(number)) => Some(*number),
         _ => row(name)?.default?.parse().ok(),
     }
@@ -72,19 +72,19 @@ fn broker_number(broker: &BrokerConfig, name: &str) -> Option<i64> {
 /// Describes the requested keys of a group with the given overrides.
 pub fn describe_group(
     broker: &BrokerConfig,
-    own: &BTreeMap<String, String>,
-    wanted: impl Fn(&str) -> bool,
+    overrides: &BTreeMap<String, String>,
+    is_requested: impl Fn(&str) -> bool,
 ) -> Vec<ConfigDescription> {
-    describe_own(broker, GROUP_KEYS, own, GROUP_SOURCE, wanted)
+    describe_resource(broker, GROUP_KEYS, overrides, GROUP_SOURCE, is_requested)
 }
 
 /// Describes the requested keys of a client metrics subscription.
 pub fn describe_client_metrics(
     broker: &BrokerConfig,
-    own: &BTreeMap<String, String>,
-    wanted: impl Fn(&str) -> bool,
+    overrides: &BTreeMap<String, String>,
+    is_requested: impl Fn(&str) -> bool,
 ) -> Vec<ConfigDescription> {
-    describe_own(broker, CLIENT_METRICS_KEYS, own, CLIENT_METRICS_SOURCE, wanted)
+    describe_resource(broker, CLIENT_METRICS_KEYS, overrides, CLIENT_METRICS_SOURCE, is_requested)
 }
 
 /// Returns the default of a list-valued group key, or `None` for other keys.
@@ -106,8 +106,8 @@ fn list_default<C>(table: &'static [ConfigKey<C>], name: &str) -> Option<&'stati
 
 /// Returns `true` if the group key has no effect.
 #[must_use]
-pub fn is_inert_for_groups(name: &str) -> bool {
-    find(GROUP_KEYS, name).is_none_or(|row| matches!(row.effect, Effect::Nothing))
+pub fn is_ignored_for_groups(name: &str) -> bool {
+    find(GROUP_KEYS, name).is_none_or(|row| matches!(row.effect, Effect::Ignored))
 }
 
 fn unknown<C>(name: &str, table: &'static [ConfigKey<C>], resource: &'static str) -> ConfigError {
@@ -115,7 +115,7 @@ fn unknown<C>(name: &str, table: &'static [ConfigKey<C>], resource: &'static str
 }
 
 /// Splits a comma-separated list into trimmed, non-empty elements.
-fn words(text: &str) -> impl Iterator<Item = String> {
+fn split_list(text: &str) -> impl Iterator<Item = String> {
     text.split(',').map(|word| word.trim().to_string()).filter(|word| !word.is_empty())
 }
 
@@ -162,8 +162,8 @@ mod tests {
     #[test]
     fn overrides_take_precedence() {
         let broker = BrokerConfig::default();
-        let own = configs(&[("consumer.session.timeout.ms", "50000")]);
-        let all = describe_group(&broker, &own, |_| true);
+        let overrides = configs(&[("consumer.session.timeout.ms", "50000")]);
+        let all = describe_group(&broker, &overrides, |_| true);
         assert_eq!(all.len(), GROUP_KEYS.len());
         let of = |name: &str| all.iter().find(|it| it.name == name).unwrap();
         let session = of("consumer.session.timeout.ms");

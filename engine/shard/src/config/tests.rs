@@ -21,7 +21,7 @@ fn configured(pairs: &[(&str, &str)]) -> Result<BrokerConfig, String> {
     Ok(config)
 }
 
-fn refusal(pairs: &[(&str, &str)]) -> String {
+fn rejection(pairs: &[(&str, &str)]) -> String {
     configured(pairs).err().unwrap_or_else(|| panic!("{pairs:?} was accepted"))
 }
 
@@ -46,8 +46,8 @@ fn segment_reads_default_to_direct() {
     let reads = |value: &str| configured(&[("corelog.segment.reads", value)]).unwrap().segment_reads;
     assert_eq!(configured(&[]).unwrap().segment_reads, SegmentReads::Direct);
     assert_eq!((reads("direct"), reads(" splice ")), (SegmentReads::Direct, SegmentReads::Splice));
-    let refused = refusal(&[("corelog.segment.reads", "mmap")]);
-    assert_eq!(refused, "corelog.segment.reads: string must be one of: direct, splice; got \"mmap\"");
+    let rejected = rejection(&[("corelog.segment.reads", "mmap")]);
+    assert_eq!(rejected, "corelog.segment.reads: string must be one of: direct, splice; got \"mmap\"");
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn defaults_match_kafka() {
 #[test]
 fn zero_retention_is_rejected() {
     for key in ["log.retention.ms", "log.retention.minutes", "log.retention.hours"] {
-        let error = refusal(&[(key, "0")]);
+        let error = rejection(&[(key, "0")]);
         assert!(error.contains("log.retention.ms"), "{error}");
     }
 }
@@ -170,18 +170,18 @@ fn client_messages_use_kafka_terms() {
 #[test]
 fn invalid_topic_configs_are_rejected() {
     let defaults = configured(&[]).unwrap().topic_defaults;
-    let refused =
+    let rejected =
         |key: &str, value: &str| defaults.with_overrides(&overrides(&[(key, value)])).unwrap_err().to_string();
-    assert_eq!(refused("retension.ms", "1"), "retension.ms: unknown topic config name; did you mean retention.ms?");
-    assert_eq!(refused("num.partitions", "1"), "num.partitions: unknown topic config name; this is a broker config");
-    assert_eq!(refused("segment.bytes", "14"), "segment.bytes: value must be at least 1048576, got 14");
-    assert_eq!(refused("retention.ms", "soon"), "retention.ms: not a number of type LONG: \"soon\"");
+    assert_eq!(rejected("retension.ms", "1"), "retension.ms: unknown topic config name; did you mean retention.ms?");
+    assert_eq!(rejected("num.partitions", "1"), "num.partitions: unknown topic config name; this is a broker config");
+    assert_eq!(rejected("segment.bytes", "14"), "segment.bytes: value must be at least 1048576, got 14");
+    assert_eq!(rejected("retention.ms", "soon"), "retention.ms: not a number of type LONG: \"soon\"");
     assert_eq!(
-        refused("corelog.durability", "none"),
+        rejected("corelog.durability", "none"),
         "corelog.durability: string must be one of: fsync, write, memory; got \"none\""
     );
-    assert!(refused("remote.storage.enable", "true").contains("Tiered Storage functionality is disabled"));
-    assert!(refused("max.message.bytes", "2147483648").contains("must be no more than 2147483647"));
+    assert!(rejected("remote.storage.enable", "true").contains("Tiered Storage functionality is disabled"));
+    assert!(rejected("max.message.bytes", "2147483648").contains("must be no more than 2147483647"));
 }
 
 #[test]
@@ -193,9 +193,12 @@ fn oversized_message_limit_is_stored_but_capped() {
     assert_eq!(fits.check_message_bytes(), Ok(()));
     let above = with("2147483647");
     assert_eq!((above.max_message_bytes, above.message_bytes_max()), (2_147_483_647, 16_777_216));
-    let why = above.check_message_bytes().unwrap_err().to_string();
-    assert!(why.starts_with("max.message.bytes: 2147483647 is above 16777216, a quarter of a journal file"), "{why}");
-    assert!(why.contains("corelog.journal.file.bytes"), "{why}");
+    let message = above.check_message_bytes().unwrap_err().to_string();
+    assert!(
+        message.starts_with("max.message.bytes: 2147483647 is above 16777216, a quarter of a journal file"),
+        "{message}"
+    );
+    assert!(message.contains("corelog.journal.file.bytes"), "{message}");
 }
 
 #[test]
@@ -230,8 +233,8 @@ fn min_compaction_lag_survives_default_change() {
 
 #[test]
 fn small_segments_need_lowered_minimum() {
-    let why = "log.segment.bytes: value must be at least 1048576, got 65536";
-    assert_eq!(refusal(&[("log.segment.bytes", "65536")]), why);
+    let message = "log.segment.bytes: value must be at least 1048576, got 65536";
+    assert_eq!(rejection(&[("log.segment.bytes", "65536")]), message);
     let pairs = [("log.segment.bytes", "65536"), ("corelog.segment.bytes.min", "4096")];
     assert_eq!(configured(&pairs).unwrap().topic_defaults.segment_bytes, 65_536);
     let topic = configured(&pairs).unwrap().topic_defaults.with_overrides(&overrides(&[("segment.bytes", "4096")]));
@@ -241,13 +244,13 @@ fn small_segments_need_lowered_minimum() {
 #[test]
 fn message_size_is_bounded_by_journal_and_memory() {
     let small = [("corelog.journal.file.bytes", "1048576"), ("message.max.bytes", "262145")];
-    assert!(refusal(&small).starts_with("message.max.bytes: 262145 is above 262144, a quarter of a journal file"));
+    assert!(rejection(&small).starts_with("message.max.bytes: 262145 is above 262144, a quarter of a journal file"));
     assert!(configured(&[small[0], ("message.max.bytes", "262144")]).is_ok());
-    let poor = [("corelog.memory.bytes", "67108864"), ("message.max.bytes", "5000000")];
-    assert!(refusal(&poor).contains("above 2097152, a thirty-second of the broker's memory"));
-    let rich = configured(&[("corelog.memory.bytes", "4294967296")]).unwrap();
-    assert_eq!(rich.request_bytes_max, 104_857_600);
-    assert_eq!(configured(&poor[..1]).unwrap().request_bytes_max, 4 << 20);
+    let low_memory = [("corelog.memory.bytes", "67108864"), ("message.max.bytes", "5000000")];
+    assert!(rejection(&low_memory).contains("above 2097152, a thirty-second of the broker's memory"));
+    let high_memory = configured(&[("corelog.memory.bytes", "4294967296")]).unwrap();
+    assert_eq!(high_memory.request_bytes_max, 104_857_600);
+    assert_eq!(configured(&low_memory[..1]).unwrap().request_bytes_max, 4 << 20);
 }
 
 #[test]
@@ -257,9 +260,9 @@ fn journal_file_count_defaults_from_memory() {
     assert_eq!(files(&[("corelog.memory.bytes", "67108864")]), 3);
     assert_eq!(files(&[("corelog.journal.file.bytes", "32768"), ("message.max.bytes", "4096")]), 8192);
     assert_eq!(files(&[("corelog.journal.files.max", "5"), ("corelog.memory.bytes", "8589934592")]), 5);
-    assert!(refusal(&[("corelog.memory.bytes", "67108863")]).contains("must be at least 67108864"));
+    assert!(rejection(&[("corelog.memory.bytes", "67108863")]).contains("must be at least 67108864"));
     let uneven = [("corelog.journal.file.bytes", "5000001")];
-    assert_eq!(refusal(&uneven), "corelog.journal.file.bytes: 5000001 is not a multiple of 4096");
+    assert_eq!(rejection(&uneven), "corelog.journal.file.bytes: 5000001 is not a multiple of 4096");
 }
 
 #[test]
@@ -316,19 +319,19 @@ fn gzip_level_and_throttled_replicas_are_validated() {
 #[test]
 fn unknown_keys_get_suggestions() {
     assert_eq!(
-        refusal(&[("num.partition", "1")]),
+        rejection(&[("num.partition", "1")]),
         "num.partition: unknown broker config name; did you mean num.partitions?"
     );
     assert_eq!(
-        refusal(&[("num.network.thread", "1")]),
+        rejection(&[("num.network.thread", "1")]),
         "num.network.thread: unknown broker config name; did you mean num.network.threads?"
     );
     assert_eq!(
-        refusal(&[("retention.ms", "1")]),
+        rejection(&[("retention.ms", "1")]),
         "retention.ms: unknown broker config name; the broker default for this topic config is \
          log.retention.ms"
     );
-    assert_eq!(refusal(&[("colour", "red")]), "colour: unknown broker config name");
+    assert_eq!(rejection(&[("colour", "red")]), "colour: unknown broker config name");
 }
 
 #[test]
@@ -336,7 +339,7 @@ fn node_id_overrides_broker_id() {
     assert_eq!(configured(&[("broker.id", "7")]).unwrap().node_id, 7);
     assert_eq!(configured(&[("broker.id", "7"), ("node.id", "3")]).unwrap().node_id, 3);
     assert_eq!(configured(&[("node.id", "3"), ("broker.id", "7")]).unwrap().node_id, 3);
-    assert!(refusal(&[("node.id", "-1")]).contains("must be at least 0"));
+    assert!(rejection(&[("node.id", "-1")]).contains("must be at least 0"));
 }
 
 #[test]
@@ -355,39 +358,41 @@ fn combined_mode_listeners_are_accepted() {
 
 #[test]
 fn unsupported_listeners_are_rejected() {
-    let two = refusal(&[("listeners", "PLAINTEXT://:9092,OTHER://:9093")]);
+    let two = rejection(&[("listeners", "PLAINTEXT://:9092,OTHER://:9093")]);
     assert_eq!(two, "listeners: OTHER is a second client listener, but only one is supported");
-    assert!(refusal(&[("listeners", "SSL://:9092")]).contains("uses SSL, but only PLAINTEXT is supported"));
+    assert!(rejection(&[("listeners", "SSL://:9092")]).contains("uses SSL, but only PLAINTEXT is supported"));
     let mapped = [("listeners", "SECRET://:9092"), ("listener.security.protocol.map", "SECRET:SASL_SSL")];
-    assert!(refusal(&mapped).contains("uses SASL_SSL"));
+    assert!(rejection(&mapped).contains("uses SASL_SSL"));
     let mapped = [("listeners", "OUTSIDE://:9092"), ("listener.security.protocol.map", "OUTSIDE:TLS")];
-    assert!(refusal(&mapped).contains("uses TLS, but only PLAINTEXT is supported"));
+    assert!(rejection(&mapped).contains("uses TLS, but only PLAINTEXT is supported"));
     assert!(
-        refusal(&[("listeners", "OUTSIDE://:9092")])
+        rejection(&[("listeners", "OUTSIDE://:9092")])
             .contains("add OUTSIDE:PLAINTEXT to listener.security.protocol.map")
     );
     let controller = [("listeners", "CONTROLLER://:9093"), ("controller.listener.names", "CONTROLLER")];
-    assert!(refusal(&controller).contains("names no listener for clients"));
-    assert!(refusal(&[("listeners", "localhost:9092")]).contains("is not NAME://HOST:PORT"));
-    assert!(refusal(&[("advertised.listeners", "PLAINTEXT://0.0.0.0:9092")]).contains("clients cannot connect"));
-    assert!(refusal(&[("authorizer.class.name", "org.example.Authorizer")]).contains("authorization is not supported"));
-    assert!(refusal(&[("log.dirs", "/a,/b")]).contains("several directories"));
+    assert!(rejection(&controller).contains("names no listener for clients"));
+    assert!(rejection(&[("listeners", "localhost:9092")]).contains("is not NAME://HOST:PORT"));
+    assert!(rejection(&[("advertised.listeners", "PLAINTEXT://0.0.0.0:9092")]).contains("clients cannot connect"));
+    assert!(
+        rejection(&[("authorizer.class.name", "org.example.Authorizer")]).contains("authorization is not supported")
+    );
+    assert!(rejection(&[("log.dirs", "/a,/b")]).contains("several directories"));
 }
 
 #[test]
 fn multi_node_quorum_is_rejected() {
     let voters = "1@a:9093,2@b:9093,3@c:9093";
     assert!(
-        refusal(&[("controller.quorum.voters", voters)])
+        rejection(&[("controller.quorum.voters", voters)])
             .contains("names 3 nodes, but replication is not supported yet")
     );
-    assert!(refusal(&[("controller.quorum.bootstrap.servers", "a:9093,b:9093")]).contains("names 2 nodes"));
+    assert!(rejection(&[("controller.quorum.bootstrap.servers", "a:9093,b:9093")]).contains("names 2 nodes"));
     configured(&[("controller.quorum.voters", "1@localhost:9093")]).unwrap();
 }
 
 #[test]
 fn tiny_dedupe_buffer_is_rejected() {
-    assert!(refusal(&[("log.cleaner.dedupe.buffer.size", "1048576")]).contains("greater than 1 MiB"));
+    assert!(rejection(&[("log.cleaner.dedupe.buffer.size", "1048576")]).contains("greater than 1 MiB"));
     configured(&[("log.cleaner.dedupe.buffer.size", "1048577")]).unwrap();
 }
 
@@ -422,7 +427,7 @@ fn every_shard_needs_memory() {
     let config = configured(&[("corelog.memory.bytes", "201326592")]).unwrap();
     assert_eq!(config.check_shards(3), Ok(()));
     assert_eq!([0, 1, 3, 4, 1 << 20].map(|cores| config.shards_for(cores)), [1, 1, 3, 3, 3]);
-    let refused = config.check_shards(4).unwrap_err().to_string();
-    assert!(refused.contains("192 MiB are not enough for 4 shards") && refused.contains("256 MiB"), "{refused}");
-    assert!(refused.contains("--memory") && refused.contains("--cores"), "{refused}");
+    let rejected = config.check_shards(4).unwrap_err().to_string();
+    assert!(rejected.contains("192 MiB are not enough for 4 shards") && rejected.contains("256 MiB"), "{rejected}");
+    assert!(rejected.contains("--memory") && rejected.contains("--cores"), "{rejected}");
 }

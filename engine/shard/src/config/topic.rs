@@ -9,7 +9,7 @@ pub(super) use keys::DECOMPRESSED_RECORD_BYTES_MAX;
 pub use keys::TOPIC_KEYS;
 
 use super::error::{ConfigError, ConfigErrorKind, Hint};
-use super::key::{ConfigKey, Effect, Value, find, outside, set_defaults};
+use super::key::{ConfigKey, Effect, Value, find, out_of_range, set_defaults};
 use super::undocumented;
 use crate::types::Durability;
 use alloc::collections::BTreeMap;
@@ -38,8 +38,8 @@ const RATIO_PARTS: u32 = 1_000_000_000;
 impl Ratio {
     /// Converts a number from 0 to 1, rounding down.
     #[must_use]
-    pub fn new(share: f64) -> Self {
-        Self((share * f64::from(RATIO_PARTS)) as u32)
+    pub fn new(fraction: f64) -> Self {
+        Self((fraction * f64::from(RATIO_PARTS)) as u32)
     }
 
     /// Returns `part / whole`, capped at 1, or 0 if `whole` is 0.
@@ -59,7 +59,7 @@ impl Ratio {
 
     /// Returns the value as a number from 0 to 1.
     #[must_use]
-    pub fn share(self) -> f64 {
+    pub fn fraction(self) -> f64 {
         f64::from(self.0) / f64::from(RATIO_PARTS)
     }
 }
@@ -193,8 +193,8 @@ impl TopicConfig {
     /// Returns the age at which a segment rolls: `segment.ms` minus a jitter derived from `random`, capped by
     /// `max.compaction.lag.ms` for compacted topics.
     #[must_use]
-    pub fn roll_ms(&self, draw: u64) -> i64 {
-        let jitter_ms = draw.checked_rem(self.segment_jitter_ms.min(self.segment_ms).unsigned_abs()).unwrap_or(0);
+    pub fn roll_ms(&self, random: u64) -> i64 {
+        let jitter_ms = random.checked_rem(self.segment_jitter_ms.min(self.segment_ms).unsigned_abs()).unwrap_or(0);
         let segment_ms = self.segment_ms - jitter_ms as i64;
         if self.cleanup_policy.compact { segment_ms.min(self.max_compaction_lag_ms) } else { segment_ms }
     }
@@ -207,7 +207,7 @@ impl TopicConfig {
 
     /// Returns the codec and level to recompress a batch with, or `None` to store it as is.
     #[must_use]
-    pub fn reencodes(&self, from: Compression) -> Option<(Compression, Option<i32>)> {
+    pub fn target_compression(&self, from: Compression) -> Option<(Compression, Option<i32>)> {
         let to = self.compression.filter(|to| *to != from)?;
         let level = match to {
             Compression::Gzip => Some(self.gzip_level).filter(|level| *level != -1),
@@ -234,8 +234,8 @@ impl TopicConfig {
         if set as u64 <= max {
             return Ok(());
         }
-        let why = self.bounds.message_bytes_reason();
-        Err(ConfigError::new("max.message.bytes", format!("{set} is above {max}, {why}")))
+        let reason = self.bounds.message_bytes_reason();
+        Err(ConfigError::new("max.message.bytes", format!("{set} is above {max}, {reason}")))
     }
 
     /// Returns the size above which a stored batch is considered corrupt. Allows for batches written under a larger
@@ -292,19 +292,19 @@ impl TopicConfig {
     pub(super) fn apply(&mut self, row: &ConfigKey<Self>, value: &Value) -> Result<(), ConfigError> {
         match &row.effect {
             Effect::Field(set) => set(self, value).map_err(|kind| ConfigError::new(row.name, kind)),
-            Effect::TopicDefault | Effect::Nothing => Ok(()),
+            Effect::TopicDefault | Effect::Ignored => Ok(()),
         }
     }
 
     /// Checks broker limits and cross-key constraints for the selected keys.
-    pub(super) fn check(&self, chosen: impl Fn(&str) -> bool) -> Result<(), ConfigError> {
+    pub(super) fn check(&self, is_selected: impl Fn(&str) -> bool) -> Result<(), ConfigError> {
         let bounds = &self.bounds;
-        if chosen("segment.bytes") && self.segment_bytes < bounds.segment_bytes_min {
+        if is_selected("segment.bytes") && self.segment_bytes < bounds.segment_bytes_min {
             let (got, min) = (clamped(self.segment_bytes), clamped(bounds.segment_bytes_min));
-            return Err(ConfigError::new("segment.bytes", outside(got, min, i64::MAX)));
+            return Err(ConfigError::new("segment.bytes", out_of_range(got, min, i64::MAX)));
         }
         let (min_ms, max_ms) = (self.min_compaction_lag_ms, self.max_compaction_lag_ms);
-        if let Some(key) = ["min.compaction.lag.ms", "max.compaction.lag.ms"].into_iter().find(|key| chosen(key))
+        if let Some(key) = ["min.compaction.lag.ms", "max.compaction.lag.ms"].into_iter().find(|key| is_selected(key))
             && min_ms > max_ms
         {
             let message = format!(

@@ -11,7 +11,7 @@ use corelog_wire::ids::TopicId;
 
 /// A committed offset and its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Committed {
+pub(crate) struct OffsetAndMetadata {
     /// The next offset to consume.
     pub(crate) offset: Offset,
     /// Leader epoch of the last consumed record, or -1.
@@ -26,9 +26,9 @@ pub(crate) struct Committed {
     pub(crate) topic_id: TopicId,
 }
 
-impl Committed {
+impl OffsetAndMetadata {
     /// Compares topic ids. An unknown id matches any.
-    pub(crate) fn is_of(&self, topic: TopicId) -> bool {
+    pub(crate) fn matches_topic(&self, topic: TopicId) -> bool {
         self.topic_id.is_zero() || topic.is_zero() || self.topic_id == topic
     }
 
@@ -41,7 +41,7 @@ impl Committed {
 /// The offsets of one group. Holds only durable commits, so all of it may be returned to clients.
 #[derive(Debug, Default)]
 pub(crate) struct Offsets {
-    topics: BTreeMap<Arc<str>, BTreeMap<i32, Committed>>,
+    topics: BTreeMap<Arc<str>, BTreeMap<i32, OffsetAndMetadata>>,
     count: usize,
     memory: usize,
 }
@@ -60,7 +60,7 @@ impl Offsets {
         self.count == 0
     }
 
-    pub(crate) fn get(&self, topic: &str, partition: i32) -> Option<&Committed> {
+    pub(crate) fn get(&self, topic: &str, partition: i32) -> Option<&OffsetAndMetadata> {
         self.topics.get(topic)?.get(&partition)
     }
 
@@ -70,41 +70,46 @@ impl Offsets {
     }
 
     /// Applies a durable commit and returns the previous value.
-    pub(crate) fn set(&mut self, topic: &Arc<str>, partition: i32, committed: Committed) -> Option<Committed> {
+    pub(crate) fn set(
+        &mut self,
+        topic: &Arc<str>,
+        partition: i32,
+        committed: OffsetAndMetadata,
+    ) -> Option<OffsetAndMetadata> {
         let of_topic = match self.topics.get_mut(&**topic) {
             Some(of_topic) => of_topic,
             None => self.topics.entry(Arc::clone(topic)).or_default(),
         };
         self.memory += committed.memory();
-        let before = of_topic.insert(partition, committed);
-        self.memory -= before.as_ref().map_or(0, Committed::memory);
-        self.count += usize::from(before.is_none());
-        before
+        let previous = of_topic.insert(partition, committed);
+        self.memory -= previous.as_ref().map_or(0, OffsetAndMetadata::memory);
+        self.count += usize::from(previous.is_none());
+        previous
     }
 
     /// Applies a durable tombstone and returns the previous value.
-    pub(crate) fn remove(&mut self, topic: &str, partition: i32) -> Option<Committed> {
+    pub(crate) fn remove(&mut self, topic: &str, partition: i32) -> Option<OffsetAndMetadata> {
         let of_topic = self.topics.get_mut(topic)?;
-        let before = of_topic.remove(&partition)?;
+        let previous = of_topic.remove(&partition)?;
         if of_topic.is_empty() {
             self.topics.remove(topic);
         }
         self.count -= 1;
-        self.memory -= before.memory();
-        Some(before)
+        self.memory -= previous.memory();
+        Some(previous)
     }
 
     /// Iterates over topics in name order.
-    pub(crate) fn topics(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &BTreeMap<i32, Committed>)> {
+    pub(crate) fn topics(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &BTreeMap<i32, OffsetAndMetadata>)> {
         self.topics.iter()
     }
 
     /// Iterates in topic and partition order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, i32, &Committed)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, i32, &OffsetAndMetadata)> {
         self.topics.iter().flat_map(|(topic, of)| of.iter().map(move |(partition, it)| (topic, *partition, it)))
     }
 
-    pub(crate) fn of_topic(&self, topic: &str) -> Option<(&Arc<str>, &BTreeMap<i32, Committed>)> {
+    pub(crate) fn of_topic(&self, topic: &str) -> Option<(&Arc<str>, &BTreeMap<i32, OffsetAndMetadata>)> {
         self.topics.get_key_value(topic)
     }
 }
@@ -115,8 +120,8 @@ mod tests {
 
     use super::*;
 
-    fn at(offset: i64) -> Committed {
-        Committed {
+    fn at(offset: i64) -> OffsetAndMetadata {
+        OffsetAndMetadata {
             offset: Offset(offset),
             leader_epoch: LeaderEpoch(-1),
             metadata: "".into(),

@@ -12,7 +12,7 @@ use crate::types::{Instant, Now, Offset, RequestId};
 
 /// A group with its offsets and the coordinator's bookkeeping.
 #[derive(Debug)]
-pub(super) struct Entry {
+pub(super) struct GroupEntry {
     /// Membership state. Empty while the partition is loading.
     pub(super) group: Group<RequestId>,
     pub(super) offsets: Offsets,
@@ -29,7 +29,7 @@ pub(super) struct Entry {
     pub(super) members_memory: usize,
 }
 
-impl Entry {
+impl GroupEntry {
     pub(super) fn new(group: Group<RequestId>) -> Self {
         Self {
             group,
@@ -44,7 +44,7 @@ impl Entry {
     }
 
     /// Rebuilds the group from `stored`, or returns an empty one.
-    pub(super) fn remembered(&self, now: Now, settings: &GroupSettings, name: &str) -> Group<RequestId> {
+    pub(super) fn restore_group(&self, now: Now, settings: &GroupSettings, name: &str) -> Group<RequestId> {
         match &self.stored {
             Some(stored) => Group::restore(now, settings, name.to_string(), stored.clone()),
             None => Group::new(now, name.to_string()),
@@ -72,7 +72,7 @@ pub(super) struct Partition {
     pub(super) is_loaded: bool,
     /// Next offset to load.
     pub(super) next_offset: Offset,
-    groups: BTreeMap<Arc<str>, Entry>,
+    groups: BTreeMap<Arc<str>, GroupEntry>,
 }
 
 impl Partition {
@@ -80,11 +80,11 @@ impl Partition {
         Self { log, is_loaded: false, next_offset: log_start, groups: BTreeMap::new() }
     }
 
-    pub(super) fn entry(&self, group: &str) -> Option<&Entry> {
+    pub(super) fn entry(&self, group: &str) -> Option<&GroupEntry> {
         self.groups.get(group)
     }
 
-    pub(super) fn entry_mut(&mut self, group: &str) -> Option<&mut Entry> {
+    pub(super) fn entry_mut(&mut self, group: &str) -> Option<&mut GroupEntry> {
         self.groups.get_mut(group)
     }
 
@@ -93,25 +93,25 @@ impl Partition {
         self.groups.get_key_value(group).map(|(name, _)| Arc::clone(name))
     }
 
-    pub(super) fn insert(&mut self, name: Arc<str>, entry: Entry) {
+    pub(super) fn insert(&mut self, name: Arc<str>, entry: GroupEntry) {
         let before = self.groups.insert(name, entry);
         assert!(before.is_none(), "duplicate group");
     }
 
-    pub(super) fn remove(&mut self, group: &str) -> Option<Entry> {
+    pub(super) fn remove(&mut self, group: &str) -> Option<GroupEntry> {
         self.groups.remove(group)
     }
 
-    pub(super) fn take_groups(&mut self) -> BTreeMap<Arc<str>, Entry> {
+    pub(super) fn take_groups(&mut self) -> BTreeMap<Arc<str>, GroupEntry> {
         core::mem::take(&mut self.groups)
     }
 
-    pub(super) fn entries_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
+    pub(super) fn entries_mut(&mut self) -> impl Iterator<Item = &mut GroupEntry> {
         self.groups.values_mut()
     }
 
     /// Iterates in group id order.
-    pub(super) fn groups(&self) -> impl Iterator<Item = (&Arc<str>, &Entry)> {
+    pub(super) fn groups(&self) -> impl Iterator<Item = (&Arc<str>, &GroupEntry)> {
         self.groups.iter()
     }
 

@@ -14,7 +14,7 @@ use corelog_wire::encoder::EncodeError;
 use corelog_wire::record_batch;
 
 use super::group::classic::{StoredGroup, StoredMember};
-use super::offsets::Committed;
+use super::offsets::OffsetAndMetadata;
 
 /// An encoded record. A missing value is a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub(super) struct NewRecord {
 }
 
 impl NewRecord {
-    pub(super) fn at(&self, now_ms: i64) -> record_batch::NewRecord<'_> {
+    pub(super) fn timestamped(&self, now_ms: i64) -> record_batch::NewRecord<'_> {
         record_batch::NewRecord { timestamp: now_ms, key: Some(&self.key), value: self.value.as_deref(), headers: &[] }
     }
 
@@ -40,9 +40,9 @@ pub(super) fn offset(
     group: &str,
     topic: &str,
     partition: i32,
-    committed: Option<&Committed>,
+    committed: Option<&OffsetAndMetadata>,
 ) -> Result<NewRecord, EncodeError> {
-    let value = |it: &Committed| {
+    let value = |it: &OffsetAndMetadata| {
         let value = OffsetCommitValue {
             offset: it.offset.0,
             leader_epoch: it.leader_epoch.0,
@@ -93,12 +93,12 @@ fn group_value(stored: &StoredGroup) -> Result<Vec<u8>, EncodeError> {
 
 /// A decoded record. `None` values are tombstones.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Said<'a> {
+pub(super) enum CoordinatorRecord<'a> {
     Offset {
         group: &'a str,
         topic: &'a str,
         partition: i32,
-        committed: Option<Committed>,
+        committed: Option<OffsetAndMetadata>,
     },
     Group {
         group: &'a str,
@@ -108,22 +108,22 @@ pub(super) enum Said<'a> {
     Other,
 }
 
-pub(super) fn read<'a>(key: &'a [u8], value: Option<&'a [u8]>) -> Result<Said<'a>, DecodeError> {
+pub(super) fn decode<'a>(key: &'a [u8], value: Option<&'a [u8]>) -> Result<CoordinatorRecord<'a>, DecodeError> {
     match Key::from_bytes(key)? {
         Key::OffsetCommit(OffsetCommitKey { group, topic, partition }) => {
             let committed = value.map(committed).transpose()?;
-            Ok(Said::Offset { group, topic, partition, committed })
+            Ok(CoordinatorRecord::Offset { group, topic, partition, committed })
         }
         Key::GroupMetadata(GroupMetadataKey { group }) => {
-            Ok(Said::Group { group, stored: value.map(stored).transpose()? })
+            Ok(CoordinatorRecord::Group { group, stored: value.map(stored).transpose()? })
         }
-        Key::Other(_) => Ok(Said::Other),
+        Key::Other(_) => Ok(CoordinatorRecord::Other),
     }
 }
 
-fn committed(value: &[u8]) -> Result<Committed, DecodeError> {
+fn committed(value: &[u8]) -> Result<OffsetAndMetadata, DecodeError> {
     let value = OffsetCommitValue::from_bytes(value)?;
-    Ok(Committed {
+    Ok(OffsetAndMetadata {
         offset: Offset(value.offset),
         leader_epoch: LeaderEpoch(value.leader_epoch),
         metadata: value.metadata.into(),
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn offset_record_round_trips() {
-        let committed = Committed {
+        let committed = OffsetAndMetadata {
             offset: Offset(7),
             leader_epoch: LeaderEpoch(3),
             metadata: "m".into(),
@@ -173,20 +173,23 @@ mod tests {
         };
         let record = offset("g", "t", 5, Some(&committed)).unwrap();
         assert_eq!(record.value.as_ref().unwrap()[..2], [0, 4], "the version that Kafka 4.4 writes");
-        let said = read(&record.key, record.value.as_deref()).unwrap();
-        assert_eq!(said, Said::Offset { group: "g", topic: "t", partition: 5, committed: Some(committed.clone()) });
+        let decoded = decode(&record.key, record.value.as_deref()).unwrap();
+        assert_eq!(
+            decoded,
+            CoordinatorRecord::Offset { group: "g", topic: "t", partition: 5, committed: Some(committed.clone()) }
+        );
 
-        let expiring = Committed { expire_ms: 99, ..committed };
+        let expiring = OffsetAndMetadata { expire_ms: 99, ..committed };
         let record = offset("g", "t", 5, Some(&expiring)).unwrap();
         assert_eq!(record.value.as_ref().unwrap()[..2], [0, 1], "the version that has an expiry");
-        let said = read(&record.key, record.value.as_deref()).unwrap();
-        let kept = Committed { leader_epoch: LeaderEpoch(-1), topic_id: TopicId::ZERO, ..expiring };
-        assert_eq!(said, Said::Offset { group: "g", topic: "t", partition: 5, committed: Some(kept) });
+        let decoded = decode(&record.key, record.value.as_deref()).unwrap();
+        let kept = OffsetAndMetadata { leader_epoch: LeaderEpoch(-1), topic_id: TopicId::ZERO, ..expiring };
+        assert_eq!(decoded, CoordinatorRecord::Offset { group: "g", topic: "t", partition: 5, committed: Some(kept) });
 
-        let gone = offset("g", "t", 5, None).unwrap();
-        assert_eq!(gone.key, record.key);
-        let said = read(&gone.key, gone.value.as_deref()).unwrap();
-        assert_eq!(said, Said::Offset { group: "g", topic: "t", partition: 5, committed: None });
+        let tombstone = offset("g", "t", 5, None).unwrap();
+        assert_eq!(tombstone.key, record.key);
+        let decoded = decode(&tombstone.key, tombstone.value.as_deref()).unwrap();
+        assert_eq!(decoded, CoordinatorRecord::Offset { group: "g", topic: "t", partition: 5, committed: None });
     }
 
     #[test]
@@ -219,13 +222,13 @@ mod tests {
         };
         for stored in [full, empty] {
             let record = group("g", Some(&stored)).unwrap();
-            let said = read(&record.key, record.value.as_deref()).unwrap();
-            assert_eq!(said, Said::Group { group: "g", stored: Some(stored) });
+            let decoded = decode(&record.key, record.value.as_deref()).unwrap();
+            assert_eq!(decoded, CoordinatorRecord::Group { group: "g", stored: Some(stored) });
         }
-        let gone = group("g", None).unwrap();
-        assert_eq!(read(&gone.key, None).unwrap(), Said::Group { group: "g", stored: None });
-        assert_eq!(read(&[0, 5, 1], None).unwrap(), Said::Other, "unsupported record type");
-        assert!(read(&[0], None).is_err());
-        assert!(read(&gone.key, Some(&[0, 3])).is_err());
+        let tombstone = group("g", None).unwrap();
+        assert_eq!(decode(&tombstone.key, None).unwrap(), CoordinatorRecord::Group { group: "g", stored: None });
+        assert_eq!(decode(&[0, 5, 1], None).unwrap(), CoordinatorRecord::Other, "unsupported record type");
+        assert!(decode(&[0], None).is_err());
+        assert!(decode(&tombstone.key, Some(&[0, 3])).is_err());
     }
 }

@@ -5,24 +5,24 @@ use alloc::vec::Vec;
 
 use corelog_wire::error_code::ErrorCode;
 
-use super::group::classic::{Described, Effect, GroupState, Joining, Leaving, MemberSuffix, Syncing};
-use super::offsets::{Committed, Offsets};
-use super::partition::Entry;
+use super::group::classic::{Described, Effect, GroupState, JoinParams, LeavingMember, MemberSuffix, SyncParams};
+use super::offsets::{OffsetAndMetadata, Offsets};
+use super::partition::GroupEntry;
 use super::runtime::routing::{Route, route};
 use super::runtime::writes::{Change, ChangeSet};
 use super::{Coordinator, Waiter, settings};
 use crate::context::Context;
-use crate::ids::draw_topic_id;
+use crate::ids::random_topic_id;
 use crate::limits;
 use crate::types::{RequestId, ShardId};
 
 /// The reason why this shard cannot serve a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NotHere {
+pub(crate) enum LocateError {
     /// Another shard of this node coordinates it.
-    Elsewhere(ShardId),
+    OtherShard(ShardId),
     /// The request fails with this error.
-    Refused(ErrorCode),
+    Rejected(ErrorCode),
 }
 
 /// The sender of an OffsetCommit request.
@@ -39,15 +39,15 @@ pub(crate) struct Committer<'a> {
 
 /// Whether an operation must wait for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Written {
-    Nothing,
+pub(crate) enum WriteStatus {
+    NotNeeded,
     /// A [`super::Reply::Written`] will follow.
-    Later,
+    Pending,
 }
 
 /// A group in a ListGroups response.
 #[derive(Clone, Debug)]
-pub(crate) struct Listed {
+pub(crate) struct GroupListing {
     pub(crate) group: Arc<str>,
     /// Empty if the group never had members.
     pub(crate) protocol_type: Arc<str>,
@@ -56,26 +56,28 @@ pub(crate) struct Listed {
 
 impl Coordinator {
     /// Returns the group's partition if this shard owns it and has loaded it.
-    pub(crate) fn locate(&mut self, cx: &mut Context<'_>, group: &str) -> Result<i32, NotHere> {
+    pub(crate) fn locate(&mut self, cx: &mut Context<'_>, group: &str) -> Result<i32, LocateError> {
         self.refresh(cx);
         let index = match route(cx, group) {
-            Route::Here(index) => index,
-            Route::There(shard) => return Err(NotHere::Elsewhere(shard)),
-            Route::Nowhere(error) => return Err(NotHere::Refused(error)),
+            Route::Local(index) => index,
+            Route::OtherShard(shard) => return Err(LocateError::OtherShard(shard)),
+            Route::Unavailable(error) => return Err(LocateError::Rejected(error)),
         };
         match self.partitions.get(&index) {
-            _ if self.is_stopping => Err(NotHere::Refused(ErrorCode::COORDINATOR_NOT_AVAILABLE)),
-            None => Err(NotHere::Refused(ErrorCode::NOT_COORDINATOR)),
-            Some(partition) if !partition.is_loaded => Err(NotHere::Refused(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)),
+            _ if self.is_stopping => Err(LocateError::Rejected(ErrorCode::COORDINATOR_NOT_AVAILABLE)),
+            None => Err(LocateError::Rejected(ErrorCode::NOT_COORDINATOR)),
+            Some(partition) if !partition.is_loaded => {
+                Err(LocateError::Rejected(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS))
+            }
             Some(_) => Ok(index),
         }
     }
 
-    fn entry(&self, index: i32, group: &str) -> Option<&Entry> {
+    fn entry(&self, index: i32, group: &str) -> Option<&GroupEntry> {
         self.partitions.get(&index)?.entry(group)
     }
 
-    fn named_entry(&mut self, index: i32, group: &str) -> Option<(Arc<str>, &mut Entry)> {
+    fn named_entry(&mut self, index: i32, group: &str) -> Option<(Arc<str>, &mut GroupEntry)> {
         let partition = self.partitions.get_mut(&index)?;
         let name = partition.name_of(group)?;
         let entry = partition.entry_mut(group)?;
@@ -83,8 +85,8 @@ impl Coordinator {
     }
 
     /// Generates the random suffix of a member id.
-    pub(crate) fn draw_member_id(&mut self) -> MemberSuffix {
-        MemberSuffix(draw_topic_id(&mut self.random).0)
+    pub(crate) fn generate_member_id(&mut self) -> MemberSuffix {
+        MemberSuffix(random_topic_id(&mut self.random).0)
     }
 
     /// Handles JoinGroup. On `Ok`, the response follows as a [`super::Reply::Join`].
@@ -93,7 +95,7 @@ impl Coordinator {
         cx: &mut Context<'_>,
         index: i32,
         group: &str,
-        joining: Joining<'_>,
+        joining: JoinParams<'_>,
         waiter: RequestId,
     ) -> Result<(), ErrorCode> {
         let is_new = self.entry(index, group).is_none();
@@ -107,17 +109,18 @@ impl Coordinator {
         }
         let known = self.entry(index, group).map(|entry| &entry.group);
         let before = known.map_or(0, |group| group.member_memory(joining.member_id, joining.instance_id));
-        if !self.has_room_for_member(cx, before, metadata.sum()) || is_new && self.has_no_room_for_offsets(cx) {
-            self.warn_of_memory(cx);
+        if !self.has_memory_for_member(cx, before, metadata.sum()) || is_new && self.is_offset_memory_full(cx) {
+            self.warn_memory_full(cx);
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
         let name = self.entry_or_new(cx, index, group)?;
         let settings = settings(cx.config);
-        let entry = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(&name)).expect("created above");
+        let entry =
+            self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(&name)).expect("created above");
         let mut effects = Vec::new();
         entry.group.join(cx.now, &settings, joining, waiter, &mut effects);
         let is_stored = effects.iter().any(|effect| matches!(effect, Effect::Persist { .. }));
-        self.act(cx, index, &name, effects);
+        self.apply_effects(cx, index, &name, effects);
         if is_new && !is_stored {
             // As in Kafka, a group becomes visible once it is in the log. If this write fails, the next rebalance
             // persists it.
@@ -125,7 +128,7 @@ impl Coordinator {
             if set.created(&name, cx.now.wall_ms).is_ok() {
                 let _ = self.write(cx, index, set, None);
             }
-            self.forget_if_nothing(index, &name);
+            self.remove_if_unused(index, &name);
         }
         Ok(())
     }
@@ -136,13 +139,13 @@ impl Coordinator {
         cx: &mut Context<'_>,
         index: i32,
         group: &str,
-        syncing: Syncing<'_>,
+        syncing: SyncParams<'_>,
         waiter: RequestId,
     ) -> Result<(), ErrorCode> {
         let (name, entry) = self.named_entry(index, group).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         let mut effects = Vec::new();
         entry.group.sync(cx.now, syncing, waiter, &mut effects);
-        self.act(cx, index, &name, effects);
+        self.apply_effects(cx, index, &name, effects);
         Ok(())
     }
 
@@ -167,14 +170,14 @@ impl Coordinator {
         cx: &mut Context<'_>,
         index: i32,
         group: &str,
-        members: &[Leaving<'_>],
+        members: &[LeavingMember<'_>],
     ) -> Result<Vec<ErrorCode>, ErrorCode> {
         let Some((name, entry)) = self.named_entry(index, group) else {
             return Ok(alloc::vec![ErrorCode::UNKNOWN_MEMBER_ID; members.len()]);
         };
         let mut effects = Vec::new();
         let result = entry.group.leave(cx.now, members, &mut effects);
-        self.act(cx, index, &name, effects);
+        self.apply_effects(cx, index, &name, effects);
         result
     }
 
@@ -184,17 +187,17 @@ impl Coordinator {
         cx: &mut Context<'_>,
         index: i32,
         group: &str,
-        by: Committer<'_>,
-        offsets: Vec<(&str, i32, Committed)>,
+        committer: Committer<'_>,
+        offsets: Vec<(&str, i32, OffsetAndMetadata)>,
         waiter: Waiter,
-    ) -> Result<Written, ErrorCode> {
-        if self.entry(index, group).is_none() && by.generation >= 0 {
-            return Err(by.no_such_group);
+    ) -> Result<WriteStatus, ErrorCode> {
+        if self.entry(index, group).is_none() && committer.generation >= 0 {
+            return Err(committer.no_such_group);
         }
         let name = self.entry_or_new(cx, index, group)?;
-        let result = self.commit_to(cx, index, &name, by, offsets, waiter);
+        let result = self.commit_to(cx, index, &name, committer, offsets, waiter);
         self.set_timer(index, &name);
-        self.forget_if_nothing(index, &name);
+        self.remove_if_unused(index, &name);
         result
     }
 
@@ -203,21 +206,26 @@ impl Coordinator {
         cx: &mut Context<'_>,
         index: i32,
         name: &Arc<str>,
-        by: Committer<'_>,
-        offsets: Vec<(&str, i32, Committed)>,
+        committer: Committer<'_>,
+        offsets: Vec<(&str, i32, OffsetAndMetadata)>,
         waiter: Waiter,
-    ) -> Result<Written, ErrorCode> {
-        let is_full = self.has_no_room_for_offsets(cx);
-        let entry = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(name)).expect("created by the caller");
-        entry.group.check_commit(cx.now, by.member_id, by.instance_id, by.generation, false)?;
+    ) -> Result<WriteStatus, ErrorCode> {
+        let is_full = self.is_offset_memory_full(cx);
+        let entry = self
+            .partitions
+            .get_mut(&index)
+            .and_then(|partition| partition.entry_mut(name))
+            .expect("created by the caller");
+        entry.group.check_commit(cx.now, committer.member_id, committer.instance_id, committer.generation, false)?;
         if offsets.is_empty() {
-            return Ok(Written::Nothing);
+            return Ok(WriteStatus::NotNeeded);
         }
         let may_grow = !is_full && entry.offsets.len() + entry.pending + offsets.len() <= limits::OFFSETS_PER_GROUP_MAX;
-        let is_known = |(topic, partition, _): &(&str, i32, Committed)| entry.offsets.get(topic, *partition).is_some();
+        let is_known =
+            |(topic, partition, _): &(&str, i32, OffsetAndMetadata)| entry.offsets.get(topic, *partition).is_some();
         if !may_grow && !offsets.iter().all(is_known) {
             if is_full {
-                self.warn_of_memory(cx);
+                self.warn_memory_full(cx);
             }
             return Err(ErrorCode::INVALID_COMMIT_OFFSET_SIZE);
         }
@@ -234,7 +242,7 @@ impl Coordinator {
             written.map_err(|_| ErrorCode::UNKNOWN_SERVER_ERROR)?;
         }
         self.write(cx, index, set, Some(waiter))?;
-        Ok(Written::Later)
+        Ok(WriteStatus::Pending)
     }
 
     /// Returns a group's durable offsets, if it exists.
@@ -256,7 +264,7 @@ impl Coordinator {
         group: &str,
         partitions: &[(&str, i32)],
         waiter: Waiter,
-    ) -> Result<(Vec<ErrorCode>, Written), ErrorCode> {
+    ) -> Result<(Vec<ErrorCode>, WriteStatus), ErrorCode> {
         let (name, entry) = self.named_entry(index, group).ok_or(ErrorCode::GROUP_ID_NOT_FOUND)?;
         entry.group.check_offset_delete()?;
         let mut set = ChangeSet::default();
@@ -275,10 +283,10 @@ impl Coordinator {
             }
         }
         if set.is_empty() {
-            return Ok((errors, Written::Nothing));
+            return Ok((errors, WriteStatus::NotNeeded));
         }
         self.write(cx, index, set, Some(waiter))?;
-        Ok((errors, Written::Later))
+        Ok((errors, WriteStatus::Pending))
     }
 
     /// Deletes an empty group by writing tombstones for it and its offsets.
@@ -317,7 +325,7 @@ impl Coordinator {
             }
             set.offset(&name, topic, partition, None).map_err(failed)?;
         }
-        set.gone(&name).map_err(failed)?;
+        set.deleted(&name).map_err(failed)?;
         self.write(cx, index, set, Some(waiter))?;
         let (_, entry) = self.named_entry(index, group).expect("it was found above");
         let deleted = entry.group.delete();
@@ -332,7 +340,7 @@ impl Coordinator {
     }
 
     /// Lists this shard's groups. Fails during loading and shutdown.
-    pub(crate) fn list(&mut self, cx: &mut Context<'_>) -> Result<Vec<Listed>, ErrorCode> {
+    pub(crate) fn list(&mut self, cx: &mut Context<'_>) -> Result<Vec<GroupListing>, ErrorCode> {
         self.refresh(cx);
         if self.is_stopping {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
@@ -341,7 +349,7 @@ impl Coordinator {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
         let groups = self.partitions.values().flat_map(|partition| partition.groups());
-        let listed = |(name, entry): (&Arc<str>, &Entry)| Listed {
+        let listed = |(name, entry): (&Arc<str>, &GroupEntry)| GroupListing {
             group: Arc::clone(name),
             protocol_type: entry.group.protocol_type().unwrap_or_default().into(),
             state: entry.state(),

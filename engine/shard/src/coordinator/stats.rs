@@ -1,14 +1,14 @@
 //! Group statistics for metrics.
 
 use super::Coordinator;
-use super::partition::Entry;
+use super::partition::GroupEntry;
 use crate::types::Offset;
 
 /// Read-only statistics of one group.
 #[derive(Clone, Copy, Debug)]
-pub struct GroupNumbers<'a> {
+pub struct GroupStats<'a> {
     group: &'a str,
-    entry: &'a Entry,
+    entry: &'a GroupEntry,
 }
 
 /// A group's durable committed offset for one partition.
@@ -22,7 +22,7 @@ pub struct CommittedOffset<'a> {
     pub offset: Offset,
 }
 
-impl<'a> GroupNumbers<'a> {
+impl<'a> GroupStats<'a> {
     /// The group's id.
     pub fn group(&self) -> &'a str {
         self.group
@@ -40,18 +40,18 @@ impl<'a> GroupNumbers<'a> {
 
     /// The committed offsets, sorted by topic and partition.
     pub fn offsets(&self) -> impl Iterator<Item = CommittedOffset<'a>> {
-        let numbers = |(topic, partition, it): (&'a alloc::sync::Arc<str>, i32, &super::offsets::Committed)| {
+        let stats = |(topic, partition, it): (&'a alloc::sync::Arc<str>, i32, &super::offsets::OffsetAndMetadata)| {
             CommittedOffset { topic, partition, offset: it.offset }
         };
-        self.entry.offsets.iter().map(numbers)
+        self.entry.offsets.iter().map(stats)
     }
 }
 
 impl Coordinator {
     /// Returns the groups of all loaded partitions.
-    pub(crate) fn numbers(&self) -> impl Iterator<Item = GroupNumbers<'_>> {
+    pub(crate) fn stats(&self) -> impl Iterator<Item = GroupStats<'_>> {
         let loaded = self.partitions.values().filter(|partition| partition.is_loaded);
         let groups = loaded.flat_map(|partition| partition.groups()).filter(|(_, entry)| entry.is_stored);
-        groups.map(|(group, entry)| GroupNumbers { group, entry })
+        groups.map(|(group, entry)| GroupStats { group, entry })
     }
 }

@@ -32,7 +32,7 @@ use corelog_wire::ids::TopicId;
 
 use super::OFFSETS_TOPIC;
 use crate::config::BrokerConfig;
-use crate::server::testing::{Host, batch, decode, on_shard};
+use crate::server::testing::{TestBroker, batch, decode, on_shard};
 use crate::shard::Event;
 use crate::types::{ConnectionId, Micros};
 
@@ -50,7 +50,7 @@ fn find_coordinator_creates_offsets_topic() {
         assert_eq!(topic.configs().get("cleanup.policy").map(String::as_str), Some("compact"));
         let id = open(&mut host, shards);
         let topics = [MetadataRequestTopic { name: Some(OFFSETS_TOPIC), ..Default::default() }];
-        let reply = host.ask(id, 12, &MetadataRequest { topics: Some((&topics).into()), ..Default::default() });
+        let reply = host.round_trip(id, 12, &MetadataRequest { topics: Some((&topics).into()), ..Default::default() });
         let response: MetadataResponse<'_> = decode(ApiKey::Metadata, 12, &reply);
         assert!(response.topics.first().unwrap().is_internal);
     }
@@ -58,7 +58,7 @@ fn find_coordinator_creates_offsets_topic() {
 
 #[test]
 fn not_coordinator_without_offsets_topic() {
-    let mut host = Host::with_shards(2, |_| {});
+    let mut host = TestBroker::with_shards(2, |_| {});
     let id = host.open(on_shard(1, 1));
     assert_eq!(fetch_all(&mut host, id, "g"), Err(ErrorCode::NOT_COORDINATOR));
     assert_eq!(list(&mut host, id, &[], &[]), Ok(vec![]));
@@ -73,7 +73,7 @@ fn commit_is_invisible_until_durable() {
         let (id, other) = (open(&mut host, shards), host.open(2));
         for group in ["a", "b", "c", "d", ""] {
             let partitions = [partition(0, 10, Some("text")), partition(3, 7, None), partition(9, 1, None)];
-            Simple { group, partitions: &partitions }.send(&mut host, id, 8, "t");
+            SimpleCommit { group, partitions: &partitions }.send(&mut host, id, 8, "t");
             assert!(host.try_reply(id).is_none());
             assert_eq!(fetch_all(&mut host, other, group), Ok(vec![]));
             assert!(!list(&mut host, other, &[], &[]).unwrap().iter().any(|(name, _)| name == group));
@@ -81,8 +81,8 @@ fn commit_is_invisible_until_durable() {
             let reply = host.reply(id);
             let none = ErrorCode::NONE;
             assert_eq!(commit_errors(8, &reply), [none, none, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]);
-            let told = |index, offset, text: &str| ("t".to_string(), index, offset, 5, text.to_string());
-            assert_eq!(fetch_all(&mut host, other, group), Ok(vec![told(0, 10, "text"), told(3, 7, "")]));
+            let returned = |index, offset, text: &str| ("t".to_string(), index, offset, 5, text.to_string());
+            assert_eq!(fetch_all(&mut host, other, group), Ok(vec![returned(0, 10, "text"), returned(3, 7, "")]));
         }
         let empty = |name: &str| (name.to_string(), "Empty".to_string());
         assert_eq!(list(&mut host, id, &[], &[]), Ok(["", "a", "b", "c", "d"].map(empty).into()));
@@ -111,8 +111,8 @@ fn commits_of_one_iteration_are_batched() {
         let frame = host.frame(8, &request);
         host.queue(Event::Frame { connection: *id, frame: frame.into() }, &mut actions);
     }
-    host.act(actions);
-    host.turn();
+    host.execute(actions);
+    host.tick();
     host.commit();
     assert_eq!(host.logs().log_end_offset(log), before + 50);
     let batches = host.logs().partition(log).unflushed().filter(|batch| batch.last_offset >= before).count();
@@ -140,7 +140,7 @@ fn recompression_does_not_delay_commits() {
     host.send(producer, 12, &request);
     assert!(host.has_more(), "recompression takes several iterations");
     let before = host.logs().log_end_offset(log);
-    Simple { group: "g", partitions: &[partition(0, 5, None)] }.send(&mut host, id, 8, "t");
+    SimpleCommit { group: "g", partitions: &[partition(0, 5, None)] }.send(&mut host, id, 8, "t");
     assert!(host.has_more(), "recompression is still running");
     assert_eq!(host.logs().log_end_offset(log), before + 1);
     host.commit();
@@ -155,11 +155,11 @@ fn validates_offset_commit() {
         let id = open(&mut host, shards);
         let long = "é".repeat(4_097);
         let partitions = [partition(0, 1, Some(&long)), partition(1, 2, Some(&long[..8_192]))];
-        Simple { group: "g", partitions: &partitions }.send(&mut host, id, 8, "t");
+        SimpleCommit { group: "g", partitions: &partitions }.send(&mut host, id, 8, "t");
         host.commit();
         let reply = host.reply(id);
         assert_eq!(commit_errors(8, &reply), [ErrorCode::OFFSET_METADATA_TOO_LARGE, ErrorCode::NONE]);
-        Simple { group: "g", partitions: &[partition(0, 1, None)] }.send(&mut host, id, 8, "nothing");
+        SimpleCommit { group: "g", partitions: &[partition(0, 1, None)] }.send(&mut host, id, 8, "nothing");
         let reply = host.reply(id);
         assert_eq!(commit_errors(8, &reply), [ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]);
         // By topic id.
@@ -222,12 +222,13 @@ fn offset_fetch_versions_agree() {
             let response: OffsetFetchResponse<'_> = decode(ApiKey::OffsetFetch, version, &reply);
             assert_eq!(response.error_code, ErrorCode::NONE);
             if version < 8 {
-                let told = response.topics.first().unwrap();
-                let told: Vec<_> = told.partitions.iter().map(|it| (it.partition_index, it.committed_offset)).collect();
-                assert_eq!(told, [(1, 42), (2, -1)]);
+                let returned = response.topics.first().unwrap();
+                let returned: Vec<_> =
+                    returned.partitions.iter().map(|it| (it.partition_index, it.committed_offset)).collect();
+                assert_eq!(returned, [(1, 42), (2, -1)]);
                 continue;
             }
-            let told: Vec<_> = response
+            let returned: Vec<_> = response
                 .groups
                 .iter()
                 .map(|group| {
@@ -237,7 +238,7 @@ fn offset_fetch_versions_agree() {
                 })
                 .collect();
             let none = ErrorCode::NONE;
-            assert_eq!(told, [[(42, none), (-1, none)], [(-1, none), (-1, none)]]);
+            assert_eq!(returned, [[(42, none), (-1, none)], [(-1, none), (-1, none)]]);
         }
         // A null topic list means all topics, from version 2 on.
         let request = OffsetFetchRequest { group_id: "g", topics: None, ..Default::default() };
@@ -264,7 +265,7 @@ fn require_stable_waits_for_pending_commits() {
         let (id, other) = (open(&mut host, shards), host.open(2));
         for version in [7, 9] {
             let offset = i64::from(version);
-            Simple { group: "g", partitions: &[partition(0, offset, None)] }.send(&mut host, id, 8, "t");
+            SimpleCommit { group: "g", partitions: &[partition(0, offset, None)] }.send(&mut host, id, 8, "t");
             let old = [OffsetFetchRequestTopic { name: "t", partition_indexes: (&[0]).into() }];
             let topics =
                 [OffsetFetchRequestTopics { name: "t", partition_indexes: (&[0]).into(), ..Default::default() }];
@@ -283,14 +284,14 @@ fn require_stable_waits_for_pending_commits() {
             host.reply(id);
             let reply = host.reply(other);
             let response: OffsetFetchResponse<'_> = decode(ApiKey::OffsetFetch, version, &reply);
-            let told = match version < 8 {
+            let returned = match version < 8 {
                 true => response.topics.first().unwrap().partitions.first().unwrap().committed_offset,
                 false => {
                     let group = response.groups.first().unwrap();
                     group.topics.first().unwrap().partitions.first().unwrap().committed_offset
                 }
             };
-            assert_eq!(told, offset);
+            assert_eq!(returned, offset);
         }
     }
 }
@@ -350,18 +351,24 @@ fn describes_groups() {
             host.send(id, version, &request);
             let reply = host.reply(id);
             let response: DescribeGroupsResponse<'_> = decode(ApiKey::DescribeGroups, version, &reply);
-            let told: Vec<_> = response.groups.iter().collect();
-            let row =
-                |at: usize| (told[at].group_state, told[at].protocol_type, told[at].protocol_data, told[at].error_code);
+            let returned: Vec<_> = response.groups.iter().collect();
+            let row = |at: usize| {
+                (
+                    returned[at].group_state,
+                    returned[at].protocol_type,
+                    returned[at].protocol_data,
+                    returned[at].error_code,
+                )
+            };
             assert_eq!(row(0), ("Stable", "consumer", "range", ErrorCode::NONE));
             assert_eq!(row(1), ("Empty", "", "", ErrorCode::NONE));
             let error = if version < 6 { ErrorCode::NONE } else { ErrorCode::GROUP_ID_NOT_FOUND };
             assert_eq!(row(2), ("Dead", "", "", error));
-            let of_g = told[0].members.first().unwrap();
+            let of_g = returned[0].members.first().unwrap();
             assert_eq!((of_g.client_id, of_g.client_host), ("test", "/127.0.0.1"));
             assert_eq!((of_g.member_id, of_g.member_assignment), (&*member.member_id, &b"mine"[..]));
             if version >= 3 {
-                assert_eq!(told[0].authorized_operations, 3_400);
+                assert_eq!(returned[0].authorized_operations, 3_400);
             }
         }
     }
@@ -388,12 +395,12 @@ fn deletes_only_empty_groups() {
         host.commit();
         let reply = host.reply(id);
         let response: DeleteGroupsResponse<'_> = decode(ApiKey::DeleteGroups, 2, &reply);
-        let told: Vec<_> = response.results.iter().map(|it| (it.group_id, it.error_code)).collect();
+        let returned: Vec<_> = response.results.iter().map(|it| (it.group_id, it.error_code)).collect();
         let none = ErrorCode::NONE;
         let expected =
             [("a", none), ("g", ErrorCode::NON_EMPTY_GROUP), ("nobody", ErrorCode::GROUP_ID_NOT_FOUND), ("b", none)];
-        assert_eq!(told, expected);
-        let gone = |host: &mut Host, id| {
+        assert_eq!(returned, expected);
+        let gone = |host: &mut TestBroker, id| {
             assert_eq!(list(host, id, &[], &[]), Ok(vec![("g".to_string(), "Stable".to_string())]));
             assert_eq!(offsets(host, id, "a"), []);
         };
@@ -437,7 +444,7 @@ fn shutdown_fails_joins_and_completes_commits() {
         let second = Member::new(&mut host, on_shard((shards - 1) as u16, 11));
         second.send_join_as(&mut host, 0, "m", ("range", b"x"));
         let id = host.open(on_shard((shards - 1) as u16, 12));
-        Simple { group: "g", partitions: &[partition(0, 10, None)] }.send(&mut host, id, 8, "t");
+        SimpleCommit { group: "g", partitions: &[partition(0, 10, None)] }.send(&mut host, id, 8, "t");
         host.stop_all();
         let reply = host.reply(second.id);
         let response: JoinGroupResponse<'_> = decode(ApiKey::JoinGroup, 0, &reply);
@@ -464,7 +471,7 @@ fn returns_load_in_progress_while_loading() {
     for round in 0..400_i64 {
         let group = alloc::format!("g{}", round % 7);
         let partitions = [partition((round % 4) as i32, round, Some(&text))];
-        Simple { group: &group, partitions: &partitions }.send(&mut host, id, 8, "t");
+        SimpleCommit { group: &group, partitions: &partitions }.send(&mut host, id, 8, "t");
         if round >= 393 {
             expected.push((group, round));
         }
@@ -478,7 +485,7 @@ fn returns_load_in_progress_while_loading() {
     assert_eq!(fetch_all(&mut host, id, "g1"), Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
     assert_eq!(list(&mut host, id, &[], &[]), Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
     assert_eq!(member.heartbeat(&mut host, "m"), ErrorCode::NONE, "it need not join again");
-    Simple { group: "g1", partitions: &[partition(0, 1, None)] }.send(&mut host, id, 8, "t");
+    SimpleCommit { group: "g1", partitions: &[partition(0, 1, None)] }.send(&mut host, id, 8, "t");
     let reply = host.reply(id);
     assert_eq!(commit_errors(8, &reply), [ErrorCode::COORDINATOR_LOAD_IN_PROGRESS]);
     host.fail_reads();
@@ -497,10 +504,10 @@ fn full_disk_returns_retriable_error() {
     let id = host.open(1);
     assert_eq!(commit(&mut host, id, "g", 0, 5), ErrorCode::NONE);
     host.event(Event::FreeSpace { bytes: 0, total_bytes: 1 << 40 });
-    Simple { group: "g", partitions: &[partition(0, 6, None)] }.send(&mut host, id, 8, "t");
+    SimpleCommit { group: "g", partitions: &[partition(0, 6, None)] }.send(&mut host, id, 8, "t");
     let reply = host.reply(id);
     assert_eq!(commit_errors(8, &reply), [ErrorCode::NOT_COORDINATOR]);
-    Simple { group: "new", partitions: &[partition(0, 6, None)] }.send(&mut host, id, 8, "t");
+    SimpleCommit { group: "new", partitions: &[partition(0, 6, None)] }.send(&mut host, id, 8, "t");
     host.reply(id);
     host.send(id, 2, &DeleteGroupsRequest { groups_names: (&["g"]).into() });
     let reply = host.reply(id);
@@ -517,14 +524,14 @@ fn full_disk_returns_retriable_error() {
 fn commit_waits_for_log_capacity() {
     let mut host = host(1);
     let id = host.open(1);
-    host.logs().set_room(10);
-    Simple { group: "g", partitions: &[partition(0, 6, None)] }.send(&mut host, id, 8, "t");
+    host.logs().set_capacity(10);
+    SimpleCommit { group: "g", partitions: &[partition(0, 6, None)] }.send(&mut host, id, 8, "t");
     assert!(host.try_reply(id).is_none());
     host.advance_ms(5_001);
     let reply = host.reply(id);
     assert_eq!(commit_errors(8, &reply), [ErrorCode::COORDINATOR_NOT_AVAILABLE]);
-    host.logs().set_room(1 << 20);
-    host.turn();
+    host.logs().set_capacity(1 << 20);
+    host.tick();
     host.commit();
     assert_eq!(offsets(&mut host, id, "g"), [(0, 6)], "the timed-out commit still completes");
 }
@@ -538,7 +545,7 @@ fn disconnect_releases_delayed_requests() {
         let second = Member::new(&mut host, on_shard((shards - 1) as u16, 11));
         second.send_join_as(&mut host, 0, "m", ("range", b"x"));
         let third = open(&mut host, shards);
-        Simple { group: "g", partitions: &[partition(0, 10, None)] }.send(&mut host, third, 8, "t");
+        SimpleCommit { group: "g", partitions: &[partition(0, 10, None)] }.send(&mut host, third, 8, "t");
         host.disconnect(second.id);
         host.disconnect(third);
         host.commit();
@@ -562,20 +569,20 @@ fn offset_memory_is_bounded() {
     host.commit();
     let id = host.open(1);
     let text = "x".repeat(2_000);
-    let mut refused = 0;
+    let mut rejected = 0;
     for first in (0..10_000).step_by(400) {
         let partitions: Vec<_> = (first..first + 400).map(|index| partition(index, 1, Some(&text))).collect();
-        Simple { group: "g", partitions: &partitions }.send(&mut host, id, 8, "wide");
+        SimpleCommit { group: "g", partitions: &partitions }.send(&mut host, id, 8, "wide");
         host.commit();
         let reply = host.reply(id);
-        refused += commit_errors(8, &reply).iter().filter(|it| **it == ErrorCode::INVALID_COMMIT_OFFSET_SIZE).count();
+        rejected += commit_errors(8, &reply).iter().filter(|it| **it == ErrorCode::INVALID_COMMIT_OFFSET_SIZE).count();
     }
     // An eighth of the memory.
     let taken = offsets(&mut host, id, "g").len();
-    assert_eq!(taken, 10_000 - refused);
+    assert_eq!(taken, 10_000 - rejected);
     assert!((3_600..=4_400).contains(&taken), "{taken} were taken");
     // Existing offsets can still be updated.
-    Simple { group: "g", partitions: &[partition(0, 2, None)] }.send(&mut host, id, 8, "wide");
+    SimpleCommit { group: "g", partitions: &[partition(0, 2, None)] }.send(&mut host, id, 8, "wide");
     host.commit();
     let reply = host.reply(id);
     assert_eq!(commit_errors(8, &reply), [ErrorCode::NONE]);
@@ -593,7 +600,7 @@ fn full_offset_memory_does_not_block_existing_groups() {
     let mut commit = |number: usize, text: Option<&str>| {
         let partitions: Vec<_> = (0..4).map(|index| partition(index, 1, text)).collect();
         let group = alloc::format!("{name}{number}");
-        Simple { group: &group, partitions: &partitions }.send(&mut host, id, 7, "t");
+        SimpleCommit { group: &group, partitions: &partitions }.send(&mut host, id, 7, "t");
         host.commit();
         commit_errors(7, &host.reply(id)) == [ErrorCode::NONE; 4]
     };
@@ -601,21 +608,21 @@ fn full_offset_memory_does_not_block_existing_groups() {
     assert!((150..250).contains(&all), "{all} groups");
     // Existing offsets may grow.
     assert!((0..3).all(|number| commit(number, Some(&text))));
-    let mut refusal = |group: &str, version: i16, metadata: &[u8]| {
+    let mut rejection = |group: &str, version: i16, metadata: &[u8]| {
         let member = Member::new(&mut host, 11);
         member.send_join_as(&mut host, version, group, ("range", metadata));
         let reply = host.try_reply(member.id);
         host.disconnect(member.id);
         reply.map(|reply| decode::<JoinGroupResponse<'_>>(ApiKey::JoinGroup, version, &reply).error_code)
     };
-    assert_eq!(refusal("new", 5, b""), Some(ErrorCode::COORDINATOR_NOT_AVAILABLE));
-    assert_eq!(refusal("used", 5, b""), Some(ErrorCode::MEMBER_ID_REQUIRED));
+    assert_eq!(rejection("new", 5, b""), Some(ErrorCode::COORDINATOR_NOT_AVAILABLE));
+    assert_eq!(rejection("used", 5, b""), Some(ErrorCode::MEMBER_ID_REQUIRED));
     // Members have a separate budget.
-    assert_eq!(refusal("used", 0, &vec![0; 2 << 20]), Some(ErrorCode::UNKNOWN_SERVER_ERROR), "too large to persist");
+    assert_eq!(rejection("used", 0, &vec![0; 2 << 20]), Some(ErrorCode::UNKNOWN_SERVER_ERROR), "too large to persist");
     for _ in 0..5 {
-        assert_eq!(refusal("used", 0, &vec![0; 1_000_000]), None, "it waits for the others");
+        assert_eq!(rejection("used", 0, &vec![0; 1_000_000]), None, "it waits for the others");
     }
-    assert_eq!(refusal("used", 0, b""), Some(ErrorCode::COORDINATOR_NOT_AVAILABLE));
+    assert_eq!(rejection("used", 0, b""), Some(ErrorCode::COORDINATOR_NOT_AVAILABLE));
 }
 
 #[test]
@@ -624,11 +631,11 @@ fn metrics_count_but_omit_long_group_ids() {
     let id = open(&mut host, 1);
     let long = "g".repeat(30_000);
     for group in ["g", &long] {
-        Simple { group, partitions: &[partition(0, 7, None)] }.send(&mut host, id, 7, "t");
+        SimpleCommit { group, partitions: &[partition(0, 7, None)] }.send(&mut host, id, 7, "t");
         host.commit();
         assert_eq!(commit_errors(7, &host.reply(id)), [ErrorCode::NONE]);
     }
-    let figures = host.shard().figures();
+    let figures = host.shard().metrics();
     let shown: Vec<_> = figures.groups.iter().map(|group| (&*group.group, group.committed.len())).collect();
     assert_eq!((figures.group_count, shown), (2, vec![("g", 1)]));
 }
@@ -638,15 +645,15 @@ fn rejected_joins_use_no_memory() {
     let mut host = host_with(1, |config| config.set("corelog.memory.bytes", "67108864").unwrap());
     let mut member = Member::new(&mut host, 10);
     member.join_alone(&mut host, "g");
-    let stranger = Member::new(&mut host, 11);
+    let incompatible = Member::new(&mut host, 11);
     let metadata = vec![0; 100_000];
     for _ in 0..200 {
-        stranger.send_join_as(&mut host, 5, "g", ("roundrobin", &metadata));
-        let reply = host.reply(stranger.id);
+        incompatible.send_join_as(&mut host, 5, "g", ("roundrobin", &metadata));
+        let reply = host.reply(incompatible.id);
         let response: JoinGroupResponse<'_> = decode(ApiKey::JoinGroup, 5, &reply);
         assert_eq!(response.error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
     }
-    assert_eq!(commit(&mut host, stranger.id, "other", 0, 5), ErrorCode::NONE);
+    assert_eq!(commit(&mut host, incompatible.id, "other", 0, 5), ErrorCode::NONE);
     Member::new(&mut host, 12).join_alone(&mut host, "another");
 }
 
@@ -655,7 +662,7 @@ fn response_size_is_bounded_for_repeated_entries() {
     let mut host = host(1);
     let id = host.open(1);
     let text = "x".repeat(4_000);
-    Simple { group: "g", partitions: &[partition(0, 10, Some(&text))] }.send(&mut host, id, 8, "t");
+    SimpleCommit { group: "g", partitions: &[partition(0, 10, Some(&text))] }.send(&mut host, id, 8, "t");
     host.commit();
     host.reply(id);
     let indexes = vec![0; 50_000];

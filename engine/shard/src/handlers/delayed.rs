@@ -16,7 +16,7 @@ use corelog_wire::error_code::ErrorCode;
 use super::response::Frame;
 use super::{Delayed, Env, HandlerResult, Services, SubResponse};
 use crate::context::Context;
-use crate::coordinator::group::classic::{JoinAnswer, SyncAnswer};
+use crate::coordinator::group::classic::{JoinResponse, SyncResponse};
 use crate::limits;
 use crate::storage::{AckPoint, Fetched, FoundOffset, PartitionId, ReadId};
 use crate::types::{Instant, ShardId};
@@ -86,7 +86,7 @@ pub(crate) struct ReadBudget {
 impl ReadBudget {
     /// Returns a fraction of the free memory, so that a few slow consumers cannot take all of it.
     pub(crate) fn fair_bytes(self) -> usize {
-        (self.limit_bytes.saturating_sub(self.used_bytes) / limits::READ_SHARE).max(limits::SMALL_READ_BYTES)
+        (self.limit_bytes.saturating_sub(self.used_bytes) / limits::READ_MEMORY_DIVISOR).max(limits::SMALL_READ_BYTES)
     }
 
     /// Returns how much an operation that holds `held_bytes` may read, or `None` if it must wait for memory.
@@ -131,9 +131,9 @@ pub(crate) struct Gathered<T: Gather>(pub(crate) ShardId, pub(crate) T::Results)
 /// The timestamp lookup for the entry with this index finished.
 pub(crate) struct LookupDone(pub(crate) usize, pub(crate) Result<Option<FoundOffset>, ErrorCode>);
 /// The join phase of a rebalance ended.
-pub(crate) struct GroupJoined(pub(crate) JoinAnswer);
+pub(crate) struct GroupJoined(pub(crate) JoinResponse);
 /// The sync phase of a rebalance ended.
-pub(crate) struct GroupSynced(pub(crate) SyncAnswer);
+pub(crate) struct GroupSynced(pub(crate) SyncResponse);
 /// The coordinator's write for the entry with this index became durable or failed.
 pub(crate) struct GroupWritten(pub(crate) usize, pub(crate) Result<(), ErrorCode>);
 /// The high watermark advanced for the entry with this index.
@@ -242,7 +242,7 @@ impl TryComplete<Gathered<Self>> for Forwarded {
 
 /// Generates [`Delayed`] and [`SubResponse`] from entries of the form `Name(Type): [events] gathers Results;`.
 macro_rules! delayed_operations {
-    ($($name:ident($type:ty): [$($event:ident),*] $(gathers $results:ty)?;)*) => {
+    ($($name:ident($type:ty): [$($event:ident),*] $(should_linger $results:ty)?;)*) => {
         /// Any delayed operation.
         #[derive(Debug)]
         pub(crate) enum Delayed {

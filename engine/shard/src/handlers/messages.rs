@@ -18,7 +18,7 @@ use corelog_replication::quorum::Committed;
 use super::records::fetch::sub_fetch::SubFetch;
 use super::{Request, RequestError, SubResponse};
 use crate::io::Action;
-use crate::quota::Used;
+use crate::quota::UsageReport;
 use crate::types::{RequestId, ShardId};
 
 /// A message from one shard to another, opaque to the reactor.
@@ -36,7 +36,7 @@ pub(crate) enum Body {
     /// To the metadata shard: entries up to this offset are applied.
     MetadataApplied(u64),
     /// Quota usage on the sender since its previous report.
-    QuotaUsage(Used),
+    QuotaUsage(UsageReport),
     /// Shutdown, to the metadata shard: the sender has drained its requests.
     Idle,
     /// Shutdown, from the metadata shard: all shards have drained their requests.

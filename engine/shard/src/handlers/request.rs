@@ -82,8 +82,8 @@ impl<'a> RequestContext<'a> {
         if !api.serves(version) && api != ApiKey::ApiVersions {
             return Err(RequestError::UnsupportedVersion { api, version });
         }
-        let to = ReplyTo { api, version, correlation_id: header.correlation_id, client: Client::NOBODY };
-        let is_subrequest = !cx.seat.owns_connection(request.id.connection);
+        let to = ReplyTo { api, version, correlation_id: header.correlation_id, client: Client::UNTRACKED };
+        let is_subrequest = !cx.topology.owns_connection(request.id.connection);
         Ok(Self { request, to, client_id: header.client_id, body, attempt, is_subrequest })
     }
 

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::encoder::{EncodeError, Segment};
-use corelog_wire::frame::{FrameMemory, encode_response, encode_response_in, encode_response_with_gaps};
+use corelog_wire::frame::{FrameBuffer, encode_response, encode_response_in, encode_response_with_gaps};
 use corelog_wire::message::{FieldType, Message};
 
 use crate::handlers::{HandlerResult, RequestError};
@@ -43,7 +43,7 @@ impl ReplyTo {
     /// Like [`Self::respond_throttled`], but reuses `memory` to avoid an allocation.
     pub(crate) fn respond_in<'a>(
         &self,
-        memory: &mut FrameMemory,
+        memory: &mut FrameBuffer,
         response: &impl Message<'a>,
         throttle_ms: u32,
     ) -> HandlerResult {

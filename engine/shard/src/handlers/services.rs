@@ -55,14 +55,14 @@ impl Services {
 
     pub(crate) fn handle_connection_closed(&mut self, id: ConnectionId) {
         if let Some(instance) = self.clients.remove(&id).and_then(|client| client.instance) {
-            self.telemetry.forget(instance);
+            self.telemetry.remove(instance);
         }
     }
 
     /// Returns the next coordinator result for a delayed operation.
     #[inline]
     pub(crate) fn poll_trigger(&mut self) -> Option<(RequestId, Trigger)> {
-        let reply = self.coordinator.next_reply()?;
+        let reply = self.coordinator.poll_reply()?;
         let id = reply.request();
         let trigger = match reply {
             Reply::Join(_, result) => Trigger::GroupJoined(GroupJoined(result)),
@@ -91,7 +91,7 @@ impl ClientInfo {
 
     pub(super) fn source<'a>(&'a self, call: &RequestContext<'a>) -> Source<'a> {
         let software = (self.software.0.as_str(), self.software.1.as_str());
-        Source { client_id: call.client_id.unwrap_or_default(), software, peer: call.session().address }
+        Source { client_id: call.client_id.unwrap_or_default(), software, address: call.session().address }
     }
 }
 

@@ -30,8 +30,8 @@ pub(crate) fn place(cx: &Context<'_>, topic: &TopicImage, assignment: &Partition
     let index = assignment.index.0;
     match cx.logs.find(topic.id(), index) {
         Some(id) => Location::Local(id),
-        None if assignment.leader.0 != cx.config.node_id || cx.seat.owns(topic.id(), index) => Location::NotLeader,
-        None => Location::Remote(cx.seat.owner(topic.id(), index)),
+        None if assignment.leader.0 != cx.config.node_id || cx.topology.owns(topic.id(), index) => Location::NotLeader,
+        None => Location::Remote(cx.topology.owner(topic.id(), index)),
     }
 }
 

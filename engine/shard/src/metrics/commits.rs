@@ -10,7 +10,7 @@ use crate::types::Instant;
 
 /// Journal commit statistics of one shard.
 #[derive(Clone, Debug, Default)]
-pub struct Commits {
+pub struct CommitStats {
     /// Last sequence and submission time of each iteration whose commits are not yet durable.
     in_flight: VecDeque<(u64, Instant)>,
     submitted: u64,
@@ -18,7 +18,7 @@ pub struct Commits {
     latency: Histogram,
 }
 
-impl Commits {
+impl CommitStats {
     /// Starts counting after `sequence`.
     pub fn new(sequence: u64) -> Self {
         Self { submitted: sequence, ..Self::default() }
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn latency_is_sampled_per_iteration() {
-        let mut commits = Commits::new(7);
+        let mut commits = CommitStats::new(7);
         commits.submitted(7, Instant(100));
         commits.submitted(9, Instant(100));
         commits.submitted(9, Instant(150));

@@ -3,12 +3,12 @@
 //! A bucket's width is at most a quarter of its lower bound, which limits the quantile error to 25%.
 
 /// Base-2 logarithm of the number of buckets per power of two.
-const PARTS_LOG2: u32 = 2;
-const PARTS: u64 = 1 << PARTS_LOG2;
+const SUB_BUCKETS_LOG2: u32 = 2;
+const SUB_BUCKETS: u64 = 1 << SUB_BUCKETS_LOG2;
 /// Values of 2^27 µs (134 s) and above fall in the last bucket.
 const OCTAVE_MAX: u32 = 27;
 /// Number of buckets.
-pub const BUCKETS: usize = (((OCTAVE_MAX - PARTS_LOG2) as usize + 1) << PARTS_LOG2) + 1;
+pub const BUCKETS: usize = (((OCTAVE_MAX - SUB_BUCKETS_LOG2) as usize + 1) << SUB_BUCKETS_LOG2) + 1;
 
 /// Histogram of durations in microseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,19 +62,19 @@ impl Histogram {
     }
 
     /// Returns the midpoint of the bucket that contains a quantile (0 to 1), or `None` if there are no samples.
-    pub fn quantile_us(&self, part: f64) -> Option<u64> {
+    pub fn quantile_us(&self, fraction: f64) -> Option<u64> {
         let count = self.count();
         if count == 0 {
             return None;
         }
         // `f64::ceil` is not available in `core`.
-        let exact = part * count as f64;
+        let exact = fraction * count as f64;
         let rank = (exact as u64 + u64::from(exact > (exact as u64) as f64)).clamp(1, count);
         let mut seen = 0;
-        for (bucket, times) in self.buckets.iter().enumerate() {
-            seen += times;
+        for (bucket, samples) in self.buckets.iter().enumerate() {
+            seen += samples;
             if seen >= rank {
-                let (begin, end) = (begin_of(bucket), begin_of(bucket + 1));
+                let (begin, end) = (lower_bound(bucket), lower_bound(bucket + 1));
                 return Some(begin + (end - begin) / 2);
             }
         }
@@ -83,24 +83,24 @@ impl Histogram {
 }
 
 fn bucket_of(time_us: u64) -> usize {
-    if time_us < PARTS {
+    if time_us < SUB_BUCKETS {
         return time_us as usize;
     }
     let octave = 63 - time_us.leading_zeros();
     if octave >= OCTAVE_MAX {
         return BUCKETS - 1;
     }
-    let part = (time_us >> (octave - PARTS_LOG2)) & (PARTS - 1);
-    ((((octave - PARTS_LOG2) as u64 + 1) << PARTS_LOG2) + part) as usize
+    let fraction = (time_us >> (octave - SUB_BUCKETS_LOG2)) & (SUB_BUCKETS - 1);
+    ((((octave - SUB_BUCKETS_LOG2) as u64 + 1) << SUB_BUCKETS_LOG2) + fraction) as usize
 }
 
-fn begin_of(bucket: usize) -> u64 {
+fn lower_bound(bucket: usize) -> u64 {
     let bucket = bucket as u64;
-    if bucket < PARTS {
+    if bucket < SUB_BUCKETS {
         return bucket;
     }
-    let octave = (bucket >> PARTS_LOG2) as u32 - 1 + PARTS_LOG2;
-    (PARTS + (bucket & (PARTS - 1))) << (octave - PARTS_LOG2)
+    let octave = (bucket >> SUB_BUCKETS_LOG2) as u32 - 1 + SUB_BUCKETS_LOG2;
+    (SUB_BUCKETS + (bucket & (SUB_BUCKETS - 1))) << (octave - SUB_BUCKETS_LOG2)
 }
 
 #[cfg(test)]
@@ -109,10 +109,10 @@ mod tests {
 
     #[test]
     fn buckets_are_contiguous() {
-        assert_eq!(begin_of(BUCKETS - 1), 1 << OCTAVE_MAX);
+        assert_eq!(lower_bound(BUCKETS - 1), 1 << OCTAVE_MAX);
         for bucket in 0..BUCKETS {
-            let (begin, end) = (begin_of(bucket), begin_of(bucket + 1));
-            assert!(begin < end && (end - begin) * PARTS <= begin.max(PARTS), "{bucket}: {begin}..{end}");
+            let (begin, end) = (lower_bound(bucket), lower_bound(bucket + 1));
+            assert!(begin < end && (end - begin) * SUB_BUCKETS <= begin.max(SUB_BUCKETS), "{bucket}: {begin}..{end}");
             assert_eq!((bucket_of(begin), bucket_of(end - 1)), (bucket, bucket));
         }
         assert_eq!(bucket_of(u64::MAX), BUCKETS - 1);
@@ -124,9 +124,9 @@ mod tests {
         assert_eq!(histogram.quantile_us(0.5), None);
         (1..=10_000).for_each(|time_us| histogram.record(time_us));
         assert_eq!((histogram.count(), histogram.sum_us()), (10_000, 50_005_000));
-        for (part, exact) in [(0.0001, 1.0), (0.5, 5_000.0), (0.99, 9_900.0), (1.0, 10_000.0)] {
-            let found = histogram.quantile_us(part).unwrap() as f64;
-            assert!((found - exact).abs() <= exact / PARTS as f64, "{part}: {found} instead of {exact}");
+        for (fraction, exact) in [(0.0001, 1.0), (0.5, 5_000.0), (0.99, 9_900.0), (1.0, 10_000.0)] {
+            let found = histogram.quantile_us(fraction).unwrap() as f64;
+            assert!((found - exact).abs() <= exact / SUB_BUCKETS as f64, "{fraction}: {found} instead of {exact}");
         }
         assert_eq!((histogram.below(1), histogram.below(1_024), histogram.below(1 << 40)), (0, 1_023, 10_000));
     }

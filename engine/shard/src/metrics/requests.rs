@@ -16,24 +16,24 @@ const KEYS: usize = 128;
 const NONE: u8 = u8::MAX;
 
 /// Maps an API key to its index in [`ApiKey::ALL`].
-const PLACES: [u8; KEYS] = {
-    let mut places = [NONE; KEYS];
-    let mut place = 0;
-    while place < ApiKey::ALL.len() {
-        let api = ApiKey::ALL[place];
+const API_INDEXES: [u8; KEYS] = {
+    let mut indexes = [NONE; KEYS];
+    let mut index = 0;
+    while index < ApiKey::ALL.len() {
+        let api = ApiKey::ALL[index];
         assert!(api.max_version() < VERSIONS_MAX as i16);
-        places[api.key() as usize] = place as u8;
-        place += 1;
+        indexes[api.key() as usize] = index as u8;
+        index += 1;
     }
     assert!(ApiKey::ALL.len() < NONE as usize);
-    places
+    indexes
 };
 
 /// API, version and arrival time of a request whose header is not yet validated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Received {
     at: Instant,
-    place: u8,
+    index: u8,
     version: u8,
 }
 
@@ -41,17 +41,21 @@ impl Received {
     /// Reads the API key and version from the start of `frame`.
     pub(crate) fn new(frame: &[u8], at: Instant) -> Self {
         let Some([key, key_low, version, version_low]) = frame.first_chunk().copied() else {
-            return Self { at, place: NONE, version: 0 };
+            return Self { at, index: NONE, version: 0 };
         };
         let key = usize::from(u16::from_be_bytes([key, key_low]));
         let version = u16::from_be_bytes([version, version_low]);
-        Self { at, place: PLACES.get(key).copied().unwrap_or(NONE), version: u8::try_from(version).unwrap_or(u8::MAX) }
+        Self {
+            at,
+            index: API_INDEXES.get(key).copied().unwrap_or(NONE),
+            version: u8::try_from(version).unwrap_or(u8::MAX),
+        }
     }
 }
 
 /// Request statistics of one API.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ApiFigures {
+pub struct ApiStats {
     /// Completed requests, indexed by version.
     pub versions: [u64; VERSIONS_MAX],
     /// Latency in microseconds.
@@ -60,21 +64,21 @@ pub struct ApiFigures {
 
 /// Request statistics of all APIs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Requests {
+pub struct RequestStats {
     /// In the order of [`ApiKey::ALL`].
-    apis: Box<[ApiFigures]>,
+    apis: Box<[ApiStats]>,
 }
 
-impl Default for Requests {
+impl Default for RequestStats {
     fn default() -> Self {
-        Self { apis: vec![ApiFigures::default(); ApiKey::ALL.len()].into_boxed_slice() }
+        Self { apis: vec![ApiStats::default(); ApiKey::ALL.len()].into_boxed_slice() }
     }
 }
 
-impl Requests {
+impl RequestStats {
     /// Records a completed request.
-    pub(crate) fn answered(&mut self, request: Received, now: Instant) {
-        let Some(api) = self.apis.get_mut(usize::from(request.place)) else { return };
+    pub(crate) fn record(&mut self, request: Received, now: Instant) {
+        let Some(api) = self.apis.get_mut(usize::from(request.index)) else { return };
         // ApiVersions gets a response even for an unknown version.
         if let Some(version) = api.versions.get_mut(usize::from(request.version)) {
             *version += 1;
@@ -91,14 +95,14 @@ impl Requests {
     }
 
     /// Iterates over the APIs with at least one request.
-    pub fn iter(&self) -> impl Iterator<Item = (ApiKey, &ApiFigures)> {
+    pub fn iter(&self) -> impl Iterator<Item = (ApiKey, &ApiStats)> {
         let all = ApiKey::ALL.iter().copied().zip(&self.apis);
-        all.filter(|(_, figures)| figures.latency.count() > 0)
+        all.filter(|(_, stats)| stats.latency.count() > 0)
     }
 
     /// Returns the statistics of `api`.
-    pub fn of(&self, api: ApiKey) -> &ApiFigures {
-        &self.apis[usize::from(PLACES[api.key() as usize])]
+    pub fn get(&self, api: ApiKey) -> &ApiStats {
+        &self.apis[usize::from(API_INDEXES[api.key() as usize])]
     }
 }
 
@@ -113,7 +117,7 @@ mod tests {
 
     #[test]
     fn counts_by_api_and_version() {
-        let mut requests = Requests::default();
+        let mut requests = RequestStats::default();
         for (frame, now) in [
             (&frame(0, 9)[..], 1_500),
             (&frame(0, 13), 1_100),
@@ -126,17 +130,17 @@ mod tests {
             (&frame(0, 9)[..3], 1_000),
             (&[], 1_000),
         ] {
-            requests.answered(Received::new(frame, Instant(1_000)), Instant(now));
+            requests.record(Received::new(frame, Instant(1_000)), Instant(now));
         }
         let counted: alloc::vec::Vec<_> = requests
             .iter()
-            .map(|(api, figures)| (api, figures.latency.count(), figures.versions.iter().sum::<u64>()))
+            .map(|(api, stats)| (api, stats.latency.count(), stats.versions.iter().sum::<u64>()))
             .collect();
         assert_eq!(counted, [(ApiKey::Produce, 3, 3), (ApiKey::ApiVersions, 3, 1)]);
-        let produce = requests.of(ApiKey::Produce);
+        let produce = requests.get(ApiKey::Produce);
         assert_eq!((produce.versions[9], produce.versions[13], produce.latency.sum_us()), (2, 1, 600));
         let mut twice = requests.clone();
         twice.add(&requests);
-        assert_eq!(twice.of(ApiKey::Produce).versions[9], 4);
+        assert_eq!(twice.get(ApiKey::Produce).versions[9], 4);
     }
 }

@@ -6,61 +6,61 @@ use alloc::vec::Vec;
 
 use corelog_wire::ids::TopicId;
 
-use super::{Commits, LogCounts, PartitionCounts, Requests};
+use super::{CommitStats, LogCounts, PartitionCounts, RequestStats};
 
 /// The counters and gauges of one shard.
 #[derive(Clone, Debug, Default)]
-pub struct Figures {
+pub struct MetricsSnapshot {
     /// Requests completed on this shard's connections.
-    pub requests: Requests,
+    pub requests: RequestStats,
     /// Connections and requests.
-    pub front: FrontFigures,
+    pub server: ServerStats,
     /// Logs and journal.
-    pub logs: LogFigures,
+    pub logs: LogStats,
     /// Commits of the journal.
-    pub commits: Commits,
+    pub commits: CommitStats,
     /// Node-wide values, reported only by the metadata shard.
-    pub node: Option<NodeFigures>,
+    pub node: Option<NodeStats>,
     /// Sum over all partitions, including deleted ones.
     pub total: PartitionCounts,
     /// Partitions that this shard leads.
     pub partition_count: u64,
     /// Topics with partitions here, in the order of their creation.
-    pub topics: Vec<TopicFigures>,
+    pub topics: Vec<TopicStats>,
     /// Per-partition values, up to the cardinality limit.
-    pub partitions: Vec<PartitionFigures>,
+    pub partitions: Vec<PartitionStats>,
     /// Number of groups that this shard coordinates.
     pub group_count: u64,
     /// Per-group values, up to the cardinality limit.
-    pub groups: Vec<GroupFigures>,
+    pub groups: Vec<GroupSnapshot>,
     /// Log compaction.
     pub cleaner: CleanerStats,
 }
 
 /// Connection and request gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct FrontFigures {
+pub struct ServerStats {
     /// Open connections.
     pub connections: u64,
     /// Delayed operations in the purgatory.
     pub requests_waiting: u64,
     /// Produce requests blocked by log back-pressure.
-    pub produce_waiting_for_room: u64,
+    pub blocked_produce_requests: u64,
     /// Fetches that wait for memory.
     pub fetches_waiting_for_memory: u64,
     /// Connections blocked until the client reads pending responses.
-    pub connections_waiting_to_be_sent: u64,
+    pub send_blocked_connections: u64,
     /// Bytes held by fetch reads and by unsent large responses.
     pub read_bytes: u64,
     /// Bytes of requests forwarded to other shards.
-    pub lent_bytes: u64,
+    pub forwarded_bytes: u64,
     /// Connections with a zero-copy send in progress.
-    pub lending_connections: u64,
+    pub splicing_connections: u64,
 }
 
 /// Storage gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LogFigures {
+pub struct LogStats {
     /// Counters.
     pub counts: LogCounts,
     /// Size of the tail cache, clean and dirty.
@@ -97,7 +97,7 @@ pub struct LogFigures {
 
 /// Cluster metadata gauges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct NodeFigures {
+pub struct NodeStats {
     /// Topics.
     pub topics: u64,
     /// Partitions of all topics.
@@ -110,7 +110,7 @@ pub struct NodeFigures {
 
 /// Totals over consecutively stored partitions of one topic. A topic may have several entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicFigures {
+pub struct TopicStats {
     /// Topic id.
     pub id: TopicId,
     /// Topic name.
@@ -123,7 +123,7 @@ pub struct TopicFigures {
 
 /// Size and offsets of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PartitionFigures {
+pub struct PartitionStats {
     /// Index into [`MetricsSnapshot::topics`].
     pub topic: usize,
     /// Partition index.
@@ -142,7 +142,7 @@ pub struct PartitionFigures {
 
 /// State and committed offsets of one consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct GroupFigures {
+pub struct GroupSnapshot {
     /// Group id.
     pub group: String,
     /// State name, as in DescribeGroups.

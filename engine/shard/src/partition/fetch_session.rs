@@ -51,7 +51,7 @@ pub(crate) struct FetchPartition {
 
 /// The response fields that determine whether an incremental response includes a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct News {
+pub(crate) struct PartitionResponseState {
     pub(crate) error: ErrorCode,
     pub(crate) high_watermark: Offset,
     pub(crate) log_start_offset: Offset,
@@ -89,9 +89,9 @@ pub(crate) struct SessionRequest {
 #[derive(Debug)]
 pub(crate) struct FetchSessions {
     slots_max: usize,
-    sessions: BTreeMap<i32, Session>,
+    sessions: BTreeMap<i32, FetchSession>,
     /// Session ids ordered by time of last use.
-    used: BTreeSet<(u64, i32)>,
+    by_last_use: BTreeSet<(u64, i32)>,
     /// Ids of the sessions old enough to be evicted by a larger one, ordered by size.
     evictable: BTreeSet<(usize, i32)>,
     partitions: usize,
@@ -99,25 +99,25 @@ pub(crate) struct FetchSessions {
 }
 
 #[derive(Debug)]
-struct Session {
+struct FetchSession {
     uses_topic_ids: bool,
     created_ms: u64,
-    used_ms: u64,
+    last_used_ms: u64,
     /// The epoch expected in the next request.
     epoch: i32,
     /// Partitions in fetch order.
-    order: BTreeMap<u64, Cached>,
+    order: BTreeMap<u64, CachedPartition>,
     /// Each partition's key in `order`.
-    places: BTreeMap<(TopicKey, i32), u64>,
-    next_place: u64,
+    positions: BTreeMap<(TopicKey, i32), u64>,
+    next_position: u64,
     /// The partition count included in the cache's total.
-    counted: usize,
+    cached_size: usize,
     is_evictable: bool,
 }
 
 #[derive(Debug)]
-struct Cached {
-    wanted: FetchPartition,
+struct CachedPartition {
+    requested: FetchPartition,
     /// The value last sent; -1 initially and after an error.
     high_watermark: Offset,
     log_start_offset: Offset,
@@ -129,7 +129,7 @@ impl FetchSessions {
         Self {
             slots_max,
             sessions: BTreeMap::new(),
-            used: BTreeSet::new(),
+            by_last_use: BTreeSet::new(),
             evictable: BTreeSet::new(),
             partitions: 0,
             random: SplitMix64::seed_from_u64(seed),
@@ -163,7 +163,7 @@ impl FetchSessions {
         }
         session.update(partitions, forgotten);
         let size = session.order.len();
-        let others = self.partitions - session.counted;
+        let others = self.partitions - session.cached_size;
         if size > limits::FETCH_SESSION_PARTITIONS_MAX || others + size > limits::FETCH_SESSIONS_PARTITIONS_MAX {
             // The client retries with a full fetch, which is served without a session.
             self.remove(request.id);
@@ -176,7 +176,7 @@ impl FetchSessions {
         session.epoch = next_epoch(session.epoch);
         let epoch = session.epoch;
         partitions.clear();
-        partitions.extend(session.order.values().map(|cached| cached.wanted.clone()));
+        partitions.extend(session.order.values().map(|cached| cached.requested.clone()));
         self.touch(request.id, now_ms);
         Ok(FetchContext::Incremental { id: request.id, epoch })
     }
@@ -188,18 +188,18 @@ impl FetchSessions {
         now_ms: u64,
         context: &FetchContext,
         partitions: &[FetchPartition],
-        news: &[News],
+        state: &[PartitionResponseState],
         send: &mut [bool],
     ) -> Result<i32, ErrorCode> {
-        assert!(partitions.len() == news.len() && news.len() == send.len(), "one entry per partition");
+        assert!(partitions.len() == state.len() && state.len() == send.len(), "one entry per partition");
         match *context {
             FetchContext::Sessionless => Ok(NO_SESSION),
-            FetchContext::Full { uses_topic_ids } => Ok(self.create(now_ms, uses_topic_ids, partitions, news)),
+            FetchContext::Full { uses_topic_ids } => Ok(self.create(now_ms, uses_topic_ids, partitions, state)),
             FetchContext::Incremental { id, epoch } => {
                 let session = self.sessions.get_mut(&id).filter(|session| session.epoch == epoch);
                 let session = session.ok_or(ErrorCode::INVALID_FETCH_SESSION_EPOCH)?;
-                for ((wanted, news), send) in partitions.iter().zip(news).zip(send) {
-                    *send = session.has_to_hear(wanted, *news);
+                for ((requested, state), send) in partitions.iter().zip(state).zip(send) {
+                    *send = session.must_respond(requested, *state);
                 }
                 Ok(id)
             }
@@ -212,7 +212,13 @@ impl FetchSessions {
         (self.sessions.len(), self.partitions)
     }
 
-    fn create(&mut self, now_ms: u64, uses_topic_ids: bool, partitions: &[FetchPartition], news: &[News]) -> i32 {
+    fn create(
+        &mut self,
+        now_ms: u64,
+        uses_topic_ids: bool,
+        partitions: &[FetchPartition],
+        state: &[PartitionResponseState],
+    ) -> i32 {
         if partitions.is_empty() || partitions.len() > limits::FETCH_SESSION_PARTITIONS_MAX {
             return NO_SESSION;
         }
@@ -223,23 +229,23 @@ impl FetchSessions {
         if self.slots_max == 0 || is_full(self) && !self.evict_one(now_ms, partitions.len()) || is_full(self) {
             return NO_SESSION;
         }
-        let mut session = Session {
+        let mut session = FetchSession {
             uses_topic_ids,
             created_ms: now_ms,
-            used_ms: now_ms,
+            last_used_ms: now_ms,
             epoch: next_epoch(INITIAL_EPOCH),
             order: BTreeMap::new(),
-            places: BTreeMap::new(),
-            next_place: 0,
-            counted: 0,
+            positions: BTreeMap::new(),
+            next_position: 0,
+            cached_size: 0,
             is_evictable: false,
         };
-        for (wanted, news) in partitions.iter().zip(news) {
-            session.add(wanted.clone(), *news);
+        for (requested, state) in partitions.iter().zip(state) {
+            session.add(requested.clone(), *state);
         }
         let id = self.unused_id();
         self.sessions.insert(id, session);
-        self.used.insert((now_ms, id));
+        self.by_last_use.insert((now_ms, id));
         self.touch(id, now_ms);
         id
     }
@@ -247,8 +253,8 @@ impl FetchSessions {
     /// Evicts a stale session, or else an evictable one with fewer than `size` partitions. Returns whether it found
     /// one.
     fn evict_one(&mut self, now_ms: u64, size: usize) -> bool {
-        let Some(&(used_ms, oldest)) = self.used.first() else { return false };
-        if now_ms.saturating_sub(used_ms) > limits::FETCH_SESSION_EVICTION_MS {
+        let Some(&(last_used_ms, oldest)) = self.by_last_use.first() else { return false };
+        if now_ms.saturating_sub(last_used_ms) > limits::FETCH_SESSION_EVICTION_MS {
             self.remove(oldest);
             return true;
         }
@@ -264,27 +270,27 @@ impl FetchSessions {
     /// Marks a session as used and updates the eviction indexes.
     fn touch(&mut self, id: i32, now_ms: u64) {
         let session = self.sessions.get_mut(&id).expect("the session exists");
-        self.used.remove(&(session.used_ms, id));
-        session.used_ms = now_ms;
-        self.used.insert((now_ms, id));
+        self.by_last_use.remove(&(session.last_used_ms, id));
+        session.last_used_ms = now_ms;
+        self.by_last_use.insert((now_ms, id));
         if session.is_evictable {
-            self.evictable.remove(&(session.counted, id));
+            self.evictable.remove(&(session.cached_size, id));
         }
-        self.partitions = self.partitions - session.counted + session.order.len();
-        session.counted = session.order.len();
+        self.partitions = self.partitions - session.cached_size + session.order.len();
+        session.cached_size = session.order.len();
         session.is_evictable = now_ms.saturating_sub(session.created_ms) > limits::FETCH_SESSION_EVICTION_MS;
         if session.is_evictable {
-            self.evictable.insert((session.counted, id));
+            self.evictable.insert((session.cached_size, id));
         }
     }
 
     fn remove(&mut self, id: i32) {
         let Some(session) = self.sessions.remove(&id) else { return };
-        self.used.remove(&(session.used_ms, id));
+        self.by_last_use.remove(&(session.last_used_ms, id));
         if session.is_evictable {
-            self.evictable.remove(&(session.counted, id));
+            self.evictable.remove(&(session.cached_size, id));
         }
-        self.partitions -= session.counted;
+        self.partitions -= session.cached_size;
     }
 
     /// Draws a positive id that is not in use.
@@ -298,69 +304,72 @@ impl FetchSessions {
     }
 }
 
-impl Session {
-    fn update(&mut self, named: &[FetchPartition], forgotten: impl Iterator<Item = (TopicKey, i32)>) {
-        for wanted in named {
-            match self.places.get(&key(wanted)) {
-                Some(place) => {
-                    self.order.get_mut(place).expect("positions index the fetch order").wanted = wanted.clone()
+impl FetchSession {
+    fn update(&mut self, updates: &[FetchPartition], forgotten: impl Iterator<Item = (TopicKey, i32)>) {
+        for requested in updates {
+            match self.positions.get(&key(requested)) {
+                Some(position) => {
+                    self.order.get_mut(position).expect("positions index the fetch order").requested = requested.clone()
                 }
                 None => {
-                    let nothing = News {
+                    let initial = PartitionResponseState {
                         error: ErrorCode::NONE,
                         high_watermark: Offset::NONE,
                         log_start_offset: Offset::NONE,
                         has_records: false,
                         diverges: false,
                     };
-                    self.add(wanted.clone(), nothing);
+                    self.add(requested.clone(), initial);
                 }
             }
         }
         for key in forgotten {
-            if let Some(place) = self.places.remove(&key) {
-                self.order.remove(&place);
+            if let Some(position) = self.positions.remove(&key) {
+                self.order.remove(&position);
             }
         }
     }
 
     /// Appends a partition with the state last sent for it, replacing any earlier entry.
-    fn add(&mut self, wanted: FetchPartition, news: News) {
-        let high_watermark = if news.error.is_none() { news.high_watermark } else { Offset::NONE };
-        if let Some(place) = self.places.insert(key(&wanted), self.next_place) {
-            self.order.remove(&place);
+    fn add(&mut self, requested: FetchPartition, state: PartitionResponseState) {
+        let high_watermark = if state.error.is_none() { state.high_watermark } else { Offset::NONE };
+        if let Some(position) = self.positions.insert(key(&requested), self.next_position) {
+            self.order.remove(&position);
         }
-        self.order.insert(self.next_place, Cached { wanted, high_watermark, log_start_offset: news.log_start_offset });
-        self.next_place += 1;
+        self.order.insert(
+            self.next_position,
+            CachedPartition { requested, high_watermark, log_start_offset: state.log_start_offset },
+        );
+        self.next_position += 1;
     }
 
     /// Returns whether the response must include the partition, and updates the cached state.
-    fn has_to_hear(&mut self, wanted: &FetchPartition, news: News) -> bool {
+    fn must_respond(&mut self, requested: &FetchPartition, state: PartitionResponseState) -> bool {
         // A later request may have removed the partition.
-        let Some(place) = self.places.get(&key(wanted)).copied() else { return false };
-        let cached = self.order.get_mut(&place).expect("positions index the fetch order");
-        let is_error = !news.error.is_none();
-        let changed = news.has_records
-            || news.diverges
+        let Some(position) = self.positions.get(&key(requested)).copied() else { return false };
+        let cached = self.order.get_mut(&position).expect("positions index the fetch order");
+        let is_error = !state.error.is_none();
+        let changed = state.has_records
+            || state.diverges
             || is_error
-            || cached.high_watermark != news.high_watermark
-            || cached.log_start_offset != news.log_start_offset;
+            || cached.high_watermark != state.high_watermark
+            || cached.log_start_offset != state.log_start_offset;
         // Ensures that the first response after an error includes the partition.
-        cached.high_watermark = if is_error { Offset::NONE } else { news.high_watermark };
-        cached.log_start_offset = news.log_start_offset;
+        cached.high_watermark = if is_error { Offset::NONE } else { state.high_watermark };
+        cached.log_start_offset = state.log_start_offset;
         // Failing partitions rotate too, or they would use up the byte limit of every fetch.
-        if news.has_records || is_error {
-            let cached = self.order.remove(&place).expect("looked up above");
-            self.places.insert(key(&cached.wanted), self.next_place);
-            self.order.insert(self.next_place, cached);
-            self.next_place += 1;
+        if state.has_records || is_error {
+            let cached = self.order.remove(&position).expect("looked up above");
+            self.positions.insert(key(&cached.requested), self.next_position);
+            self.order.insert(self.next_position, cached);
+            self.next_position += 1;
         }
         changed
     }
 }
 
-fn key(wanted: &FetchPartition) -> (TopicKey, i32) {
-    (wanted.topic.clone(), wanted.partition)
+fn key(requested: &FetchPartition) -> (TopicKey, i32) {
+    (requested.topic.clone(), requested.partition)
 }
 
 /// Increments an epoch, wrapping to 1 because 0 requests a new session.

@@ -19,7 +19,7 @@ use crate::types::{ConnectionId, Instant, RequestId};
 #[derive(Debug)]
 pub(crate) struct Purgatory<T> {
     /// Keys into `entries`. Operations are too large to store in tree nodes.
-    parked: BTreeMap<RequestId, usize>,
+    by_id: BTreeMap<RequestId, usize>,
     entries: Slab<Entry<T>>,
     deadlines: BTreeSet<(Instant, RequestId)>,
     /// Waiters for journal progress in append order: index 1 if they need a sync, 0 otherwise. Each queue is nearly
@@ -27,13 +27,13 @@ pub(crate) struct Purgatory<T> {
     acks: [VecDeque<(AckPoint, RequestId)>; 2],
     /// Waiters for new records, with the partition's index in the request.
     watches: BTreeMap<(PartitionId, RequestId), usize>,
-    reads: BTreeMap<ReadId, AwaitedRead>,
+    reads: BTreeMap<ReadId, ReadWaiter>,
     proposals: BTreeMap<ProposalId, Vec<RequestId>>,
 }
 
 /// An operation that waits for a disk read or timestamp lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct AwaitedRead {
+pub(crate) struct ReadWaiter {
     pub(crate) id: RequestId,
     /// Index of the partition in the request.
     pub(crate) index: usize,
@@ -43,7 +43,7 @@ pub(crate) struct AwaitedRead {
 
 #[derive(Debug)]
 struct Entry<T> {
-    request: T,
+    operation: T,
     deadline: Option<Instant>,
     watched: Vec<PartitionId>,
 }
@@ -51,7 +51,7 @@ struct Entry<T> {
 impl<T> Default for Purgatory<T> {
     fn default() -> Self {
         Self {
-            parked: BTreeMap::new(),
+            by_id: BTreeMap::new(),
             entries: Slab::new(),
             deadlines: BTreeSet::new(),
             acks: [const { VecDeque::new() }; 2],
@@ -64,32 +64,32 @@ impl<T> Default for Purgatory<T> {
 
 impl<T> Purgatory<T> {
     pub(crate) fn is_empty(&self) -> bool {
-        self.parked.is_empty()
+        self.by_id.is_empty()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.parked.len()
+        self.by_id.len()
     }
 
     /// Adds an operation with an optional monotonic deadline.
-    pub(crate) fn park(&mut self, id: RequestId, request: T, deadline: Option<Instant>) {
+    pub(crate) fn insert(&mut self, id: RequestId, operation: T, deadline: Option<Instant>) {
         if let Some(deadline) = deadline {
             self.deadlines.insert((deadline, id));
         }
-        let place = self.entries.insert(Entry { request, deadline, watched: Vec::new() });
-        let before = self.parked.insert(id, place);
+        let key = self.entries.insert(Entry { operation, deadline, watched: Vec::new() });
+        let before = self.by_id.insert(id, key);
         assert!(before.is_none(), "operation inserted twice");
     }
 
     pub(crate) fn get_mut(&mut self, id: RequestId) -> Option<&mut T> {
-        Some(&mut self.entry(id)?.request)
+        Some(&mut self.entry(id)?.operation)
     }
 
     /// Removes an operation with its deadline and watches.
     pub(crate) fn take(&mut self, id: RequestId) -> Option<T> {
-        let mut entry = self.entries.remove(self.parked.remove(&id)?);
-        Self::forget(&mut self.deadlines, &mut self.watches, id, &mut entry);
-        Some(entry.request)
+        let mut entry = self.entries.remove(self.by_id.remove(&id)?);
+        Self::unregister(&mut self.deadlines, &mut self.watches, id, &mut entry);
+        Some(entry.operation)
     }
 
     /// Registers an operation to be woken when the journal reaches `ack`.
@@ -116,9 +116,9 @@ impl<T> Purgatory<T> {
     }
 
     /// Removes an operation's deadline and watches but keeps the operation.
-    pub(crate) fn settle(&mut self, id: RequestId) {
-        if let Some(place) = self.parked.get(&id) {
-            Self::forget(&mut self.deadlines, &mut self.watches, id, &mut self.entries[*place]);
+    pub(crate) fn unwatch(&mut self, id: RequestId) {
+        if let Some(key) = self.by_id.get(&id) {
+            Self::unregister(&mut self.deadlines, &mut self.watches, id, &mut self.entries[*key]);
         }
     }
 
@@ -137,12 +137,12 @@ impl<T> Purgatory<T> {
         self.watches.range((partition, first)..=(partition, last)).map(|((_, id), index)| (*id, *index))
     }
 
-    pub(crate) fn wait_for_read(&mut self, read: ReadId, awaited: AwaitedRead) {
+    pub(crate) fn wait_for_read(&mut self, read: ReadId, awaited: ReadWaiter) {
         self.reads.insert(read, awaited);
     }
 
     /// Removes the waiter for a finished read or lookup. Its operation may already have been removed.
-    pub(crate) fn read_ended(&mut self, read: ReadId) -> Option<AwaitedRead> {
+    pub(crate) fn take_read_waiter(&mut self, read: ReadId) -> Option<ReadWaiter> {
         self.reads.remove(&read)
     }
 
@@ -156,7 +156,7 @@ impl<T> Purgatory<T> {
     }
 
     /// Removes the waiters for a decided proposal. Their operations may already have been removed.
-    pub(crate) fn proposal_decided(&mut self, proposal: ProposalId) -> Vec<RequestId> {
+    pub(crate) fn take_proposal_waiters(&mut self, proposal: ProposalId) -> Vec<RequestId> {
         self.proposals.remove(&proposal).unwrap_or_default()
     }
 
@@ -178,19 +178,19 @@ impl<T> Purgatory<T> {
     /// Removes the oldest operation of a connection.
     pub(crate) fn take_any_of(&mut self, connection: ConnectionId) -> Option<(RequestId, T)> {
         let all = RequestId { connection, number: 0 }..=RequestId { connection, number: u64::MAX };
-        let id = *self.parked.range(all).next()?.0;
-        self.take(id).map(|request| (id, request))
+        let id = *self.by_id.range(all).next()?.0;
+        self.take(id).map(|operation| (id, operation))
     }
 
     pub(crate) fn ids(&self) -> Vec<RequestId> {
-        self.parked.keys().copied().collect()
+        self.by_id.keys().copied().collect()
     }
 
     fn entry(&mut self, id: RequestId) -> Option<&mut Entry<T>> {
-        self.entries.get_mut(*self.parked.get(&id)?)
+        self.entries.get_mut(*self.by_id.get(&id)?)
     }
 
-    fn forget(
+    fn unregister(
         deadlines: &mut BTreeSet<(Instant, RequestId)>,
         watches: &mut BTreeMap<(PartitionId, RequestId), usize>,
         id: RequestId,
@@ -209,7 +209,7 @@ impl<T> Purgatory<T> {
     #[cfg(test)]
     pub(crate) fn size(&self) -> (usize, usize, usize) {
         let acks = self.acks.iter().map(VecDeque::len).sum::<usize>();
-        (self.parked.len(), self.deadlines.len() + self.watches.len(), acks + self.reads.len() + self.proposals.len())
+        (self.by_id.len(), self.deadlines.len() + self.watches.len(), acks + self.reads.len() + self.proposals.len())
     }
 }
 
@@ -218,7 +218,7 @@ mod tests {
     use alloc::vec;
 
     use super::*;
-    use crate::storage::{Durability, Reached};
+    use crate::storage::{Durability, JournalWatermarks};
 
     fn id(connection: u64, number: u64) -> RequestId {
         RequestId { connection: ConnectionId(connection), number }
@@ -227,9 +227,9 @@ mod tests {
     #[test]
     fn deadlines_pass_in_order_and_once() {
         let mut purgatory = Purgatory::default();
-        purgatory.park(id(1, 0), "late", Some(Instant(20)));
-        purgatory.park(id(1, 1), "early", Some(Instant(10)));
-        purgatory.park(id(1, 2), "never", None);
+        purgatory.insert(id(1, 0), "late", Some(Instant(20)));
+        purgatory.insert(id(1, 1), "early", Some(Instant(10)));
+        purgatory.insert(id(1, 2), "never", None);
         assert_eq!(purgatory.next_deadline(), Some(Instant(10)));
         assert_eq!(purgatory.next_expired(Instant(9)), None);
         assert_eq!(purgatory.next_expired(Instant(30)), Some(id(1, 1)));
@@ -247,10 +247,11 @@ mod tests {
         for (number, point) in
             [AckPoint::of(5, fsync), AckPoint::of(6, fsync), AckPoint::of(5, Durability::Write)].into_iter().enumerate()
         {
-            purgatory.park(id(1, number as u64), number, None);
+            purgatory.insert(id(1, number as u64), number, None);
             purgatory.wait_for_ack(id(1, number as u64), point);
         }
-        let reached = |written: u64, durable: u64| move |ack: AckPoint| Reached { written, durable }.is_reached(ack);
+        let reached =
+            |written: u64, durable: u64| move |ack: AckPoint| JournalWatermarks { written, durable }.is_reached(ack);
         assert_eq!(purgatory.next_acknowledged(reached(5, 4)), Some(id(1, 2)), "fsync does not hold up write");
         assert_eq!(purgatory.next_acknowledged(reached(5, 4)), None);
         assert_eq!(purgatory.next_acknowledged(reached(6, 5)), Some(id(1, 0)));
@@ -263,13 +264,13 @@ mod tests {
         let mut purgatory = Purgatory::default();
         let (hot, cold) = (PartitionId(7), PartitionId(8));
         for number in 0..3 {
-            purgatory.park(id(number, 0), number, Some(Instant(100)));
+            purgatory.insert(id(number, 0), number, Some(Instant(100)));
             purgatory.watch(id(number, 0), hot, 4);
         }
         purgatory.watch(id(1, 0), cold, 5);
         purgatory.watch(id(1, 0), cold, 6);
         assert_eq!(purgatory.watchers(cold).collect::<Vec<_>>(), vec![(id(1, 0), 6)]);
-        purgatory.settle(id(0, 0));
+        purgatory.unwatch(id(0, 0));
         assert_eq!(purgatory.get_mut(id(0, 0)), Some(&mut 0));
         assert_eq!(purgatory.take_any_of(ConnectionId(1)), Some((id(1, 0), 1)));
         assert_eq!(purgatory.take_any_of(ConnectionId(1)), None);
@@ -283,22 +284,22 @@ mod tests {
     #[test]
     fn reads_and_proposals_find_their_waiters() {
         let mut purgatory = Purgatory::default();
-        purgatory.park(id(1, 0), (), None);
-        let awaited = AwaitedRead { id: id(1, 0), index: 2, bytes: 7 };
+        purgatory.insert(id(1, 0), (), None);
+        let awaited = ReadWaiter { id: id(1, 0), index: 2, bytes: 7 };
         purgatory.wait_for_read(ReadId(3), awaited);
-        assert_eq!(purgatory.read_ended(ReadId(3)), Some(awaited));
-        assert_eq!(purgatory.read_ended(ReadId(3)), None);
+        assert_eq!(purgatory.take_read_waiter(ReadId(3)), Some(awaited));
+        assert_eq!(purgatory.take_read_waiter(ReadId(3)), None);
         purgatory.wait_for_proposal(id(1, 0), ProposalId(9));
         purgatory.wait_for_proposal(id(2, 0), ProposalId(9));
-        assert_eq!(purgatory.proposal_decided(ProposalId(9)), vec![id(1, 0), id(2, 0)]);
-        assert!(purgatory.proposal_decided(ProposalId(9)).is_empty());
+        assert_eq!(purgatory.take_proposal_waiters(ProposalId(9)), vec![id(1, 0), id(2, 0)]);
+        assert!(purgatory.take_proposal_waiters(ProposalId(9)).is_empty());
     }
 
     #[test]
     #[should_panic(expected = "inserted twice")]
     fn inserting_twice_panics() {
         let mut purgatory = Purgatory::default();
-        purgatory.park(id(1, 0), (), None);
-        purgatory.park(id(1, 0), (), None);
+        purgatory.insert(id(1, 0), (), None);
+        purgatory.insert(id(1, 0), (), None);
     }
 }

@@ -3,34 +3,34 @@
 //! Storage only reports how far a log is durable. This module decides which records are committed.
 
 use crate::io::Action;
-use crate::storage::log::partition_log::Partition;
-use crate::storage::{Logs, Lookup, PartitionId, Read, ReadRequest, TimestampTarget};
+use crate::storage::log::partition_log::PartitionLog;
+use crate::storage::{LogStore, Lookup, PartitionId, Read, ReadRequest, TimestampTarget};
 use crate::types::Offset;
 use alloc::vec::Vec;
 
 /// Returns the offset below which records are committed: the minimum durable end offset over the in-sync replicas.
 /// The local replica is currently the only one.
-pub(crate) fn high_watermark(log: &Partition) -> Offset {
+pub(crate) fn high_watermark(log: &PartitionLog) -> Offset {
     log.durable_end
 }
 
 /// Reads batches below the high watermark. See [`ReadRequest`] for the parameters.
 pub(crate) fn read(
-    logs: &mut Logs,
+    logs: &mut LogStore,
     id: PartitionId,
     from: Offset,
     max_bytes: usize,
-    whole_first: bool,
-    in_place: bool,
+    min_one_batch: bool,
+    zero_copy: bool,
     actions: &mut Vec<Action>,
 ) -> Read {
     let end = high_watermark(logs.partition(id));
-    logs.read(id, ReadRequest { from, end, max_bytes, whole_first, in_place }, actions)
+    logs.read(id, ReadRequest { from, end, max_bytes, min_one_batch, zero_copy }, actions)
 }
 
 /// Finds a record by timestamp below the high watermark.
 pub(crate) fn lookup_timestamp(
-    logs: &mut Logs,
+    logs: &mut LogStore,
     id: PartitionId,
     target: TimestampTarget,
     actions: &mut Vec<Action>,
@@ -39,7 +39,7 @@ pub(crate) fn lookup_timestamp(
 }
 
 /// Estimates the bytes between offset `from` and the high watermark.
-pub(crate) fn available_bytes(logs: &Logs, id: PartitionId, from: Offset) -> u64 {
+pub(crate) fn available_bytes(logs: &LogStore, id: PartitionId, from: Offset) -> u64 {
     let log = logs.partition(id);
     log.available_bytes(from, high_watermark(log))
 }

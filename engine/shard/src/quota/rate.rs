@@ -65,7 +65,7 @@ impl Rate {
 
     /// Returns `true` if there is unexpired usage.
     pub(crate) fn is_used(&mut self, windows: Windows, now_ms: u64) -> bool {
-        self.forget(windows, now_ms);
+        self.expire(windows, now_ms);
         self.sum() > 0.0
     }
 
@@ -73,7 +73,7 @@ impl Rate {
         self.samples.iter().map(|sample| sample.sum).sum()
     }
 
-    fn forget(&mut self, windows: Windows, now_ms: u64) {
+    fn expire(&mut self, windows: Windows, now_ms: u64) {
         let span_ms = u64::from(windows.count) * windows.length_ms;
         while self.samples.front().is_some_and(|sample| now_ms.saturating_sub(sample.last_ms) >= span_ms) {
             self.samples.pop_front();
@@ -82,7 +82,7 @@ impl Rate {
 
     /// Returns the averaging period: the elapsed time, padded to `count - 1` full windows.
     fn span_ms(&mut self, windows: Windows, now_ms: u64) -> f64 {
-        self.forget(windows, now_ms);
+        self.expire(windows, now_ms);
         let elapsed_ms = self.samples.front().map_or(0, |sample| now_ms.saturating_sub(sample.begin_ms));
         let full = elapsed_ms / windows.length_ms;
         let missing = u64::from(windows.count - 1).saturating_sub(full);
@@ -102,17 +102,17 @@ impl TokenBucket {
     ///
     /// Returns whether the tokens were granted, and the throttle time in milliseconds.
     pub(crate) fn take(&mut self, windows: Windows, limit: f64, tokens: f64, strict: bool, now_ms: u64) -> (bool, u64) {
-        let most = windows.span_s() * limit;
-        let there = self
-            .state
-            .map_or(most, |(there, at_ms)| (there + limit * now_ms.saturating_sub(at_ms) as f64 / 1_000.0).min(most));
-        let wait_ms = |there: f64| if there < 0.0 { (-there / limit * 1_000.0 + 0.5) as u64 } else { 0 };
-        if strict && there < 0.0 {
-            self.state = Some((there, now_ms));
-            return (false, wait_ms(there));
+        let capacity = windows.span_s() * limit;
+        let balance = self.state.map_or(capacity, |(balance, at_ms)| {
+            (balance + limit * now_ms.saturating_sub(at_ms) as f64 / 1_000.0).min(capacity)
+        });
+        let wait_ms = |balance: f64| if balance < 0.0 { (-balance / limit * 1_000.0 + 0.5) as u64 } else { 0 };
+        if strict && balance < 0.0 {
+            self.state = Some((balance, now_ms));
+            return (false, wait_ms(balance));
         }
-        self.state = Some((there - tokens, now_ms));
-        (true, if strict { 0 } else { wait_ms(there - tokens) })
+        self.state = Some((balance - tokens, now_ms));
+        (true, if strict { 0 } else { wait_ms(balance - tokens) })
     }
 }
 

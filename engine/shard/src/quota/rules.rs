@@ -27,7 +27,7 @@ pub(crate) enum Kind {
 impl Kind {
     pub(crate) const ALL: [Self; 4] = [Self::Produce, Self::Fetch, Self::Request, Self::Mutation];
 
-    fn of_key(key: &str) -> Option<Self> {
+    fn from_key(key: &str) -> Option<Self> {
         Some(match key {
             PRODUCER_BYTE_RATE => Self::Produce,
             CONSUMER_BYTE_RATE => Self::Fetch,
@@ -57,7 +57,7 @@ pub(crate) struct Rules {
 
 impl Rules {
     /// Returns `true` if any quota is configured.
-    pub(crate) fn are_any(&self) -> bool {
+    pub(crate) fn has_any(&self) -> bool {
         !self.limits.is_empty()
     }
 
@@ -71,44 +71,44 @@ impl Rules {
         if entity.ip.is_some() {
             return;
         }
-        let mut of_kinds = [None; 4];
+        let mut by_kind = [None; 4];
         for (key, limit) in limits {
-            if let Some(kind) = Kind::of_key(key) {
-                of_kinds[kind as usize] = Some(limit.value());
+            if let Some(kind) = Kind::from_key(key) {
+                by_kind[kind as usize] = Some(limit.value());
             }
         }
-        let before = match of_kinds.iter().any(Option::is_some) {
-            true => self.limits.insert(entity.clone(), of_kinds),
+        let before = match by_kind.iter().any(Option::is_some) {
+            true => self.limits.insert(entity.clone(), by_kind),
             false => self.limits.remove(entity),
         };
         for (kind, count) in self.counts.iter_mut().enumerate() {
-            *count += usize::from(of_kinds[kind].is_some());
+            *count += usize::from(by_kind[kind].is_some());
             *count -= usize::from(before.is_some_and(|before| before[kind].is_some()));
         }
     }
 
     /// Returns the scope and limit of the most specific quota that matches `client`.
-    pub(crate) fn of_client(&self, kind: Kind, client: &str) -> Option<(Level, f64)> {
-        let me = || Some(QuotaName::Named(USER.to_string()));
+    pub(crate) fn client_limit(&self, kind: Kind, client: &str) -> Option<(Level, f64)> {
+        let principal = || Some(QuotaName::Named(USER.to_string()));
         let default = || Some(QuotaName::Default);
         let get = |user: Option<QuotaName>, client_id: Option<QuotaName>| {
             self.limits.get(&QuotaEntity { user, client_id, ip: None })?[kind as usize]
         };
-        let of_user = |user| Some((Level::User, get(user, None)?));
+        let user_limit = |user| Some((Level::User, get(user, None)?));
         if client.is_empty() {
             // Only user quotas apply to an empty client id.
-            return of_user(me()).or_else(|| of_user(default()));
+            return user_limit(principal()).or_else(|| user_limit(default()));
         }
         let named = || Some(QuotaName::Named(client.to_string()));
-        let of_client = |user, client| Some((Level::Client, get(user, client)?));
-        of_client(me(), named())
-            .or_else(|| of_client(me(), default()))
-            .or_else(|| of_user(me()))
-            .or_else(|| of_client(default(), named()))
-            .or_else(|| of_client(default(), default()))
-            .or_else(|| of_user(default()))
-            .or_else(|| of_client(None, named()))
-            .or_else(|| of_client(None, default()))
+        let client_limit = |user, client| Some((Level::Client, get(user, client)?));
+        client_limit(principal(), named())
+            .or_else(|| client_limit(principal(), default()))
+            .or_else(|| user_limit(principal()))
+            .or_else(|| client_limit(default(), named()))
+            .or_else(|| client_limit(default(), default()))
+            .or_else(|| user_limit(default()))
+            .or_else(|| client_limit(None, named()))
+            .or_else(|| client_limit(None, default()))
     }
 }
 
@@ -133,21 +133,25 @@ mod tests {
             (entity(name(USER), name("c")), Level::Client),
         ];
         let mut rules = Rules::default();
-        assert!(!rules.are_any());
+        assert!(!rules.has_any());
         for (value, (entity, level)) in all.iter().enumerate() {
             let limit = QuotaLimit::new(value as f64 + 1.0);
             rules.set(entity, &[(PRODUCER_BYTE_RATE.to_string(), limit)].into());
-            assert_eq!(rules.of_client(Kind::Produce, "c"), Some((*level, value as f64 + 1.0)), "{entity:?}");
-            assert_eq!(rules.of_client(Kind::Fetch, "c"), None);
+            assert_eq!(rules.client_limit(Kind::Produce, "c"), Some((*level, value as f64 + 1.0)), "{entity:?}");
+            assert_eq!(rules.client_limit(Kind::Fetch, "c"), None);
         }
-        assert_eq!(rules.of_client(Kind::Produce, "d"), Some((Level::Client, 7.0)), "the user's default for clients");
-        assert_eq!(rules.of_client(Kind::Produce, ""), Some((Level::User, 6.0)), "empty client id");
+        assert_eq!(
+            rules.client_limit(Kind::Produce, "d"),
+            Some((Level::Client, 7.0)),
+            "the user's default for clients"
+        );
+        assert_eq!(rules.client_limit(Kind::Produce, ""), Some((Level::User, 6.0)), "empty client id");
         assert!(rules.has(Kind::Produce) && !rules.has(Kind::Request));
         for (entity, _) in all.iter().rev() {
             assert!(rules.has(Kind::Produce));
             rules.set(entity, &BTreeMap::new());
         }
-        assert!(!rules.are_any() && !rules.has(Kind::Produce));
+        assert!(!rules.has_any() && !rules.has(Kind::Produce));
     }
 
     #[test]
@@ -156,6 +160,6 @@ mod tests {
         let limits = BTreeMap::from([(PRODUCER_BYTE_RATE.to_string(), QuotaLimit::new(1.0))]);
         rules.set(&QuotaEntity { user: Some(QuotaName::Named("other".to_string())), ..Default::default() }, &limits);
         rules.set(&QuotaEntity { ip: Some(QuotaName::Default), ..Default::default() }, &limits);
-        assert_eq!(rules.of_client(Kind::Produce, "c"), None);
+        assert_eq!(rules.client_limit(Kind::Produce, "c"), None);
     }
 }

@@ -11,8 +11,8 @@ fn quotas(shards: u32) -> Quotas {
 }
 
 /// Sets the default user quota or the default client quota.
-fn limit(quotas: &mut Quotas, of_user: bool, key: &str, value: f64) {
-    let entity = match of_user {
+fn limit(quotas: &mut Quotas, per_user: bool, key: &str, value: f64) {
+    let entity = match per_user {
         true => QuotaEntity { user: Some(QuotaName::Default), ..Default::default() },
         false => QuotaEntity { client_id: Some(QuotaName::Default), ..Default::default() },
     };
@@ -22,37 +22,37 @@ fn limit(quotas: &mut Quotas, of_user: bool, key: &str, value: f64) {
 #[test]
 fn nothing_is_tracked_without_quotas() {
     let mut quotas = quotas(2);
-    assert_eq!(quotas.client(Some("a"), 0), Client::NOBODY);
-    quotas.record(Client::NOBODY, Kind::Produce, 1e9, Instant::ZERO);
-    assert_eq!(quotas.throttle_ms(Client::NOBODY, Kind::Produce, Instant::ZERO), 0);
+    assert_eq!(quotas.client(Some("a"), 0), Client::UNTRACKED);
+    quotas.record(Client::UNTRACKED, Kind::Produce, 1e9, Instant::ZERO);
+    assert_eq!(quotas.throttle_ms(Client::UNTRACKED, Kind::Produce, Instant::ZERO), 0);
     assert_eq!((quotas.len(), quotas.next_deadline(), quotas.measures_time()), (0, None, false));
-    assert_eq!(quotas.take_mutations(Client::NOBODY, 7, true, Instant::ZERO), Mutations::default());
+    assert_eq!(quotas.charge_mutations(Client::UNTRACKED, 7, true, Instant::ZERO), MutationDecision::default());
 }
 
 #[test]
 fn limits_are_node_wide() {
-    for of_user in [false, true] {
-        let (mut here, mut there) = (quotas(2), quotas(2));
-        for shard in [&mut here, &mut there] {
-            limit(shard, of_user, PRODUCER_BYTE_RATE, 1_000.0);
+    for per_user in [false, true] {
+        let (mut local, mut remote) = (quotas(2), quotas(2));
+        for shard in [&mut local, &mut remote] {
+            limit(shard, per_user, PRODUCER_BYTE_RATE, 1_000.0);
         }
         let now = Instant(5_000_000);
-        let a = here.client(Some("a"), now.as_millis());
-        let b = there.client(Some("a"), now.as_millis());
-        here.record(a, Kind::Produce, 8_000.0, now);
-        there.record(b, Kind::Produce, 8_000.0, now);
-        assert_eq!((here.throttle_ms(a, Kind::Produce, now), there.throttle_ms(b, Kind::Produce, now)), (0, 0));
-        assert_eq!(here.next_deadline(), Some(now + EXCHANGE_INTERVAL));
-        assert!(here.take_untold(now).is_none(), "not yet");
-        let used = here.take_untold(now + EXCHANGE_INTERVAL).unwrap();
-        assert_eq!(here.next_deadline(), None, "once");
-        there.told(&used, now + EXCHANGE_INTERVAL);
-        let held = there.throttle_ms(b, Kind::Produce, now + EXCHANGE_INTERVAL);
-        assert_eq!(held, 5_900, "16,000 bytes, of which 10.1 s allow 10,100");
-        let back = there.take_untold(now + EXCHANGE_INTERVAL).unwrap();
-        here.told(&back, now + EXCHANGE_INTERVAL);
+        let a = local.client(Some("a"), now.as_millis());
+        let b = remote.client(Some("a"), now.as_millis());
+        local.record(a, Kind::Produce, 8_000.0, now);
+        remote.record(b, Kind::Produce, 8_000.0, now);
+        assert_eq!((local.throttle_ms(a, Kind::Produce, now), remote.throttle_ms(b, Kind::Produce, now)), (0, 0));
+        assert_eq!(local.next_deadline(), Some(now + EXCHANGE_INTERVAL));
+        assert!(local.poll_report(now).is_none(), "not yet");
+        let used = local.poll_report(now + EXCHANGE_INTERVAL).unwrap();
+        assert_eq!(local.next_deadline(), None, "once");
+        remote.handle_report(&used, now + EXCHANGE_INTERVAL);
+        let throttle_ms = remote.throttle_ms(b, Kind::Produce, now + EXCHANGE_INTERVAL);
+        assert_eq!(throttle_ms, 5_900, "16,000 bytes, of which 10.1 s allow 10,100");
+        let back = remote.poll_report(now + EXCHANGE_INTERVAL).unwrap();
+        local.handle_report(&back, now + EXCHANGE_INTERVAL);
         assert_eq!(
-            here.throttle_ms(a, Kind::Produce, now + EXCHANGE_INTERVAL),
+            local.throttle_ms(a, Kind::Produce, now + EXCHANGE_INTERVAL),
             5_900,
             "reported usage is not echoed back"
         );
@@ -72,7 +72,7 @@ fn changes_apply_immediately() {
     assert_eq!(quotas.throttle_ms(client, Kind::Fetch, Instant::ZERO), 0);
     let entity = QuotaEntity { client_id: Some(QuotaName::Default), ..Default::default() };
     quotas.set(&entity, &BTreeMap::new());
-    assert_eq!(quotas.client(Some("a"), 0), Client::NOBODY);
+    assert_eq!(quotas.client(Some("a"), 0), Client::UNTRACKED);
 }
 
 #[test]
@@ -98,14 +98,14 @@ fn client_id_memory_is_bounded() {
     limit(&mut quotas, false, PRODUCER_BYTE_RATE, 1_000.0);
     let longest = i16::MAX as usize;
     let name = |number: usize| format!("{number:0longest$}");
-    let most = limits::QUOTA_NAMES_BYTES_MAX / longest;
-    for number in 0..2 * most {
+    let max_clients = limits::QUOTA_NAMES_BYTES_MAX / longest;
+    for number in 0..2 * max_clients {
         let client = quotas.client(Some(&name(number)), number as u64);
         quotas.record(client, Kind::Produce, 1e6, Instant(number as u64 * 1_000));
         assert!(quotas.throttle_ms(client, Kind::Produce, Instant(number as u64 * 1_000)) > 0);
-        assert!(quotas.len() <= most);
+        assert!(quotas.len() <= max_clients);
     }
-    assert_eq!(quotas.len(), most);
+    assert_eq!(quotas.len(), max_clients);
 }
 
 #[test]
@@ -114,14 +114,14 @@ fn request_time_is_split_among_clients() {
     limit(&mut quotas, false, REQUEST_PERCENTAGE, 1.0);
     assert!(quotas.measures_time());
     let (a, b) = (quotas.client(Some("a"), 0), quotas.client(Some("b"), 0));
-    quotas.taken_up(a);
-    quotas.time_passed(Micros(90_000), Instant::ZERO);
+    quotas.dispatched(a);
+    quotas.charge_request_time(Micros(90_000), Instant::ZERO);
     assert_eq!(quotas.throttle_ms(a, Kind::Request, Instant::ZERO), 0, "0.9 percent of ten seconds");
-    quotas.taken_up(a);
-    quotas.taken_up(b);
-    quotas.time_passed(Micros(60_000), Instant::ZERO);
+    quotas.dispatched(a);
+    quotas.dispatched(b);
+    quotas.charge_request_time(Micros(60_000), Instant::ZERO);
     assert_eq!(quotas.throttle_ms(a, Kind::Request, Instant::ZERO), 1_000, "a window at most");
     assert_eq!(quotas.throttle_ms(b, Kind::Request, Instant::ZERO), 0);
-    quotas.time_passed(Micros(1_000_000), Instant::ZERO);
+    quotas.charge_request_time(Micros(1_000_000), Instant::ZERO);
     assert_eq!(quotas.throttle_ms(b, Kind::Request, Instant::ZERO), 0, "time without requests is not charged");
 }

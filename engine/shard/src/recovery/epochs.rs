@@ -3,10 +3,10 @@
 //! A partition's leader epoch must be at least that of its last record: epochs in a log never decrease, and consumers
 //! that have seen a newer epoch would be rejected.
 
-use super::{Run, StartError, refuse};
+use super::{Recovery, StartError, start_error};
 use crate::metadata::Metadata;
-use crate::storage::Logs;
-use crate::storage::log::partition_log::Partition;
+use crate::storage::LogStore;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::types::ShardTopology;
 use alloc::format;
 use alloc::vec;
@@ -17,12 +17,12 @@ use corelog_replication::metadata::{MetadataImage, MetadataRecord};
 /// Maximum number of epochs to catch up. Each unclean start adds one.
 const LOST_EPOCHS_MAX: i64 = 10_000;
 
-impl Run<'_> {
+impl Recovery<'_> {
     /// Bumps all leader epochs until no partition has records of a later one. Needed only after metadata loss.
     pub(super) fn raise_epochs(
         &mut self,
         metadata: &mut Metadata,
-        logs: &mut [(ShardTopology, Logs)],
+        logs: &mut [(ShardTopology, LogStore)],
         node: BrokerId,
     ) -> Result<(), StartError> {
         // After an unclean start the epoch must also be unused, because lost offsets may be assigned again.
@@ -34,13 +34,13 @@ impl Run<'_> {
         if lost <= LOST_EPOCHS_MAX {
             self.report.warn(format!("bumping leader epochs lost from the metadata log: {lost}"));
             let records = vec![MetadataRecord::RaiseLeaderEpochs { broker_id: node }; lost as usize];
-            metadata.propose(&records).map_err(|e| refuse(format!("cannot bump leader epochs: {e}")))?;
+            metadata.propose(&records).map_err(|e| start_error(format!("cannot bump leader epochs: {e}")))?;
             self.drive_metadata(metadata)?;
-            adopt(metadata.image(), logs);
+            apply_leader_epochs(metadata.image(), logs);
         }
         match lost_epochs(logs, 0) {
             0 => Ok(()),
-            lost => Err(refuse(format!(
+            lost => Err(start_error(format!(
                 "records are {lost} leader epochs ahead of the metadata log; restore the data directory \
                  from a backup"
             ))),
@@ -49,7 +49,7 @@ impl Run<'_> {
 }
 
 /// Copies leader epochs from `image`, which must have the topics that the logs were created from.
-pub(super) fn adopt(image: &MetadataImage, logs: &mut [(ShardTopology, Logs)]) {
+pub(super) fn apply_leader_epochs(image: &MetadataImage, logs: &mut [(ShardTopology, LogStore)]) {
     for (_, logs) in logs {
         let all: Vec<_> = logs.iter().map(|p| (p.id, p.topic_id, PartitionIndex(p.index))).collect();
         for (id, topic, index) in all {
@@ -62,8 +62,8 @@ pub(super) fn adopt(image: &MetadataImage, logs: &mut [(ShardTopology, Logs)]) {
 }
 
 /// Returns the number of bumps that puts every leader epoch at least `margin` above that of the last record.
-fn lost_epochs(logs: &[(ShardTopology, Logs)], margin: i64) -> i64 {
-    let lost = |p: &Partition| {
+fn lost_epochs(logs: &[(ShardTopology, LogStore)], margin: i64) -> i64 {
+    let lost = |p: &PartitionLog| {
         p.epochs.latest().map_or(0, |latest| i64::from(latest.0) + margin - i64::from(p.leader_epoch.0))
     };
     logs.iter().flat_map(|(_, logs)| logs.iter()).map(lost).max().unwrap_or(0).max(0)

@@ -4,13 +4,13 @@ use core::fmt;
 
 /// A condition that recovery detected and handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Finding {
+pub enum RecoveryEvent {
     /// There was no data directory.
     NewDirectory,
     /// One copy of the superblock was not intact.
-    SuperblockCopy,
+    InvalidSuperblockCopy,
     /// One copy of a checkpoint or metadata snapshot was not intact.
-    SavedCopy,
+    InvalidSlot,
     /// A journal ended in incomplete, unacknowledged commits.
     TornJournal,
     /// A journal held records that the segments lacked.
@@ -26,21 +26,21 @@ pub enum Finding {
     /// A journal held records of a topic that is deleted.
     DeletedTopic,
     /// A deleted topic had left a directory.
-    DeletedFolder,
+    DeletedDir,
     /// A partition directory was not in any checkpoint.
-    UnknownFolder,
+    UnknownDir,
     /// The shard count changed.
-    OtherLayout,
+    ShardCountChanged,
     /// An interrupted shard count change had left directories.
-    LeftLayout,
+    OrphanedLayout,
 }
 
-impl Finding {
+impl RecoveryEvent {
     /// All variants.
     pub const ALL: [Self; 14] = [
         Self::NewDirectory,
-        Self::SuperblockCopy,
-        Self::SavedCopy,
+        Self::InvalidSuperblockCopy,
+        Self::InvalidSlot,
         Self::TornJournal,
         Self::Records,
         Self::CarriedRecords,
@@ -48,19 +48,19 @@ impl Finding {
         Self::Replacement,
         Self::CleanedSegment,
         Self::DeletedTopic,
-        Self::DeletedFolder,
-        Self::UnknownFolder,
-        Self::OtherLayout,
-        Self::LeftLayout,
+        Self::DeletedDir,
+        Self::UnknownDir,
+        Self::ShardCountChanged,
+        Self::OrphanedLayout,
     ];
 
     /// Returns a short description.
     #[must_use]
-    pub const fn words(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
             Self::NewDirectory => "no data directory",
-            Self::SuperblockCopy => "an invalid superblock copy",
-            Self::SavedCopy => "an invalid checkpoint or snapshot slot",
+            Self::InvalidSuperblockCopy => "an invalid superblock copy",
+            Self::InvalidSlot => "an invalid checkpoint or snapshot slot",
             Self::TornJournal => "a torn journal tail",
             Self::Records => "records to replay",
             Self::CarriedRecords => "carried records to replay",
@@ -68,16 +68,16 @@ impl Finding {
             Self::Replacement => "a segment replacement to replay",
             Self::CleanedSegment => "temporary compacted segments",
             Self::DeletedTopic => "records of a deleted topic",
-            Self::DeletedFolder => "a directory of a deleted topic",
-            Self::UnknownFolder => "a directory missing from the checkpoint",
-            Self::OtherLayout => "a changed shard count",
-            Self::LeftLayout => "orphaned shard directories",
+            Self::DeletedDir => "a directory of a deleted topic",
+            Self::UnknownDir => "a directory missing from the checkpoint",
+            Self::ShardCountChanged => "a changed shard count",
+            Self::OrphanedLayout => "orphaned shard directories",
         }
     }
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for RecoveryEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.words())
+        f.write_str(self.description())
     }
 }

@@ -7,11 +7,11 @@ use crate::ids::Ids;
 use crate::io::{Disk, IoError, Step};
 use crate::recovery::run_chain;
 use crate::storage::log::index_files;
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::tail::ChunkPool;
 use crate::storage::paths;
 use crate::storage::writeback::steps::{
-    leave_out_syncs, note_index, note_written_back, removal_steps, write_back_steps,
+    apply_index_files, apply_write_back, removal_steps, strip_syncs, write_back_steps,
 };
 use crate::types::Offset;
 use alloc::vec::Vec;
@@ -22,7 +22,7 @@ use bytes::Bytes;
 ///
 /// # Errors
 /// An I/O error, after which the partition must be discarded.
-pub(crate) fn flush(disk: &mut dyn Disk, p: &mut Partition, block: usize, ids: &mut Ids) -> Result<(), IoError> {
+pub(crate) fn flush(disk: &mut dyn Disk, p: &mut PartitionLog, block: usize, ids: &mut Ids) -> Result<(), IoError> {
     let block = block as u64;
     let gone = p.advance_log_start(p.log_start, 0, &mut ChunkPool::default());
     run_chain(disk, removal_steps(p, &gone))?;
@@ -33,22 +33,22 @@ pub(crate) fn flush(disk: &mut dyn Disk, p: &mut Partition, block: usize, ids: &
         let at = p.segment_of(plan.segment);
         if !p.segments[at].index_loaded {
             let files = read_index(disk, p, plan.segment, ids);
-            note_index(p, plan.segment, &files);
+            apply_index_files(p, plan.segment, &files);
         }
         let indexed = index_files::entries_below(&p.segments[at], &plan);
         let mut steps = write_back_steps(p, &plan, Some(indexed), None, ids);
-        leave_out_syncs(&mut steps);
+        strip_syncs(&mut steps);
         run_chain(disk, steps)?;
-        note_written_back(p, &plan, indexed);
+        apply_write_back(p, &plan, indexed);
     }
     assert!(p.unflushed().next().is_none() && p.flushed.offset == p.log_end, "everything is in the segments");
     Ok(())
 }
 
 /// Reads a segment's index files, treating unreadable ones as empty.
-fn read_index(disk: &mut dyn Disk, p: &Partition, base_offset: Offset, ids: &mut Ids) -> Vec<Bytes> {
+fn read_index(disk: &mut dyn Disk, p: &PartitionLog, base_offset: Offset, ids: &mut Ids) -> Vec<Bytes> {
     let current = &p.segments[p.segment_of(base_offset)];
-    let steps = index_files::reads(&paths::folder(&p.topic, p.index), current, ids);
+    let steps = index_files::read_steps(&paths::partition_dir(&p.topic, p.index), current, ids);
     let opened = steps.iter().filter_map(|s| if let Step::Open { file, .. } = s { Some(*file) } else { None });
     let opened: Vec<_> = opened.collect();
     run_chain(disk, steps).unwrap_or_else(|_| {
@@ -64,15 +64,15 @@ fn read_index(disk: &mut dyn Disk, p: &Partition, base_offset: Offset, ids: &mut
 mod tests {
     use super::*;
     use crate::config::TopicConfig;
-    use crate::storage::log::partition_log::{NewBatch, Place};
+    use crate::storage::log::partition_log::{JournalPlacement, NewBatch};
     use crate::storage::log::tail::ChunkPool;
-    use crate::storage::{Durability, Flushed, PartitionId};
+    use crate::storage::{Durability, FlushPoint, PartitionId};
     use crate::types::LeaderEpoch;
     use alloc::string::String;
     use alloc::vec;
     use corelog_wire::ids::TopicId;
 
-    fn append(p: &mut Partition, size: u32) {
+    fn append(p: &mut PartitionLog, size: u32) {
         let new = NewBatch {
             size,
             last_offset_delta: 0,
@@ -81,15 +81,16 @@ mod tests {
             crc: 0,
             producer: None,
         };
-        let place = Place { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(0) };
+        let place =
+            JournalPlacement { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(0) };
         p.append(&new, place, &[&vec![7; size as usize]], 0, &mut ChunkPool::default());
     }
 
     /// Builds a partition flushed up to `position`, inside a batch that starts at `offset_position`.
-    fn flushed_within_a_batch(offset: i64, offset_position: u64, position: u64) -> Partition {
+    fn flushed_within_a_batch(offset: i64, offset_position: u64, position: u64) -> PartitionLog {
         let topic = String::from("t");
-        let mut p = Partition::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default());
-        p.flushed = Flushed { offset: Offset(offset), offset_position, position, ..Flushed::begin(Offset(0)) };
+        let mut p = PartitionLog::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default());
+        p.flushed = FlushPoint { offset: Offset(offset), offset_position, position, ..FlushPoint::begin(Offset(0)) };
         p.log_end = Offset(offset);
         let segment = p.segments.back_mut().unwrap();
         (segment.len, segment.next_offset) = (offset_position, Offset(offset));
@@ -99,20 +100,20 @@ mod tests {
     #[test]
     fn truncates_remainder_of_lost_batch() {
         let mut p = flushed_within_a_batch(3, 3_000, 8_192);
-        p.cut_lost();
+        p.truncate_lost_batch();
         append(&mut p, 100);
         let plan = p.plan_write_back(u64::MAX, 4_096).expect("the segment is sealed");
         assert_eq!((plan.segment, plan.seal, plan.from, plan.to), (Offset(0), Some(3_000), 8_192, 8_192));
         p.written_back(plan.after);
-        assert_eq!((p.active().base_offset, p.flushed), (Offset(3), Flushed::begin(Offset(3))));
+        assert_eq!((p.active().base_offset, p.flushed), (Offset(3), FlushPoint::begin(Offset(3))));
 
         let mut first = flushed_within_a_batch(0, 0, 8_192);
-        first.cut_lost();
-        assert_eq!(first.flushed, Flushed::begin(Offset(0)), "its segment is written from the beginning");
+        first.truncate_lost_batch();
+        assert_eq!(first.flushed, FlushPoint::begin(Offset(0)), "its segment is written from the beginning");
 
         let mut whole = flushed_within_a_batch(3, 3_000, 8_192);
         append(&mut whole, 6_000);
-        whole.cut_lost();
+        whole.truncate_lost_batch();
         assert_eq!((whole.segments.len(), whole.flushed.position), (1, 8_192), "nothing is lost");
     }
 }

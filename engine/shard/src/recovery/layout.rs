@@ -3,7 +3,7 @@
 //! The superblock alone determines the current layout. Directories of other generations belong to the previous layout
 //! or to an interrupted change, and can be removed.
 
-use super::{Run, StartError, refuse, run_chain};
+use super::{Recovery, StartError, run_chain, start_error};
 use crate::io::{ENOENT, OpenMode, Step};
 use crate::storage::journal::format::FileHeader;
 use crate::storage::superblock::{Contents, Superblock};
@@ -22,7 +22,7 @@ impl Layout {
     pub(super) fn of(contents: &Contents) -> Result<Self, StartError> {
         let shards = contents.shards;
         if !(1..=SHARDS_MAX).contains(&shards) {
-            return Err(refuse(format!(
+            return Err(start_error(format!(
                 "superblock has {shards} shards, but this version supports 1 to {SHARDS_MAX}; use the \
                  version that wrote it"
             )));
@@ -31,12 +31,12 @@ impl Layout {
     }
 
     /// Returns the topology of each shard.
-    pub(super) fn seats(self) -> impl Iterator<Item = ShardTopology> {
+    pub(super) fn topologies(self) -> impl Iterator<Item = ShardTopology> {
         ShardTopology::all(self.shards)
     }
 
     /// Returns a shard's directory, relative to the data directory.
-    pub(super) fn folder(self, shard: ShardId) -> String {
+    pub(super) fn dir(self, shard: ShardId) -> String {
         match self.generation {
             0 => format!("shard-{}", shard.0),
             generation => format!("shard-{}.{generation}", shard.0),
@@ -48,32 +48,32 @@ impl Layout {
         let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
         let Some(rest) = name.strip_prefix("shard-") else { return false };
         let (shard, generation) = rest.split_once('.').unwrap_or((rest, "0"));
-        digits(shard) && digits(generation) && !self.seats().any(|seat| self.folder(seat.me) == name)
+        digits(shard) && digits(generation) && !self.topologies().any(|topology| self.dir(topology.shard_id) == name)
     }
 
     /// Returns whether `name` is a shard directory of a later generation.
-    fn is_before(self, name: &str) -> bool {
+    fn is_older_than(self, name: &str) -> bool {
         let generation = name.rsplit_once('.').and_then(|(_, generation)| generation.parse::<u64>().ok());
         self.is_foreign(name) && generation.is_some_and(|generation| generation > self.generation)
     }
 }
 
-impl Run<'_> {
+impl Recovery<'_> {
     /// Rejects a superblock older than the shard directories. An interrupted layout change is not mistaken for this,
     /// because it has written no journal header.
     pub(super) fn check_other_layouts(&mut self, layout: Layout, superblock: &Superblock) -> Result<(), StartError> {
-        let entries = self.disk.list("").map_err(refuse)?;
-        for entry in entries.into_iter().filter(|entry| entry.is_dir && layout.is_before(&entry.name)) {
+        let entries = self.disk.list("").map_err(start_error)?;
+        for entry in entries.into_iter().filter(|entry| entry.is_dir && layout.is_older_than(&entry.name)) {
             let (file, path) = (self.ids.file(), format!("{}/journal-0000", entry.name));
             let read = Step::Read { file, offset: 0, len: superblock.contents().block as usize };
             let steps = [Step::Open { file, path, mode: OpenMode::READ }, read, Step::Close { file }];
             let header = match run_chain(self.disk, steps) {
                 Ok(read) => FileHeader::decode(&read[0]).ok(),
                 Err(error) if error.errno == ENOENT => None,
-                Err(error) => return Err(refuse(error)),
+                Err(error) => return Err(start_error(error)),
             };
-            if header.is_some_and(|header| header.directory == superblock.directory_mark()) {
-                return Err(refuse(format!(
+            if header.is_some_and(|header| header.directory == superblock.directory_tag()) {
+                return Err(start_error(format!(
                     "superblock is older than shard directory {} (partial restore?); restore the entire \
                      data directory from one backup",
                     entry.name
@@ -86,14 +86,14 @@ impl Run<'_> {
     /// Removes the directories of other layouts and returns whether there were any. The data directory must be locked
     /// and `layout` durable in both superblock copies.
     pub(super) fn remove_other_layouts(&mut self, layout: Layout) -> Result<bool, StartError> {
-        let entries = self.disk.list("").map_err(refuse)?;
+        let entries = self.disk.list("").map_err(start_error)?;
         let mut removed = false;
         for entry in entries.into_iter().filter(|entry| entry.is_dir && layout.is_foreign(&entry.name)) {
-            self.disk.run(Step::RemoveDir { path: entry.name }).map_err(refuse)?;
+            self.disk.run(Step::RemoveDir { path: entry.name }).map_err(start_error)?;
             removed = true;
         }
         if removed {
-            self.disk.run(Step::SyncDir { path: String::new() }).map_err(refuse)?;
+            self.disk.run(Step::SyncDir { path: String::new() }).map_err(start_error)?;
         }
         Ok(removed)
     }
@@ -107,7 +107,7 @@ mod tests {
     fn recognizes_dirs_of_other_layouts() {
         let first = Layout { generation: 0, shards: 2 };
         let third = Layout { generation: 2, shards: 3 };
-        assert_eq!((first.folder(ShardId(1)).as_str(), third.folder(ShardId(2)).as_str()), ("shard-1", "shard-2.2"));
+        assert_eq!((first.dir(ShardId(1)).as_str(), third.dir(ShardId(2)).as_str()), ("shard-1", "shard-2.2"));
         for (name, of_first, of_third) in [
             ("shard-0", false, true),
             ("shard-1", false, true),

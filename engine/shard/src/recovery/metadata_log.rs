@@ -1,7 +1,7 @@
 //! Metadata log recovery. The log is read before the shards and appended to only after they are validated.
 
-use super::recovery_point::Saved;
-use super::{Finding, Run, StartError, data_loss, refuse, run_chain};
+use super::recovery_point::RecoveryPoint;
+use super::{Recovery, RecoveryEvent, StartError, data_loss, run_chain, start_error};
 use crate::config::BrokerConfig;
 use crate::ids::Ids;
 use crate::io::{Action, IoError, OpId};
@@ -15,7 +15,7 @@ use corelog_replication::controller;
 use corelog_replication::ids::{BrokerId, DirectoryId, Incarnation};
 use corelog_replication::metadata::{BrokerImage, MetadataImage};
 
-impl Run<'_> {
+impl Recovery<'_> {
     /// Applies the metadata log and registers this broker. An unclean start also bumps its leader epochs.
     pub(super) fn register(
         &mut self,
@@ -35,12 +35,12 @@ impl Run<'_> {
         self.drive_metadata(metadata)?;
         metadata
             .propose(&controller::start_broker(&broker, self.report.was_clean))
-            .map_err(|e| refuse(format!("cannot register the broker: {e}")))?;
+            .map_err(|e| start_error(format!("cannot register the broker: {e}")))?;
         self.drive_metadata(metadata)?;
         // On a full disk, snapshots must still succeed, or the log fills up and topics cannot be deleted.
         metadata::SNAPSHOT
-            .keep_space(self.disk, metadata::FOLDER, metadata::SNAPSHOT_BYTES_KEPT, &mut self.ids)
-            .map_err(refuse)
+            .preallocate(self.disk, metadata::DIR, metadata::SNAPSHOT_RESERVED_BYTES, &mut self.ids)
+            .map_err(start_error)
     }
 
     /// Recovers the metadata log without appending. Also returns the image with all entries applied.
@@ -51,24 +51,24 @@ impl Run<'_> {
         superblock: &Superblock,
         ids: &mut Ids,
     ) -> Result<(Metadata, MetadataImage), StartError> {
-        files.expect(superblock.contents().metadata_files);
-        let saved = Saved::read(self, &metadata::SNAPSHOT, metadata::FOLDER)?;
+        files.set_expected_count(superblock.contents().metadata_files);
+        let saved = RecoveryPoint::read(self, &metadata::SNAPSHOT, metadata::DIR)?;
         let mut log = RecoveredLog::default();
-        let mut refused = None;
+        let mut first_error = None;
         let recovered = files.scan(self.disk, saved.first_ordinal, &mut |found| {
-            if let Err(what) = log.take(found.header.kind, &found.payload) {
-                refused.get_or_insert(what);
+            if let Err(error) = log.add_entry(found.header.kind, &found.payload) {
+                first_error.get_or_insert(error);
             }
         })?;
         saved.check(&recovered, self)?;
         if recovered.is_torn {
-            self.report.findings.insert(Finding::TornJournal);
+            self.report.events.insert(RecoveryEvent::TornJournal);
         }
-        if let Some(what) = refused {
-            return Err(refuse(format!("cannot read the metadata log: {what}")));
+        if let Some(error) = first_error {
+            return Err(start_error(format!("cannot read the metadata log: {error}")));
         }
-        for damage in &recovered.damage {
-            self.accept_loss(format!("metadata log is corrupt: {damage}"))?;
+        for corruption in &recovered.corruption {
+            self.accept_loss(format!("metadata log is corrupt: {corruption}"))?;
             self.is_metadata_lost = true;
         }
         let (node, incarnation) = (BrokerId(config.node_id), superblock.contents().incarnation);
@@ -77,7 +77,7 @@ impl Run<'_> {
         let mut lost = Vec::new();
         let loss = self.options.accept_loss.then_some(&mut lost);
         let recovered = Metadata::recover(node, self.options.seed, saved.copy, log, journal, incarnation, block, loss)
-            .map_err(|error| data_loss(format!("cannot recover directory {}: {error}", metadata::FOLDER)))?;
+            .map_err(|error| data_loss(format!("cannot recover directory {}: {error}", metadata::DIR)))?;
         self.is_metadata_lost |= !lost.is_empty();
         lost.into_iter().try_for_each(|line| self.accept_loss(line))?;
         Ok(recovered)
@@ -87,17 +87,17 @@ impl Run<'_> {
     pub(super) fn drive_metadata(&mut self, metadata: &mut Metadata) -> Result<(), StartError> {
         loop {
             let mut actions = Vec::new();
-            metadata.turn(self.options.now, &mut actions);
+            metadata.poll(self.options.now, &mut actions);
             let completions = self.run_io(actions);
-            if completions.is_empty() && metadata.is_caught_up() && metadata.is_quiet() {
+            if completions.is_empty() && metadata.is_caught_up() && metadata.is_idle() {
                 return Ok(());
             }
             assert!(!completions.is_empty(), "a single-node metadata log only waits for its own I/O");
             for (op, result) in completions {
                 let mut more = Vec::new();
-                metadata.completed(op, &result, &mut more).map_err(refuse)?;
+                metadata.completed(op, &result, &mut more).map_err(start_error)?;
                 for (op, result) in self.run_io(more) {
-                    metadata.completed(op, &result, &mut Vec::new()).map_err(refuse)?;
+                    metadata.completed(op, &result, &mut Vec::new()).map_err(start_error)?;
                 }
             }
         }

@@ -32,7 +32,7 @@ use crate::storage::log::producer_snapshot;
 use crate::storage::paths::TOPICS;
 use crate::storage::superblock::{NewDirectory, Superblock};
 use crate::storage::writeback::WriteBack;
-use crate::storage::{LogLimits, Logs, paths};
+use crate::storage::{LogLimits, LogStore, paths};
 use crate::types::{METADATA_SHARD, Now, SHARDS_MAX, ShardId, ShardTopology};
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -42,10 +42,10 @@ use bytes::Bytes;
 use corelog_replication::ids::{BrokerId, PartitionIndex};
 use corelog_replication::metadata::MetadataImage;
 use corelog_wire::ids::TopicId;
-use epochs::adopt;
-pub use event::Finding;
+use epochs::apply_leader_epochs;
+pub use event::RecoveryEvent;
 use layout::Layout;
-use partition_dirs::Unclaimed;
+use partition_dirs::UnclaimedDirs;
 use shard_files::{RecoveredShard, ShardFiles, geometry};
 use siphasher::sip::SipHasher24;
 
@@ -77,7 +77,7 @@ pub struct StartReport {
     /// Log messages, in order.
     pub lines: Vec<(LogLevel, String)>,
     /// Conditions that recovery handled.
-    pub findings: BTreeSet<Finding>,
+    pub events: BTreeSet<RecoveryEvent>,
     /// Number of journal entries replayed.
     pub entries: u64,
     /// Record bytes restored from the journals.
@@ -91,9 +91,9 @@ pub struct StartReport {
 }
 
 /// Recovered state from which the shards are built.
-pub struct Parts {
+pub struct RecoveredNode {
     /// Each shard's logs, in shard order.
-    pub logs: Vec<(ShardTopology, Logs)>,
+    pub logs: Vec<(ShardTopology, LogStore)>,
     /// The metadata log, owned by the metadata shard.
     pub metadata: Metadata,
     /// The superblock, owned by the metadata shard.
@@ -117,21 +117,21 @@ pub fn start(
 }
 
 /// Builds the shards. The first owns the metadata log and the superblock.
-fn assemble(parts: Parts, options: &StartOptions) -> Vec<Shard> {
-    let Parts { logs, metadata, superblock, config } = parts;
+fn assemble(parts: RecoveredNode, options: &StartOptions) -> Vec<Shard> {
+    let RecoveredNode { logs, metadata, superblock, config } = parts;
     let cluster_id = TopicId(superblock.contents().cluster_id).to_string();
     let image = metadata.image().clone();
     let mut first = Some((metadata, superblock));
-    let shard = |(seat, logs): (ShardTopology, Logs)| {
+    let shard = |(topology, logs): (ShardTopology, LogStore)| {
         let identity = Identity { cluster_id: cluster_id.clone(), node_id: config.node_id };
         // Clients see values derived from this seed, such as topic ids. Hashing keeps the log store's seed secret.
-        let seed = SipHasher24::new_with_keys(options.seed, SEED_STEP).hash(&seat.me.0.to_le_bytes());
+        let seed = SipHasher24::new_with_keys(options.seed, SEED_STEP).hash(&topology.shard_id.0.to_le_bytes());
         let services = Services::new(&config, seed, identity);
         let (metadata, superblock) = match first.take() {
             Some((metadata, superblock)) => (metadata, Some(superblock)),
             None => (Metadata::follower(image.clone()), None),
         };
-        Shard::new(seat, config.clone(), logs, metadata, services, superblock)
+        Shard::new(topology, config.clone(), logs, metadata, services, superblock)
     };
     logs.into_iter().map(shard).collect()
 }
@@ -144,34 +144,35 @@ pub fn recover(
     disk: &mut dyn Disk,
     mut config: BrokerConfig,
     options: &StartOptions,
-) -> Result<(Parts, StartReport), StartError> {
-    let mut ids: Vec<Ids> = ShardTopology::all(options.shards).map(|seat| Ids::of_shard(seat.me)).collect();
-    let mut run = Run {
+) -> Result<(RecoveredNode, StartReport), StartError> {
+    let mut ids: Vec<Ids> =
+        ShardTopology::all(options.shards).map(|topology| Ids::of_shard(topology.shard_id)).collect();
+    let mut run = Recovery {
         disk,
         options,
-        ids: Ids::of_shard(NOBODY),
+        ids: Ids::of_shard(NO_SHARD),
         report: StartReport::default(),
         incarnation: 0,
         is_metadata_lost: false,
-        is_shard_old: false,
+        has_stale_shard: false,
     };
     let superblock = run.open_superblock(&config)?;
     let contents = *superblock.contents();
     let layout = Layout::of(&contents)?;
     let lens = (contents.journal_file_len, contents.metadata_file_len);
     if lens != (config.journal.file_bytes, config.journal.metadata_file_bytes) {
-        config.adopt_journal_files(lens.0, lens.1).map_err(refuse)?;
+        config.adopt_journal_files(lens.0, lens.1).map_err(start_error)?;
     }
     let mut config = config.for_shard(options.shards);
 
-    let shape = geometry(&superblock, JournalKind::Metadata, METADATA_SHARD, metadata::FOLDER, &config);
-    let metadata_files = Files::open(run.disk, shape, &mut ids[0])?;
+    let metadata_geometry = geometry(&superblock, JournalKind::Metadata, METADATA_SHARD, metadata::DIR, &config);
+    let metadata_files = Files::open(run.disk, metadata_geometry, &mut ids[0])?;
     let mut files = Vec::new();
-    let changes = layout.shards != options.shards;
-    for seat in layout.seats() {
+    let needs_relayout = layout.shards != options.shards;
+    for topology in layout.topologies() {
         // Files of a layout being replaced are closed before recovery ends.
-        let ids = if changes { &mut run.ids } else { &mut ids[usize::from(seat.me.0)] };
-        files.push(ShardFiles::open(run.disk, &superblock, layout, seat, &config, ids)?);
+        let ids = if needs_relayout { &mut run.ids } else { &mut ids[usize::from(topology.shard_id.0)] };
+        files.push(ShardFiles::open(run.disk, &superblock, layout, topology, &config, ids)?);
     }
     // Re-read the superblock now that the journals are locked.
     let lines = core::mem::take(&mut run.report.lines);
@@ -184,56 +185,58 @@ pub fn recover(
     // Check before modifying anything: a stale superblock would make live shard directories look obsolete.
     metadata_files.check_incarnation(run.disk, superblock.contents().incarnation)?;
     run.check_other_layouts(layout, &superblock)?;
-    let was_clean = superblock.begin_incarnation(run.disk, &mut run.ids).map_err(refuse)?;
+    let was_clean = superblock.begin_incarnation(run.disk, &mut run.ids).map_err(start_error)?;
     run.report.was_clean = was_clean || run.report.is_new;
     run.incarnation = superblock.contents().incarnation;
     if run.remove_other_layouts(layout)? {
-        run.report.findings.insert(Finding::LeftLayout);
+        run.report.events.insert(RecoveryEvent::OrphanedLayout);
     }
     // Append no metadata until everything is validated, so that a retry after a failed start detects the same loss.
     let (mut metadata, image) = run.read_metadata(metadata_files, &config, &superblock, &mut ids[0])?;
     let node = BrokerId(config.node_id);
-    let refused = set_dynamic(&mut config, &image, node);
-    refused.into_iter().for_each(|line| run.report.warn(line));
+    let rejected = set_dynamic(&mut config, &image, node);
+    rejected.into_iter().for_each(|line| run.report.warn(line));
 
     let mut layout = layout;
-    if changes {
-        run.report.findings.insert(Finding::OtherLayout);
+    if needs_relayout {
+        run.report.events.insert(RecoveryEvent::ShardCountChanged);
         layout = run.change_layout(files, layout, &mut superblock, &image, &config)?;
         files = Vec::new();
-        for (seat, ids) in layout.seats().zip(&mut ids) {
-            files.push(ShardFiles::open(run.disk, &superblock, layout, seat, &config, ids)?);
+        for (topology, ids) in layout.topologies().zip(&mut ids) {
+            files.push(ShardFiles::open(run.disk, &superblock, layout, topology, &config, ids)?);
         }
     }
     let shards = run.read_shards(files, layout, &superblock, &image)?;
-    if run.is_shard_old {
-        superblock.forget_clean_stop(run.disk, &mut run.ids).map_err(refuse)?;
+    if run.has_stale_shard {
+        superblock.clear_clean_incarnation(run.disk, &mut run.ids).map_err(start_error)?;
     }
-    let mut unclaimed = Unclaimed::list(run.disk)?;
+    let mut unclaimed = UnclaimedDirs::list(run.disk)?;
     let mut logs = Vec::new();
     for (shard, ids) in shards.into_iter().zip(ids) {
         logs.push(run.restore(shard, &config, &image, &superblock, &mut unclaimed, ids)?);
     }
     // Must precede metadata writes, which would hide that topics were lost rather than deleted.
-    unclaimed.settle(&mut run)?;
+    unclaimed.finish(&mut run)?;
     run.register(&mut metadata, &config, &superblock)?;
-    adopt(metadata.image(), &mut logs);
+    apply_leader_epochs(metadata.image(), &mut logs);
     run.raise_epochs(&mut metadata, &mut logs, node)?;
     let journal_files = logs.iter().map(|(_, logs)| logs.journal_files()).min().unwrap_or(0);
-    superblock.note_files(run.disk, &mut run.ids, journal_files, metadata.journal_files()).map_err(refuse)?;
-    run.clear_folders(&mut logs)?;
+    superblock
+        .record_file_counts(run.disk, &mut run.ids, journal_files, metadata.journal_files())
+        .map_err(start_error)?;
+    run.remove_orphaned_files(&mut logs)?;
     metadata.take_applied();
     run.report.cluster_id = TopicId(contents.cluster_id).to_string();
-    Ok((Parts { logs, metadata, superblock, config }, run.report))
+    Ok((RecoveredNode { logs, metadata, superblock, config }, run.report))
 }
 
 /// Owner of files that are closed before recovery ends.
-const NOBODY: ShardId = ShardId(u16::MAX);
+const NO_SHARD: ShardId = ShardId(u16::MAX);
 
-const _: () = assert!(SHARDS_MAX < NOBODY.0 as u32, "must not collide with a real shard");
+const _: () = assert!(SHARDS_MAX < NO_SHARD.0 as u32, "must not collide with a real shard");
 
 /// State common to all recovery steps.
-struct Run<'a> {
+struct Recovery<'a> {
     disk: &'a mut dyn Disk,
     options: &'a StartOptions,
     ids: Ids,
@@ -243,10 +246,10 @@ struct Run<'a> {
     /// Metadata loss was accepted, so an unknown topic was not necessarily deleted.
     is_metadata_lost: bool,
     /// A shard directory restored from an older backup was accepted.
-    is_shard_old: bool,
+    has_stale_shard: bool,
 }
 
-impl Run<'_> {
+impl Recovery<'_> {
     /// Fails with `message`, or logs it if the operator accepts data loss.
     ///
     /// An accepted loss makes the start unclean: lost offsets may be assigned again, which needs a new leader epoch.
@@ -260,7 +263,7 @@ impl Run<'_> {
     }
 
     /// Returns the quarantine directory. It is on the topics' file system and is not a valid partition name.
-    fn stray_folder(&self) -> String {
+    fn stray_dir(&self) -> String {
         format!("{TOPICS}/stray.{}", self.incarnation)
     }
 
@@ -276,11 +279,11 @@ impl Run<'_> {
     }
 
     fn open_superblock(&mut self, config: &BrokerConfig) -> Result<Superblock, StartError> {
-        let superblock = match Superblock::read(self.disk, &mut self.ids).map_err(refuse)? {
+        let superblock = match Superblock::read(self.disk, &mut self.ids).map_err(start_error)? {
             Some(superblock) => superblock,
             None => {
                 self.report.is_new = true;
-                self.report.findings.insert(Finding::NewDirectory);
+                self.report.events.insert(RecoveryEvent::NewDirectory);
                 let new = NewDirectory {
                     node_id: config.node_id,
                     shards: self.options.shards,
@@ -289,18 +292,18 @@ impl Run<'_> {
                     cluster_id: self.options.cluster_id,
                     directory_id: self.options.directory_id,
                 };
-                Superblock::create(self.disk, new, &mut self.ids).map_err(refuse)?
+                Superblock::create(self.disk, new, &mut self.ids).map_err(start_error)?
             }
         };
-        superblock.check_node_id(config.node_id).map_err(refuse)?;
-        if let Some(what) = &superblock.repaired {
-            self.report.findings.insert(Finding::SuperblockCopy);
-            self.report.warn(what.clone());
+        superblock.check_node_id(config.node_id).map_err(start_error)?;
+        if let Some(item) = &superblock.repaired {
+            self.report.events.insert(RecoveryEvent::InvalidSuperblockCopy);
+            self.report.warn(item.clone());
         }
-        for folder in [TOPICS, metadata::FOLDER] {
-            self.disk.run(Step::CreateDir { path: folder.to_string(), is_new: false }).map_err(refuse)?;
+        for dir in [TOPICS, metadata::DIR] {
+            self.disk.run(Step::CreateDir { path: dir.to_string(), is_new: false }).map_err(start_error)?;
         }
-        self.disk.run(Step::SyncDir { path: String::new() }).map_err(refuse)?;
+        self.disk.run(Step::SyncDir { path: String::new() }).map_err(start_error)?;
         Ok(superblock)
     }
 
@@ -311,24 +314,31 @@ impl Run<'_> {
         config: &BrokerConfig,
         image: &MetadataImage,
         superblock: &Superblock,
-        unclaimed: &mut Unclaimed,
+        unclaimed: &mut UnclaimedDirs,
         mut ids: Ids,
-    ) -> Result<(ShardTopology, Logs), StartError> {
+    ) -> Result<(ShardTopology, LogStore), StartError> {
         let contents = superblock.contents();
         let mut journal = Journal::start(self.disk, shard.journal, contents.incarnation, &mut ids)?;
-        journal.saved(shard.generation);
-        let seed = self.options.seed ^ u64::from(shard.seat.me.0).wrapping_mul(SEED_STEP);
+        journal.set_checkpoint_generation(shard.generation);
+        let seed = self.options.seed ^ u64::from(shard.topology.shard_id.0).wrapping_mul(SEED_STEP);
         let limits = log_limits(config, seed);
-        let write_back = WriteBack::new(shard.folder, contents.incarnation, shard.generation, &limits);
-        let mut logs = Logs::new(contents.block as usize, ids, journal, limits, write_back);
+        let write_back = WriteBack::new(shard.dir, contents.incarnation, shard.generation, &limits);
+        let mut logs = LogStore::new(contents.block as usize, ids, journal, limits, write_back);
         logs.set_metadata_offset(image.offset().0);
         let mut actions = Vec::new();
         for topic in image.topics() {
             // Only one shard reports invalid topic configs.
             let mut ignored = Vec::new();
-            let told = if shard.seat.is_first() { &mut actions } else { &mut ignored };
-            let topic_config = topic_config(config, topic, told);
-            create_partitions(&mut logs, shard.seat, topic, PartitionIndex(0), BrokerId(config.node_id), &topic_config);
+            let sink = if shard.topology.is_metadata_shard() { &mut actions } else { &mut ignored };
+            let topic_config = topic_config(config, topic, sink);
+            create_partitions(
+                &mut logs,
+                shard.topology,
+                topic,
+                PartitionIndex(0),
+                BrokerId(config.node_id),
+                &topic_config,
+            );
         }
         for action in actions {
             if let Action::Log { level, message } = action {
@@ -347,32 +357,32 @@ impl Run<'_> {
             logs.account_recovered(id);
         }
         if config.touch_memory {
-            logs.touch_memory();
+            logs.prefault_memory();
         }
-        if shard.replay.has_more() {
-            self.report.findings.insert(Finding::DeletedTopic);
+        if shard.replay.has_unclaimed_records() {
+            self.report.events.insert(RecoveryEvent::DeletedTopic);
         }
-        Ok((shard.seat, logs))
+        Ok((shard.topology, logs))
     }
 
     /// Finishes interrupted segment replacements and removes obsolete producer snapshots.
-    fn clear_folders(&mut self, shards: &mut [(ShardTopology, Logs)]) -> Result<(), StartError> {
+    fn remove_orphaned_files(&mut self, shards: &mut [(ShardTopology, LogStore)]) -> Result<(), StartError> {
         for (_, logs) in shards {
             for p in
-                logs.iter().filter(|p| p.has_folder && (p.config.cleanup_policy.compact || p.cleaning.cleanings > 0))
+                logs.iter().filter(|p| p.has_dir && (p.config.cleanup_policy.compact || p.compaction.cleanings > 0))
             {
-                let entries = self.disk.list(&paths::folder(&p.topic, p.index)).map_err(refuse)?;
-                let steps = replacement::steps_at_start(p, entries.iter().map(|entry| entry.name.as_str()));
+                let entries = self.disk.list(&paths::partition_dir(&p.topic, p.index)).map_err(start_error)?;
+                let steps = replacement::recovery_steps(p, entries.iter().map(|entry| entry.name.as_str()));
                 if !steps.is_empty() {
-                    self.report.findings.insert(Finding::CleanedSegment);
+                    self.report.events.insert(RecoveryEvent::CleanedSegment);
                 }
-                run_chain(self.disk, steps).map_err(refuse)?;
+                run_chain(self.disk, steps).map_err(start_error)?;
             }
-            for path in logs.iter().filter_map(producer_snapshot::left_by_stop) {
+            for path in logs.iter().filter_map(producer_snapshot::shutdown_snapshot_path) {
                 // No sync needed: a snapshot that reappears is still valid.
-                self.disk.run(Step::RemoveFile { path }).map_err(refuse)?;
+                self.disk.run(Step::RemoveFile { path }).map_err(start_error)?;
             }
-            logs.trim_after_start();
+            logs.resume_deletions();
         }
         Ok(())
     }
@@ -400,17 +410,17 @@ impl StartReport {
 
 fn data_loss(mut message: String) -> StartError {
     message.push_str("; restore the entire data directory from a backup, or discard the lost data with --accept-loss");
-    StartError { message, kind: StartErrorKind::Damaged }
+    StartError { message, kind: StartErrorKind::Corrupt }
 }
 
-fn refuse(message: impl ToString) -> StartError {
-    StartError { message: message.to_string(), kind: StartErrorKind::Refused }
+fn start_error(message: impl ToString) -> StartError {
+    StartError { message: message.to_string(), kind: StartErrorKind::Rejected }
 }
 
 impl From<OpenError> for StartError {
     fn from(error: OpenError) -> Self {
         let locked = matches!(error, OpenError::Locked { .. });
-        let kind = if locked { StartErrorKind::Locked } else { StartErrorKind::Refused };
+        let kind = if locked { StartErrorKind::Locked } else { StartErrorKind::Rejected };
         let message = match error {
             OpenError::Locked { path } => format!(
                 "data directory is in use by another process ({path} is locked); stop it or choose \
@@ -428,9 +438,9 @@ impl From<OpenError> for StartError {
 /// Stops at the first error, which carries the index of the step.
 pub fn run_chain(disk: &mut dyn Disk, steps: impl IntoIterator<Item = Step>) -> Result<Vec<Bytes>, IoError> {
     let mut read = Vec::new();
-    for (step, what) in steps.into_iter().enumerate() {
-        let is_read = matches!(what, Step::Read { .. });
-        let bytes = disk.run(what).map_err(|e| IoError { step, ..e })?;
+    for (step, item) in steps.into_iter().enumerate() {
+        let is_read = matches!(item, Step::Read { .. });
+        let bytes = disk.run(item).map_err(|e| IoError { step, ..e })?;
         if is_read {
             read.push(bytes);
         }

@@ -4,15 +4,15 @@
 //! right topic id. After metadata loss, deleted topics cannot be told from lost ones, so unknown directories are
 //! quarantined instead of removed.
 
-use super::{Finding, Run, StartError, refuse, run_chain};
+use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 use crate::ids::Ids;
 use crate::io::{DirEntry, Disk, ENOENT, OpenMode, Step};
-use crate::storage::Flushed;
+use crate::storage::FlushPoint;
 use crate::storage::ab_file::read_file;
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::tail::ChunkPool;
 use crate::storage::paths;
-use crate::storage::paths::{DOOMED, TOPICS};
+use crate::storage::paths::{DELETED_SUFFIX, TOPICS};
 use crate::types::Offset;
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -21,31 +21,32 @@ use alloc::vec::Vec;
 use corelog_wire::ids::TopicId;
 
 /// Partition directories not yet matched to a partition.
-pub(super) struct Unclaimed {
+pub(super) struct UnclaimedDirs {
     paths: BTreeSet<String>,
     /// Whether recovery changed or adopted something that may not be durable.
-    pub(super) is_unsynced: bool,
+    pub(super) needs_sync: bool,
     /// Number of quarantined directories.
     strays: usize,
     /// Number of missing directories in the shard being restored.
     missing: usize,
 }
 
-impl Unclaimed {
+impl UnclaimedDirs {
     /// Lists the partition directories, ignoring other entries such as `lost+found`.
     pub(super) fn list(disk: &mut dyn Disk) -> Result<Self, StartError> {
         let entries = list(disk, TOPICS)?;
         let paths = entries
             .into_iter()
-            .filter(|e| e.is_dir && paths::is_folder(&e.name))
+            .filter(|e| e.is_dir && paths::is_partition_dir(&e.name))
             .map(|e| format!("{TOPICS}/{}", e.name))
             .collect();
-        Ok(Self { paths, is_unsynced: false, strays: 0, missing: 0 })
+        Ok(Self { paths, needs_sync: false, strays: 0, missing: 0 })
     }
 
     /// Counts missing directories, for the error message about the first one.
-    pub(super) fn count_missing<'a>(&mut self, partitions: impl Iterator<Item = &'a Partition>) {
-        let is_missing = |p: &&Partition| p.has_folder && !self.paths.contains(&paths::folder(&p.topic, p.index));
+    pub(super) fn count_missing<'a>(&mut self, partitions: impl Iterator<Item = &'a PartitionLog>) {
+        let is_missing =
+            |p: &&PartitionLog| p.has_dir && !self.paths.contains(&paths::partition_dir(&p.topic, p.index));
         self.missing = partitions.filter(is_missing).count();
     }
 
@@ -53,101 +54,101 @@ impl Unclaimed {
     ///
     /// Call only after all journals and checkpoints have been validated. Returns whether the log start offset moved
     /// past lost segments; the caller must journal it before any append.
-    pub(super) fn claim(&mut self, run: &mut Run<'_>, p: &mut Partition) -> Result<bool, StartError> {
-        let path = paths::folder(&p.topic, p.index);
-        let is_there = self.paths.remove(&path);
-        if p.has_folder {
+    pub(super) fn claim(&mut self, run: &mut Recovery<'_>, p: &mut PartitionLog) -> Result<bool, StartError> {
+        let path = paths::partition_dir(&p.topic, p.index);
+        let exists = self.paths.remove(&path);
+        if p.has_dir {
             // A symlink is not listed as a directory.
-            let is_there = is_there || !list(run.disk, &path)?.is_empty();
-            if is_there && has_segment_to_write(run, p, &path)? {
+            let exists = exists || !list(run.disk, &path)?.is_empty();
+            if exists && has_active_segment(run, p, &path)? {
                 return Ok(false);
             }
-            p.has_part_of_folder = is_there;
-            let begins_anew = begin_anew(run, p, &path, self.missing)?;
-            if begins_anew && is_there {
+            p.has_partial_dir = exists;
+            let log_start_moved = skip_lost_segments(run, p, &path, self.missing)?;
+            if log_start_moved && exists {
                 // Preserve the intact earlier segments for the operator.
-                self.keep(run, path)?;
-                p.has_part_of_folder = false;
+                self.quarantine(run, path)?;
+                p.has_partial_dir = false;
             }
-            return Ok(begins_anew);
+            return Ok(log_start_moved);
         }
-        if !is_there {
+        if !exists {
             return Ok(false);
         }
-        if folder_topic(run.disk, &path, &mut run.ids)? != Some(p.topic_id) {
-            self.put_away(run, path, p.deleted_dir())?;
+        if read_topic_id(run.disk, &path, &mut run.ids)? != Some(p.topic_id) {
+            self.discard(run, path, p.deleted_dir())?;
         } else if p.log_end == Offset(0) && has_records(run.disk, &path)? {
             // An accepted loss took the record of how much of these segments is valid.
-            self.keep(run, path)?;
+            self.quarantine(run, path)?;
         } else {
             // The previous process may have died before syncing it.
-            self.is_unsynced = true;
-            p.has_folder = true;
-            run.report.findings.insert(Finding::UnknownFolder);
+            self.needs_sync = true;
+            p.has_dir = true;
+            run.report.events.insert(RecoveryEvent::UnknownDir);
         }
         Ok(false)
     }
 
     /// Discards unclaimed directories and makes all changes durable. Call after claiming every partition of the node.
-    pub(super) fn settle(mut self, run: &mut Run<'_>) -> Result<(), StartError> {
+    pub(super) fn finish(mut self, run: &mut Recovery<'_>) -> Result<(), StartError> {
         for path in core::mem::take(&mut self.paths) {
-            let doomed = path.clone();
-            self.put_away(run, path, doomed)?;
+            let deletion_path = path.clone();
+            self.discard(run, path, deletion_path)?;
         }
         if self.strays > 0 {
             run.report.warn(format!(
                 "moved {} partition directories with untracked data to {}",
                 self.strays,
-                run.stray_folder()
+                run.stray_dir()
             ));
         }
-        if self.is_unsynced {
-            run.disk.run(Step::SyncAll).map_err(refuse)?;
+        if self.needs_sync {
+            run.disk.run(Step::SyncAll).map_err(start_error)?;
         }
         Ok(())
     }
 
     /// Renames a directory to its deletion path and removes it, or quarantines it if metadata was lost.
-    fn put_away(&mut self, run: &mut Run<'_>, path: String, doomed: String) -> Result<(), StartError> {
-        if run.is_metadata_lost && !path.ends_with(DOOMED) {
-            return self.keep(run, path);
+    fn discard(&mut self, run: &mut Recovery<'_>, path: String, deletion_path: String) -> Result<(), StartError> {
+        if run.is_metadata_lost && !path.ends_with(DELETED_SUFFIX) {
+            return self.quarantine(run, path);
         }
-        self.is_unsynced = true;
-        run.report.findings.insert(Finding::DeletedFolder);
+        self.needs_sync = true;
+        run.report.events.insert(RecoveryEvent::DeletedDir);
         let mut steps = Vec::new();
-        if path != doomed {
-            steps.push(Step::Rename { from: path, to: doomed.clone() });
+        if path != deletion_path {
+            steps.push(Step::Rename { from: path, to: deletion_path.clone() });
         }
-        steps.push(Step::RemoveDir { path: doomed });
-        run_chain(run.disk, steps).map(|_| ()).map_err(refuse)
+        steps.push(Step::RemoveDir { path: deletion_path });
+        run_chain(run.disk, steps).map(|_| ()).map_err(start_error)
     }
 
     /// Moves a directory into the stray directory.
-    fn keep(&mut self, run: &mut Run<'_>, path: String) -> Result<(), StartError> {
-        self.is_unsynced = true;
+    fn quarantine(&mut self, run: &mut Recovery<'_>, path: String) -> Result<(), StartError> {
+        self.needs_sync = true;
         self.strays += 1;
-        let to = path.replacen(TOPICS, &run.stray_folder(), 1);
-        let steps = [Step::CreateDir { path: run.stray_folder(), is_new: false }, Step::Rename { from: path, to }];
-        run_chain(run.disk, steps).map(|_| ()).map_err(refuse)
+        let to = path.replacen(TOPICS, &run.stray_dir(), 1);
+        let steps = [Step::CreateDir { path: run.stray_dir(), is_new: false }, Step::Rename { from: path, to }];
+        run_chain(run.disk, steps).map(|_| ()).map_err(start_error)
     }
 }
 
 /// Checks that the segment that write-back will append to exists. Its absence would be fatal later.
-fn has_segment_to_write(run: &mut Run<'_>, p: &Partition, folder: &str) -> Result<bool, StartError> {
+fn has_active_segment(run: &mut Recovery<'_>, p: &PartitionLog, dir: &str) -> Result<bool, StartError> {
     if p.flushed.position == 0 || written_end(p) <= p.log_start {
         return Ok(true);
     }
-    let (file, path) = (run.ids.file(), paths::file(folder, p.flushed.segment, "log"));
+    let (file, path) = (run.ids.file(), paths::file(dir, p.flushed.segment, "log"));
     let open = Step::Open { file, path, mode: OpenMode { create: false, ..OpenMode::WRITE } };
     match run_chain(run.disk, [open, Step::Close { file }]) {
         Ok(_) => Ok(true),
         Err(error) if error.errno == ENOENT => Ok(false),
-        Err(error) => Err(refuse(error)),
+        Err(error) => Err(start_error(error)),
     }
 }
 
 /// Returns the end offset of the last segment that has data on disk.
-fn written_end(p: &Partition) -> Offset {
+fn written_end(p: &PartitionLog) -> Offset {
     match p.flushed.position {
         0 => p.flushed.segment,
         _ => p.segments[p.segment_of(p.flushed.segment)].next_offset,
@@ -156,18 +157,23 @@ fn written_end(p: &Partition) -> Offset {
 
 /// Handles a missing directory or active segment by advancing the log start offset. Segments held entirely by the
 /// journal survive. Returns whether the offset moved.
-fn begin_anew(run: &mut Run<'_>, p: &mut Partition, path: &str, missing: usize) -> Result<bool, StartError> {
-    p.has_folder = false;
+fn skip_lost_segments(
+    run: &mut Recovery<'_>,
+    p: &mut PartitionLog,
+    path: &str,
+    missing: usize,
+) -> Result<bool, StartError> {
+    p.has_dir = false;
     let lost_end = written_end(p);
-    if p.flushed == Flushed::begin(p.segments[0].base_offset) || lost_end <= p.log_start {
+    if p.flushed == FlushPoint::begin(p.segments[0].base_offset) || lost_end <= p.log_start {
         // The contents can be rebuilt from the journal, or were already deleted.
         return Ok(false);
     }
-    let gone = match p.has_part_of_folder {
+    let missing_path = match p.has_partial_dir {
         true => paths::file(path, p.flushed.segment, "log"),
         false => String::from(path),
     };
-    let line = format!("{gone} is missing; it held acknowledged records");
+    let line = format!("{missing_path} is missing; it held acknowledged records");
     let hint = match missing {
         0 | 1 => String::new(),
         _ => format!(" ({missing} directories are missing; is a file system not mounted?)"),
@@ -178,19 +184,19 @@ fn begin_anew(run: &mut Run<'_>, p: &mut Partition, path: &str, missing: usize) 
     Ok(true)
 }
 
-fn list(disk: &mut dyn Disk, folder: &str) -> Result<Vec<DirEntry>, StartError> {
-    disk.list(folder).map_err(refuse)
+fn list(disk: &mut dyn Disk, dir: &str) -> Result<Vec<DirEntry>, StartError> {
+    disk.list(dir).map_err(start_error)
 }
 
 /// Returns whether the directory has a non-empty segment.
-fn has_records(disk: &mut dyn Disk, folder: &str) -> Result<bool, StartError> {
-    Ok(list(disk, folder)?.iter().any(|entry| entry.len > 0 && entry.name.ends_with(".log")))
+fn has_records(disk: &mut dyn Disk, dir: &str) -> Result<bool, StartError> {
+    Ok(list(disk, dir)?.iter().any(|entry| entry.len > 0 && entry.name.ends_with(".log")))
 }
 
 /// Reads the topic id from `partition.metadata`. Syncing the file is left to `UnclaimedDirs::finish`.
-fn folder_topic(disk: &mut dyn Disk, folder: &str, ids: &mut Ids) -> Result<Option<TopicId>, StartError> {
-    let path = format!("{folder}/partition.metadata");
-    let Some(bytes) = read_file(disk, &path, ids, false).map_err(refuse)? else { return Ok(None) };
+fn read_topic_id(disk: &mut dyn Disk, dir: &str, ids: &mut Ids) -> Result<Option<TopicId>, StartError> {
+    let path = format!("{dir}/partition.metadata");
+    let Some(bytes) = read_file(disk, &path, ids, false).map_err(start_error)? else { return Ok(None) };
     let text = core::str::from_utf8(&bytes).unwrap_or_default();
     let id = text.lines().find_map(|line| line.strip_prefix("topic_id: "));
     Ok(id.and_then(|id| id.trim().parse().ok()))
@@ -198,15 +204,15 @@ fn folder_topic(disk: &mut dyn Disk, folder: &str, ids: &mut Ids) -> Result<Opti
 
 #[cfg(test)]
 mod tests {
-    use crate::server::testing::{Host, batch};
+    use crate::server::testing::{TestBroker, batch};
 
     /// Counts the partition files synced individually by the first restart after topic creation.
     fn synced_files(partitions: i32) -> usize {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         host.create_topic("new", partitions, &[]);
         host.produce("new", partitions, &batch(&["a"]));
         host.restart();
-        assert!(host.logs().iter().all(|p| p.has_folder));
+        assert!(host.logs().iter().all(|p| p.has_dir));
         host.synced_segment_files()
     }
 

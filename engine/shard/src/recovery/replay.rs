@@ -3,11 +3,11 @@
 //! Entries are applied in offset order, not journal order, because a carried batch is older than the entries before it.
 //! An offset gap is data loss unless it lies below the log start offset.
 
-use super::{Finding, Run, StartError, refuse};
+use super::{Recovery, RecoveryEvent, StartError, start_error};
 use crate::storage::checkpoint::{Checkpoint, PartitionCheckpoint};
 use crate::storage::compaction::Replacement;
 use crate::storage::journal::{EntryHeader, EntryKind};
-use crate::storage::log::partition_log::{NewBatch, Partition, Place};
+use crate::storage::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
 use crate::storage::log::producer_state::ProducerBatch;
 use crate::storage::log::segment::can_span;
 use crate::storage::log::tail::ChunkPool;
@@ -47,29 +47,32 @@ pub(super) struct Replay {
     log_starts: BTreeMap<(TopicId, i32), Offset>,
     /// Keyed by compaction number.
     replacements: BTreeMap<(TopicId, i32), BTreeMap<u64, Bytes>>,
-    saved: BTreeMap<(TopicId, i32), PartitionCheckpoint>,
+    checkpointed: BTreeMap<(TopicId, i32), PartitionCheckpoint>,
     /// Number of journal entries seen.
     pub(super) entries: u64,
 }
 
 impl Replay {
     pub(super) fn new(checkpoint: Checkpoint) -> Self {
-        let saved = checkpoint.partitions.into_iter().map(|p| ((TopicId(p.topic_id), p.index), p)).collect();
-        Self { saved, ..Self::default() }
+        let checkpointed = checkpoint.partitions.into_iter().map(|p| ((TopicId(p.topic_id), p.index), p)).collect();
+        Self { checkpointed, ..Self::default() }
     }
 
     /// Returns the checkpoint of the entry's partition.
-    pub(super) fn saved(&self, entry: &EntryHeader) -> Option<&PartitionCheckpoint> {
-        self.saved.get(&(TopicId(entry.topic_id), entry.partition))
+    pub(super) fn checkpointed(&self, entry: &EntryHeader) -> Option<&PartitionCheckpoint> {
+        self.checkpointed.get(&(TopicId(entry.topic_id), entry.partition))
     }
 
-    pub(super) fn take(&mut self, header: &EntryHeader, payload: Bytes, ordinal: u64) {
+    pub(super) fn add_entry(&mut self, header: &EntryHeader, payload: Bytes, ordinal: u64) {
         self.entries += 1;
         let key = (TopicId(header.topic_id), header.partition);
         match header.kind {
             EntryKind::Records | EntryKind::CarriedRecords => {
                 // Skip flushed batches: the journal may be larger than memory.
-                if self.saved(header).is_some_and(|saved| header.base_offset < saved.flushed_offset) {
+                if self
+                    .checkpointed(header)
+                    .is_some_and(|checkpointed| header.base_offset < checkpointed.flushed_offset)
+                {
                     return;
                 }
                 let entry = ReplayEntry { header: *header, payload, ordinal };
@@ -88,25 +91,25 @@ impl Replay {
     }
 
     /// Returns whether records remain. Once all partitions are restored, these belong to deleted topics.
-    pub(super) fn has_more(&self) -> bool {
+    pub(super) fn has_unclaimed_records(&self) -> bool {
         !self.records.is_empty()
     }
 
     /// Restores a newly constructed partition.
-    pub(super) fn restore(&mut self, partition: &mut Partition, run: &mut Run<'_>) -> Result<(), StartError> {
+    pub(super) fn restore(&mut self, partition: &mut PartitionLog, run: &mut Recovery<'_>) -> Result<(), StartError> {
         let key = (partition.topic_id, partition.index);
-        if let Some(saved) = self.saved.remove(&key) {
-            saved.restore(partition);
+        if let Some(checkpointed) = self.checkpointed.remove(&key) {
+            checkpointed.restore(partition);
         }
         for (number, payload) in self.replacements.remove(&key).unwrap_or_default() {
-            if number > partition.cleaning.cleanings {
-                run.report.findings.insert(Finding::Replacement);
+            if number > partition.compaction.cleanings {
+                run.report.events.insert(RecoveryEvent::Replacement);
                 replay_replacement(partition, &payload, run)?;
             }
         }
         let log_start = self.log_starts.remove(&key).unwrap_or(Offset(0)).max(partition.log_start);
         if log_start > partition.log_start {
-            run.report.findings.insert(Finding::LogStart);
+            run.report.events.insert(RecoveryEvent::LogStart);
         }
         let wall_ms = run.options.now.wall_ms;
         partition.appended_ms = wall_ms;
@@ -116,23 +119,23 @@ impl Replay {
             }
             if base_offset > partition.log_end {
                 if log_start < base_offset {
-                    note_gap(partition, base_offset, run)?;
+                    handle_gap(partition, base_offset, run)?;
                 }
                 partition.restart_at(base_offset, wall_ms);
             }
-            replay_batch(partition, &entry, wall_ms).map_err(|what| {
-                refuse(format!(
-                    "{}-{} offset {base_offset}: invalid batch in the journal: {what}",
+            replay_batch(partition, &entry, wall_ms).map_err(|error| {
+                start_error(format!(
+                    "{}-{} offset {base_offset}: invalid batch in the journal: {error}",
                     partition.topic, partition.index
                 ))
             })?;
             run.report.replayed_bytes += entry.payload.len() as u64;
-            run.report.findings.insert(match entry.header.kind {
-                EntryKind::CarriedRecords => Finding::CarriedRecords,
-                _ => Finding::Records,
+            run.report.events.insert(match entry.header.kind {
+                EntryKind::CarriedRecords => RecoveryEvent::CarriedRecords,
+                _ => RecoveryEvent::Records,
             });
         }
-        partition.cut_lost();
+        partition.truncate_lost_batch();
         partition.durable_end = partition.log_end;
         partition.log_start = log_start.min(partition.log_end);
         partition.epochs.drop_before(partition.log_start);
@@ -141,19 +144,19 @@ impl Replay {
 }
 
 /// Applies a segment replacement that is newer than the checkpoint.
-fn replay_replacement(partition: &mut Partition, payload: &[u8], run: &mut Run<'_>) -> Result<(), StartError> {
+fn replay_replacement(partition: &mut PartitionLog, payload: &[u8], run: &mut Recovery<'_>) -> Result<(), StartError> {
     let replaced = Replacement::decode(payload).and_then(|replacement| partition.replace_segments(&replacement));
-    let Err(what) = replaced else { return Ok(()) };
-    run.accept_loss(format!("{}-{}: {what}", partition.topic, partition.index))
+    let Err(error) = replaced else { return Ok(()) };
+    run.accept_loss(format!("{}-{}: {error}", partition.topic, partition.index))
 }
 
 /// Handles missing acknowledged records before `base_offset`.
-fn note_gap(partition: &Partition, base_offset: Offset, run: &mut Run<'_>) -> Result<(), StartError> {
+fn handle_gap(partition: &PartitionLog, base_offset: Offset, run: &mut Recovery<'_>) -> Result<(), StartError> {
     let lost = format!("{}-{}: offsets {} to {}", partition.topic, partition.index, partition.log_end, base_offset - 1);
     run.accept_loss(format!("acknowledged records are lost (missing from the journal): {lost}"))
 }
 
-fn replay_batch(partition: &mut Partition, entry: &ReplayEntry, now_ms: i64) -> Result<(), InvalidBatch> {
+fn replay_batch(partition: &mut PartitionLog, entry: &ReplayEntry, now_ms: i64) -> Result<(), InvalidBatch> {
     let header = &entry.header;
     let (batch, rest) = RecordBatch::split_from(&entry.payload).map_err(InvalidBatch::Malformed)?;
     if !rest.is_empty()
@@ -183,7 +186,7 @@ fn replay_batch(partition: &mut Partition, entry: &ReplayEntry, now_ms: i64) -> 
         producer: ProducerBatch::new(id, ProducerEpoch(epoch), sequence, batch.last_offset_delta()),
     };
     let EntryHeader { sequence, level, leader_epoch, .. } = *header;
-    let place = Place { ordinal: entry.ordinal, sequence, level, leader_epoch };
+    let place = JournalPlacement { ordinal: entry.ordinal, sequence, level, leader_epoch };
     partition.append(&new, place, &[&entry.payload], now_ms, &mut ChunkPool::default());
     Ok(())
 }

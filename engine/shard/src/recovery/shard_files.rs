@@ -1,15 +1,16 @@
 //! Reads and validates one shard's checkpoint and journal.
 
 use super::layout::Layout;
-use super::recovery_point::Saved;
+use super::recovery_point::RecoveryPoint;
 use super::replay::Replay;
-use super::{Finding, Run, StartError, refuse};
+use super::{Recovery, RecoveryEvent, StartError, start_error};
 use crate::config::BrokerConfig;
 use crate::ids::Ids;
 use crate::io::Disk;
 use crate::storage::checkpoint::{self, Checkpoint};
 use crate::storage::journal::{
-    Damage, EntryHeader, EntryKind, Files, GATHER_BYTES_MAX, Geometry, JournalKind, Recovered, SHARE_BYTES_MIN,
+    BATCH_BYTES_MAX, Corruption, EntryHeader, EntryKind, Files, Geometry, JournalKind, RecoveredJournal,
+    ZERO_COPY_BYTES_MIN,
 };
 use crate::storage::superblock::Superblock;
 use crate::types::{ShardId, ShardTopology};
@@ -20,20 +21,20 @@ use corelog_replication::metadata::MetadataImage;
 use corelog_wire::ids::TopicId;
 
 /// The batching and zero-copy thresholds are at most the file size divided by this.
-const SHARE_OF_FILE: u64 = 64;
+const FILE_SIZE_DIVISOR: u64 = 64;
 
 /// The journal of a shard, open and locked.
 pub(super) struct ShardFiles {
-    pub(super) seat: ShardTopology,
-    pub(super) folder: String,
+    pub(super) topology: ShardTopology,
+    pub(super) dir: String,
     pub(super) files: Files,
 }
 
 /// A shard's validated on-disk state.
 pub(super) struct RecoveredShard {
-    pub(super) seat: ShardTopology,
-    pub(super) folder: String,
-    pub(super) journal: Recovered,
+    pub(super) topology: ShardTopology,
+    pub(super) dir: String,
+    pub(super) journal: RecoveredJournal,
     /// The newest checkpoint's generation, 0 without one.
     pub(super) generation: u64,
     pub(super) replay: Replay,
@@ -49,10 +50,11 @@ pub(super) fn geometry(
 ) -> Geometry {
     let contents = superblock.contents();
     let block = contents.block as usize;
-    let (file_len, files_max, share_bytes) = match kind {
+    let (file_len, files_max, zero_copy_bytes) = match kind {
         JournalKind::Shard => {
-            let share = SHARE_BYTES_MIN.max(8 * block).min((contents.journal_file_len / SHARE_OF_FILE) as usize);
-            (contents.journal_file_len, config.journal.files_max, share)
+            let threshold =
+                ZERO_COPY_BYTES_MIN.max(8 * block).min((contents.journal_file_len / FILE_SIZE_DIVISOR) as usize);
+            (contents.journal_file_len, config.journal.files_max, threshold)
         }
         JournalKind::Metadata => (contents.metadata_file_len, config.journal.metadata_files_max, usize::MAX),
     };
@@ -61,11 +63,11 @@ pub(super) fn geometry(
         file_len,
         files_max,
         depth: crate::storage::journal::DEPTH,
-        gather_bytes: GATHER_BYTES_MAX.min((file_len / SHARE_OF_FILE) as usize),
-        share_bytes,
+        batch_bytes: BATCH_BYTES_MAX.min((file_len / FILE_SIZE_DIVISOR) as usize),
+        zero_copy_bytes,
         kind,
         shard: u32::from(shard.0),
-        directory: superblock.directory_mark(),
+        directory: superblock.directory_tag(),
         dir: dir.to_string(),
     }
 }
@@ -76,70 +78,76 @@ impl ShardFiles {
         disk: &mut dyn Disk,
         superblock: &Superblock,
         layout: Layout,
-        seat: ShardTopology,
+        topology: ShardTopology,
         config: &BrokerConfig,
         ids: &mut Ids,
     ) -> Result<Self, StartError> {
-        let folder = layout.folder(seat.me);
-        let geometry = geometry(superblock, JournalKind::Shard, seat.me, &folder, config);
-        Ok(Self { seat, files: Files::open(disk, geometry, ids)?, folder })
+        let dir = layout.dir(topology.shard_id);
+        let geometry = geometry(superblock, JournalKind::Shard, topology.shard_id, &dir, config);
+        Ok(Self { topology, files: Files::open(disk, geometry, ids)?, dir })
     }
 
     /// Reads the checkpoint and scans the journal, failing on data loss that was not accepted.
     pub(super) fn read(
         mut self,
-        run: &mut Run<'_>,
+        run: &mut Recovery<'_>,
         layout: Layout,
         superblock: &Superblock,
         image: &MetadataImage,
     ) -> Result<RecoveredShard, StartError> {
-        self.files.expect(superblock.contents().journal_files);
-        let saved = Saved::read(run, &checkpoint::KIND, &self.folder)?;
+        self.files.set_expected_count(superblock.contents().journal_files);
+        let recovery_point = RecoveryPoint::read(run, &checkpoint::KIND, &self.dir)?;
         if layout.generation > 0 {
-            saved.require()?;
+            recovery_point.require()?;
         }
-        let checkpoint = match &saved.copy {
-            Some(copy) => Checkpoint::from_copy(copy).map_err(refuse)?,
+        let checkpoint = match &recovery_point.copy {
+            Some(copy) => Checkpoint::from_copy(copy).map_err(start_error)?,
             None => Checkpoint::default(),
         };
         let checkpoint_offset = checkpoint.metadata_offset;
         let mut replay = Replay::new(checkpoint);
-        let journal = self.files.scan(run.disk, saved.first_ordinal, &mut |found| {
-            replay.take(found.header, found.payload, found.ordinal);
+        let journal = self.files.scan(run.disk, recovery_point.first_ordinal, &mut |found| {
+            replay.add_entry(found.header, found.payload, found.ordinal);
         })?;
         // A clean shutdown wrote a checkpoint. Only a journal that was never recycled can replace it.
-        if superblock.contents().clean_incarnation > 0 && !journal.holds(1) {
-            saved.require()?;
+        if superblock.contents().clean_incarnation > 0 && !journal.contains_ordinal(1) {
+            recovery_point.require()?;
         }
-        saved.check(&journal, run)?;
-        saved.check_age(superblock.contents().clean_incarnation, run)?;
+        recovery_point.check(&journal, run)?;
+        recovery_point.check_age(superblock.contents().clean_incarnation, run)?;
         if journal.is_torn {
-            run.report.findings.insert(Finding::TornJournal);
+            run.report.events.insert(RecoveryEvent::TornJournal);
         }
         // After an accepted loss, a later incarnation can have a lower metadata offset.
-        let applied = match saved.incarnation.cmp(&journal.end_incarnation) {
+        let applied = match recovery_point.incarnation.cmp(&journal.end_incarnation) {
             Ordering::Less => journal.metadata_offset,
             Ordering::Equal => journal.metadata_offset.max(checkpoint_offset),
             Ordering::Greater => checkpoint_offset,
         };
-        check_metadata_offset(&self.folder, applied, image, run)?;
-        judge_damage(&journal.damage, &replay, &saved, image, run)?;
+        check_metadata_offset(&self.dir, applied, image, run)?;
+        check_corruption(&journal.corruption, &replay, &recovery_point, image, run)?;
         run.report.entries += replay.entries;
-        Ok(RecoveredShard { seat: self.seat, folder: self.folder, journal, generation: saved.generation, replay })
+        Ok(RecoveredShard {
+            topology: self.topology,
+            dir: self.dir,
+            journal,
+            generation: recovery_point.generation,
+            replay,
+        })
     }
 }
 
 fn check_metadata_offset(
-    folder: &str,
+    dir: &str,
     applied: u64,
     image: &MetadataImage,
-    run: &mut Run<'_>,
+    run: &mut Recovery<'_>,
 ) -> Result<(), StartError> {
     if applied <= image.offset().0 {
         return Ok(());
     }
     let line = format!(
-        "acknowledged metadata is lost: the metadata log ends at {}, but {folder} has applied offset \
+        "acknowledged metadata is lost: the metadata log ends at {}, but {dir} has applied offset \
          {applied}",
         image.offset().0
     );
@@ -149,28 +157,31 @@ fn check_metadata_offset(
 }
 
 /// Treats journal corruption as data loss unless the affected entries are checkpointed or their topic is deleted.
-fn judge_damage(
-    damage: &[Damage],
+fn check_corruption(
+    corruption: &[Corruption],
     replay: &Replay,
-    saved: &Saved,
+    recovery_point: &RecoveryPoint,
     image: &MetadataImage,
-    run: &mut Run<'_>,
+    run: &mut Recovery<'_>,
 ) -> Result<(), StartError> {
-    let elsewhere = |entry: &EntryHeader| {
-        let written_back = replay.saved(entry).is_some_and(|p| match entry.kind {
+    let is_redundant = |entry: &EntryHeader| {
+        let written_back = replay.checkpointed(entry).is_some_and(|p| match entry.kind {
             EntryKind::LogStart => p.log_start >= entry.base_offset,
             EntryKind::Replaced => p.cleanings >= entry.last_offset.0.unsigned_abs(),
             _ => p.flushed_offset > entry.last_offset,
         });
         written_back || image.topic_by_id(TopicId(entry.topic_id)).is_none()
     };
-    for d in damage {
-        if d.complete && d.lost.iter().all(elsewhere) {
+    for d in corruption {
+        if d.complete && d.lost.iter().all(is_redundant) {
             run.report.warn(format!("journal is corrupt, but no data is lost: {d}"));
             continue;
         }
         // The real cause may be an unreadable newer checkpoint that had released these files.
-        run.accept_loss(format!("{}journal is corrupt and acknowledged records are lost: {d}", saved.details()))?;
+        run.accept_loss(format!(
+            "{}journal is corrupt and acknowledged records are lost: {d}",
+            recovery_point.error_prefix()
+        ))?;
     }
     Ok(())
 }

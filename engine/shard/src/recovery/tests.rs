@@ -1,14 +1,14 @@
 //! Recovery tests on an in-memory disk.
 
 use super::*;
-use crate::server::testing::{Host, batch};
+use crate::server::testing::{TestBroker, batch};
 
 const VALUE: &str = "acknowledged value";
 
 /// Produces one record, shuts down cleanly, applies `tamper` to each journal file and recovers with `--accept-loss`.
 /// Returns the log end offset and the increase of the leader epoch.
 fn recover_accepting_loss(tamper: impl Fn(&mut [u8])) -> (i64, i32) {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     host.produce("t", 1, &batch(&[VALUE]));
     let epoch = |image: &MetadataImage| image.topic_by_name("t").unwrap().partitions()[0].leader_epoch.0;

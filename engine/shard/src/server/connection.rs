@@ -104,7 +104,7 @@ impl Connection {
             queued: false,
             blocked: false,
             throttled_until: Instant::ZERO,
-            client: Client::NOBODY,
+            client: Client::UNTRACKED,
             closing: false,
         }
     }
@@ -269,7 +269,7 @@ impl Connection {
     /// Records a response passed to the reactor. Returns the bytes to charge to the read memory.
     pub(crate) fn charge_unsent(&mut self, pieces: &[Piece]) -> usize {
         self.uncounted_bytes += pieces.iter().map(Piece::memory).sum::<usize>();
-        if self.uncounted_bytes < limits::ANSWER_COUNTED_BYTES_MIN {
+        if self.uncounted_bytes < limits::RESPONSE_COUNTED_BYTES_MIN {
             return 0;
         }
         let counted = core::mem::take(&mut self.uncounted_bytes);

@@ -39,7 +39,7 @@ impl ReadMemory {
             is_splicing: connection.is_some_and(Connection::is_splicing),
             may_splice: connection.is_some()
                 && cx.config.segment_reads == SegmentReads::Splice
-                && self.splicing < limits::LENDING_CONNECTIONS_MAX,
+                && self.splicing < limits::SPLICING_CONNECTIONS_MAX,
         }
     }
 }

@@ -32,8 +32,8 @@ impl ForwardedRequests {
 
     /// Whether further Produce requests must wait.
     pub(super) fn is_full(&self, cx: &Context<'_>) -> bool {
-        let limit = cx.config.memory.frames / limits::LENT_FRAMES_SHARE / u64::from(cx.seat.shards);
-        self.bytes >= usize::try_from(limit).unwrap_or(usize::MAX).max(limits::LENT_FRAMES_BYTES_MIN)
+        let limit = cx.config.memory.frames / limits::FORWARDED_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
+        self.bytes >= usize::try_from(limit).unwrap_or(usize::MAX).max(limits::FORWARDED_BYTES_MIN)
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -33,7 +33,7 @@ use crate::types::{Instant, Micros, Session};
 use crate::metadata::Metadata;
 use crate::recovery::{StartOptions, run_chain, start};
 use crate::shard::Shard;
-use crate::storage::{Logs, PartitionId};
+use crate::storage::{LogStore, PartitionId};
 use crate::types::{ConnectionId, METADATA_SHARD, Now, ShardId};
 
 pub(crate) const NODE_ID: i32 = 1;
@@ -47,14 +47,14 @@ pub(crate) fn on_shard(shard: u16, number: u64) -> u64 {
 /// Connection number used by [`TestBroker::produce`].
 const PRODUCER: u64 = 1_000_000;
 
-pub(crate) struct Host {
+pub(crate) struct TestBroker {
     shards: Vec<Shard>,
     /// Undelivered messages, with sender and receiver.
-    mail: VecDeque<(ShardId, ShardId, crate::shard::Message)>,
+    in_transit: VecDeque<(ShardId, ShardId, crate::shard::Message)>,
     /// Shards that process no events.
     pub(crate) stalled: BTreeSet<ShardId>,
     /// Messages from the metadata shard to this shard are held.
-    slow_from_first: Option<ShardId>,
+    delayed_shard: Option<ShardId>,
     disk: MemoryDisk,
     pub(crate) now: Now,
     /// Log output.
@@ -63,18 +63,18 @@ pub(crate) struct Host {
     pub(crate) closed: BTreeSet<ConnectionId>,
     replies: BTreeMap<ConnectionId, VecDeque<Vec<u8>>>,
     /// Submitted disk operations that have not run.
-    asked: VecDeque<(OpId, Steps)>,
+    pending_io: VecDeque<(OpId, Steps)>,
     correlation_id: i32,
     stopped: BTreeSet<ShardId>,
     /// Connections that drain only on an explicit [`Self::drain`].
     pub(crate) slow: BTreeSet<ConnectionId>,
     /// Bytes sent with zero-copy.
-    pub(crate) from_files: usize,
+    pub(crate) spliced_bytes: usize,
     /// The latest connection limits.
     pub(crate) bounds: ConnectionBounds,
 }
 
-impl Host {
+impl TestBroker {
     pub(crate) fn new() -> Self {
         Self::with(|_| {})
     }
@@ -90,8 +90,8 @@ impl Host {
     }
 
     pub(crate) fn with_shards(shards: u32, change: impl FnOnce(&mut BrokerConfig)) -> Self {
-        let mut alone = Self::with(change);
-        let config = alone.config().clone();
+        let mut single = Self::with(change);
+        let config = single.config().clone();
         Self::start(MemoryDisk::default(), config, shards)
     }
 
@@ -115,23 +115,23 @@ impl Host {
         assert_eq!((report.cluster_id.as_str(), report.was_clean), (CLUSTER_ID, true));
         let mut host = Self {
             shards,
-            mail: VecDeque::new(),
+            in_transit: VecDeque::new(),
             stalled: BTreeSet::new(),
-            slow_from_first: None,
+            delayed_shard: None,
             disk,
             now,
             messages: vec![],
             paused: BTreeSet::new(),
             closed: BTreeSet::new(),
             replies: BTreeMap::new(),
-            asked: VecDeque::new(),
+            pending_io: VecDeque::new(),
             correlation_id: 0,
             stopped: BTreeSet::new(),
             slow: BTreeSet::new(),
-            from_files: 0,
+            spliced_bytes: 0,
             bounds: ConnectionBounds::default(),
         };
-        host.turn();
+        host.tick();
         host
     }
 
@@ -155,15 +155,15 @@ impl Host {
 
     /// Runs a clean shutdown to completion.
     pub(crate) fn shut_down(&mut self) {
-        for shard in self.seats() {
-            self.turn_of(shard, Event::Stop);
+        for shard in self.shard_ids() {
+            self.poll_shard(shard, Event::Stop);
         }
         self.commit();
         for _ in 0..100 {
             // Shutdown also waits for timers.
             let Some(at) = self.next_deadline().filter(|_| !self.has_stopped()) else { break };
             self.now.monotonic = self.now.monotonic.max(at);
-            self.turn();
+            self.tick();
             self.commit();
         }
         assert!(self.has_stopped(), "shutdown did not finish");
@@ -173,13 +173,13 @@ impl Host {
         self.stopped.len() == self.shards.len()
     }
 
-    fn seats(&self) -> Vec<ShardId> {
-        self.shards.iter().map(|shard| shard.seat().me).collect()
+    fn shard_ids(&self) -> Vec<ShardId> {
+        self.shards.iter().map(|shard| shard.topology().shard_id).collect()
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        let stands = |seat| self.stopped.contains(&seat) || self.stalled.contains(&seat);
-        let running = self.shards.iter().filter(|shard| !stands(shard.seat().me));
+        let is_inactive = |topology| self.stopped.contains(&topology) || self.stalled.contains(&topology);
+        let running = self.shards.iter().filter(|shard| !is_inactive(shard.topology().shard_id));
         running.filter_map(Shard::next_deadline).min()
     }
 
@@ -199,11 +199,11 @@ impl Host {
         self.shards[usize::from(shard)].parts().0
     }
 
-    pub(crate) fn logs(&mut self) -> &mut Logs {
+    pub(crate) fn logs(&mut self) -> &mut LogStore {
         self.shards[0].parts().1
     }
 
-    pub(crate) fn logs_of(&mut self, shard: u16) -> &mut Logs {
+    pub(crate) fn logs_of(&mut self, shard: u16) -> &mut LogStore {
         self.shards[usize::from(shard)].parts().1
     }
 
@@ -230,66 +230,66 @@ impl Host {
             Event::Completed { op, .. } => op.shard(),
             _ => METADATA_SHARD,
         };
-        self.turn_of(shard, event);
+        self.poll_shard(shard, event);
         self.deliver();
     }
 
     /// Runs one iteration of a shard with `event`.
-    fn turn_of(&mut self, index: ShardId, event: Event) {
+    fn poll_shard(&mut self, index: ShardId, event: Event) {
         if self.stopped.contains(&index) || self.stalled.contains(&index) {
             return;
         }
         let mut actions = Vec::new();
         let shard = &mut self.shards[usize::from(index.0)];
         shard.handle(self.now, event, &mut actions);
-        shard.end_of_turn(self.now, &mut actions);
-        self.act_for(index, actions);
+        shard.poll(self.now, &mut actions);
+        self.execute_for(index, actions);
     }
 
     /// Reports processing time to shard 0, for request quotas.
-    pub(crate) fn took(&mut self, elapsed: Micros) {
+    pub(crate) fn record_elapsed(&mut self, elapsed: Micros) {
         assert!(self.shards[0].measures_time());
-        self.shards[0].time_passed(self.now, elapsed);
+        self.shards[0].record_elapsed(self.now, elapsed);
     }
 
     /// Delivers all messages except those for stalled or delayed shards.
     pub(crate) fn deliver(&mut self) {
         let mut kept = VecDeque::new();
-        while let Some((from, to, message)) = self.mail.pop_front() {
-            let is_held = from == METADATA_SHARD && self.slow_from_first == Some(to);
+        while let Some((from, to, message)) = self.in_transit.pop_front() {
+            let is_held = from == METADATA_SHARD && self.delayed_shard == Some(to);
             match is_held || self.stalled.contains(&to) {
                 true => kept.push_back((from, to, message)),
-                false => self.turn_of(to, Event::Message { from, message }),
+                false => self.poll_shard(to, Event::Message { from, message }),
             }
         }
-        self.mail = kept;
+        self.in_transit = kept;
     }
 
     /// Holds messages from the metadata shard to `shard`.
-    pub(crate) fn hold_mail_from_first_to(&mut self, shard: ShardId) {
-        self.slow_from_first = Some(shard);
+    pub(crate) fn delay_metadata_to(&mut self, shard: ShardId) {
+        self.delayed_shard = Some(shard);
     }
 
     /// Delivers the held messages.
-    pub(crate) fn release_mail(&mut self) {
-        self.slow_from_first = None;
+    pub(crate) fn release_messages(&mut self) {
+        self.delayed_shard = None;
         self.deliver();
     }
 
     /// Runs one iteration on every shard.
-    pub(crate) fn turn(&mut self) {
-        for shard in self.seats() {
-            self.turn_of(shard, Event::Tick);
+    pub(crate) fn tick(&mut self) {
+        for shard in self.shard_ids() {
+            self.poll_shard(shard, Event::Tick);
         }
         self.deliver();
     }
 
-    pub(crate) fn act(&mut self, actions: Vec<Action>) {
-        self.act_for(METADATA_SHARD, actions);
+    pub(crate) fn execute(&mut self, actions: Vec<Action>) {
+        self.execute_for(METADATA_SHARD, actions);
     }
 
-    fn act_for(&mut self, shard: ShardId, actions: Vec<Action>) {
-        let (mut answered, mut broken) = (BTreeSet::new(), vec![]);
+    fn execute_for(&mut self, shard: ShardId, actions: Vec<Action>) {
+        let (mut responded, mut broken) = (BTreeSet::new(), vec![]);
         for action in actions {
             match action {
                 Action::Reply { connection, pieces } => {
@@ -303,31 +303,31 @@ impl Host {
                     };
                     let length = i32::from_be_bytes(*frame.first_chunk().unwrap());
                     assert_eq!(length as usize, frame.len() - 4, "one whole frame per reply");
-                    answered.insert(connection);
+                    responded.insert(connection);
                     self.replies.entry(connection).or_default().push_back(frame[4..].to_vec());
                 }
                 Action::PauseInput(connection) => assert!(self.paused.insert(connection), "paused twice"),
                 Action::Send { to } => {
-                    self.mail.push_back((shard, to, self.shards[usize::from(shard.0)].take_message()))
+                    self.in_transit.push_back((shard, to, self.shards[usize::from(shard.0)].take_message()))
                 }
                 Action::ResumeInput(connection) => assert!(self.paused.remove(&connection), "resumed while not paused"),
                 Action::Close(connection) => assert!(self.closed.insert(connection), "closed twice"),
                 Action::LimitConnections(bounds) => self.bounds = bounds,
                 Action::Log { level, message } => self.messages.push((level, message)),
-                Action::Io { op, steps } => self.asked.push_back((op, steps)),
+                Action::Io { op, steps } => self.pending_io.push_back((op, steps)),
                 Action::Stopped => assert!(self.stopped.insert(shard), "stopped twice"),
                 Action::Fatal { message } => panic!("{message}"),
             }
         }
         for (connection, file) in broken {
             let mut more = Vec::new();
-            let home = &mut self.shards[usize::from(connection.shard().0)];
-            home.handle(self.now, Event::ReplyFailed { connection, file }, &mut more);
-            home.handle(self.now, Event::ConnectionClosed { connection }, &mut more);
+            let origin = &mut self.shards[usize::from(connection.shard().0)];
+            origin.handle(self.now, Event::ReplyFailed { connection, file }, &mut more);
+            origin.handle(self.now, Event::ConnectionClosed { connection }, &mut more);
             self.closed.insert(connection);
-            self.act_for(connection.shard(), more);
+            self.execute_for(connection.shard(), more);
         }
-        for connection in answered {
+        for connection in responded {
             if !self.slow.contains(&connection) {
                 self.drain(connection);
             }
@@ -337,9 +337,9 @@ impl Host {
     /// Reports that all responses on a connection have been sent.
     pub(crate) fn drain(&mut self, connection: ConnectionId) {
         let mut more = Vec::new();
-        let home = &mut self.shards[usize::from(connection.shard().0)];
-        home.handle(self.now, Event::Drained { connection }, &mut more);
-        self.act_for(connection.shard(), more);
+        let origin = &mut self.shards[usize::from(connection.shard().0)];
+        origin.handle(self.now, Event::Drained { connection }, &mut more);
+        self.execute_for(connection.shard(), more);
     }
 
     /// Assembles a response, or returns the file that was too short for it.
@@ -351,7 +351,7 @@ impl Host {
                 Piece::Memory(bytes) => frame.extend_from_slice(&bytes),
                 Piece::File(range) => match self.disk.send(range) {
                     Some(bytes) => {
-                        self.from_files += bytes.len();
+                        self.spliced_bytes += bytes.len();
                         frame.extend_from_slice(&bytes);
                     }
                     None => failed = failed.or(Some(range.file)),
@@ -402,12 +402,12 @@ impl Host {
     /// Runs disk operations and iterations until none remain.
     pub(crate) fn commit(&mut self) {
         loop {
-            match self.asked.pop_front() {
+            match self.pending_io.pop_front() {
                 Some((op, steps)) => {
                     let result = run_chain(&mut self.disk, steps);
                     self.event(Event::Completed { op, result });
                 }
-                None if self.has_more() => self.turn(),
+                None if self.has_more() => self.tick(),
                 None => break,
             }
         }
@@ -415,7 +415,7 @@ impl Host {
 
     /// Runs the next disk operation. Returns `false` if there is none.
     pub(crate) fn step(&mut self) -> bool {
-        let Some((op, steps)) = self.asked.pop_front() else { return false };
+        let Some((op, steps)) = self.pending_io.pop_front() else { return false };
         let result = run_chain(&mut self.disk, steps);
         self.event(Event::Completed { op, result });
         true
@@ -425,12 +425,12 @@ impl Host {
     pub(crate) fn commit_with(&mut self, event: Event) {
         let mut actions = Vec::new();
         self.shards[0].handle(self.now, event, &mut actions);
-        while let Some((op, steps)) = self.asked.pop_front() {
+        while let Some((op, steps)) = self.pending_io.pop_front() {
             let result = run_chain(&mut self.disk, steps);
             self.shards[0].handle(self.now, Event::Completed { op, result }, &mut actions);
         }
-        self.shards[0].end_of_turn(self.now, &mut actions);
-        self.act(actions);
+        self.shards[0].poll(self.now, &mut actions);
+        self.execute(actions);
     }
 
     /// Delivers an event to shard 0 without ending the iteration.
@@ -440,8 +440,8 @@ impl Host {
 
     /// Begins shutdown on every shard.
     pub(crate) fn stop_all(&mut self) {
-        for shard in self.seats() {
-            self.turn_of(shard, Event::Stop);
+        for shard in self.shard_ids() {
+            self.poll_shard(shard, Event::Stop);
         }
         self.deliver();
     }
@@ -507,7 +507,7 @@ impl Host {
     }
 
     /// Sends a request and returns its immediate response.
-    pub(crate) fn ask<'a, R: Request<'a>>(&mut self, id: ConnectionId, version: i16, request: &R) -> Vec<u8> {
+    pub(crate) fn round_trip<'a, R: Request<'a>>(&mut self, id: ConnectionId, version: i16, request: &R) -> Vec<u8> {
         let correlation_id = self.send(id, version, request);
         let reply = self.reply(id);
         assert_eq!(i32::from_be_bytes(*reply.first_chunk().unwrap()), correlation_id);
@@ -518,7 +518,7 @@ impl Host {
     pub(crate) fn advance_ms(&mut self, ms: u64) {
         self.now.monotonic += Micros::from_millis(ms);
         self.now.wall_ms += ms as i64;
-        self.turn();
+        self.tick();
     }
 
     /// Commits and applies all proposals. Returns the number of metadata log entries applied.
@@ -531,7 +531,7 @@ impl Host {
     /// Proposes metadata records directly, bypassing the server.
     pub(crate) fn propose(&mut self, records: &[MetadataRecord]) {
         self.metadata().propose(records).unwrap();
-        self.turn();
+        self.tick();
     }
 
     /// Proposes records until the metadata log rejects more.
@@ -580,8 +580,8 @@ impl Host {
         let partition = self.partition(topic, index);
         let mut actions = vec![];
         self.logs().remove(partition, &mut actions);
-        self.act(actions);
-        self.turn();
+        self.execute(actions);
+        self.tick();
     }
 }
 

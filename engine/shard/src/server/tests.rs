@@ -10,7 +10,7 @@ use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceRe
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 
-use super::testing::{CLUSTER_ID, Host, NODE_ID, SMALL_SEGMENTS, batch, decode, filler};
+use super::testing::{CLUSTER_ID, NODE_ID, SMALL_SEGMENTS, TestBroker, batch, decode, filler};
 use crate::io::LogLevel;
 use crate::limits;
 use crate::shard::Event;
@@ -22,7 +22,7 @@ mod splicing;
 const PRODUCE: i16 = 9;
 const FETCH: i16 = 12;
 
-fn produce(host: &mut Host, id: ConnectionId, topic: &str, values: &[&str]) -> i32 {
+fn produce(host: &mut TestBroker, id: ConnectionId, topic: &str, values: &[&str]) -> i32 {
     let records = batch(values);
     let partitions = [PartitionProduceData { index: 0, records: Some(&records) }];
     let topics = [TopicProduceData { name: topic, partition_data: (&partitions).into(), ..Default::default() }];
@@ -30,7 +30,7 @@ fn produce(host: &mut Host, id: ConnectionId, topic: &str, values: &[&str]) -> i
     host.send(id, PRODUCE, &request)
 }
 
-fn fetch(host: &mut Host, id: ConnectionId, topic: &str, offset: i64, min_bytes: i32, max_wait_ms: i32) -> i32 {
+fn fetch(host: &mut TestBroker, id: ConnectionId, topic: &str, offset: i64, min_bytes: i32, max_wait_ms: i32) -> i32 {
     let partitions =
         [FetchPartition { partition: 0, fetch_offset: offset, partition_max_bytes: 1 << 20, ..Default::default() }];
     let topics = [FetchTopic { topic, partitions: (&partitions).into(), ..Default::default() }];
@@ -50,14 +50,14 @@ fn correlation_id(reply: &[u8]) -> i32 {
 }
 
 /// Whether the server holds no request state and no connection is paused.
-fn is_at_rest(host: &mut Host) -> bool {
-    let (_, parked, queued, read_bytes) = host.server().size();
-    parked == 0 && queued == 0 && read_bytes == 0 && host.paused.is_empty()
+fn is_quiescent(host: &mut TestBroker) -> bool {
+    let (_, delayed, queued, read_bytes) = host.server().size();
+    delayed == 0 && queued == 0 && read_bytes == 0 && host.paused.is_empty()
 }
 
 #[test]
 fn responses_follow_request_order() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     let first = produce(&mut host, id, "t", &["a"]);
@@ -73,13 +73,13 @@ fn responses_follow_request_order() {
     host.commit();
     let order: Vec<i32> = core::iter::from_fn(|| host.try_reply(id)).map(|reply| correlation_id(&reply)).collect();
     assert_eq!(order, [first, second, third, fourth]);
-    assert!(is_at_rest(&mut host));
+    assert!(is_quiescent(&mut host));
     assert!(host.server().is_idle());
 }
 
 #[test]
 fn a_fetch_behind_a_long_poll_holds_no_records() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("full", 1, &[SMALL_SEGMENTS]);
     host.create_topic("empty", 1, &[]);
     let id = host.open(1);
@@ -97,22 +97,22 @@ fn a_fetch_behind_a_long_poll_holds_no_records() {
         decode::<FetchResponse<'_>>(ApiKey::Fetch, FETCH, &reply).responses.first().unwrap().partitions.len(),
         1
     );
-    let (_, parked, _, read_bytes) = host.server().size();
-    assert_eq!(parked, 1, "the second fetch is dispatched");
+    let (_, delayed, _, read_bytes) = host.server().size();
+    assert_eq!(delayed, 1, "the second fetch is dispatched");
     assert!(read_bytes > 0);
     host.commit();
     host.reply(id);
-    assert!(is_at_rest(&mut host));
+    assert!(is_quiescent(&mut host));
 }
 
 #[test]
 fn pipelined_requests_are_bounded() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     let mut sent = vec![];
-    let mut answered = vec![];
-    while answered.len() < 10_000 {
+    let mut completed = vec![];
+    while completed.len() < 10_000 {
         // The reactor may deliver a few more frames after the pause.
         while sent.len() < 10_000 && !host.paused.contains(&id) {
             sent.push(produce(&mut host, id, "t", &["x"]));
@@ -120,23 +120,23 @@ fn pipelined_requests_are_bounded() {
         for _ in sent.len()..10_000.min(sent.len() + 3) {
             sent.push(produce(&mut host, id, "t", &["x"]));
         }
-        let (_, parked, ..) = host.server().size();
-        assert!(parked <= limits::PIPELINED_REQUESTS_MAX);
-        assert!(parked == limits::PIPELINED_REQUESTS_MAX || sent.len() == 10_000);
+        let (_, delayed, ..) = host.server().size();
+        assert!(delayed <= limits::PIPELINED_REQUESTS_MAX);
+        assert!(delayed == limits::PIPELINED_REQUESTS_MAX || sent.len() == 10_000);
         host.commit();
-        let before = answered.len();
+        let before = completed.len();
         while let Some(reply) = host.try_reply(id) {
-            answered.push(correlation_id(&reply));
+            completed.push(correlation_id(&reply));
         }
-        assert!(answered.len() > before, "every commit completes requests");
+        assert!(completed.len() > before, "every commit completes requests");
     }
-    assert_eq!(answered, sent);
-    assert!(is_at_rest(&mut host));
+    assert_eq!(completed, sent);
+    assert!(is_quiescent(&mut host));
 }
 
 #[test]
 fn backlog_overflow_closes_the_connection() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     let mut frames = 0;
@@ -153,10 +153,10 @@ fn backlog_overflow_closes_the_connection() {
 
 #[test]
 fn only_produce_waits_for_log_capacity() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let (first, second, reader) = (host.open(1), host.open(2), host.open(3));
-    host.logs().set_room(0);
+    host.logs().set_capacity(0);
     let one = produce(&mut host, first, "t", &["1"]);
     let two = produce(&mut host, second, "t", &["2"]);
     let three = produce(&mut host, first, "t", &["3"]);
@@ -168,8 +168,8 @@ fn only_produce_waits_for_log_capacity() {
     assert_eq!(host.try_reply(first), None);
 
     // With capacity available, the requests proceed in arrival order.
-    host.logs().set_room(1 << 30);
-    host.turn();
+    host.logs().set_capacity(1 << 30);
+    host.tick();
     host.commit();
     let offset = |reply: &[u8]| {
         let response: ProduceResponse<'_> = decode(ApiKey::Produce, PRODUCE, reply);
@@ -180,49 +180,49 @@ fn only_produce_waits_for_log_capacity() {
     let replies = [host.reply(first), host.reply(second), host.reply(first)];
     assert_eq!(replies.each_ref().map(|reply| correlation_id(reply)), [one, two, three]);
     assert_eq!(replies.each_ref().map(|reply| offset(reply)), [0, 1, 2]);
-    assert!(is_at_rest(&mut host));
+    assert!(is_quiescent(&mut host));
 }
 
 #[test]
 fn blocked_producers_are_not_overtaken() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
-    let (patient, eager) = (host.open(1), host.open(2));
-    host.logs().set_room(0);
+    let (first, second) = (host.open(1), host.open(2));
+    host.logs().set_capacity(0);
     let long = "x".repeat(1_000);
-    produce(&mut host, patient, "t", &[&long]);
+    produce(&mut host, first, "t", &[&long]);
     // Enough capacity for the second request, but not for the first.
-    host.logs().set_room(500);
-    produce(&mut host, eager, "t", &["1"]);
-    assert_eq!(host.paused, [patient, eager].into());
-    host.logs().set_room(1 << 30);
-    host.turn();
+    host.logs().set_capacity(500);
+    produce(&mut host, second, "t", &["1"]);
+    assert_eq!(host.paused, [first, second].into());
+    host.logs().set_capacity(1 << 30);
+    host.tick();
     host.commit();
-    host.reply(patient);
-    host.reply(eager);
-    assert!(is_at_rest(&mut host));
+    host.reply(first);
+    host.reply(second);
+    assert!(is_quiescent(&mut host));
 }
 
 #[test]
 fn blocked_producer_can_disconnect() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let (gone, left) = (host.open(1), host.open(2));
-    host.logs().set_room(0);
+    host.logs().set_capacity(0);
     produce(&mut host, gone, "t", &["1"]);
     produce(&mut host, left, "t", &["2"]);
     host.disconnect(gone);
     host.paused.remove(&gone);
-    host.logs().set_room(1 << 30);
-    host.turn();
+    host.logs().set_capacity(1 << 30);
+    host.tick();
     host.commit();
     host.reply(left);
-    assert!(is_at_rest(&mut host));
+    assert!(is_quiescent(&mut host));
 }
 
 #[test]
 fn reads_queue_for_memory() {
-    let mut host = Host::with(|config| config.memory.reads = 1);
+    let mut host = TestBroker::with(|config| config.memory.reads = 1);
     host.create_topic("t", 1, &[SMALL_SEGMENTS]);
     let writer = host.open(0);
     produce(&mut host, writer, "t", &["a"]);
@@ -234,22 +234,22 @@ fn reads_queue_for_memory() {
         fetch(&mut host, *reader, "t", 0, 1, 0);
         assert_eq!(host.try_reply(*reader), None);
     }
-    let (_, parked, waiting, read_bytes) = host.server().size();
-    assert_eq!((parked, waiting), (4, 3), "one reads, three wait for memory");
+    let (_, delayed, waiting, read_bytes) = host.server().size();
+    assert_eq!((delayed, waiting), (4, 3), "one reads, three wait for memory");
     assert!(read_bytes > 0);
     host.commit();
     for reader in &readers {
         host.reply(*reader);
     }
-    assert!(is_at_rest(&mut host));
+    assert!(is_quiescent(&mut host));
 }
 
 #[test]
-fn large_answers_wait_while_clients_do_not_read() {
+fn large_responses_wait_while_clients_do_not_read() {
     const CLIENTS: u64 = 30;
     const REQUESTS: usize = 10;
     for partitions in [200, 2_000] {
-        let mut host = Host::with_large_metadata();
+        let mut host = TestBroker::with_large_metadata();
         host.create_topic("t", partitions, &[]);
         host.config().memory.reads = 200_000;
         let ids: Vec<_> = (0..CLIENTS).map(|number| host.open(number)).collect();
@@ -259,45 +259,45 @@ fn large_answers_wait_while_clients_do_not_read() {
                 host.send(*id, 9, &MetadataRequest::default());
             }
         }
-        host.turn();
-        let mut answers = vec![0; ids.len()];
+        host.tick();
+        let mut responses = vec![0; ids.len()];
         let mut held = 0;
-        for (id, answers) in ids.iter().zip(&mut answers) {
+        for (id, responses) in ids.iter().zip(&mut responses) {
             while let Some(reply) = host.try_reply(*id) {
                 held += reply.len();
-                *answers += 1;
+                *responses += 1;
             }
         }
         // Twice the read memory, plus one response, plus the uncounted bytes of each connection.
-        let most = 600_000 + CLIENTS as usize * limits::ANSWER_COUNTED_BYTES_MIN;
+        let most = 600_000 + CLIENTS as usize * limits::RESPONSE_COUNTED_BYTES_MIN;
         assert!(held > 200_000 && held < most, "{held} bytes wait for clients that do not read");
-        let stranger = host.open(CLIENTS);
-        host.ask(stranger, 3, &ApiVersionsRequest::default());
+        let other = host.open(CLIENTS);
+        host.round_trip(other, 3, &ApiVersionsRequest::default());
         // All clients drain, in reverse order.
-        while answers.iter().any(|answers| *answers < REQUESTS) {
-            let before = answers.clone();
+        while responses.iter().any(|responses| *responses < REQUESTS) {
+            let before = responses.clone();
             for id in ids.iter().rev() {
                 host.drain(*id);
-                host.turn();
+                host.tick();
             }
-            for (id, answers) in ids.iter().zip(&mut answers) {
+            for (id, responses) in ids.iter().zip(&mut responses) {
                 while host.try_reply(*id).is_some() {
-                    *answers += 1;
+                    *responses += 1;
                 }
             }
-            assert_ne!(answers, before, "no progress");
+            assert_ne!(responses, before, "no progress");
         }
         for id in ids {
             host.drain(id);
         }
-        host.turn();
-        assert!(is_at_rest(&mut host));
+        host.tick();
+        assert!(is_quiescent(&mut host));
     }
 }
 
 #[test]
 fn cancelled_reads_are_charged_until_they_finish() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[SMALL_SEGMENTS]);
     let id = host.open(1);
     produce(&mut host, id, "t", &["a"]);
@@ -307,8 +307,8 @@ fn cancelled_reads_are_charged_until_they_finish() {
     let id = host.open(1);
     fetch(&mut host, id, "t", 0, 1, 0);
     host.disconnect(id);
-    let (connections, parked, _, read_bytes) = host.server().size();
-    assert_eq!((connections, parked), (0, 0));
+    let (connections, delayed, _, read_bytes) = host.server().size();
+    assert_eq!((connections, delayed), (0, 0));
     assert!(read_bytes > 0);
     host.commit();
     assert_eq!(host.server().size(), (0, 0, 0, 0));
@@ -316,7 +316,7 @@ fn cancelled_reads_are_charged_until_they_finish() {
 
 #[test]
 fn idle_connections_are_closed() {
-    let mut host = Host::with(|config| config.connections_idle_ms_max = Some(10_000));
+    let mut host = TestBroker::with(|config| config.connections_idle_ms_max = Some(10_000));
     host.create_topic("t", 1, &[]);
     let (idle, polling) = (host.open(1), host.open(2));
     fetch(&mut host, polling, "t", 0, 1, 15_000);
@@ -337,7 +337,7 @@ fn idle_connections_are_closed() {
 
 #[test]
 fn trailing_bytes_are_ignored() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
     // librdkafka 2.12.1's Metadata v13 request for all topics, which uses four bytes for the one-byte null array.
     host.send_bytes(id, b"\x00\x03\x00\x0d\x00\x00\x00\x03\x00\x07rdkafka\x00\x00\x00\x00\x00\x01\x00\x00".to_vec());
@@ -347,7 +347,7 @@ fn trailing_bytes_are_ignored() {
 
 #[test]
 fn invalid_frames_close_the_connection() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let good = host.frame(9, &ProduceRequest { acks: 1, ..Default::default() });
     let cut = good[..good.len() - 1].to_vec();
     let bad: Vec<(&str, Vec<u8>)> = vec![
@@ -363,16 +363,16 @@ fn invalid_frames_close_the_connection() {
         ("negative count", vec![0, 3, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0x80, 0, 0, 0]),
         ("huge count", vec![0, 3, 0, 1, 0, 0, 0, 1, 0xff, 0xff, 0x7f, 0xff, 0xff, 0xff]),
     ];
-    for (number, (what, frame)) in bad.into_iter().enumerate() {
+    for (number, (case, frame)) in bad.into_iter().enumerate() {
         let id = host.open(number as u64);
-        let said = host.messages.len();
+        let logged = host.messages.len();
         host.send_bytes(id, frame);
-        assert!(host.closed.contains(&id), "{what}");
-        assert_eq!(host.messages.len(), said + 1, "{what}");
-        assert_eq!(host.try_reply(id), None, "{what}");
+        assert!(host.closed.contains(&id), "{case}");
+        assert_eq!(host.messages.len(), logged + 1, "{case}");
+        assert_eq!(host.try_reply(id), None, "{case}");
         // Later frames are dropped.
         host.send_bytes(id, vec![0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xff]);
-        assert_eq!(host.try_reply(id), None, "{what}");
+        assert_eq!(host.try_reply(id), None, "{case}");
         host.disconnect(id);
     }
     assert_eq!(host.server().size(), (0, 0, 0, 0));
@@ -380,7 +380,7 @@ fn invalid_frames_close_the_connection() {
 
 #[test]
 fn earlier_responses_survive_an_invalid_frame() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
     host.send(id, 0, &ApiVersionsRequest::default());
     host.send_bytes(id, vec![1, 2, 3]);
@@ -390,7 +390,7 @@ fn earlier_responses_survive_an_invalid_frame() {
 
 #[test]
 fn random_frames_leak_no_state() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let mut state = 1_u64;
     let mut next = move || {
@@ -414,12 +414,12 @@ fn random_frames_leak_no_state() {
         host.disconnect(id);
         host.paused.clear();
     }
-    assert!(is_at_rest(&mut host));
+    assert!(is_quiescent(&mut host));
 }
 
 #[test]
 fn too_many_entries_close_the_connection() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
     let partitions = vec![FetchPartition { partition: 0, ..Default::default() }; limits::REQUEST_ENTRIES_MAX];
     let topics = [FetchTopic { topic: "t", partitions: (&partitions).into(), ..Default::default() }];
@@ -430,12 +430,12 @@ fn too_many_entries_close_the_connection() {
 
 #[test]
 fn api_versions() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
     for version in 0..=5 {
         let request =
             ApiVersionsRequest { client_software_name: "a", client_software_version: "1", ..Default::default() };
-        let reply = host.ask(id, version, &request);
+        let reply = host.round_trip(id, version, &request);
         let response: ApiVersionsResponse<'_> = decode(ApiKey::ApiVersions, version, &reply);
         assert_eq!(response.error_code, ErrorCode::NONE);
         let ranges: Vec<_> =
@@ -451,7 +451,7 @@ fn api_versions() {
         }
     }
     for version in 3..=5 {
-        let reply = host.ask(id, version, &ApiVersionsRequest::default());
+        let reply = host.round_trip(id, version, &ApiVersionsRequest::default());
         let response: ApiVersionsResponse<'_> = decode(ApiKey::ApiVersions, version, &reply);
         assert_eq!(response.error_code, ErrorCode::INVALID_REQUEST, "the software name is required");
     }
@@ -459,7 +459,7 @@ fn api_versions() {
 
 #[test]
 fn unsupported_api_versions_gets_v0_response() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
     for version in [6_u8, 99] {
         // The body is not decodable.
@@ -474,7 +474,7 @@ fn unsupported_api_versions_gets_v0_response() {
 
 #[test]
 fn api_versions_5_finds_misrouted_clients() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
     let cases = [
         (None, -1, ErrorCode::NONE),
@@ -490,14 +490,14 @@ fn api_versions_5_finds_misrouted_clients() {
     for (cluster_id, node_id, expected) in cases {
         let request =
             ApiVersionsRequest { client_software_name: "a", client_software_version: "1", cluster_id, node_id };
-        let reply = host.ask(id, 5, &request);
+        let reply = host.round_trip(id, 5, &request);
         assert_eq!(decode::<ApiVersionsResponse<'_>>(ApiKey::ApiVersions, 5, &reply).error_code, expected);
     }
 }
 
 #[test]
 fn shutdown_completes_long_polls_and_in_flight_requests() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let (writer, reader, idle) = (host.open(1), host.open(2), host.open(3));
     produce(&mut host, writer, "t", &["a"]);
@@ -516,7 +516,7 @@ fn shutdown_completes_long_polls_and_in_flight_requests() {
 
 #[test]
 fn idle_broker_shuts_down() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     produce(&mut host, id, "t", &["a"]);
@@ -535,7 +535,7 @@ fn idle_broker_shuts_down() {
 
 #[test]
 fn a_request_larger_than_the_free_journal_is_served() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 40, &[]);
     let id = host.open(1);
     let records = batch(&["x".repeat(200_000).as_str()]);
@@ -555,28 +555,28 @@ fn a_request_larger_than_the_free_journal_is_served() {
     for _ in 0..3 {
         let reply = host.reply(id);
         let response: ProduceResponse<'_> = decode(ApiKey::Produce, PRODUCE, &reply);
-        let answers = response.responses.first().unwrap().partition_responses;
-        assert!(answers.iter().all(|partition| partition.error_code.is_none()));
-        assert!(answers.iter().map(|partition| partition.index).eq(0..40));
-        offsets.push(answers.first().unwrap().base_offset);
+        let responses = response.responses.first().unwrap().partition_responses;
+        assert!(responses.iter().all(|partition| partition.error_code.is_none()));
+        assert!(responses.iter().map(|partition| partition.index).eq(0..40));
+        offsets.push(responses.first().unwrap().base_offset);
     }
     let reply = host.reply(other);
     assert_eq!(correlation_id(&reply), small);
     let response: ProduceResponse<'_> = decode(ApiKey::Produce, PRODUCE, &reply);
     offsets.push(response.responses.first().unwrap().partition_responses.first().unwrap().base_offset);
     assert_eq!(offsets, [0, 2, 3, 1], "the small request ran second");
-    assert!(is_at_rest(&mut host));
+    assert!(is_quiescent(&mut host));
 }
 
 #[test]
 fn disconnect_cancels_suspended_produce() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 2, &[]);
     let (id, other) = (host.open(1), host.open(2));
     let records = batch(&["x".repeat(1_000).as_str()]);
     let partitions = [0, 1].map(|index| PartitionProduceData { index, records: Some(&records) });
     let topics = [TopicProduceData { name: "t", partition_data: (&partitions).into(), ..Default::default() }];
-    host.logs().set_room(1_500);
+    host.logs().set_capacity(1_500);
     host.send(id, PRODUCE, &ProduceRequest { acks: 1, topic_data: (&topics).into(), ..Default::default() });
     assert!(!host.server().is_idle());
     assert_eq!(host.paused, [id].into());
@@ -588,5 +588,5 @@ fn disconnect_cancels_suspended_produce() {
     let reply = host.reply(other);
     let response: ProduceResponse<'_> = decode(ApiKey::Produce, PRODUCE, &reply);
     assert_eq!(response.responses.first().unwrap().partition_responses.first().unwrap().base_offset, 1);
-    assert!(is_at_rest(&mut host));
+    assert!(is_quiescent(&mut host));
 }

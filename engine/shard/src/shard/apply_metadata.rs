@@ -13,16 +13,16 @@ use corelog_replication::metadata::{
 };
 
 use super::Shard;
-use crate::config::{BrokerConfig, TopicConfig, is_inert, is_inert_for_groups};
+use crate::config::{BrokerConfig, TopicConfig, is_ignored, is_ignored_for_groups};
 use crate::io::{Action, LogLevel};
-use crate::storage::Logs;
+use crate::storage::LogStore;
 use crate::types::ShardTopology;
 
 /// Stored as set, even if it exceeds the limit that the broker enforces.
 const MAX_MESSAGE_BYTES: &str = "max.message.bytes";
 
 impl Shard {
-    pub(super) fn apply_delta_or_error(
+    pub(super) fn apply_metadata(
         &mut self,
         delta: Result<MetadataDelta, ApplyError>,
         actions: &mut Vec<Action>,
@@ -52,17 +52,22 @@ impl Shard {
                 }
                 MetadataChange::TopicCreated(topic) => {
                     let config = topic_config(&self.config, topic, actions);
-                    warn_of_message_bytes(topic, &config, self.seat.is_first(), actions);
-                    create_partitions(&mut self.logs, self.seat, topic, PartitionIndex(0), self.node, &config);
+                    warn_if_message_bytes_capped(topic, &config, self.topology.is_metadata_shard(), actions);
+                    create_partitions(&mut self.logs, self.topology, topic, PartitionIndex(0), self.node, &config);
                 }
                 MetadataChange::PartitionsAdded { topic, first } => {
                     let config = topic_config(&self.config, topic, actions);
-                    create_partitions(&mut self.logs, self.seat, topic, *first, self.node, &config);
+                    create_partitions(&mut self.logs, self.topology, topic, *first, self.node, &config);
                 }
                 MetadataChange::TopicConfigChanged { topic, keys } => {
                     let config = topic_config(&self.config, topic, actions);
                     let is_touched = keys.iter().any(|key| key == MAX_MESSAGE_BYTES);
-                    warn_of_message_bytes(topic, &config, is_touched && self.seat.is_first(), actions);
+                    warn_if_message_bytes_capped(
+                        topic,
+                        &config,
+                        is_touched && self.topology.is_metadata_shard(),
+                        actions,
+                    );
                     for partition in topic.partitions() {
                         if let Some(id) = self.logs.find(topic.id(), partition.index.0) {
                             self.logs.reconfigure(id, config.clone());
@@ -79,12 +84,12 @@ impl Shard {
                 }
                 MetadataChange::BrokerConfigChanged { key, value } => {
                     broker_changed = true;
-                    warn_of_inert(key, value.is_some() && self.seat.is_first(), actions);
+                    warn_if_ignored(key, value.is_some() && self.topology.is_metadata_shard(), actions);
                 }
-                MetadataChange::OwnBrokerConfigChanged { broker_id, key, value } => {
-                    let is_ours = *broker_id == self.node;
-                    broker_changed |= is_ours;
-                    warn_of_inert(key, value.is_some() && is_ours && self.seat.is_first(), actions);
+                MetadataChange::PerBrokerConfigChanged { broker_id, key, value } => {
+                    let is_local = *broker_id == self.node;
+                    broker_changed |= is_local;
+                    warn_if_ignored(key, value.is_some() && is_local && self.topology.is_metadata_shard(), actions);
                 }
                 // Nothing in a shard depends on these.
                 MetadataChange::BrokerRegistered(_)
@@ -93,12 +98,12 @@ impl Shard {
                 MetadataChange::ResourceConfigChanged { resource, configs } => match resource {
                     ConfigResource::ClientMetrics(name) => self.services.telemetry.set(name, configs),
                     ConfigResource::Group(name) => {
-                        warn_of_inert_for_group(name, configs, self.seat.is_first(), actions)
+                        warn_if_ignored_for_group(name, configs, self.topology.is_metadata_shard(), actions)
                     }
                 },
                 MetadataChange::ClientQuotaChanged { entity, limits } => {
                     self.quotas.set(entity, limits);
-                    self.bounds_changed |= entity.ip.is_some();
+                    self.connection_limits_changed |= entity.ip.is_some();
                 }
             }
         }
@@ -109,10 +114,10 @@ impl Shard {
 
     /// Applies the current dynamic broker configuration.
     fn reconfigure(&mut self, actions: &mut Vec<Action>) {
-        self.bounds_changed = true;
+        self.connection_limits_changed = true;
         // Only the metadata shard logs the warnings.
         let mut ignored = Vec::new();
-        let actions = if self.seat.is_first() { actions } else { &mut ignored };
+        let actions = if self.topology.is_metadata_shard() { actions } else { &mut ignored };
         for message in set_dynamic(&mut self.config, self.metadata.image(), self.node) {
             actions.push(Action::Log { level: LogLevel::Warn, message });
         }
@@ -131,18 +136,18 @@ impl Shard {
 
 /// Applies the dynamic broker configuration in `image` and returns warnings for the values that cannot take effect.
 pub(crate) fn set_dynamic(config: &mut BrokerConfig, image: &MetadataImage, node: BrokerId) -> Vec<String> {
-    let refused = config.set_dynamic(image.broker_configs(), &image.configs_of_broker(node));
-    let mut told: Vec<String> =
-        refused.iter().map(|error| format!("ignoring dynamic broker config: {error}")).collect();
+    let rejected = config.set_dynamic(image.broker_configs(), &image.configs_of_broker(node));
+    let mut warnings: Vec<String> =
+        rejected.iter().map(|error| format!("ignoring dynamic broker config: {error}")).collect();
     // An excessive limit is still stored and described as set.
-    told.extend(config.check_message_bytes().err().map(|error| format!("{error}; larger batches are rejected")));
-    told
+    warnings.extend(config.check_message_bytes().err().map(|error| format!("{error}; larger batches are rejected")));
+    warnings
 }
 
 /// Returns the connection creation rate quotas per second. `None` is the default for all addresses.
 pub(super) fn ip_rates(image: &MetadataImage) -> Vec<(Option<IpAddr>, u32)> {
-    let of_address = image.quotas().iter().filter_map(|(entity, limits)| Some((entity.ip.as_ref()?, limits)));
-    let rates = of_address.filter_map(|(ip, limits)| {
+    let ip_quotas = image.quotas().iter().filter_map(|(entity, limits)| Some((entity.ip.as_ref()?, limits)));
+    let rates = ip_quotas.filter_map(|(ip, limits)| {
         let rate = limits.get(CONNECTION_CREATION_RATE)?.value() as u32;
         match ip {
             QuotaName::Default => Some((None, rate)),
@@ -153,18 +158,28 @@ pub(super) fn ip_rates(image: &MetadataImage) -> Vec<(Option<IpAddr>, u32)> {
 }
 
 /// Warns about group configs that are accepted but ignored.
-fn warn_of_inert_for_group(name: &str, configs: &BTreeMap<String, String>, is_first: bool, actions: &mut Vec<Action>) {
-    let inert: Vec<&str> = configs.keys().map(String::as_str).filter(|key| is_inert_for_groups(key)).collect();
-    if is_first && !inert.is_empty() {
-        let message = format!("group {name}: these configs have no effect in this version: {}", inert.join(", "));
+fn warn_if_ignored_for_group(
+    name: &str,
+    configs: &BTreeMap<String, String>,
+    should_warn: bool,
+    actions: &mut Vec<Action>,
+) {
+    let ignored: Vec<&str> = configs.keys().map(String::as_str).filter(|key| is_ignored_for_groups(key)).collect();
+    if should_warn && !ignored.is_empty() {
+        let message = format!("group {name}: these configs have no effect in this version: {}", ignored.join(", "));
         actions.push(Action::Log { level: LogLevel::Warn, message });
     }
 }
 
 /// Warns if a topic's `max.message.bytes` override exceeds the limit that the broker enforces.
-fn warn_of_message_bytes(topic: &TopicImage, config: &TopicConfig, is_told: bool, actions: &mut Vec<Action>) {
+fn warn_if_message_bytes_capped(
+    topic: &TopicImage,
+    config: &TopicConfig,
+    should_warn: bool,
+    actions: &mut Vec<Action>,
+) {
     if let Err(error) = config.check_message_bytes()
-        && is_told
+        && should_warn
         && topic.configs().contains_key(MAX_MESSAGE_BYTES)
     {
         let message = format!("topic {}: {error}; larger batches are rejected", topic.name());
@@ -173,8 +188,8 @@ fn warn_of_message_bytes(topic: &TopicImage, config: &TopicConfig, is_told: bool
 }
 
 /// Warns about a dynamic broker config that is accepted but ignored.
-fn warn_of_inert(key: &str, is_set: bool, actions: &mut Vec<Action>) {
-    if is_set && is_inert(key) {
+fn warn_if_ignored(key: &str, is_set: bool, actions: &mut Vec<Action>) {
+    if is_set && is_ignored(key) {
         let message = format!("broker config {key} has no effect in this version of Corelog");
         actions.push(Action::Log { level: LogLevel::Warn, message });
     }
@@ -182,25 +197,25 @@ fn warn_of_inert(key: &str, is_set: bool, actions: &mut Vec<Action>) {
 
 /// Returns a topic's effective configuration, warning about stored overrides that are no longer valid.
 pub(crate) fn topic_config(config: &BrokerConfig, topic: &TopicImage, actions: &mut Vec<Action>) -> TopicConfig {
-    let (in_force, ignored) = config.topic_defaults.with_stored(topic.configs());
+    let (effective, ignored) = config.topic_defaults.with_stored(topic.configs());
     for error in ignored {
         let message = format!("topic {}: {error}; using the broker default", topic.name());
         actions.push(Action::Log { level: LogLevel::Warn, message });
     }
-    in_force
+    effective
 }
 
 /// Creates logs for the partitions from `first` on that this node leads and this shard owns.
 pub(crate) fn create_partitions(
-    logs: &mut Logs,
-    seat: ShardTopology,
+    logs: &mut LogStore,
+    topology: ShardTopology,
     topic: &TopicImage,
     first: PartitionIndex,
     node: BrokerId,
     config: &TopicConfig,
 ) {
-    let is_ours = |index: PartitionIndex| index >= first && seat.owns(topic.id(), index.0);
-    for partition in topic.partitions().iter().filter(|p| p.leader == node && is_ours(p.index)) {
+    let is_local = |index: PartitionIndex| index >= first && topology.owns(topic.id(), index.0);
+    for partition in topic.partitions().iter().filter(|p| p.leader == node && is_local(p.index)) {
         logs.create(topic.id(), topic.name(), partition.index.0, partition.leader_epoch, config.clone());
     }
 }

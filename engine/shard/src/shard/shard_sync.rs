@@ -26,7 +26,7 @@ pub(super) struct ShardSync {
 
 impl ShardSync {
     pub(super) fn new(topology: ShardTopology, metadata_offset: u64) -> Self {
-        let shards = topology.shards as usize;
+        let shards = topology.shard_count as usize;
         let deferred = (0..shards).map(|_| VecDeque::new()).collect();
         Self { deferred, applied: vec![metadata_offset; shards], proposals: VecDeque::new() }
     }

@@ -89,7 +89,8 @@ impl Shutdown {
 
     /// Advances through as many phases as possible.
     pub(super) fn poll(&mut self, Env { services, cx }: &mut Env<'_>, server: &mut KafkaServer) {
-        let (now, is_metadata_shard, others) = (cx.now.monotonic, cx.seat.is_first(), cx.seat.shards - 1);
+        let (now, is_metadata_shard, others) =
+            (cx.now.monotonic, cx.topology.is_metadata_shard(), cx.topology.shard_count - 1);
         if let Phase::Draining { until } = self.phase
             && (server.is_idle() || now >= until)
         {
@@ -101,7 +102,7 @@ impl Shutdown {
         let all_drained = if is_metadata_shard { self.drained >= others } else { self.drained > 0 };
         if self.phase == Phase::OthersDraining && all_drained {
             if is_metadata_shard {
-                cx.seat.others().for_each(|to| services.outbox.send(to, Body::WriteBack, cx.actions));
+                cx.topology.others().for_each(|to| services.outbox.send(to, Body::WriteBack, cx.actions));
             }
             server.abandon_metadata_writes();
             cx.logs.begin_stop();
@@ -128,7 +129,7 @@ impl Shutdown {
             }
         }
         if self.phase == Phase::ClosingMetadata && cx.metadata.close(cx.now, cx.actions) {
-            let ids = &mut Ids::owned_by(cx.seat.me, OpOwner::Superblock);
+            let ids = &mut Ids::owned_by(cx.topology.shard_id, OpOwner::Superblock);
             let op = ids.op();
             let steps = self.superblock.as_mut().expect("the metadata shard owns the superblock").mark_clean(ids);
             cx.actions.push(Action::Io { op, steps: steps.into() });

@@ -73,7 +73,7 @@ pub struct Kind {
 
 /// Decoded contents of one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Copy {
+pub struct Slot {
     /// Format version of the content.
     pub version: u16,
     /// Incremented by each write, starting at 1.
@@ -88,26 +88,26 @@ pub struct Copy {
 
 impl Kind {
     /// Returns the slot path for a generation.
-    pub fn path(&self, folder: &str, generation: u64) -> String {
-        format!("{folder}/{}-{}", self.name, if generation.is_multiple_of(2) { "a" } else { "b" })
+    pub fn path(&self, dir: &str, generation: u64) -> String {
+        format!("{dir}/{}-{}", self.name, if generation.is_multiple_of(2) { "a" } else { "b" })
     }
 
     /// Encodes a slot, padded to whole blocks.
-    pub fn encode(&self, copy: &Copy, block: usize) -> AlignedBuf {
+    pub fn encode(&self, slot: &Slot, block: usize) -> AlignedBuf {
         let mut header = [0_u8; HEADER_BYTES];
         header[..4].copy_from_slice(&self.magic);
-        assert_eq!(copy.version, self.version, "older versions are only read");
+        assert_eq!(slot.version, self.version, "older versions are only read");
         header[8..10].copy_from_slice(&self.version.to_le_bytes());
-        header[16..24].copy_from_slice(&copy.generation.to_le_bytes());
-        header[24..32].copy_from_slice(&(copy.content.len() as u64).to_le_bytes());
-        header[32..40].copy_from_slice(&copy.first_ordinal.to_le_bytes());
-        header[40..48].copy_from_slice(&copy.incarnation.to_le_bytes());
-        let crc = crc32c::crc32c_append(crc32c::crc32c(&header[8..]), &copy.content);
+        header[16..24].copy_from_slice(&slot.generation.to_le_bytes());
+        header[24..32].copy_from_slice(&(slot.content.len() as u64).to_le_bytes());
+        header[32..40].copy_from_slice(&slot.first_ordinal.to_le_bytes());
+        header[40..48].copy_from_slice(&slot.incarnation.to_le_bytes());
+        let crc = crc32c::crc32c_append(crc32c::crc32c(&header[8..]), &slot.content);
         header[4..8].copy_from_slice(&crc.to_le_bytes());
-        let len = (HEADER_BYTES + copy.content.len()).next_multiple_of(block);
+        let len = (HEADER_BYTES + slot.content.len()).next_multiple_of(block);
         let mut out = AlignedBuf::with_capacity_and_align(len, block.max(ALIGN));
         out.extend_from_slice(&header);
-        out.extend_from_slice(&copy.content);
+        out.extend_from_slice(&slot.content);
         out.pad_with_zeros_to(len);
         out
     }
@@ -116,7 +116,7 @@ impl Kind {
     ///
     /// # Errors
     /// Fails if the slot is corrupt or has an unsupported version.
-    pub fn decode(&self, bytes: &Bytes) -> Result<Option<Copy>, DecodeError> {
+    pub fn decode(&self, bytes: &Bytes) -> Result<Option<Slot>, DecodeError> {
         if bytes.iter().take(HEADER_BYTES).all(|b| *b == 0) {
             return Ok(None);
         }
@@ -142,16 +142,16 @@ impl Kind {
             return Err(DecodeError::OutOfRange);
         }
         let content = bytes.slice(HEADER_BYTES..end);
-        Ok(Some(Copy { version, generation: u64_at(16), first_ordinal: u64_at(32), incarnation: u64_at(40), content }))
+        Ok(Some(Slot { version, generation: u64_at(16), first_ordinal: u64_at(32), incarnation: u64_at(40), content }))
     }
 
     /// Returns the I/O steps that durably write a slot.
-    pub fn write(&self, folder: &str, copy: &Copy, block: usize, ids: &mut Ids) -> Vec<Step> {
+    pub fn write(&self, dir: &str, slot: &Slot, block: usize, ids: &mut Ids) -> Vec<Step> {
         let file = ids.file();
-        let data = smallvec![self.encode(copy, block).freeze()];
+        let data = smallvec![self.encode(slot, block).freeze()];
         vec![
-            Step::Open { file, path: self.path(folder, copy.generation), mode: OpenMode::WRITE },
-            Step::SyncDir { path: String::from(folder) },
+            Step::Open { file, path: self.path(dir, slot.generation), mode: OpenMode::WRITE },
+            Step::SyncDir { path: String::from(dir) },
             Step::Write { file, offset: 0, data, durable: false },
             Step::Sync { file },
             Step::Close { file },
@@ -162,22 +162,22 @@ impl Kind {
     ///
     /// # Errors
     /// Any I/O error except lack of space, which is ignored.
-    pub fn keep_space(&self, disk: &mut dyn Disk, folder: &str, len: u64, ids: &mut Ids) -> Result<(), IoError> {
-        let there = disk.list(folder)?;
-        let paths = [0, 1].map(|generation| self.path(folder, generation));
-        let has_space = |path: &String| there.iter().any(|entry| entry.len >= len && path.ends_with(&entry.name));
+    pub fn preallocate(&self, disk: &mut dyn Disk, dir: &str, len: u64, ids: &mut Ids) -> Result<(), IoError> {
+        let existing = disk.list(dir)?;
+        let paths = [0, 1].map(|generation| self.path(dir, generation));
+        let has_space = |path: &String| existing.iter().any(|entry| entry.len >= len && path.ends_with(&entry.name));
         if paths.iter().all(has_space) {
             return Ok(());
         }
-        let mut take = |path| {
+        let mut allocate = |path| {
             let file = ids.file();
             disk.run(Step::Open { file, path, mode: OpenMode::WRITE })?;
-            let taken = disk.run(Step::Allocate { file, len }).and_then(|_| disk.run(Step::Sync { file }));
+            let allocated = disk.run(Step::Allocate { file, len }).and_then(|_| disk.run(Step::Sync { file }));
             disk.run(Step::Close { file })?;
-            taken.and_then(|_| disk.run(Step::SyncDir { path: String::from(folder) }))
+            allocated.and_then(|_| disk.run(Step::SyncDir { path: String::from(dir) }))
         };
-        let refused = paths.into_iter().find_map(|path| take(path).err().filter(|error| !is_full(error)));
-        refused.map_or(Ok(()), Err)
+        let failure = paths.into_iter().find_map(|path| allocate(path).err().filter(|error| !is_full(error)));
+        failure.map_or(Ok(()), Err)
     }
 
     /// Returns the newest valid slot and the error of an unusable one.
@@ -186,31 +186,31 @@ impl Kind {
     pub(crate) fn read(
         &self,
         disk: &mut dyn Disk,
-        folder: &str,
+        dir: &str,
         ids: &mut Ids,
-    ) -> Result<(Option<Copy>, Vec<SlotError>), ReadError> {
-        let mut found: Option<Copy> = None;
-        let mut complaints = Vec::new();
-        disk.run(Step::SyncDir { path: String::from(folder) })?;
+    ) -> Result<(Option<Slot>, Vec<SlotError>), ReadError> {
+        let mut found: Option<Slot> = None;
+        let mut errors = Vec::new();
+        disk.run(Step::SyncDir { path: String::from(dir) })?;
         for generation in 0..2 {
-            let path = self.path(folder, generation);
+            let path = self.path(dir, generation);
             let bytes = match read_file(disk, &path, ids, true) {
                 Ok(Some(bytes)) => bytes,
                 Ok(None) => continue,
                 // The other copy may be readable.
                 Err(error) if error.errno == EIO => {
-                    complaints.push(SlotError::Unreadable(error));
+                    errors.push(SlotError::Unreadable(error));
                     continue;
                 }
                 Err(error) => return Err(error.into()),
             };
             match self.decode(&bytes) {
-                Ok(Some(copy)) if found.as_ref().is_none_or(|f| f.generation < copy.generation) => found = Some(copy),
+                Ok(Some(slot)) if found.as_ref().is_none_or(|f| f.generation < slot.generation) => found = Some(slot),
                 Ok(_) => {}
-                Err(error) => complaints.push(SlotError::Corrupt { path, error }),
+                Err(error) => errors.push(SlotError::Corrupt { path, error }),
             }
         }
-        match <[SlotError; 2]>::try_from(complaints) {
+        match <[SlotError; 2]>::try_from(errors) {
             Ok([a, b]) => Err(ReadError::NoValidSlot(a, b)),
             Err(errors) => Ok((found, errors)),
         }
@@ -224,8 +224,8 @@ impl Kind {
 /// # Errors
 /// Any I/O error.
 pub fn read_file(disk: &mut dyn Disk, path: &str, ids: &mut Ids, synced: bool) -> Result<Option<Bytes>, IoError> {
-    let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
-    let Some(entry) = disk.list(folder)?.into_iter().find(|e| e.name == name && !e.is_dir) else { return Ok(None) };
+    let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
+    let Some(entry) = disk.list(dir)?.into_iter().find(|e| e.name == name && !e.is_dir) else { return Ok(None) };
     let file = ids.file();
     let len = (entry.len.min(CONTENT_BYTES_MAX + HEADER_BYTES as u64) as usize).next_multiple_of(disk.block_size());
     disk.run(Step::Open { file, path: String::from(path), mode: OpenMode::READ })?;
@@ -244,12 +244,12 @@ mod tests {
     #[test]
     fn round_trips_and_detects_bit_flips() {
         let content = Bytes::from_static(&[7; 300]);
-        let copy = Copy { version: 3, generation: 8, first_ordinal: 3, incarnation: 2, content };
-        let bytes = KIND.encode(&copy, 4_096).freeze();
+        let slot = Slot { version: 3, generation: 8, first_ordinal: 3, incarnation: 2, content };
+        let bytes = KIND.encode(&slot, 4_096).freeze();
         assert_eq!(bytes.len(), 4_096);
-        assert_eq!(KIND.decode(&bytes), Ok(Some(copy.clone())));
+        assert_eq!(KIND.decode(&bytes), Ok(Some(slot.clone())));
         let newer = Kind { version: 5, ..KIND };
-        assert_eq!(newer.decode(&bytes), Ok(Some(copy)), "older versions are readable");
+        assert_eq!(newer.decode(&bytes), Ok(Some(slot)), "older versions are readable");
         for bit in 0..(HEADER_BYTES + 300) * 8 {
             let mut bad = bytes.to_vec();
             bad[bit / 8] ^= 1 << (bit % 8);

@@ -4,13 +4,13 @@
 //! files are released only after the newer slot is durable. Journal commits record the checkpoint generation, so later
 //! corruption of the newer slot is detected. The crate's README specifies the format.
 
-use crate::storage::Flushed;
-use crate::storage::ab_file::{Copy, Kind};
+use crate::storage::FlushPoint;
+use crate::storage::ab_file::{Kind, Slot};
 use crate::storage::journal::format::COUNT_MAX;
-use crate::storage::log::compaction_state::Cleaning;
+use crate::storage::log::compaction_state::CompactionState;
 use crate::storage::log::index::SegmentIndex;
 use crate::storage::log::leader_epochs::EpochStart;
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::producer_state::{AppendedBatch, Producer, ProducerState};
 use crate::storage::log::segment::{OFFSET_MAX, SEGMENT_BYTES_MAX, Segment, can_span};
 use crate::types::{LeaderEpoch, Offset, ProducerEpoch};
@@ -43,7 +43,7 @@ pub struct PartitionCheckpoint {
     /// First offset of the log.
     pub log_start: Offset,
     /// Whether the partition directory exists.
-    pub has_folder: bool,
+    pub has_dir: bool,
     /// Base offset of the segment that was being written back.
     pub flushed_segment: Offset,
     /// Durable length of that segment, in bytes.
@@ -108,13 +108,13 @@ pub struct ProducerCheckpoint {
 
 impl PartitionCheckpoint {
     /// Captures a partition's state. Returns `None` if it equals that of a new partition.
-    pub fn of(partition: &Partition) -> Option<Self> {
+    pub fn of(partition: &PartitionLog) -> Option<Self> {
         let flushed = partition.flushed;
         let segments = &partition.segments;
         let current = partition.segment_of(flushed.segment);
-        if flushed == Flushed::begin(Offset(0))
+        if flushed == FlushPoint::begin(Offset(0))
             && partition.log_start == Offset(0)
-            && !partition.has_folder
+            && !partition.has_dir
             && current == 0
         {
             return None;
@@ -124,7 +124,7 @@ impl PartitionCheckpoint {
             topic: partition.topic.clone(),
             index: partition.index,
             log_start: partition.log_start,
-            has_folder: partition.has_folder,
+            has_dir: partition.has_dir,
             flushed_segment: flushed.segment,
             flushed_position: flushed.position,
             flushed_offset: flushed.offset,
@@ -139,8 +139,8 @@ impl PartitionCheckpoint {
                 .map(|s| (s.epoch.0, s.start_offset))
                 .collect(),
             producers: partition.flushed_producers.iter().map(|(id, p)| ProducerCheckpoint::of(id, p)).collect(),
-            cleanings: partition.cleaning.cleanings,
-            first_dirty: partition.cleaning.first_dirty,
+            cleanings: partition.compaction.cleanings,
+            first_dirty: partition.compaction.first_dirty,
         })
     }
 
@@ -158,7 +158,7 @@ impl PartitionCheckpoint {
         }
         let mut end = Offset(0);
         for segment in &self.sealed {
-            if segment.base_offset < end || !segment.is_possible() {
+            if segment.base_offset < end || !segment.is_valid() {
                 return Err("segments overlap or are out of order");
             }
             end = segment.next_offset;
@@ -181,8 +181,8 @@ impl PartitionCheckpoint {
     }
 
     /// Returns the flush point.
-    pub fn flushed(&self) -> Flushed {
-        Flushed {
+    pub fn flushed(&self) -> FlushPoint {
+        FlushPoint {
             segment: self.flushed_segment,
             position: self.flushed_position,
             offset: self.flushed_offset,
@@ -194,10 +194,10 @@ impl PartitionCheckpoint {
     }
 
     /// Restores this state into a newly created partition.
-    pub fn restore(&self, partition: &mut Partition) {
+    pub fn restore(&self, partition: &mut PartitionLog) {
         let flushed = self.flushed();
         partition.log_start = self.log_start;
-        partition.has_folder = self.has_folder;
+        partition.has_dir = self.has_dir;
         partition.flushed = flushed;
         partition.log_end = flushed.offset;
         partition.durable_end = flushed.offset;
@@ -222,7 +222,7 @@ impl PartitionCheckpoint {
         );
         let mut producers = ProducerState::default();
         self.producers.iter().for_each(|p| producers.restore(p.id, p.producer()));
-        partition.cleaning = Cleaning::restore(self);
+        partition.compaction = CompactionState::restore(self);
         partition.flushed_producers = producers.clone();
         partition.producers = producers;
     }
@@ -230,7 +230,7 @@ impl PartitionCheckpoint {
 
 impl SealedSegment {
     /// Returns whether the offset range and length are within a segment's limits.
-    pub(super) fn is_possible(&self) -> bool {
+    pub(super) fn is_valid(&self) -> bool {
         can_span(self.base_offset, self.next_offset) && self.len <= SEGMENT_BYTES_MAX
     }
 
@@ -302,7 +302,7 @@ impl Checkpoint {
     ///
     /// # Errors
     /// The archive is malformed or inconsistent.
-    pub fn from_copy(copy: &Copy) -> Result<Self, CheckpointError> {
+    pub fn from_copy(copy: &Slot) -> Result<Self, CheckpointError> {
         let mut body = rkyv::util::AlignedVec::<16>::with_capacity(copy.content.len());
         body.extend_from_slice(&copy.content);
         let checkpoint = rkyv::from_bytes::<Self, rancor::Error>(&body).map_err(|_| CheckpointError::Malformed)?;
@@ -335,7 +335,7 @@ mod tests {
             topic: String::from("orders"),
             index: 3,
             log_start: Offset(5),
-            has_folder: true,
+            has_dir: true,
             flushed_segment: Offset(100),
             flushed_position: 8_192,
             flushed_offset: Offset(120),
@@ -367,9 +367,9 @@ mod tests {
         Checkpoint { metadata_offset: 12, partitions: vec![partition] }
     }
 
-    fn copy(version: u16, content: &[u8]) -> Copy {
+    fn copy(version: u16, content: &[u8]) -> Slot {
         let content = Bytes::copy_from_slice(content);
-        Copy { version, generation: 1, first_ordinal: 1, incarnation: 1, content }
+        Slot { version, generation: 1, first_ordinal: 1, incarnation: 1, content }
     }
 
     #[test]
@@ -411,7 +411,8 @@ mod tests {
         let saved = &checkpoint.partitions[0];
         let config = crate::config::TopicConfig::default();
         let id = corelog_wire::ids::TopicId(saved.topic_id);
-        let mut partition = Partition::new(crate::storage::PartitionId(0), id, saved.topic.clone(), 3, 4_096, config);
+        let mut partition =
+            PartitionLog::new(crate::storage::PartitionId(0), id, saved.topic.clone(), 3, 4_096, config);
         saved.restore(&mut partition);
         assert_eq!(PartitionCheckpoint::of(&partition).as_ref(), Some(saved));
     }

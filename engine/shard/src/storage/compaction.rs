@@ -7,7 +7,7 @@
 //! Invariants:
 //! - Source segments are below the caller's bound and sealed in both checkpoint slots.
 //! - Offsets never change, and every offset stays within the range of some segment.
-//! - A poll processes [`WORK_BYTES_PER_TURN`] or one batch. Memory use is the offset map plus I/O buffers.
+//! - A poll processes [`WORK_BYTES_PER_POLL`] or one batch. Memory use is the offset map plus I/O buffers.
 //! - Files are written only while the job holds the partition's job slot.
 //! - A journaled replacement is always completed. Before that, an I/O error or abort leaves the log unchanged.
 
@@ -34,25 +34,25 @@ use crate::storage::removal::Removals;
 use crate::storage::submit::Io;
 use crate::storage::tail_cache::TailCache;
 use crate::storage::writeback::WriteBack;
-use crate::storage::{Bound, PartitionId, Progress, StorageError};
+use crate::storage::{Bound, LogEvents, PartitionId, StorageError};
 use crate::types::{Instant, Micros, Now};
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::vec::Vec;
-use job::{Job, Stage, Turn};
-use offset_map::Keys;
+use job::{Job, Stage, StepResult};
+use offset_map::OffsetMap;
 use source::Source;
 use throttle::Throttle;
 use transactions::Transactions;
 
 /// Decompressed bytes processed per poll. A single batch may exceed this.
-const WORK_BYTES_PER_TURN: usize = 64 << 10;
+const WORK_BYTES_PER_POLL: usize = 64 << 10;
 /// Bounds on the size of one read or write.
 const CHUNK_BYTES_MIN: u64 = 4 << 10;
 const CHUNK_BYTES_MAX: u64 = 512 << 10;
 /// Partitions scanned per poll.
-const PARTITIONS_PER_TURN: usize = 1_000;
+const PARTITIONS_PER_POLL: usize = 1_000;
 /// Delay before a blocked step is retried.
 const RETRY_DELAY: Micros = Micros::from_millis(100);
 /// Checkpoints requested per `log.cleaner.backoff.ms` to get dirty segments into both slots, and the wait after each.
@@ -60,19 +60,19 @@ const CHECKPOINTS_MAX: u32 = 2;
 const CHECKPOINT_INTERVAL: Micros = Micros::from_secs(1);
 
 /// A job starts if its worst-case output divided by this fits on disk. The actual output is usually small.
-const WORTH_A_TRY: u64 = 8;
+const OPTIMISTIC_SPACE_DIVISOR: u64 = 8;
 
 pub use crate::metrics::CleanerStats;
 
 /// Selects partitions for compaction and runs one job at a time.
 #[derive(Debug)]
-pub(super) struct Cleaner {
+pub(super) struct Compactor {
     /// Memory limit of the offset map.
-    keys_bytes_max: u64,
+    map_bytes_max: u64,
     secret: (u64, u64),
     /// Time of the next scan.
     due_at: Instant,
-    look: Option<Look>,
+    scan: Option<Scan>,
     job: Option<Box<Job>>,
     pacer: Pacer,
     checkpoints_left: u32,
@@ -102,19 +102,19 @@ pub(super) struct CompactionContext<'a> {
     pub(super) removals: &'a mut Removals,
     pub(super) reads: &'a mut Reads,
     pub(super) write_back: &'a mut WriteBack,
-    pub(super) progress: &'a mut Progress,
+    pub(super) progress: &'a mut LogEvents,
 }
 
 /// An incremental scan for the dirtiest partition.
 #[derive(Debug, Default)]
-struct Look {
+struct Scan {
     next: usize,
     best: Option<(Ratio, PartitionId)>,
     dirtiest: Ratio,
     cleanable: u64,
     uncleanable: u64,
     /// Some dirty segment is not yet sealed in both checkpoint slots.
-    is_unsettled: bool,
+    needs_checkpoint: bool,
 }
 
 impl Pacer {
@@ -126,20 +126,20 @@ impl Pacer {
         Micros::from_millis(self.config.backoff_ms).max(RETRY_DELAY)
     }
 
-    fn again(&mut self, at: Instant) {
-        self.wake_at = Some(self.wake_at.map_or(at, |again| again.min(at)));
+    fn wake_at(&mut self, at: Instant) {
+        self.wake_at = Some(self.wake_at.map_or(at, |wake_at| wake_at.min(at)));
     }
 }
 
-impl Cleaner {
+impl Compactor {
     /// Creates an idle compactor. `seed` keys the offset map's hash and must be secret.
-    pub(super) fn new(config: CleanerConfig, keys_bytes_max: u64, seed: u64) -> Self {
+    pub(super) fn new(config: CleanerConfig, map_bytes_max: u64, seed: u64) -> Self {
         let (throttle, stats) = Default::default();
         Self {
-            keys_bytes_max,
+            map_bytes_max,
             secret: (seed.rotate_left(32) ^ 0x7365_676d_656e_7473, seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
             due_at: Instant::ZERO,
-            look: None,
+            scan: None,
             job: None,
             pacer: Pacer { config, throttle, retry_at: Instant::ZERO, wake_at: None, stats },
             checkpoints_left: CHECKPOINTS_MAX,
@@ -165,7 +165,7 @@ impl Cleaner {
 
     /// Returns whether a journaled replacement is incomplete, which blocks checkpoints.
     pub(super) fn is_replacing(&self) -> bool {
-        matches!(self.job.as_ref().map(|job| &job.stage), Some(Stage::Announced { .. } | Stage::Switching { .. }))
+        matches!(self.job.as_ref().map(|job| &job.stage), Some(Stage::Journaled { .. } | Stage::Swapping { .. }))
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -182,8 +182,8 @@ impl Cleaner {
     ) -> Result<(), StorageError> {
         let mut job = self.job.take().expect("a job outlives its I/O");
         match job.handle_completion(now, result, &mut self.pacer, cx)? {
-            Turn::On | Turn::Wait => self.job = Some(job),
-            end => self.end_cleaning(now, *job, end, cx),
+            StepResult::Continue | StepResult::Wait => self.job = Some(job),
+            end => self.finish_job(now, *job, end, cx),
         }
         Ok(())
     }
@@ -193,92 +193,95 @@ impl Cleaner {
     pub(super) fn poll(&mut self, now: Now, bound: Bound<'_>, cx: &mut CompactionContext<'_>) {
         self.pacer.wake_at = None;
         if let Some(job) = self.job.take() {
-            return self.go_on_cleaning(now, job, cx);
+            return self.run_job(now, job, cx);
         }
         if !self.pacer.config.is_enabled || cx.slots.is_stopping {
-            self.look = None;
+            self.scan = None;
             if cx.slots.is_stopping {
                 // Cancel the scan timer.
                 self.due_at = Instant::MAX;
             }
             return;
         }
-        if self.look.is_none() && now.monotonic >= self.due_at {
-            self.look = Some(Look::default());
+        if self.scan.is_none() && now.monotonic >= self.due_at {
+            self.scan = Some(Scan::default());
         }
-        if let Some(look) = self.look.take() {
-            self.look_for_dirt(now, bound, look, cx);
+        if let Some(scan) = self.scan.take() {
+            self.scan_partitions(now, bound, scan, cx);
         }
     }
 
-    fn look_for_dirt(&mut self, now: Now, bound: Bound<'_>, mut look: Look, cx: &mut CompactionContext<'_>) {
-        let room = if cx.write_back.is_out_of_space() { 0 } else { cx.disk.available };
-        let (page, next) = cx.partitions.page(look.next, PARTITIONS_PER_TURN);
+    fn scan_partitions(&mut self, now: Now, bound: Bound<'_>, mut scan: Scan, cx: &mut CompactionContext<'_>) {
+        let available = if cx.write_back.is_out_of_space() { 0 } else { cx.disk.available };
+        let (page, next) = cx.partitions.page(scan.next, PARTITIONS_PER_POLL);
         for partition in page {
             if !partition.config.cleanup_policy.compact {
                 continue;
             }
-            if partition.cleaning.is_uncleanable {
-                look.uncleanable += 1;
+            if partition.compaction.is_uncleanable {
+                scan.uncleanable += 1;
                 continue;
             }
-            let settled = Some(partition.cleaning.settled());
-            let Some(all) = selection::dirt(partition, bound(partition), None, now.wall_ms) else { continue };
-            look.dirtiest = look.dirtiest.max(all.ratio);
+            let checkpointed = Some(partition.compaction.checkpointed_end());
+            let Some(all) = selection::log_to_clean(partition, bound(partition), None, now.wall_ms) else { continue };
+            scan.dirtiest = scan.dirtiest.max(all.ratio);
             if !all.is_due {
                 continue;
             }
-            look.cleanable += 1;
-            let ready = selection::dirt(partition, bound(partition), settled, now.wall_ms);
-            look.is_unsettled |= ready.is_none_or(|ready| ready.bound < all.bound);
-            let parts = if partition.cleaning.lacked_room { 1 } else { WORTH_A_TRY };
+            scan.cleanable += 1;
+            let ready = selection::log_to_clean(partition, bound(partition), checkpointed, now.wall_ms);
+            scan.needs_checkpoint |= ready.is_none_or(|ready| ready.bound < all.bound);
+            let parts = if partition.compaction.ran_out_of_space { 1 } else { OPTIMISTIC_SPACE_DIVISOR };
             if let Some(ready) =
-                ready.filter(|ready| ready.is_due && selection::group_bytes_max(partition) / parts <= room)
-                && look.best.is_none_or(|(ratio, _)| ratio < ready.ratio)
+                ready.filter(|ready| ready.is_due && selection::group_bytes_max(partition) / parts <= available)
+                && scan.best.is_none_or(|(ratio, _)| ratio < ready.ratio)
             {
-                look.best = Some((ready.ratio, partition.id));
+                scan.best = Some((ready.ratio, partition.id));
             }
         }
         if let Some(next) = next {
-            look.next = next;
-            self.look = Some(look);
-            return self.pacer.again(Instant::ZERO);
+            scan.next = next;
+            self.scan = Some(scan);
+            return self.pacer.wake_at(Instant::ZERO);
         }
-        self.pacer.stats.cleanable_partitions = look.cleanable;
-        self.pacer.stats.uncleanable_partitions = look.uncleanable;
-        self.pacer.stats.max_dirty_ratio = look.dirtiest.share();
+        self.pacer.stats.cleanable_partitions = scan.cleanable;
+        self.pacer.stats.uncleanable_partitions = scan.uncleanable;
+        self.pacer.stats.max_dirty_ratio = scan.dirtiest.fraction();
         self.due_at = now.monotonic.saturating_add(self.pacer.backoff());
         if now.monotonic >= self.checkpoints_reset_at {
             self.checkpoints_left = CHECKPOINTS_MAX;
             self.checkpoints_reset_at = self.due_at;
         }
-        if look.is_unsettled && self.checkpoints_left > 0 {
+        if scan.needs_checkpoint && self.checkpoints_left > 0 {
             self.checkpoints_left -= 1;
             self.due_at = self.due_at.min(now.monotonic + CHECKPOINT_INTERVAL);
-            cx.write_back.want_checkpoint();
+            cx.write_back.request_checkpoint();
             // Poll again so that the checkpoint starts promptly.
-            self.pacer.again(Instant::ZERO);
+            self.pacer.wake_at(Instant::ZERO);
         }
-        if let Some((_, id)) = look.best {
-            self.begin_cleaning(now, bound, id, cx);
+        if let Some((_, id)) = scan.best {
+            self.start_job(now, bound, id, cx);
         }
     }
 
-    fn begin_cleaning(&mut self, now: Now, bound: Bound<'_>, id: PartitionId, cx: &mut CompactionContext<'_>) {
+    fn start_job(&mut self, now: Now, bound: Bound<'_>, id: PartitionId, cx: &mut CompactionContext<'_>) {
         // The topic may have been deleted during the scan.
         let Some(p) = cx.partitions.get(id) else { return };
-        let Some(dirt) = selection::dirt(p, bound(p), Some(p.cleaning.settled()), now.wall_ms) else { return };
+        let Some(range) = selection::log_to_clean(p, bound(p), Some(p.compaction.checkpointed_end()), now.wall_ms)
+        else {
+            return;
+        };
         let config = self.pacer.config;
-        let bytes = config.keys_bytes.min(self.keys_bytes_max);
-        let offsets = (dirt.bound - dirt.first_dirty).unsigned_abs();
-        let keys = Keys::new(offsets, bytes, config.load.parts(), dirt.first_dirty, self.secret);
-        let first = (p.segments.iter()).find(|s| s.next_offset > dirt.first_dirty).expect("something is dirty");
+        let bytes = config.offset_map_bytes.min(self.map_bytes_max);
+        let offsets = (range.bound - range.first_dirty).unsigned_abs();
+        let keys = OffsetMap::new(offsets, bytes, config.load_factor.parts(), range.first_dirty, self.secret);
+        let first = (p.segments.iter()).find(|s| s.next_offset > range.first_dirty).expect("something is dirty");
         let job = Job {
             id,
             now_ms: now.wall_ms,
             delete_retention_ms: p.config.delete_retention_ms,
-            first_dirty: dirt.first_dirty,
-            bound: dirt.bound,
+            first_dirty: range.first_dirty,
+            bound: range.bound,
             keys,
             // Transactions are not implemented, so none are aborted.
             transactions: Transactions::new(Vec::new()),
@@ -289,34 +292,34 @@ impl Cleaner {
             bytes_written: 0,
             writing: None,
         };
-        self.go_on_cleaning(now, Box::new(job), cx);
+        self.run_job(now, Box::new(job), cx);
     }
 
-    fn go_on_cleaning(&mut self, now: Now, mut job: Box<Job>, cx: &mut CompactionContext<'_>) {
-        let mut budget = WORK_BYTES_PER_TURN as isize;
+    fn run_job(&mut self, now: Now, mut job: Box<Job>, cx: &mut CompactionContext<'_>) {
+        let mut budget = WORK_BYTES_PER_POLL as isize;
         let end = loop {
             match job.step(now, &mut budget, &mut self.pacer, cx) {
-                Turn::On => {}
-                Turn::Wait => {
+                StepResult::Continue => {}
+                StepResult::Wait => {
                     self.job = Some(job);
                     return;
                 }
                 end => break end,
             }
         };
-        self.end_cleaning(now, *job, end, cx);
+        self.finish_job(now, *job, end, cx);
     }
 
-    fn end_cleaning(&mut self, now: Now, job: Job, end: Turn, cx: &mut CompactionContext<'_>) {
+    fn finish_job(&mut self, now: Now, job: Job, end: StepResult, cx: &mut CompactionContext<'_>) {
         let Some(p) = cx.partitions.get_mut(job.id) else { return };
         if let Stage::Copying { output, .. } | Stage::Writing { output, .. } | Stage::Written(output) = &job.stage {
             let steps = replacement::removal_steps(p, output.segment.base_offset, output.number);
             cx.removals.remove_files(job.id, steps, &mut cx.io);
         }
         match end {
-            Turn::Complete => {
-                p.cleaning.lacked_room = false;
-                p.cleaning.first_dirty = p.cleaning.first_dirty.max(job.keys.latest() + 1);
+            StepResult::Complete => {
+                p.compaction.ran_out_of_space = false;
+                p.compaction.first_dirty = p.compaction.first_dirty.max(job.keys.latest() + 1);
                 let stats = &mut self.pacer.stats;
                 stats.cleanings += 1;
                 stats.last_cleaned_ms = now.wall_ms;
@@ -324,12 +327,12 @@ impl Cleaner {
                 self.due_at = now.monotonic;
                 let message = format!(
                     "cleaned {}-{} up to offset {}: {:?}, {} bytes read, {} written",
-                    p.topic, p.index, p.cleaning.first_dirty, job.keys, job.bytes_read, job.bytes_written
+                    p.topic, p.index, p.compaction.first_dirty, job.keys, job.bytes_read, job.bytes_written
                 );
                 cx.io.log(LogLevel::Debug, message);
             }
-            Turn::Impossible(what) => {
-                p.cleaning.is_uncleanable = true;
+            StepResult::Failed(what) => {
+                p.compaction.is_uncleanable = true;
                 let message = format!("{}-{} is uncleanable until the next restart: {what}", p.topic, p.index);
                 cx.io.log(LogLevel::Error, message);
             }
@@ -341,12 +344,12 @@ impl Cleaner {
 
 #[cfg(test)]
 mod tests {
-    use crate::server::testing::Host;
+    use crate::server::testing::TestBroker;
     use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
     #[test]
     fn retry_after_full_disk_waits_for_space() {
-        let mut host = Host::with(|config| {
+        let mut host = TestBroker::with(|config| {
             config.set("corelog.segment.bytes.min", "4096").unwrap();
         });
         host.create_topic("t", 1, &[("cleanup.policy", "compact"), ("segment.bytes", "16384")]);
@@ -358,8 +361,8 @@ mod tests {
             }
             host.produce("t", 1, &builder.build());
         }
-        let mut given_up_and_cleaned = |room| {
-            host.logs().set_disk_room(room);
+        let mut given_up_and_cleaned = |available| {
+            host.logs().set_available_disk_bytes(available);
             for _ in 0..20 {
                 host.advance_ms(16_000);
                 host.commit();

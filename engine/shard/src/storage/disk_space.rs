@@ -2,7 +2,7 @@
 
 use crate::io::{Action, LogLevel};
 use crate::storage::journal::Journal;
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::producer_state::ProducerBatch;
 use crate::storage::{AppendError, Volume};
 use crate::types::ProducerEpoch;
@@ -43,7 +43,7 @@ impl DiskSpace {
     /// Checks that a new batch fits and does not follow a rejected first batch.
     pub(super) fn check_append(
         &mut self,
-        log: &Partition,
+        log: &PartitionLog,
         bytes: usize,
         producer: Option<ProducerBatch>,
     ) -> Result<(), AppendError> {
@@ -51,7 +51,7 @@ impl DiskSpace {
         if fits && self.rejected_first.is_empty() {
             return Ok(());
         }
-        if let Some(batch) = producer.filter(|batch| !log.producers.knows(batch.producer_id)) {
+        if let Some(batch) = producer.filter(|batch| !log.producers.contains(batch.producer_id)) {
             let key = (log.topic_id, log.index, batch.producer_id);
             if let Some(&(epoch, sequence)) = self.rejected_first.get(&key)
                 && epoch == batch.producer_epoch

@@ -49,7 +49,7 @@ pub(super) struct RepairContext<'a> {
 struct Job {
     id: PartitionId,
     /// The partition's file generation when the last read started.
-    switches: u64,
+    file_generation: u64,
     /// The scanned prefix of the segment, with its new index.
     rebuilt: Segment,
     stage: Stage,
@@ -69,7 +69,7 @@ enum Next {
     /// Read this many more bytes.
     Read(u64),
     Complete,
-    Damaged(String),
+    Corrupt(String),
 }
 
 impl IndexRepair {
@@ -104,7 +104,7 @@ impl IndexRepair {
     fn write(&mut self, job: Job, cx: &mut RepairContext<'_>) {
         let Some(p) = cx.partitions.get_mut(job.id) else { return };
         // The segment may have been deleted or compacted meanwhile.
-        if p.sealed(job.rebuilt.base_offset).is_none() || p.cleaning.switches != job.switches {
+        if p.sealed(job.rebuilt.base_offset).is_none() || p.compaction.file_generation != job.file_generation {
             return;
         }
         if p.busy || cx.slots.is_full() {
@@ -121,7 +121,12 @@ impl IndexRepair {
         let p = &cx.partitions[id];
         let end = (rebuilt.len + len).min(p.sealed(rebuilt.base_offset).expect("the segment exists").len);
         let file = cx.io.read(StorageTask::IndexRepair, p.segment_path(rebuilt.base_offset), rebuilt.len, end);
-        self.job = Some(Job { id, switches: p.cleaning.switches, rebuilt, stage: Stage::Reading { file, len } });
+        self.job = Some(Job {
+            id,
+            file_generation: p.compaction.file_generation,
+            rebuilt,
+            stage: Stage::Reading { file, len },
+        });
     }
 
     pub(super) fn handle_completion(&mut self, op: OpId, result: IoResult, cx: &mut RepairContext<'_>) {
@@ -141,7 +146,8 @@ impl IndexRepair {
     }
 
     fn handle_read(&mut self, result: IoResult, cx: &mut RepairContext<'_>) {
-        let Some(Job { id, switches, mut rebuilt, stage: Stage::Reading { file, len, .. } }) = self.job.take() else {
+        let Some(Job { id, file_generation, mut rebuilt, stage: Stage::Reading { file, len, .. } }) = self.job.take()
+        else {
             unreachable!("the only other operation is the job's read")
         };
         let failed = result.is_err();
@@ -152,7 +158,7 @@ impl IndexRepair {
         let p = cx.partitions.get(id);
         // The segment or its topic may have been deleted.
         let Some((p, target)) = p.and_then(|p| Some((p, p.sealed(rebuilt.base_offset)?))) else { return };
-        if stopping || p.cleaning.switches != switches {
+        if stopping || p.compaction.file_generation != file_generation {
             return;
         }
         let next = match result {
@@ -164,16 +170,16 @@ impl IndexRepair {
                     index_bytes: p.config.segment_index_bytes,
                     batch_bytes: p.config.stored_batch_bytes_max(),
                 };
-                take(&mut rebuilt, target, &data[skipped..], len, limits)
+                index_chunk(&mut rebuilt, target, &data[skipped..], len, limits)
             }
-            Err(error) => Next::Damaged(format!("{error}")),
+            Err(error) => Next::Corrupt(format!("{error}")),
         };
         match next {
             Next::Read(len) => self.read_for_repair(id, rebuilt, len, cx),
-            Next::Complete => self.job = Some(Job { id, switches, rebuilt, stage: Stage::Complete }),
-            Next::Damaged(what) => {
+            Next::Complete => self.job = Some(Job { id, file_generation, rebuilt, stage: Stage::Complete }),
+            Next::Corrupt(reason) => {
                 let path = p.segment_path(rebuilt.base_offset);
-                let message = format!("cannot rebuild the corrupt index files of {path}: {what}");
+                let message = format!("cannot rebuild the corrupt index files of {path}: {reason}");
                 cx.io.log(LogLevel::Warn, message);
             }
         }
@@ -181,13 +187,13 @@ impl IndexRepair {
 }
 
 /// Returns the steps that overwrite a segment's index files.
-fn rewrite_steps(folder: &str, rebuilt: &Segment, ids: &mut Ids) -> Vec<Step> {
+fn rewrite_steps(dir: &str, rebuilt: &Segment, ids: &mut Ids) -> Vec<Step> {
     let index = &rebuilt.index;
     let count = (index.offsets_from(0).len(), index.times_from(0).len());
     let mut steps = Vec::new();
-    let new = NewEntries { index, count, behind: (0, 0) };
-    index_files::writes(folder, rebuilt.base_offset, new, true, ids, &mut steps);
-    steps.push(Step::SyncDir { path: String::from(folder) });
+    let new = NewEntries { index, count, existing: (0, 0) };
+    index_files::write_steps(dir, rebuilt.base_offset, new, true, ids, &mut steps);
+    steps.push(Step::SyncDir { path: String::from(dir) });
     steps
 }
 
@@ -203,7 +209,7 @@ struct Limits {
 }
 
 /// Verifies and indexes `data`, the result of reading `asked` bytes after the `rebuilt` prefix.
-fn take(rebuilt: &mut Segment, target: &Segment, data: &[u8], asked: u64, limits: Limits) -> Next {
+fn index_chunk(rebuilt: &mut Segment, target: &Segment, data: &[u8], requested: u64, limits: Limits) -> Next {
     let mut left = data;
     let begin = rebuilt.len;
     while rebuilt.len < target.len {
@@ -212,18 +218,18 @@ fn take(rebuilt: &mut Segment, target: &Segment, data: &[u8], asked: u64, limits
             Err(MalformedBatch::Incomplete(needed))
                 if rebuilt.len + needed as u64 <= target.len && needed <= limits.batch_bytes =>
             {
-                return match rebuilt.len == begin && asked >= needed as u64 {
-                    true => Next::Damaged(format!("the segment ends within the batch at byte {begin}")),
+                return match rebuilt.len == begin && requested >= needed as u64 {
+                    true => Next::Corrupt(format!("the segment ends within the batch at byte {begin}")),
                     false => Next::Read(CHUNK_BYTES.max(needed as u64)),
                 };
             }
-            Err(error) => return Next::Damaged(format!("the batch at byte {}: {error}", rebuilt.len)),
+            Err(error) => return Next::Corrupt(format!("the batch at byte {}: {error}", rebuilt.len)),
         };
-        let follows = target.can_go_on(rebuilt.next_offset, Offset(batch.base_offset()))
+        let follows = target.can_follow(rebuilt.next_offset, Offset(batch.base_offset()))
             && batch.last_offset_delta() >= 0
             && Offset(batch.next_offset()) <= target.next_offset;
         if !follows || rebuilt.len + batch.size() as u64 > target.len || !batch.has_valid_crc() {
-            return Next::Damaged(format!(
+            return Next::Corrupt(format!(
                 "the batch at byte {} has an invalid offset, length or checksum",
                 rebuilt.len
             ));
@@ -242,7 +248,7 @@ fn take(rebuilt: &mut Segment, target: &Segment, data: &[u8], asked: u64, limits
         left = &left[batch.size()..];
     }
     if target.cleaned == 0 && rebuilt.next_offset != target.next_offset {
-        return Next::Damaged(format!("the segment ends early, at offset {}", rebuilt.next_offset));
+        return Next::Corrupt(format!("the segment ends early, at offset {}", rebuilt.next_offset));
     }
     rebuilt.complete();
     Next::Complete
@@ -288,12 +294,12 @@ mod tests {
     /// Rebuilds with reads of `most` bytes, doubled for larger batches. Also returns the read count.
     fn rebuild(target: &Segment, bytes: &[u8], most: usize) -> (Segment, Next, usize) {
         let mut rebuilt = Segment::new(target.base_offset, 0);
-        let (mut asked, mut reads) = (most as u64, 0);
+        let (mut requested, mut reads) = (most as u64, 0);
         loop {
             let begin = rebuilt.len as usize;
-            let end = bytes.len().min(begin + asked as usize);
-            match take(&mut rebuilt, target, &bytes[begin..end], asked, LIMITS) {
-                Next::Read(_) => asked = if rebuilt.len as usize == begin { asked * 2 } else { most as u64 },
+            let end = bytes.len().min(begin + requested as usize);
+            match index_chunk(&mut rebuilt, target, &bytes[begin..end], requested, LIMITS) {
+                Next::Read(_) => requested = if rebuilt.len as usize == begin { requested * 2 } else { most as u64 },
                 next => return (rebuilt, next, reads),
             }
             reads += 1;
@@ -316,25 +322,25 @@ mod tests {
         let (target, bytes) = segment(2);
         let read = |batch_bytes| {
             let limits = Limits { batch_bytes, ..LIMITS };
-            take(&mut Segment::new(target.base_offset, 0), &target, &bytes[..100], 100, limits)
+            index_chunk(&mut Segment::new(target.base_offset, 0), &target, &bytes[..100], 100, limits)
         };
         assert!(matches!(read(1_000), Next::Read(_)));
-        assert!(matches!(read(101), Next::Damaged(_)));
+        assert!(matches!(read(101), Next::Corrupt(_)));
     }
 
     #[test]
     fn corrupt_segment_is_not_indexed() {
         let (target, bytes) = segment(20);
-        let judge = |bytes: &[u8]| matches!(rebuild(&target, bytes, 1 << 20).1, Next::Damaged(_));
-        assert!(!judge(&bytes));
-        assert!(judge(&bytes[..bytes.len() - 1]), "the file is short");
+        let is_corrupt = |bytes: &[u8]| matches!(rebuild(&target, bytes, 1 << 20).1, Next::Corrupt(_));
+        assert!(!is_corrupt(&bytes));
+        assert!(is_corrupt(&bytes[..bytes.len() - 1]), "the file is short");
         for at in [0, 8, 16, 17, 23, 70] {
             let mut bad = bytes.clone();
             bad[at] ^= 1;
-            assert!(judge(&bad), "byte {at}");
+            assert!(is_corrupt(&bad), "byte {at}");
         }
         let mut other = target.clone();
         other.next_offset.0 += 1;
-        assert!(matches!(rebuild(&other, &bytes, 1 << 20).1, Next::Damaged(_)), "an offset is missing at its end");
+        assert!(matches!(rebuild(&other, &bytes, 1 << 20).1, Next::Corrupt(_)), "an offset is missing at its end");
     }
 }

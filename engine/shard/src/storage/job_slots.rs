@@ -5,7 +5,7 @@
 
 use crate::io::WRITE_PIECE_BYTES;
 use crate::storage::PartitionId;
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::partitions::Partitions;
 use crate::storage::removal::Removals;
 
@@ -39,7 +39,7 @@ impl JobSlots {
     }
 
     /// Takes a slot and locks the partition's directory.
-    pub(super) fn acquire(&mut self, log: &mut Partition) {
+    pub(super) fn acquire(&mut self, log: &mut PartitionLog) {
         assert!(!log.busy, "a partition has one job at a time");
         log.busy = true;
         self.in_use += 1;
@@ -60,7 +60,7 @@ impl JobSlots {
     pub(super) fn unlock(id: PartitionId, partitions: &mut Partitions, removals: &mut Removals) {
         match partitions.get_mut(id) {
             Some(log) => log.busy = false,
-            None => removals.folders.job_ended(id),
+            None => removals.dirs.job_ended(id),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Durable storage of a shard's partitions.
 //!
 //! An append goes to the [`journal`] and to the partition's in-memory tail ([`log`]). [`writeback`] later flushes it to
-//! a segment file and records that in a [`checkpoint`]. [`Logs`] is the entry point. Storage tracks durability only;
+//! a segment file and records that in a [`checkpoint`]. [`LogStore`] is the entry point. Storage tracks durability only;
 //! the high watermark belongs to the replica layer.
 
 pub mod ab_file;
@@ -28,7 +28,7 @@ pub mod writeback;
 pub use crate::types::Durability;
 pub use compaction::CleanerStats;
 pub use error::{AppendError, StorageError};
-pub use store::Logs;
+pub use store::LogStore;
 
 use crate::config::CleanerConfig;
 use crate::io::FileRange;
@@ -39,7 +39,7 @@ use corelog_wire::error_code::ErrorCode;
 use smallvec::SmallVec;
 
 /// Maps a partition to the exclusive upper bound of the offsets that a task may touch. Supplied by the replica layer.
-pub type Bound<'a> = &'a dyn Fn(&log::partition_log::Partition) -> Offset;
+pub type Bound<'a> = &'a dyn Fn(&log::partition_log::PartitionLog) -> Offset;
 
 /// Shard-local id of a partition. Ids are dense and not reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -77,14 +77,14 @@ impl AckPoint {
 
 /// The journal's progress, as inclusive commit sequences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reached {
+pub struct JournalWatermarks {
     /// Written.
     pub written: u64,
     /// On stable storage.
     pub durable: u64,
 }
 
-impl Reached {
+impl JournalWatermarks {
     /// Returns whether `ack` is reached.
     pub fn is_reached(self, ack: AckPoint) -> bool {
         ack.written <= self.written && ack.durable <= self.durable
@@ -92,7 +92,7 @@ impl Reached {
 
     /// Returns `ack` with the sequences already reached set to zero.
     #[must_use]
-    pub fn left_of(self, ack: AckPoint) -> AckPoint {
+    pub fn remaining(self, ack: AckPoint) -> AckPoint {
         let left = |wanted: u64, reached: u64| if wanted <= reached { 0 } else { wanted };
         AckPoint { written: left(ack.written, self.written), durable: left(ack.durable, self.durable) }
     }
@@ -100,7 +100,7 @@ impl Reached {
 
 /// The point up to which a log is durable in its segment files. Recovery replays the journal from here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Flushed {
+pub struct FlushPoint {
     /// Base offset of the segment that is being written back; those before it are sealed.
     pub segment: Offset,
     /// Durable length of the segment file, a multiple of the block size.
@@ -117,7 +117,7 @@ pub struct Flushed {
     pub offset_of_max_timestamp: Offset,
 }
 
-impl Flushed {
+impl FlushPoint {
     /// Returns the point at the start of a segment.
     pub fn begin(base_offset: Offset) -> Self {
         Self {
@@ -132,7 +132,7 @@ impl Flushed {
     }
 
     /// Advances the flushed offset past `batch`.
-    fn pass(&mut self, batch: &log::tail::Batch) {
+    fn advance_past(&mut self, batch: &log::tail::Batch) {
         if self.offset_position == 0 {
             self.first_timestamp_ms = batch.max_timestamp_ms;
         }
@@ -157,13 +157,13 @@ pub type Slices = SmallVec<[Bytes; 1]>;
 pub enum Fetched {
     /// Whole batches.
     Memory(Slices),
-    /// A file range. The receiver must pass the open file to a response or to [`Logs::close_file`].
-    InPlace(SegmentRange),
+    /// A file range. The receiver must pass the open file to a response or to [`LogStore::close_file`].
+    FileRange(SegmentRange),
 }
 
 impl Fetched {
     /// No records.
-    pub(crate) fn nothing() -> Self {
+    pub(crate) fn empty() -> Self {
         Self::Memory(Slices::new())
     }
 
@@ -171,7 +171,7 @@ impl Fetched {
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Memory(segments) => segments.iter().map(|segment| segment.len()).sum(),
-            Self::InPlace(found) => found.range.len,
+            Self::FileRange(found) => found.range.len,
         }
     }
 }
@@ -200,7 +200,7 @@ pub struct FoundOffset {
 
 /// Events that may complete delayed operations.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub struct LogEvents {
     /// The journal advanced, so more [`AckPoint`]s may be reached.
     pub acks: bool,
     /// Partitions whose durable end offset advanced. May contain duplicates.
@@ -210,25 +210,25 @@ pub struct Progress {
     /// Completed timestamp lookups.
     pub lookups: Vec<(ReadId, Result<Option<FoundOffset>, ErrorCode>)>,
     /// Partitions that were removed.
-    pub gone: Vec<PartitionId>,
+    pub removed: Vec<PartitionId>,
 }
 
-impl Progress {
+impl LogEvents {
     /// Returns whether there are no events.
     pub fn is_empty(&self) -> bool {
         let nothing_read = self.reads.is_empty() && self.lookups.is_empty();
-        !self.acks && self.advanced.is_empty() && nothing_read && self.gone.is_empty()
+        !self.acks && self.advanced.is_empty() && nothing_read && self.removed.is_empty()
     }
 
     /// Clears the events, keeping the allocation of `advanced`.
-    fn emptied(self) -> Self {
+    fn cleared(self) -> Self {
         let mut advanced = self.advanced;
         advanced.clear();
         Self { advanced, ..Self::default() }
     }
 }
 
-/// Memory limits and settings of a [`Logs`].
+/// Memory limits and settings of a [`LogStore`].
 #[derive(Clone, Copy, Debug)]
 pub struct LogLimits {
     /// Memory of the tail cache, clean and dirty, in bytes.
@@ -273,7 +273,7 @@ pub struct Appended {
     pub ack: AckPoint,
 }
 
-/// Parameters of [`Logs::read`].
+/// Parameters of [`LogStore::read`].
 #[derive(Clone, Copy, Debug)]
 pub struct ReadRequest {
     /// The read starts with the batch containing this offset.
@@ -283,9 +283,9 @@ pub struct ReadRequest {
     /// Size limit of the result.
     pub max_bytes: usize,
     /// Return the first batch even if it exceeds `max_bytes` (KIP-74).
-    pub whole_first: bool,
+    pub min_one_batch: bool,
     /// Allow a file range as the result, for zero-copy sends.
-    pub in_place: bool,
+    pub zero_copy: bool,
 }
 
 /// The immediate result of a read.

@@ -1,7 +1,7 @@
 //! The table of a shard's partition logs.
 
 use crate::storage::PartitionId;
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -11,7 +11,7 @@ use corelog_wire::ids::TopicId;
 /// Partition logs by id. Ids are never reused; indexing with that of a removed partition panics.
 #[derive(Default)]
 pub(super) struct Partitions {
-    by_id: Vec<Option<Box<Partition>>>,
+    by_id: Vec<Option<Box<PartitionLog>>>,
     by_key: BTreeMap<(TopicId, i32), PartitionId>,
 }
 
@@ -21,14 +21,14 @@ impl Partitions {
         self.by_id.len()
     }
 
-    pub(super) fn insert(&mut self, log: Partition) {
+    pub(super) fn insert(&mut self, log: PartitionLog) {
         assert!(log.id.0 as usize == self.by_id.len(), "ids are assigned in order");
         let previous = self.by_key.insert((log.topic_id, log.index), log.id);
         assert!(previous.is_none(), "a partition is created once");
         self.by_id.push(Some(Box::new(log)));
     }
 
-    pub(super) fn remove(&mut self, id: PartitionId) -> Option<Box<Partition>> {
+    pub(super) fn remove(&mut self, id: PartitionId) -> Option<Box<PartitionLog>> {
         let log = self.by_id[id.0 as usize].take()?;
         self.by_key.remove(&(log.topic_id, log.index));
         Some(log)
@@ -38,24 +38,24 @@ impl Partitions {
         self.by_key.get(&(topic, index)).copied()
     }
 
-    pub(super) fn get(&self, id: PartitionId) -> Option<&Partition> {
+    pub(super) fn get(&self, id: PartitionId) -> Option<&PartitionLog> {
         self.by_id.get(id.0 as usize)?.as_deref()
     }
 
-    pub(super) fn get_mut(&mut self, id: PartitionId) -> Option<&mut Partition> {
+    pub(super) fn get_mut(&mut self, id: PartitionId) -> Option<&mut PartitionLog> {
         self.by_id.get_mut(id.0 as usize)?.as_deref_mut()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Partition> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &PartitionLog> {
         self.by_id.iter().filter_map(Option::as_deref)
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Partition> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut PartitionLog> {
         self.by_id.iter_mut().filter_map(Option::as_deref_mut)
     }
 
     /// Returns the partitions among `count` ids starting at `from`, and the start of the next page if there is one.
-    pub(super) fn page(&self, from: usize, count: usize) -> (impl Iterator<Item = &Partition>, Option<usize>) {
+    pub(super) fn page(&self, from: usize, count: usize) -> (impl Iterator<Item = &PartitionLog>, Option<usize>) {
         let end = from.saturating_add(count).min(self.by_id.len());
         let page = self.by_id.get(from..end).unwrap_or_default().iter().filter_map(Option::as_deref);
         (page, (end < self.by_id.len()).then_some(end))
@@ -63,15 +63,15 @@ impl Partitions {
 }
 
 impl Index<PartitionId> for Partitions {
-    type Output = Partition;
+    type Output = PartitionLog;
 
-    fn index(&self, id: PartitionId) -> &Partition {
+    fn index(&self, id: PartitionId) -> &PartitionLog {
         self.get(id).expect("the partition exists")
     }
 }
 
 impl IndexMut<PartitionId> for Partitions {
-    fn index_mut(&mut self, id: PartitionId) -> &mut Partition {
+    fn index_mut(&mut self, id: PartitionId) -> &mut PartitionLog {
         self.get_mut(id).expect("the partition exists")
     }
 }

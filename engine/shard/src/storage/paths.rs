@@ -11,16 +11,16 @@ pub const TOPICS: &str = "topics";
 pub const METADATA: &str = "metadata";
 
 /// Suffix of a partition directory that is scheduled for removal.
-pub const DOOMED: &str = "-delete";
+pub const DELETED_SUFFIX: &str = "-delete";
 
 /// Returns the directory of a partition.
-pub fn folder(topic: &str, partition: i32) -> String {
+pub fn partition_dir(topic: &str, partition: i32) -> String {
     format!("{TOPICS}/{topic}-{partition}")
 }
 
 /// Returns whether `name` is the directory name of a live or deleted partition.
-pub fn is_folder(name: &str) -> bool {
-    let name = name.strip_suffix(DOOMED).unwrap_or(name);
+pub fn is_partition_dir(name: &str) -> bool {
+    let name = name.strip_suffix(DELETED_SUFFIX).unwrap_or(name);
     let index = name.rsplit_once('-').map_or("", |(_, index)| index);
     !index.is_empty() && index.bytes().all(|byte| byte.is_ascii_digit())
 }
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn names_round_trip() {
-        assert_eq!(folder("a.b", 3), "topics/a.b-3");
+        assert_eq!(partition_dir("a.b", 3), "topics/a.b-3");
         let path = file("topics/a-0", Offset(42), "log");
         assert_eq!(path, "topics/a-0/00000000000000000042.log");
         assert_eq!(parse_name("00000000000000000042.log"), Some((Offset(42), "log")));

@@ -4,7 +4,7 @@
 //! may resume at any sequence, so their retries can be duplicated.
 
 use crate::io::{Action, LogLevel};
-use crate::limits::{KNOWN_PRODUCERS_ALWAYS, KNOWN_PRODUCERS_MEMORY_SHARE, PRODUCER_STATE_BYTES};
+use crate::limits::{PRODUCER_STATE_BYTES, PRODUCER_STATE_LIMIT_MIN, PRODUCER_STATE_MEMORY_DIVISOR};
 use crate::storage::partitions::Partitions;
 use crate::types::{Instant, Micros, Now};
 use alloc::format;
@@ -15,18 +15,18 @@ const WARNING_INTERVAL: Micros = Micros::from_secs(60);
 
 /// Counts producers across partitions and evicts the excess.
 #[derive(Debug)]
-pub(super) struct KnownProducers {
-    pub(super) most: usize,
+pub(super) struct ProducerLimit {
+    pub(super) limit: usize,
     /// Upper bound on the number of producers; recounted only when it exceeds the limit.
     count: usize,
     next_warning: Instant,
 }
 
-impl KnownProducers {
+impl ProducerLimit {
     /// Derives the limit from the tail cache size, which is half of the shard's memory.
     pub(super) fn new(tail_bytes: usize) -> Self {
-        let most = 2 * tail_bytes / KNOWN_PRODUCERS_MEMORY_SHARE / PRODUCER_STATE_BYTES;
-        Self { most: most.max(KNOWN_PRODUCERS_ALWAYS), count: 0, next_warning: Instant::ZERO }
+        let limit = 2 * tail_bytes / PRODUCER_STATE_MEMORY_DIVISOR / PRODUCER_STATE_BYTES;
+        Self { limit: limit.max(PRODUCER_STATE_LIMIT_MIN), count: 0, next_warning: Instant::ZERO }
     }
 
     pub(super) fn add(&mut self, producers: usize) {
@@ -36,31 +36,31 @@ impl KnownProducers {
     /// Evicts producers if the limit is exceeded.
     #[inline]
     pub(super) fn poll(&mut self, now: Now, partitions: &mut Partitions, actions: &mut Vec<Action>) {
-        let most = self.most;
-        if self.count <= most {
+        let limit = self.limit;
+        if self.count <= limit {
             return;
         }
         let count: usize = partitions.iter().map(|p| p.producers.len()).sum();
         self.count = count;
-        if count <= most {
+        if count <= limit {
             return;
         }
         // Evict an extra eighth to amortize the scan.
-        let surplus = count - (most - most / 8);
-        let mut heard: Vec<(u64, i64)> =
-            partitions.iter().flat_map(|p| p.producers.iter().map(|(_, producer)| producer.last_heard())).collect();
-        let (_, newest_surplus, _) = heard.select_nth_unstable(surplus - 1);
-        let last_heard = *newest_surplus;
+        let surplus = count - (limit - limit / 8);
+        let mut activity: Vec<(u64, i64)> =
+            partitions.iter().flat_map(|p| p.producers.iter().map(|(_, producer)| producer.last_activity())).collect();
+        let (_, newest_surplus, _) = activity.select_nth_unstable(surplus - 1);
+        let cutoff = *newest_surplus;
         let mut left = 0;
         for p in partitions.iter_mut() {
-            p.forget_producers(last_heard);
+            p.evict_producers(cutoff);
             left += p.producers.len();
         }
         self.count = left;
         if now.monotonic >= self.next_warning {
             self.next_warning = now.monotonic.saturating_add(WARNING_INTERVAL);
             let message = format!(
-                "{count} idempotent producers exceed the limit of {most}: evicted the {} least recently \
+                "{count} idempotent producers exceed the limit of {limit}: evicted the {} least recently \
                  active, whose retries may be duplicated; increase --memory to raise the limit",
                 count - left
             );
@@ -72,7 +72,7 @@ impl KnownProducers {
 #[cfg(test)]
 mod tests {
     use crate::io::LogLevel;
-    use crate::server::testing::Host;
+    use crate::server::testing::TestBroker;
     use alloc::string::String;
     use alloc::vec::Vec;
     use corelog_wire::record_batch::{BatchBuilder, NewRecord};
@@ -81,21 +81,21 @@ mod tests {
     const BASE_MS: i64 = 1_700_000_000_000;
 
     /// Writes one record to each partition, with a timestamp that increases with the producer id.
-    fn write(host: &mut Host, producer: i64, sequence: i32) {
+    fn write(host: &mut TestBroker, producer: i64, sequence: i32) {
         let mut builder = BatchBuilder::new().producer(producer, 0, sequence);
         builder.append(&NewRecord { timestamp: BASE_MS + producer, value: Some(b"v"), ..Default::default() });
         host.produce("t", PARTITIONS, &builder.build());
     }
 
-    fn known(host: &mut Host) -> Vec<Vec<i64>> {
+    fn known(host: &mut TestBroker) -> Vec<Vec<i64>> {
         host.logs().iter().map(|p| p.producers.iter().map(|(id, _)| id).collect()).collect()
     }
 
     #[test]
     fn evicts_least_recently_active_producers() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         host.create_topic("t", PARTITIONS, &[]);
-        host.logs().known_producers.most = 16;
+        host.logs().producer_limit.limit = 16;
         for producer in 0..40 {
             write(&mut host, producer, 0);
             assert!(known(&mut host).iter().map(Vec::len).sum::<usize>() <= 16);

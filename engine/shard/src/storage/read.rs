@@ -20,15 +20,15 @@ use self::search::{Next, advance};
 use crate::io::{ENOENT, FileId, FileRange, IoResult, LogLevel, OpId, OpenMode, Step, StorageTask};
 use crate::storage::log::index::{OffsetEntry, SegmentIndex, TimeEntry};
 use crate::storage::log::index_files;
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::segment::Segment;
 use crate::storage::partitions::Partitions;
 use crate::storage::read::cache::ReadCache;
-use crate::storage::read::timestamps::{find_in_tail, hidden_segment, largest_timestamp, later};
-use crate::storage::read::zero_copy::Look;
+use crate::storage::read::timestamps::{find_in_tail, largest_timestamp, later, segment_to_scan};
+use crate::storage::read::zero_copy::HeaderScan;
 use crate::storage::submit::{Io, opened_files};
 use crate::storage::{
-    Bound, Fetched, FoundOffset, Lookup, PartitionId, Progress, ReadId, ReadRequest, SegmentRange, Slices, paths,
+    Bound, Fetched, FoundOffset, LogEvents, Lookup, PartitionId, ReadId, ReadRequest, SegmentRange, Slices, paths,
 };
 use crate::storage::{Read, TimestampTarget};
 use crate::types::{Instant, Offset};
@@ -42,20 +42,20 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 /// Minimum size of one read.
 const READ_BYTES_MIN: u64 = 64 << 10;
 /// Bytes of cached batches that timestamp lookups may scan per iteration. A compressed batch uses the whole budget.
-const SEARCHED_BYTES_PER_TURN: usize = 64 << 10;
+const LOOKUP_BYTES_PER_ITERATION: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
 enum Purpose {
     Fetch {
         from: Offset,
         max_bytes: usize,
-        whole_first: bool,
+        min_one_batch: bool,
     },
     Time {
         at_ms: i64,
     },
     /// The largest timestamp in the on-disk part of one segment, at or after offset `from`.
-    Latest {
+    MaxTimestamp {
         from: Offset,
         best: Option<FoundOffset>,
     },
@@ -68,7 +68,7 @@ enum Stage {
     Headers {
         position: u64,
         len: u64,
-        looks: u32,
+        reads: u32,
     },
     Data {
         position: u64,
@@ -88,23 +88,23 @@ struct Job {
     stage: Stage,
     expected: Option<Offset>,
     /// Last offset of the first batch, according to the offset index.
-    led_to: Option<Offset>,
+    offset_hint: Option<Offset>,
     /// Last offset and largest timestamp of a batch at or after the start position, according to the time index.
-    claimed: Option<(Offset, i64)>,
+    time_hint: Option<(Offset, i64)>,
     reserved: usize,
     /// The partition's file generation when the job started.
-    switches: u64,
+    file_generation: u64,
     /// Files opened by the operation in flight.
     opened: Vec<FileId>,
     /// Whether the result should be a file range.
-    in_place: bool,
+    is_zero_copy: bool,
     /// The segment file, kept open for a zero-copy result.
     file: Option<FileId>,
 }
 
 impl Job {
     /// Moves a lookup's bound up to the current one: per-segment timestamp maxima describe only the current log.
-    fn refresh_bound(&mut self, p: &Partition, bound: Bound<'_>) {
+    fn refresh_bound(&mut self, p: &PartitionLog, bound: Bound<'_>) {
         if !matches!(self.purpose, Purpose::Fetch { .. }) {
             self.end = bound(p);
         }
@@ -112,11 +112,11 @@ impl Job {
 }
 
 /// The start of a scan, as suggested by the indexes.
-struct Lead {
+struct IndexHint {
     /// `None` means the start of the segment.
     entry: Option<OffsetEntry>,
     /// See [`Job::claimed`].
-    claimed: Option<(Offset, i64)>,
+    time_hint: Option<(Offset, i64)>,
 }
 
 /// An operation in flight whose partition was removed.
@@ -130,7 +130,7 @@ struct Abandoned {
 /// The parts of the store that reads borrow.
 pub(super) struct ReadContext<'a> {
     pub(super) io: Io<'a>,
-    pub(super) progress: &'a mut Progress,
+    pub(super) progress: &'a mut LogEvents,
 }
 
 /// The disk reads of a shard, queued and in flight.
@@ -154,7 +154,7 @@ pub(super) struct Reads {
     /// Scan budget used in this iteration.
     searched_bytes: usize,
     /// Segments excluded from zero-copy reads after a failed send.
-    distrusted: BTreeSet<(PartitionId, Offset)>,
+    zero_copy_disabled: BTreeSet<(PartitionId, Offset)>,
 }
 
 impl Reads {
@@ -177,17 +177,17 @@ impl Reads {
     }
 
     /// Starts a fetch from the segment files.
-    pub(super) fn fetch(&mut self, partition: &Partition, request: ReadRequest, cx: &mut ReadContext<'_>) -> Read {
-        let ReadRequest { from, end, max_bytes, whole_first, in_place } = request;
+    pub(super) fn fetch(&mut self, partition: &PartitionLog, request: ReadRequest, cx: &mut ReadContext<'_>) -> Read {
+        let ReadRequest { from, end, max_bytes, min_one_batch, zero_copy: is_zero_copy } = request;
         let segment = segment_for(partition, from);
-        let purpose = Purpose::Fetch { from, max_bytes, whole_first };
+        let purpose = Purpose::Fetch { from, max_bytes, min_one_batch };
         let base_offset = segment.base_offset;
-        let in_place = in_place
-            && zero_copy::is_possible(partition, base_offset, end)
-            && !self.distrusted.contains(&(partition.id, base_offset));
-        let mut job = Self::new_job(self.new_id(), partition, purpose, end, base_offset, in_place);
+        let is_zero_copy = is_zero_copy
+            && zero_copy::is_eligible(partition, base_offset, end)
+            && !self.zero_copy_disabled.contains(&(partition.id, base_offset));
+        let mut job = Self::new_job(self.new_id(), partition, purpose, end, base_offset, is_zero_copy);
         match self.cache.take_cursor(partition.id, from) {
-            Some((base, position)) if base == base_offset && !in_place => {
+            Some((base, position)) if base == base_offset && !is_zero_copy => {
                 job.expected = Some(from);
                 job.stage = Stage::Data { position, len: wanted_len(&purpose, cx.io.block), trusted: true };
             }
@@ -201,23 +201,23 @@ impl Reads {
     /// Finds a record by timestamp below offset `end`, or defers the lookup if the scan budget is exhausted.
     pub(super) fn lookup(
         &mut self,
-        p: &Partition,
+        p: &PartitionLog,
         target: TimestampTarget,
         end: Offset,
         cx: &mut ReadContext<'_>,
     ) -> Lookup {
         let id = self.new_id();
-        if !self.lookups.is_empty() || self.searched_bytes >= SEARCHED_BYTES_PER_TURN {
+        if !self.lookups.is_empty() || self.searched_bytes >= LOOKUP_BYTES_PER_ITERATION {
             self.lookups.push_back((id, p.id, target));
             return Lookup::Pending(id);
         }
-        self.lookup_as(id, p, target, end, cx)
+        self.start_lookup(id, p, target, end, cx)
     }
 
-    fn lookup_as(
+    fn start_lookup(
         &mut self,
         id: ReadId,
-        partition: &Partition,
+        partition: &PartitionLog,
         target: TimestampTarget,
         end: Offset,
         cx: &mut ReadContext<'_>,
@@ -225,8 +225,8 @@ impl Reads {
         let (purpose, segment) = match target {
             TimestampTarget::Max => {
                 let known = largest_timestamp(partition, end, &mut self.searched_bytes);
-                let Some(segment) = hidden_segment(partition, known) else { return Lookup::Done(known) };
-                (Purpose::Latest { from: partition.log_start, best: None }, segment)
+                let Some(segment) = segment_to_scan(partition, known) else { return Lookup::Done(known) };
+                (Purpose::MaxTimestamp { from: partition.log_start, best: None }, segment)
             }
             TimestampTarget::At(at_ms) => {
                 let candidate = partition
@@ -251,7 +251,7 @@ impl Reads {
     }
 
     /// Resets the scan budget.
-    pub(super) fn end_lookups(&mut self) {
+    pub(super) fn reset_lookup_budget(&mut self) {
         self.searched_bytes = 0;
     }
 
@@ -266,11 +266,11 @@ impl Reads {
 
     fn new_job(
         id: ReadId,
-        partition: &Partition,
+        partition: &PartitionLog,
         purpose: Purpose,
         end: Offset,
         segment: Offset,
-        in_place: bool,
+        is_zero_copy: bool,
     ) -> Job {
         Job {
             id,
@@ -280,29 +280,30 @@ impl Reads {
             segment,
             stage: Stage::Index,
             expected: None,
-            led_to: None,
-            claimed: None,
+            offset_hint: None,
+            time_hint: None,
             reserved: 0,
-            switches: partition.cleaning.switches,
+            file_generation: partition.compaction.file_generation,
             opened: Vec::new(),
-            in_place,
+            is_zero_copy,
             file: None,
         }
     }
 
-    fn set_first_stage(&self, p: &Partition, job: &mut Job, block: usize) {
-        let Some(Lead { entry, claimed }) = self.indexed_position(p, job.segment, &job.purpose) else {
+    fn set_first_stage(&self, p: &PartitionLog, job: &mut Job, block: usize) {
+        let Some(IndexHint { entry, time_hint }) = self.indexed_position(p, job.segment, &job.purpose) else {
             job.stage = Stage::Index;
             return;
         };
         let position = entry.map_or(0, |entry| entry.position.into());
-        job.led_to = entry.map(|entry| job.segment + i64::from(entry.relative_offset));
-        job.claimed = claimed;
+        job.offset_hint = entry.map(|entry| job.segment + i64::from(entry.relative_offset));
+        job.time_hint = time_hint;
         // A sealed segment has no index entries in memory other than the cached files.
         let index = self.cache.indexes.get(&(p.id, job.segment));
-        job.in_place = job.in_place && index.is_some_and(|index| !zero_copy::is_index_lost(p, job.segment, index));
-        job.stage = if job.in_place {
-            Stage::Headers { position, len: zero_copy::FIRST_LOOK_BYTES, looks: 1 }
+        job.is_zero_copy =
+            job.is_zero_copy && index.is_some_and(|index| !zero_copy::is_index_lost(p, job.segment, index));
+        job.stage = if job.is_zero_copy {
+            Stage::Headers { position, len: zero_copy::FIRST_READ_BYTES, reads: 1 }
         } else {
             Stage::Data { position, len: wanted_len(&job.purpose, block), trusted: position == 0 }
         };
@@ -310,13 +311,13 @@ impl Reads {
 
     /// Looks up the start of a scan in the unwritten index entries, then in the cached index files. Returns `None` if
     /// the files must be loaded first.
-    fn indexed_position(&self, p: &Partition, base_offset: Offset, purpose: &Purpose) -> Option<Lead> {
+    fn indexed_position(&self, p: &PartitionLog, base_offset: Offset, purpose: &Purpose) -> Option<IndexHint> {
         let segment = &p.segments[p.segment_of(base_offset)];
         let nothing = SegmentIndex::default();
         let in_files = !segment.index_loaded || segment.index_written != (0, 0);
         let files = if in_files { self.cache.indexes.get(&(p.id, base_offset)) } else { Some(&nothing) };
-        let (relative, claimed) = match *purpose {
-            Purpose::Fetch { from, .. } | Purpose::Latest { from, .. } => {
+        let (relative, time_hint) = match *purpose {
+            Purpose::Fetch { from, .. } | Purpose::MaxTimestamp { from, .. } => {
                 (u32::try_from(from.max(base_offset) - base_offset).unwrap_or(u32::MAX), None)
             }
             Purpose::Time { at_ms } => {
@@ -332,29 +333,29 @@ impl Reads {
             Some(entry) => Some(entry),
             None => files?.entry_before_offset(relative),
         };
-        Some(Lead { entry, claimed })
+        Some(IndexHint { entry, time_hint })
     }
 
-    fn submit(&mut self, p: &Partition, job: Job, cx: &mut ReadContext<'_>) {
+    fn submit(&mut self, p: &PartitionLog, job: Job, cx: &mut ReadContext<'_>) {
         // Strict FIFO order keeps large reads from starving.
         let is_first = self.waiting.is_empty();
         self.submit_as(is_first, p, job, cx);
     }
 
-    fn submit_as(&mut self, is_first: bool, p: &Partition, mut job: Job, cx: &mut ReadContext<'_>) {
-        if p.cleaning.switching {
+    fn submit_as(&mut self, is_first: bool, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
+        if p.compaction.is_swapping {
             return self.held.push(job);
         }
-        let folder = p.dir();
+        let dir = p.dir();
         let segment = &p.segments[p.segment_of(job.segment)];
         let mut kept = job.file;
         let steps = match job.stage {
-            Stage::Index => index_files::reads(&folder, segment, cx.io.ids),
+            Stage::Index => index_files::read_steps(&dir, segment, cx.io.ids),
             Stage::Headers { position, len, .. } => {
                 let mut steps = Vec::with_capacity(2);
                 let file = kept.unwrap_or_else(|| cx.io.ids.file());
                 if kept.is_none() {
-                    let path = paths::file(&folder, job.segment, "log");
+                    let path = paths::file(&dir, job.segment, "log");
                     steps.push(Step::Open { file, path, mode: OpenMode::READ_BUFFERED });
                     kept = Some(file);
                 }
@@ -370,7 +371,7 @@ impl Reads {
                 // the tail.
                 let offset = position.min(on_disk) / block * block;
                 let end = (position + len).min(on_disk).next_multiple_of(block);
-                let path = paths::file(&folder, job.segment, "log");
+                let path = paths::file(&dir, job.segment, "log");
                 let mut steps = Vec::with_capacity(4);
                 steps.extend(kept.take().map(|file| Step::Close { file }));
                 steps.push(Step::Open { file, path, mode: OpenMode::READ });
@@ -396,10 +397,10 @@ impl Reads {
     #[inline]
     pub(super) fn poll(&mut self, partitions: &Partitions, bound: Bound<'_>, cx: &mut ReadContext<'_>) {
         while let Some((id, partition, target)) =
-            self.lookups.pop_front_if(|_| self.searched_bytes < SEARCHED_BYTES_PER_TURN)
+            self.lookups.pop_front_if(|_| self.searched_bytes < LOOKUP_BYTES_PER_ITERATION)
         {
             let p = &partitions[partition];
-            match self.lookup_as(id, p, target, bound(p), cx) {
+            match self.start_lookup(id, p, target, bound(p), cx) {
                 Lookup::Done(found) => cx.progress.lookups.push((id, Ok(found))),
                 Lookup::Failed(error) => cx.progress.lookups.push((id, Err(error))),
                 Lookup::Pending(_) => {}
@@ -411,10 +412,10 @@ impl Reads {
         {
             let p = &partitions[job.partition];
             job.refresh_bound(p, bound);
-            if job.switches != p.cleaning.switches {
-                self.begin_again(p, job, cx);
-            } else if is_gone(p, job.segment) {
-                self.segment_gone(p, job, cx);
+            if job.file_generation != p.compaction.file_generation {
+                self.restart(p, job, cx);
+            } else if is_deleted(p, job.segment) {
+                self.handle_deleted_segment(p, job, cx);
             } else {
                 self.submit_as(true, p, job, cx);
             }
@@ -422,29 +423,29 @@ impl Reads {
     }
 
     /// Restarts the jobs that waited for a compaction swap.
-    pub(super) fn segments_replaced(&mut self, p: &Partition, cx: &mut ReadContext<'_>) {
+    pub(super) fn segments_replaced(&mut self, p: &PartitionLog, cx: &mut ReadContext<'_>) {
         let held = core::mem::take(&mut self.held);
         let (ours, others) = held.into_iter().partition(|job| job.partition == p.id);
         self.held = others;
         let ours: Vec<Job> = ours;
-        ours.into_iter().for_each(|job| self.begin_again(p, job, cx));
+        ours.into_iter().for_each(|job| self.restart(p, job, cx));
     }
 
     /// Restarts a job whose segment may have been replaced by compaction.
-    fn begin_again(&mut self, p: &Partition, mut job: Job, cx: &mut ReadContext<'_>) {
+    fn restart(&mut self, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
         cx.io.close(job.file.take());
-        (job.expected, job.claimed, job.switches) = (None, None, p.cleaning.switches);
+        (job.expected, job.time_hint, job.file_generation) = (None, None, p.compaction.file_generation);
         match job.purpose {
             Purpose::Fetch { from, .. } if from < p.log_start => {
                 finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), cx.progress);
             }
             Purpose::Fetch { from, .. } => {
                 job.segment = segment_for(p, from).base_offset;
-                job.in_place = job.in_place && zero_copy::is_possible(p, job.segment, job.end);
+                job.is_zero_copy = job.is_zero_copy && zero_copy::is_eligible(p, job.segment, job.end);
                 let from = from.max(job.segment);
-                self.fetch_on(p, job, from, cx);
+                self.continue_fetch(p, job, from, cx);
             }
-            Purpose::Time { .. } | Purpose::Latest { .. } => {
+            Purpose::Time { .. } | Purpose::MaxTimestamp { .. } => {
                 job.segment = p.segments[p.segment_of(job.segment.max(p.log_start))].base_offset;
                 self.set_first_stage(p, &mut job, cx.io.block);
                 self.submit(p, job, cx);
@@ -453,9 +454,9 @@ impl Reads {
     }
 
     /// Continues a fetch at offset `at` of another segment, which may be in the tail cache.
-    fn fetch_on(&mut self, p: &Partition, mut job: Job, at: Offset, cx: &mut ReadContext<'_>) {
-        let Purpose::Fetch { max_bytes, whole_first, .. } = job.purpose else { unreachable!("the job is a fetch") };
-        if let Some((pieces, _)) = p.read_tail(at, job.end, max_bytes, whole_first) {
+    fn continue_fetch(&mut self, p: &PartitionLog, mut job: Job, at: Offset, cx: &mut ReadContext<'_>) {
+        let Purpose::Fetch { max_bytes, min_one_batch, .. } = job.purpose else { unreachable!("the job is a fetch") };
+        if let Some((pieces, _)) = p.read_tail(at, job.end, max_bytes, min_one_batch) {
             return finish(&job, Ok(Found::Batches(pieces)), cx.progress);
         }
         self.set_first_stage(p, &mut job, cx.io.block);
@@ -463,11 +464,11 @@ impl Reads {
     }
 
     /// Handles a job whose segment was deleted by retention.
-    fn segment_gone(&mut self, p: &Partition, mut job: Job, cx: &mut ReadContext<'_>) {
+    fn handle_deleted_segment(&mut self, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
         cx.io.close(job.file.take());
         match job.purpose {
             Purpose::Fetch { .. } => finish(&job, Err(ErrorCode::OFFSET_OUT_OF_RANGE), cx.progress),
-            Purpose::Time { .. } | Purpose::Latest { .. } => self.next_segment(p, job, cx),
+            Purpose::Time { .. } | Purpose::MaxTimestamp { .. } => self.next_segment(p, job, cx),
         }
     }
 
@@ -486,7 +487,7 @@ impl Reads {
     /// Advances or finishes the job of a completed operation.
     pub(super) fn handle_completion(
         &mut self,
-        partition: &Partition,
+        partition: &PartitionLog,
         op: OpId,
         result: IoResult,
         bound: Bound<'_>,
@@ -495,16 +496,16 @@ impl Reads {
         let mut job = self.jobs.remove(&op).expect("the operation is in flight");
         job.refresh_bound(partition, bound);
         self.reserved_bytes -= job.reserved;
-        let is_outdated = job.switches != partition.cleaning.switches;
-        if is_outdated || is_gone(partition, job.segment) {
+        let is_outdated = job.file_generation != partition.compaction.file_generation;
+        if is_outdated || is_deleted(partition, job.segment) {
             if result.is_err() {
                 cx.io.close(core::mem::take(&mut job.opened));
             }
             if is_outdated {
                 self.outdated.remove(&op);
-                return self.begin_again(partition, job, cx);
+                return self.restart(partition, job, cx);
             }
-            return self.segment_gone(partition, job, cx);
+            return self.handle_deleted_segment(partition, job, cx);
         }
         let files = match result {
             Ok(files) => files,
@@ -527,17 +528,17 @@ impl Reads {
             // Entries written during the read are neither in its result nor in memory, so it must be repeated.
             if !self.outdated.remove(&op) {
                 let index = SegmentIndex::from_files(&files, on_disk_len(partition, job.segment));
-                if is_damaged(partition, job.segment, &index) {
+                if is_corrupt(partition, job.segment, &index) {
                     self.suspects.push((partition.id, job.segment));
                 }
-                self.cache.remember_index(partition.id, job.segment, index);
+                self.cache.insert_index(partition.id, job.segment, index);
             }
             self.set_first_stage(partition, &mut job, cx.io.block);
             return self.submit(partition, job, cx);
         }
         let data = files.into_iter().next().unwrap_or_default();
-        if let Stage::Headers { position, looks, .. } = job.stage {
-            return self.looked(partition, job, position, looks, &data, cx);
+        if let Stage::Headers { position, reads, .. } = job.stage {
+            return self.handle_headers(partition, job, position, reads, &data, cx);
         }
         match advance(partition, &mut job, &data, cx.io.block) {
             Next::At { position, len, expected } => {
@@ -545,22 +546,22 @@ impl Reads {
                 job.expected = expected;
                 self.submit(partition, job, cx);
             }
-            Next::FromTheBeginning => {
+            Next::Restart => {
                 self.suspects.push((partition.id, job.segment));
-                self.cache.forget_segment(partition.id, job.segment);
+                self.cache.remove_segment(partition.id, job.segment);
                 let len = wanted_len(&job.purpose, cx.io.block);
-                (job.expected, job.claimed) = (None, None);
+                (job.expected, job.time_hint) = (None, None);
                 job.stage = Stage::Data { position: 0, len, trusted: true };
                 self.submit(partition, job, cx);
             }
             Next::Batches(bytes, end, next_offset) => {
-                self.cache.remember_cursor((partition.id, next_offset), (job.segment, end as u64));
+                self.cache.insert_cursor((partition.id, next_offset), (job.segment, end as u64));
                 let pieces = Some(bytes).into_iter().filter(|bytes| !bytes.is_empty()).collect();
                 finish(&job, Ok(Found::Batches(pieces)), cx.progress);
             }
             Next::Found(found) => finish(&job, Ok(Found::Offset(Some(found))), cx.progress),
             Next::Exhausted => self.next_segment(partition, job, cx),
-            Next::Damaged(message) => {
+            Next::Corrupt(message) => {
                 cx.io.log(LogLevel::Error, message);
                 finish(&job, Err(ErrorCode::KAFKA_STORAGE_ERROR), cx.progress);
             }
@@ -568,38 +569,38 @@ impl Reads {
     }
 
     /// Handles the batch headers read for a zero-copy fetch.
-    fn looked(
+    fn handle_headers(
         &mut self,
-        p: &Partition,
+        p: &PartitionLog,
         mut job: Job,
         position: u64,
-        looks: u32,
+        reads: u32,
         data: &[u8],
         cx: &mut ReadContext<'_>,
     ) {
-        let Purpose::Fetch { from, max_bytes, whole_first } = job.purpose else {
+        let Purpose::Fetch { from, max_bytes, min_one_batch } = job.purpose else {
             unreachable!("only fetches are zero-copy")
         };
-        match zero_copy::look(p, job.segment, from, position, (job.expected, job.led_to), data) {
-            Look::Found { size, .. } if size > max_bytes && !whole_first => {
+        match zero_copy::scan_headers(p, job.segment, from, position, (job.expected, job.offset_hint), data) {
+            HeaderScan::Found { size, .. } if size > max_bytes && !min_one_batch => {
                 cx.io.close(job.file.take());
                 finish(&job, Ok(Found::Batches(Slices::new())), cx.progress);
             }
-            Look::Found { position, size } => {
+            HeaderScan::Found { position, size } => {
                 let index = self.cache.indexes.get(&(p.id, job.segment));
                 let len = zero_copy::len_to_send(p, job.segment, index, position, size, max_bytes);
                 let file = job.file.take().expect("its headers were read");
                 let range = FileRange { file, position, len };
                 let found = SegmentRange { range, partition: p.id, segment: job.segment };
-                cx.progress.reads.push((job.id, Ok(Fetched::InPlace(found))));
+                cx.progress.reads.push((job.id, Ok(Fetched::FileRange(found))));
             }
-            Look::GoOn { position, expected } if looks < zero_copy::LOOKS_MAX => {
-                job.stage = Stage::Headers { position, len: zero_copy::NEXT_LOOK_BYTES, looks: looks + 1 };
+            HeaderScan::Continue { position, expected } if reads < zero_copy::HEADER_READS_MAX => {
+                job.stage = Stage::Headers { position, len: zero_copy::NEXT_READ_BYTES, reads: reads + 1 };
                 job.expected = Some(expected);
                 self.submit(p, job, cx);
             }
-            Look::GoOn { .. } | Look::Odd => {
-                job.in_place = false;
+            HeaderScan::Continue { .. } | HeaderScan::Inconsistent => {
+                job.is_zero_copy = false;
                 job.expected = None;
                 self.set_first_stage(p, &mut job, cx.io.block);
                 self.submit(p, job, cx);
@@ -608,7 +609,7 @@ impl Reads {
     }
 
     /// Continues a job that reached the end of its segment's on-disk data.
-    fn next_segment(&mut self, p: &Partition, mut job: Job, cx: &mut ReadContext<'_>) {
+    fn next_segment(&mut self, p: &PartitionLog, mut job: Job, cx: &mut ReadContext<'_>) {
         let at_ms = match job.purpose {
             Purpose::Time { at_ms } => at_ms,
             Purpose::Fetch { from, .. } => {
@@ -616,14 +617,14 @@ impl Reads {
                 // A compacted segment may end before its offset range does, so try the next one. For an unsealed
                 // segment, return nothing: the client's next fetch finds the rest in the tail cache.
                 let is_sealed = job.segment < p.flushed.segment;
-                let behind = |s: &&Segment| is_sealed && s.base_offset > job.segment && s.len > 0;
-                let Some(next) = p.segments.iter().find(behind).map(|s| s.base_offset) else {
+                let is_later = |s: &&Segment| is_sealed && s.base_offset > job.segment && s.len > 0;
+                let Some(next) = p.segments.iter().find(is_later).map(|s| s.base_offset) else {
                     return finish(&job, Ok(Found::Batches(Slices::new())), cx.progress);
                 };
-                (job.segment, job.expected, job.claimed, job.in_place) = (next, None, None, false);
-                return self.fetch_on(p, job, from.max(next), cx);
+                (job.segment, job.expected, job.time_hint, job.is_zero_copy) = (next, None, None, false);
+                return self.continue_fetch(p, job, from.max(next), cx);
             }
-            Purpose::Latest { best, .. } => {
+            Purpose::MaxTimestamp { best, .. } => {
                 let best = best.filter(|found| found.offset >= p.log_start);
                 return finish(
                     &job,
@@ -652,24 +653,24 @@ impl Reads {
 
     /// Invalidates the cached index of a segment, and any reads of it in flight.
     pub(super) fn index_written(&mut self, partition: PartitionId, segment: Offset) {
-        self.cache.forget_index(partition, segment);
+        self.cache.remove_index(partition, segment);
         let reading = |j: &Job| j.partition == partition && j.segment == segment && j.stage == Stage::Index;
         self.outdated.extend(self.jobs.iter().filter(|(_, j)| reading(j)).map(|(op, _)| *op));
     }
 
     /// Excludes a segment from zero-copy reads.
-    pub(super) fn distrust(&mut self, partition: PartitionId, segment: Offset) {
-        self.distrusted.insert((partition, segment));
+    pub(super) fn disable_zero_copy(&mut self, partition: PartitionId, segment: Offset) {
+        self.zero_copy_disabled.insert((partition, segment));
     }
 
     /// Drops the state of a removed segment.
     pub(super) fn segment_removed(&mut self, partition: PartitionId, segment: Offset) {
-        self.cache.forget_segment(partition, segment);
-        self.distrusted.remove(&(partition, segment));
+        self.cache.remove_segment(partition, segment);
+        self.zero_copy_disabled.remove(&(partition, segment));
     }
 
     /// Fails all reads of a removed partition and drops its state.
-    pub(super) fn forget_partition(&mut self, partition: PartitionId, cx: &mut ReadContext<'_>) {
+    pub(super) fn remove_partition(&mut self, partition: PartitionId, cx: &mut ReadContext<'_>) {
         let ended: Vec<OpId> = self.jobs.iter().filter(|(_, j)| j.partition == partition).map(|(op, _)| *op).collect();
         for op in ended {
             self.outdated.remove(&op);
@@ -692,8 +693,8 @@ impl Reads {
             cx.progress.lookups.push((*id, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)));
         }
         self.lookups.retain(|(_, of, _)| *of != partition);
-        self.distrusted.retain(|(p, _)| *p != partition);
-        self.cache.forget_all_of(partition);
+        self.zero_copy_disabled.retain(|(p, _)| *p != partition);
+        self.cache.remove_partition(partition);
     }
 
     /// Whether nothing is being read.
@@ -711,16 +712,18 @@ enum Found {
     Offset(Option<FoundOffset>),
 }
 
-fn finish(job: &Job, found: Result<Found, ErrorCode>, progress: &mut Progress) {
+fn finish(job: &Job, found: Result<Found, ErrorCode>, progress: &mut LogEvents) {
     match (job.purpose, found) {
         (Purpose::Fetch { .. }, Ok(Found::Batches(pieces))) => {
             progress.reads.push((job.id, Ok(Fetched::Memory(pieces))))
         }
         (Purpose::Fetch { .. }, Err(error)) => progress.reads.push((job.id, Err(error))),
-        (Purpose::Time { .. } | Purpose::Latest { .. }, Ok(Found::Offset(found))) => {
+        (Purpose::Time { .. } | Purpose::MaxTimestamp { .. }, Ok(Found::Offset(found))) => {
             progress.lookups.push((job.id, Ok(found)))
         }
-        (Purpose::Time { .. } | Purpose::Latest { .. }, Err(error)) => progress.lookups.push((job.id, Err(error))),
+        (Purpose::Time { .. } | Purpose::MaxTimestamp { .. }, Err(error)) => {
+            progress.lookups.push((job.id, Err(error)))
+        }
         _ => unreachable!("a fetch finds batches and a lookup an offset"),
     }
 }
@@ -729,30 +732,30 @@ fn wanted_len(purpose: &Purpose, block: usize) -> u64 {
     let wanted = match *purpose {
         Purpose::Fetch { max_bytes, .. } => (max_bytes as u64).clamp(READ_BYTES_MIN, READ_BYTES_MAX),
         Purpose::Time { .. } => READ_BYTES_MIN,
-        Purpose::Latest { .. } => READ_BYTES_MAX,
+        Purpose::MaxTimestamp { .. } => READ_BYTES_MAX,
     };
     wanted + block as u64
 }
 
 /// Returns the first non-empty segment that ends after `from`, skipping gaps and segments emptied by compaction.
-pub(super) fn segment_for(p: &Partition, from: Offset) -> &Segment {
+pub(super) fn segment_for(p: &PartitionLog, from: Offset) -> &Segment {
     let at = p.segment_of(from);
     let found = p.segments.range(at..).find(|s| s.next_offset > from && s.len > 0);
     found.unwrap_or(&p.segments[at])
 }
 
 /// Whether the partition no longer has the segment that begins at `base_offset`.
-fn is_gone(p: &Partition, base_offset: Offset) -> bool {
+fn is_deleted(p: &PartitionLog, base_offset: Offset) -> bool {
     p.segments[p.segment_of(base_offset)].base_offset != base_offset
 }
 
 /// Bytes of whole batches that the file of a segment holds.
-fn on_disk_len(p: &Partition, base_offset: Offset) -> u64 {
+fn on_disk_len(p: &PartitionLog, base_offset: Offset) -> u64 {
     if base_offset == p.flushed.segment { p.flushed.offset_position } else { p.segments[p.segment_of(base_offset)].len }
 }
 
 /// Returns whether a sealed segment's index is incomplete: it lacks the largest timestamp or has a large gap.
-fn is_damaged(p: &Partition, base_offset: Offset, index: &SegmentIndex) -> bool {
+fn is_corrupt(p: &PartitionLog, base_offset: Offset, index: &SegmentIndex) -> bool {
     /// Gaps between index entries up to this size never count as corruption.
     const GAP_BYTES_MIN: u64 = 4 << 20;
     let Some(segment) = p.sealed(base_offset) else { return false };

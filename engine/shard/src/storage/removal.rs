@@ -5,12 +5,12 @@ mod files;
 
 use crate::io::{ENOENT, IoResult, LogLevel, OpId, Step, StorageTask};
 use crate::storage::PartitionId;
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::submit::Io;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use alloc::{format, vec};
-use dirs::{FolderRemovals, Removal};
+use dirs::{DirRemovals, Removal};
 use files::FileRemovals;
 
 #[derive(Debug)]
@@ -23,7 +23,7 @@ enum Job {
 #[derive(Debug, Default)]
 pub(super) struct Removals {
     pub(super) files: FileRemovals,
-    pub(super) folders: FolderRemovals,
+    pub(super) dirs: DirRemovals,
     jobs: BTreeMap<OpId, Job>,
 }
 
@@ -33,7 +33,7 @@ impl Removals {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.files.is_empty() && self.folders.is_empty()
+        self.files.is_empty() && self.dirs.is_empty()
     }
 
     /// Queues steps that remove files of a partition. The names must never be reused.
@@ -43,9 +43,14 @@ impl Removals {
     }
 
     /// Queues the directory of a deleted partition, to be removed after the jobs running in it.
-    pub(super) fn remove_dir(&mut self, log: &Partition) {
+    pub(super) fn remove_dir(&mut self, log: &PartitionLog) {
         if log.busy || log.may_have_files() {
-            self.folders.add(log.id, log.dir(), log.deleted_dir(), usize::from(log.busy) + self.files.of(log.id));
+            self.dirs.add(
+                log.id,
+                log.dir(),
+                log.deleted_dir(),
+                usize::from(log.busy) + self.files.pending_count(log.id),
+            );
         }
     }
 
@@ -54,7 +59,7 @@ impl Removals {
         while let Some((id, steps)) = self.files.begin() {
             self.jobs.insert(io.submit(StorageTask::Removal, steps), Job::Files(id));
         }
-        while let Some(removal) = self.folders.begin() {
+        while let Some(removal) = self.dirs.begin() {
             self.jobs.insert(io.submit(StorageTask::Removal, vec![removal.step()]), Job::Dir(removal));
         }
     }
@@ -71,9 +76,9 @@ impl Removals {
         match job {
             Job::Files(id) => {
                 self.files.ended(id);
-                self.folders.job_ended(id);
+                self.dirs.job_ended(id);
             }
-            Job::Dir(removal) => self.folders.ended(removal, result.err().map(|error| error.errno)),
+            Job::Dir(removal) => self.dirs.ended(removal, result.err().map(|error| error.errno)),
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::io::Step;
 use crate::storage::journal::{EntryKind, Journal, NewEntry};
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::partitions::Partitions;
 use crate::storage::read::Reads;
 use crate::storage::removal::Removals;
@@ -69,7 +69,12 @@ impl Retention {
     }
 
     /// Journals a new log start offset, unless the current or a pending one already covers it.
-    pub(super) fn begin_log_start(&mut self, log: &mut Partition, offset: Offset, journal: &mut Journal) -> AckPoint {
+    pub(super) fn begin_log_start(
+        &mut self,
+        log: &mut PartitionLog,
+        offset: Offset,
+        journal: &mut Journal,
+    ) -> AckPoint {
         assert!(offset <= log.durable_end, "the log start does not exceed the durable end");
         if offset <= log.log_start {
             return AckPoint::NOW;
@@ -140,7 +145,7 @@ impl Retention {
     }
 }
 
-pub(super) fn log_start_entry(partition: &Partition, offset: Offset) -> NewEntry {
+pub(super) fn log_start_entry(partition: &PartitionLog, offset: Offset) -> NewEntry {
     NewEntry {
         kind: EntryKind::LogStart,
         level: Durability::Fsync,

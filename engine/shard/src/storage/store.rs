@@ -8,16 +8,16 @@ use crate::config::{CleanerConfig, TopicConfig};
 use crate::ids::Ids;
 use crate::io::{Action, FileId, IoResult, OpId, StorageTask};
 use crate::limits;
-use crate::metrics::{Commits, LogCounts, LogFigures};
-use crate::storage::compaction::{Cleaner, CleanerStats, CompactionContext};
+use crate::metrics::{CommitStats, LogCounts, LogStats};
+use crate::storage::compaction::{CleanerStats, CompactionContext, Compactor};
 use crate::storage::disk_space::DiskSpace;
 use crate::storage::index_repair::{IndexRepair, RepairContext};
 use crate::storage::job_slots::JobSlots;
 use crate::storage::journal::{EntryKind, Journal, NewEntry};
-use crate::storage::log::partition_log::{NewBatch, Partition, Place};
-use crate::storage::log::producer_state::{ProducerBatch, Verdict};
+use crate::storage::log::partition_log::{JournalPlacement, NewBatch, PartitionLog};
+use crate::storage::log::producer_state::{ProducerBatch, SequenceCheck};
 use crate::storage::partitions::Partitions;
-use crate::storage::producer_limit::KnownProducers;
+use crate::storage::producer_limit::ProducerLimit;
 use crate::storage::read::{ReadContext, Reads};
 use crate::storage::removal::Removals;
 use crate::storage::retention::{Retention, RetentionContext, log_start_entry};
@@ -25,8 +25,8 @@ use crate::storage::submit::Io;
 use crate::storage::tail_cache::TailCache;
 use crate::storage::writeback::{StoreStatus, WriteBack, WriteBackContext};
 use crate::storage::{
-    AckPoint, AppendError, Appended, Bound, Durability, LogLimits, Lookup, PartitionId, Progress, Reached, Read,
-    ReadRequest, Slices, StorageError, TimestampTarget, Volume,
+    AckPoint, AppendError, Appended, Bound, Durability, JournalWatermarks, LogEvents, LogLimits, Lookup, PartitionId,
+    Read, ReadRequest, Slices, StorageError, TimestampTarget, Volume,
 };
 use crate::types::{Instant, LeaderEpoch, Micros, Now, Offset, ProducerEpoch};
 use alloc::collections::VecDeque;
@@ -43,9 +43,9 @@ const CRC_FIELD: Range<usize> = 17..21;
 
 /// Owns the journal, the partition logs and their background tasks.
 ///
-/// In each iteration the shard delivers requests and I/O completions, calls [`Self::note_reached`], drains
-/// [`Self::take_progress`], and then calls [`Self::poll`].
-pub struct Logs {
+/// In each iteration the shard delivers requests and I/O completions, calls [`Self::advance_watermarks`], drains
+/// [`Self::take_events`], and then calls [`Self::poll`].
+pub struct LogStore {
     block: usize,
     ids: Ids,
     journal: Journal,
@@ -56,25 +56,25 @@ pub struct Logs {
     /// Likewise, once a sequence is written.
     awaiting_written: VecDeque<(u64, PartitionId)>,
     /// Scratch buffer, empty between appends.
-    shared: Vec<Bytes>,
+    slices: Vec<Bytes>,
     /// Deadline for the journal sync required by `flush.ms`.
     flush_due: Option<Instant>,
     /// Bytes recompressed in this iteration.
-    reencoded_bytes: usize,
+    recompressed_bytes: usize,
     tails: TailCache,
     disk: DiskSpace,
     slots: JobSlots,
-    pub(super) known_producers: KnownProducers,
+    pub(super) producer_limit: ProducerLimit,
     write_back: WriteBack,
     retention: Retention,
     removals: Removals,
     reads: Reads,
     repair: IndexRepair,
-    cleaner: Cleaner,
-    progress: Progress,
-    reached: Reached,
+    compactor: Compactor,
+    progress: LogEvents,
+    reached: JournalWatermarks,
     counts: LogCounts,
-    commits: Commits,
+    commits: CommitStats,
 }
 
 /// Borrows the fields of the store that make up a task's context.
@@ -99,10 +99,10 @@ macro_rules! context {
     };
 }
 
-impl Logs {
+impl LogStore {
     /// Creates an empty store on a started journal.
     pub fn new(block: usize, ids: Ids, journal: Journal, limits: LogLimits, write_back: WriteBack) -> Self {
-        let reached = Reached { written: journal.written_sequence(), durable: journal.durable_sequence() };
+        let reached = JournalWatermarks { written: journal.written_sequence(), durable: journal.durable_sequence() };
         Self {
             block,
             ids,
@@ -111,23 +111,23 @@ impl Logs {
             partitions: Partitions::default(),
             awaiting_durable: VecDeque::new(),
             awaiting_written: VecDeque::new(),
-            shared: Vec::new(),
+            slices: Vec::new(),
             tails: TailCache::new(limits.tail_bytes),
             disk: DiskSpace::new(limits.reserve_bytes),
             slots: JobSlots::default(),
-            known_producers: KnownProducers::new(limits.tail_bytes),
+            producer_limit: ProducerLimit::new(limits.tail_bytes),
             retention: Retention::new(limits.retention_check_ms, limits.producer_expiration_ms),
             removals: Removals::default(),
             flush_due: None,
-            reencoded_bytes: 0,
+            recompressed_bytes: 0,
             write_back,
             reads: Reads::new(limits.read_bytes),
             repair: IndexRepair::default(),
-            cleaner: Cleaner::new(limits.cleaner, limits.cleaner_bytes, limits.seed),
-            progress: Progress::default(),
+            compactor: Compactor::new(limits.cleaner, limits.cleaner_bytes, limits.seed),
+            progress: LogEvents::default(),
             reached,
             counts: LogCounts::default(),
-            commits: Commits::new(reached.written),
+            commits: CommitStats::new(reached.written),
         }
     }
 
@@ -146,18 +146,18 @@ impl Logs {
         config: TopicConfig,
     ) -> PartitionId {
         let id = PartitionId(u32::try_from(self.partitions.id_count()).expect("partition ids fit 32 bits"));
-        let mut partition = Partition::new(id, topic_id, topic.to_string(), index, self.block, config);
+        let mut partition = PartitionLog::new(id, topic_id, topic.to_string(), index, self.block, config);
         partition.leader_epoch = epoch;
         self.partitions.insert(partition);
         id
     }
 
     /// Returns a partition's log. Panics if it was removed.
-    pub fn partition(&self, id: PartitionId) -> &Partition {
+    pub fn partition(&self, id: PartitionId) -> &PartitionLog {
         &self.partitions[id]
     }
 
-    pub(crate) fn partition_mut(&mut self, id: PartitionId) -> &mut Partition {
+    pub(crate) fn partition_mut(&mut self, id: PartitionId) -> &mut PartitionLog {
         &mut self.partitions[id]
     }
 
@@ -167,12 +167,12 @@ impl Logs {
     }
 
     /// Iterates over all partitions.
-    pub fn iter(&self) -> impl Iterator<Item = &Partition> {
+    pub fn iter(&self) -> impl Iterator<Item = &PartitionLog> {
         self.partitions.iter()
     }
 
     /// Returns the partitions among `count` ids starting at `from`, and the start of the next page if there is one.
-    pub fn some(&self, from: usize, count: usize) -> (impl Iterator<Item = &Partition>, Option<usize>) {
+    pub fn page(&self, from: usize, count: usize) -> (impl Iterator<Item = &PartitionLog>, Option<usize>) {
         self.partitions.page(from, count)
     }
 
@@ -188,12 +188,12 @@ impl Logs {
 
     /// Replaces the compaction settings.
     pub fn set_cleaner(&mut self, config: CleanerConfig) {
-        self.cleaner.reconfigure(config);
+        self.compactor.reconfigure(config);
     }
 
     /// Returns the compaction counters.
     pub fn cleaner_stats(&self) -> CleanerStats {
-        self.cleaner.stats()
+        self.compactor.stats()
     }
 
     /// Records a free space measurement, of which this shard may use `bytes`.
@@ -204,7 +204,7 @@ impl Logs {
     }
 
     #[cfg(test)]
-    pub(crate) fn set_disk_room(&mut self, bytes: u64) {
+    pub(crate) fn set_available_disk_bytes(&mut self, bytes: u64) {
         self.disk.available = bytes;
     }
 
@@ -228,7 +228,7 @@ impl Logs {
 
     /// Shrinks the tail cache so that it accepts about `bytes` more.
     #[cfg(test)]
-    pub(crate) fn set_room(&mut self, bytes: usize) {
+    pub(crate) fn set_capacity(&mut self, bytes: usize) {
         self.tails.limit = (self.tails.dirty_bytes as usize).saturating_add(bytes).saturating_mul(4).div_ceil(3);
     }
 
@@ -248,12 +248,12 @@ impl Logs {
     }
 
     /// Returns the journal's commit statistics.
-    pub fn commits(&self) -> &Commits {
+    pub fn commits(&self) -> &CommitStats {
         &self.commits
     }
 
     /// Counts a failed produce request.
-    pub(crate) fn note_refused(&mut self, topic: TopicId, partition: i32) {
+    pub(crate) fn record_rejected_produce(&mut self, topic: TopicId, partition: i32) {
         if let Some(id) = self.find(topic, partition) {
             let counts = &mut self.partition_mut(id).counts;
             counts.produce_requests += 1;
@@ -262,9 +262,9 @@ impl Logs {
     }
 
     /// Returns a snapshot of the store's metrics.
-    pub fn figures(&self) -> LogFigures {
+    pub fn stats(&self) -> LogStats {
         let (journal, volume) = (&self.journal, self.disk.volume);
-        LogFigures {
+        LogStats {
             counts: self.counts,
             tail_bytes: self.tails.memory as u64,
             tail_bytes_max: self.tails.limit as u64,
@@ -293,11 +293,11 @@ impl Logs {
     /// Returns whether a produce request of `bytes` can be processed now; otherwise the caller applies back-pressure. A
     /// full disk does not block: the append fails instead.
     pub fn can_accept(&mut self, bytes: usize) -> bool {
-        self.may_reencode() > 0 && self.has_room(bytes)
+        self.recompression_budget() > 0 && self.has_capacity(bytes)
     }
 
     /// Like [`Self::can_accept`], but ignores the recompression budget.
-    pub fn has_room(&mut self, bytes: usize) -> bool {
+    pub fn has_capacity(&mut self, bytes: usize) -> bool {
         if self.disk.available < bytes.max(1) as u64 {
             return true;
         }
@@ -306,22 +306,22 @@ impl Logs {
         if !fits {
             self.write_back.request_capacity(bytes);
         }
-        fits && self.journal.has_room(bytes)
+        fits && self.journal.has_capacity(bytes)
     }
 
     /// Returns the remaining recompression budget of this iteration, in bytes.
-    pub fn may_reencode(&self) -> usize {
-        limits::REENCODED_BYTES_PER_TURN.saturating_sub(self.reencoded_bytes)
+    pub fn recompression_budget(&self) -> usize {
+        limits::REENCODED_BYTES_PER_ITERATION.saturating_sub(self.recompressed_bytes)
     }
 
     /// Charges `bytes` to the recompression budget.
-    pub fn note_reencoded(&mut self, bytes: usize) {
-        self.reencoded_bytes += bytes;
+    pub fn charge_recompression(&mut self, bytes: usize) {
+        self.recompressed_bytes += bytes;
     }
 
     /// Resets the recompression budget. Returns whether it was exhausted, in which case requests may be waiting.
-    pub fn end_reencoding(&mut self) -> bool {
-        core::mem::take(&mut self.reencoded_bytes) >= limits::REENCODED_BYTES_PER_TURN
+    pub fn reset_recompression_budget(&mut self) -> bool {
+        core::mem::take(&mut self.recompressed_bytes) >= limits::REENCODED_BYTES_PER_ITERATION
     }
 
     /// Assigns offsets to a validated batch and appends it. A duplicate returns the original's offset.
@@ -333,30 +333,34 @@ impl Logs {
         now: Now,
         id: PartitionId,
         batch: &RecordBatch<'_>,
-        v: &Validated,
+        validated: &Validated,
     ) -> Result<Appended, AppendError> {
-        assert!(v.size == batch.size(), "the validation result belongs to this batch");
-        assert!(v.last_offset_delta >= 0, "a batch spans at least one offset");
-        let producer =
-            ProducerBatch::new(v.producer_id, ProducerEpoch(v.producer_epoch), v.base_sequence, v.last_offset_delta);
+        assert!(validated.size == batch.size(), "the validation result belongs to this batch");
+        assert!(validated.last_offset_delta >= 0, "a batch spans at least one offset");
+        let producer = ProducerBatch::new(
+            validated.producer_id,
+            ProducerEpoch(validated.producer_epoch),
+            validated.base_sequence,
+            validated.last_offset_delta,
+        );
         let partition = &self.partitions[id];
         assert!(partition.durable_end <= partition.log_end, "the durable end does not exceed the log end");
         if let Some(producer) = producer {
             match partition.producers.check(producer) {
-                Ok(Verdict::New) => {}
-                Ok(Verdict::Duplicate(original)) => {
+                Ok(SequenceCheck::New) => {}
+                Ok(SequenceCheck::Duplicate(original)) => {
                     return Ok(Appended {
                         base_offset: original.base_offset,
                         log_append_time_ms: append_time(partition, original.timestamp_ms),
                         log_start_offset: partition.log_start,
-                        ack: partition.visible_at,
+                        ack: partition.durable_at,
                     });
                 }
                 Err(error) => return Err(error),
             }
         }
-        self.disk.check_append(partition, v.size, producer)?;
-        Ok(self.append_checked(now, id, batch, v, producer))
+        self.disk.check_append(partition, validated.size, producer)?;
+        Ok(self.append_checked(now, id, batch, validated, producer))
     }
 
     fn append_checked(
@@ -364,21 +368,24 @@ impl Logs {
         now: Now,
         id: PartitionId,
         batch: &RecordBatch<'_>,
-        v: &Validated,
+        validated: &Validated,
         producer: Option<ProducerBatch>,
     ) -> Appended {
         let partition = &mut self.partitions[id];
         let (base_offset, leader_epoch) = (partition.log_end, partition.leader_epoch);
-        let patch =
-            HeaderPatch { base_offset: base_offset.0, leader_epoch: leader_epoch.0, timestamp: v.timestamp_patch };
+        let patch = HeaderPatch {
+            base_offset: base_offset.0,
+            leader_epoch: leader_epoch.0,
+            timestamp: validated.timestamp_patch,
+        };
         let header = record_batch::patched_header(batch, &patch);
         let crc = u32::from_be_bytes(header[CRC_FIELD].try_into().expect("the field has four bytes"));
         let pieces: [&[u8]; 2] = [&header, batch.payload()];
         let new = NewBatch {
-            size: u32::try_from(v.size).expect("a frame is shorter than 2^31"),
-            last_offset_delta: v.last_offset_delta,
-            max_timestamp_ms: v.max_timestamp,
-            max_timestamp_delta: v.offset_delta_of_max_timestamp,
+            size: u32::try_from(validated.size).expect("a frame is shorter than 2^31"),
+            last_offset_delta: validated.last_offset_delta,
+            max_timestamp_ms: validated.max_timestamp,
+            max_timestamp_delta: validated.offset_delta_of_max_timestamp,
             crc,
             producer,
         };
@@ -386,7 +393,7 @@ impl Logs {
             self.tails.closed_chunks.push(id, 1);
             self.tails.dirty_bytes += partition.tail.segment_memory();
         }
-        let level = partition.level_of(v.record_count.unsigned_abs().into());
+        let level = partition.level_of(validated.record_count.unsigned_abs().into());
         if level != Durability::Fsync && partition.config.flush_ms < u64::MAX / 2_000 {
             let due_at = now.monotonic + Micros::from_millis(partition.config.flush_ms);
             self.flush_due = Some(self.flush_due.map_or(due_at, |due| due.min(due_at)));
@@ -398,44 +405,48 @@ impl Logs {
             partition: partition.index,
             leader_epoch,
             base_offset,
-            last_offset: base_offset + i64::from(v.last_offset_delta),
+            last_offset: base_offset + i64::from(validated.last_offset_delta),
             segment_base_offset: partition.active().base_offset,
             payload_crc: crc,
         };
-        let shares = self.journal.shares(v.size);
-        let placed = if shares { self.journal.reserve_shared(v.size) } else { self.journal.append(entry, &pieces) };
+        let is_zero_copy = self.journal.is_zero_copy(validated.size);
+        let placed = if is_zero_copy {
+            self.journal.reserve_zero_copy(validated.size)
+        } else {
+            self.journal.append(entry, &pieces)
+        };
         let memory = partition.tail.memory();
-        let place = Place { ordinal: placed.ordinal, sequence: placed.sequence, level, leader_epoch };
+        let place = JournalPlacement { ordinal: placed.ordinal, sequence: placed.sequence, level, leader_epoch };
         let position = partition.active().len;
         let producers = partition.producers.len();
         let closed = partition.append(&new, place, &pieces, now.wall_ms, &mut self.tails.pool);
-        if shares {
+        if is_zero_copy {
             // The journal writes large batches straight from the tail cache, avoiding a copy.
-            let end = position + v.size as u64;
-            self.shared.clear();
-            partition.tail.slices(entry.segment_base_offset, position, end, &mut self.shared);
-            self.journal.push_shared(&entry, position, &self.shared);
-            self.shared.clear();
+            let end = position + validated.size as u64;
+            self.slices.clear();
+            partition.tail.slices(entry.segment_base_offset, position, end, &mut self.slices);
+            self.journal.push_zero_copy(&entry, position, &self.slices);
+            self.slices.clear();
         }
         // Clear sequences already reached, so that this acknowledgement does not queue after unrelated ones.
-        partition.visible_at = self.reached.left_of(partition.visible_at);
-        self.known_producers.add(partition.producers.len() - producers);
+        partition.durable_at = self.reached.remaining(partition.durable_at);
+        self.producer_limit.add(partition.producers.len() - producers);
         self.tails.closed_chunks.push(id, closed);
         self.tails.memory += partition.tail.memory() - memory;
-        self.tails.dirty_bytes += v.size as u64;
+        self.tails.dirty_bytes += validated.size as u64;
         partition.counts.produce_requests += 1;
-        partition.counts.bytes_in += v.size as u64;
-        partition.counts.records_in += v.record_count.unsigned_abs() as u64;
-        self.disk.available -= v.size as u64;
+        partition.counts.bytes_in += validated.size as u64;
+        partition.counts.records_in += validated.record_count.unsigned_abs() as u64;
+        self.disk.available -= validated.size as u64;
         if partition.listed_ordinal != placed.ordinal {
             partition.listed_ordinal = placed.ordinal;
             self.write_back.track(placed.ordinal, id);
         }
         let appended = Appended {
             base_offset,
-            log_append_time_ms: append_time(partition, v.max_timestamp),
+            log_append_time_ms: append_time(partition, validated.max_timestamp),
             log_start_offset: partition.log_start,
-            ack: partition.visible_at,
+            ack: partition.durable_at,
         };
         match level {
             Durability::Fsync => push_once(&mut self.awaiting_durable, (placed.sequence, id)),
@@ -460,7 +471,7 @@ impl Logs {
 
     /// Reads whole batches from the tail cache, or starts a disk read.
     pub fn read(&mut self, id: PartitionId, request: ReadRequest, actions: &mut Vec<Action>) -> Read {
-        let ReadRequest { from, end, max_bytes, whole_first, .. } = request;
+        let ReadRequest { from, end, max_bytes, min_one_batch: whole_first, .. } = request;
         let partition = &mut self.partitions[id];
         partition.counts.fetch_requests += 1;
         assert!(end <= partition.log_end, "the read bound does not exceed the log end");
@@ -488,9 +499,9 @@ impl Logs {
     }
 
     /// Disables zero-copy reads of a segment after a failed send, so that verified reads diagnose it.
-    pub fn distrust_segment(&mut self, id: PartitionId, segment: Offset) {
+    pub fn disable_zero_copy(&mut self, id: PartitionId, segment: Offset) {
         if self.exists(id) {
-            self.reads.distrust(id, segment);
+            self.reads.disable_zero_copy(id, segment);
         }
     }
 
@@ -543,8 +554,8 @@ impl Logs {
         self.tails.dirty_bytes -= partition.dirty_bytes();
         // Waiters must not be woken to read a removed partition.
         self.progress.advanced.retain(|advanced| *advanced != id);
-        self.progress.gone.push(id);
-        self.reads.forget_partition(id, context!(Read, self, actions));
+        self.progress.removed.push(id);
+        self.reads.remove_partition(id, context!(Read, self, actions));
         partition.tail.drop_before(Offset::MAX, &mut self.tails.pool);
         self.removals.remove_dir(&partition);
     }
@@ -571,7 +582,7 @@ impl Logs {
                 self.write_back.handle_completion(now, op, result, context!(WriteBack, self, actions))?
             }
             StorageTask::Compaction => {
-                self.cleaner.handle_completion(now, result, context!(Compaction, self, actions))?
+                self.compactor.handle_completion(now, result, context!(Compaction, self, actions))?
             }
             StorageTask::IndexRepair => self.repair.handle_completion(op, result, context!(Repair, self, actions)),
             StorageTask::Removal => self.removals.handle_completion(op, result, &mut context!(Io, self, actions)),
@@ -589,7 +600,7 @@ impl Logs {
         let before = self.progress.reads.len();
         self.reads.handle_completion(partition, op, result, bound, context!(Read, self, actions));
         for (_, result) in &self.progress.reads[before..] {
-            self.counts.segment_bytes += partition.counts.fetched(result.as_ref().ok().map(super::Fetched::len));
+            self.counts.segment_bytes += partition.counts.record_fetch(result.as_ref().ok().map(super::Fetched::len));
         }
     }
 
@@ -599,16 +610,16 @@ impl Logs {
     pub fn poll(&mut self, now: Now, bound: Bound<'_>, actions: &mut Vec<Action>) {
         self.disk.report_if_full(actions);
         self.retention.poll(now, bound, &mut self.partitions, &mut self.journal);
-        self.known_producers.poll(now, &mut self.partitions, actions);
+        self.producer_limit.poll(now, &mut self.partitions, actions);
         // Compaction precedes write-back: shutdown waits for the job to end, which may not trigger another poll.
-        self.cleaner.poll(now, bound, context!(Compaction, self, actions));
+        self.compactor.poll(now, bound, context!(Compaction, self, actions));
         self.retention.trim_deferred(now, context!(Retention, self, actions));
         self.removals.poll(&mut context!(Io, self, actions));
         let status = StoreStatus {
             metadata_offset: self.metadata_offset,
-            is_replacing: self.cleaner.is_replacing(),
+            is_replacing: self.compactor.is_replacing(),
             may_close: self.slots.is_stopping
-                && self.cleaner.is_idle()
+                && self.compactor.is_idle()
                 && !self.repair.is_reading()
                 && self.reads.is_idle(),
         };
@@ -616,18 +627,19 @@ impl Logs {
         if self.flush_due.take_if(|due_at| *due_at <= now.monotonic).is_some() {
             self.journal.request_sync(&mut self.ids, actions);
         }
-        self.journal.cut(now.monotonic, self.metadata_offset, &mut self.ids, actions);
+        self.journal.submit_pending(now.monotonic, self.metadata_offset, &mut self.ids, actions);
         self.commits.submitted(self.journal.submitted_sequence(), now.monotonic);
         self.journal.close_if_idle(now.monotonic, self.metadata_offset, &mut self.ids, actions);
-        self.note_reached(now, actions);
+        self.advance_watermarks(now, actions);
         self.tails.evict(&mut self.partitions);
         self.repair.poll(context!(Repair, self, actions));
         self.reads.poll(&self.partitions, bound, context!(Read, self, actions));
     }
 
     /// Advances the durable end offsets and log start offsets that were waiting for the journal.
-    pub fn note_reached(&mut self, now: Now, actions: &mut Vec<Action>) {
-        let reached = Reached { written: self.journal.written_sequence(), durable: self.journal.durable_sequence() };
+    pub fn advance_watermarks(&mut self, now: Now, actions: &mut Vec<Action>) {
+        let reached =
+            JournalWatermarks { written: self.journal.written_sequence(), durable: self.journal.durable_sequence() };
         if reached == self.reached {
             return;
         }
@@ -655,34 +667,34 @@ impl Logs {
         self.write_back.is_stopped()
     }
 
-    /// Returns whether [`Self::take_progress`] would return any event.
-    pub fn has_progress(&self) -> bool {
+    /// Returns whether [`Self::take_events`] would return any event.
+    pub fn has_events(&self) -> bool {
         !self.progress.is_empty()
     }
 
     /// Resets the per-iteration budget of timestamp lookups.
-    pub fn end_lookups(&mut self) {
-        self.reads.end_lookups();
+    pub fn reset_lookup_budget(&mut self) {
+        self.reads.reset_lookup_budget();
     }
 
     /// Takes the events since the last call.
-    pub fn take_progress(&mut self) -> Progress {
+    pub fn take_events(&mut self) -> LogEvents {
         core::mem::take(&mut self.progress)
     }
 
-    /// Recycles the allocation returned by [`Self::take_progress`].
-    pub(crate) fn reuse(&mut self, progress: Progress) {
+    /// Recycles the allocation returned by [`Self::take_events`].
+    pub(crate) fn recycle_events(&mut self, progress: LogEvents) {
         if self.progress.is_empty() {
-            self.progress = progress.emptied();
+            self.progress = progress.cleared();
         }
     }
 
     /// Returns the monotonic time by which [`Self::poll`] must be called.
     pub fn next_deadline(&self) -> Option<Instant> {
         let journal = self.journal.next_deadline();
-        let (write_back, cleaner) = (self.write_back.next_deadline(), self.cleaner.next_deadline());
+        let (write_back, compactor) = (self.write_back.next_deadline(), self.compactor.next_deadline());
         let (retention, reads) = (self.retention.next_deadline(), self.reads.next_deadline());
-        [retention, journal, write_back, cleaner, self.flush_due, reads].into_iter().flatten().min()
+        [retention, journal, write_back, compactor, self.flush_due, reads].into_iter().flatten().min()
     }
 
     /// Journals a log start offset that recovery advanced.
@@ -692,12 +704,12 @@ impl Logs {
     }
 
     /// Resumes segment deletions that the previous process did not finish.
-    pub(crate) fn trim_after_start(&mut self) {
+    pub(crate) fn resume_deletions(&mut self) {
         self.retention.resume_trims(&mut self.partitions, &mut self.tails);
     }
 
     /// Allocates and faults in the tail cache's memory up front.
-    pub(crate) fn touch_memory(&mut self) {
+    pub(crate) fn prefault_memory(&mut self) {
         self.tails.prefault(self.block);
     }
 
@@ -706,7 +718,7 @@ impl Logs {
         let partition = &self.partitions[id];
         self.tails.memory += partition.tail.memory();
         self.tails.dirty_bytes += partition.dirty_bytes();
-        self.known_producers.add(partition.producers.len());
+        self.producer_limit.add(partition.producers.len());
         let mut ordinals: Vec<u64> = partition.unflushed().map(|b| b.ordinal).collect();
         ordinals.dedup();
         if ordinals.is_empty() && partition.flushed.segment != partition.active().base_offset {
@@ -727,6 +739,6 @@ fn push_once(queue: &mut VecDeque<(u64, PartitionId)>, item: (u64, PartitionId))
     }
 }
 
-fn append_time(partition: &Partition, now_ms: i64) -> i64 {
+fn append_time(partition: &PartitionLog, now_ms: i64) -> i64 {
     if partition.config.log_append_time { now_ms } else { -1 }
 }

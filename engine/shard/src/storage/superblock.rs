@@ -21,7 +21,7 @@ use crate::storage::paths::TOPICS;
 pub const VERSION: u16 = 2;
 /// Version written for a directory that has only ever had one shard. The encoding is the same; the higher version locks
 /// out readers that ignore the shard count.
-const VERSION_ALONE: u16 = 1;
+const VERSION_SINGLE_SHARD: u16 = 1;
 /// The paths of the two copies, relative to the data directory.
 pub const PATHS: [&str; 2] = ["superblock-a", "superblock-b"];
 /// Minimum block size in bytes.
@@ -31,7 +31,7 @@ const MAGIC: [u8; 4] = *b"CLSB";
 /// The checksum covers the bytes from 8 to here.
 const LEN: usize = 256;
 /// Identifies an Apache Kafka data directory.
-const KAFKAS: &str = "meta.properties";
+const KAFKA_MARKER_FILE: &str = "meta.properties";
 
 /// The fields of the superblock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ pub enum SuperblockError {
     #[error("{path}: {}; use the Corelog version that wrote it, or a later one", DecodeError::Version(*.found))]
     Version { path: &'static str, found: u16 },
     #[error("neither {} nor {} is valid; restore one from a backup or use another data directory", PATHS[0], PATHS[1])]
-    Damaged,
+    Corrupt,
     #[error("found '{beside}' but no superblock; restore {} or use another data directory", PATHS[0])]
     Missing { beside: String },
     #[error("this is an Apache Kafka data directory, and using it would break Kafka; choose another --data-dir")]
@@ -120,17 +120,17 @@ impl Superblock {
         for path in PATHS {
             let bytes = read_copy(disk, ids, path)?;
             let copy = match bytes.as_deref().map(Contents::decode) {
-                None => Copy::Absent,
+                None => CopyState::Absent,
                 // Left by an interrupted creation.
-                Some(_) if bytes.as_deref().is_some_and(is_blank) => Copy::Absent,
-                Some(Ok(contents)) => Copy::Good(contents),
+                Some(_) if bytes.as_deref().is_some_and(is_blank) => CopyState::Absent,
+                Some(Ok(contents)) => CopyState::Good(contents),
                 Some(Err(DecodeError::Version(found))) => return Err(SuperblockError::Version { path, found }),
-                Some(Err(DecodeError::Corrupt)) => Copy::Bad,
+                Some(Err(DecodeError::Corrupt)) => CopyState::Bad,
             };
             copies.push(copy);
         }
-        let good = |copy: &Copy| match copy {
-            Copy::Good(contents) => Some(*contents),
+        let good = |copy: &CopyState| match copy {
+            CopyState::Good(contents) => Some(*contents),
             _ => None,
         };
         let (contents, first) = match (good(&copies[0]), good(&copies[1])) {
@@ -138,14 +138,14 @@ impl Superblock {
             (Some(_), Some(b)) => (b, 0),
             (Some(a), None) => (a, 1),
             (None, Some(b)) => (b, 0),
-            (None, None) if copies.contains(&Copy::Bad) => return Err(SuperblockError::Damaged),
+            (None, None) if copies.contains(&CopyState::Bad) => return Err(SuperblockError::Corrupt),
             (None, None) => {
                 let names: Vec<String> = disk.list("")?.into_iter().map(|entry| entry.name).collect();
-                if names.iter().any(|name| name == KAFKAS) {
+                if names.iter().any(|name| name == KAFKA_MARKER_FILE) {
                     return Err(SuperblockError::Kafka);
                 }
                 // An empty topics directory may just be a mount point.
-                let has_topics = disk.list(TOPICS)?.iter().any(|entry| paths::is_folder(&entry.name));
+                let has_topics = disk.list(TOPICS)?.iter().any(|entry| paths::is_partition_dir(&entry.name));
                 let used = |name: &String| match name.as_str() {
                     TOPICS => has_topics,
                     name => name.starts_with("shard-") || name == paths::METADATA,
@@ -194,7 +194,7 @@ impl Superblock {
     }
 
     /// Returns the value for [`crate::storage::journal::Geometry::directory`].
-    pub fn directory_mark(&self) -> u64 {
+    pub fn directory_tag(&self) -> u64 {
         let [a, b, c, d, e, f, g, h, ..] = self.contents.directory_id;
         u64::from_le_bytes([a, b, c, d, e, f, g, h])
     }
@@ -215,7 +215,7 @@ impl Superblock {
     }
 
     /// Durably records the journals' file counts if they changed. Call before acknowledging any write.
-    pub fn note_files(
+    pub fn record_file_counts(
         &mut self,
         disk: &mut dyn Disk,
         ids: &mut Ids,
@@ -247,7 +247,7 @@ impl Superblock {
     }
 
     /// Disables the stale shard check after the operator has accepted a stale shard.
-    pub fn forget_clean_stop(&mut self, disk: &mut dyn Disk, ids: &mut Ids) -> Result<(), SuperblockError> {
+    pub fn clear_clean_incarnation(&mut self, disk: &mut dyn Disk, ids: &mut Ids) -> Result<(), SuperblockError> {
         self.contents.clean_incarnation = 0;
         self.write(disk, ids)
     }
@@ -283,7 +283,7 @@ impl Superblock {
 }
 
 #[derive(PartialEq, Eq)]
-enum Copy {
+enum CopyState {
     Absent,
     Bad,
     Good(Contents),
@@ -322,7 +322,7 @@ fn read_copy(disk: &mut dyn Disk, ids: &mut Ids, path: &str) -> Result<Option<Ve
 
 impl Contents {
     fn version(&self) -> u16 {
-        if self.shards == 1 && self.layout_generation == 0 { VERSION_ALONE } else { VERSION }
+        if self.shards == 1 && self.layout_generation == 0 { VERSION_SINGLE_SHARD } else { VERSION }
     }
 
     fn encode(&self) -> [u8; LEN] {
@@ -354,7 +354,7 @@ impl Contents {
             return Err(DecodeError::Corrupt);
         }
         let version = u16::from_le_bytes(at(bytes, 8));
-        if !(VERSION_ALONE..=VERSION).contains(&version) {
+        if !(VERSION_SINGLE_SHARD..=VERSION).contains(&version) {
             return Err(DecodeError::Version(version));
         }
         let block = u32::from_le_bytes(at(bytes, 12));
@@ -432,9 +432,9 @@ mod tests {
 
     #[test]
     fn version_depends_on_shard_layout() {
-        let alone = Contents { shards: 1, layout_generation: 0, ..contents() };
-        assert_eq!((alone.encode()[8], inspect(&alone.encode())), (1, Ok(alone)));
-        for other in [Contents { shards: 2, ..alone }, Contents { layout_generation: 1, ..alone }] {
+        let single = Contents { shards: 1, layout_generation: 0, ..contents() };
+        assert_eq!((single.encode()[8], inspect(&single.encode())), (1, Ok(single)));
+        for other in [Contents { shards: 2, ..single }, Contents { layout_generation: 1, ..single }] {
             assert_eq!((other.encode()[8], inspect(&other.encode())), (2, Ok(other)));
         }
     }

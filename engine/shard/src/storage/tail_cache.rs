@@ -43,7 +43,7 @@ impl TailCache {
 
     /// Evicts flushed data while memory use exceeds the limit.
     pub(super) fn evict(&mut self, partitions: &mut Partitions) {
-        self.closed_chunks.forget_gone(|id| partitions.get(id).map_or(0, |log| log.tail.chunk_count()));
+        self.closed_chunks.prune(|id| partitions.get(id).map_or(0, |log| log.tail.chunk_count()));
         while self.memory > self.limit {
             let Some(id) = self.closed_chunks.pop() else { break };
             let Some(log) = partitions.get_mut(id) else { continue };

@@ -14,16 +14,16 @@ mod syncfs;
 mod tests;
 
 use crate::io::{
-    EEXIST, FileId, IoError, IoResult, LogLevel, OpId, Step, StorageTask, WRITE_PIECE_BYTES, is_full, may_pass,
+    EEXIST, FileId, IoError, IoResult, LogLevel, OpId, Step, StorageTask, WRITE_PIECE_BYTES, is_full, is_transient,
 };
-use crate::storage::ab_file::Copy;
+use crate::storage::ab_file::Slot;
 use crate::storage::checkpoint::{Checkpoint, PartitionCheckpoint};
 use crate::storage::disk_space::DiskSpace;
 use crate::storage::job_slots::JobSlots;
 use crate::storage::journal::format::ENTRY_HEADER_LEN;
 use crate::storage::journal::{EntryKind, Journal, NewEntry};
 use crate::storage::log::index_files;
-use crate::storage::log::partition_log::{Partition, WriteBackPlan};
+use crate::storage::log::partition_log::{PartitionLog, WriteBackPlan};
 use crate::storage::log::tail::Batch;
 use crate::storage::partitions::Partitions;
 use crate::storage::read::Reads;
@@ -31,9 +31,9 @@ use crate::storage::removal::Removals;
 use crate::storage::submit::{Io, opened_files};
 use crate::storage::tail_cache::TailCache;
 use crate::storage::writeback::steps::{
-    leave_out_syncs, note_index, note_written_back, settle_steps, space_ahead, write_back_steps,
+    apply_index_files, apply_write_back, finalize_steps, preallocation, strip_syncs, write_back_steps,
 };
-use crate::storage::writeback::syncfs::{SyncedTogether, Written};
+use crate::storage::writeback::syncfs::{SyncfsBatch, Written};
 use crate::storage::{Durability, PartitionId, StorageError, checkpoint};
 use crate::types::{Instant, Micros, Now, Offset};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -41,18 +41,18 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 use core::mem::discriminant;
-use foreign_dir::ForeignFolder;
+use foreign_dir::ForeignDir;
 
 /// Maximum blocked partitions skipped per poll. A whole topic may be waiting for its predecessor's directories to go.
-const PUT_OFF_MAX: usize = 64;
+const SKIPPED_MAX: usize = 64;
 /// Smaller tails are carried instead of written, while the pass's carry budget lasts.
-const WORTH_WRITING_BYTES: u64 = 256 << 10;
+const WRITE_THRESHOLD_BYTES: u64 = 256 << 10;
 /// Tails of up to this many blocks get a larger carry budget.
 const SMALL_TAIL_BLOCKS: u64 = 8;
 /// Approximate limit on carried bytes that are not yet durable, since client writes queue after them.
-const CARRIED_AT_ONCE_BYTES: u64 = 4 << 20;
+const CARRY_IN_FLIGHT_BYTES: u64 = 4 << 20;
 /// Index entries buffered in memory before an active segment's index files are appended to.
-const INDEX_ENTRIES_GATHERED: usize = 256;
+const INDEX_ENTRIES_BUFFERED: usize = 256;
 /// Retry delay after a transient error such as a full disk.
 const RETRY_DELAY: Micros = Micros::from_secs(1);
 /// Retry delay while another shard removes the directory of a deleted topic with the same name.
@@ -60,19 +60,19 @@ const DIR_RETRY_DELAY: Micros = Micros::from_millis(10);
 
 #[derive(Debug)]
 enum Job {
-    /// If `together`, the write is durable only after the next [`Self::SyncTogether`].
+    /// If `together`, the write is durable only after the next [`Self::Syncfs`].
     WriteBack {
-        what: Written,
-        together: bool,
+        write: Written,
+        syncfs: bool,
     },
-    SyncTogether {
+    Syncfs {
         written: Vec<Written>,
     },
     LoadIndex {
         id: PartitionId,
         segment: Offset,
     },
-    Settle {
+    Finalize {
         id: PartitionId,
     },
     Checkpoint {
@@ -84,7 +84,7 @@ impl Job {
     /// Maximum bytes this job has queued at the device at any time.
     fn bytes_at_device(&self) -> u64 {
         match self {
-            Self::WriteBack { what: Written { plan, .. }, .. } => (plan.to - plan.from).min(WRITE_PIECE_BYTES),
+            Self::WriteBack { write: Written { plan, .. }, .. } => (plan.to - plan.from).min(WRITE_PIECE_BYTES),
             _ => 0,
         }
     }
@@ -112,11 +112,11 @@ enum Pass {
 
 /// The phase of shutdown. Nothing is written after the journal's closing commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stop {
+enum Shutdown {
     Running,
     Draining,
     LastPass,
-    Settling,
+    Finalizing,
     Closing,
     Done,
 }
@@ -146,26 +146,26 @@ pub(super) struct StoreStatus {
 /// The write-back and shutdown state machine of a shard.
 #[derive(Debug)]
 pub struct WriteBack {
-    folder: String,
+    dir: String,
     incarnation: u64,
     generation: u64,
     jobs: BTreeMap<OpId, (Job, Vec<FileId>)>,
     /// The partitions with entries in each journal file, by ascending ordinal.
-    users: VecDeque<(u64, Vec<PartitionId>)>,
+    by_journal_file: VecDeque<(u64, Vec<PartitionId>)>,
     /// Size of the largest append blocked by the dirty limit since the last pass began.
-    room_wanted: usize,
+    blocked_bytes: usize,
     syncfs_partitions_min: usize,
     pass: Pass,
-    together: SyncedTogether,
+    syncfs: SyncfsBatch,
     queue: VecDeque<PartitionId>,
-    to_settle: VecDeque<PartitionId>,
+    to_finalize: VecDeque<PartitionId>,
     dirty_trigger: u64,
     /// Write every whole block: an append is blocked although little is dirty.
-    all: bool,
+    writes_all: bool,
     /// Also seal segments to flush partial blocks, since the blocked append needs that memory too.
     seals_all: bool,
     /// There are so many partitions that their partial blocks alone take significant memory.
-    are_many: bool,
+    has_many_partitions: bool,
     /// The cleaner waits for a checkpoint.
     checkpoint_wanted: bool,
     /// The `target` of the last pass.
@@ -173,35 +173,35 @@ pub struct WriteBack {
     retry_at: Option<Instant>,
     /// The last write-back found no space.
     out_of_space: bool,
-    foreign_folder: ForeignFolder,
-    stop: Stop,
+    foreign_dir: ForeignDir,
+    stop: Shutdown,
 }
 
 impl WriteBack {
     /// Creates the state for a shard directory whose newest checkpoint has `generation`.
-    pub fn new(folder: String, incarnation: u64, generation: u64, limits: &crate::storage::LogLimits) -> Self {
+    pub fn new(dir: String, incarnation: u64, generation: u64, limits: &crate::storage::LogLimits) -> Self {
         Self {
-            folder,
+            dir,
             incarnation,
             generation,
             jobs: BTreeMap::new(),
-            users: VecDeque::new(),
-            room_wanted: 0,
+            by_journal_file: VecDeque::new(),
+            blocked_bytes: 0,
             syncfs_partitions_min: limits.syncfs_partitions_min,
             pass: Pass::Idle,
-            together: SyncedTogether::default(),
+            syncfs: SyncfsBatch::default(),
             queue: VecDeque::new(),
-            to_settle: VecDeque::new(),
+            to_finalize: VecDeque::new(),
             dirty_trigger: limits.tail_bytes as u64 / 4,
-            all: false,
+            writes_all: false,
             seals_all: false,
-            are_many: false,
+            has_many_partitions: false,
             checkpoint_wanted: false,
             last_target: 0,
             retry_at: None,
             out_of_space: false,
-            foreign_folder: ForeignFolder::default(),
-            stop: Stop::Running,
+            foreign_dir: ForeignDir::default(),
+            stop: Shutdown::Running,
         }
     }
 
@@ -211,7 +211,7 @@ impl WriteBack {
 
     /// Returns the number of checkpoints and `syncfs` calls in flight.
     pub(super) fn syncs_in_flight(&self) -> usize {
-        self.jobs.values().filter(|(job, _)| matches!(job, Job::Checkpoint { .. } | Job::SyncTogether { .. })).count()
+        self.jobs.values().filter(|(job, _)| matches!(job, Job::Checkpoint { .. } | Job::Syncfs { .. })).count()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
@@ -219,7 +219,7 @@ impl WriteBack {
     }
 
     /// Requests a pass, which ends in a checkpoint.
-    pub(super) fn want_checkpoint(&mut self) {
+    pub(super) fn request_checkpoint(&mut self) {
         self.checkpoint_wanted = true;
     }
 
@@ -230,27 +230,27 @@ impl WriteBack {
 
     /// Requests a pass that frees enough dirty memory for an append of `bytes`.
     pub(super) fn request_capacity(&mut self, bytes: usize) {
-        self.room_wanted = self.room_wanted.max(bytes).max(1);
+        self.blocked_bytes = self.blocked_bytes.max(bytes).max(1);
     }
 
     /// Records that a partition has an entry in the journal file with this ordinal.
     pub(super) fn track(&mut self, ordinal: u64, id: PartitionId) {
-        let at = self.users.partition_point(|(o, _)| *o < ordinal);
-        match self.users.get_mut(at).filter(|(o, _)| *o == ordinal) {
+        let at = self.by_journal_file.partition_point(|(o, _)| *o < ordinal);
+        match self.by_journal_file.get_mut(at).filter(|(o, _)| *o == ordinal) {
             Some((_, listed)) if listed.last() == Some(&id) => {}
             Some((_, listed)) => listed.push(id),
-            None => self.users.insert(at, (ordinal, vec![id])),
+            None => self.by_journal_file.insert(at, (ordinal, vec![id])),
         }
     }
 
     pub(super) fn begin_stop(&mut self) {
-        if self.stop == Stop::Running {
-            self.stop = Stop::Draining;
+        if self.stop == Shutdown::Running {
+            self.stop = Shutdown::Draining;
         }
     }
 
     pub(super) fn is_stopped(&self) -> bool {
-        self.stop == Stop::Done
+        self.stop == Shutdown::Done
     }
 
     fn submit(&mut self, job: Job, steps: Vec<Step>, cx: &mut WriteBackContext<'_>) {
@@ -269,15 +269,15 @@ impl WriteBack {
         loop {
             let step = |wb: &WriteBack| (discriminant(&wb.pass), wb.stop);
             let before = step(self);
-            self.pass_turn(status, cx);
-            self.stop_turn(now, status, cx);
+            self.poll_pass(status, cx);
+            self.poll_shutdown(now, status, cx);
             if before == step(self) {
                 break;
             }
         }
     }
 
-    fn pass_turn(&mut self, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
+    fn poll_pass(&mut self, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
         if self.pass == Pass::Idle && self.pass_is_due(cx) {
             self.begin_pass(cx);
         }
@@ -295,13 +295,13 @@ impl WriteBack {
 
     fn pass_is_due(&self, cx: &WriteBackContext<'_>) -> bool {
         match self.stop {
-            Stop::Running => {
+            Shutdown::Running => {
                 let used = cx.journal.files_in_use();
                 let frees = cx.journal.newest_ordinal().is_some_and(|newest| newest > self.last_target);
-                let is_full = || used * 2 > cx.journal.geometry().files_max || cx.journal.is_short();
+                let is_full = || used * 2 > cx.journal.geometry().files_max || cx.journal.is_low_on_files();
                 used >= 2 && frees && is_full()
                     || cx.tails.dirty_bytes > self.dirty_trigger
-                    || self.room_wanted > 0 && cx.tails.dirty_bytes > 0
+                    || self.blocked_bytes > 0 && cx.tails.dirty_bytes > 0
                     || self.checkpoint_wanted
             }
             _ => false,
@@ -315,21 +315,21 @@ impl WriteBack {
         // With more dirty data than this, the normal rules free enough memory.
         let little = cx.tails.dirty_bytes <= cx.tails.limit as u64 / 2;
         // The previous pass may already have freed enough.
-        let wanted = core::mem::take(&mut self.room_wanted);
-        let lacks_room = wanted > 0 && cx.tails.dirty_bytes as usize + wanted > cx.tails.dirty_bytes_max();
-        self.all = lacks_room && little;
+        let wanted = core::mem::take(&mut self.blocked_bytes);
+        let is_blocked = wanted > 0 && cx.tails.dirty_bytes as usize + wanted > cx.tails.dirty_bytes_max();
+        self.writes_all = is_blocked && little;
         // Entries that are not carried, such as log start offsets, must also be durable before their file is released.
         let carried_sequence = cx.journal.request_sync(cx.io.ids, cx.io.actions);
         let mut seen = BTreeSet::new();
         let queue = &mut self.queue;
         queue.clear();
-        queue.extend(self.users.iter().flat_map(|(_, ids)| ids).copied().filter(|id| seen.insert(*id)));
-        let together = queue.len() >= self.syncfs_partitions_min;
+        queue.extend(self.by_journal_file.iter().flat_map(|(_, ids)| ids).copied().filter(|id| seen.insert(*id)));
+        let syncfs = queue.len() >= self.syncfs_partitions_min;
         // Writing whole blocks leaves less than one block per partition.
         let kept = queue.len() * cx.io.block;
-        self.are_many = kept > cx.tails.limit / 4;
-        self.seals_all = self.all && kept + wanted > cx.tails.dirty_bytes_max();
-        self.together.begin_pass(together, cx.tails.limit);
+        self.has_many_partitions = kept > cx.tails.limit / 4;
+        self.seals_all = self.writes_all && kept + wanted > cx.tails.dirty_bytes_max();
+        self.syncfs.begin_pass(syncfs, cx.tails.limit);
         self.pass = Pass::Flushing { target, carried_bytes: 0, carried_durable: 0, carried_sequence };
     }
 
@@ -345,22 +345,22 @@ impl WriteBack {
         }
         // Skipped partitions and carried entries both wait for I/O, whose completion triggers another poll.
         while cx.slots.has_capacity()
-            && later.len() < PUT_OFF_MAX
-            && carried_bytes - carried_durable < CARRIED_AT_ONCE_BYTES
+            && later.len() < SKIPPED_MAX
+            && carried_bytes - carried_durable < CARRY_IN_FLIGHT_BYTES
         {
             // Many small tails can fill the dirty budget. Then write each of them, and if necessary seal segments
             // early.
-            let pressed = self.all || cx.tails.dirty_bytes > cx.tails.limit as u64 / 2;
-            let seals = self.seals_all || pressed && self.are_many;
+            let is_under_pressure = self.writes_all || cx.tails.dirty_bytes > cx.tails.limit as u64 / 2;
+            let seals = self.seals_all || is_under_pressure && self.has_many_partitions;
             let Some(id) = self.queue.pop_front() else { break };
             let durable = cx.journal.durable_sequence();
             let Some(p) = cx.partitions.get_mut(id) else { continue };
-            if p.busy || cx.removals.folders.contains(&p.dir()) {
+            if p.busy || cx.removals.dirs.contains(&p.dir()) {
                 later.push_back(id);
                 continue;
             }
             let plan = match p.plan_write_back(durable, cx.io.block as u64) {
-                Some(plan) if plan.seal.is_some() || plan.to - plan.from >= WORTH_WRITING_BYTES => {
+                Some(plan) if plan.seal.is_some() || plan.to - plan.from >= WRITE_THRESHOLD_BYTES => {
                     self.begin_write_back(id, plan, cx);
                     continue;
                 }
@@ -372,16 +372,16 @@ impl WriteBack {
             let (tail_count, tail_bytes) = tail.fold((0, 0), |(n, bytes), b| (n + 1, bytes + size(b)));
             let is_small = tail_bytes <= SMALL_TAIL_BLOCKS * cx.io.block as u64;
             // Partial blocks cannot be written, so they get most of the carry budget.
-            let may_carry = if plan.is_some() { !pressed } else { !seals };
-            let share = match plan {
+            let may_carry = if plan.is_some() { !is_under_pressure } else { !seals };
+            let carry_budget = match plan {
                 None if is_small && cx.journal.files_free() > 1 => (freed_files * file_len / 2).max(file_len / 4),
                 _ => file_len / 4,
             };
             match plan {
-                _ if !(needed || pressed && p.unflushed().next().is_some()) => {}
+                _ if !(needed || is_under_pressure && p.unflushed().next().is_some()) => {}
                 _ if needed
                     && may_carry
-                    && carried_bytes + tail_bytes <= share
+                    && carried_bytes + tail_bytes <= carry_budget
                     && cx.journal.has_reserve_for(tail_count, tail_bytes as usize) =>
                 {
                     carried_bytes += tail_bytes;
@@ -404,10 +404,10 @@ impl WriteBack {
             }
         }
         self.queue.append(&mut later);
-        if let Some(written) = self.together.take_due() {
-            self.submit(Job::SyncTogether { written }, vec![Step::SyncAll], cx);
+        if let Some(written) = self.syncfs.take_due() {
+            self.submit(Job::Syncfs { written }, vec![Step::SyncAll], cx);
         }
-        let done = self.queue.is_empty() && cx.slots.in_use() == 0 && self.together.is_idle();
+        let done = self.queue.is_empty() && cx.slots.in_use() == 0 && self.syncfs.is_idle();
         self.pass = match done {
             true => Pass::Carrying { target, carried_sequence },
             false => Pass::Flushing { target, carried_bytes, carried_durable, carried_sequence },
@@ -443,25 +443,25 @@ impl WriteBack {
     fn begin_write_back(&mut self, id: PartitionId, plan: WriteBackPlan, cx: &mut WriteBackContext<'_>) {
         let p = &mut cx.partitions[id];
         cx.slots.acquire(p);
-        let folder = p.dir();
+        let dir = p.dir();
         let current = &p.segments[p.segment_of(plan.segment)];
         let durable = index_files::entries_below(current, &plan);
-        let write_index = plan.seal.is_some() || durable.0 >= INDEX_ENTRIES_GATHERED;
+        let write_index = plan.seal.is_some() || durable.0 >= INDEX_ENTRIES_BUFFERED;
         if write_index && !current.index_loaded {
-            let steps = index_files::reads(&folder, current, cx.io.ids);
+            let steps = index_files::read_steps(&dir, current, cx.io.ids);
             let job = Job::LoadIndex { id, segment: plan.segment };
             return self.submit(job, steps, cx);
         }
-        let large = plan.to - plan.from >= WORTH_WRITING_BYTES && plan.seal.is_none();
-        let allocate = if large { space_ahead(p, &plan, cx.disk.available, cx.io.block) } else { None };
+        let large = plan.to - plan.from >= WRITE_THRESHOLD_BYTES && plan.seal.is_none();
+        let allocate = if large { preallocation(p, &plan, cx.disk.available, cx.io.block) } else { None };
         let indexed = write_index.then_some(durable);
-        let together = self.together.begin();
+        let syncfs = self.syncfs.begin();
         let mut steps = write_back_steps(p, &plan, indexed, allocate, cx.io.ids);
-        if together {
-            leave_out_syncs(&mut steps);
+        if syncfs {
+            strip_syncs(&mut steps);
         }
-        let what = Written { id, plan, indexed: indexed.unwrap_or_default() };
-        self.submit(Job::WriteBack { what, together }, steps, cx);
+        let write = Written { id, plan, indexed: indexed.unwrap_or_default() };
+        self.submit(Job::WriteBack { write, syncfs }, steps, cx);
     }
 
     pub(super) fn handle_completion(
@@ -479,27 +479,27 @@ impl WriteBack {
                     cx.io.close(opened);
                 }
                 if let Some(p) = cx.partitions.get_mut(id) {
-                    note_index(p, segment, &result.unwrap_or_default());
+                    apply_index_files(p, segment, &result.unwrap_or_default());
                     self.queue.push_front(id);
                 }
                 cx.slots.release(id, cx.partitions, cx.removals);
             }
             (job, Err(error)) => self.job_failed(now, job, opened, &error, cx)?,
-            (Job::WriteBack { what, together: true }, Ok(_)) => {
+            (Job::WriteBack { write, syncfs: true }, Ok(_)) => {
                 cx.slots.release_slot();
-                self.together.ended(Some(what));
+                self.syncfs.ended(Some(write));
             }
-            (Job::WriteBack { what, together: false }, Ok(_)) => {
+            (Job::WriteBack { write, syncfs: false }, Ok(_)) => {
                 cx.slots.release_slot();
-                self.written_back(what, cx);
+                self.written_back(write, cx);
             }
-            (Job::SyncTogether { written }, Ok(_)) => {
-                self.together.synced();
-                written.into_iter().for_each(|what| self.written_back(what, cx));
+            (Job::Syncfs { written }, Ok(_)) => {
+                self.syncfs.synced();
+                written.into_iter().for_each(|write| self.written_back(write, cx));
             }
-            (Job::Settle { id }, Ok(_)) => {
+            (Job::Finalize { id }, Ok(_)) => {
                 if let Some(p) = cx.partitions.get_mut(id) {
-                    p.has_folder = true;
+                    p.has_dir = true;
                 }
                 cx.slots.release(id, cx.partitions, cx.removals);
             }
@@ -519,20 +519,20 @@ impl WriteBack {
         error: &IoError,
         cx: &mut WriteBackContext<'_>,
     ) -> Result<(), StorageError> {
-        if !is_retried(error) {
+        if !is_retriable(error) {
             return Err(StorageError::Io(error.clone()));
         }
-        let is_in_the_way = error.errno == EEXIST;
-        if !is_in_the_way {
+        let is_path_taken = error.errno == EEXIST;
+        if !is_path_taken {
             cx.io.log(LogLevel::Error, format!("{error} (is the disk full?); retrying"));
         }
         cx.io.close(opened);
         self.out_of_space |= is_full(error);
-        self.retry_at = Some(now.monotonic + if is_in_the_way { DIR_RETRY_DELAY } else { RETRY_DELAY });
-        if let (true, Job::WriteBack { what: Written { id, .. }, .. } | Job::Settle { id }) = (is_in_the_way, &job) {
-            cx.removals.folders.not_made(*id);
-            let is_over = |id: PartitionId| cx.partitions.get(id).is_none_or(|p| p.has_folder);
-            if self.foreign_folder.is_met(*id, now.monotonic, is_over) {
+        self.retry_at = Some(now.monotonic + if is_path_taken { DIR_RETRY_DELAY } else { RETRY_DELAY });
+        if let (true, Job::WriteBack { write: Written { id, .. }, .. } | Job::Finalize { id }) = (is_path_taken, &job) {
+            cx.removals.dirs.cancel(*id);
+            let is_over = |id: PartitionId| cx.partitions.get(id).is_none_or(|p| p.has_dir);
+            if self.foreign_dir.record_conflict(*id, now.monotonic, is_over) {
                 cx.io.log(
                     LogLevel::Error,
                     format!("{error}: the path exists and does not belong to this broker; move it away"),
@@ -542,20 +542,20 @@ impl WriteBack {
             }
         }
         match job {
-            Job::WriteBack { what, together } => {
-                if together {
-                    self.together.ended(None);
+            Job::WriteBack { write, syncfs } => {
+                if syncfs {
+                    self.syncfs.ended(None);
                 }
                 cx.slots.release_slot();
-                self.write_again(what.id, error.step > 0, cx);
+                self.requeue(write.id, error.step > 0, cx);
             }
-            Job::SyncTogether { written } => {
-                self.together.synced();
-                written.into_iter().rev().for_each(|what| self.write_again(what.id, true, cx));
+            Job::Syncfs { written } => {
+                self.syncfs.synced();
+                written.into_iter().rev().for_each(|write| self.requeue(write.id, true, cx));
             }
-            Job::Settle { id } => {
-                Self::note_part_of_folder(id, error.step > 0, cx);
-                self.to_settle.push_back(id);
+            Job::Finalize { id } => {
+                Self::mark_partial_dir(id, error.step > 0, cx);
+                self.to_finalize.push_back(id);
                 cx.slots.release(id, cx.partitions, cx.removals);
             }
             Job::Checkpoint { first_ordinal } => {
@@ -567,8 +567,8 @@ impl WriteBack {
     }
 
     /// Requeues a partition after a failed write or sync. `has_begun` means that the first step succeeded.
-    fn write_again(&mut self, id: PartitionId, has_begun: bool, cx: &mut WriteBackContext<'_>) {
-        Self::note_part_of_folder(id, has_begun, cx);
+    fn requeue(&mut self, id: PartitionId, has_begun: bool, cx: &mut WriteBackContext<'_>) {
+        Self::mark_partial_dir(id, has_begun, cx);
         match has_begun {
             true => self.queue.push_front(id),
             false => self.queue.push_back(id),
@@ -577,9 +577,9 @@ impl WriteBack {
     }
 
     /// Records that a failed job has already created the directory, which is its first step.
-    fn note_part_of_folder(id: PartitionId, has_begun: bool, cx: &mut WriteBackContext<'_>) {
+    fn mark_partial_dir(id: PartitionId, has_begun: bool, cx: &mut WriteBackContext<'_>) {
         if let Some(p) = cx.partitions.get_mut(id) {
-            p.has_part_of_folder |= has_begun && !p.has_folder;
+            p.has_partial_dir |= has_begun && !p.has_dir;
         }
     }
 
@@ -589,7 +589,7 @@ impl WriteBack {
         JobSlots::unlock(id, cx.partitions, cx.removals);
         let Some(p) = cx.partitions.get_mut(id) else { return };
         let dirty = p.dirty_bytes();
-        note_written_back(p, &plan, indexed);
+        apply_write_back(p, &plan, indexed);
         if indexed != (0, 0) || plan.seal.is_some() {
             cx.reads.index_written(id, plan.segment);
         }
@@ -597,7 +597,7 @@ impl WriteBack {
         cx.tails.closed_chunks.written_back(id, p.tail.chunk_count());
         if let Pass::Flushing { target, .. } = self.pass {
             let old = p.is_needed_below(target);
-            let stopping = self.stop != Stop::Running;
+            let stopping = self.stop != Shutdown::Running;
             if old || stopping || cx.tails.dirty_bytes > cx.tails.limit as u64 / 8 {
                 self.queue.push_back(id);
             }
@@ -609,57 +609,57 @@ impl WriteBack {
         let first_ordinal = Self::first_needed_ordinal(cx).min(target);
         let generation = self.generation + 1;
         for p in cx.partitions.iter_mut() {
-            p.cleaning.checkpoint_begun(p.flushed.segment);
+            p.compaction.checkpoint_begun(p.flushed.segment);
         }
         let partitions = cx.partitions.iter().filter_map(PartitionCheckpoint::of).collect();
         let content = Checkpoint { metadata_offset: status.metadata_offset, partitions }.to_bytes();
         let (version, incarnation) = (checkpoint::KIND.version, self.incarnation);
-        let copy = Copy { version, generation, first_ordinal, incarnation, content };
-        let steps = checkpoint::KIND.write(&self.folder, &copy, cx.io.block, cx.io.ids);
+        let copy = Slot { version, generation, first_ordinal, incarnation, content };
+        let steps = checkpoint::KIND.write(&self.dir, &copy, cx.io.block, cx.io.ids);
         self.pass = Pass::Checkpointing;
         self.submit(Job::Checkpoint { first_ordinal }, steps, cx);
     }
 
     fn first_needed_ordinal(cx: &WriteBackContext<'_>) -> u64 {
-        let needed = cx.partitions.iter().filter_map(Partition::oldest_needed_ordinal).min();
+        let needed = cx.partitions.iter().filter_map(PartitionLog::oldest_needed_ordinal).min();
         needed.unwrap_or(u64::MAX).min(cx.journal.newest_ordinal().unwrap_or(0))
     }
 
     fn checkpoint_written(&mut self, first_ordinal: u64, cx: &mut WriteBackContext<'_>) {
         self.generation += 1;
-        cx.partitions.iter_mut().for_each(|p| p.cleaning.checkpoint_written());
-        cx.journal.saved(self.generation);
+        cx.partitions.iter_mut().for_each(|p| p.compaction.checkpoint_written());
+        cx.journal.set_checkpoint_generation(self.generation);
         cx.journal.release(first_ordinal);
-        while self.users.front().is_some_and(|(ordinal, _)| *ordinal < first_ordinal) {
-            self.users.pop_front();
+        while self.by_journal_file.front().is_some_and(|(ordinal, _)| *ordinal < first_ordinal) {
+            self.by_journal_file.pop_front();
         }
         let limit = cx.tails.limit as u64;
         self.dirty_trigger = (limit / 4).max(cx.tails.dirty_bytes + limit / 16);
         self.pass = Pass::Idle;
     }
 
-    fn stop_turn(&mut self, now: Now, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
+    fn poll_shutdown(&mut self, now: Now, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
         match self.stop {
-            Stop::Running | Stop::Done => {}
-            Stop::Draining => {
+            Shutdown::Running | Shutdown::Done => {}
+            Shutdown::Draining => {
                 cx.journal.request_sync(cx.io.ids, cx.io.actions);
                 if self.pass == Pass::Idle && cx.journal.is_idle() {
                     self.begin_pass(cx);
-                    self.stop = Stop::LastPass;
+                    self.stop = Shutdown::LastPass;
                 }
             }
-            Stop::LastPass => {
+            Shutdown::LastPass => {
                 if self.pass == Pass::Idle {
-                    let unsettled =
+                    let unfinalized =
                         cx.partitions.iter().filter(|p| p.log_end > p.log_start || p.may_have_files()).map(|p| p.id);
-                    self.to_settle = unsettled.collect();
-                    self.stop = Stop::Settling;
+                    self.to_finalize = unfinalized.collect();
+                    self.stop = Shutdown::Finalizing;
                 }
             }
-            Stop::Settling => self.settle(status, cx),
-            Stop::Closing => {
+            Shutdown::Finalizing => self.finalize_segments(status, cx),
+            Shutdown::Closing => {
                 if cx.journal.close(now.monotonic, status.metadata_offset, cx.io.ids, cx.io.actions) {
-                    self.stop = Stop::Done;
+                    self.stop = Shutdown::Done;
                 }
             }
         }
@@ -667,35 +667,35 @@ impl WriteBack {
 
     /// Writes the last partial block of each active segment and truncates the files to their exact length, so that
     /// external tools can read them. Recovery still takes these bytes from the journal.
-    fn settle(&mut self, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
+    fn finalize_segments(&mut self, status: StoreStatus, cx: &mut WriteBackContext<'_>) {
         while cx.slots.has_capacity() {
-            let Some(id) = self.to_settle.pop_front() else { break };
+            let Some(id) = self.to_finalize.pop_front() else { break };
             let Some(p) = cx.partitions.get_mut(id) else { continue };
-            let folder = p.dir();
-            if p.busy || cx.removals.folders.contains(&folder) {
-                self.to_settle.push_back(id);
+            let dir = p.dir();
+            if p.busy || cx.removals.dirs.contains(&dir) {
+                self.to_finalize.push_back(id);
                 break;
             }
             cx.slots.acquire(p);
             let active = p.active();
             if !active.index_loaded {
                 let job = Job::LoadIndex { id, segment: active.base_offset };
-                let steps = index_files::reads(&folder, active, cx.io.ids);
-                self.to_settle.push_back(id);
+                let steps = index_files::read_steps(&dir, active, cx.io.ids);
+                self.to_finalize.push_back(id);
                 self.submit(job, steps, cx);
                 continue;
             }
-            let steps = settle_steps(p, &folder, cx.io.block, cx.io.ids);
-            self.submit(Job::Settle { id }, steps, cx);
+            let steps = finalize_steps(p, &dir, cx.io.block, cx.io.ids);
+            self.submit(Job::Finalize { id }, steps, cx);
         }
-        let is_written = self.to_settle.is_empty() && cx.slots.in_use() == 0;
+        let is_written = self.to_finalize.is_empty() && cx.slots.in_use() == 0;
         if is_written && status.may_close && cx.removals.is_idle() {
-            self.stop = Stop::Closing;
+            self.stop = Shutdown::Closing;
         }
     }
 }
 
 /// Returns whether a failed operation may succeed later.
-pub(super) fn is_retried(error: &IoError) -> bool {
-    may_pass(error) || error.errno == EEXIST
+pub(super) fn is_retriable(error: &IoError) -> bool {
+    is_transient(error) || error.errno == EEXIST
 }

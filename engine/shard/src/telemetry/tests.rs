@@ -5,8 +5,8 @@ use core::net::Ipv4Addr;
 use corelog_wire::compression::compress;
 
 fn source(client_id: &str) -> Source<'_> {
-    let peer = SocketAddr::from((Ipv4Addr::new(10, 0, 0, 7), 40_000));
-    Source { client_id, software: ("apache-kafka-java", "4.4.0"), peer }
+    let address = SocketAddr::from((Ipv4Addr::new(10, 0, 0, 7), 40_000));
+    Source { client_id, software: ("apache-kafka-java", "4.4.0"), address }
 }
 
 fn telemetry(subscriptions: &[(&str, &[(&str, &str)])]) -> Telemetry {
@@ -17,8 +17,8 @@ fn telemetry(subscriptions: &[(&str, &[(&str, &str)])]) -> Telemetry {
     telemetry
 }
 
-fn push<'a>(wanted: &Wanted, metrics: &'a [u8]) -> Push<'a> {
-    let Wanted { id, subscription_id, .. } = *wanted;
+fn push<'a>(subscription: &Subscription, metrics: &'a [u8]) -> Push<'a> {
+    let Subscription { id, subscription_id, .. } = *subscription;
     Push { id, subscription_id, is_terminating: false, codec: 0, metrics }
 }
 
@@ -38,9 +38,9 @@ fn matching_subscriptions_are_merged() {
     let app = telemetry.subscribe(ClientInstanceId::ZERO, &source("app1"), 0).unwrap();
     assert_eq!((app.metrics.join(" ").as_str(), app.interval_ms), ("a. b. c.", 1_000));
     assert_ne!((app.id, app.subscription_id), (plain.id, plain.subscription_id));
-    let peer = SocketAddr::from((Ipv4Addr::new(10, 0, 0, 8), 40_001));
-    let here = telemetry.subscribe(ClientInstanceId::ZERO, &Source { peer, ..source("x") }, 0).unwrap();
-    assert_eq!(here.metrics, [""], "all of them");
+    let address = SocketAddr::from((Ipv4Addr::new(10, 0, 0, 8), 40_001));
+    let by_address = telemetry.subscribe(ClientInstanceId::ZERO, &Source { address, ..source("x") }, 0).unwrap();
+    assert_eq!(by_address.metrics, [""], "all of them");
     let id = ClientInstanceId([9; 16]);
     assert_eq!(telemetry.subscribe(id, &source("x"), 0).unwrap().id, id, "unknown id is adopted");
 }
@@ -48,26 +48,26 @@ fn matching_subscriptions_are_merged() {
 #[test]
 fn early_requests_are_throttled() {
     let mut telemetry = telemetry(&[]);
-    let wanted = telemetry.subscribe(ClientInstanceId::ZERO, &source("x"), 0).unwrap();
-    assert_eq!((wanted.metrics.len(), wanted.interval_ms), (0, 300_000));
-    let again = |telemetry: &mut Telemetry, now_ms| telemetry.subscribe(wanted.id, &source("x"), now_ms);
+    let subscription = telemetry.subscribe(ClientInstanceId::ZERO, &source("x"), 0).unwrap();
+    assert_eq!((subscription.metrics.len(), subscription.interval_ms), (0, 300_000));
+    let again = |telemetry: &mut Telemetry, now_ms| telemetry.subscribe(subscription.id, &source("x"), now_ms);
     assert_eq!(again(&mut telemetry, 299_999), Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED));
     assert!(again(&mut telemetry, 300_000).is_ok());
     telemetry.set("m", &BTreeMap::from([("metrics".to_string(), "a.".to_string())]));
     let changed = again(&mut telemetry, 300_001).unwrap();
     assert_eq!(changed.metrics, ["a."]);
-    let outdated = Push { subscription_id: wanted.subscription_id, ..push(&changed, b"") };
-    let refused = telemetry.push(&outdated, &source("x"), 1_000, 300_002);
-    assert_eq!(refused, Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID));
+    let outdated = Push { subscription_id: subscription.subscription_id, ..push(&changed, b"") };
+    let rejected = telemetry.push(&outdated, &source("x"), 1_000, 300_002);
+    assert_eq!(rejected, Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID));
     assert!(again(&mut telemetry, 300_003).is_ok(), "refresh after a stale push");
-    telemetry.forget(wanted.id);
+    telemetry.remove(subscription.id);
     assert!(again(&mut telemetry, 300_004).is_ok(), "on a new connection");
 }
 
 #[test]
 fn pushes_are_validated_and_logged() {
     let mut telemetry = telemetry(&[("m", &[("metrics", "*"), ("interval.ms", "1000")])]);
-    let wanted = telemetry.subscribe(ClientInstanceId::ZERO, &source("app"), 0).unwrap();
+    let subscription = telemetry.subscribe(ClientInstanceId::ZERO, &source("app"), 0).unwrap();
     let bytes = otlp::tests::metrics(&[("x.y", 2.5)]);
     for (codec, compression) in
         [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd]
@@ -77,7 +77,7 @@ fn pushes_are_validated_and_logged() {
         let mut compressed = Vec::new();
         compress(compression, None, &bytes, &mut compressed);
         let now_ms = 1_000 * codec as u64;
-        let push = Push { codec: codec as i8, ..push(&wanted, &compressed) };
+        let push = Push { codec: codec as i8, ..push(&subscription, &compressed) };
         let summary = telemetry.push(&push, &source("app"), 1_000, now_ms).unwrap().unwrap();
         assert!(summary.contains("'app' (apache-kafka-java 4.4.0") && summary.ends_with("x.y=2.5"), "{summary}");
         let early = telemetry.push(&push, &source("app"), 1_000, now_ms + 1);
@@ -88,17 +88,17 @@ fn pushes_are_validated_and_logged() {
         now_ms += 1_000;
         telemetry.push(&push, &source("app"), 1_000, now_ms).err().unwrap_or(ErrorCode::NONE)
     };
-    assert_eq!(outcome(Push { codec: 5, ..push(&wanted, &bytes) }), ErrorCode::UNSUPPORTED_COMPRESSION_TYPE);
-    assert_eq!(outcome(push(&wanted, &[0; 1_001])), ErrorCode::TELEMETRY_TOO_LARGE);
-    assert_eq!(outcome(push(&wanted, b"no metrics")), ErrorCode::INVALID_RECORD);
-    assert_eq!(outcome(Push { codec: 1, ..push(&wanted, b"no gzip") }), ErrorCode::INVALID_RECORD);
-    let mut bomb = Vec::new();
-    compress(Compression::Zstd, None, &[0; 100_000], &mut bomb);
-    assert_eq!(outcome(Push { codec: 4, ..push(&wanted, &bomb) }), ErrorCode::TELEMETRY_TOO_LARGE);
-    assert_eq!(outcome(Push { id: ClientInstanceId::ZERO, ..push(&wanted, &[]) }), ErrorCode::INVALID_REQUEST);
-    assert_eq!(outcome(Push { id: RESERVED, ..push(&wanted, &[]) }), ErrorCode::INVALID_REQUEST);
-    assert_eq!(outcome(Push { is_terminating: true, ..push(&wanted, &bytes) }), ErrorCode::NONE);
-    assert_eq!(outcome(push(&wanted, &bytes)), ErrorCode::INVALID_REQUEST, "push after termination");
+    assert_eq!(outcome(Push { codec: 5, ..push(&subscription, &bytes) }), ErrorCode::UNSUPPORTED_COMPRESSION_TYPE);
+    assert_eq!(outcome(push(&subscription, &[0; 1_001])), ErrorCode::TELEMETRY_TOO_LARGE);
+    assert_eq!(outcome(push(&subscription, b"no metrics")), ErrorCode::INVALID_RECORD);
+    assert_eq!(outcome(Push { codec: 1, ..push(&subscription, b"no gzip") }), ErrorCode::INVALID_RECORD);
+    let mut oversized = Vec::new();
+    compress(Compression::Zstd, None, &[0; 100_000], &mut oversized);
+    assert_eq!(outcome(Push { codec: 4, ..push(&subscription, &oversized) }), ErrorCode::TELEMETRY_TOO_LARGE);
+    assert_eq!(outcome(Push { id: ClientInstanceId::ZERO, ..push(&subscription, &[]) }), ErrorCode::INVALID_REQUEST);
+    assert_eq!(outcome(Push { id: RESERVED, ..push(&subscription, &[]) }), ErrorCode::INVALID_REQUEST);
+    assert_eq!(outcome(Push { is_terminating: true, ..push(&subscription, &bytes) }), ErrorCode::NONE);
+    assert_eq!(outcome(push(&subscription, &bytes)), ErrorCode::INVALID_REQUEST, "push after termination");
 }
 
 #[test]
@@ -107,13 +107,13 @@ fn log_line_is_bounded_and_sanitized() {
     let bytes = otlp::tests::metrics(&[("x.y", 2.5)]);
     let client_id = ["a\nERROR all is lost\u{1b}[2J", &"a".repeat(30_000)].concat();
     let source = Source { software: ("s\r", "1\n"), ..source(&client_id) };
-    let wanted = telemetry.subscribe(ClientInstanceId::ZERO, &source, 0).unwrap();
-    let summary = telemetry.push(&push(&wanted, &bytes), &source, 1_000, 0).unwrap().unwrap();
+    let subscription = telemetry.subscribe(ClientInstanceId::ZERO, &source, 0).unwrap();
+    let summary = telemetry.push(&push(&subscription, &bytes), &source, 1_000, 0).unwrap().unwrap();
     assert!(summary.len() < 1_000 && !summary.contains(char::is_control), "{summary:?}");
     assert!(summary.contains("'aERROR all is lost[2Ja") && summary.ends_with("x.y=2.5"), "{summary}");
     telemetry.set("m", &BTreeMap::new());
-    let wanted = telemetry.subscribe(wanted.id, &source, 1).unwrap();
-    assert_eq!(telemetry.push(&push(&wanted, &bytes), &source, 1_000, 1), Ok(None), "no matching subscription");
+    let subscription = telemetry.subscribe(subscription.id, &source, 1).unwrap();
+    assert_eq!(telemetry.push(&push(&subscription, &bytes), &source, 1_000, 1), Ok(None), "no matching subscription");
 }
 
 #[test]

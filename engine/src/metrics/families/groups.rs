@@ -10,8 +10,9 @@ use super::Families;
 use crate::metrics::aggregator::Page;
 
 pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
-    let groups = || page.known().flat_map(|(_, reactor)| &reactor.shard.groups);
-    let omitted = page.known().map(|(_, reactor)| reactor.shard.group_count - reactor.shard.groups.len() as u64).sum();
+    let groups = || page.snapshots().flat_map(|(_, reactor)| &reactor.shard.groups);
+    let omitted =
+        page.snapshots().map(|(_, reactor)| reactor.shard.group_count - reactor.shard.groups.len() as u64).sum();
     out.gauge("corelog_groups_omitted", "Groups omitted from per-group metrics by the cardinality limit.")?
         .sample(&[], omitted)?;
     if groups().next().is_none() {
@@ -30,12 +31,12 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
         for (topic, partition, offset) in &group.committed {
             let partition = partition.to_string();
             let labels = [("consumergroup", &*group.group), ("topic", topic), ("partition", &partition)];
-            family.offset(&labels, offset.0)?;
+            family.sample_i64(&labels, offset.0)?;
         }
     }
     let mut ends: HashMap<(&str, i32), i64> = HashMap::new();
-    for (_, reactor) in page.known() {
-        let end = |partition: &corelog_shard::metrics::PartitionFigures| {
+    for (_, reactor) in page.snapshots() {
+        let end = |partition: &corelog_shard::metrics::PartitionStats| {
             ((&*reactor.shard.topics[partition.topic].name, partition.index), partition.high_watermark.0)
         };
         ends.extend(reactor.shard.partitions.iter().map(end));
@@ -47,7 +48,7 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
             let partition = partition.to_string();
             let labels = [("consumergroup", &*group.group), ("topic", topic), ("partition", &partition)];
             // Clients can commit arbitrary offsets.
-            family.offset(&labels, end.saturating_sub(offset.0).max(0))?;
+            family.sample_i64(&labels, end.saturating_sub(offset.0).max(0))?;
         }
     }
     Ok(())

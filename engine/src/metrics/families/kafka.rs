@@ -2,7 +2,7 @@
 
 use std::fmt::Error;
 
-use corelog_shard::metrics::{PartitionCounts, PartitionFigures};
+use corelog_shard::metrics::{PartitionCounts, PartitionStats};
 
 use super::Families;
 use crate::metrics::aggregator::{Page, QUANTILES};
@@ -13,7 +13,7 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     partitions(page, out)?;
     node(page, out)?;
     let mut family = out.gauge("kafka_server_socket_server_metrics_connection_count", "Open connections.")?;
-    for (shard, stats) in page.known() {
+    for (shard, stats) in page.snapshots() {
         let labels = [("listener", "PLAINTEXT"), ("network_processor", &*shard.to_string())];
         family.sample(&labels, stats.connections)?;
     }
@@ -37,7 +37,7 @@ const TOPICS: [TopicFamily; 7] = [
 
 fn topics(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let mut total = PartitionCounts::default();
-    page.known().for_each(|(_, stats)| total.add(&stats.shard.total));
+    page.snapshots().for_each(|(_, stats)| total.add(&stats.shard.total));
     for (name, help, count) in TOPICS {
         let name = format!("kafka_server_brokertopicmetrics_{name}");
         let mut family = out.counter(&name, help)?;
@@ -66,7 +66,7 @@ fn requests(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let mut family = out.gauge(name, help)?;
     for times in &page.recent {
         for (quantile, us) in QUANTILES.iter().zip(times.quantiles_us) {
-            family.real(&[("request", times.api), ("quantile", quantile)], us as f64 / 1e3)?;
+            family.sample_f64(&[("request", times.api), ("quantile", quantile)], us as f64 / 1e3)?;
         }
     }
     // Exposed as a gauge because a counter's name must end in `_total`.
@@ -84,7 +84,7 @@ fn requests(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
 }
 
 /// Name, help text and accessor of a per-partition gauge.
-type PartitionFamily = (&'static str, &'static str, fn(&PartitionFigures) -> i64);
+type PartitionFamily = (&'static str, &'static str, fn(&PartitionStats) -> i64);
 
 const PARTITIONS: [PartitionFamily; 6] = [
     ("kafka_log_log_size", "Log size in bytes, including data awaiting write-back.", |p| {
@@ -100,21 +100,24 @@ const PARTITIONS: [PartitionFamily; 6] = [
 fn partitions(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     for (name, help, value) in PARTITIONS {
         let mut family = out.gauge(name, help)?;
-        for (_, reactor) in page.known() {
+        for (_, reactor) in page.snapshots() {
             for partition in &reactor.shard.partitions {
                 let topic = &reactor.shard.topics[partition.topic].name;
-                family.offset(&[("topic", topic), ("partition", &partition.index.to_string())], value(partition))?;
+                family
+                    .sample_i64(&[("topic", topic), ("partition", &partition.index.to_string())], value(partition))?;
             }
         }
     }
-    let omitted =
-        page.known().map(|(_, reactor)| reactor.shard.partition_count - reactor.shard.partitions.len() as u64).sum();
+    let omitted = page
+        .snapshots()
+        .map(|(_, reactor)| reactor.shard.partition_count - reactor.shard.partitions.len() as u64)
+        .sum();
     out.gauge("corelog_partitions_omitted", "Partitions omitted from per-partition metrics by the cardinality limit.")?
         .sample(&[], omitted)
 }
 
 fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
-    let partitions = page.known().map(|(_, reactor)| reactor.shard.partition_count).sum();
+    let partitions = page.snapshots().map(|(_, reactor)| reactor.shard.partition_count).sum();
     let replica_manager = "kafka_server_replicamanager_";
     for (name, help, value) in [
         ("partitioncount", "Partitions with a replica on this node.", partitions),
@@ -125,7 +128,7 @@ fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     ] {
         out.gauge(&format!("{replica_manager}{name}"), help)?.sample(&[], value)?;
     }
-    let Some(node) = page.known().find_map(|(_, reactor)| reactor.shard.node) else { return Ok(()) };
+    let Some(node) = page.snapshots().find_map(|(_, reactor)| reactor.shard.node) else { return Ok(()) };
     let controller = "kafka_controller_kafkacontroller_";
     for (name, help, value) in [
         ("activecontrollercount", "1 on the active controller.", 1),
@@ -136,10 +139,10 @@ fn node(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     ] {
         out.gauge(&format!("{controller}{name}"), help)?.sample(&[], value)?;
     }
-    let dirty = page.known().map(|(_, reactor)| reactor.shard.cleaner.max_dirty_ratio).fold(0.0, f64::max);
+    let dirty = page.snapshots().map(|(_, reactor)| reactor.shard.cleaner.max_dirty_ratio).fold(0.0, f64::max);
     let name = "kafka_log_logcleanermanager_max_dirty_percent";
-    out.gauge(name, "Highest dirty ratio of any compacted partition, in percent.")?.real(&[], dirty * 100.0)?;
-    let uncleanable = page.known().map(|(_, reactor)| reactor.shard.cleaner.uncleanable_partitions).sum();
+    out.gauge(name, "Highest dirty ratio of any compacted partition, in percent.")?.sample_f64(&[], dirty * 100.0)?;
+    let uncleanable = page.snapshots().map(|(_, reactor)| reactor.shard.cleaner.uncleanable_partitions).sum();
     let name = "kafka_log_logcleanermanager_uncleanable_partitions_count";
     out.gauge(name, "Partitions that cannot be compacted.")?.sample(&[], uncleanable)?;
     out.gauge("kafka_brokers", "Registered brokers.")?.sample(&[], node.brokers)?;

@@ -4,21 +4,23 @@ use std::fmt::Error;
 
 use super::Families;
 use crate::metrics::aggregator::Page;
-use crate::metrics::collector::HostFigures;
+use crate::metrics::collector::ReactorSnapshot;
 
-type Number = fn(&HostFigures) -> u64;
+type Accessor = fn(&ReactorSnapshot) -> u64;
 /// Name, help text and accessor of a per-shard metric.
-type ShardFamily = (&'static str, &'static str, Number);
+type ShardFamily = (&'static str, &'static str, Accessor);
 
 const COUNTERS: [ShardFamily; 17] = [
-    ("corelog_shard_iterations", "Event loop iterations.", |reactor| reactor.counts.turns),
-    ("corelog_shard_slow_iterations", "Event loop iterations longer than 1 ms.", |reactor| reactor.counts.slow_turns),
+    ("corelog_shard_iterations", "Event loop iterations.", |reactor| reactor.counts.iterations),
+    ("corelog_shard_slow_iterations", "Event loop iterations longer than 1 ms.", |reactor| {
+        reactor.counts.slow_iterations
+    }),
     ("corelog_shard_sleeps", "Times the reactor blocked while idle.", |reactor| reactor.counts.sleeps),
     ("corelog_shard_completions", "Completed I/O operations.", |reactor| reactor.counts.completions),
     ("corelog_shard_ring_enters", "io_uring_enter or epoll_wait system calls.", |reactor| reactor.ring_enters),
     ("corelog_shard_connections_accepted", "Connections accepted.", |reactor| reactor.counts.connections.accepted),
     ("corelog_shard_connections_rejected", "Connections rejected by a quota.", |reactor| {
-        reactor.counts.connections.refused
+        reactor.counts.connections.rejected
     }),
     ("corelog_shard_connection_errors", "Connections closed due to a client error.", |reactor| {
         reactor.counts.connections.faulty
@@ -46,21 +48,21 @@ const GAUGES: [ShardFamily; 22] = [
     ("corelog_shard_connections", "Open connections.", |reactor| reactor.connections),
     ("corelog_shard_frames_waiting", "Requests over 16 KiB waiting for memory.", |reactor| reactor.frames_waiting),
     ("corelog_shard_requests_waiting", "Delayed operations in the purgatory.", |reactor| {
-        reactor.shard.front.requests_waiting
+        reactor.shard.server.requests_waiting
     }),
     ("corelog_shard_blocked_produce_requests", "Produce requests blocked by log back-pressure.", |reactor| {
-        reactor.shard.front.produce_waiting_for_room
+        reactor.shard.server.blocked_produce_requests
     }),
     ("corelog_shard_fetches_waiting_for_memory", "Fetch requests waiting for read memory.", |reactor| {
-        reactor.shard.front.fetches_waiting_for_memory
+        reactor.shard.server.fetches_waiting_for_memory
     }),
     (
         "corelog_shard_send_blocked_connections",
         "Connections blocked until the client reads pending responses.",
-        |reactor| reactor.shard.front.connections_waiting_to_be_sent,
+        |reactor| reactor.shard.server.send_blocked_connections,
     ),
     ("corelog_shard_splicing_connections", "Connections with a zero-copy send in progress.", |reactor| {
-        reactor.shard.front.lending_connections
+        reactor.shard.server.splicing_connections
     }),
     ("corelog_shard_journal_files_used", "Journal files in use.", |reactor| reactor.shard.logs.journal_files_used),
     ("corelog_shard_journal_files_max", "Maximum number of journal files.", |reactor| {
@@ -94,57 +96,57 @@ const GAUGES: [ShardFamily; 22] = [
 ];
 
 /// Memory usage by `purpose` label. Large request buffers are node-wide and reported separately.
-const MEMORY: [(&str, Number); 6] = [
+const MEMORY: [(&str, Accessor); 6] = [
     ("tail", |reactor| reactor.shard.logs.tail_bytes),
     ("reads", |reactor| reactor.shard.logs.read_bytes),
-    ("responses", |reactor| reactor.shard.front.read_bytes),
+    ("responses", |reactor| reactor.shard.server.read_bytes),
     ("indexes", |reactor| reactor.shard.logs.index_bytes),
-    ("forwarded_requests", |reactor| reactor.shard.front.lent_bytes),
-    ("partial_requests", |reactor| reactor.unfinished_bytes),
+    ("forwarded_requests", |reactor| reactor.shard.server.forwarded_bytes),
+    ("partial_requests", |reactor| reactor.partial_request_bytes),
 ];
 
 pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
-    if let Some((_, first)) = page.known().next() {
+    if let Some((_, first)) = page.snapshots().next() {
         let mut family = out.gauge("corelog_io_backend", "I/O backend in use: io_uring or epoll. Always 1.")?;
         family.sample(&[("backend", &first.io_backend.to_string())], 1)?;
     }
     let mut family =
         out.gauge("corelog_shard_responding", "1 if the shard responded to this scrape within a second.")?;
-    for (shard, (_, responds)) in page.hosts.iter().enumerate() {
+    for (shard, (_, responds)) in page.shards.iter().enumerate() {
         family.sample(&[("shard", &shard.to_string())], u64::from(*responds))?;
     }
     let mut family = out.counter("corelog_shard_cpu_seconds", "CPU time of the shard's thread.")?;
-    for (shard, reactor) in page.known() {
-        family.real(&[("shard", &shard.to_string())], reactor.cpu_us as f64 / 1e6)?;
+    for (shard, reactor) in page.snapshots() {
+        family.sample_f64(&[("shard", &shard.to_string())], reactor.cpu_us as f64 / 1e6)?;
     }
     for (name, help, value) in COUNTERS {
         let mut family = out.counter(name, help)?;
-        for (shard, reactor) in page.known() {
+        for (shard, reactor) in page.snapshots() {
             family.sample(&[("shard", &shard.to_string())], value(reactor))?;
         }
     }
     for (name, help, value) in GAUGES {
         let mut family = out.gauge(name, help)?;
-        for (shard, reactor) in page.known() {
+        for (shard, reactor) in page.snapshots() {
             family.sample(&[("shard", &shard.to_string())], value(reactor))?;
         }
     }
     let mut family = out.gauge("corelog_shard_memory_bytes", "Memory in use, by purpose.")?;
-    for (shard, reactor) in page.known() {
+    for (shard, reactor) in page.snapshots() {
         for (purpose, bytes) in MEMORY {
             family.sample(&[("shard", &shard.to_string()), ("purpose", purpose)], bytes(reactor))?;
         }
     }
     // The budget is node-wide, so every reactor reports the total.
-    if let Some(bytes) = page.known().map(|(_, reactor)| reactor.frame_bytes).max() {
+    if let Some(bytes) = page.snapshots().map(|(_, reactor)| reactor.frame_bytes).max() {
         out.gauge("corelog_frame_memory_bytes", "Memory held by requests over 16 KiB.")?.sample(&[], bytes)?;
     }
     let mut family =
         out.histogram("corelog_shard_commit_seconds", "Journal commit latency, from submission until durable.")?;
-    for (shard, reactor) in page.known() {
+    for (shard, reactor) in page.snapshots() {
         family.sample(&[("shard", &shard.to_string())], reactor.shard.commits.latency())?;
     }
-    if let Some(logs) = page.known().map(|(_, reactor)| reactor.shard.logs).find(|logs| logs.volume_bytes > 0) {
+    if let Some(logs) = page.snapshots().map(|(_, reactor)| reactor.shard.logs).find(|logs| logs.volume_bytes > 0) {
         out.gauge("corelog_volume_free_bytes", "Free space of the data directory's file system.")?
             .sample(&[], logs.volume_free_bytes)?;
         out.gauge("corelog_volume_bytes", "Size of the data directory's file system.")?

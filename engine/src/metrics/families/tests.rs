@@ -1,20 +1,20 @@
 use corelog_shard::types::Offset;
 use std::collections::BTreeSet;
 
-use corelog_shard::metrics::{GroupFigures, NodeFigures, PartitionCounts, PartitionFigures, TopicFigures};
+use corelog_shard::metrics::{GroupSnapshot, NodeStats, PartitionCounts, PartitionStats, TopicStats};
 use corelog_wire::ids::TopicId;
 
-use super::super::aggregator::Report;
-use super::super::collector::{HostFigures, Phase};
+use super::super::aggregator::Aggregator;
+use super::super::collector::{Phase, ReactorSnapshot};
 use super::encode;
 
-fn topic(name: &str, records_in: u64) -> TopicFigures {
+fn topic(name: &str, records_in: u64) -> TopicStats {
     let counts = PartitionCounts { records_in, ..PartitionCounts::default() };
-    TopicFigures { id: TopicId([7; 16]), name: name.to_owned(), partitions: 1, counts }
+    TopicStats { id: TopicId([7; 16]), name: name.to_owned(), partitions: 1, counts }
 }
 
-fn partition(topic: usize, index: i32, high_watermark: i64) -> PartitionFigures {
-    PartitionFigures {
+fn partition(topic: usize, index: i32, high_watermark: i64) -> PartitionStats {
+    PartitionStats {
         topic,
         index,
         bytes: 100,
@@ -26,36 +26,36 @@ fn partition(topic: usize, index: i32, high_watermark: i64) -> PartitionFigures 
 }
 
 /// Two shards with partitions of one topic. Shard 0 also has a group and counts from a deleted topic.
-fn hosts() -> [HostFigures; 2] {
-    let mut hosts = [HostFigures::default(), HostFigures::default()];
-    hosts[0].cpu_us = 1_500_000;
-    hosts[0].shard.node = Some(NodeFigures { topics: 1, partitions: 3, brokers: 1, metadata_offset: 9 });
-    hosts[0].shard.total.records_in = 15;
-    for (reactor, records_in) in hosts.iter_mut().zip([5, 7]) {
+fn snapshots() -> [ReactorSnapshot; 2] {
+    let mut snapshots = [ReactorSnapshot::default(), ReactorSnapshot::default()];
+    snapshots[0].cpu_us = 1_500_000;
+    snapshots[0].shard.node = Some(NodeStats { topics: 1, partitions: 3, brokers: 1, metadata_offset: 9 });
+    snapshots[0].shard.total.records_in = 15;
+    for (reactor, records_in) in snapshots.iter_mut().zip([5, 7]) {
         reactor.shard.total.records_in += records_in;
         reactor.shard.topics.push(topic("a\"b", records_in));
     }
-    hosts[0].shard.partitions = vec![partition(0, 0, 5)];
-    hosts[0].shard.partition_count = 2;
-    hosts[1].shard.partitions = vec![partition(0, 1, 7)];
-    hosts[1].shard.partition_count = 1;
+    snapshots[0].shard.partitions = vec![partition(0, 0, 5)];
+    snapshots[0].shard.partition_count = 2;
+    snapshots[1].shard.partitions = vec![partition(0, 1, 7)];
+    snapshots[1].shard.partition_count = 1;
     let committed =
         vec![("a\"b".to_owned(), 1, Offset(3)), ("a\"b".to_owned(), 0, Offset(9)), ("gone".to_owned(), 0, Offset(1))];
-    hosts[0].shard.groups.push(GroupFigures { group: "g".to_owned(), state: "Stable", members: 2, committed });
-    hosts[0].shard.group_count = 3;
-    hosts
+    snapshots[0].shard.groups.push(GroupSnapshot { group: "g".to_owned(), state: "Stable", members: 2, committed });
+    snapshots[0].shard.group_count = 3;
+    snapshots
 }
 
-fn page(aggregator: &mut Report) -> String {
+fn page(aggregator: &mut Aggregator) -> String {
     encode(aggregator.page(Phase::Serving, 1))
 }
 
 #[test]
 fn broker_metrics_are_summed_over_shards() {
-    let mut aggregator = Report::new(2);
-    aggregator.asked();
-    for (reactor, figures) in hosts().into_iter().enumerate() {
-        aggregator.answered(reactor, figures);
+    let mut aggregator = Aggregator::new(2);
+    aggregator.begin_scrape();
+    for (reactor, figures) in snapshots().into_iter().enumerate() {
+        aggregator.record(reactor, figures);
     }
     assert!(aggregator.is_complete());
     let page = page(&mut aggregator);
@@ -86,11 +86,11 @@ fn broker_metrics_are_summed_over_shards() {
 #[test]
 fn lag_saturates_for_extreme_offsets() {
     for (offset, lag) in [(i64::MIN, i64::MAX), (-1, 8), (i64::MAX, 0)] {
-        let mut aggregator = Report::new(2);
-        let [mut first, second] = hosts();
+        let mut aggregator = Aggregator::new(2);
+        let [mut first, second] = snapshots();
         first.shard.groups[0].committed = vec![("a\"b".to_owned(), 1, Offset(offset))];
-        aggregator.answered(0, first);
-        aggregator.answered(1, second);
+        aggregator.record(0, first);
+        aggregator.record(1, second);
         let line = format!("kafka_consumergroup_lag{{consumergroup=\"g\",topic=\"a\\\"b\",partition=\"1\"}} {lag}");
         assert!(page(&mut aggregator).lines().any(|have| have == line), "{line}");
     }
@@ -98,15 +98,15 @@ fn lag_saturates_for_extreme_offsets() {
 
 #[test]
 fn unresponsive_shard_keeps_last_snapshot() {
-    let mut aggregator = Report::new(2);
-    let [first, second] = hosts();
-    aggregator.answered(0, first);
-    aggregator.answered(1, second);
-    aggregator.asked();
-    aggregator.answered(0, hosts()[0].clone());
+    let mut aggregator = Aggregator::new(2);
+    let [first, second] = snapshots();
+    aggregator.record(0, first);
+    aggregator.record(1, second);
+    aggregator.begin_scrape();
+    aggregator.record(0, snapshots()[0].clone());
     assert!(!aggregator.is_complete());
-    aggregator.give_up();
-    assert_eq!(aggregator.silent().collect::<Vec<_>>(), [1]);
+    aggregator.finish_scrape();
+    assert_eq!(aggregator.unresponsive().collect::<Vec<_>>(), [1]);
     let page = page(&mut aggregator);
     assert!(page.contains("corelog_shard_responding{shard=\"1\"} 0\n"));
     assert!(page.contains("kafka_server_brokertopicmetrics_messagesin_total 27\n"), "counters are monotonic");
@@ -115,8 +115,8 @@ fn unresponsive_shard_keeps_last_snapshot() {
 /// Required by both exposition formats.
 #[test]
 fn families_are_contiguous_and_samples_unique() {
-    let mut aggregator = Report::new(2);
-    hosts().into_iter().enumerate().for_each(|(reactor, figures)| aggregator.answered(reactor, figures));
+    let mut aggregator = Aggregator::new(2);
+    snapshots().into_iter().enumerate().for_each(|(reactor, figures)| aggregator.record(reactor, figures));
     let page = page(&mut aggregator);
     let (mut families, mut samples, mut family) = (BTreeSet::new(), BTreeSet::new(), "");
     for line in page.lines().filter(|line| *line != "# EOF") {
@@ -143,7 +143,7 @@ fn families_are_contiguous_and_samples_unique() {
 
 #[test]
 fn process_metrics_are_available_during_recovery() {
-    let page = encode(Report::new(3).page(Phase::Recovering, 1));
+    let page = encode(Aggregator::new(3).page(Phase::Recovering, 1));
     assert!(
         page.contains("corelog_phase{phase=\"recovering\"} 1\n") && page.contains("process_resident_memory_bytes ")
     );

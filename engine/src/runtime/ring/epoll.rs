@@ -19,7 +19,7 @@ use super::op::{BACKOFF_US, FileOp, Op};
 use super::pool::Pool;
 use super::{Completion, DRAIN_MAX, Token};
 use crate::runtime::clock;
-use crate::runtime::notifier::Bell;
+use crate::runtime::notifier::Notifier;
 use crate::runtime::provided::{CHUNK_BYTES, ProvidedBuffers};
 
 /// Event data of the timer and of the pools' notifier. All other events carry their descriptor.
@@ -49,7 +49,7 @@ pub(super) struct EpollDriver {
     /// Runs durable writes, so that a journal commit never queues behind write-back or reads.
     commit_pool: Pool,
     bulk_pool: Pool,
-    notifier: Arc<Bell>,
+    notifier: Arc<Notifier>,
     /// Calls of `epoll_wait`.
     pub(super) waits: u64,
 }
@@ -84,7 +84,7 @@ impl EpollDriver {
     pub(super) fn new() -> io::Result<Self> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         let timer = TimerFd::new(ClockId::CLOCK_MONOTONIC, TimerFlags::TFD_CLOEXEC)?;
-        let notifier = Arc::new(Bell::new()?);
+        let notifier = Arc::new(Notifier::new()?);
         epoll.add(&timer, EpollEvent::new(READ_EDGE, TIMER))?;
         register(&epoll, notifier.descriptor(), EpollEvent::new(READ_EDGE, POOLS))?;
         Ok(Self {
@@ -140,7 +140,7 @@ impl EpollDriver {
                 fd => self.handle_event(fd as RawFd, self.events[index].events(), buffers),
             }
         }
-        if self.notifier.answer() {
+        if self.notifier.take_pending() {
             self.commit_pool.collect(&mut self.completions);
             self.bulk_pool.collect(&mut self.completions);
         }

@@ -14,7 +14,7 @@ use nix::unistd::Pid;
 
 use super::op::FileOp;
 use super::{Completion, Token};
-use crate::runtime::notifier::Bell;
+use crate::runtime::notifier::Notifier;
 
 const THREADS_MAX: usize = 8;
 
@@ -28,7 +28,7 @@ pub(super) struct Pool {
 struct Shared {
     queues: Mutex<Queues>,
     submitted: Condvar,
-    notifier: Arc<Bell>,
+    notifier: Arc<Notifier>,
 }
 
 #[derive(Default)]
@@ -40,7 +40,7 @@ struct Queues {
 
 impl Pool {
     /// Starts a pool with one thread. `notifier` is signalled after each completion.
-    pub(super) fn new(notifier: Arc<Bell>) -> io::Result<Self> {
+    pub(super) fn new(notifier: Arc<Notifier>) -> io::Result<Self> {
         let shared = Arc::new(Shared { queues: Mutex::default(), submitted: Condvar::new(), notifier });
         let mut pool = Self { shared, threads: 0, in_flight: 0 };
         pool.spawn()?;

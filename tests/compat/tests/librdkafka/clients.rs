@@ -82,9 +82,9 @@ fn now_ms() -> i64 {
         .expect("in range")
 }
 
-fn new_topic_name(what: &str) -> String {
+fn new_topic_name(label: &str) -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    format!("librdkafka-{what}-{}-{}-{}", now_ms(), std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
+    format!("librdkafka-{label}-{}-{}-{}", now_ms(), std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 fn client_config(broker: &Broker) -> ClientConfig {
@@ -420,9 +420,9 @@ fn seek_by_offset_and_timestamp() {
         (records[299].timestamp_ms, Offset::Offset(299)),
         (records[299].timestamp_ms + 1, Offset::End),
     ] {
-        let mut asked = TopicPartitionList::new();
-        asked.add_partition_offset(&topic, 0, Offset::Offset(timestamp_ms)).expect("valid offset");
-        let found = consumer.offsets_for_times(asked, WAIT_MAX).expect("response");
+        let mut query = TopicPartitionList::new();
+        query.add_partition_offset(&topic, 0, Offset::Offset(timestamp_ms)).expect("valid offset");
+        let found = consumer.offsets_for_times(query, WAIT_MAX).expect("response");
         assert_eq!(found.elements()[0].offset(), expected, "at {timestamp_ms}");
     }
 }
@@ -537,7 +537,7 @@ fn records_survive_restart() {
             let status = broker.stop();
             assert!(status.success(), "{status} after SIGTERM; stderr:\n{}", broker.stderr());
         }
-        broker.start_again();
+        broker.restart();
         assert_same(&consume(&broker, &topic, 0, Offset::Beginning), &written, 0);
     }
 }
@@ -566,7 +566,7 @@ fn idempotent_producer_survives_broker_kill() {
     assert_offsets(0, 100);
     broker.kill();
     send(100);
-    broker.start_again_at(address);
+    broker.restart_at(address);
     assert_offsets(100, 100);
     assert_same(&consume(&broker, &topic, 0, Offset::Beginning), &written, 0);
 }
@@ -587,6 +587,6 @@ fn spliced_segments_are_readable() {
     }
     // After a restart the records are only in segment files.
     broker.stop();
-    broker.start_again();
+    broker.restart();
     assert_same(&consume(&broker, "spliced", 0, Offset::Beginning), &written, 0);
 }

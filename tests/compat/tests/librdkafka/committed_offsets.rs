@@ -85,9 +85,9 @@ fn group_resumes_after_broker_kill() {
         first.commit_consumer_state(CommitMode::Sync).expect("commit");
     }
     produce(&broker, "t", 400..600);
-    if broker.is_ours() {
+    if broker.is_child_process() {
         broker.kill();
-        broker.start_again();
+        broker.restart();
     }
     let second = member(&broker, "g", &[]);
     assert_eq!(committed(&second, "t"), vec![Offset::Offset(100); PARTITIONS as usize]);
@@ -97,9 +97,9 @@ fn group_resumes_after_broker_kill() {
     assert_eq!(after, (400..600).collect(), "committed records must not be redelivered");
     second.commit_consumer_state(CommitMode::Sync).expect("commit");
     drop(second);
-    if broker.is_ours() {
+    if broker.is_child_process() {
         broker.kill();
-        broker.start_again_on(1);
+        broker.restart_with_cores(1);
         let third = member(&broker, "g", &[]);
         assert_eq!(committed(&third, "t"), vec![Offset::Offset(150); PARTITIONS as usize]);
         assert!(!broker.stderr().contains("panicked"), "{}", broker.stderr());

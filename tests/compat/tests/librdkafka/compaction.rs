@@ -24,8 +24,8 @@ fn create(broker: &Broker) {
     let configs = [("cleanup.policy", "compact"), ("segment.bytes", "60000"), ("min.cleanable.dirty.ratio", "0.1")];
     let configs = configs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let new = NewTopic { name: TOPIC.to_owned(), partitions: Some(1), configs, ..Default::default() };
-    let answer = driver.call(admin::create_topics(vec![new], false)).expect("response");
-    assert_eq!(admin::topics_created(&answer).expect("decode response")[0].result, Ok(()));
+    let response = driver.call(admin::create_topics(vec![new], false)).expect("response");
+    assert_eq!(admin::topics_created(&response).expect("decode response")[0].result, Ok(()));
 }
 
 /// The latest value of each live key.
@@ -106,7 +106,7 @@ fn keeps_latest_value_per_key() {
         if round % 2 == 0 {
             // Interrupt the cleaner at an arbitrary point.
             broker.kill();
-            broker.start_again();
+            broker.restart();
         }
         let (_, last, read) = read(&broker);
         assert_eq!((last, read), (written as i64 - 1, view.clone()));
@@ -122,6 +122,6 @@ fn keeps_latest_value_per_key() {
         assert!(Instant::now() < deadline, "{count} of {written} records are left: {}", broker.stderr());
     }
     assert!(broker.stop().success());
-    broker.start_again();
+    broker.restart();
     assert_eq!(read(&broker).2, view);
 }

@@ -95,7 +95,7 @@ fn topic_configs_persist() {
         assert_eq!(setting(&broker, "retention.ms"), (text("604800000"), ConfigSource::Default));
         let status = broker.stop();
         assert!(status.success(), "{status} after SIGTERM; stderr:\n{}", broker.stderr());
-        broker.start_again();
+        broker.restart();
     }
 }
 
@@ -107,8 +107,8 @@ fn dynamic_broker_configs_persist() {
     assert_eq!(created, [Ok(TOPIC.to_string())]);
     let this = ResourceSpecifier::Broker(1);
     alter(&broker, this, &[("message.max.bytes", "2000"), ("log.retention.ms", "-1")]);
-    for refused in ["num.partitions", "log.segment.bytes"] {
-        alter(&broker, this, &[(refused, "3")]);
+    for rejected in ["num.partitions", "log.segment.bytes"] {
+        alter(&broker, this, &[(rejected, "3")]);
     }
     let text = |value: &str| Some(value.to_string());
     for _ in 0..2 {
@@ -117,6 +117,6 @@ fn dynamic_broker_configs_persist() {
         assert_eq!(outcomes(&broker, &[1000, 3000]), [None, Some(RDKafkaErrorCode::MessageSizeTooLarge)]);
         let status = broker.stop();
         assert!(status.success(), "{status} after SIGTERM; stderr:\n{}", broker.stderr());
-        broker.start_again();
+        broker.restart();
     }
 }

@@ -16,10 +16,10 @@ use corelog_tests::harness::groups::Group;
 use corelog_wire::error_code::ErrorCode;
 
 use load::Load;
-use member::{Member, Role, Told};
+use member::{Member, MemberConfig, MemberEvent};
 
 /// Time allowed to stabilize after a fault. The session timeout is 3 s and the rebalance timeout 6 s.
-const SETTLE_MAX: Duration = Duration::from_secs(45);
+const STABILIZE_TIMEOUT: Duration = Duration::from_secs(45);
 
 const GROUP: &str = "under-fire";
 const TOPIC: &str = "fire";
@@ -28,14 +28,14 @@ const PARTITIONS: usize = 6;
 const PROGRESS: i64 = 100;
 
 /// A broker and the observed state of a group of consumer processes.
-struct Fire {
+struct Fixture {
     broker: Broker,
     client: Option<Client>,
     strategy: &'static str,
     /// How many dynamic members were started.
     members: usize,
-    teller: Sender<Told>,
-    told: Receiver<Told>,
+    event_sender: Sender<MemberEvent>,
+    reports: Receiver<MemberEvent>,
     consumed: [BTreeSet<i64>; PARTITIONS],
     /// Highest commit acknowledged to a member, per partition.
     acknowledged: [i64; PARTITIONS],
@@ -48,7 +48,7 @@ fn index(partition: i32) -> usize {
     usize::try_from(partition).expect("in range")
 }
 
-impl Fire {
+impl Fixture {
     fn start(cores: u32, strategy: &'static str) -> Self {
         let broker = Options::new()
             .cores(cores)
@@ -59,14 +59,14 @@ impl Fire {
         let partitions = i32::try_from(PARTITIONS).expect("in range");
         assert_eq!(client.create_topic(TOPIC, partitions).expect("response"), ErrorCode::NONE);
         client.await_coordinator(GROUP).expect("a coordinator");
-        let (teller, told) = mpsc::channel();
+        let (event_sender, reports) = mpsc::channel();
         Self {
             broker,
             client: Some(client),
             strategy,
             members: 0,
-            teller,
-            told,
+            event_sender,
+            reports,
             consumed: [const { BTreeSet::new() }; PARTITIONS],
             acknowledged: [-1; PARTITIONS],
             committed: [-1; PARTITIONS],
@@ -75,7 +75,7 @@ impl Fire {
     }
 
     fn start_member(&self, name: &str, is_static: bool) -> Member {
-        let role = Role {
+        let role = MemberConfig {
             bootstrap: self.broker.bootstrap(),
             group: GROUP.to_owned(),
             topic: TOPIC.to_owned(),
@@ -83,7 +83,7 @@ impl Fire {
             name: name.to_owned(),
             is_static,
         };
-        Member::start(&role, self.teller.clone())
+        Member::start(&role, self.event_sender.clone())
     }
 
     /// Starts a dynamic member.
@@ -94,23 +94,23 @@ impl Fire {
 
     /// Kills the broker and restarts it on the same address. Does nothing for an external broker.
     fn restart_broker(&mut self) {
-        if !self.broker.is_ours() {
+        if !self.broker.is_child_process() {
             return;
         }
         let address = self.broker.address();
         self.broker.kill();
         self.client = None;
-        self.broker.start_again_at(address);
+        self.broker.restart_at(address);
     }
 
     /// Drains member events, refreshes the group state and checks the committed offsets.
-    fn look(&mut self) {
-        let first = self.told.recv_timeout(Duration::from_millis(20));
-        for told in first.into_iter().chain(self.told.try_iter()) {
-            match told {
-                Told::Record(partition, offset) => _ = self.consumed[index(partition)].insert(offset),
-                Told::Failed(why) => panic!("member failed: {why}"),
-                Told::Committed(partition, offset) => {
+    fn poll(&mut self) {
+        let first = self.reports.recv_timeout(Duration::from_millis(20));
+        for reports in first.into_iter().chain(self.reports.try_iter()) {
+            match reports {
+                MemberEvent::Record(partition, offset) => _ = self.consumed[index(partition)].insert(offset),
+                MemberEvent::Failed(why) => panic!("member failed: {why}"),
+                MemberEvent::Committed(partition, offset) => {
                     let highest = &mut self.acknowledged[index(partition)];
                     *highest = offset.max(*highest);
                 }
@@ -141,102 +141,102 @@ impl Fire {
     }
 
     #[track_caller]
-    fn await_that(&mut self, what: &str, is_so: impl Fn(&Self) -> bool) {
-        let deadline = Instant::now() + SETTLE_MAX;
-        while !is_so(self) {
-            assert!(Instant::now() < deadline, "{what}: timed out; {:?}, {:?}", self.group, self.committed);
-            self.look();
+    fn wait_until(&mut self, step: &str, condition: impl Fn(&Self) -> bool) {
+        let deadline = Instant::now() + STABILIZE_TIMEOUT;
+        while !condition(self) {
+            assert!(Instant::now() < deadline, "{step}: timed out; {:?}, {:?}", self.group, self.committed);
+            self.poll();
         }
     }
 
-    fn is(&self, state: &str, clients: &[&str]) -> bool {
+    fn has_state(&self, state: &str, clients: &[&str]) -> bool {
         self.group.as_ref().is_some_and(|group| group.state == state && group.clients == clients)
     }
 
     /// Waits until the group is stable with exactly these members and has made progress.
     #[track_caller]
-    fn settles_with(&mut self, fixed: &[&Member], others: &[Member], what: &str) {
-        let mut clients: Vec<_> = fixed.iter().copied().chain(others).map(Member::name).collect();
+    fn assert_stable(&mut self, static_member: &[&Member], others: &[Member], step: &str) {
+        let mut clients: Vec<_> = static_member.iter().copied().chain(others).map(Member::name).collect();
         clients.sort_unstable();
         let began = Instant::now();
         self.group = None;
-        self.await_that(what, |fire| fire.is("Stable", &clients));
+        self.wait_until(step, |fixture| fixture.has_state("Stable", &clients));
         let settled = began.elapsed();
         let goal = self.committed.iter().sum::<i64>() + PROGRESS;
-        self.await_that(what, |fire| fire.committed.iter().sum::<i64>() >= goal);
-        println!("{what}: stable after {settled:?}, progress after {:?}", began.elapsed());
+        self.wait_until(step, |fixture| fixture.committed.iter().sum::<i64>() >= goal);
+        println!("{step}: stable after {settled:?}, progress after {:?}", began.elapsed());
     }
 }
 
-fn under_fire(cores: u32, strategy: &'static str) {
-    let mut fire = Fire::start(cores, strategy);
-    let load = Load::start(&fire.broker.bootstrap(), TOPIC);
-    let fixed = fire.start_member("fixed", true);
-    let mut members = vec![fire.member(), fire.member()];
-    fire.settles_with(&[&fixed], &members, "three members join");
-    members.extend([fire.member(), fire.member()]);
-    fire.settles_with(&[&fixed], &members, "two more join");
+fn run_faults(cores: u32, strategy: &'static str) {
+    let mut fixture = Fixture::start(cores, strategy);
+    let load = Load::start(&fixture.broker.bootstrap(), TOPIC);
+    let static_member = fixture.start_member("fixed", true);
+    let mut members = vec![fixture.member(), fixture.member()];
+    fixture.assert_stable(&[&static_member], &members, "three members join");
+    members.extend([fixture.member(), fixture.member()]);
+    fixture.assert_stable(&[&static_member], &members, "two more join");
     members.remove(0).kill();
-    fire.settles_with(&[&fixed], &members, "one is killed");
+    fixture.assert_stable(&[&static_member], &members, "one is killed");
     members[0].pause();
-    fire.settles_with(&[&fixed], &members[1..], "member paused");
-    members[0].go_on();
-    fire.settles_with(&[&fixed], &members, "member resumed");
-    fire.restart_broker();
-    fire.settles_with(&[&fixed], &members, "the broker is killed");
-    members.push(fire.member());
+    fixture.assert_stable(&[&static_member], &members[1..], "member paused");
+    members[0].resume();
+    fixture.assert_stable(&[&static_member], &members, "member resumed");
+    fixture.restart_broker();
+    fixture.assert_stable(&[&static_member], &members, "the broker is killed");
+    members.push(fixture.member());
     members.remove(0).kill();
-    fire.restart_broker();
-    fire.settles_with(&[&fixed], &members, "broker killed during rebalance");
-    fixed.kill();
-    let fixed = fire.start_member("fixed", true);
-    fire.settles_with(&[&fixed], &members, "a static member is killed and comes back");
+    fixture.restart_broker();
+    fixture.assert_stable(&[&static_member], &members, "broker killed during rebalance");
+    static_member.kill();
+    let static_member = fixture.start_member("fixed", true);
+    fixture.assert_stable(&[&static_member], &members, "a static member is killed and comes back");
     members.remove(0).leave();
-    fire.settles_with(&[&fixed], &members, "one leaves");
+    fixture.assert_stable(&[&static_member], &members, "one leaves");
     let written = load.finish();
     let mut ends = [0; PARTITIONS];
     for (partition, offset) in &written {
         ends[index(*partition)] = ends[index(*partition)].max(offset + 1);
     }
-    fire.await_that("all is consumed", |fire| {
-        ends.iter().zip(&fire.committed).all(|(end, committed)| *end == (*committed).max(0))
+    fixture.wait_until("all is consumed", |fixture| {
+        ends.iter().zip(&fixture.committed).all(|(end, committed)| *end == (*committed).max(0))
     });
-    members.push(fixed);
+    members.push(static_member);
     for member in members {
         member.leave();
     }
-    fire.await_that("all leave", |fire| fire.is("Empty", &[]));
-    let missing = written.iter().find(|(partition, offset)| !fire.consumed[index(*partition)].contains(offset));
+    fixture.wait_until("all leave", |fixture| fixture.has_state("Empty", &[]));
+    let missing = written.iter().find(|(partition, offset)| !fixture.consumed[index(*partition)].contains(offset));
     assert_eq!(missing, None, "every record is consumed");
     assert!(written.len() > 1_000, "too few records: {}", written.len());
 }
 
 #[test]
 fn eager_rebalance_one_shard() {
-    under_fire(1, "range,roundrobin");
+    run_faults(1, "range,roundrobin");
 }
 
 #[test]
 fn cooperative_rebalance_two_shards() {
-    under_fire(2, "cooperative-sticky");
+    run_faults(2, "cooperative-sticky");
 }
 
 /// Smoke test of the fixture. Also the entry point of member subprocesses; see [`member::MEMBER_TEST`].
 #[test]
 fn single_member() {
-    if member::is_member_process() {
+    if member::run_if_member_process() {
         return;
     }
-    let mut fire = Fire::start(1, "range");
-    let load = Load::start(&fire.broker.bootstrap(), TOPIC);
-    let member = fire.member();
-    fire.settles_with(&[&member], &[], "member joins");
+    let mut fixture = Fixture::start(1, "range");
+    let load = Load::start(&fixture.broker.bootstrap(), TOPIC);
+    let member = fixture.member();
+    fixture.assert_stable(&[&member], &[], "member joins");
     let written = load.finish();
     let end: i64 = i64::try_from(written.len()).expect("in range");
-    fire.await_that("all records committed", |fire| {
-        fire.committed.iter().map(|offset| (*offset).max(0)).sum::<i64>() == end
+    fixture.wait_until("all records committed", |fixture| {
+        fixture.committed.iter().map(|offset| (*offset).max(0)).sum::<i64>() == end
     });
     member.leave();
-    fire.await_that("group empty", |fire| fire.is("Empty", &[]));
-    assert!(written.iter().all(|(partition, offset)| fire.consumed[index(*partition)].contains(offset)));
+    fixture.wait_until("group empty", |fixture| fixture.has_state("Empty", &[]));
+    assert!(written.iter().all(|(partition, offset)| fixture.consumed[index(*partition)].contains(offset)));
 }

@@ -17,7 +17,7 @@ use corelog_client::driver::Driver;
 use corelog_client::group_member::assignor::Assignor;
 use corelog_client::group_member::{GroupConfig, GroupEvent};
 use corelog_client::offsets::offsets;
-use corelog_client::producer::{Acks, Refusal};
+use corelog_client::producer::{Acks, EnqueueError};
 use corelog_tests::harness::broker::{Broker, Options, binary};
 use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::NewRecord;
@@ -56,16 +56,16 @@ fn corelog(broker: &Broker, arguments: &[&str], input: &[u8]) -> String {
         .expect("running process");
     child.stdin.take().expect("piped").write_all(input).expect("write");
     let output = child.wait_with_output().expect("process exit");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.is_empty(), "{arguments:?}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && stderr.is_empty(), "{arguments:?}: {stderr}");
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
 /// A record as librdkafka saw it: partition, key, value, headers.
-type Seen = (i32, Option<String>, Option<String>, Vec<(String, Option<String>)>);
+type ConsumedRecord = (i32, Option<String>, Option<String>, Vec<(String, Option<String>)>);
 
 /// Reads all partitions of a topic to their ends with librdkafka; offsets must have no gap.
-fn read_with_librdkafka(broker: &Broker, topic: &str, partitions: i32) -> Vec<Seen> {
+fn read_with_librdkafka(broker: &Broker, topic: &str, partitions: i32) -> Vec<ConsumedRecord> {
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", broker.bootstrap())
         .set("group.id", "not-a-group")
@@ -132,8 +132,8 @@ fn driver(broker: &Broker, change: impl FnOnce(&mut OwnConfig)) -> Driver {
 
 fn create_topic(driver: &mut Driver, topic: &str, partitions: i32) {
     let new = NewTopic { name: topic.to_owned(), partitions: Some(partitions), ..Default::default() };
-    let answer = driver.call(admin::create_topics(vec![new], false)).expect("response");
-    let created = admin::topics_created(&answer).expect("decode response");
+    let response = driver.call(admin::create_topics(vec![new], false)).expect("response");
+    let created = admin::topics_created(&response).expect("decode response");
     assert_eq!((created.len(), created[0].result.clone()), (1, Ok(())));
 }
 
@@ -149,7 +149,7 @@ fn read(driver: &mut Driver, topic: &str, partitions: i32) -> BTreeMap<i32, Vec<
     while left > 0 {
         assert!(Instant::now() < deadline, "timed out reading {topic}");
         match driver.client_mut().0.take_read() {
-            None => driver.turn(Duration::from_secs(1)),
+            None => driver.poll(Duration::from_secs(1)),
             Some(ReadEvent::Failed { error, .. }) => panic!("{topic}: {error}"),
             Some(ReadEvent::Fetched(fetched)) => {
                 let values = values.entry(fetched.partition).or_default();
@@ -181,13 +181,14 @@ fn librdkafka_reads_cli_records() {
         let arguments = ["produce", &topic, "-k", ":", "-z", codec, "-H", "from=corelog", "-H", "empty="];
         corelog(&broker, &arguments, lines.as_bytes());
         let mut seen = read_with_librdkafka(&broker, &topic, PARTITIONS);
-        let number = |seen: &Seen| seen.2.as_ref().and_then(|value| value.strip_prefix("value ")?.parse::<u32>().ok());
+        let number =
+            |seen: &ConsumedRecord| seen.2.as_ref().and_then(|value| value.strip_prefix("value ")?.parse::<u32>().ok());
         seen.sort_by_key(|seen| number(seen).expect("a number"));
         assert_eq!(seen.len(), 2000, "{codec}");
         let headers = [("from", "corelog"), ("empty", "")].map(|(key, value)| (key.to_owned(), Some(value.to_owned())));
-        for (index, (_, key, value, of)) in seen.iter().enumerate() {
+        for (index, (_, key, value, actual_headers)) in seen.iter().enumerate() {
             assert_eq!((key, value), (&Some(format!("key-{}", index % 37)), &Some(format!("value {index}"))));
-            assert_eq!(of, &headers);
+            assert_eq!(actual_headers, &headers);
         }
     }
 }
@@ -204,17 +205,17 @@ fn partitioner_matches_librdkafka() {
     corelog(&broker, &["produce", &ours, "--key-separator", "="], lines.as_bytes());
     let records: Vec<_> = keys.iter().map(|key| (Some(key.as_str()), Some("v"))).collect();
     write_with_librdkafka(&broker, &theirs, "none", &records);
-    let places = |topic: &str| {
-        let mut places: Vec<_> = read_with_librdkafka(&broker, topic, PARTITIONS)
+    let placements = |topic: &str| {
+        let mut placements: Vec<_> = read_with_librdkafka(&broker, topic, PARTITIONS)
             .into_iter()
             .map(|(partition, key, ..)| (key, partition))
             .collect();
-        places.sort();
-        places
+        placements.sort();
+        placements
     };
-    let ours = places(&ours);
+    let ours = placements(&ours);
     assert_eq!(ours.len(), keys.len());
-    assert_eq!(ours, places(&theirs));
+    assert_eq!(ours, placements(&theirs));
 }
 
 #[test]
@@ -279,7 +280,7 @@ fn write(
     mut before: impl FnMut(i32, &mut Driver),
 ) -> usize {
     let (client, _) = driver.client_mut();
-    client.want_topic(topic);
+    client.track_topic(topic);
     let mut delivered = 0;
     let mut take = |driver: &mut Driver| {
         while let Some(delivery) = driver.client_mut().0.take_delivery() {
@@ -296,13 +297,13 @@ fn write(
             let (client, now) = driver.client_mut();
             match client.produce(now, topic, Some(number % partitions), &record, number as u64) {
                 Ok(()) => break,
-                Err(Refusal::NoPartition) => panic!("{topic} has {partitions} partitions"),
-                Err(Refusal::Full | Refusal::Unknown) => driver.turn(Duration::from_millis(50)),
+                Err(EnqueueError::NoPartition) => panic!("{topic} has {partitions} partitions"),
+                Err(EnqueueError::Full | EnqueueError::Unknown) => driver.poll(Duration::from_millis(50)),
             }
             take(driver);
         }
         if number % 50 == 0 {
-            driver.turn(Duration::ZERO);
+            driver.poll(Duration::ZERO);
         }
         take(driver);
     }
@@ -310,7 +311,7 @@ fn write(
     let deadline = Instant::now() + WAIT_MAX;
     while !driver.client().is_drained() {
         assert!(Instant::now() < deadline, "not delivered in time");
-        driver.turn(WAIT_MAX);
+        driver.poll(WAIT_MAX);
         take(driver);
     }
     driver.client_mut().0.set_flushing(false);
@@ -332,7 +333,7 @@ fn idempotent_producer_survives_broker_kill() {
     let written = write(&mut driver, &topic, 4, 0..NUMBERS, |number, _| {
         if number > 0 && number % 5000 == 0 {
             broker.kill();
-            broker.start_again_at(address);
+            broker.restart_at(address);
             kills += 1;
         }
     });
@@ -360,7 +361,7 @@ fn consumer_reconnects_after_restart() {
         while seen.len() < 10 * (round as usize + 1) {
             assert!(Instant::now() < deadline, "nothing more is read: {seen:?}");
             match reader.client_mut().0.take_read() {
-                None => reader.turn(Duration::from_secs(1)),
+                None => reader.poll(Duration::from_secs(1)),
                 Some(ReadEvent::Failed { error, .. }) => panic!("{error}"),
                 Some(ReadEvent::Fetched(fetched)) => {
                     let _ = fetched
@@ -377,7 +378,7 @@ fn consumer_reconnects_after_restart() {
         } else {
             assert!(broker.stop().success());
         }
-        broker.start_again_at(address);
+        broker.restart_at(address);
     }
     assert!(seen.into_iter().eq((0..30).map(|number| number.to_string())));
 }
@@ -400,7 +401,7 @@ impl Member {
         Self { driver, seen: Vec::new() }
     }
 
-    fn turn(&mut self) {
+    fn poll(&mut self) {
         while let Some(event) = self.driver.client_mut().0.take_group_event() {
             assert!(!matches!(event, GroupEvent::Failed(_) | GroupEvent::CommitFailed(_)), "{event:?}");
         }
@@ -413,16 +414,16 @@ impl Member {
                 })
                 .expect("valid batch");
             let client = self.driver.client_mut().0;
-            client.consumed(&fetched.topic, fetched.partition, fetched.next, fetched.leader_epoch);
+            client.mark_consumed(&fetched.topic, fetched.partition, fetched.next, fetched.leader_epoch);
         }
-        self.driver.turn(Duration::from_millis(10));
+        self.driver.poll(Duration::from_millis(10));
     }
 
     /// Returns the assignment, which is empty during a rebalance.
     fn partitions(&self) -> Vec<i32> {
         let client = self.driver.client();
         let partitions = client.group_partitions().map(|(_, partition)| *partition);
-        if client.is_group_settled() { partitions.collect() } else { Vec::new() }
+        if client.is_group_stable() { partitions.collect() } else { Vec::new() }
     }
 
     fn leave(mut self) -> Vec<i32> {
@@ -430,7 +431,7 @@ impl Member {
         client.leave_group(now, WAIT_MAX);
         let left = self.driver.until(WAIT_MAX, |client| client.is_out_of_group().then_some(()));
         assert!(left.is_some(), "timed out leaving the group");
-        self.turn();
+        self.poll();
         self.seen
     }
 }
@@ -475,7 +476,7 @@ fn until(what: &str, mut done: impl FnMut() -> bool) {
 }
 
 /// Whether the assignments are non-empty, disjoint and cover all partitions.
-fn share_all(parts: &[Vec<i32>], partitions: i32) -> bool {
+fn is_complete_assignment(parts: &[Vec<i32>], partitions: i32) -> bool {
     let mut all: Vec<i32> = parts.iter().flatten().copied().collect();
     all.sort_unstable();
     parts.iter().all(|part| !part.is_empty()) && all.into_iter().eq(0..partitions)
@@ -488,53 +489,53 @@ fn has_all(seen: &[&[i32]], numbers: i32) -> bool {
 
 #[test]
 fn mixed_group_rebalances() {
-    const SHARED: i32 = 6;
+    const GROUP_PARTITIONS: i32 = 6;
     let broker = Options::new().start_or_external();
     for assignor in Assignor::ALL {
         let (topic, group) = (new_topic_name("mixed"), new_topic_name("mixed"));
         let mut writer = driver(&broker, |_| {});
-        create_topic(&mut writer, &topic, SHARED);
-        write(&mut writer, &topic, SHARED, 0..600, |_, _| {});
+        create_topic(&mut writer, &topic, GROUP_PARTITIONS);
+        write(&mut writer, &topic, GROUP_PARTITIONS, 0..600, |_, _| {});
         let mut ours = Member::join(&broker, &group, &topic, &[assignor]);
         let theirs = join_librdkafka(&broker, &group, &topic, assignor);
         let mut seen = Vec::new();
         until("both have partitions", || {
-            ours.turn();
+            ours.poll();
             poll_librdkafka(&theirs, &mut seen);
-            share_all(&[ours.partitions(), partitions_of_librdkafka(&theirs)], SHARED)
+            is_complete_assignment(&[ours.partitions(), partitions_of_librdkafka(&theirs)], GROUP_PARTITIONS)
         });
-        write(&mut writer, &topic, SHARED, 600..1200, |_, _| {});
+        write(&mut writer, &topic, GROUP_PARTITIONS, 600..1200, |_, _| {});
         until("both together have read everything", || {
-            ours.turn();
+            ours.poll();
             poll_librdkafka(&theirs, &mut seen);
             has_all(&[&ours.seen, &seen], 1200)
         });
         // The librdkafka member leaves, and ours resumes from its offsets.
         theirs.unsubscribe();
         until("ours has all partitions", || {
-            ours.turn();
+            ours.poll();
             poll_librdkafka(&theirs, &mut seen);
-            share_all(&[ours.partitions()], SHARED)
+            is_complete_assignment(&[ours.partitions()], GROUP_PARTITIONS)
         });
         drop(theirs);
-        write(&mut writer, &topic, SHARED, 1200..1300, |_, _| {});
+        write(&mut writer, &topic, GROUP_PARTITIONS, 1200..1300, |_, _| {});
         until("our member has caught up", || {
-            ours.turn();
+            ours.poll();
             has_all(&[&ours.seen, &seen], 1300)
         });
         // A new librdkafka member joins, then ours leaves.
         let theirs = join_librdkafka(&broker, &group, &topic, assignor);
         until("the new one has partitions", || {
-            ours.turn();
+            ours.poll();
             poll_librdkafka(&theirs, &mut seen);
-            share_all(&[ours.partitions(), partitions_of_librdkafka(&theirs)], SHARED)
+            is_complete_assignment(&[ours.partitions(), partitions_of_librdkafka(&theirs)], GROUP_PARTITIONS)
         });
         let ours = ours.leave();
         until("theirs has all partitions", || {
             poll_librdkafka(&theirs, &mut seen);
-            share_all(&[partitions_of_librdkafka(&theirs)], SHARED)
+            is_complete_assignment(&[partitions_of_librdkafka(&theirs)], GROUP_PARTITIONS)
         });
-        write(&mut writer, &topic, SHARED, 1300..1400, |_, _| {});
+        write(&mut writer, &topic, GROUP_PARTITIONS, 1300..1400, |_, _| {});
         until("librdkafka has caught up", || {
             poll_librdkafka(&theirs, &mut seen);
             has_all(&[&ours, &seen], 1400)
@@ -544,35 +545,35 @@ fn mixed_group_rebalances() {
 
 #[test]
 fn graceful_rebalances_deliver_exactly_once() {
-    const SHARED: i32 = 5;
+    const GROUP_PARTITIONS: i32 = 5;
     let broker = Options::new().start_or_external();
     for assignors in [&[Assignor::Range][..], &[Assignor::RoundRobin], &[Assignor::CooperativeSticky], &Assignor::ALL] {
         let (topic, group) = (new_topic_name("ours"), new_topic_name("ours"));
         let mut writer = driver(&broker, |_| {});
-        create_topic(&mut writer, &topic, SHARED);
-        write(&mut writer, &topic, SHARED, 0..500, |_, _| {});
+        create_topic(&mut writer, &topic, GROUP_PARTITIONS);
+        write(&mut writer, &topic, GROUP_PARTITIONS, 0..500, |_, _| {});
         let mut one = Member::join(&broker, &group, &topic, assignors);
         let mut two = Member::join(&broker, &group, &topic, assignors);
         until("two members are assigned", || {
-            one.turn();
-            two.turn();
-            share_all(&[one.partitions(), two.partitions()], SHARED)
+            one.poll();
+            two.poll();
+            is_complete_assignment(&[one.partitions(), two.partitions()], GROUP_PARTITIONS)
         });
         let mut three = Member::join(&broker, &group, &topic, assignors);
-        write(&mut writer, &topic, SHARED, 500..1000, |_, _| {});
+        write(&mut writer, &topic, GROUP_PARTITIONS, 500..1000, |_, _| {});
         until("three members are assigned", || {
-            one.turn();
-            two.turn();
-            three.turn();
-            share_all(&[one.partitions(), two.partitions(), three.partitions()], SHARED)
+            one.poll();
+            two.poll();
+            three.poll();
+            is_complete_assignment(&[one.partitions(), two.partitions(), three.partitions()], GROUP_PARTITIONS)
         });
         let mut seen = one.leave();
-        write(&mut writer, &topic, SHARED, 1000..1500, |_, _| {});
+        write(&mut writer, &topic, GROUP_PARTITIONS, 1000..1500, |_, _| {});
         until("the remaining members have caught up", || {
-            two.turn();
-            three.turn();
+            two.poll();
+            three.poll();
             let is_read = has_all(&[&seen, &two.seen, &three.seen], 1500);
-            is_read && share_all(&[two.partitions(), three.partitions()], SHARED)
+            is_read && is_complete_assignment(&[two.partitions(), three.partitions()], GROUP_PARTITIONS)
         });
         seen.extend(two.leave());
         seen.extend(three.leave());
@@ -583,50 +584,50 @@ fn graceful_rebalances_deliver_exactly_once() {
 
 #[test]
 fn failed_member_partitions_are_reassigned() {
-    const SHARED: i32 = 4;
+    const GROUP_PARTITIONS: i32 = 4;
     let broker = Options::new().start_or_external();
     let (topic, group) = (new_topic_name("dies"), new_topic_name("dies"));
     let mut writer = driver(&broker, |_| {});
-    create_topic(&mut writer, &topic, SHARED);
-    write(&mut writer, &topic, SHARED, 0..400, |_, _| {});
+    create_topic(&mut writer, &topic, GROUP_PARTITIONS);
+    write(&mut writer, &topic, GROUP_PARTITIONS, 0..400, |_, _| {});
     let mut one = Member::join(&broker, &group, &topic, &[Assignor::Range]);
     let mut two = Member::join(&broker, &group, &topic, &[Assignor::Range]);
     until("two members are assigned", || {
-        one.turn();
-        two.turn();
-        share_all(&[one.partitions(), two.partitions()], SHARED)
+        one.poll();
+        two.poll();
+        is_complete_assignment(&[one.partitions(), two.partitions()], GROUP_PARTITIONS)
     });
     let seen = std::mem::take(&mut one.seen);
     drop(one);
-    write(&mut writer, &topic, SHARED, 400..800, |_, _| {});
+    write(&mut writer, &topic, GROUP_PARTITIONS, 400..800, |_, _| {});
     until("the other one takes over", || {
-        two.turn();
-        share_all(&[two.partitions()], SHARED) && has_all(&[&seen, &two.seen], 800)
+        two.poll();
+        is_complete_assignment(&[two.partitions()], GROUP_PARTITIONS) && has_all(&[&seen, &two.seen], 800)
     });
     two.leave();
 }
 
 #[test]
 fn member_survives_broker_kill() {
-    const SHARED: i32 = 4;
+    const GROUP_PARTITIONS: i32 = 4;
     let mut broker = Broker::start();
     let address = broker.address();
     let (topic, group) = (new_topic_name("outlives"), new_topic_name("outlives"));
     let mut writer = driver(&broker, |_| {});
-    create_topic(&mut writer, &topic, SHARED);
+    create_topic(&mut writer, &topic, GROUP_PARTITIONS);
     let mut member = Member::join(&broker, &group, &topic, &[Assignor::CooperativeSticky]);
     for round in 0..3 {
-        write(&mut writer, &topic, SHARED, round * 200..(round + 1) * 200, |_, _| {});
+        write(&mut writer, &topic, GROUP_PARTITIONS, round * 200..(round + 1) * 200, |_, _| {});
         until("all records are committed", || {
-            member.turn();
+            member.poll();
             has_all(&[&member.seen], (round + 1) * 200) && member.driver.client().is_group_committed()
         });
         broker.kill();
-        broker.start_again_at(address);
+        broker.restart_at(address);
     }
     until("the member has rejoined", || {
-        member.turn();
-        member.partitions().len() == SHARED as usize
+        member.poll();
+        member.partitions().len() == GROUP_PARTITIONS as usize
     });
     let seen = member.leave();
     assert_eq!(seen.len(), 600, "committed records must not be redelivered");

@@ -65,15 +65,15 @@ fn start() -> Broker {
 }
 
 /// Sets a quota for `client_id`.
-fn limit(client: &mut Client, client_id: &str, key: &str, value: f64) {
+fn set_quota(client: &mut Client, client_id: &str, key: &str, value: f64) {
     let entity = [EntityData { entity_type: "client-id", entity_name: Some(client_id) }];
     let ops = [OpData { key, value, remove: false }];
     let entries = [EntryData { entity: (&entity).into(), ops: (&ops).into() }];
     let request = AlterClientQuotasRequest { entries: (&entries).into(), validate_only: false };
     client.send(1, &request).expect("send request");
     let frame = client.receive().expect("response");
-    let (_, answer) = decode::<AlterClientQuotasRequest<'_>>(&frame, 1).expect("decode response");
-    assert!(answer.entries.iter().all(|entry| entry.error_code.is_none()));
+    let (_, response) = decode::<AlterClientQuotasRequest<'_>>(&frame, 1).expect("decode response");
+    assert!(response.entries.iter().all(|entry| entry.error_code.is_none()));
 }
 
 /// Consumes all records. Returns the time since the first record and the throttle time.
@@ -84,13 +84,13 @@ fn read(broker: &Broker, client_id: &str) -> (Duration, Duration) {
     let mut assignment = TopicPartitionList::new();
     assignment.add_partition_offset(TOPIC, 0, Offset::Beginning).expect("an offset");
     consumer.assign(&assignment).expect("an assignment");
-    let mut begun = None;
+    let mut started = None;
     for number in 0..RECORDS {
         let message = consumer.poll(WAIT_MAX).expect("a record in time").expect("a record");
         assert_eq!((message.offset(), message.payload_len()), (number as i64, RECORD_BYTES));
-        begun.get_or_insert_with(Instant::now);
+        started.get_or_insert_with(Instant::now);
     }
-    let took = begun.expect("there are records").elapsed();
+    let took = started.expect("there are records").elapsed();
     (took, consumer.context().time())
 }
 
@@ -106,7 +106,7 @@ fn consumer_byte_rate_throttles() {
         assert!(client.produce(TOPIC, 0, Some(&batch.build())).expect("response").error.is_none());
     }
     let rate = 100_000;
-    limit(&mut client, "slow", "consumer_byte_rate", f64::from(rate));
+    set_quota(&mut client, "slow", "consumer_byte_rate", f64::from(rate));
     let (took, throttled) = read(&broker, "slow");
     println!("{} bytes in {took:?} at {rate} B/s, throttled for {throttled:?}", RECORDS * RECORD_BYTES);
     // The allowed burst is the quota of all windows together.
@@ -123,15 +123,15 @@ fn request_percentage_throttles() {
     let mut client = Client::connect(broker.address()).expect("connect");
     assert!(client.create_topic(TOPIC, 1).expect("response").is_none());
     // 10 microseconds per second: less than any request takes.
-    limit(&mut client, "busy", "request_percentage", 0.001);
+    set_quota(&mut client, "busy", "request_percentage", 0.001);
     let enough = Duration::from_secs(5);
-    let ask = |client_id: &str, requests_max: usize| {
+    let run_producer = |client_id: &str, requests_max: usize| {
         let config = config(&broker, client_id);
         let producer: BaseProducer<Throttled> = config.create_with_context(Throttled::default()).expect("a producer");
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut requests = 0;
         while producer.context().time() < enough && requests < requests_max {
-            assert!(begun.elapsed() < 2 * WAIT_MAX, "client was not throttled");
+            assert!(started.elapsed() < 2 * WAIT_MAX, "client was not throttled");
             producer
                 .send(BaseRecord::<(), _>::to(TOPIC).payload("x"))
                 .map_err(|(error, _)| error)
@@ -139,12 +139,12 @@ fn request_percentage_throttles() {
             producer.flush(WAIT_MAX).expect("response");
             requests += 1;
         }
-        (requests, begun.elapsed(), producer.context().time())
+        (requests, started.elapsed(), producer.context().time())
     };
-    let (requests, took, throttled) = ask("busy", usize::MAX);
+    let (requests, took, throttled) = run_producer("busy", usize::MAX);
     println!("{requests} requests in {took:?}, throttled for {throttled:?}");
     // Each of the two connections may still have up to one window of throttle time pending.
     assert!(2 * (took + Duration::from_secs(1)) >= throttled, "throttle time {throttled:?} was not enforced");
-    assert_eq!(ask("idle", 100).2, Duration::ZERO, "throttled without a quota");
+    assert_eq!(run_producer("idle", 100).2, Duration::ZERO, "throttled without a quota");
     assert!(broker.stop().success());
 }

@@ -16,18 +16,18 @@ const SEEDS_PER_VERSION: u8 = 3;
 fn main() -> std::io::Result<()> {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match &arguments[..] {
-        [folder] => {
-            let folder = Path::new(folder);
-            targets::names().try_for_each(|target| std::fs::create_dir_all(folder.join(target)))?;
-            write_messages(folder)?;
-            write_batches(folder)?;
+        [dir] => {
+            let dir = Path::new(dir);
+            targets::names().try_for_each(|target| std::fs::create_dir_all(dir.join(target)))?;
+            write_messages(dir)?;
+            write_batches(dir)?;
             for (target, name, seed) in targets::seeds() {
-                write(folder, target, &name, &seed)?;
+                write(dir, target, &name, &seed)?;
             }
-            write_corpus(folder)
+            write_corpus(dir)
         }
-        [option, folder, file] if option == "--pack" => {
-            let inputs = std::fs::read_dir(folder)?.map(|entry| std::fs::read(entry?.path()));
+        [option, dir, file] if option == "--pack" => {
+            let inputs = std::fs::read_dir(dir)?.map(|entry| std::fs::read(entry?.path()));
             let mut inputs = inputs.collect::<Result<Vec<_>, _>>()?;
             inputs.sort_by_key(|input| (input.len(), input.clone()));
             std::fs::write(file, pack(&inputs))
@@ -37,33 +37,33 @@ fn main() -> std::io::Result<()> {
 }
 
 /// Unpacks the stored corpus.
-fn write_corpus(folder: &Path) -> std::io::Result<()> {
+fn write_corpus(dir: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus"))? {
         let entry = entry?;
         let target = entry.file_name();
         for (number, input) in unpack(&std::fs::read(entry.path())?).enumerate() {
-            write(folder, &target.to_string_lossy(), &format!("kept-{number}"), input)?;
+            write(dir, &target.to_string_lossy(), &format!("kept-{number}"), input)?;
         }
     }
     Ok(())
 }
 
 /// Writes messages of every version, bare and framed.
-fn write_messages(folder: &Path) -> std::io::Result<()> {
+fn write_messages(dir: &Path) -> std::io::Result<()> {
     for (entry, version) in every_version() {
         for number in 0..SEEDS_PER_VERSION {
             let choices: Vec<u8> =
                 (0..200_u32).map(|index| (index * 73 + index / 7 * u32::from(number)) as u8 | number).collect();
             let bytes = generate(&entry, version, &choices, number == 1);
             let target = snake_case(&entry.name());
-            write(folder, &target, &format!("v{version}-{number}"), &[&[version as u8], &bytes[..]].concat())?;
+            write(dir, &target, &format!("v{version}-{number}"), &[&[version as u8], &bytes[..]].concat())?;
             if !entry.is_of_api() {
                 // Keys are prefixed with their record type, everything else with its version.
                 let front = if target.ends_with("_key") { entry.api.key } else { version };
                 let bytes = [&front.to_be_bytes()[..], &bytes].concat();
-                write(folder, "version_prefixed", &format!("{target}-v{version}-{number}"), &bytes)?;
+                write(dir, "version_prefixed", &format!("{target}-v{version}-{number}"), &bytes)?;
                 if target.starts_with("consumer_protocol_") {
-                    write(folder, "group_member", &format!("{target}-v{version}-{number}"), &bytes)?;
+                    write(dir, "group_member", &format!("{target}-v{version}-{number}"), &bytes)?;
                 }
             }
             if entry.is_request {
@@ -71,7 +71,7 @@ fn write_messages(folder: &Path) -> std::io::Result<()> {
                 let flexible: &[u8] = if entry.api.is_flexible(version) { &[0] } else { &[] };
                 let frame = [&header[..], &[0, 0, 0, 1, 0, 1, b'c'], flexible, &bytes].concat();
                 let frame = [&(frame.len() as u32).to_be_bytes()[..], &frame].concat();
-                write(folder, "request_frame", &format!("{target}-v{version}-{number}"), &frame)?;
+                write(dir, "request_frame", &format!("{target}-v{version}-{number}"), &frame)?;
             }
         }
     }
@@ -79,19 +79,19 @@ fn write_messages(folder: &Path) -> std::io::Result<()> {
 }
 
 /// Writes a record batch and a compressed block for every codec.
-fn write_batches(folder: &Path) -> std::io::Result<()> {
+fn write_batches(dir: &Path) -> std::io::Result<()> {
     let text = b"what is compressed should repeat, repeat, repeat itself".repeat(4);
     for compression in Compression::ALL {
-        write(folder, "record_batches", compression.name(), &batch(compression))?;
+        write(dir, "record_batches", compression.name(), &batch(compression))?;
         if compression == Compression::None {
             continue;
         }
         let mut compressed = Vec::new();
         compress(compression, None, &text, &mut compressed);
-        write(folder, &format!("codec_{compression}"), "text", &compressed)?;
+        write(dir, &format!("codec_{compression}"), "text", &compressed)?;
     }
     let two = [batch(Compression::None), batch(Compression::Zstd)].concat();
-    write(folder, "record_batches", "two", &two)
+    write(dir, "record_batches", "two", &two)
 }
 
 fn batch(compression: Compression) -> Vec<u8> {
@@ -118,8 +118,8 @@ fn snake_case(name: &str) -> String {
     snake
 }
 
-fn write(folder: &Path, target: &str, name: &str, bytes: &[u8]) -> std::io::Result<()> {
-    let folder = folder.join(target);
-    std::fs::create_dir_all(&folder)?;
-    std::fs::write(folder.join(name), bytes)
+fn write(dir: &Path, target: &str, name: &str, bytes: &[u8]) -> std::io::Result<()> {
+    let dir = dir.join(target);
+    std::fs::create_dir_all(&dir)?;
+    std::fs::write(dir.join(name), bytes)
 }

@@ -18,7 +18,7 @@ use std::time::Instant;
 use clap::Parser;
 
 use list::Mutant;
-use run::{Found, Simulator};
+use run::{Simulator, Violation};
 
 /// Check that the simulator catches deliberate bugs in the broker
 #[derive(Parser)]
@@ -40,8 +40,8 @@ fn main() -> ExitCode {
     match check(&options) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
-        Err(what) => {
-            eprintln!("{what}");
+        Err(message) => {
+            eprintln!("{message}");
             ExitCode::from(2)
         }
     }
@@ -61,7 +61,7 @@ fn check(options: &Options) -> Result<bool, String> {
     eprintln!("building the simulator with {} mutants in {}", mutants.len(), copy.display());
     let simulator = Simulator::build(&copy, &target)?;
     if let Some(found) = simulator.run(0, options.seeds, jobs)? {
-        return Err(format!("baseline failed at seed {}: {}", found.seed, found.what));
+        return Err(format!("baseline failed at seed {}: {}", found.seed, found.message));
     }
     eprintln!("baseline passed {} seeds", options.seeds);
     let chosen = (1..).zip(&mutants);
@@ -84,11 +84,11 @@ fn target() -> Result<PathBuf, String> {
     Ok(target.to_owned())
 }
 
-fn row(mutant: &Mutant, found: Option<&Found>, seeds: u64) -> String {
-    let (after, what) = match found {
-        Some(Found { seed: 1, what }) => ("1 seed".to_owned(), what.replace('|', "\\|")),
-        Some(Found { seed, what }) => (format!("{seed} seeds"), what.replace('|', "\\|")),
+fn row(mutant: &Mutant, found: Option<&Violation>, seeds: u64) -> String {
+    let (after, message) = match found {
+        Some(Violation { seed: 1, message }) => ("1 seed".to_owned(), message.replace('|', "\\|")),
+        Some(Violation { seed, message }) => (format!("{seed} seeds"), message.replace('|', "\\|")),
         None => (format!("**survived {seeds} seeds**"), String::new()),
     };
-    format!("| `{}` | {} | {after} | {what} |", mutant.name, mutant.breaks)
+    format!("| `{}` | {} | {after} | {message} |", mutant.name, mutant.breaks)
 }

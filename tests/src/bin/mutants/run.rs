@@ -16,10 +16,10 @@ pub(crate) struct Simulator(PathBuf);
 
 /// The first violation of a run.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Found {
+pub(crate) struct Violation {
     /// The failing seed. Seeds start at 1.
     pub(crate) seed: u64,
-    pub(crate) what: String,
+    pub(crate) message: String,
 }
 
 impl Simulator {
@@ -45,20 +45,20 @@ impl Simulator {
     ///
     /// # Errors
     /// The simulator could not be run.
-    pub(crate) fn run(&self, mutant: usize, seeds: u64, jobs: usize) -> Result<Option<Found>, String> {
+    pub(crate) fn run(&self, mutant: usize, seeds: u64, jobs: usize) -> Result<Option<Violation>, String> {
         let output = Command::new(&self.0)
             .args(["--violations", "1", "--seeds", &seeds.to_string(), "--jobs", &jobs.to_string()])
             .env(VARIABLE, mutant.to_string())
             .stderr(Stdio::piped())
             .output()
             .map_err(|error| format!("failed to run {}: {error}", self.0.display()))?;
-        let said = String::from_utf8_lossy(&output.stdout);
-        match (output.status.code(), first_violation(&said)) {
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        match (output.status.code(), first_violation(&stdout)) {
             (Some(0), None) => Ok(None),
             (Some(1), Some(found)) => Ok(Some(found)),
             (status, _) => {
                 let errors = String::from_utf8_lossy(&output.stderr);
-                Err(format!("simulator exited with {status:?}:\n{said}{errors}"))
+                Err(format!("simulator exited with {status:?}:\n{stdout}{errors}"))
             }
         }
     }
@@ -73,7 +73,7 @@ pub(crate) fn all<'a>(
     mutants: Vec<(usize, &'a Mutant)>,
     seeds: u64,
     jobs: usize,
-) -> Result<Vec<(&'a Mutant, Option<Found>)>, String> {
+) -> Result<Vec<(&'a Mutant, Option<Violation>)>, String> {
     let next = AtomicUsize::new(0);
     let (send, receive) = mpsc::channel();
     let mut results = vec![None; mutants.len()];
@@ -95,7 +95,9 @@ pub(crate) fn all<'a>(
             let at = mutants.iter().position(|(it, _)| *it == number).expect("known mutant");
             let name = mutants[at].1.name;
             match &found {
-                Some(Found { seed, what }) => eprintln!("{done}/{} {name}: seed {seed}: {what}", mutants.len()),
+                Some(Violation { seed, message }) => {
+                    eprintln!("{done}/{} {name}: seed {seed}: {message}", mutants.len())
+                }
                 None => eprintln!("{done}/{} {name}: SURVIVED, {VARIABLE}={number}", mutants.len()),
             }
             results[at] = Some(found);
@@ -105,18 +107,18 @@ pub(crate) fn all<'a>(
 }
 
 /// Parses the first violation from the simulator's output.
-fn first_violation(said: &str) -> Option<Found> {
+fn first_violation(stdout: &str) -> Option<Violation> {
     let (seed, rest) =
-        said.strip_prefix("seed ").or_else(|| said.split_once("\nseed ").map(|it| it.1))?.split_once(' ')?;
-    let words = rest.split_once(": ")?.1.split("\n    replay:").next()?;
+        stdout.strip_prefix("seed ").or_else(|| stdout.split_once("\nseed ").map(|it| it.1))?.split_once(' ')?;
+    let text = rest.split_once(": ")?.1.split("\n    replay:").next()?;
     // Skip the location line of a panic.
-    let mut lines = words.lines().filter(|line| !line.is_empty());
-    let line = lines.by_ref().find(|line| !line.starts_with("thread '")).unwrap_or(words);
-    let what = match line.char_indices().nth(MESSAGE_MAX) {
+    let mut lines = text.lines().filter(|line| !line.is_empty());
+    let line = lines.by_ref().find(|line| !line.starts_with("thread '")).unwrap_or(text);
+    let message = match line.char_indices().nth(MESSAGE_MAX) {
         Some((end, _)) => format!("{}…", &line[..end]),
         None => line.to_owned(),
     };
-    Some(Found { seed: seed.parse().ok()?, what })
+    Some(Violation { seed: seed.parse().ok()?, message })
 }
 
 #[cfg(test)]
@@ -125,12 +127,12 @@ mod tests {
 
     #[test]
     fn parses_first_violation() {
-        let again = "\n    replay: cargo run\n";
-        let plain = format!("seed 3 at commit 1a2b: plain-0 ends at 1{again}");
-        assert_eq!(first_violation(&plain), Some(Found { seed: 3, what: "plain-0 ends at 1".into() }));
+        let footer = "\n    replay: cargo run\n";
+        let plain = format!("seed 3 at commit 1a2b: plain-0 ends at 1{footer}");
+        assert_eq!(first_violation(&plain), Some(Violation { seed: 3, message: "plain-0 ends at 1".into() }));
         let panic =
-            format!("seed 17 at commit 1a2b: thread 'main' (7) panicked at a.rs:1:2:\nit is: so\nnote: run{again}");
-        assert_eq!(first_violation(&panic), Some(Found { seed: 17, what: "it is: so".into() }));
+            format!("seed 17 at commit 1a2b: thread 'main' (7) panicked at a.rs:1:2:\nit is: so\nnote: run{footer}");
+        assert_eq!(first_violation(&panic), Some(Violation { seed: 17, message: "it is: so".into() }));
         assert_eq!(first_violation("2 seeds, 0 violations, state 1"), None);
     }
 }

@@ -70,8 +70,8 @@ pub(crate) fn workspace() -> PathBuf {
 pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
     let mut files = Files::new();
     let mut paths = ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo"].map(PathBuf::from).to_vec();
-    for folder in CRATES.map(Path::new) {
-        paths.extend([folder.join("Cargo.toml"), folder.join("src")]);
+    for dir in CRATES.map(Path::new) {
+        paths.extend([dir.join("Cargo.toml"), dir.join("src")]);
     }
     for path in paths {
         read(&workspace(), &path, &mut files).map_err(|error| format!("{}: {error}", path.display()))?;
@@ -83,7 +83,7 @@ pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
     }
     let manifest = files.get_mut(Path::new("Cargo.toml")).expect("file was loaded");
     *manifest = File { text: with_members(&manifest.text), modified: None };
-    let begin = format!(
+    let prologue = format!(
         "corelog_shard::mutants::switch_on(
             std::env::var(\"{VARIABLE}\").map_or(0, |number| number.parse().expect(\"mutant number\")),
         );
@@ -93,10 +93,10 @@ pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
         ("engine/shard/Cargo.toml", "version.workspace = true edition", "version = \"0.0.1\"\nedition"),
         ("engine/shard/src/lib.rs", "pub mod metrics;", "pub mod metrics;\npub mod mutants;"),
         ("tests/Cargo.toml", "name = \"sim\"", &*format!("name = {BINARY:?}")),
-        ("tests/src/bin/sim/main.rs", "let options = Options::parse();", &*begin),
+        ("tests/src/bin/sim/main.rs", "let options = Options::parse();", &*prologue),
     ] {
         let file = files.get_mut(Path::new(name)).expect("file was loaded");
-        let range = place(name, &file.text, original)?;
+        let range = find_unique(name, &file.text, original)?;
         file.text.replace_range(range, edited);
         file.modified = None;
     }
@@ -165,7 +165,7 @@ fn write(to: &Path, files: &Files) -> io::Result<()> {
 pub(crate) fn mutate(file: &str, text: &str, mutants: &[Mutant]) -> Result<String, String> {
     let mut edits = Vec::new();
     for (number, mutant) in (1..).zip(mutants).filter(|(_, mutant)| mutant.file == file) {
-        let range = place(file, text, mutant.original).map_err(|what| format!("{}: {what}", mutant.name))?;
+        let range = find_unique(file, text, mutant.original).map_err(|what| format!("{}: {what}", mutant.name))?;
         edits.push((range, mutant.mutated.replace(SWITCH, &format!("crate::mutants::is_on({number})"))));
     }
     edits.sort_by_key(|(range, _)| range.start);
@@ -178,7 +178,7 @@ pub(crate) fn mutate(file: &str, text: &str, mutants: &[Mutant]) -> Result<Strin
 }
 
 /// Finds the only occurrence of `snippet`, ignoring whitespace.
-fn place(file: &str, text: &str, snippet: &str) -> Result<Range<usize>, String> {
+fn find_unique(file: &str, text: &str, snippet: &str) -> Result<Range<usize>, String> {
     let wanted: String = snippet.split_whitespace().collect();
     let mut squeezed = String::with_capacity(text.len());
     let mut positions = Vec::with_capacity(text.len());

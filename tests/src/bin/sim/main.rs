@@ -20,14 +20,14 @@ use corelog_tests::sim::trace;
 use corelog_tests::sim::world::World;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use workers::{Order, Outcome};
+use workers::{Job, Outcome};
 
 /// Allocation accounts for a fifth of the run time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Runs with at least this many seeds report coverage gaps.
-const SEEDS_FOR_EVERYTHING: u64 = 200;
+const COVERAGE_SEEDS_MIN: u64 = 200;
 
 /// Run the broker in a deterministic simulation with fault injection
 #[derive(Parser)]
@@ -69,8 +69,8 @@ struct Options {
 }
 
 impl Options {
-    fn order(&self, seed: u64) -> Order {
-        Order { seed, is_steady: self.steady, without: self.without.iter().copied().collect(), length: self.length }
+    fn job(&self, seed: u64) -> Job {
+        Job { seed, is_steady: self.steady, without: self.without.iter().copied().collect(), length: self.length }
     }
 }
 
@@ -87,33 +87,33 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let Some(seed) = options.seed else { return run_many(&options) };
-    let order = options.order(seed);
+    let job = options.job(seed);
     if options.plan {
-        println!("{:#?}", order.plan());
+        println!("{:#?}", job.plan());
         return ExitCode::SUCCESS;
     }
     if options.shrink {
-        return shrink::shrink(order);
+        return shrink::shrink(job);
     }
-    trace::switch_on();
+    trace::enable();
     let hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         eprint!("{}", trace::last());
         hook(panic);
     }));
-    let outcome = run(&order);
+    let outcome = run(&job);
     if let Some(violation) = &outcome.violation {
         eprint!("{}", trace::last());
         println!("{violation}");
     }
     print!("{}", outcome.report);
-    println!("{}", last_line(1, usize::from(outcome.violation.is_some()), &outcome.report));
+    println!("{}", summary(1, usize::from(outcome.violation.is_some()), &outcome.report));
     ExitCode::from(u8::from(outcome.violation.is_some()))
 }
 
 /// Runs one plan.
-fn run(order: &Order) -> Outcome {
-    let mut world = World::new(order.plan());
+fn run(job: &Job) -> Outcome {
+    let mut world = World::new(job.plan());
     world.run();
     Outcome { violation: world.history.violation().map(str::to_owned), report: world.report }
 }
@@ -127,12 +127,12 @@ fn run_many(options: &Options) -> ExitCode {
     let mut run = 0;
     let style = ProgressStyle::with_template("{wide_bar} {pos}/{len} seeds, {msg}").expect("valid template");
     let progress = ProgressBar::new(options.seeds).with_style(style);
-    workers::run_all(seeds, jobs, &|seed| options.order(seed), |seed, outcome| {
+    workers::run_all(seeds, jobs, &|seed| options.job(seed), |seed, outcome| {
         run += 1;
         all.add(&outcome.report);
         if let Some(violation) = outcome.violation {
             failed += 1;
-            let command = options.order(seed).command();
+            let command = options.job(seed).command();
             progress.suspend(|| {
                 println!("seed {seed} at commit {}: {violation}", commit());
                 println!("    replay: {command}\n    shrink: {command} --shrink");
@@ -143,28 +143,28 @@ fn run_many(options: &Options) -> ExitCode {
         failed < options.violations
     });
     progress.finish_and_clear();
-    let took = began.elapsed().as_secs_f64();
+    let elapsed = began.elapsed().as_secs_f64();
     print!("{all}");
-    if options.seeds >= SEEDS_FOR_EVERYTHING && !options.steady {
-        for what in all.missing() {
-            println!("{:>12}  {what}", "never");
+    if options.seeds >= COVERAGE_SEEDS_MIN && !options.steady {
+        for label in all.missing() {
+            println!("{:>12}  {label}", "never");
         }
     }
     let simulated = all.simulated_us as f64 / 1e6;
     println!(
-        "{:.1} simulated hours in {took:.0} s ({:.0}x real time); {:.0} requests and {:.0} events per \
+        "{:.1} simulated hours in {elapsed:.0} s ({:.0}x real time); {:.0} requests and {:.0} events per \
          simulated second; {:.0} events per second",
         simulated / 3_600.0,
-        simulated / took,
+        simulated / elapsed,
         all.requests as f64 / simulated,
         all.events as f64 / simulated,
-        all.events as f64 / took
+        all.events as f64 / elapsed
     );
-    println!("{}", last_line(run, failed, &all));
+    println!("{}", summary(run, failed, &all));
     ExitCode::from(u8::from(failed > 0))
 }
 
-fn last_line(seeds: u64, violations: usize, report: &Report) -> String {
+fn summary(seeds: u64, violations: usize, report: &Report) -> String {
     format!("{seeds} seeds, {violations} violations, state {:016x}", report.hash)
 }
 

@@ -20,16 +20,16 @@ const SEED_TIME_MAX: Duration = Duration::from_secs(300);
 
 /// The parameters of one run.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Order {
+pub(crate) struct Job {
     pub(crate) seed: u64,
     pub(crate) is_steady: bool,
     pub(crate) without: BTreeSet<usize>,
     pub(crate) length: Option<Duration>,
 }
 
-impl Order {
+impl Job {
     pub(crate) fn plan(&self) -> Plan {
-        let whole = if self.is_steady { Plan::steady(self.seed) } else { Plan::draw(self.seed) };
+        let whole = if self.is_steady { Plan::steady(self.seed) } else { Plan::generate(self.seed) };
         whole.without(&self.without, self.length)
     }
 
@@ -75,10 +75,10 @@ pub(crate) struct Outcome {
 }
 
 /// Runs jobs from standard input until it closes.
-pub(crate) fn work(run: impl Fn(&Order) -> Outcome) {
+pub(crate) fn work(run: impl Fn(&Job) -> Outcome) {
     for line in std::io::stdin().lines() {
-        let Some(order) = line.ok().and_then(|line| Order::from_line(&line)) else { return };
-        let Outcome { violation, report } = run(&order);
+        let Some(job) = line.ok().and_then(|line| Job::from_line(&line)) else { return };
+        let Outcome { violation, report } = run(&job);
         println!("{}", json!({ "violation": violation, "report": report.to_json() }));
     }
 }
@@ -86,7 +86,7 @@ pub(crate) fn work(run: impl Fn(&Order) -> Outcome) {
 /// A worker's process.
 struct Worker {
     child: Child,
-    answers: BufReader<std::process::ChildStdout>,
+    responses: BufReader<std::process::ChildStdout>,
 }
 
 impl Worker {
@@ -101,13 +101,13 @@ impl Worker {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()?;
-        let answers = BufReader::new(child.stdout.take().expect("stdout is piped"));
-        Ok(Self { child, answers })
+        let responses = BufReader::new(child.stdout.take().expect("stdout is piped"));
+        Ok(Self { child, responses })
     }
 
     /// Runs a job. If the worker dies, the error holds its stderr.
-    fn run(&mut self, order: &Order) -> Result<Outcome, String> {
-        let sent = self.child.stdin.as_mut().map(|input| writeln!(input, "{}", order.to_line()));
+    fn run(&mut self, job: &Job) -> Result<Outcome, String> {
+        let sent = self.child.stdin.as_mut().map(|input| writeln!(input, "{}", job.to_line()));
         let mut line = String::new();
         let pid = nix::unistd::Pid::from_raw(self.child.id() as i32);
         let (done, is_done) = mpsc::channel::<()>();
@@ -116,7 +116,7 @@ impl Worker {
             // The child has not been reaped, so its pid cannot have been reused.
             hangs && nix::sys::signal::kill(pid, nix::sys::signal::SIGKILL).is_ok()
         });
-        let read = self.answers.read_line(&mut line);
+        let read = self.responses.read_line(&mut line);
         drop(done);
         let hangs = hangs.join().unwrap_or(false);
         let value = serde_json::from_str::<Value>(&line).ok();
@@ -127,26 +127,26 @@ impl Worker {
         if hangs {
             return Err(format!("timed out after {} s", SEED_TIME_MAX.as_secs()));
         }
-        let mut words = String::new();
+        let mut message = String::new();
         if let Some(errors) = &mut self.child.stderr {
-            let _ = errors.read_to_string(&mut words);
+            let _ = errors.read_to_string(&mut message);
         }
         let _ = self.child.wait();
-        Err(words.trim().to_owned())
+        Err(message.trim().to_owned())
     }
 }
 
 /// Runs one job in a new process.
-pub(crate) fn run_one(order: &Order) -> Outcome {
+pub(crate) fn run_one(job: &Job) -> Outcome {
     let result = Worker::start().map_err(|error| error.to_string()).and_then(|mut worker| {
-        let result = worker.run(order);
-        end(worker);
+        let result = worker.run(job);
+        shut_down(worker);
         result
     });
-    result.unwrap_or_else(|words| Outcome { violation: Some(words), report: Report::default() })
+    result.unwrap_or_else(|message| Outcome { violation: Some(message), report: Report::default() })
 }
 
-fn end(worker: Worker) {
+fn shut_down(worker: Worker) {
     let mut child = worker.child;
     drop(child.stdin.take());
     let _ = child.wait();
@@ -156,18 +156,18 @@ fn end(worker: Worker) {
 pub(crate) fn run_all(
     seeds: Range<u64>,
     jobs: usize,
-    order: &(impl Fn(u64) -> Order + Sync),
-    mut told: impl FnMut(u64, Outcome) -> bool,
+    job: &(impl Fn(u64) -> Job + Sync),
+    mut on_outcome: impl FnMut(u64, Outcome) -> bool,
 ) {
     let next = AtomicU64::new(seeds.start);
-    let is_over = AtomicBool::new(false);
+    let should_stop = AtomicBool::new(false);
     let (send, receive) = mpsc::channel();
     std::thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
-            let (send, seeds, next, is_over) = (send.clone(), &seeds, &next, &is_over);
+            let (send, seeds, next, should_stop) = (send.clone(), &seeds, &next, &should_stop);
             scope.spawn(move || {
                 let mut worker = None;
-                while !is_over.load(Ordering::Relaxed) {
+                while !should_stop.load(Ordering::Relaxed) {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     if seed >= seeds.end {
                         break;
@@ -176,28 +176,28 @@ pub(crate) fn run_all(
                         Ok(worker) => worker,
                         Err(error) => panic!("failed to start a worker: {error}"),
                     };
-                    let outcome = match this.run(&order(seed)) {
+                    let outcome = match this.run(&job(seed)) {
                         Ok(outcome) => {
                             worker = Some(this);
                             outcome
                         }
-                        Err(words) => Outcome { violation: Some(words), report: Report::default() },
+                        Err(message) => Outcome { violation: Some(message), report: Report::default() },
                     };
                     if send.send((seed, outcome)).is_err() {
                         break;
                     }
                 }
-                worker.into_iter().for_each(end);
+                worker.into_iter().for_each(shut_down);
             });
         }
         drop(send);
-        let mut early = BTreeMap::new();
+        let mut out_of_order = BTreeMap::new();
         let mut expected = seeds.start;
         for (seed, outcome) in receive {
-            early.insert(seed, outcome);
-            while let Some(outcome) = early.remove(&expected) {
-                if !is_over.load(Ordering::Relaxed) && !told(expected, outcome) {
-                    is_over.store(true, Ordering::Relaxed);
+            out_of_order.insert(seed, outcome);
+            while let Some(outcome) = out_of_order.remove(&expected) {
+                if !should_stop.load(Ordering::Relaxed) && !on_outcome(expected, outcome) {
+                    should_stop.store(true, Ordering::Relaxed);
                 }
                 expected += 1;
             }

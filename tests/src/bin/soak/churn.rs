@@ -11,9 +11,9 @@ use corelog_tests::harness::client::Client;
 use corelog_wire::api::api_versions::ApiVersionsRequest;
 use corelog_wire::record_batch::NewRecord;
 
-use crate::ANSWER_MAX;
-use crate::reader::{each, leave};
-use crate::run_control::Course;
+use crate::REQUEST_TIMEOUT;
+use crate::reader::{for_each_record, leave};
+use crate::run_control::RunControl;
 use crate::topic::{connect, create, now_ms};
 
 /// The time between two topics.
@@ -26,27 +26,27 @@ const CONNECTION_PAUSE: Duration = Duration::from_millis(100);
 const RECORDS: u64 = 300;
 
 /// Repeatedly creates, fills, consumes and deletes a topic. Returns the number of topics.
-pub(crate) fn pass_topics(course: &Course, address: &str) -> Result<u64, String> {
+pub(crate) fn churn_topics(control: &RunControl, address: &str) -> Result<u64, String> {
     let mut topics = 0;
-    while course.pause(TOPIC_PAUSE) {
+    while control.pause(TOPIC_PAUSE) {
         let name = format!("passing-{topics}");
-        pass_topic(address, &name).map_err(|error| format!("{name}: {error}"))?;
+        cycle_topic(address, &name).map_err(|error| format!("{name}: {error}"))?;
         topics += 1;
     }
     Ok(topics)
 }
 
-fn pass_topic(address: &str, name: &str) -> Result<(), String> {
+fn cycle_topic(address: &str, name: &str) -> Result<(), String> {
     let mut driver = connect(address, |_| {})?;
     create(&mut driver, name, 2, &[])?;
     let client = driver.client_mut().0;
-    client.want_topic(name);
+    client.track_topic(name);
     client.join_group(GroupConfig::new(name, vec![name.to_owned()]));
     client.set_flushing(true);
     let (mut written, mut acknowledged, mut read) = (0, 0, 0);
     let began = Instant::now();
     while read < RECORDS || acknowledged < RECORDS {
-        if began.elapsed() > ANSWER_MAX {
+        if began.elapsed() > REQUEST_TIMEOUT {
             return Err(format!("timed out with {acknowledged} of {RECORDS} records acknowledged and {read} read"));
         }
         let value = written.to_string();
@@ -60,37 +60,38 @@ fn pass_topic(address: &str, name: &str) -> Result<(), String> {
             acknowledged += delivery.result.map(|_| delivery.tokens.len() as u64).map_err(|error| error.to_string())?;
         }
         match client.take_read() {
-            None => driver.turn(ANSWER_MAX),
+            None => driver.poll(REQUEST_TIMEOUT),
             Some(ReadEvent::Failed { error, .. }) => return Err(error.to_string()),
             Some(ReadEvent::Fetched(fetched)) => {
-                each(&fetched, |_| {
+                for_each_record(&fetched, |_| {
                     read += 1;
                     Ok(())
                 })?;
-                client.consumed(name, fetched.partition, fetched.next, fetched.leader_epoch);
+                client.mark_consumed(name, fetched.partition, fetched.next, fetched.leader_epoch);
             }
         }
     }
     leave(&mut driver);
-    let answer = driver.call(admin::delete_topics(vec![name.to_owned()])).map_err(|error| error.to_string())?;
-    let deleted = admin::topics_deleted(&answer).map_err(|error| error.to_string())?;
-    deleted.into_iter().try_for_each(|topic| topic.result.map_err(|refused| refused.to_string()))
+    let response = driver.call(admin::delete_topics(vec![name.to_owned()])).map_err(|error| error.to_string())?;
+    let deleted = admin::topics_deleted(&response).map_err(|error| error.to_string())?;
+    deleted.into_iter().try_for_each(|topic| topic.result.map_err(|rejected| rejected.to_string()))
 }
 
 /// Repeatedly opens a connection and closes it unused, after a response, mid-frame or during a delayed fetch. Returns
 /// the number of connections.
-pub(crate) fn pass_connections(course: &Course, address: SocketAddr, quiet_topic: &str) -> Result<u64, String> {
+pub(crate) fn churn_connections(control: &RunControl, address: SocketAddr, quiet_topic: &str) -> Result<u64, String> {
     let mut connections = 0;
-    while course.pause(CONNECTION_PAUSE) {
-        pass_connection(address, quiet_topic, connections % 4).map_err(|error| format!("connection churn: {error}"))?;
+    while control.pause(CONNECTION_PAUSE) {
+        cycle_connection(address, quiet_topic, connections % 4)
+            .map_err(|error| format!("connection churn: {error}"))?;
         connections += 1;
     }
     Ok(connections)
 }
 
-fn pass_connection(address: SocketAddr, quiet_topic: &str, ending: u64) -> std::io::Result<()> {
+fn cycle_connection(address: SocketAddr, quiet_topic: &str, close_mode: u64) -> std::io::Result<()> {
     let mut client = Client::connect(address)?;
-    match ending {
+    match close_mode {
         0 => {}
         1 => {
             client.send(0, &ApiVersionsRequest::default())?;

@@ -9,10 +9,10 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Parser;
-use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, figures, new_folder};
+use corelog_tests::harness::broker::{ANY_PORT, Broker, Options, new_work_dir, shard_metrics};
 use corelog_wire::compression::Compression;
-use run_control::Course;
-use samples::{FIGURES, Figure, Place, Sample};
+use run_control::RunControl;
+use samples::{METRICS, Metric, Sample, Sampler};
 use topic::{Progress, Topic, connect, create};
 use trend::Trend;
 
@@ -25,9 +25,9 @@ mod trend;
 mod writer;
 
 /// Generous, so that it catches hangs without failing on a busy machine.
-const ANSWER_MAX: Duration = Duration::from_secs(300);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 
-const LOOK_PAUSE: Duration = Duration::from_secs(5);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An empty topic for fetches that wait.
 const QUIET_TOPIC: &str = "quiet";
@@ -39,7 +39,7 @@ const MEMBERS: u64 = 3;
 #[derive(Default)]
 struct Counts {
     records: u64,
-    overtaken: u64,
+    retention_resets: u64,
     topics: u64,
     connections: u64,
 }
@@ -78,8 +78,9 @@ fn soak(length: Duration) -> Result<bool, String> {
         .set("offsets.topic.num.partitions", "4")
         .set("offsets.topic.segment.bytes", "1048576")
         .set("offsets.retention.minutes", "1");
-    let mut broker =
-        options.try_start(new_folder(), ANY_PORT).map_err(|refusal| format!("broker failed to start: {refusal:?}"))?;
+    let mut broker = options
+        .try_start(new_work_dir(), ANY_PORT)
+        .map_err(|rejection| format!("broker failed to start: {rejection:?}"))?;
     let topics = topics();
     let mut driver = connect(&broker.bootstrap(), |_| {})?;
     for topic in &topics {
@@ -88,21 +89,21 @@ fn soak(length: Duration) -> Result<bool, String> {
     create(&mut driver, QUIET_TOPIC, 1, &[])?;
     drop(driver);
 
-    let course = Course::new(length);
+    let control = RunControl::new(length);
     let counts = Mutex::new(Counts::default());
-    let samples = load(&course, &broker, &topics, &counts);
-    if let Some(failure) = course.into_failure() {
-        let metrics_text = figures(broker.metrics()).unwrap_or_else(|error| format!("unavailable: {error}"));
+    let samples = load(&control, &broker, &topics, &counts);
+    if let Some(failure) = control.into_failure() {
+        let metrics_text = shard_metrics(broker.metrics()).unwrap_or_else(|error| format!("unavailable: {error}"));
         return Err(format!("{failure}\nbroker metrics:\n{metrics_text}\nbroker stderr:\n{}", broker.stderr()));
     }
     let status = broker.stop();
     if !status.success() {
         return Err(format!("broker exited with {status}:\n{}", broker.stderr()));
     }
-    let Counts { records, overtaken, topics, connections } =
+    let Counts { records, retention_resets, topics, connections } =
         counts.into_inner().unwrap_or_else(PoisonError::into_inner);
     println!(
-        "{records} records read, none lost ({overtaken} offset resets due to retention); churned {topics} \
+        "{records} records read, none lost ({retention_resets} offset resets due to retention); churned {topics} \
          topics and groups and {connections} connections"
     );
     Ok(report(&samples))
@@ -127,7 +128,7 @@ fn topics() -> [Topic; 4] {
 }
 
 /// Runs all workloads to completion and returns the resource samples.
-fn load(course: &Course, broker: &Broker, topics: &[Topic; 4], counts: &Mutex<Counts>) -> Vec<(f64, Sample)> {
+fn load(control: &RunControl, broker: &Broker, topics: &[Topic; 4], counts: &Mutex<Counts>) -> Vec<(f64, Sample)> {
     let (address, bootstrap) = (broker.address(), broker.bootstrap());
     let bootstrap = bootstrap.as_str();
     let [plain, idempotent, compressed, compacted] = topics;
@@ -136,67 +137,71 @@ fn load(course: &Course, broker: &Broker, topics: &[Topic; 4], counts: &Mutex<Co
     let count = &count;
     thread::scope(|scope| {
         for topic in topics {
-            work(scope, course, move || writer::write(course, bootstrap, topic));
+            spawn_worker(scope, control, move || writer::write(control, bootstrap, topic));
         }
         for topic in [plain, idempotent, compressed] {
-            work(scope, course, move || {
-                let progress = reader::follow(course, bootstrap, topic)?;
+            spawn_worker(scope, control, move || {
+                let progress = reader::follow(control, bootstrap, topic)?;
                 count(&|counts| {
                     counts.records += progress.records;
-                    counts.overtaken += progress.overtaken;
+                    counts.retention_resets += progress.retention_resets;
                 });
                 Ok(())
             });
         }
-        work(scope, course, move || reader::read_again(course, bootstrap, &[plain, compressed, compacted]));
+        spawn_worker(scope, control, move || {
+            reader::reread_periodically(control, bootstrap, &[plain, compressed, compacted])
+        });
         for member in 0..MEMBERS {
-            work(scope, course, move || reader::take_part(course, bootstrap, idempotent, group, member));
+            spawn_worker(scope, control, move || {
+                reader::run_group_member(control, bootstrap, idempotent, group, member)
+            });
         }
-        work(scope, course, move || {
-            let passed = churn::pass_topics(course, bootstrap)?;
-            count(&|counts| counts.topics = passed);
+        spawn_worker(scope, control, move || {
+            let total = churn::churn_topics(control, bootstrap)?;
+            count(&|counts| counts.topics = total);
             Ok(())
         });
-        work(scope, course, move || {
-            let passed = churn::pass_connections(course, address, QUIET_TOPIC)?;
-            count(&|counts| counts.connections = passed);
+        spawn_worker(scope, control, move || {
+            let total = churn::churn_connections(control, address, QUIET_TOPIC)?;
+            count(&|counts| counts.connections = total);
             Ok(())
         });
-        look(course, &Place::of(broker))
+        collect_samples(control, &Sampler::new(broker))
     })
 }
 
 /// Runs `job` on a new thread. A failure ends the whole run.
-fn work<'scope>(
+fn spawn_worker<'scope>(
     scope: &'scope thread::Scope<'scope, '_>,
-    course: &'scope Course,
+    control: &'scope RunControl,
     job: impl FnOnce() -> Result<(), String> + Send + 'scope,
 ) {
     scope.spawn(move || {
         if let Err(failure) = job() {
-            course.fail(failure);
+            control.fail(failure);
         }
     });
 }
 
 /// Samples the broker until the run ends, printing one row per minute.
-fn look(course: &Course, place: &Place) -> Vec<(f64, Sample)> {
+fn collect_samples(control: &RunControl, sampler: &Sampler) -> Vec<(f64, Sample)> {
     let mut samples = Vec::new();
-    println!("minute{}", FIGURES.iter().map(|figure| format!("{:>14}", figure.name)).collect::<String>());
-    let mut told = 0;
-    while course.pause(LOOK_PAUSE) {
-        let sample = match place.look() {
+    println!("minute{}", METRICS.iter().map(|metric| format!("{:>14}", metric.name)).collect::<String>());
+    let mut minute = 0;
+    while control.pause(SAMPLE_INTERVAL) {
+        let sample = match sampler.sample() {
             Ok(sample) => sample,
             Err(error) => {
-                course.fail(format!("failed to sample the broker: {error}"));
+                control.fail(format!("failed to sample the broker: {error}"));
                 break;
             }
         };
-        let elapsed = course.elapsed().as_secs_f64();
+        let elapsed = control.elapsed().as_secs_f64();
         samples.push((elapsed, sample));
-        if elapsed as u64 / 60 > told {
-            told = elapsed as u64 / 60;
-            println!("{told:>6}{}", sample.iter().map(|value| format!("{value:>14.1}")).collect::<String>());
+        if elapsed as u64 / 60 > minute {
+            minute = elapsed as u64 / 60;
+            println!("{minute:>6}{}", sample.iter().map(|value| format!("{value:>14.1}")).collect::<String>());
         }
     }
     samples
@@ -206,15 +211,18 @@ fn look(course: &Course, place: &Place) -> Vec<(f64, Sample)> {
 fn report(samples: &[(f64, Sample)]) -> bool {
     let second_half = &samples[samples.len() / 2..];
     let mut is_flat = true;
-    for (index, Figure { name, allowed }) in FIGURES.iter().enumerate() {
+    for (index, Metric { name, tolerance: allowed }) in METRICS.iter().enumerate() {
         let points: Vec<_> = second_half.iter().map(|(at, sample)| (*at, sample[index])).collect();
-        let Some(trend) = Trend::of(&points, *allowed) else {
+        let Some(trend) = Trend::estimate(&points, *allowed) else {
             println!("{name}: too few samples");
             return false;
         };
-        let Trend { median, growth, is_flat: stays } = trend;
-        println!("{name}: {median:.1}, {growth:+.1} in the second half: {}", if stays { "flat" } else { "GROWS" });
-        is_flat &= stays;
+        let Trend { median, growth, is_flat: metric_is_flat } = trend;
+        println!(
+            "{name}: {median:.1}, {growth:+.1} in the second half: {}",
+            if metric_is_flat { "flat" } else { "GROWS" }
+        );
+        is_flat &= metric_is_flat;
     }
     println!("{}", if is_flat { "flat" } else { "NOT FLAT" });
     is_flat

@@ -11,31 +11,31 @@ use corelog_client::group_member::{GroupConfig, GroupEvent};
 use corelog_client::offsets::offsets;
 use corelog_wire::record_batch::Record;
 
-use crate::ANSWER_MAX;
-use crate::run_control::Course;
+use crate::REQUEST_TIMEOUT;
+use crate::run_control::RunControl;
 use crate::topic::{Progress, Topic, connect, number};
 
-const TURN_MAX: Duration = Duration::from_millis(200);
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Interval between full reads.
-const REST: Duration = Duration::from_secs(15);
+const REREAD_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Reads a topic from its first record to its last one, as it is written.
-pub(crate) fn follow(course: &Course, address: &str, topic: &Topic) -> Result<Progress, String> {
+pub(crate) fn follow(control: &RunControl, address: &str, topic: &Topic) -> Result<Progress, String> {
     let mut driver = connect(address, |_| {})?;
     for partition in 0..topic.partitions {
         driver.client_mut().0.assign(topic.name, partition as i32, Position::Beginning);
     }
     let mut progress = Progress::from_first(topic, false);
     while !topic.is_finished() || !progress.has_seen(&topic.acknowledged()) {
-        if course.is_given_up() {
+        if control.is_aborted() {
             return Err(format!("{}: tail reader timed out", topic.name));
         }
         match driver.client_mut().0.take_read() {
-            None => driver.turn(TURN_MAX),
-            Some(ReadEvent::Fetched(fetched)) => see(&fetched, topic, &mut progress)?,
+            None => driver.poll(POLL_TIMEOUT),
+            Some(ReadEvent::Fetched(fetched)) => check_records(&fetched, topic, &mut progress)?,
             Some(ReadEvent::Failed { partition, error: ReadError::OutOfRange(_), .. }) => {
-                progress.overtake(partition);
+                progress.skip_deleted(partition);
                 driver.client_mut().0.assign(topic.name, partition, Position::Beginning);
             }
             Some(ReadEvent::Failed { error, .. }) => return Err(format!("{}: {error}", topic.name)),
@@ -44,30 +44,33 @@ pub(crate) fn follow(course: &Course, address: &str, topic: &Topic) -> Result<Pr
     Ok(progress)
 }
 
-fn see(fetched: &Fetched, topic: &Topic, progress: &mut Progress) -> Result<(), String> {
-    each(fetched, |record| progress.see(topic, fetched.partition, record.value))
+fn check_records(fetched: &Fetched, topic: &Topic, progress: &mut Progress) -> Result<(), String> {
+    for_each_record(fetched, |record| progress.observe(topic, fetched.partition, record.value))
 }
 
 /// Calls `visit` on each record, stopping at the first error.
-pub(crate) fn each(fetched: &Fetched, mut visit: impl FnMut(&Record<'_>) -> Result<(), String>) -> Result<(), String> {
+pub(crate) fn for_each_record(
+    fetched: &Fetched,
+    mut visit: impl FnMut(&Record<'_>) -> Result<(), String>,
+) -> Result<(), String> {
     let seen = fetched.records(|record| match visit(record) {
         Ok(()) => ControlFlow::Continue(()),
-        Err(complaint) => ControlFlow::Break(complaint),
+        Err(error) => ControlFlow::Break(error),
     });
     match seen.map_err(|fault| format!("{}, partition {}: {fault}", fetched.topic, fetched.partition))? {
         ControlFlow::Continue(()) => Ok(()),
-        ControlFlow::Break(complaint) => Err(complaint),
+        ControlFlow::Break(error) => Err(error),
     }
 }
 
 /// Reads the topics in full on new connections, periodically and once more after the writers finish.
-pub(crate) fn read_again(course: &Course, address: &str, topics: &[&Topic]) -> Result<(), String> {
-    while course.pause(REST) {
+pub(crate) fn reread_periodically(control: &RunControl, address: &str, topics: &[&Topic]) -> Result<(), String> {
+    while control.pause(REREAD_INTERVAL) {
         topics.iter().try_for_each(|topic| read_all(address, topic))?;
     }
     for topic in topics {
-        while !topic.finishes_within(TURN_MAX) {
-            if course.is_given_up() {
+        while !topic.finishes_within(POLL_TIMEOUT) {
+            if control.is_aborted() {
                 return Err(format!("{}: writer did not finish", topic.name));
             }
         }
@@ -81,7 +84,7 @@ fn read_all(address: &str, topic: &Topic) -> Result<(), String> {
     let acknowledged = topic.acknowledged();
     let mut driver = connect(address, |_| {})?;
     let partitions: Vec<i32> = (0..topic.partitions as i32).collect();
-    let ends = offsets(&mut driver, topic.name, &partitions, Position::End, true, ANSWER_MAX);
+    let ends = offsets(&mut driver, topic.name, &partitions, Position::End, true, REQUEST_TIMEOUT);
     let mut ends = ends.map_err(|error| format!("{}: {error}", topic.name))?;
     for partition in &partitions {
         driver.client_mut().0.assign(topic.name, *partition, Position::Beginning);
@@ -90,15 +93,15 @@ fn read_all(address: &str, topic: &Topic) -> Result<(), String> {
     let mut last_of_key = BTreeMap::new();
     let began = Instant::now();
     while !ends.is_empty() {
-        if began.elapsed() > ANSWER_MAX {
+        if began.elapsed() > REQUEST_TIMEOUT {
             return Err(format!("{}: full read timed out", topic.name));
         }
         match driver.client_mut().0.take_read() {
-            None => driver.turn(TURN_MAX),
+            None => driver.poll(POLL_TIMEOUT),
             Some(ReadEvent::Fetched(fetched)) => {
                 match topic.keys {
-                    0 => see(&fetched, topic, &mut progress)?,
-                    keys => each(&fetched, |record| {
+                    0 => check_records(&fetched, topic, &mut progress)?,
+                    keys => for_each_record(&fetched, |record| {
                         let number = number(record.value).ok_or("malformed record")?;
                         last_of_key.insert(number % keys, number + 1);
                         Ok(())
@@ -109,22 +112,25 @@ fn read_all(address: &str, topic: &Topic) -> Result<(), String> {
                 }
             }
             Some(ReadEvent::Failed { partition, error: ReadError::OutOfRange(_), .. }) => {
-                progress.overtake(partition);
+                progress.skip_deleted(partition);
                 driver.client_mut().0.assign(topic.name, partition, Position::Beginning);
             }
             Some(ReadEvent::Failed { error, .. }) => return Err(format!("{}: {error}", topic.name)),
         }
     }
     let keys = acknowledged.iter().zip(0..topic.keys);
-    match keys.filter(|(behind, key)| last_of_key.get(key).copied().unwrap_or(0) < **behind).last() {
+    match keys.filter(|(acknowledged_end, key)| last_of_key.get(key).copied().unwrap_or(0) < **acknowledged_end).last()
+    {
         None => Ok(()),
-        Some((behind, key)) => Err(format!("{}: key {key} has lost number {}", topic.name, behind - 1)),
+        Some((acknowledged_end, key)) => {
+            Err(format!("{}: key {key} has lost number {}", topic.name, acknowledged_end - 1))
+        }
     }
 }
 
 /// Repeatedly joins the group, consumes, and then leaves or disconnects. The group as a whole must miss nothing.
-pub(crate) fn take_part(
-    course: &Course,
+pub(crate) fn run_group_member(
+    control: &RunControl,
     address: &str,
     topic: &Topic,
     progress: &Mutex<Progress>,
@@ -141,12 +147,12 @@ pub(crate) fn take_part(
         config.heartbeat_interval = Duration::from_secs(1);
         config.commit_interval = Some(Duration::from_secs(1));
         driver.client_mut().0.join_group(config);
-        let (began, stay) = (Instant::now(), Duration::from_secs(15 + 7 * member));
-        while began.elapsed() < stay && !is_done() {
-            if course.is_given_up() {
+        let (began, lifetime) = (Instant::now(), Duration::from_secs(15 + 7 * member));
+        while began.elapsed() < lifetime && !is_done() {
+            if control.is_aborted() {
                 return Err(format!("{}: consumer group timed out", topic.name));
             }
-            work(&mut driver, topic, progress)?;
+            poll_member(&mut driver, topic, progress)?;
         }
         if round % 3 != 2 {
             leave(&mut driver);
@@ -159,22 +165,22 @@ pub(crate) fn take_part(
 }
 
 /// Handles group events and at most one fetch result.
-fn work(driver: &mut Driver, topic: &Topic, progress: &Mutex<Progress>) -> Result<(), String> {
+fn poll_member(driver: &mut Driver, topic: &Topic, progress: &Mutex<Progress>) -> Result<(), String> {
     while let Some(event) = driver.client_mut().0.take_group_event() {
         match event {
             GroupEvent::Failed(error) => return Err(format!("group member failed: {error}")),
             GroupEvent::OutOfRange(_, partition, _) => {
-                progress.lock().unwrap_or_else(PoisonError::into_inner).overtake(partition);
+                progress.lock().unwrap_or_else(PoisonError::into_inner).skip_deleted(partition);
             }
             _ => {}
         }
     }
     match driver.client_mut().0.take_read() {
-        None => driver.turn(TURN_MAX),
+        None => driver.poll(POLL_TIMEOUT),
         Some(ReadEvent::Failed { error, .. }) => return Err(format!("{}: {error}", topic.name)),
         Some(ReadEvent::Fetched(fetched)) => {
-            see(&fetched, topic, &mut progress.lock().unwrap_or_else(PoisonError::into_inner))?;
-            driver.client_mut().0.consumed(topic.name, fetched.partition, fetched.next, fetched.leader_epoch);
+            check_records(&fetched, topic, &mut progress.lock().unwrap_or_else(PoisonError::into_inner))?;
+            driver.client_mut().0.mark_consumed(topic.name, fetched.partition, fetched.next, fetched.leader_epoch);
         }
     }
     Ok(())
@@ -183,6 +189,6 @@ fn work(driver: &mut Driver, topic: &Topic, progress: &Mutex<Progress>) -> Resul
 /// Commits offsets and leaves the group.
 pub(crate) fn leave(driver: &mut Driver) {
     let (client, now) = driver.client_mut();
-    client.leave_group(now, ANSWER_MAX);
-    driver.until(ANSWER_MAX, |client| client.is_out_of_group().then_some(()));
+    client.leave_group(now, REQUEST_TIMEOUT);
+    driver.until(REQUEST_TIMEOUT, |client| client.is_out_of_group().then_some(()));
 }

@@ -4,17 +4,17 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Time that readers have to catch up after the load ends.
-const READ_OUT_MAX: Duration = Duration::from_secs(600);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Ends the run at its deadline or on the first failure, waking paused threads.
-pub(crate) struct Course {
+pub(crate) struct RunControl {
     began: Instant,
     length: Duration,
     failure: Mutex<Option<String>>,
     failed: Condvar,
 }
 
-impl Course {
+impl RunControl {
     pub(crate) fn new(length: Duration) -> Self {
         Self { began: Instant::now(), length, failure: Mutex::default(), failed: Condvar::new() }
     }
@@ -29,8 +29,8 @@ impl Course {
     }
 
     /// Returns true if readers should stop without catching up.
-    pub(crate) fn is_given_up(&self) -> bool {
-        self.elapsed() >= self.length + READ_OUT_MAX || self.has_failed()
+    pub(crate) fn is_aborted(&self) -> bool {
+        self.elapsed() >= self.length + DRAIN_TIMEOUT || self.has_failed()
     }
 
     /// Sleeps for `length` or until the run ends. Returns true if the run continues.

@@ -6,44 +6,44 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use corelog_tests::harness::broker::{Broker, page};
+use corelog_tests::harness::broker::{Broker, http_get};
 use procfs::process::Process;
 
-use crate::trend::Allowed;
+use crate::trend::Tolerance;
 
 const MIB: f64 = 1_048_576.0;
 
 /// A sampled metric and its growth tolerance.
-pub(crate) struct Figure {
+pub(crate) struct Metric {
     /// Includes the unit.
     pub(crate) name: &'static str,
-    pub(crate) allowed: Allowed,
+    pub(crate) tolerance: Tolerance,
 }
 
 /// The metrics, in the order of the values in a [`Sample`].
-pub(crate) const FIGURES: [Figure; 6] = [
-    Figure { name: "resident MiB", allowed: Allowed { part: 0.03, least: 0.0 } },
-    Figure { name: "descriptors", allowed: Allowed { part: 0.03, least: 2.0 } },
+pub(crate) const METRICS: [Metric; 6] = [
+    Metric { name: "resident MiB", tolerance: Tolerance { relative: 0.03, absolute: 0.0 } },
+    Metric { name: "descriptors", tolerance: Tolerance { relative: 0.03, absolute: 2.0 } },
     // The count includes transient io_uring workers.
-    Figure { name: "threads", allowed: Allowed { part: 0.0, least: 2.0 } },
-    Figure { name: "disk MiB", allowed: Allowed { part: 0.1, least: 0.0 } },
-    Figure { name: "shard 0 MiB", allowed: Allowed { part: 0.05, least: 1.0 } },
-    Figure { name: "shard 1 MiB", allowed: Allowed { part: 0.05, least: 1.0 } },
+    Metric { name: "threads", tolerance: Tolerance { relative: 0.0, absolute: 2.0 } },
+    Metric { name: "disk MiB", tolerance: Tolerance { relative: 0.1, absolute: 0.0 } },
+    Metric { name: "shard 0 MiB", tolerance: Tolerance { relative: 0.05, absolute: 1.0 } },
+    Metric { name: "shard 1 MiB", tolerance: Tolerance { relative: 0.05, absolute: 1.0 } },
 ];
 
 /// One value per metric.
-pub(crate) type Sample = [f64; FIGURES.len()];
+pub(crate) type Sample = [f64; METRICS.len()];
 
 /// Takes samples of one broker.
-pub(crate) struct Place {
+pub(crate) struct Sampler {
     pid: i32,
     data: PathBuf,
     metrics: SocketAddr,
 }
 
-impl Place {
+impl Sampler {
     /// The broker must have its metrics endpoint enabled.
-    pub(crate) fn of(broker: &Broker) -> Self {
+    pub(crate) fn new(broker: &Broker) -> Self {
         Self { pid: broker.process_id() as i32, data: broker.data_dir(), metrics: broker.metrics() }
     }
 
@@ -51,10 +51,10 @@ impl Place {
     ///
     /// # Errors
     /// If the broker has exited or does not respond.
-    pub(crate) fn look(&self) -> Result<Sample> {
+    pub(crate) fn sample(&self) -> Result<Sample> {
         let process = Process::new(self.pid).map_err(Error::other)?;
         let status = process.status().map_err(Error::other)?;
-        let page = page(self.metrics, "/metrics")?;
+        let page = http_get(self.metrics, "/metrics")?;
         Ok([
             status.vmrss.ok_or_else(|| Error::other("process status has no VmRSS"))? as f64 / 1024.0,
             process.fd_count().map_err(Error::other)? as f64,
@@ -67,17 +67,17 @@ impl Place {
 }
 
 /// Returns the disk usage of a directory in bytes, ignoring concurrently deleted files.
-fn allocated(folder: &Path) -> Result<u64> {
+fn allocated(dir: &Path) -> Result<u64> {
     let mut bytes = 0;
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        let taken = match entry.metadata() {
+        let size = match entry.metadata() {
             Ok(metadata) if metadata.is_dir() => allocated(&entry.path()),
             Ok(metadata) => Ok(metadata.blocks() * 512),
             Err(error) => Err(error),
         };
-        match taken {
-            Ok(taken) => bytes += taken,
+        match size {
+            Ok(size) => bytes += size,
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }

@@ -12,10 +12,10 @@ use corelog_client::client::ClientConfig;
 use corelog_client::driver::Driver;
 use corelog_wire::compression::Compression;
 
-use crate::ANSWER_MAX;
+use crate::REQUEST_TIMEOUT;
 
 /// Producer settings: idempotence and compression.
-pub(crate) type Style = (bool, Compression);
+pub(crate) type ProducerMode = (bool, Compression);
 
 /// A continuously written topic and its acknowledgement state.
 pub(crate) struct Topic {
@@ -23,7 +23,7 @@ pub(crate) struct Topic {
     pub(crate) partitions: u64,
     pub(crate) configs: &'static [(&'static str, &'static str)],
     /// Used in rotation.
-    pub(crate) styles: &'static [Style],
+    pub(crate) modes: &'static [ProducerMode],
     pub(crate) records_per_second: u64,
     /// Number of distinct keys; 0 for null keys.
     pub(crate) keys: u64,
@@ -38,7 +38,7 @@ impl Topic {
     pub(crate) fn new(
         name: &'static str,
         configs: &'static [(&'static str, &'static str)],
-        styles: &'static [Style],
+        modes: &'static [ProducerMode],
         keys: u64,
     ) -> Self {
         let partitions = 4;
@@ -47,7 +47,7 @@ impl Topic {
             name,
             partitions,
             configs,
-            styles,
+            modes,
             records_per_second: 700,
             keys,
             acknowledged,
@@ -63,13 +63,13 @@ impl Topic {
 
     /// Records an acknowledgement.
     pub(crate) fn acknowledge(&self, number: u64) {
-        let of = if self.keys > 0 { self.keys } else { self.partitions };
-        self.acknowledged[(number % of) as usize].fetch_max(number + 1, Ordering::Relaxed);
+        let slots = if self.keys > 0 { self.keys } else { self.partitions };
+        self.acknowledged[(number % slots) as usize].fetch_max(number + 1, Ordering::Relaxed);
     }
 
     /// Returns one past the highest acknowledged number of each partition or key.
     pub(crate) fn acknowledged(&self) -> Vec<u64> {
-        self.acknowledged.iter().map(|behind| behind.load(Ordering::Relaxed)).collect()
+        self.acknowledged.iter().map(|end| end.load(Ordering::Relaxed)).collect()
     }
 
     /// Signals that the writer has finished.
@@ -99,25 +99,25 @@ pub(crate) struct Progress {
     /// Records read.
     pub(crate) records: u64,
     /// Number of times that retention deleted unread records.
-    pub(crate) overtaken: u64,
+    pub(crate) retention_resets: u64,
 }
 
 impl Progress {
     /// Expects every record from the first.
     pub(crate) fn from_first(topic: &Topic, may_repeat: bool) -> Self {
-        Self { next: (0..topic.partitions).map(Some).collect(), may_repeat, records: 0, overtaken: 0 }
+        Self { next: (0..topic.partitions).map(Some).collect(), may_repeat, records: 0, retention_resets: 0 }
     }
 
     /// Accepts any starting position.
     pub(crate) fn from_anywhere(topic: &Topic) -> Self {
-        Self { next: vec![None; topic.partitions as usize], may_repeat: false, records: 0, overtaken: 0 }
+        Self { next: vec![None; topic.partitions as usize], may_repeat: false, records: 0, retention_resets: 0 }
     }
 
     /// Checks the next record of a partition.
     ///
     /// # Errors
     /// If it is not the expected record.
-    pub(crate) fn see(&mut self, topic: &Topic, partition: i32, value: Option<&[u8]>) -> Result<(), String> {
+    pub(crate) fn observe(&mut self, topic: &Topic, partition: i32, value: Option<&[u8]>) -> Result<(), String> {
         let name = topic.name;
         let number = number(value).ok_or_else(|| format!("{name}: malformed record"))?;
         if topic.partition(number) != partition {
@@ -139,14 +139,14 @@ impl Progress {
     }
 
     /// Forgets a partition's position after retention deleted it.
-    pub(crate) fn overtake(&mut self, partition: i32) {
+    pub(crate) fn skip_deleted(&mut self, partition: i32) {
         self.next[partition as usize] = None;
-        self.overtaken += 1;
+        self.retention_resets += 1;
     }
 
     /// Returns true if every acknowledged record was read or deleted by retention.
     pub(crate) fn has_seen(&self, acknowledged: &[u64]) -> bool {
-        self.next.iter().zip(acknowledged).all(|(next, behind)| next.is_none_or(|next| next >= *behind))
+        self.next.iter().zip(acknowledged).all(|(next, end)| next.is_none_or(|next| next >= *end))
     }
 }
 
@@ -165,7 +165,7 @@ pub(crate) fn connect(address: &str, change: impl FnOnce(&mut ClientConfig)) -> 
     let mut config = ClientConfig::new(vec![address.parse().map_err(|error| format!("{address}: {error}"))?]);
     change(&mut config);
     let mut driver = Driver::new(config);
-    driver.connect(ANSWER_MAX).map_err(|error| error.to_string())?;
+    driver.connect(REQUEST_TIMEOUT).map_err(|error| error.to_string())?;
     Ok(driver)
 }
 
@@ -174,9 +174,9 @@ pub(crate) fn create(driver: &mut Driver, name: &str, partitions: u64, configs: 
     let configs = configs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     let partitions = Some(partitions as i32);
     let new = NewTopic { name: name.to_owned(), partitions, configs, ..Default::default() };
-    let answer = driver.call(admin::create_topics(vec![new], false)).map_err(|error| error.to_string())?;
-    let created = admin::topics_created(&answer).map_err(|error| error.to_string())?;
-    created.into_iter().try_for_each(|topic| topic.result.map_err(|refused| format!("{name}: {refused}")))
+    let response = driver.call(admin::create_topics(vec![new], false)).map_err(|error| error.to_string())?;
+    let created = admin::topics_created(&response).map_err(|error| error.to_string())?;
+    created.into_iter().try_for_each(|topic| topic.result.map_err(|rejected| format!("{name}: {rejected}")))
 }
 
 #[cfg(test)]
@@ -187,29 +187,29 @@ mod tests {
         Topic::new("numbers", &[], &[], 0)
     }
 
-    fn see(progress: &mut Progress, number: u64) -> Result<(), String> {
-        progress.see(&topic(), topic().partition(number), Some(&number.to_be_bytes()))
+    fn observe(progress: &mut Progress, number: u64) -> Result<(), String> {
+        progress.observe(&topic(), topic().partition(number), Some(&number.to_be_bytes()))
     }
 
     #[test]
     fn detects_loss() {
         let mut progress = Progress::from_first(&topic(), false);
-        assert_eq!(see(&mut progress, 1), Ok(()));
-        assert_eq!(see(&mut progress, 5), Ok(()));
-        assert!(see(&mut progress, 13).unwrap_err().contains("number 9 is lost"));
-        assert!(see(&mut Progress::from_first(&topic(), true), 4).unwrap_err().contains("number 0 is lost"));
-        assert_eq!(see(&mut Progress::from_anywhere(&topic()), 4), Ok(()));
+        assert_eq!(observe(&mut progress, 1), Ok(()));
+        assert_eq!(observe(&mut progress, 5), Ok(()));
+        assert!(observe(&mut progress, 13).unwrap_err().contains("number 9 is lost"));
+        assert!(observe(&mut Progress::from_first(&topic(), true), 4).unwrap_err().contains("number 0 is lost"));
+        assert_eq!(observe(&mut Progress::from_anywhere(&topic()), 4), Ok(()));
     }
 
     #[test]
     fn allows_redelivery_only_if_enabled() {
         let mut progress = Progress::from_first(&topic(), true);
         for number in [2, 6, 2, 6, 10] {
-            assert_eq!(see(&mut progress, number), Ok(()));
+            assert_eq!(observe(&mut progress, number), Ok(()));
         }
         let mut progress = Progress::from_first(&topic(), false);
-        assert_eq!(see(&mut progress, 2), Ok(()));
-        assert!(see(&mut progress, 2).unwrap_err().contains("duplicate"));
+        assert_eq!(observe(&mut progress, 2), Ok(()));
+        assert!(observe(&mut progress, 2).unwrap_err().contains("duplicate"));
     }
 
     #[test]
@@ -219,11 +219,11 @@ mod tests {
         assert!(progress.has_seen(&topic.acknowledged()));
         topic.acknowledge(3);
         assert!(!progress.has_seen(&topic.acknowledged()));
-        assert_eq!(see(&mut progress, 3), Ok(()));
+        assert_eq!(observe(&mut progress, 3), Ok(()));
         assert!(progress.has_seen(&topic.acknowledged()));
         topic.acknowledge(7);
         assert!(!progress.has_seen(&topic.acknowledged()));
-        progress.overtake(3);
+        progress.skip_deleted(3);
         assert!(progress.has_seen(&topic.acknowledged()));
     }
 }

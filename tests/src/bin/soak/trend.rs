@@ -4,11 +4,11 @@
 
 /// The growth up to which a metric counts as flat. The larger limit applies.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Allowed {
+pub(crate) struct Tolerance {
     /// Fraction of the median.
-    pub(crate) part: f64,
+    pub(crate) relative: f64,
     /// In the metric's unit.
-    pub(crate) least: f64,
+    pub(crate) absolute: f64,
 }
 
 /// The trend of a metric.
@@ -23,13 +23,13 @@ pub(crate) struct Trend {
 
 impl Trend {
     /// Fits `(time, value)` points in time order. Returns `None` for fewer than two.
-    pub(crate) fn of(points: &[(f64, f64)], allowed: Allowed) -> Option<Self> {
+    pub(crate) fn estimate(points: &[(f64, f64)], tolerance: Tolerance) -> Option<Self> {
         let (first, last) = (points.first()?, points.last()?);
         let pairs = points.iter().enumerate().flat_map(|(index, a)| points[index + 1..].iter().map(move |b| (a, b)));
         let slope = median(pairs.filter(|(a, b)| b.0 > a.0).map(|(a, b)| (b.1 - a.1) / (b.0 - a.0)).collect())?;
         let median = median(points.iter().map(|point| point.1).collect())?;
         let growth = slope * (last.0 - first.0);
-        Some(Self { median, growth, is_flat: growth <= allowed.least.max(allowed.part * median) })
+        Some(Self { median, growth, is_flat: growth <= tolerance.absolute.max(tolerance.relative * median) })
     }
 }
 
@@ -42,7 +42,7 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
 mod tests {
     use super::*;
 
-    const ALLOWED: Allowed = Allowed { part: 0.03, least: 1.0 };
+    const TOLERANCE: Tolerance = Tolerance { relative: 0.03, absolute: 1.0 };
 
     /// A point every five seconds for a quarter of an hour; every seventh is a burst.
     fn points(value: impl Fn(f64) -> f64) -> Vec<(f64, f64)> {
@@ -52,17 +52,17 @@ mod tests {
 
     #[test]
     fn distinguishes_leak_from_noise() {
-        assert!(Trend::of(&points(|_| 150.0), ALLOWED).unwrap().is_flat);
-        assert!(Trend::of(&points(|seconds| 150.0 - seconds / 10.0), ALLOWED).unwrap().is_flat);
-        let leak = Trend::of(&points(|seconds| 150.0 + seconds / 60.0), ALLOWED).unwrap();
+        assert!(Trend::estimate(&points(|_| 150.0), TOLERANCE).unwrap().is_flat);
+        assert!(Trend::estimate(&points(|seconds| 150.0 - seconds / 10.0), TOLERANCE).unwrap().is_flat);
+        let leak = Trend::estimate(&points(|seconds| 150.0 + seconds / 60.0), TOLERANCE).unwrap();
         assert!(!leak.is_flat && (13.0..17.0).contains(&leak.growth), "{leak:?}");
     }
 
     #[test]
     fn handles_few_samples() {
-        let allowed = Allowed { part: 0.0, least: 1.0 };
-        assert!(Trend::of(&[(0.0, 60.0), (1.0, 61.0)], allowed).unwrap().is_flat);
-        assert!(!Trend::of(&[(0.0, 60.0), (1.0, 61.0), (2.0, 62.0)], allowed).unwrap().is_flat);
-        assert_eq!(Trend::of(&[(0.0, 60.0)], allowed), None);
+        let tolerance = Tolerance { relative: 0.0, absolute: 1.0 };
+        assert!(Trend::estimate(&[(0.0, 60.0), (1.0, 61.0)], tolerance).unwrap().is_flat);
+        assert!(!Trend::estimate(&[(0.0, 60.0), (1.0, 61.0), (2.0, 62.0)], tolerance).unwrap().is_flat);
+        assert_eq!(Trend::estimate(&[(0.0, 60.0)], tolerance), None);
     }
 }

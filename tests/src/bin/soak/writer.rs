@@ -3,16 +3,16 @@
 use std::time::{Duration, Instant};
 
 use corelog_client::driver::Driver;
-use corelog_client::producer::Refusal;
+use corelog_client::producer::EnqueueError;
 use corelog_wire::record_batch::NewRecord;
 
-use crate::ANSWER_MAX;
-use crate::run_control::Course;
+use crate::REQUEST_TIMEOUT;
+use crate::run_control::RunControl;
 use crate::topic::{Topic, connect, now_ms};
 
-const SHIFT: Duration = Duration::from_secs(45);
+const PRODUCER_LIFETIME: Duration = Duration::from_secs(45);
 
-const PAUSE: Duration = Duration::from_millis(20);
+const LINGER: Duration = Duration::from_millis(20);
 
 /// Limit on unacknowledged data, so that a CPU-starved broker does not build up a large backlog.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -21,27 +21,27 @@ const BUFFER_BYTES: usize = 1 << 20;
 const VALUE_BYTES_MIN: usize = 200;
 
 /// Produces until the run ends. Any failed delivery is an error.
-pub(crate) fn write(course: &Course, address: &str, topic: &Topic) -> Result<(), String> {
+pub(crate) fn write(control: &RunControl, address: &str, topic: &Topic) -> Result<(), String> {
     let mut written = 0;
-    for (idempotent, compression) in topic.styles.iter().cycle() {
-        if course.is_over() {
+    for (idempotent, compression) in topic.modes.iter().cycle() {
+        if control.is_over() {
             break;
         }
         let mut driver = connect(address, |config| {
             config.producer.idempotent = *idempotent;
             config.producer.compression = *compression;
-            config.producer.linger = PAUSE;
+            config.producer.linger = LINGER;
             config.producer.buffer_bytes = BUFFER_BYTES;
-            config.producer.delivery_timeout = ANSWER_MAX;
+            config.producer.delivery_timeout = REQUEST_TIMEOUT;
         })?;
-        driver.client_mut().0.want_topic(topic.name);
+        driver.client_mut().0.track_topic(topic.name);
         let began = Instant::now();
-        while began.elapsed() < SHIFT && !course.is_over() {
-            let due = (course.elapsed().as_secs_f64() * topic.records_per_second as f64) as u64;
-            while written < due && offer(&mut driver, topic, written)? {
+        while began.elapsed() < PRODUCER_LIFETIME && !control.is_over() {
+            let due = (control.elapsed().as_secs_f64() * topic.records_per_second as f64) as u64;
+            while written < due && try_produce(&mut driver, topic, written)? {
                 written += 1;
             }
-            driver.turn(PAUSE);
+            driver.poll(LINGER);
             take_deliveries(&mut driver, topic)?;
         }
         drain(&mut driver, topic)?;
@@ -51,7 +51,7 @@ pub(crate) fn write(course: &Course, address: &str, topic: &Topic) -> Result<(),
 }
 
 /// Queues record `number`. Returns false if the client cannot accept it yet.
-fn offer(driver: &mut Driver, topic: &Topic, number: u64) -> Result<bool, String> {
+fn try_produce(driver: &mut Driver, topic: &Topic, number: u64) -> Result<bool, String> {
     // Make the value partly compressible.
     let mut value = number.to_be_bytes().to_vec();
     value.extend([7; VALUE_BYTES_MIN / 2]);
@@ -63,8 +63,8 @@ fn offer(driver: &mut Driver, topic: &Topic, number: u64) -> Result<bool, String
     let (client, now) = driver.client_mut();
     match client.produce(now, topic.name, Some(topic.partition(number)), &record, number) {
         Ok(()) => Ok(true),
-        Err(Refusal::Full | Refusal::Unknown) => Ok(false),
-        Err(Refusal::NoPartition) => Err(format!("{} has lost partitions", topic.name)),
+        Err(EnqueueError::Full | EnqueueError::Unknown) => Ok(false),
+        Err(EnqueueError::NoPartition) => Err(format!("{} has lost partitions", topic.name)),
     }
 }
 
@@ -80,10 +80,10 @@ fn drain(driver: &mut Driver, topic: &Topic) -> Result<(), String> {
     driver.client_mut().0.set_flushing(true);
     let began = Instant::now();
     while !driver.client().is_drained() {
-        if began.elapsed() > ANSWER_MAX {
+        if began.elapsed() > REQUEST_TIMEOUT {
             return Err(format!("{}: timed out waiting for acknowledgements", topic.name));
         }
-        driver.turn(ANSWER_MAX);
+        driver.poll(REQUEST_TIMEOUT);
         take_deliveries(driver, topic)?;
     }
     Ok(())

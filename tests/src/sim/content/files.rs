@@ -4,7 +4,7 @@ use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
 use super::super::random::Random;
-use super::{Cut, File};
+use super::{File, PowerCutStats};
 
 /// Files by inode number.
 #[derive(Clone, Debug, Default)]
@@ -25,17 +25,17 @@ impl Files {
     }
 
     /// Applies a failed `syncfs` that started at `began`.
-    pub(in super::super) fn forget(&mut self, began: u64, random: &mut Random) {
-        self.changed().for_each(|file| file.forget(began, random));
+    pub(in super::super) fn fail_sync(&mut self, began: u64, random: &mut Random) {
+        self.changed().for_each(|file| file.fail_sync(began, random));
     }
 
     /// Returns the files with unsynced changes.
     fn changed(&mut self) -> impl Iterator<Item = &mut File> {
-        self.0.iter_mut().filter(|file| !file.is_at_rest()).map(Arc::make_mut)
+        self.0.iter_mut().filter(|file| !file.is_clean()).map(Arc::make_mut)
     }
 
     /// Applies a power cut to every file.
-    pub(in super::super) fn power_cut(&mut self, random: &mut Random, cut: &mut Cut) {
+    pub(in super::super) fn power_cut(&mut self, random: &mut Random, cut: &mut PowerCutStats) {
         self.0.iter_mut().for_each(|file| cut.add(&File::power_cut(file, random)));
     }
 }

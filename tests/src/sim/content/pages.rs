@@ -80,7 +80,7 @@ impl Image {
     }
 
     /// Zeroes the block from offset `kept`.
-    pub(super) fn cut(&mut self, kept: usize) {
+    pub(super) fn zero_from(&mut self, kept: usize) {
         if self.has_bytes_from(kept)
             && let Self::Bytes(own) = self
         {

@@ -19,19 +19,19 @@ struct Stall {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Pace {
+pub(super) struct LatencyModel {
     random: Random,
     stalls: Vec<Stall>,
     /// Path fragment and latency multiplier.
-    slowness: (&'static str, u64),
+    slowdown: (&'static str, u64),
 }
 
-impl Pace {
+impl LatencyModel {
     pub(super) fn new(seed: u64) -> Self {
-        Self { random: Random::new(!seed), stalls: Vec::new(), slowness: ("", 1) }
+        Self { random: Random::new(!seed), stalls: Vec::new(), slowdown: ("", 1) }
     }
 
-    fn duration_us(&mut self, step: &Step, slowness: u64) -> u64 {
+    fn duration_us(&mut self, step: &Step, slowdown: u64) -> u64 {
         let usual_us = match step {
             Step::Close { .. } => 1,
             Step::Open { .. } | Step::SetLen { .. } | Step::Rename { .. } | Step::CreateDir { .. } => 10,
@@ -50,15 +50,15 @@ impl Pace {
         match drawn % 1_000 {
             0 => 1_000 + (drawn >> 16) % 20_000,
             1..20 => spread * 8,
-            _ => spread * slowness,
+            _ => spread * slowdown,
         }
     }
 }
 
 impl FaultDisk {
     /// Multiplies the typical latency of paths that contain `path`. An empty string matches all.
-    pub fn set_slowness(&mut self, path: &'static str, slowness: u64) {
-        self.pace.slowness = (path, slowness);
+    pub fn set_slowdown(&mut self, path: &'static str, slowdown: u64) {
+        self.latency.slowdown = (path, slowdown);
     }
 
     /// Stalls I/O on paths that contain `path`. An empty string matches all.
@@ -70,24 +70,24 @@ impl FaultDisk {
                 chain.due_us = chain.due_us.max(until_us);
             }
         }
-        self.pace.stalls.push(Stall { path: path.to_owned(), until_us });
+        self.latency.stalls.push(Stall { path: path.to_owned(), until_us });
     }
 
     /// Returns the completion time of a step that starts now.
     pub(super) fn end_us(&mut self, step: &Step) -> u64 {
-        if let Some((path, us)) = self.trouble.stalls(step, &self.open) {
+        if let Some((path, us)) = self.faults.stalls(step, &self.open) {
             self.stall(&path, self.now_us + us);
         }
-        let (slow_path, slowness) = self.pace.slowness;
+        let (slow_path, slowdown) = self.latency.slowdown;
         let is_slow = slow_path.is_empty() || super::path(step, &self.open).contains(slow_path);
-        let lasts_us = self.pace.duration_us(step, if is_slow { slowness } else { 1 });
-        let stalls = &mut self.pace.stalls;
+        let latency_us = self.latency.duration_us(step, if is_slow { slowdown } else { 1 });
+        let stalls = &mut self.latency.stalls;
         if stalls.is_empty() {
-            return self.now_us + lasts_us;
+            return self.now_us + latency_us;
         }
         stalls.retain(|stall| stall.until_us > self.now_us);
         let path = super::path(step, &self.open);
         let ends = stalls.iter().filter(|stall| path.contains(&stall.path)).map(|stall| stall.until_us);
-        ends.max().unwrap_or(self.now_us) + lasts_us
+        ends.max().unwrap_or(self.now_us) + latency_us
     }
 }

@@ -26,7 +26,7 @@ impl Default for Space {
 
 impl Space {
     /// Invalidates the cached usage.
-    pub(super) fn changed(&mut self) {
+    pub(super) fn invalidate(&mut self) {
         self.used = None;
     }
 
@@ -88,16 +88,16 @@ impl FaultDisk {
     /// Preallocates the first `len` bytes of a file, all or nothing.
     pub(super) fn reserve(&mut self, file: FileId, len: u64) -> Result<(), i32> {
         let inode = self.opened_for_writing(file).inode;
-        if self.space.is_bounded() && self.files[inode].missing(len) > self.free_blocks() {
+        if self.space.is_bounded() && self.files[inode].blocks_needed(len) > self.free_blocks() {
             return Err(self.no_space());
         }
         self.files[inode].allocate(self.clock, len);
-        self.space.changed();
+        self.space.invalidate();
         Ok(())
     }
 
     fn no_space(&mut self) -> i32 {
-        self.trouble.count("no space", 1);
+        self.faults.count("no space", 1);
         ENOSPC
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use corelog_shard::io::{EEXIST, ENOENT, EWOULDBLOCK, FileId, OpenMode, Step};
 
-use super::{FaultDisk, Opened, UNUSED_MAX, USED_IDS_MAX};
+use super::{FaultDisk, OpenFile, UNUSED_MAX, USED_IDS_MAX};
 use crate::sim::content::File;
 use crate::sim::namespace::{Node, parent};
 
@@ -60,7 +60,7 @@ impl FaultDisk {
             Step::SetLen { file, len } => {
                 let inode = self.opened_for_writing(*file).inode;
                 self.files[inode].set_len(now, *len);
-                self.space.changed();
+                self.space.invalidate();
             }
             Step::CreateDir { path, is_new } => {
                 self.check_parent(path)?;
@@ -96,7 +96,7 @@ impl FaultDisk {
         if mode.lock && !self.locks.insert(inode) {
             return Err(EWOULDBLOCK);
         }
-        self.open.insert(file, Opened { inode, path: path.to_owned(), mode });
+        self.open.insert(file, OpenFile { inode, path: path.to_owned(), mode });
         Ok(())
     }
 
@@ -106,7 +106,7 @@ impl FaultDisk {
         {
             self.locks.remove(&opened.inode);
         }
-        self.space.changed();
+        self.space.invalidate();
     }
 
     /// Performs a vectored write.
@@ -153,12 +153,12 @@ impl FaultDisk {
             _ if from == to => return Ok(()),
             (Node::Dir, Some(Node::File(_))) => return Err(ENOTDIR),
             (Node::File(_), Some(Node::Dir)) => return Err(EISDIR),
-            (Node::Dir, Some(Node::Dir)) if self.names.inside(to).next().is_some() => return Err(ENOTEMPTY),
-            (_, Some(Node::File(_))) => self.nameless += 1,
+            (Node::Dir, Some(Node::Dir)) if self.names.children(to).next().is_some() => return Err(ENOTEMPTY),
+            (_, Some(Node::File(_))) => self.unlinked += 1,
             _ => {}
         }
         self.names.rename(self.clock, from, to);
-        self.space.changed();
+        self.space.invalidate();
         Ok(())
     }
 
@@ -172,8 +172,8 @@ impl FaultDisk {
             Some(Node::Dir) => return Err(EISDIR),
             Some(Node::File(_)) => {
                 self.names.remove(self.clock, path);
-                self.nameless += 1;
-                self.space.changed();
+                self.unlinked += 1;
+                self.space.invalidate();
             }
         }
         Ok(())
@@ -184,7 +184,7 @@ impl FaultDisk {
             Err(ENOENT) => return Ok(()),
             checked => checked?,
         }
-        let inside: Vec<String> = self.names.inside(path).map(|(name, _)| name.to_owned()).collect();
+        let inside: Vec<String> = self.names.children(path).map(|(name, _)| name.to_owned()).collect();
         for name in inside {
             self.remove_file(&name)?;
         }
@@ -214,17 +214,17 @@ impl FaultDisk {
         }
     }
 
-    pub(super) fn opened(&self, file: FileId) -> &Opened {
+    pub(super) fn opened(&self, file: FileId) -> &OpenFile {
         self.open.get(&file).unwrap_or_else(|| panic!("{file:?} is not open"))
     }
 
-    pub(super) fn opened_for_writing(&self, file: FileId) -> &Opened {
+    pub(super) fn opened_for_writing(&self, file: FileId) -> &OpenFile {
         let opened = self.opened(file);
         assert!(opened.mode.write, "{} is open for reading only", opened.path);
         opened
     }
 
-    fn check_aligned(&self, opened: &Opened, offset: u64, len: usize) {
+    fn check_aligned(&self, opened: &OpenFile, offset: u64, len: usize) {
         let aligned = offset.is_multiple_of(self.block as u64) && len.is_multiple_of(self.block);
         assert!(!opened.mode.direct || aligned, "direct I/O on {} at {offset} with {len} bytes", opened.path);
     }
@@ -241,10 +241,10 @@ impl FaultDisk {
 
     /// Frees unreferenced inodes once enough files have been unlinked.
     fn collect_unused(&mut self) {
-        if self.nameless < UNUSED_MAX {
+        if self.unlinked < UNUSED_MAX {
             return;
         }
-        self.nameless = 0;
+        self.unlinked = 0;
         let open = self.open.values().map(|opened| opened.inode);
         let used: BTreeSet<usize> = self.names.files().chain(open).chain(self.locks.iter().copied()).collect();
         self.unused = (0..self.files.len()).filter(|inode| !used.contains(inode)).collect();

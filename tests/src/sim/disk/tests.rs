@@ -31,11 +31,11 @@ fn written(seed: u64) -> (FaultDisk, FileId) {
     (disk, file)
 }
 
-fn always(what: Mishap, on: StepKind) -> Hazard {
-    Hazard { what, on, path: "file".to_owned(), per_million: 1_000_000 }
+fn always(what: FaultKind, on: StepKind) -> FaultRate {
+    FaultRate { kind: what, on, path: "file".to_owned(), per_million: 1_000_000 }
 }
 
-fn differing(left: &[u8], right: &[u8]) -> usize {
+fn differing_bits(left: &[u8], right: &[u8]) -> usize {
     left.iter().zip(right).map(|(left, right)| (left ^ right).count_ones() as usize).sum()
 }
 
@@ -43,7 +43,7 @@ fn differing(left: &[u8], right: &[u8]) -> usize {
 fn lost_write_succeeds_and_keeps_old_data() {
     for seed in 0..20 {
         let (mut disk, file) = written(seed);
-        disk.expose(always(Mishap::LostWrite, StepKind::Write));
+        disk.add_fault_rate(always(FaultKind::LostWrite, StepKind::Write));
         write(&mut disk, file, 2, bytes(4, 2), true).unwrap();
         let left = disk.bytes("file-0").unwrap();
         let old = left[2 * BLOCK..6 * BLOCK].iter().filter(|byte| **byte == 1).count();
@@ -56,7 +56,7 @@ fn lost_write_succeeds_and_keeps_old_data() {
 fn page_cache_hides_lost_write_until_power_cut() {
     let (mut disk, _) = written(1);
     let file = open(&mut disk, 2, "file-0", OpenMode::BUFFERED);
-    disk.expose(always(Mishap::LostWrite, StepKind::Write));
+    disk.add_fault_rate(always(FaultKind::LostWrite, StepKind::Write));
     write(&mut disk, file, 0, bytes(1, 2), true).unwrap();
     disk.run(Step::Sync { file }).unwrap();
     assert_eq!(disk.bytes("file-0").unwrap()[..BLOCK], [2; BLOCK]);
@@ -73,12 +73,12 @@ fn misdirected_write_hits_same_file_type() {
             (open(&mut disk, 2, "file-1", OpenMode::WRITE), open(&mut disk, 3, "file-0.index", OpenMode::WRITE));
         write(&mut disk, other, 0, bytes(8, 1), true).unwrap();
         write(&mut disk, foreign, 0, bytes(8, 1), true).unwrap();
-        disk.expose(always(Mishap::MisdirectedWrite, StepKind::Write));
+        disk.add_fault_rate(always(FaultKind::MisdirectedWrite, StepKind::Write));
         write(&mut disk, file, 3, bytes(1, 2), true).unwrap();
         let twos = |path| disk.bytes(path).unwrap().iter().filter(|byte| **byte == 2).count();
         assert_eq!((twos("file-0") + twos("file-1"), twos("file-0.index")), (BLOCK, 0));
-        let landed_at_home = disk.bytes("file-0").unwrap()[3 * BLOCK] == 2;
-        assert_eq!(disk.counts().contains_key("misdirected write"), !landed_at_home);
+        let hit_target = disk.bytes("file-0").unwrap()[3 * BLOCK] == 2;
+        assert_eq!(disk.counts().contains_key("misdirected write"), !hit_target);
         elsewhere += usize::from(twos("file-1") > 0);
     }
     assert!((10..40).contains(&elsewhere), "{elsewhere} of 50 in the other file");
@@ -88,15 +88,15 @@ fn misdirected_write_hits_same_file_type() {
 fn read_flip_is_transient_and_bit_rot_persists() {
     let (mut disk, file) = written(3);
     let read = Step::Read { file, offset: 0, len: 8 * BLOCK };
-    disk.expose(always(Mishap::FlippedRead, StepKind::Read));
-    assert_eq!(differing(&disk.run(read.clone()).unwrap(), &[1; 8 * BLOCK]), 1);
+    disk.add_fault_rate(always(FaultKind::FlippedRead, StepKind::Read));
+    assert_eq!(differing_bits(&disk.run(read.clone()).unwrap(), &[1; 8 * BLOCK]), 1);
     disk.heal();
     assert_eq!(disk.run(read.clone()).unwrap(), [1; 8 * BLOCK][..]);
-    disk.expose(always(Mishap::Rot, StepKind::Read));
+    disk.add_fault_rate(always(FaultKind::BitRot, StepKind::Read));
     disk.run(read.clone()).unwrap();
     disk.heal();
-    assert_eq!(differing(&disk.run(read).unwrap(), &[1; 8 * BLOCK]), 1);
-    assert_eq!(differing(&disk.restart(1).bytes("file-0").unwrap(), &[1; 8 * BLOCK]), 1);
+    assert_eq!(differing_bits(&disk.run(read).unwrap(), &[1; 8 * BLOCK]), 1);
+    assert_eq!(differing_bits(&disk.restart(1).bytes("file-0").unwrap(), &[1; 8 * BLOCK]), 1);
     assert_eq!((disk.counts()["bit flip on read"], disk.counts()["bit flip at rest"]), (1, 1));
 }
 
@@ -104,10 +104,10 @@ fn read_flip_is_transient_and_bit_rot_persists() {
 fn short_reads_and_writes_end_at_a_block() {
     for seed in 0..20 {
         let (mut disk, file) = written(seed);
-        disk.expose(always(Mishap::ShortRead, StepKind::Read));
+        disk.add_fault_rate(always(FaultKind::ShortRead, StepKind::Read));
         let read = disk.run(Step::Read { file, offset: 0, len: 8 * BLOCK }).unwrap();
         assert!(read.len() < 8 * BLOCK && read.len().is_multiple_of(BLOCK));
-        disk.expose(always(Mishap::ShortWrite, StepKind::Write));
+        disk.add_fault_rate(always(FaultKind::ShortWrite, StepKind::Write));
         assert_eq!(write(&mut disk, file, 0, bytes(8, 2), true), Err(EIO));
         let left = disk.bytes("file-0").unwrap();
         let new = left.iter().take_while(|byte| **byte == 2).count();
@@ -207,7 +207,7 @@ fn stall_delays_current_and_new_steps() {
     for _ in 0..2 {
         assert!(matches!(disk.advance_to(now_us + 6_000_000), Advance::Done(..)));
     }
-    disk.expose(always(Mishap::Stall { ms_max: 3_000 }, StepKind::Sync));
+    disk.add_fault_rate(always(FaultKind::Stall { ms_max: 3_000 }, StepKind::Sync));
     let begin_us = disk.now_us();
     disk.submit(OpId(4), vec![Step::Sync { file }, Step::Read { file, offset: 0, len: BLOCK }, Step::Sync { file }]);
     assert!(disk.next_completion_us().unwrap() > begin_us + 1_000);

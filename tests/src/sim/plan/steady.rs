@@ -10,8 +10,8 @@ use corelog_shard::types::Durability;
 use corelog_wire::compression::Compression;
 
 use super::super::history::TopicRules;
-use super::super::workload::{FoundedTopic, ProducerPlan};
-use super::{ClientPlan, DiskPlan, PATIENCE, Plan, small_config};
+use super::super::workload::{ProducerPlan, TopicSpec};
+use super::{ClientPlan, DiskPlan, Plan, REQUEST_TIMEOUT, small_config};
 
 const JOURNAL_FILE_BYTES: u64 = 1 << 20;
 
@@ -36,18 +36,18 @@ impl Plan {
             seed,
             shards: 1,
             config: small_config(JOURNAL_FILE_BYTES, &[]),
-            disk: DiskPlan::Sound,
-            disk_slowness: ("", 1),
-            mail_us: 40,
-            turn_us: 60,
-            hazards: Vec::new(),
+            disk: DiskPlan::Healthy,
+            disk_slowdown: ("", 1),
+            message_delay_us: 40,
+            poll_delay_us: 60,
+            fault_rates: Vec::new(),
             is_probed: false,
             topics: vec![
                 topic("plain", ("cleanup.policy", "delete")),
                 topic("short", ("retention.bytes", "524288")),
                 topic("keyed", ("cleanup.policy", "compact")),
             ],
-            patience: PATIENCE,
+            request_timeout: REQUEST_TIMEOUT,
             clients: clients.into_iter().enumerate().collect(),
             faults: Vec::new(),
             length: Duration::from_secs(300),
@@ -55,11 +55,11 @@ impl Plan {
     }
 }
 
-fn topic(name: &str, setting: (&str, &str)) -> FoundedTopic {
-    let (is_compacted, is_limited) = (name == "keyed", name == "short");
-    let rules = TopicRules { name: name.to_owned(), level: Durability::Fsync, is_compacted, is_limited };
+fn topic(name: &str, setting: (&str, &str)) -> TopicSpec {
+    let (is_compacted, has_retention) = (name == "keyed", name == "short");
+    let rules = TopicRules { name: name.to_owned(), level: Durability::Fsync, is_compacted, has_retention };
     let configs = [("segment.bytes", "262144"), setting].map(|(key, value)| (key.to_owned(), value.to_owned()));
-    FoundedTopic { rules, partitions: 2, configs: configs.to_vec() }
+    TopicSpec { rules, partitions: 2, configs: configs.to_vec() }
 }
 
 fn producer(topic: &str, is_idempotent: bool, keys: u32, compression: Compression) -> ClientPlan {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog_client::call::{Call, Target};
-use corelog_client::connection::Answer;
+use corelog_client::connection::Response;
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::decoder::DecodeError;
@@ -14,7 +14,7 @@ use corelog_wire::frame::encode_request;
 use corelog_wire::record_batch::{BatchBuilder, NO_PRODUCER_EPOCH, NO_PRODUCER_ID, NO_SEQUENCE, NewRecord};
 
 use super::super::values;
-use super::Scene;
+use super::WorkloadContext;
 
 /// The last version of Produce and Fetch that names topics; later ones have their ids instead.
 pub(super) const BY_NAME_MAX: i16 = 12;
@@ -23,7 +23,7 @@ pub(super) const BY_NAME_MAX: i16 = 12;
 const TIMEOUT_MS: i32 = 30_000;
 
 /// Producer id, producer epoch and base sequence.
-pub(super) type Numbering = (i64, i16, i32);
+pub(super) type ProducerSequence = (i64, i16, i32);
 
 /// An encoded record batch.
 #[derive(Clone, Debug)]
@@ -35,15 +35,20 @@ pub(super) struct Batch {
 
 impl Batch {
     /// Builds a batch of `count` new records and registers them in the history.
-    pub(super) fn new(scene: &mut Scene<'_>, sender: u32, count: usize, numbering: Option<Numbering>) -> Self {
-        let (id, epoch, sequence) = numbering.unwrap_or((NO_PRODUCER_ID, NO_PRODUCER_EPOCH, NO_SEQUENCE));
+    pub(super) fn new(
+        cx: &mut WorkloadContext<'_>,
+        sender: u32,
+        count: usize,
+        producer: Option<ProducerSequence>,
+    ) -> Self {
+        let (id, epoch, sequence) = producer.unwrap_or((NO_PRODUCER_ID, NO_PRODUCER_EPOCH, NO_SEQUENCE));
         let mut builder = BatchBuilder::new().producer(id, epoch, sequence);
         let (mut records, mut value) = (Vec::new(), Vec::new());
         for _ in 0..count {
-            let number = scene.history.next_record();
+            let number = cx.history.next_record();
             values::write_value(number, &mut value);
-            builder.append(&NewRecord { timestamp: scene.wall_ms, value: Some(&value), ..NewRecord::default() });
-            scene.history.sent(sender, 0, true, scene.wall_ms);
+            builder.append(&NewRecord { timestamp: cx.wall_ms, value: Some(&value), ..NewRecord::default() });
+            cx.history.sent(sender, 0, true, cx.wall_ms);
             records.push(number.into());
         }
         Self { bytes: builder.build().into(), records }
@@ -66,15 +71,15 @@ impl Batch {
             frames.extend(with(-1)?);
             Ok(frames)
         });
-        let mut call = call.to(Target::Leader(topic.clone(), partition)).changing();
+        let mut call = call.to(Target::Leader(topic.clone(), partition)).mutating();
         call.version_max = BY_NAME_MAX;
         call
     }
 }
 
 /// Returns the error code and base offset of a single-partition Produce response.
-pub(super) fn produced(answer: &Answer) -> Result<(ErrorCode, i64), DecodeError> {
-    let response: ProduceResponse<'_> = answer.decode()?;
+pub(super) fn parse_produce_response(response: &Response) -> Result<(ErrorCode, i64), DecodeError> {
+    let response: ProduceResponse<'_> = response.decode()?;
     let first = response.responses.iter().flat_map(|topic| topic.partition_responses).next();
     Ok(first.map_or((ErrorCode::UNKNOWN_SERVER_ERROR, -1), |one| (one.error_code, one.base_offset)))
 }

@@ -8,79 +8,79 @@ use corelog_client::consumer::ReadEvent;
 use corelog_client::group_member::{GroupConfig, GroupEvent};
 
 use super::super::history::History;
-use super::Scene;
+use super::WorkloadContext;
 
 /// A group member that consumes its assignment and commits offsets.
 pub struct Member {
     config: GroupConfig,
-    is_in: bool,
+    has_joined: bool,
     /// Partitions not yet fetched since they were assigned.
-    fresh: BTreeSet<(String, i32)>,
+    newly_assigned: BTreeSet<(String, i32)>,
 }
 
 impl Member {
     /// Creates a member that joins on its first step.
     pub fn new(config: GroupConfig) -> Self {
-        Self { config, is_in: false, fresh: BTreeSet::new() }
+        Self { config, has_joined: false, newly_assigned: BTreeSet::new() }
     }
 
     pub(super) fn next_at(&self) -> Option<Duration> {
-        (!self.is_in).then_some(Duration::ZERO)
+        (!self.has_joined).then_some(Duration::ZERO)
     }
 
-    pub(super) fn step(&mut self, scene: &mut Scene<'_>) {
-        if !self.is_in {
-            self.is_in = true;
-            scene.client.join_group(self.config.clone());
+    pub(super) fn step(&mut self, cx: &mut WorkloadContext<'_>) {
+        if !self.has_joined {
+            self.has_joined = true;
+            cx.client.join_group(self.config.clone());
         }
-        while let Some(event) = scene.client.take_group_event() {
+        while let Some(event) = cx.client.take_group_event() {
             match event {
                 GroupEvent::Assigned(partitions) => {
-                    self.fresh.extend(partitions.into_iter().map(|(topic, partition)| (topic.to_string(), partition)));
+                    self.newly_assigned
+                        .extend(partitions.into_iter().map(|(topic, partition)| (topic.to_string(), partition)));
                 }
                 GroupEvent::Failed(error) => {
                     let group = &self.config.group_id;
-                    scene.history.fail(format!("member of group {group} failed: {error}"));
+                    cx.history.fail(format!("member of group {group} failed: {error}"));
                 }
-                GroupEvent::OutOfRange(topic, partition, offset) => {
-                    scene.history.out_of_range(&topic, partition, offset)
-                }
+                GroupEvent::OutOfRange(topic, partition, offset) => cx.history.out_of_range(&topic, partition, offset),
                 GroupEvent::Revoked(_) | GroupEvent::Lost(_) | GroupEvent::CommitFailed(_) | GroupEvent::Left => {}
             }
         }
         let group = &self.config.group_id;
-        while let Some(event) = scene.client.take_read() {
+        while let Some(event) = cx.client.take_read() {
             match event {
                 ReadEvent::Fetched(fetched) => {
-                    scene.history.fetched(&fetched);
+                    cx.history.fetched(&fetched);
                     let (topic, partition, next) = (&fetched.topic, fetched.partition, fetched.next);
-                    let is_fresh = !self.fresh.is_empty() && self.fresh.remove(&(topic.to_string(), partition));
+                    let is_fresh =
+                        !self.newly_assigned.is_empty() && self.newly_assigned.remove(&(topic.to_string(), partition));
                     let from = if is_fresh { fetched.from } else { 0 };
-                    if scene.client.consumed(topic, partition, next, fetched.leader_epoch) {
-                        scene.history.group_read(group, topic, partition, from, next);
+                    if cx.client.mark_consumed(topic, partition, next, fetched.leader_epoch) {
+                        cx.history.group_read(group, topic, partition, from, next);
                     }
                 }
                 ReadEvent::Failed { topic, partition, error } => {
-                    scene.history.unreadable(&topic, partition, &error.to_string());
+                    cx.history.unreadable(&topic, partition, &error.to_string());
                 }
             }
         }
     }
 
-    pub(super) fn waits_for(&self, client: &Client, history: &History) -> Option<String> {
+    pub(super) fn pending_work(&self, client: &Client, history: &History) -> Option<String> {
         let group = &self.config.group_id;
-        if !client.is_group_settled() {
+        if !client.is_group_stable() {
             return Some(format!("group {group} is not stable"));
         }
-        let behind = |topic: &String| {
+        let lag = |topic: &String| {
             let (_, count) = history.topics().find(|(rules, _)| rules.name == *topic)?;
             (0..count).find_map(|partition| {
-                let reached = history.group_reached(group, topic, partition);
+                let reached = history.group_consumed(group, topic, partition);
                 let visible = history.visible(topic, partition);
                 (reached < visible)
                     .then(|| format!("group {group} has read {topic}-{partition} to {reached} of {visible}"))
             })
         };
-        self.config.topics.iter().find_map(behind)
+        self.config.topics.iter().find_map(lag)
     }
 }

@@ -25,20 +25,20 @@ use super::history::History;
 use super::random::Random;
 
 pub use admin::Admin;
-pub use duplicate_producer::Repeater;
+pub use duplicate_producer::DuplicateProducer;
 pub use member::Member;
-pub use pipelined_producer::Streamer;
+pub use pipelined_producer::PipelinedProducer;
 pub use producer::{Producer, ProducerPlan};
-pub use quota_admin::Limiter;
+pub use quota_admin::QuotaAdmin;
 pub use reader::Reader;
 pub use session_reader::SessionReader;
-pub use single_member_group::Loner;
-pub use timestamp_lookup::TimeSeeker;
-pub use topic_creation_racer::Scout;
-pub use topic_setup::{FoundedTopic, Founder};
+pub use single_member_group::SingleMemberGroup;
+pub use timestamp_lookup::TimestampLookup;
+pub use topic_creation_racer::TopicCreationRacer;
+pub use topic_setup::{TopicSetup, TopicSpec};
 
 /// The environment of a workload step.
-pub struct Scene<'a> {
+pub struct WorkloadContext<'a> {
     /// The time since the simulation began.
     pub now: Duration,
     /// The client's clock, in milliseconds since 1970.
@@ -62,39 +62,39 @@ pub enum Role {
     /// Sends admin requests.
     Admin(Admin),
     /// Creates the initial topics.
-    Founder(Founder),
+    TopicSetup(TopicSetup),
     /// Sends duplicates and sequence gaps.
-    Repeater(Repeater),
+    DuplicateProducer(DuplicateProducer),
     /// Pipelines Produce requests.
-    Streamer(Streamer),
+    PipelinedProducer(PipelinedProducer),
     /// Reads in one fetch session.
     SessionReader(SessionReader),
     /// Tests session expiry and generation fencing.
-    Loner(Loner),
+    SingleMemberGroup(SingleMemberGroup),
     /// Uses topics while they are being created.
-    Scout(Scout),
+    TopicCreationRacer(TopicCreationRacer),
     /// Looks up offsets by timestamp.
-    TimeSeeker(TimeSeeker),
+    TimestampLookup(TimestampLookup),
     /// Sets quotas.
-    Limiter(Limiter),
+    QuotaAdmin(QuotaAdmin),
 }
 
 impl Role {
     /// Handles client events and issues the requests that are due.
-    pub fn step(&mut self, scene: &mut Scene<'_>) {
+    pub fn step(&mut self, cx: &mut WorkloadContext<'_>) {
         match self {
-            Self::Producer(role) => role.step(scene),
-            Self::Reader(role) => role.step(scene),
-            Self::Member(role) => role.step(scene),
-            Self::Admin(role) => role.step(scene),
-            Self::Founder(role) => role.step(scene),
-            Self::Repeater(role) => role.step(scene),
-            Self::Streamer(role) => role.step(scene),
-            Self::SessionReader(role) => role.step(scene),
-            Self::Loner(role) => role.step(scene),
-            Self::Scout(role) => role.step(scene),
-            Self::TimeSeeker(role) => role.step(scene),
-            Self::Limiter(role) => role.step(scene),
+            Self::Producer(role) => role.step(cx),
+            Self::Reader(role) => role.step(cx),
+            Self::Member(role) => role.step(cx),
+            Self::Admin(role) => role.step(cx),
+            Self::TopicSetup(role) => role.step(cx),
+            Self::DuplicateProducer(role) => role.step(cx),
+            Self::PipelinedProducer(role) => role.step(cx),
+            Self::SessionReader(role) => role.step(cx),
+            Self::SingleMemberGroup(role) => role.step(cx),
+            Self::TopicCreationRacer(role) => role.step(cx),
+            Self::TimestampLookup(role) => role.step(cx),
+            Self::QuotaAdmin(role) => role.step(cx),
         }
     }
 
@@ -105,14 +105,14 @@ impl Role {
             Self::Reader(role) => role.next_at(),
             Self::Member(role) => role.next_at(),
             Self::Admin(role) => role.next_at(),
-            Self::Founder(_) => None,
-            Self::Repeater(role) => role.next_at(),
-            Self::Streamer(role) => role.next_at(),
+            Self::TopicSetup(_) => None,
+            Self::DuplicateProducer(role) => role.next_at(),
+            Self::PipelinedProducer(role) => role.next_at(),
             Self::SessionReader(role) => role.next_at(),
-            Self::Loner(role) => role.next_at(),
-            Self::Scout(role) => role.next_at(),
-            Self::TimeSeeker(role) => role.next_at(),
-            Self::Limiter(role) => role.next_at(),
+            Self::SingleMemberGroup(role) => role.next_at(),
+            Self::TopicCreationRacer(role) => role.next_at(),
+            Self::TimestampLookup(role) => role.next_at(),
+            Self::QuotaAdmin(role) => role.next_at(),
         }
     }
 
@@ -121,12 +121,12 @@ impl Role {
         match self {
             Self::Producer(role) => role.finish(),
             Self::Reader(role) => role.finish(),
-            Self::Member(_) | Self::Founder(_) | Self::Scout(_) | Self::Limiter(_) => {}
+            Self::Member(_) | Self::TopicSetup(_) | Self::TopicCreationRacer(_) | Self::QuotaAdmin(_) => {}
             Self::SessionReader(role) => role.finish(),
-            Self::Repeater(role) => role.finish(),
-            Self::Streamer(role) => role.finish(),
-            Self::Loner(role) => role.finish(),
-            Self::TimeSeeker(role) => role.finish(),
+            Self::DuplicateProducer(role) => role.finish(),
+            Self::PipelinedProducer(role) => role.finish(),
+            Self::SingleMemberGroup(role) => role.finish(),
+            Self::TimestampLookup(role) => role.finish(),
             Self::Admin(role) => role.finish(),
         }
     }
@@ -139,19 +139,19 @@ impl Role {
     }
 
     /// Describes outstanding work, or returns `None` if the role is done.
-    pub fn waits_for(&self, client: &Client, history: &History) -> Option<String> {
+    pub fn pending_work(&self, client: &Client, history: &History) -> Option<String> {
         match self {
             Self::Producer(_) if !client.is_drained() => Some("records are not delivered".to_owned()),
             Self::Producer(_) => None,
-            Self::Reader(role) => role.waits_for(history),
-            Self::Member(role) => role.waits_for(client, history),
-            Self::Admin(role) => role.waits_for(),
-            Self::Founder(role) => role.waits_for(),
-            Self::Repeater(role) => role.waits_for(),
-            Self::Streamer(role) => role.waits_for(),
-            Self::Limiter(role) => role.waits_for(),
-            Self::SessionReader(role) => role.waits_for(history),
-            Self::Loner(_) | Self::Scout(_) | Self::TimeSeeker(_) => None,
+            Self::Reader(role) => role.pending_work(history),
+            Self::Member(role) => role.pending_work(client, history),
+            Self::Admin(role) => role.pending_work(),
+            Self::TopicSetup(role) => role.pending_work(),
+            Self::DuplicateProducer(role) => role.pending_work(),
+            Self::PipelinedProducer(role) => role.pending_work(),
+            Self::QuotaAdmin(role) => role.pending_work(),
+            Self::SessionReader(role) => role.pending_work(history),
+            Self::SingleMemberGroup(_) | Self::TopicCreationRacer(_) | Self::TimestampLookup(_) => None,
         }
     }
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use corelog_client::call::CallId;
 
-use super::Scene;
-use super::batch::{Batch, produced};
+use super::WorkloadContext;
+use super::batch::{Batch, parse_produce_response};
 
 /// Checks that batches sent on one connection are appended once and in order.
-pub struct Streamer {
+pub struct PipelinedProducer {
     topic: Arc<str>,
     partition: i32,
     /// Sender id in the history. Changes after a connection failure, because ordering is per connection.
@@ -23,7 +23,7 @@ pub struct Streamer {
     next_at: Option<Duration>,
 }
 
-impl Streamer {
+impl PipelinedProducer {
     /// Creates a producer for one partition.
     pub fn new(topic: &str, partition: i32, interval: Duration, requests_max: usize, sender: u32) -> Self {
         let (calls, next_at) = (VecDeque::new(), Some(Duration::ZERO));
@@ -38,36 +38,36 @@ impl Streamer {
         self.next_at = None;
     }
 
-    pub(super) fn step(&mut self, scene: &mut Scene<'_>) {
+    pub(super) fn step(&mut self, cx: &mut WorkloadContext<'_>) {
         while let Some((id, _)) = self.calls.front() {
-            let Some(result) = scene.client.take_answer(*id) else { break };
+            let Some(result) = cx.client.take_response(*id) else { break };
             let (_, batch) = self.calls.pop_front().expect("checked above");
-            match result.map(|answer| produced(&answer)) {
+            match result.map(|response| parse_produce_response(&response)) {
                 Ok(Ok((error, first))) if error.is_none() => {
-                    scene.history.acknowledged(&self.topic, self.partition, first, &batch.records);
+                    cx.history.acknowledged(&self.topic, self.partition, first, &batch.records);
                 }
                 Ok(Ok((error, _))) if error.is_retriable() => {}
-                Ok(Ok((error, _))) => scene.history.refused(&self.topic, self.partition, &error.to_string()),
+                Ok(Ok((error, _))) => cx.history.rejected(&self.topic, self.partition, &error.to_string()),
                 Ok(Err(error)) => {
-                    scene.history.fail(format!("malformed Produce response: {error}"));
+                    cx.history.fail(format!("malformed Produce response: {error}"));
                 }
-                Err(_) => self.sender += NEXT_SENDER,
+                Err(_) => self.sender += SENDER_STRIDE,
             }
         }
-        if self.next_at().is_some_and(|at| at <= scene.now) {
-            let count = 1 + scene.random.below(8);
-            let batch = Batch::new(scene, self.sender, count, None);
+        if self.next_at().is_some_and(|at| at <= cx.now) {
+            let count = 1 + cx.random.below(8);
+            let batch = Batch::new(cx, self.sender, count, None);
             let mean = 2 * self.interval.as_micros() as usize;
             let call = batch.produce(&self.topic, self.partition, false);
-            self.calls.push_back((scene.client.call(scene.now, call), batch));
-            self.next_at = Some(scene.now + Duration::from_micros(1 + scene.random.below(mean) as u64));
+            self.calls.push_back((cx.client.call(cx.now, call), batch));
+            self.next_at = Some(cx.now + Duration::from_micros(1 + cx.random.below(mean) as u64));
         }
     }
 
-    pub(super) fn waits_for(&self) -> Option<String> {
+    pub(super) fn pending_work(&self) -> Option<String> {
         self.calls.front().map(|(_, batch)| format!("no response for records {:?}", batch.records))
     }
 }
 
 /// Increment that yields a sender id no other workload uses.
-const NEXT_SENDER: u32 = 1 << 16;
+const SENDER_STRIDE: u32 = 1 << 16;

@@ -7,7 +7,7 @@ use corelog_client::producer::DeliveryError;
 use corelog_wire::record_batch::NewRecord;
 
 use super::super::values;
-use super::Scene;
+use super::WorkloadContext;
 
 /// The shape of a producer's load.
 #[derive(Clone, Debug)]
@@ -47,44 +47,44 @@ impl Producer {
         self.next_at = None;
     }
 
-    pub(super) fn step(&mut self, scene: &mut Scene<'_>) {
-        take_deliveries(scene);
-        if self.next_at.is_some_and(|at| at <= scene.now) {
-            for _ in 0..scene.random.within(&self.plan.burst) {
-                self.produce(scene);
+    pub(super) fn step(&mut self, cx: &mut WorkloadContext<'_>) {
+        take_deliveries(cx);
+        if self.next_at.is_some_and(|at| at <= cx.now) {
+            for _ in 0..cx.random.within(&self.plan.burst) {
+                self.produce(cx);
             }
             let interval = 2 * self.plan.interval.as_micros() as usize;
-            self.next_at = Some(scene.now + Duration::from_micros(1 + scene.random.below(interval) as u64));
+            self.next_at = Some(cx.now + Duration::from_micros(1 + cx.random.below(interval) as u64));
         }
     }
 
-    fn produce(&mut self, scene: &mut Scene<'_>) {
-        let number = scene.history.next_record();
+    fn produce(&mut self, cx: &mut WorkloadContext<'_>) {
+        let number = cx.history.next_record();
         values::write_value(number, &mut self.value);
-        let key = if self.plan.keys == 0 { 0 } else { 1 + scene.random.below(self.plan.keys as usize) as u32 };
+        let key = if self.plan.keys == 0 { 0 } else { 1 + cx.random.below(self.plan.keys as usize) as u32 };
         let bytes = values::key(key);
         let record = NewRecord {
-            timestamp: scene.wall_ms,
+            timestamp: cx.wall_ms,
             key: (key > 0).then_some(&bytes[..]),
             value: Some(&self.value),
             headers: &[],
         };
         // Drop the record if the client cannot accept it.
-        if scene.client.produce(scene.now, &self.plan.topic, None, &record, number.into()).is_ok() {
-            scene.history.sent(self.sender, key, self.plan.is_idempotent, scene.wall_ms);
+        if cx.client.produce(cx.now, &self.plan.topic, None, &record, number.into()).is_ok() {
+            cx.history.sent(self.sender, key, self.plan.is_idempotent, cx.wall_ms);
         }
     }
 }
 
 /// Records delivery reports in the history.
-pub(super) fn take_deliveries(scene: &mut Scene<'_>) {
-    while let Some(delivery) = scene.client.take_delivery() {
+pub(super) fn take_deliveries(cx: &mut WorkloadContext<'_>) {
+    while let Some(delivery) = cx.client.take_delivery() {
         let (topic, partition) = (&delivery.topic, delivery.partition);
         match delivery.result {
-            Ok(first) if first >= 0 => scene.history.acknowledged(topic, partition, first, &delivery.tokens),
+            Ok(first) if first >= 0 => cx.history.acknowledged(topic, partition, first, &delivery.tokens),
             // The offsets are unknown.
             Ok(_) | Err(DeliveryError::TimedOut(_)) => {}
-            Err(error) => scene.history.refused(topic, partition, &error.to_string()),
+            Err(error) => cx.history.rejected(topic, partition, &error.to_string()),
         }
     }
 }

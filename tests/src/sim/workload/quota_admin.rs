@@ -10,7 +10,7 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 
-use super::Scene;
+use super::WorkloadContext;
 
 /// Quota values in bytes per second.
 const RATES: [Option<f64>; 4] = [None, Some(10_000.0), Some(40_000.0), Some(200_000.0)];
@@ -19,7 +19,7 @@ const RATES: [Option<f64>; 4] = [None, Some(10_000.0), Some(40_000.0), Some(200_
 const PAUSE_US_MAX: usize = 20_000_000;
 
 /// Sends AlterClientQuotas requests.
-pub struct Limiter {
+pub struct QuotaAdmin {
     /// When to remove the quotas.
     until: Duration,
     next_at: Option<Duration>,
@@ -27,7 +27,7 @@ pub struct Limiter {
     call: Option<(CallId, bool)>,
 }
 
-impl Limiter {
+impl QuotaAdmin {
     /// Creates a workload that sets quotas until virtual time `until`.
     pub fn new(until: Duration) -> Self {
         Self { until, next_at: Some(Duration::ZERO), call: None }
@@ -37,33 +37,33 @@ impl Limiter {
         self.next_at
     }
 
-    pub(super) fn waits_for(&self) -> Option<String> {
+    pub(super) fn pending_work(&self) -> Option<String> {
         (self.next_at.is_some() || self.call.is_some()).then(|| "quotas are still set".to_owned())
     }
 
-    pub(super) fn step(&mut self, scene: &mut Scene<'_>) {
+    pub(super) fn step(&mut self, cx: &mut WorkloadContext<'_>) {
         if let Some((id, is_last)) = self.call
-            && let Some(result) = scene.client.take_answer(id)
+            && let Some(result) = cx.client.take_response(id)
         {
             self.call = None;
-            let error = result.ok().map(|answer| {
-                let response = answer.decode::<AlterClientQuotasResponse<'_>>().ok();
+            let error = result.ok().map(|response| {
+                let response = response.decode::<AlterClientQuotasResponse<'_>>().ok();
                 response.and_then(|response| Some(response.entries.first()?.error_code))
             });
             match error {
                 Some(Some(ErrorCode::NONE)) if is_last => return,
                 // Broken connections and a full metadata log are expected.
                 None | Some(Some(ErrorCode::NONE | ErrorCode::THROTTLING_QUOTA_EXCEEDED)) => {}
-                Some(error) => scene.history.fail(format!("AlterClientQuotas failed: {error:?}")),
+                Some(error) => cx.history.fail(format!("AlterClientQuotas failed: {error:?}")),
             }
-            let pause = Duration::from_micros(scene.random.below(PAUSE_US_MAX) as u64);
-            self.next_at = Some((scene.now + pause).min(self.until).max(scene.now + Duration::from_millis(100)));
+            let pause = Duration::from_micros(cx.random.below(PAUSE_US_MAX) as u64);
+            self.next_at = Some((cx.now + pause).min(self.until).max(cx.now + Duration::from_millis(100)));
         }
-        if self.next_at.take_if(|at| *at <= scene.now).is_some() {
-            let is_last = scene.now >= self.until;
+        if self.next_at.take_if(|at| *at <= cx.now).is_some() {
+            let is_last = cx.now >= self.until;
             let rates = ["producer_byte_rate", "consumer_byte_rate"]
-                .map(|key| (key, scene.random.one_of(&RATES).filter(|_| !is_last)));
-            self.call = Some((scene.client.call(scene.now, alter_quotas(rates)), is_last));
+                .map(|key| (key, cx.random.one_of(&RATES).filter(|_| !is_last)));
+            self.call = Some((cx.client.call(cx.now, alter_quotas(rates)), is_last));
         }
     }
 }

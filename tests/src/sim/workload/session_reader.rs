@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_client::call::{Call, CallId, Target};
-use corelog_client::connection::Answer;
+use corelog_client::connection::Response;
 use corelog_client::consumer::Fetched;
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
 use corelog_wire::api_key::ApiKey;
@@ -14,7 +14,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 
 use super::super::history::History;
-use super::Scene;
+use super::WorkloadContext;
 use super::batch::BY_NAME_MAX;
 
 /// The Fetch request's `max_wait_ms`.
@@ -59,19 +59,19 @@ impl SessionReader {
         self.pause_us = 1;
     }
 
-    pub(super) fn step(&mut self, scene: &mut Scene<'_>) {
-        if let Some(result) = self.call.and_then(|id| scene.client.take_answer(id)) {
+    pub(super) fn step(&mut self, cx: &mut WorkloadContext<'_>) {
+        if let Some(result) = self.call.and_then(|id| cx.client.take_response(id)) {
             self.call = None;
-            self.next_at = Some(scene.now + Duration::from_micros(scene.random.below(self.pause_us) as u64));
-            match result.map(|answer| self.answered(&answer, scene)) {
+            self.next_at = Some(cx.now + Duration::from_micros(cx.random.below(self.pause_us) as u64));
+            match result.map(|response| self.handle_response(&response, cx)) {
                 Ok(Ok(())) => {}
-                Ok(Err(error)) => scene.history.fail(format!("malformed Fetch response: {error}")),
-                Err(_) => self.begin_again(),
+                Ok(Err(error)) => cx.history.fail(format!("malformed Fetch response: {error}")),
+                Err(_) => self.reset_session(),
             }
         }
-        if self.next_at.is_some_and(|at| at <= scene.now) {
+        if self.next_at.is_some_and(|at| at <= cx.now) {
             self.next_at = None;
-            self.call = Some(scene.client.call(scene.now, self.fetch()));
+            self.call = Some(cx.client.call(cx.now, self.fetch()));
         }
     }
 
@@ -100,59 +100,59 @@ impl SessionReader {
             encode_request(header, &request)
         });
         // Not retriable: a retry would carry a stale session epoch.
-        let mut call = call.to(Target::Leader(self.topic.clone(), 0)).changing();
+        let mut call = call.to(Target::Leader(self.topic.clone(), 0)).mutating();
         call.version_max = BY_NAME_MAX;
         call
     }
 
-    fn begin_again(&mut self) {
+    fn reset_session(&mut self) {
         self.session = (0, 0);
         self.changed = self.positions.keys().copied().collect();
     }
 
-    fn answered(&mut self, answer: &Answer, scene: &mut Scene<'_>) -> Result<(), DecodeError> {
+    fn handle_response(&mut self, answer: &Response, cx: &mut WorkloadContext<'_>) -> Result<(), DecodeError> {
         let response: FetchResponse<'_> = answer.decode()?;
         if !response.error_code.is_none() {
-            self.begin_again();
+            self.reset_session();
             return Ok(());
         }
         for data in response.responses.iter().flat_map(|topic| topic.partitions) {
-            self.read(answer, &data, scene);
+            self.read(answer, &data, cx);
         }
         match response.session_id {
-            0 => self.begin_again(),
+            0 => self.reset_session(),
             id => self.session = (id, self.session.1 + 1),
         }
         Ok(())
     }
 
-    fn read(&mut self, answer: &Answer, data: &PartitionData<'_>, scene: &mut Scene<'_>) {
+    fn read(&mut self, response: &Response, data: &PartitionData<'_>, cx: &mut WorkloadContext<'_>) {
         let (topic, partition) = (&self.topic, data.partition_index);
         let Some(position) = self.positions.get_mut(&partition) else {
-            return scene.history.fail(format!("{topic}-{partition} was returned but is not in the fetch session"));
+            return cx.history.fail(format!("{topic}-{partition} was returned but is not in the fetch session"));
         };
         if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
-            scene.history.out_of_range(topic, partition, *position);
+            cx.history.out_of_range(topic, partition, *position);
         }
         if !data.error_code.is_none() {
             return;
         }
-        let fetched = Fetched::new(topic.clone(), *position, &answer.frame, data, false);
-        scene.history.fetched(&fetched);
+        let fetched = Fetched::new(topic.clone(), *position, &response.frame, data, false);
+        cx.history.fetched(&fetched);
         if fetched.next > *position {
             *position = fetched.next;
             self.changed.insert(partition);
         } else if !fetched.records.is_empty() {
-            scene.history.fail(format!("{topic}-{partition}: fetch at {position} returned only earlier records"));
+            cx.history.fail(format!("{topic}-{partition}: fetch at {position} returned only earlier records"));
         }
     }
 
-    pub(super) fn waits_for(&self, history: &History) -> Option<String> {
-        let behind = |(partition, position): (&i32, &i64)| {
+    pub(super) fn pending_work(&self, history: &History) -> Option<String> {
+        let lag = |(partition, position): (&i32, &i64)| {
             let visible = history.visible(&self.topic, *partition);
-            let what = || format!("{}-{partition} is read up to {position} of {visible} in a session", self.topic);
-            (*position < visible).then(what)
+            let message = || format!("{}-{partition} is read up to {position} of {visible} in a session", self.topic);
+            (*position < visible).then(message)
         };
-        self.positions.iter().find_map(behind)
+        self.positions.iter().find_map(lag)
     }
 }

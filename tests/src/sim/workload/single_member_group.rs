@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use corelog_client::call::{Call, CallId};
-use corelog_client::connection::Answer;
+use corelog_client::connection::Response;
 use corelog_wire::api::find_coordinator::FindCoordinatorRequest;
 use corelog_wire::api::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use corelog_wire::api::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
@@ -17,9 +17,9 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 
 use super::super::trace;
-use super::Scene;
+use super::WorkloadContext;
 
-const SESSION: Duration = Duration::from_secs(6);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The time between two requests.
 const INTERVAL: Duration = Duration::from_millis(1_500);
@@ -44,29 +44,29 @@ enum Stage {
     Join,
     Sync,
     /// Commits with the previous generation id.
-    CommitLate,
+    StaleCommit,
     /// Holds the number of heartbeats left before rejoining.
     Heartbeat(u32),
 }
 
 /// Sends only heartbeats for longer than the session timeout, rejoins, then commits with the stale generation.
-pub struct Loner {
+pub struct SingleMemberGroup {
     group: String,
     /// The topic to commit offsets for.
     topic: String,
     member: String,
     generation: i32,
-    late: Option<i32>,
+    previous_generation: Option<i32>,
     /// The broker confirmed the membership, and the session cannot have expired since.
     is_member: bool,
     stage: Stage,
     /// Send time of the last successful request that renews the session.
-    alive_at: Duration,
+    last_heartbeat_at: Duration,
     call: Option<(CallId, Duration)>,
     next_at: Option<Duration>,
 }
 
-impl Loner {
+impl SingleMemberGroup {
     /// Creates the only member of a group named after `number`.
     pub fn new(number: u32, topic: &str) -> Self {
         Self {
@@ -74,10 +74,10 @@ impl Loner {
             topic: topic.to_owned(),
             member: String::new(),
             generation: -1,
-            late: None,
+            previous_generation: None,
             is_member: false,
             stage: Stage::Find,
-            alive_at: Duration::ZERO,
+            last_heartbeat_at: Duration::ZERO,
             call: None,
             next_at: Some(Duration::ZERO),
         }
@@ -91,18 +91,18 @@ impl Loner {
         self.next_at = None;
     }
 
-    pub(super) fn step(&mut self, scene: &mut Scene<'_>) {
+    pub(super) fn step(&mut self, cx: &mut WorkloadContext<'_>) {
         if let Some((id, sent_at)) = self.call {
-            let Some(result) = scene.client.take_answer(id) else { return };
+            let Some(result) = cx.client.take_response(id) else { return };
             self.call = None;
-            match result.map(|answer| self.answered(&answer, sent_at, scene)) {
+            match result.map(|response| self.handle_response(&response, sent_at, cx)) {
                 Ok(Ok(())) | Err(_) => {}
-                Ok(Err(error)) => scene.history.fail(format!("malformed group response: {error}")),
+                Ok(Err(error)) => cx.history.fail(format!("malformed group response: {error}")),
             }
         }
-        if self.next_at.is_some_and(|at| at <= scene.now) {
-            self.call = Some((scene.client.call(scene.now, self.request()), scene.now));
-            self.next_at = Some(scene.now + INTERVAL);
+        if self.next_at.is_some_and(|at| at <= cx.now) {
+            self.call = Some((cx.client.call(cx.now, self.request()), cx.now));
+            self.next_at = Some(cx.now + INTERVAL);
         }
     }
 
@@ -121,8 +121,8 @@ impl Loner {
                 let protocols = [JoinGroupRequestProtocol { name: PROTOCOL, metadata: &[] }];
                 let request = JoinGroupRequest {
                     group_id: &group,
-                    session_timeout_ms: SESSION.as_millis() as i32,
-                    rebalance_timeout_ms: SESSION.as_millis() as i32,
+                    session_timeout_ms: SESSION_TIMEOUT.as_millis() as i32,
+                    rebalance_timeout_ms: SESSION_TIMEOUT.as_millis() as i32,
                     member_id: &member,
                     protocol_type: PROTOCOL,
                     protocols: (&protocols).into(),
@@ -148,8 +148,8 @@ impl Loner {
                 let request = HeartbeatRequest { group_id, generation_id: generation, member_id, ..Default::default() };
                 encode_request(header, &request)
             }),
-            Stage::CommitLate => {
-                let late = self.late.expect("member has rejoined");
+            Stage::StaleCommit => {
+                let previous_generation = self.previous_generation.expect("member has rejoined");
                 let mut call = Call::new(ApiKey::OffsetCommit, move |header| {
                     let partitions = [OffsetCommitRequestPartition { partition_index: 0, ..Default::default() }];
                     let topics = [OffsetCommitRequestTopic {
@@ -159,7 +159,7 @@ impl Loner {
                     }];
                     let request = OffsetCommitRequest {
                         group_id: &group,
-                        generation_id_or_member_epoch: late,
+                        generation_id_or_member_epoch: previous_generation,
                         member_id: &member,
                         topics: (&topics).into(),
                         ..Default::default()
@@ -172,7 +172,12 @@ impl Loner {
         }
     }
 
-    fn answered(&mut self, answer: &Answer, sent_at: Duration, scene: &mut Scene<'_>) -> Result<(), DecodeError> {
+    fn handle_response(
+        &mut self,
+        answer: &Response,
+        sent_at: Duration,
+        cx: &mut WorkloadContext<'_>,
+    ) -> Result<(), DecodeError> {
         let error = match self.stage {
             Stage::Find => {
                 self.stage = Stage::Join;
@@ -183,13 +188,13 @@ impl Loner {
                 match response.error_code {
                     ErrorCode::MEMBER_ID_REQUIRED => {
                         response.member_id.clone_into(&mut self.member);
-                        self.next_at = self.next_at.and(Some(scene.now));
+                        self.next_at = self.next_at.and(Some(cx.now));
                     }
                     ErrorCode::NONE => {
                         response.member_id.clone_into(&mut self.member);
                         self.generation = response.generation_id;
                         self.stage = Stage::Sync;
-                        self.next_at = self.next_at.and(Some(scene.now));
+                        self.next_at = self.next_at.and(Some(cx.now));
                     }
                     _ => {}
                 }
@@ -198,19 +203,23 @@ impl Loner {
             Stage::Sync => {
                 let error = answer.decode::<SyncGroupResponse<'_>>()?.error_code;
                 if error.is_none() {
-                    let is_later = self.late.is_some_and(|late| late < self.generation);
-                    self.stage = if is_later { Stage::CommitLate } else { Stage::Heartbeat(HEARTBEATS) };
+                    let is_later = self
+                        .previous_generation
+                        .is_some_and(|previous_generation| previous_generation < self.generation);
+                    self.stage = if is_later { Stage::StaleCommit } else { Stage::Heartbeat(HEARTBEATS) };
                     self.is_member = true;
                 }
                 error
             }
-            Stage::CommitLate => {
+            Stage::StaleCommit => {
                 let response: OffsetCommitResponse<'_> = answer.decode()?;
                 let error = response.topics.iter().flat_map(|topic| topic.partitions).next().map(|one| one.error_code);
                 if error == Some(ErrorCode::NONE) {
-                    let (group, late, generation) = (&self.group, self.late, self.generation);
-                    let what = format!("group {group} is in generation {generation}");
-                    scene.history.fail(format!("{what}, but accepted a commit from generation {late:?}"));
+                    let (group, previous_generation, generation) =
+                        (&self.group, self.previous_generation, self.generation);
+                    let message = format!("group {group} is in generation {generation}");
+                    cx.history
+                        .fail(format!("{message}, but accepted a commit from generation {previous_generation:?}"));
                 }
                 self.stage = Stage::Heartbeat(HEARTBEATS);
                 return Ok(());
@@ -219,26 +228,26 @@ impl Loner {
                 let error = answer.decode::<HeartbeatResponse>()?.error_code;
                 if error.is_none() {
                     // A loading coordinator accepts all heartbeats, so success does not revive an expired session.
-                    self.is_member &= scene.now - self.alive_at < SESSION;
+                    self.is_member &= cx.now - self.last_heartbeat_at < SESSION_TIMEOUT;
                     self.stage = left.checked_sub(1).map_or(Stage::Join, Stage::Heartbeat);
-                    self.late = Some(self.generation);
+                    self.previous_generation = Some(self.generation);
                 }
                 error
             }
         };
-        trace::note(scene.now.as_micros() as u64, || {
+        trace::record(cx.now.as_micros() as u64, || {
             format!("{} in {} of {}: {error}, {:?} is next", self.member, self.generation, self.group, self.stage)
         });
         match error {
-            ErrorCode::NONE => self.alive_at = sent_at,
+            ErrorCode::NONE => self.last_heartbeat_at = sent_at,
             ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION => {
-                let silent = scene.now - self.alive_at;
-                if self.is_member && silent < SESSION && self.stage != Stage::Sync {
-                    let what = format!("the only member of group {} was evicted", self.group);
-                    scene.history.fail(format!("{what} with {error}, {silent:?} after a heartbeat"));
+                let elapsed = cx.now - self.last_heartbeat_at;
+                if self.is_member && elapsed < SESSION_TIMEOUT && self.stage != Stage::Sync {
+                    let message = format!("the only member of group {} was evicted", self.group);
+                    cx.history.fail(format!("{message} with {error}, {elapsed:?} after a heartbeat"));
                 }
                 (self.member, self.is_member) = (String::new(), false);
-                (self.late, self.stage) = (None, Stage::Join);
+                (self.previous_generation, self.stage) = (None, Stage::Join);
             }
             ErrorCode::REBALANCE_IN_PROGRESS => self.stage = Stage::Join,
             // Retry, with the assigned member id if there is one.

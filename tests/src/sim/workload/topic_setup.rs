@@ -5,11 +5,11 @@ use corelog_client::call::CallId;
 use corelog_wire::error_code::ErrorCode;
 
 use super::super::history::TopicRules;
-use super::Scene;
+use super::WorkloadContext;
 
 /// A topic to create.
 #[derive(Clone, Debug)]
-pub struct FoundedTopic {
+pub struct TopicSpec {
     /// The guarantees to check.
     pub rules: TopicRules,
     /// Partition count.
@@ -19,31 +19,32 @@ pub struct FoundedTopic {
 }
 
 /// Creates topics one at a time.
-pub struct Founder {
+pub struct TopicSetup {
     /// Remaining topics, created from the back.
-    topics: Vec<FoundedTopic>,
+    topics: Vec<TopicSpec>,
     call: Option<CallId>,
 }
 
-impl Founder {
+impl TopicSetup {
     /// Returns a workload that creates `topics`.
-    pub fn new(topics: Vec<FoundedTopic>) -> Self {
+    pub fn new(topics: Vec<TopicSpec>) -> Self {
         Self { topics, call: None }
     }
 
-    pub(super) fn step(&mut self, scene: &mut Scene<'_>) {
-        if let Some(result) = self.call.and_then(|id| scene.client.take_answer(id)) {
+    pub(super) fn step(&mut self, cx: &mut WorkloadContext<'_>) {
+        if let Some(result) = self.call.and_then(|id| cx.client.take_response(id)) {
             self.call = None;
             let created = result.map_err(|error| error.to_string());
-            let created = created.and_then(|answer| admin::topics_created(&answer).map_err(|error| error.to_string()));
+            let created =
+                created.and_then(|response| admin::topics_created(&response).map_err(|error| error.to_string()));
             match created.map(|all| all.into_iter().find_map(|one| one.result.err())) {
                 Ok(None) => {
                     let topic = self.topics.pop().expect("a request was in flight");
-                    scene.history.create(topic.rules, topic.partitions);
+                    cx.history.create(topic.rules, topic.partitions);
                 }
                 // The metadata log is full; retry.
-                Ok(Some(refused)) if refused.error == ErrorCode::THROTTLING_QUOTA_EXCEEDED => {}
-                failed => return scene.history.fail(format!("topic creation failed: {failed:?}")),
+                Ok(Some(rejected)) if rejected.error == ErrorCode::THROTTLING_QUOTA_EXCEEDED => {}
+                failed => return cx.history.fail(format!("topic creation failed: {failed:?}")),
             }
         }
         if self.call.is_none()
@@ -55,11 +56,11 @@ impl Founder {
                 replication_factor: None,
                 configs: topic.configs.clone(),
             };
-            self.call = Some(scene.client.call(scene.now, admin::create_topics(vec![topic], false)));
+            self.call = Some(cx.client.call(cx.now, admin::create_topics(vec![topic], false)));
         }
     }
 
-    pub(super) fn waits_for(&self) -> Option<String> {
+    pub(super) fn pending_work(&self) -> Option<String> {
         self.topics.first().map(|topic| format!("{} is not created", topic.rules.name))
     }
 }

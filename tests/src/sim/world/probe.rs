@@ -9,56 +9,57 @@ use corelog_shard::types::Durability;
 
 use super::super::disk::FaultDisk;
 use super::faults::opens;
-use super::{Occurrence, World};
+use super::{SimEvent, World};
 
 /// Mean number of iterations between random probes.
-const TURNS_PER_PROBE: usize = 1_500;
+const ITERATIONS_PER_PROBE: usize = 1_500;
 
 /// Maximum delay between the start of a rare operation and its probe.
 const PROBE_US_MAX: usize = 2_000;
 
 /// Percentage of checkpoints that are probed when the journal is slow.
-const CHECKPOINTS_PROBED: u32 = 30;
+const CHECKPOINT_PROBE_PERCENT: u32 = 30;
 
 /// Percentage of probes that kill and recover the process before cutting the power.
-const KILLED_FIRST: u32 = 25;
+const KILL_FIRST_PERCENT: u32 = 25;
 
 impl World {
     /// Probes with a small probability.
     pub(super) fn probe_sometimes(&mut self, node: usize) {
-        if self.random.below(TURNS_PER_PROBE) == 0 {
-            self.probe_now(node);
+        if self.random.below(ITERATIONS_PER_PROBE) == 0 {
+            self.probe_if_busy(node);
         }
     }
 
     /// Schedules a probe during a rare operation that has just started.
     pub(super) fn probe_soon(&mut self, node: usize) {
         let us = self.random.below(PROBE_US_MAX) as u64;
-        self.plan_in(us, Occurrence::Probe { node });
+        self.schedule_in(us, SimEvent::Probe { node });
     }
 
     /// Schedules a probe if `first` starts a checkpoint or snapshot and the journal is slow. These files take effect
     /// once written, so they must wait for the journal entries that they depend on.
-    pub(super) fn probe_copies(&mut self, node: usize, first: &Step) {
-        if self.plan.disk_slowness.0 == "/journal-"
-            && (opens(first, "/snapshot-") || opens(first, "/checkpoint-") && self.random.chance(CHECKPOINTS_PROBED))
+    pub(super) fn probe_ab_file_write(&mut self, node: usize, first: &Step) {
+        if self.plan.disk_slowdown.0 == "/journal-"
+            && (opens(first, "/snapshot-")
+                || opens(first, "/checkpoint-") && self.random.chance(CHECKPOINT_PROBE_PERCENT))
         {
             self.probe_soon(node);
         }
     }
 
     /// Probes if disk operations are in flight.
-    pub(super) fn probe_now(&mut self, node: usize) {
+    pub(super) fn probe_if_busy(&mut self, node: usize) {
         if self.nodes[node].disk.as_ref().is_some_and(|disk| disk.in_flight() > 0) {
-            self.probe_anyway(node);
+            self.probe_if_enabled(node);
         }
     }
 
     /// Probes even if the disk is idle.
-    pub(super) fn probe_anyway(&mut self, node: usize) {
-        let place = &self.nodes[node];
-        if self.plan.is_probed && place.process.is_some() && self.now_us >= place.full_until {
-            self.report.saw("durability probe");
+    pub(super) fn probe_if_enabled(&mut self, node: usize) {
+        let machine = &self.nodes[node];
+        if self.plan.is_probed && machine.process.is_some() && self.now_us >= machine.full_until {
+            self.report.increment("durability probe");
             if let Err(what) = self.probe(node) {
                 self.history.fail(format!("durability probe: {what}"));
             }
@@ -66,7 +67,7 @@ impl World {
     }
 
     fn probe(&mut self, node: usize) -> Result<(), String> {
-        let (seed, is_killed_first) = (self.random.next_u64(), self.random.chance(KILLED_FIRST));
+        let (seed, is_killed_first) = (self.random.next_u64(), self.random.chance(KILL_FIRST_PERCENT));
         let process = self.nodes[node].process.as_ref().expect("checked by the caller");
         let mut options = self.start_options(node, seed);
         // Keep each partition on its current shard.
@@ -74,14 +75,14 @@ impl World {
         let disk = self.nodes[node].disk.as_ref().expect("a process has a disk");
         let running = process.cores.iter().map(|core| &core.shard);
         if !is_killed_first {
-            return self.check_kept(running, &self.start_copy(&mut disk.restart(seed), &options)?);
+            return self.check_preserved(running, &self.start_copy(&mut disk.restart(seed), &options)?);
         }
         // Recovery exposes the killed process's unsynced writes, which must then survive a power cut too.
         let mut disk = disk.kill(seed);
         let next = self.start_copy(&mut disk, &options)?;
-        self.check_kept(running, &next)?;
+        self.check_preserved(running, &next)?;
         let last = self.start_copy(&mut disk.restart(seed), &options);
-        last.and_then(|last| self.check_kept(next.iter(), &last))
+        last.and_then(|last| self.check_preserved(next.iter(), &last))
             .map_err(|what| format!("after a kill and restart, {what}"))
     }
 
@@ -91,21 +92,21 @@ impl World {
     }
 
     /// Checks that the shards `after` recovery have everything that was visible `before`.
-    fn check_kept<'a>(&self, before: impl Iterator<Item = &'a Shard>, after: &[Shard]) -> Result<(), String> {
+    fn check_preserved<'a>(&self, before: impl Iterator<Item = &'a Shard>, after: &[Shard]) -> Result<(), String> {
         for (before, after) in before.zip(after) {
-            for now in before.logs().iter().filter(|now| now.config.durability == Durability::Fsync) {
-                let what = format!("{}-{}", now.topic, now.index);
-                let Some(id) = after.logs().find(now.topic_id, now.index) else {
-                    match self.history.is_doomed(&now.topic) {
+            for live in before.logs().iter().filter(|live| live.config.durability == Durability::Fsync) {
+                let what = format!("{}-{}", live.topic, live.index);
+                let Some(id) = after.logs().find(live.topic_id, live.index) else {
+                    match self.history.may_be_deleted(&live.topic) {
                         true => continue,
                         false => return Err(format!("{what} would be lost")),
                     }
                 };
                 let (log_start, end) = (after.logs().log_start_offset(id), after.logs().durable_end_offset(id));
-                if end < now.durable_end || log_start < now.log_start {
+                if end < live.durable_end || log_start < live.log_start {
                     return Err(format!(
                         "{what} would recover offsets {log_start}..{end}, but {}..{} are visible",
-                        now.log_start, now.durable_end
+                        live.log_start, live.durable_end
                     ));
                 }
                 let after = after.logs().partition(id);

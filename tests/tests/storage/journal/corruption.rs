@@ -1,6 +1,6 @@
 //! Corrupt, truncated and missing journal files: each acknowledged entry is either recovered or reported as lost.
 
-use crate::journal::world::{BLOCK, FILE_LEN, Told, World, geometry, scan};
+use crate::journal::world::{BLOCK, FILE_LEN, ModelEntry, World, geometry, scan};
 use corelog_shard::ids::Ids;
 use corelog_shard::io::{EIO, ENOSPC};
 use corelog_shard::storage::journal::{Durability, Files, Journal, OpenError};
@@ -8,90 +8,96 @@ use corelog_shard::types::{Instant, LeaderEpoch, Offset};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 
 /// Builds a closed journal of three files whose entries are all acknowledged and not yet checkpointed.
-fn acknowledged(seed: u64) -> World {
+fn populated_journal(seed: u64) -> World {
     let mut world =
         World::start(FaultDisk::new(BLOCK, seed), 1, 1, seed).unwrap_or_else(|failed| panic!("{}", failed.error));
     while world.journal.files_in_use() < 3 {
         for _ in 0..3 {
             world.append(Durability::Fsync, 5000);
         }
-        world.settle();
+        world.run_until_idle();
     }
     world.now_us += 1_000_000;
     world.close_if_idle();
-    assert_eq!(world.closings, 1);
-    world.settle();
+    assert_eq!(world.closing_commits, 1);
+    world.run_until_idle();
     assert!(world.journal.next_deadline().is_none(), "a closed journal stays closed");
     world
 }
 
 /// Asserts that the scan returns a subsequence of the appended entries and reports every missing one.
-fn named_or_delivered(told: &[Told], disk: &mut FaultDisk, what: &str) {
-    let scanned = scan(disk, 1).unwrap_or_else(|error| panic!("{what}: {error}"));
+fn assert_recovered_or_reported(appended: &[ModelEntry], disk: &mut FaultDisk, case: &str) {
+    let scanned = scan(disk, 1).unwrap_or_else(|error| panic!("{case}: {error}"));
     let mut found = scanned.entries.iter().peekable();
     let mut missing = Vec::new();
-    for entry in told {
+    for entry in appended {
         if found.next_if(|&found| found == entry).is_none() {
             missing.push(entry);
         }
     }
-    assert!(found.next().is_none(), "{what}: recovered an entry that was never appended");
+    assert!(found.next().is_none(), "{case}: recovered an entry that was never appended");
     if missing.is_empty() {
         return;
     }
-    assert!(!scanned.damage.is_empty(), "{what}: {} entries were lost silently", missing.len());
+    assert!(!scanned.corruption.is_empty(), "{case}: {} entries were lost silently", missing.len());
     for entry in missing {
-        let named = scanned.damage.iter().any(|damage| {
-            let listed = damage.lost.iter().any(|lost| lost.base_offset == Offset(entry.base_offset));
+        let reported = scanned.corruption.iter().any(|corruption| {
+            let listed = corruption.lost.iter().any(|lost| lost.base_offset == Offset(entry.base_offset));
             // The sequence range of a missing file is unknown.
-            let unknown = damage.sequences.is_empty() && !damage.complete;
-            unknown || (damage.sequences.contains(&entry.sequence) && (listed || !damage.complete))
+            let unknown = corruption.sequences.is_empty() && !corruption.complete;
+            unknown || (corruption.sequences.contains(&entry.sequence) && (listed || !corruption.complete))
         });
-        assert!(named, "{what}: commit {} is not reported in {:?}", entry.sequence, scanned.damage);
+        assert!(reported, "{case}: commit {} is not reported in {:?}", entry.sequence, scanned.corruption);
     }
 }
 
 #[test]
 fn corrupt_block_is_reported() {
-    let world = acknowledged(1);
-    let mut damaged = 0;
+    let world = populated_journal(1);
+    let mut corrupt = 0;
     for path in world.disk.paths() {
         for block in 0..(FILE_LEN as usize / BLOCK) {
-            for how in 0..3 {
+            for mutation in 0..3 {
                 let mut disk = world.disk.restart(0);
-                disk.damage(&path, |bytes| {
+                disk.corrupt(&path, |bytes| {
                     let block = &mut bytes[block * BLOCK..(block + 1) * BLOCK];
-                    match how {
+                    match mutation {
                         0 => block.fill(0),
                         1 => block[100] ^= 4,
                         _ => block[3] ^= 0x80,
                     }
                 });
-                named_or_delivered(&world.told, &mut disk, &format!("{path} block {block} mutation {how}"));
-                damaged += usize::from(!scan(&mut disk.restart(0), 1).unwrap().damage.is_empty());
+                assert_recovered_or_reported(
+                    &world.appended,
+                    &mut disk,
+                    &format!("{path} block {block} mutation {mutation}"),
+                );
+                corrupt += usize::from(!scan(&mut disk.restart(0), 1).unwrap().corruption.is_empty());
             }
         }
     }
-    assert!(damaged > 40, "only {damaged} of the changes were found");
+    assert!(corrupt > 40, "only {corrupt} of the changes were found");
 }
 
 #[test]
 fn corrupt_payload_loses_only_its_entry() {
-    let world = acknowledged(2);
-    let victim = world.told.iter().find(|told| told.payload.len() > 1000).unwrap();
+    let world = populated_journal(2);
+    let victim = world.appended.iter().find(|appended| appended.payload.len() > 1000).unwrap();
     let mut disk = world.disk.restart(0);
     let needle = &victim.payload[..];
     let path = disk.paths().into_iter().find(|path| position(&disk, path, needle).is_some()).unwrap();
     let at = position(&disk, &path, needle).unwrap();
-    disk.damage(&path, |bytes| bytes[at + 500] ^= 1);
+    disk.corrupt(&path, |bytes| bytes[at + 500] ^= 1);
 
     let scanned = scan(&mut disk, 1).unwrap();
-    let left: Vec<&Told> = world.told.iter().filter(|told| *told != victim).collect();
+    let left: Vec<&ModelEntry> = world.appended.iter().filter(|appended| *appended != victim).collect();
     assert_eq!(scanned.entries.iter().collect::<Vec<_>>(), left);
-    let [damage] = &scanned.damage[..] else { panic!("expected one corrupt range, got {:?}", scanned.damage) };
-    assert!(damage.complete && damage.path == path && damage.bytes.contains(&(at as u64)));
-    assert_eq!(damage.lost[0].base_offset, Offset(victim.base_offset));
-    assert_eq!(damage.sequences, victim.sequence..victim.sequence + 1);
+    let [corruption] = &scanned.corruption[..] else {
+        panic!("expected one corrupt range, got {:?}", scanned.corruption)
+    };
+    assert!(corruption.complete && corruption.path == path && corruption.bytes.contains(&(at as u64)));
+    assert_eq!(corruption.lost[0].base_offset, Offset(victim.base_offset));
+    assert_eq!(corruption.sequences, victim.sequence..victim.sequence + 1);
 
     // Accept the loss. After the next checkpoint it is no longer reported.
     let mut ids = scanned.ids;
@@ -99,7 +105,7 @@ fn corrupt_payload_loses_only_its_entry() {
     let journal = Journal::start(&mut disk, scanned.recovered, 2, &mut ids).unwrap();
     assert_eq!(journal.durable_sequence() + 1, next);
     let scanned = scan(&mut disk.restart(1), journal.next_ordinal()).unwrap();
-    assert_eq!((scanned.damage, scanned.entries), (vec![], vec![]));
+    assert_eq!((scanned.corruption, scanned.entries), (vec![], vec![]));
 }
 
 fn position(disk: &FaultDisk, path: &str, needle: &[u8]) -> Option<usize> {
@@ -108,13 +114,13 @@ fn position(disk: &FaultDisk, path: &str, needle: &[u8]) -> Option<usize> {
 
 #[test]
 fn inconsistent_commit_header_is_rejected() {
-    let world = acknowledged(11);
+    let world = populated_journal(11);
     let disk = world.disk.restart(0);
     // Alter the ordinal, incarnation, sequence, predecessor and directory mark in turn, keeping the CRC valid.
     for field in [16, 24, 32, 56, 80] {
         let mut disk = disk.restart(0);
         let mut hit = None;
-        disk.damage("shard-0/journal-0000", |bytes| {
+        disk.corrupt("shard-0/journal-0000", |bytes| {
             let second = (2..).find(|block| bytes[block * BLOCK..].starts_with(b"CLJC")).unwrap() * BLOCK;
             let header = &mut bytes[second..second + 88];
             hit = Some(u64::from_le_bytes(header[32..40].try_into().unwrap()));
@@ -123,73 +129,82 @@ fn inconsistent_commit_header_is_rejected() {
             header[4..8].copy_from_slice(&crc.to_le_bytes());
         });
         let scanned = scan(&mut disk, 1).unwrap();
-        assert!(scanned.damage.iter().any(|damage| damage.sequences.contains(&hit.unwrap())), "field at {field}");
-        named_or_delivered(&world.told, &mut disk.restart(0), &format!("field at {field}"));
+        assert!(
+            scanned.corruption.iter().any(|corruption| corruption.sequences.contains(&hit.unwrap())),
+            "field at {field}"
+        );
+        assert_recovered_or_reported(&world.appended, &mut disk.restart(0), &format!("field at {field}"));
     }
 }
 
 #[test]
 fn corrupt_file_header_loses_no_entries() {
-    let world = acknowledged(3);
+    let world = populated_journal(3);
     for path in world.disk.paths() {
         let mut disk = world.disk.restart(0);
         if disk.bytes(&path).unwrap()[..4] != *b"CLJF" {
             continue;
         }
-        disk.damage(&path, |bytes| bytes[..BLOCK].fill(0xa5));
+        disk.corrupt(&path, |bytes| bytes[..BLOCK].fill(0xa5));
         let scanned = scan(&mut disk, 1).unwrap();
-        assert_eq!(scanned.entries, world.told, "{path}");
-        assert!(scanned.damage.iter().all(|damage| damage.complete) && !scanned.damage.is_empty(), "{path}");
+        assert_eq!(scanned.entries, world.appended, "{path}");
+        assert!(
+            scanned.corruption.iter().all(|corruption| corruption.complete) && !scanned.corruption.is_empty(),
+            "{path}"
+        );
 
         // The file must not be recycled: it has the only copy of its entries.
         let mut ids = scanned.ids;
         let mut journal = Journal::start(&mut disk, scanned.recovered, 2, &mut ids).unwrap();
         let mut actions = Vec::new();
         journal.close_if_idle(Instant(1 << 40), 0, &mut ids, &mut actions);
-        assert_eq!(scan(&mut disk.restart(1), 1).unwrap().entries, world.told, "{path}");
+        assert_eq!(scan(&mut disk.restart(1), 1).unwrap().entries, world.appended, "{path}");
     }
 }
 
 #[test]
 fn missing_or_truncated_file_is_reported() {
-    let world = acknowledged(4);
+    let world = populated_journal(4);
     for path in world.disk.paths() {
         let mut disk = world.disk.restart(0);
         let used = disk.bytes(&path).unwrap().starts_with(b"CLJF");
         disk.erase(&path);
-        named_or_delivered(&world.told, &mut disk, &path);
-        let damage = scan(&mut disk.restart(0), 1).unwrap().damage;
-        assert!(!used || damage.iter().any(|damage| damage.path == path && !damage.complete), "{damage:?}");
+        assert_recovered_or_reported(&world.appended, &mut disk, &path);
+        let corruption = scan(&mut disk.restart(0), 1).unwrap().corruption;
+        assert!(
+            !used || corruption.iter().any(|corruption| corruption.path == path && !corruption.complete),
+            "{corruption:?}"
+        );
 
         for len in [0, 100, BLOCK, 5 * BLOCK, FILE_LEN as usize - BLOCK] {
             let mut disk = world.disk.restart(0);
-            disk.damage(&path, |bytes| bytes.truncate(len));
-            named_or_delivered(&world.told, &mut disk, &format!("{path} cut to {len}"));
+            disk.corrupt(&path, |bytes| bytes.truncate(len));
+            assert_recovered_or_reported(&world.appended, &mut disk, &format!("{path} cut to {len}"));
             let scanned = scan(&mut disk.restart(0), 1).unwrap();
-            assert!(!used || !scanned.damage.is_empty(), "{path} cut to {len}");
+            assert!(!used || !scanned.corruption.is_empty(), "{path} cut to {len}");
         }
     }
     // No files exist, but the checkpoint expects ordinal 5.
     let mut disk = FaultDisk::new(BLOCK, 0);
-    assert_eq!(scan(&mut disk, 5).unwrap().damage.len(), 1);
+    assert_eq!(scan(&mut disk, 5).unwrap().corruption.len(), 1);
 }
 
 #[test]
 fn read_error_is_reported() {
-    let world = acknowledged(5);
+    let world = populated_journal(5);
     let path = world.disk.paths()[0].clone();
     for skip in 0..12 {
         let mut disk = world.disk.restart(0);
         // Fail the bulk read, then one of the per-block retries.
         disk.inject(Fault { on: StepKind::Read, path: path.clone(), skip: 1, times: 1, errno: EIO });
         disk.inject(Fault { on: StepKind::Read, path: path.clone(), skip, times: 1, errno: EIO });
-        named_or_delivered(&world.told, &mut disk, &format!("unreadable {skip}"));
+        assert_recovered_or_reported(&world.appended, &mut disk, &format!("unreadable {skip}"));
     }
 }
 
 #[test]
 fn file_lock_is_honored_and_released() {
-    let world = acknowledged(6);
+    let world = populated_journal(6);
     let mut disk = world.disk.restart(0);
     let path = disk.paths()[1].clone();
     disk.lock(&path);
@@ -210,19 +225,19 @@ fn file_lock_is_honored_and_released() {
 
 #[test]
 fn foreign_file_is_rejected() {
-    let world = acknowledged(7);
-    let refused = |change: &dyn Fn(&mut corelog_shard::storage::journal::Geometry)| {
+    let world = populated_journal(7);
+    let rejected = |change: &dyn Fn(&mut corelog_shard::storage::journal::Geometry)| {
         let mut disk = world.disk.restart(0);
         let mut other = geometry();
         change(&mut other);
         let files = Files::open(&mut disk, other, &mut Ids::new()).unwrap();
         files.scan(&mut disk, 1, &mut |_| ()).unwrap_err().to_string()
     };
-    assert!(refused(&|geometry| geometry.directory += 1).contains("another data directory"));
-    assert!(refused(&|geometry| geometry.shard = 1).contains("remove it"));
-    assert!(refused(&|geometry| geometry.file_len *= 2).contains("the superblock specifies 65536"));
+    assert!(rejected(&|geometry| geometry.directory += 1).contains("another data directory"));
+    assert!(rejected(&|geometry| geometry.shard = 1).contains("remove it"));
+    assert!(rejected(&|geometry| geometry.file_len *= 2).contains("the superblock specifies 65536"));
     let mut disk = world.disk.restart(0);
-    disk.damage("shard-0/journal-0000", |bytes| {
+    disk.corrupt("shard-0/journal-0000", |bytes| {
         bytes[8] = 3;
         let crc = crc32c::crc32c(&bytes[8..96]);
         bytes[4..8].copy_from_slice(&crc.to_le_bytes());
@@ -234,7 +249,7 @@ fn foreign_file_is_rejected() {
 
 #[test]
 fn incarnation_reuse_is_rejected() {
-    let world = acknowledged(8);
+    let world = populated_journal(8);
     let mut disk = world.disk.restart(0);
     let scanned = scan(&mut disk, 1).unwrap();
     let mut ids = scanned.ids;
@@ -266,11 +281,11 @@ fn full_disk_only_stops_growth() {
     let mut warnings = 0;
     let mut now_us = 0;
     // Allocation is retried after ten seconds.
-    for turn in 0..10 {
+    for iteration in 0..10 {
         now_us += 2_000_000;
         let placed = journal.append(entry, &[]);
         let mut actions = Vec::new();
-        journal.cut(Instant(now_us), 0, &mut ids, &mut actions);
+        journal.submit_pending(Instant(now_us), 0, &mut ids, &mut actions);
         while !actions.is_empty() || disk.in_flight() > 0 {
             for action in actions.drain(..) {
                 match action {
@@ -287,7 +302,7 @@ fn full_disk_only_stops_growth() {
             }
         }
         assert!(journal.reached(placed.sequence, Durability::Fsync));
-        assert_eq!(disk.paths().len() > 2, turn >= 6, "turn {turn}");
+        assert_eq!(disk.paths().len() > 2, iteration >= 6, "turn {iteration}");
     }
     assert_eq!(warnings, 1);
 }
@@ -295,7 +310,7 @@ fn full_disk_only_stops_growth() {
 #[test]
 fn io_error_stops_acknowledgements() {
     for (kind, level) in [(StepKind::Write, Durability::Fsync), (StepKind::Sync, Durability::Write)] {
-        let mut world = acknowledged(10);
+        let mut world = populated_journal(10);
         let before = world.journal.durable_sequence();
         world.disk.inject(Fault { on: kind, path: "journal".to_owned(), skip: 0, times: 1, errno: EIO });
         let mut ids = Ids::new();
@@ -304,7 +319,7 @@ fn io_error_stops_acknowledgements() {
         let mut actions = Vec::new();
         world.append(level, 100).unwrap();
         world.journal.request_sync(&mut ids, &mut actions);
-        world.journal.cut(Instant(1), 1, &mut ids, &mut actions);
+        world.journal.submit_pending(Instant(1), 1, &mut ids, &mut actions);
         if kind == StepKind::Sync {
             // This level uses a plain write followed by a separate sync.
             world.append(Durability::Write, 100).unwrap();
@@ -322,18 +337,18 @@ fn io_error_stops_acknowledgements() {
                     Err(error) => failure = Some(error),
                 }
             }
-            world.journal.cut(Instant(1), 1, &mut ids, &mut actions);
+            world.journal.submit_pending(Instant(1), 1, &mut ids, &mut actions);
             if failure.is_none() && kind == StepKind::Sync {
                 world.journal.request_sync(&mut ids, &mut actions);
             }
         }
         let failure = failure.unwrap_or_else(|| panic!("{kind:?} did not fail"));
         assert!(failure.to_string().contains("errno 5") && failure.path.starts_with("shard-0/journal-"), "{failure}");
-        let promised = world.journal.durable_sequence();
-        assert!(!world.journal.has_room(1) && !world.journal.has_reserve(1));
+        let durable = world.journal.durable_sequence();
+        assert!(!world.journal.has_capacity(1) && !world.journal.has_reserve(1));
         let placed = world.append(Durability::Fsync, 100);
         assert_eq!(placed, None);
-        assert!(promised <= before + 1, "the durable sequence advanced after the failure");
+        assert!(durable <= before + 1, "the durable sequence advanced after the failure");
         assert!(actions.is_empty(), "nothing is retried");
     }
 }

@@ -12,7 +12,7 @@ use corelog_tests::sim::disk::{Advance, FaultDisk};
 use corelog_tests::sim::random::Random;
 
 use crate::journal::superblock::new_directory;
-use crate::journal::world::{BLOCK, batch, kept};
+use crate::journal::world::{BLOCK, batch, tail_chunks};
 
 const FILES: [&str; 5] =
     ["superblock-a", "superblock-b", "shard-0/journal-0000", "shard-0/journal-0001", "shard-0/journal-0002"];
@@ -27,11 +27,11 @@ fn geometry(superblock: &Superblock) -> Geometry {
         file_len: superblock.contents().journal_file_len,
         files_max: 3,
         depth: 4,
-        gather_bytes: 0,
-        share_bytes: 5_000,
+        batch_bytes: 0,
+        zero_copy_bytes: 5_000,
         kind: JournalKind::Shard,
         shard: 0,
-        directory: superblock.directory_mark(),
+        directory: superblock.directory_tag(),
         dir: "shard-0".to_owned(),
     }
 }
@@ -64,8 +64,8 @@ fn write() -> FaultDisk {
     let recovered = files.scan(&mut disk, 1, &mut |_| ()).unwrap();
     let incarnation = superblock.contents().incarnation;
     let mut journal = Journal::start(&mut disk, recovered, incarnation, &mut ids).unwrap();
-    journal.saved(7);
-    superblock.note_files(&mut disk, &mut ids, journal.files(), 3).unwrap();
+    journal.set_checkpoint_generation(7);
+    superblock.record_file_counts(&mut disk, &mut ids, journal.files(), 3).unwrap();
     let mut actions = Vec::new();
     for (number, (kind, level)) in [
         (EntryKind::Records, Durability::Fsync),
@@ -101,18 +101,18 @@ fn write() -> FaultDisk {
             segment_base_offset: Offset(500),
             payload_crc,
         };
-        if journal.shares(payload.len()) {
-            journal.reserve_shared(payload.len());
-            journal.push_shared(&entry, 3_000, &kept(&payload, 3_000));
+        if journal.is_zero_copy(payload.len()) {
+            journal.reserve_zero_copy(payload.len());
+            journal.push_zero_copy(&entry, 3_000, &tail_chunks(&payload, 3_000));
         } else {
             journal.append(entry, &[&payload]);
         }
         if number == 2 {
-            journal.cut(Instant(1), 77, &mut ids, &mut actions);
+            journal.submit_pending(Instant(1), 77, &mut ids, &mut actions);
             run(&mut disk, &mut journal, &mut ids, &mut actions);
         }
     }
-    journal.cut(Instant(2), 78, &mut ids, &mut actions);
+    journal.submit_pending(Instant(2), 78, &mut ids, &mut actions);
     run(&mut disk, &mut journal, &mut ids, &mut actions);
     assert!(!journal.close(Instant(3), 79, &mut ids, &mut actions), "a closing commit must be in flight");
     run(&mut disk, &mut journal, &mut ids, &mut actions);
@@ -125,9 +125,9 @@ fn write() -> FaultDisk {
 #[test]
 fn output_matches_fixture() {
     let disk = write();
-    if let Some(folder) = std::env::var_os("CORELOG_WRITE_FORMATS") {
+    if let Some(dir) = std::env::var_os("CORELOG_WRITE_FORMATS") {
         for path in FILES {
-            let target = Path::new(&folder).join(path);
+            let target = Path::new(&dir).join(path);
             std::fs::create_dir_all(target.parent().unwrap()).unwrap();
             std::fs::write(target, disk.bytes(path).unwrap()).unwrap();
         }
@@ -175,8 +175,8 @@ fn fixture_opens() {
     ];
     assert_eq!(found, expected);
     assert_eq!((recovered.end, recovered.metadata_offset, recovered.incarnation), (3, 79, 1));
-    assert_eq!(recovered.damage, []);
-    assert_eq!((contents.journal_files, contents.metadata_files, recovered.copy_generation), (2, 3, 7));
+    assert_eq!(recovered.corruption, []);
+    assert_eq!((contents.journal_files, contents.metadata_files, recovered.checkpoint_generation), (2, 3, 7));
 
     // The recovered journal must be writable.
     superblock.begin_incarnation(&mut disk, &mut ids).unwrap();

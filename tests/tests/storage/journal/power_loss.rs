@@ -12,24 +12,24 @@ fn fresh(seed: u64) -> World {
 
 #[test]
 fn power_loss_during_writes() {
-    let (mut cuts, mut deepest, mut files, mut syncs, mut closings) = (0, 0, 0, 0, 0);
+    let (mut cuts, mut max_in_flight, mut files, mut syncs, mut closings) = (0, 0, 0, 0, 0);
     for script in 0..seeds(10) {
         let mut world = fresh(script);
         world.run(80, &mut |world| {
             let expected = world.expected();
             for seed in 0..4 {
                 let mut disk = world.disk.restart(seed);
-                let scanned = scan(&mut disk, world.needed).unwrap();
+                let scanned = scan(&mut disk, world.first_ordinal).unwrap();
                 check(&expected, &scanned, world.journal.durable_sequence(), seed);
                 cuts += 1;
             }
         });
-        deepest = deepest.max(world.deepest);
+        max_in_flight = max_in_flight.max(world.max_in_flight);
         files += world.journal.newest_ordinal().unwrap_or(0);
         syncs += world.syncs;
-        closings += world.closings;
+        closings += world.closing_commits;
     }
-    assert!(deepest >= 4, "only {deepest} commits were in flight together");
+    assert!(max_in_flight >= 4, "only {max_in_flight} commits were in flight together");
     assert!(files > 10 * 5, "only {files} file rotations");
     assert!(syncs > 50 && closings > 20, "{syncs} syncs, {closings} closing commits");
     assert!(cuts > 3000, "only {cuts} cuts were made");
@@ -43,7 +43,7 @@ fn kill_keeps_written_entries() {
             let expected = world.expected();
             for seed in 0..3 {
                 let mut disk = world.disk.kill(seed);
-                let scanned = scan(&mut disk, world.needed).unwrap();
+                let scanned = scan(&mut disk, world.first_ordinal).unwrap();
                 check(&expected, &scanned, world.journal.written_sequence(), seed);
             }
         });
@@ -61,32 +61,32 @@ fn power_loss_during_recovery() {
                 return;
             }
             // After a kill, unlike a power loss, the disk still has unsynced writes.
-            for (cut, must) in [
+            for (cut, min_sequence) in [
                 (world.disk.restart(probe_number), world.journal.durable_sequence()),
                 (world.disk.kill(probe_number), world.journal.durable_sequence()),
             ] {
-                let whole = World::start(cut.clone(), world.needed, world.incarnation + 1, 0);
-                let whole = whole.unwrap_or_else(|failed| panic!("{}", failed.error));
-                check_start(&whole, must);
-                for boundary in 0..whole.disk.boundaries() {
+                let recovered = World::start(cut.clone(), world.first_ordinal, world.incarnation + 1, 0);
+                let recovered = recovered.unwrap_or_else(|failed| panic!("{}", failed.error));
+                check_start(&recovered, min_sequence);
+                for boundary in 0..recovered.disk.boundaries() {
                     let mut disk = cut.clone();
                     disk.cut_at(boundary);
-                    let Err(failed) = World::start(disk, world.needed, world.incarnation + 1, 0) else {
+                    let Err(failed) = World::start(disk, world.first_ordinal, world.incarnation + 1, 0) else {
                         panic!("recovery succeeded despite power loss at {boundary}");
                     };
                     let again = failed.disk.restart(boundary);
-                    let again = World::start(again, world.needed, world.incarnation + 2, 0);
+                    let again = World::start(again, world.first_ordinal, world.incarnation + 2, 0);
                     let again = again.unwrap_or_else(|failed| panic!("boundary {boundary}: {}", failed.error));
-                    check_start(&again, must);
+                    check_start(&again, min_sequence);
                 }
                 // Recovery makes the recovered entries durable.
                 for seed in 0..3 {
-                    let scanned = scan(&mut whole.disk.restart(seed), world.needed).unwrap();
-                    assert_eq!(scanned.entries, whole.told);
+                    let scanned = scan(&mut recovered.disk.restart(seed), world.first_ordinal).unwrap();
+                    assert_eq!(scanned.entries, recovered.appended);
                 }
             }
-            fn check_start(started: &World, must: u64) {
-                assert!(started.journal.durable_sequence() >= must);
+            fn check_start(started: &World, min_sequence: u64) {
+                assert!(started.journal.durable_sequence() >= min_sequence);
                 assert!(started.journal.has_reserve(100));
             }
         });
@@ -98,36 +98,37 @@ fn repeated_crashes() {
     for seed in 3000..3000 + seeds(30) {
         let mut random = Random::new(seed);
         let mut world = fresh(seed);
-        for life in 2..12 {
+        for incarnation in 2..12 {
             // Stop the run at a random completion.
             let mut left = if random.chance(60) { random.below(6) } else { random.below(60) };
-            let mut crash: Option<(FaultDisk, Vec<crate::journal::world::Told>, u64, u64)> = None;
+            let mut crash: Option<(FaultDisk, Vec<crate::journal::world::ModelEntry>, u64, u64)> = None;
             world.run(40, &mut |world| {
                 if crash.is_none() && left == 0 {
                     let power = random.chance(70);
-                    let (disk, must) = if power {
-                        (world.disk.restart(seed + life), world.journal.durable_sequence())
+                    let (disk, min_sequence) = if power {
+                        (world.disk.restart(seed + incarnation), world.journal.durable_sequence())
                     } else {
-                        (world.disk.kill(seed + life), world.journal.written_sequence())
+                        (world.disk.kill(seed + incarnation), world.journal.written_sequence())
                     };
-                    crash = Some((disk, world.expected(), must, world.needed));
+                    crash = Some((disk, world.expected(), min_sequence, world.first_ordinal));
                 }
                 left = left.saturating_sub(1);
             });
-            let (disk, expected, must, needed) = crash.unwrap_or_else(|| {
+            let (disk, expected, min_sequence, needed) = crash.unwrap_or_else(|| {
                 let durable = world.journal.durable_sequence();
-                (world.disk.restart(seed), world.expected(), durable, world.needed)
+                (world.disk.restart(seed), world.expected(), durable, world.first_ordinal)
             });
-            let mut look = disk.clone();
-            let scanned =
-                scan(&mut look, needed).unwrap_or_else(|error| panic!("seed {seed}, incarnation {life}: {error}"));
-            check(&expected, &scanned, must, seed);
-            world = World::start(disk, needed, life, seed + life).unwrap_or_else(|failed| panic!("{}", failed.error));
+            let mut scan_disk = disk.clone();
+            let scanned = scan(&mut scan_disk, needed)
+                .unwrap_or_else(|error| panic!("seed {seed}, incarnation {incarnation}: {error}"));
+            check(&expected, &scanned, min_sequence, seed);
+            world = World::start(disk, needed, incarnation, seed + incarnation)
+                .unwrap_or_else(|failed| panic!("{}", failed.error));
             if random.chance(70) {
                 // Simulate the checkpoint that ends recovery.
-                world.needed = world.journal.next_ordinal();
-                world.journal.release(world.needed);
-                world.told.clear();
+                world.first_ordinal = world.journal.next_ordinal();
+                world.journal.release(world.first_ordinal);
+                world.appended.clear();
             }
         }
     }

@@ -32,14 +32,14 @@ fn start(disk: &mut FaultDisk, ids: &mut Ids) -> Result<u64, SuperblockError> {
 fn incarnation_is_monotonic_across_power_loss() {
     for seed in 0..40 {
         let mut disk = FaultDisk::new(BLOCK, seed);
-        let mut begun = 0;
+        let mut last_incarnation = 0;
         for boundary in 0..60 {
             // Interrupt startup at each boundary in turn, with occasional successful startups.
             disk.cut_at(boundary % 31);
             match start(&mut disk, &mut Ids::new()) {
                 Ok(incarnation) => {
-                    assert!(incarnation > begun, "seed {seed}: incarnation {incarnation} was reused");
-                    begun = incarnation;
+                    assert!(incarnation > last_incarnation, "seed {seed}: incarnation {incarnation} was reused");
+                    last_incarnation = incarnation;
                 }
                 Err(SuperblockError::Io(_)) if disk.is_off() => {}
                 Err(error) => panic!("seed {seed}, boundary {boundary}: {error}"),
@@ -47,8 +47,8 @@ fn incarnation_is_monotonic_across_power_loss() {
             disk = if boundary % 5 == 0 { disk.kill(seed + boundary) } else { disk.restart(seed + boundary) };
             if boundary % 3 == 0 {
                 let incarnation = start(&mut disk, &mut Ids::new()).unwrap();
-                assert!(incarnation > begun, "seed {seed}: incarnation {incarnation} was reused");
-                begun = incarnation;
+                assert!(incarnation > last_incarnation, "seed {seed}: incarnation {incarnation} was reused");
+                last_incarnation = incarnation;
                 disk = disk.restart(seed + boundary);
             }
         }
@@ -57,27 +57,27 @@ fn incarnation_is_monotonic_across_power_loss() {
 
 #[test]
 fn tolerates_one_corrupt_slot() {
-    let mut whole = FaultDisk::new(BLOCK, 0);
-    assert_eq!(start(&mut whole, &mut Ids::new()), Ok(1));
+    let mut intact = FaultDisk::new(BLOCK, 0);
+    assert_eq!(start(&mut intact, &mut Ids::new()), Ok(1));
     for bad in 0..2 {
-        let mut disk = whole.restart(0);
-        disk.damage(PATHS[bad], |bytes| bytes[30] ^= 1);
+        let mut disk = intact.restart(0);
+        disk.corrupt(PATHS[bad], |bytes| bytes[30] ^= 1);
         let read = Superblock::read(&mut disk, &mut Ids::new()).unwrap().unwrap();
-        assert!(read.repaired.as_ref().is_some_and(|words| words.contains(PATHS[bad])));
+        assert!(read.repaired.as_ref().is_some_and(|message| message.contains(PATHS[bad])));
         assert_eq!(read.contents().incarnation, 1);
         assert_eq!(start(&mut disk.restart(0), &mut Ids::new()), Ok(2));
         let mut disk = disk.restart(0);
         start(&mut disk, &mut Ids::new()).unwrap();
-        disk.damage(PATHS[1 - bad], |bytes| bytes[30] ^= 1);
+        disk.corrupt(PATHS[1 - bad], |bytes| bytes[30] ^= 1);
         assert_eq!(start(&mut disk.restart(0), &mut Ids::new()), Ok(3), "the other copy was repaired");
 
-        let mut disk = whole.restart(0);
+        let mut disk = intact.restart(0);
         disk.erase(PATHS[bad]);
         assert_eq!(start(&mut disk, &mut Ids::new()), Ok(2));
-        disk.damage(PATHS[0], |bytes| bytes[30] ^= 1);
-        disk.damage(PATHS[1], |bytes| bytes.truncate(100));
+        disk.corrupt(PATHS[0], |bytes| bytes[30] ^= 1);
+        disk.corrupt(PATHS[1], |bytes| bytes.truncate(100));
         let error = start(&mut disk.restart(0), &mut Ids::new()).unwrap_err();
-        assert_eq!(error, SuperblockError::Damaged);
+        assert_eq!(error, SuperblockError::Corrupt);
         assert!(error.to_string().contains("restore one from a backup"));
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use corelog_shard::ids::Ids;
 use corelog_shard::io::Action;
 use corelog_shard::storage::journal::{
-    Damage, Durability, EntryKind, Files, Geometry, Journal, JournalKind, NewEntry, OpenError, Placed,
+    Corruption, Durability, EntryKind, EntryLocation, Files, Geometry, Journal, JournalKind, NewEntry, OpenError,
 };
 use corelog_shard::types::{Instant, LeaderEpoch, Offset};
 use corelog_tests::harness::env_number;
@@ -16,9 +16,9 @@ pub(crate) const BLOCK: usize = 4096;
 pub(crate) const FILE_LEN: u64 = 32 << 10;
 
 /// Scales a seed count by `CORELOG_SEEDS`.
-pub(crate) fn seeds(few: u64) -> u64 {
+pub(crate) fn seeds(base: u64) -> u64 {
     let times = env_number("CORELOG_SEEDS");
-    few * times.unwrap_or(1)
+    base * times.unwrap_or(1)
 }
 
 pub(crate) fn geometry() -> Geometry {
@@ -27,8 +27,8 @@ pub(crate) fn geometry() -> Geometry {
         file_len: FILE_LEN,
         files_max: 6,
         depth: 4,
-        gather_bytes: 3 * BLOCK,
-        share_bytes: 3_000,
+        batch_bytes: 3 * BLOCK,
+        zero_copy_bytes: 3_000,
         kind: JournalKind::Shard,
         shard: 0,
         directory: 0x1234_5678_9abc_def0,
@@ -37,7 +37,7 @@ pub(crate) fn geometry() -> Geometry {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Told {
+pub(crate) struct ModelEntry {
     pub(crate) kind: EntryKind,
     pub(crate) level: Durability,
     pub(crate) topic_id: [u8; 16],
@@ -62,7 +62,7 @@ pub(crate) fn batch(base_offset: i64, len: usize, random: &mut Random) -> Vec<u8
 }
 
 /// Lays out a batch at segment `position` as the tail cache does, in two-block chunks.
-pub(crate) fn kept(mut batch: &[u8], position: u64) -> Vec<Bytes> {
+pub(crate) fn tail_chunks(mut batch: &[u8], position: u64) -> Vec<Bytes> {
     let mut pieces = Vec::new();
     let mut skipped = position as usize % BLOCK;
     while !batch.is_empty() {
@@ -77,18 +77,18 @@ pub(crate) fn kept(mut batch: &[u8], position: u64) -> Vec<Bytes> {
 }
 
 pub(crate) struct Scanned {
-    pub(crate) entries: Vec<Told>,
-    pub(crate) damage: Vec<Damage>,
-    pub(crate) recovered: corelog_shard::storage::journal::Recovered,
+    pub(crate) entries: Vec<ModelEntry>,
+    pub(crate) corruption: Vec<Corruption>,
+    pub(crate) recovered: corelog_shard::storage::journal::RecoveredJournal,
     pub(crate) ids: Ids,
 }
 
-pub(crate) fn scan(disk: &mut FaultDisk, needed: u64) -> Result<Scanned, OpenError> {
+pub(crate) fn scan(disk: &mut FaultDisk, first_ordinal: u64) -> Result<Scanned, OpenError> {
     let mut ids = Ids::new();
     let files = Files::open(disk, geometry(), &mut ids)?;
     let mut entries = Vec::new();
-    let recovered = files.scan(disk, needed, &mut |found| {
-        entries.push(Told {
+    let recovered = files.scan(disk, first_ordinal, &mut |found| {
+        entries.push(ModelEntry {
             kind: found.header.kind,
             level: found.header.level,
             topic_id: found.header.topic_id,
@@ -99,11 +99,11 @@ pub(crate) fn scan(disk: &mut FaultDisk, needed: u64) -> Result<Scanned, OpenErr
             ordinal: found.ordinal,
         });
     })?;
-    Ok(Scanned { entries, damage: recovered.damage.clone(), recovered, ids })
+    Ok(Scanned { entries, corruption: recovered.corruption.clone(), recovered, ids })
 }
 
 /// A recovery error and the resulting disk.
-pub(crate) struct Failed {
+pub(crate) struct StartFailure {
     pub(crate) disk: FaultDisk,
     pub(crate) error: OpenError,
 }
@@ -114,51 +114,56 @@ pub(crate) struct World {
     ids: Ids,
     pub(crate) now_us: u64,
     /// Recovered and appended entries, in order.
-    pub(crate) told: Vec<Told>,
+    pub(crate) appended: Vec<ModelEntry>,
     /// Ordinal of the oldest file that recovery must replay. Stands in for the checkpoint.
-    pub(crate) needed: u64,
+    pub(crate) first_ordinal: u64,
     pub(crate) incarnation: u64,
     pub(crate) random: Random,
     next_offset: i64,
     pub(crate) metadata_offset: u64,
-    pub(crate) deepest: usize,
-    pub(crate) closings: usize,
+    pub(crate) max_in_flight: usize,
+    pub(crate) closing_commits: usize,
     pub(crate) syncs: usize,
 }
 
 impl World {
     /// Recovers the journal and initializes the model from the recovered entries.
-    pub(crate) fn start(mut disk: FaultDisk, needed: u64, incarnation: u64, seed: u64) -> Result<Self, Box<Failed>> {
-        let Scanned { entries, damage, recovered, mut ids, .. } = match scan(&mut disk, needed) {
+    pub(crate) fn start(
+        mut disk: FaultDisk,
+        first_ordinal: u64,
+        incarnation: u64,
+        seed: u64,
+    ) -> Result<Self, Box<StartFailure>> {
+        let Scanned { entries, corruption, recovered, mut ids, .. } = match scan(&mut disk, first_ordinal) {
             Ok(scanned) => scanned,
-            Err(error) => return Err(Box::new(Failed { disk, error })),
+            Err(error) => return Err(Box::new(StartFailure { disk, error })),
         };
-        assert_eq!(damage, [], "unexpected corruption");
+        assert_eq!(corruption, [], "unexpected corruption");
         let metadata_offset = recovered.metadata_offset;
         let journal = match Journal::start(&mut disk, recovered, incarnation, &mut ids) {
             Ok(journal) => journal,
-            Err(error) => return Err(Box::new(Failed { disk, error })),
+            Err(error) => return Err(Box::new(StartFailure { disk, error })),
         };
-        let next_offset = entries.iter().map(|told| told.base_offset).max().unwrap_or(-1) + 1;
+        let next_offset = entries.iter().map(|appended| appended.base_offset).max().unwrap_or(-1) + 1;
         Ok(Self {
             disk,
             journal,
             ids,
             now_us: 1,
-            told: entries,
-            needed,
+            appended: entries,
+            first_ordinal,
             incarnation,
             random: Random::new(seed),
             next_offset,
             metadata_offset,
-            deepest: 0,
-            closings: 0,
+            max_in_flight: 0,
+            closing_commits: 0,
             syncs: 0,
         })
     }
 
     /// Appends an entry of random kind and size. Returns `None` if the journal is full.
-    pub(crate) fn append(&mut self, level: Durability, len_max: usize) -> Option<Placed> {
+    pub(crate) fn append(&mut self, level: Durability, len_max: usize) -> Option<EntryLocation> {
         let base_offset = self.next_offset;
         let kind = [EntryKind::Records, EntryKind::Records, EntryKind::CarriedRecords, EntryKind::LogStart]
             [self.random.below(4)];
@@ -169,11 +174,11 @@ impl World {
                 batch(base_offset, len, &mut self.random)
             }
         };
-        let room = match kind {
-            EntryKind::Records => self.journal.has_room(payload.len()),
+        let has_capacity = match kind {
+            EntryKind::Records => self.journal.has_capacity(payload.len()),
             _ => self.journal.has_reserve(payload.len()),
         };
-        if !room {
+        if !has_capacity {
             return None;
         }
         self.next_offset += 1;
@@ -190,18 +195,18 @@ impl World {
             segment_base_offset: Offset(0),
             payload_crc,
         };
-        let placed = if kind == EntryKind::Records && self.journal.shares(payload.len()) {
+        let placed = if kind == EntryKind::Records && self.journal.is_zero_copy(payload.len()) {
             let position = self.random.below(1 << 20) as u64;
-            let placed = self.journal.reserve_shared(payload.len());
-            self.journal.push_shared(&entry, position, &kept(&payload, position));
+            let placed = self.journal.reserve_zero_copy(payload.len());
+            self.journal.push_zero_copy(&entry, position, &tail_chunks(&payload, position));
             placed
         } else {
             let (head, tail) = payload.split_at(payload.len().min(16));
             self.journal.append(entry, &[head, tail])
         };
-        let Placed { sequence, ordinal } = placed;
+        let EntryLocation { sequence, ordinal } = placed;
         let topic_id = entry.topic_id;
-        self.told.push(Told { kind, level, topic_id, partition, base_offset, payload, sequence, ordinal });
+        self.appended.push(ModelEntry { kind, level, topic_id, partition, base_offset, payload, sequence, ordinal });
         Some(placed)
     }
 
@@ -209,14 +214,14 @@ impl World {
     pub(crate) fn cut(&mut self) {
         let mut actions = Vec::new();
         self.metadata_offset += 1;
-        self.journal.cut(Instant(self.now_us), self.metadata_offset, &mut self.ids, &mut actions);
+        self.journal.submit_pending(Instant(self.now_us), self.metadata_offset, &mut self.ids, &mut actions);
         self.submit(actions);
     }
 
     pub(crate) fn close_if_idle(&mut self) {
         let mut actions = Vec::new();
         self.journal.close_if_idle(Instant(self.now_us), self.metadata_offset, &mut self.ids, &mut actions);
-        self.closings += actions.len();
+        self.closing_commits += actions.len();
         self.submit(actions);
     }
 
@@ -237,7 +242,7 @@ impl World {
                 other => panic!("unexpected action {other:?}"),
             }
         }
-        self.deepest = self.deepest.max(self.disk.in_flight());
+        self.max_in_flight = self.max_in_flight.max(self.disk.in_flight());
     }
 
     /// Completes one step. False when nothing is in flight.
@@ -256,7 +261,7 @@ impl World {
         true
     }
 
-    pub(crate) fn settle(&mut self) {
+    pub(crate) fn run_until_idle(&mut self) {
         loop {
             self.cut();
             if !self.advance() {
@@ -271,16 +276,17 @@ impl World {
     /// Simulates a checkpoint by releasing all files before the one with the newest durable entry.
     pub(crate) fn release(&mut self) {
         let durable = self.journal.durable_sequence();
-        let newest = self.told.iter().rev().find(|told| told.sequence <= durable).map(|told| told.ordinal);
-        if let Some(newest) = newest.filter(|&newest| newest > self.needed) {
-            self.needed = newest;
+        let newest =
+            self.appended.iter().rev().find(|appended| appended.sequence <= durable).map(|appended| appended.ordinal);
+        if let Some(newest) = newest.filter(|&newest| newest > self.first_ordinal) {
+            self.first_ordinal = newest;
             self.journal.release(newest);
         }
     }
 
     /// Runs a random workload, calling `probe` before each I/O completion.
-    pub(crate) fn run(&mut self, turns: usize, probe: &mut dyn FnMut(&Self)) {
-        for _ in 0..turns {
+    pub(crate) fn run(&mut self, iterations: usize, probe: &mut dyn FnMut(&Self)) {
+        for _ in 0..iterations {
             for _ in 0..self.random.below(4) {
                 let level =
                     [Durability::Fsync, Durability::Fsync, Durability::Write, Durability::Memory][self.random.below(4)];
@@ -301,7 +307,7 @@ impl World {
                 self.release();
             }
             if self.random.chance(3) {
-                self.journal.end_file();
+                self.journal.roll_file();
             }
             if self.random.chance(8) {
                 // Go idle to trigger a closing commit.
@@ -319,20 +325,24 @@ impl World {
     }
 
     /// Returns the entries that have not been released.
-    pub(crate) fn expected(&self) -> Vec<Told> {
-        self.told.iter().filter(|told| told.ordinal >= self.needed).cloned().collect()
+    pub(crate) fn expected(&self) -> Vec<ModelEntry> {
+        self.appended.iter().filter(|appended| appended.ordinal >= self.first_ordinal).cloned().collect()
     }
 }
 
 /// Asserts that the scan is a whole-commit prefix of `expected` that reaches at least `min_sequence`.
-pub(crate) fn check(expected: &[Told], scanned: &Scanned, must: u64, seed: u64) {
-    assert_eq!(scanned.damage, [], "seed {seed}: unexpected corruption");
+pub(crate) fn check(expected: &[ModelEntry], scanned: &Scanned, min_sequence: u64, seed: u64) {
+    assert_eq!(scanned.corruption, [], "seed {seed}: unexpected corruption");
     assert!(scanned.entries.len() <= expected.len(), "seed {seed}: recovered more than was appended");
-    for (found, told) in scanned.entries.iter().zip(expected) {
-        assert_eq!(found, told, "seed {seed}");
+    for (found, appended) in scanned.entries.iter().zip(expected) {
+        assert_eq!(found, appended, "seed {seed}");
     }
     if let Some(lost) = expected.get(scanned.entries.len()) {
-        assert!(lost.sequence > must, "seed {seed}: lost commit {}, durable up to {must}: {lost:?}", lost.sequence);
+        assert!(
+            lost.sequence > min_sequence,
+            "seed {seed}: lost commit {}, durable up to {min_sequence}: {lost:?}",
+            lost.sequence
+        );
         let last = scanned.entries.last().map_or(0, |last| last.sequence);
         assert!(last < lost.sequence, "seed {seed}: commit {last} was partially recovered");
     }

@@ -6,27 +6,27 @@ use corelog_shard::recovery::recover;
 use corelog_shard::types::ShardTopology;
 use corelog_tests::sim::disk::FaultDisk;
 
-use crate::layout::world::{BLOCK, Watched, config, options, parts};
+use crate::layout::world::{BLOCK, TrackingDisk, config, options, parts};
 
 #[test]
 fn each_shard_owns_its_files() {
     let mut disk = FaultDisk::new(BLOCK, 1);
     for started in 1..3 {
-        let mut watched = Watched { disk: &mut disk, open: BTreeMap::new() };
+        let mut watched = TrackingDisk { disk: &mut disk, open: BTreeMap::new() };
         let (parts, report) = recover(&mut watched, config(), &options(3)).unwrap();
         assert_eq!(report.is_new, started == 1);
-        let seats: Vec<ShardTopology> = parts.logs.iter().map(|(seat, _)| *seat).collect();
-        assert_eq!(seats, ShardTopology::all(3).collect::<Vec<_>>());
+        let topologies: Vec<ShardTopology> = parts.logs.iter().map(|(topology, _)| *topology).collect();
+        assert_eq!(topologies, ShardTopology::all(3).collect::<Vec<_>>());
         assert_eq!(parts.superblock.contents().shards, 3);
         assert_eq!(parts.superblock.contents().incarnation, started, "the incarnation is per node");
         assert!(parts.superblock.contents().journal_files >= 2);
         let mut count = BTreeMap::<String, u32>::new();
         for (file, path) in watched.open {
-            let (folder, name) = path.rsplit_once('/').unwrap();
+            let (dir, name) = path.rsplit_once('/').unwrap();
             assert!(name.starts_with("journal-"), "{path} was left open");
-            let shard = folder.strip_prefix("shard-").map_or(0, |shard| shard.parse().unwrap());
+            let shard = dir.strip_prefix("shard-").map_or(0, |shard| shard.parse().unwrap());
             assert_eq!(file.shard().0, shard, "owner of {path}");
-            *count.entry(folder.to_owned()).or_default() += 1;
+            *count.entry(dir.to_owned()).or_default() += 1;
         }
         assert_eq!(count.keys().collect::<Vec<_>>(), ["metadata", "shard-0", "shard-1", "shard-2"]);
         assert!(count.values().all(|files| *files >= 2), "{count:?}");

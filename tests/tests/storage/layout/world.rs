@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use corelog_shard::config::BrokerConfig;
 use corelog_shard::io::{DirEntry, Disk, FileId, IoError, Step};
-use corelog_shard::recovery::{Parts, StartOptions, StartReport, recover};
+use corelog_shard::recovery::{RecoveredNode, StartOptions, StartReport, recover};
 use corelog_shard::shard::StartError;
 use corelog_shard::types::{Instant, Now};
 use corelog_tests::sim::disk::FaultDisk;
@@ -36,17 +36,17 @@ pub(crate) fn options(shards: u32) -> StartOptions {
 }
 
 /// Recovers `disk` with `shards` shards.
-pub(crate) fn parts(disk: &mut FaultDisk, shards: u32) -> Result<(Parts, StartReport), StartError> {
+pub(crate) fn parts(disk: &mut FaultDisk, shards: u32) -> Result<(RecoveredNode, StartReport), StartError> {
     recover(disk, config(), &options(shards))
 }
 
 /// A disk wrapper that tracks open files.
-pub(crate) struct Watched<'a> {
+pub(crate) struct TrackingDisk<'a> {
     pub(crate) disk: &'a mut FaultDisk,
     pub(crate) open: BTreeMap<FileId, String>,
 }
 
-impl Disk for Watched<'_> {
+impl Disk for TrackingDisk<'_> {
     fn run(&mut self, step: Step) -> Result<Bytes, IoError> {
         let done = self.disk.run(step.clone())?;
         match step {

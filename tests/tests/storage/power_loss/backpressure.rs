@@ -14,15 +14,15 @@ const JOURNAL_FILE: u64 = 64 << 10;
 const PARTITIONS: usize = 4;
 
 /// Runs producers that each pipeline three large requests.
-fn press(memory: u64, producers: usize, seed: u64) {
+fn run_producers(memory: u64, producers: usize, seed: u64) {
     let mut world = World::new(config(JOURNAL_FILE, memory), seed, 14_000);
     let mut random = Random::new(seed);
     world.create("pressed", PARTITIONS as i32, Durability::Fsync, JOURNAL_FILE, Some(2 * JOURNAL_FILE));
-    world.settle(&mut |_, _| {});
+    world.run_until_idle(&mut |_, _| {});
     let (topic, _) = world.random_partition().unwrap();
     let connections: Vec<_> = (0..producers).map(|_| world.node.connect()).collect();
     let tail = MemoryBudget::from_total(memory).tail as usize;
-    let mut most = 0;
+    let mut peak = 0;
     for round in 0..30 {
         let mut pending: Vec<_> = connections.iter().map(|connection| (*connection, VecDeque::new())).collect();
         for (index, (connection, pending)) in pending.iter_mut().enumerate() {
@@ -33,29 +33,29 @@ fn press(memory: u64, producers: usize, seed: u64) {
             }
         }
         // Time does not advance, so I/O completions alone must unblock the producers.
-        world.node.settle();
-        most = most.max(world.node.shard().logs().tail_memory());
+        world.node.run_until_idle();
+        peak = peak.max(world.node.shard().logs().tail_memory());
         for (connection, pending) in pending {
             for pending in pending {
                 let reply = world.node.reply(connection);
                 let reply = reply.unwrap_or_else(|| panic!("seed {seed}, round {round}: producer is stuck"));
-                world.model.answered(pending, &reply);
+                world.model.handle_response(pending, &reply);
             }
         }
         // Let retention run.
         world.pass_us(300_000);
-        world.settle(&mut |_, _| {});
+        world.run_until_idle(&mut |_, _| {});
     }
     // Partially filled chunks are not part of the budget.
     let open = PARTITIONS * JOURNAL_FILE as usize;
-    assert!(most <= tail + open, "seed {seed}: {most} bytes in the tail cache, budget {tail}");
+    assert!(peak <= tail + open, "seed {seed}: {peak} bytes in the tail cache, budget {tail}");
 }
 
 #[test]
 fn blocked_producers_make_progress() {
     for memory in [512 << 10, 1 << 20] {
         for seed in 0..by_tier(1, 2, 2) {
-            press(memory, 20, seed);
+            run_producers(memory, 20, seed);
         }
     }
 }

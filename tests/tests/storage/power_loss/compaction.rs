@@ -30,8 +30,8 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch, batches};
 
-use crate::power_loss::model::{BLOCK, Ledger};
-use crate::power_loss::world::cuts_of_start;
+use crate::power_loss::model::{BLOCK, NodeModel};
+use crate::power_loss::world::interrupted_recoveries;
 
 mod interference;
 mod world;
@@ -41,8 +41,8 @@ use world::*;
 #[test]
 fn compacted_log_matches_model() {
     for seed in 0..env_number("CORELOG_SEEDS").unwrap_or(by_tier(1, 1, 2)) {
-        let mut seen = Seen::default();
-        let mut broker = history(seed, 150, &mut seen, &mut |_, _| {});
+        let mut seen = Coverage::default();
+        let mut broker = run_script(seed, 150, &mut seen, &mut |_, _| {});
         broker.check();
         broker.check_every_offset();
         broker.check_producers();
@@ -54,17 +54,17 @@ fn compacted_log_matches_model() {
         assert!(seen.cleanings > 5 && seen.replaced > 5 && seen.merged, "{seen:?}");
         let disk = broker.stop(&mut |_, _| {});
         corelog_tests::sim::indexes::check(&disk);
-        broker.nobody_complains();
-        if let Some(folder) = std::env::var_os("CORELOG_WRITE_COMPACTED") {
-            write_to(&Path::new(&folder).join(seed.to_string()), &disk);
+        broker.assert_no_warnings();
+        if let Some(dir) = std::env::var_os("CORELOG_WRITE_COMPACTED") {
+            write_to(&Path::new(&dir).join(seed.to_string()), &disk);
         }
     }
 }
 
 /// Exports the simulated disk to a real directory and returns the file paths.
-fn write_to(folder: &Path, disk: &FaultDisk) -> Vec<PathBuf> {
+fn write_to(dir: &Path, disk: &FaultDisk) -> Vec<PathBuf> {
     let write = |path: String| {
-        let target = folder.join(&path);
+        let target = dir.join(&path);
         std::fs::create_dir_all(target.parent().unwrap()).unwrap();
         std::fs::write(&target, disk.bytes(&path).unwrap()).unwrap();
         target
@@ -73,7 +73,7 @@ fn write_to(folder: &Path, disk: &FaultDisk) -> Vec<PathBuf> {
 }
 
 /// A crashed disk and its expected contents.
-struct Cut {
+struct CrashState {
     number: u64,
     disk: FaultDisk,
     model: Model,
@@ -86,10 +86,10 @@ fn power_loss_during_segment_swap() {
     let only = env_number("CORELOG_CUT");
     let seeds = env_number("CORELOG_SEED").map_or(0..scripts.unwrap_or(1), |seed| seed..seed + 1);
     for seed in seeds {
-        let (send, receive) = sync_channel::<Cut>(4);
+        let (send, receive) = sync_channel::<CrashState>(4);
         let receive = Mutex::new(receive);
         let failures = Mutex::new(Vec::new());
-        let mut seen = Seen::default();
+        let mut seen = Coverage::default();
         let mut report = Report::default();
         std::thread::scope(|scope| {
             for _ in 0..2 {
@@ -101,18 +101,18 @@ fn power_loss_during_segment_swap() {
                 let cleaned = disk.paths().iter().any(|path| path.ends_with(".cleaned"));
                 let rare = disk.kinds_in_flight().iter().any(|kind| {
                     // Only compaction renames or removes files in this workload.
-                    let is_name = matches!(kind, StepKind::Rename | StepKind::Remove);
+                    let changes_directory = matches!(kind, StepKind::Rename | StepKind::Remove);
                     let times = report.while_cleaned.entry(*kind).or_default();
-                    *times += u64::from(cleaned || is_name);
-                    cleaned && *times < by_tier(3, 6, 12) || is_name && *times < by_tier(8, 24, 60)
+                    *times += u64::from(cleaned || changes_directory);
+                    cleaned && *times < by_tier(3, 6, 12) || changes_directory && *times < by_tier(8, 24, 60)
                 });
                 if only.map_or(rare || number % stride == seed % stride, |only| only == number) {
                     report.cuts += 1;
                     let disk = if number % 5 == 3 { disk.kill(number) } else { disk.restart(number) };
-                    let _ = send.send(Cut { number, disk, model: model.clone() });
+                    let _ = send.send(CrashState { number, disk, model: model.clone() });
                 }
             };
-            history(seed, 60, &mut seen, &mut probe);
+            run_script(seed, 60, &mut seen, &mut probe);
             drop(send);
         });
         println!("history {seed}: {report:?} {seen:?}");
@@ -134,28 +134,28 @@ struct Report {
     while_cleaned: BTreeMap<StepKind, u64>,
 }
 
-fn check_cuts(cuts: &Mutex<Receiver<Cut>>, failures: &Mutex<Vec<String>>) {
+fn check_cuts(cuts: &Mutex<Receiver<CrashState>>, failures: &Mutex<Vec<String>>) {
     loop {
         let cut = cuts.lock().unwrap().recv();
-        let Ok(Cut { number, disk, model }) = cut else { return };
+        let Ok(CrashState { number, disk, model }) = cut else { return };
         if failures.lock().unwrap().len() >= 8 {
             continue;
         }
-        let held = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        let recovered = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
             if number % 16 == 5 {
                 // Lose power again during recovery.
-                let mut node_model = Ledger::new(model.config.clone());
+                let mut node_model = NodeModel::new(model.config.clone());
                 node_model.now = model.now;
-                for cut in cuts_of_start(&disk, &node_model, Some((3, &mut Random::new(number)))) {
+                for cut in interrupted_recoveries(&disk, &node_model, Some((3, &mut Random::new(number)))) {
                     check(cut.restart(number), model.clone(), number, false);
                 }
             }
             check(disk, model, number, number % 4 == 1);
         }));
-        if let Err(panic) = held {
-            let words = panic.downcast_ref::<String>().cloned();
-            let words = words.or_else(|| panic.downcast_ref::<&str>().map(|words| (*words).to_owned()));
-            failures.lock().unwrap().push(format!("CORELOG_CUT={number}: {}", words.unwrap_or_default()));
+        if let Err(panic) = recovered {
+            let message = panic.downcast_ref::<String>().cloned();
+            let message = message.or_else(|| panic.downcast_ref::<&str>().map(|message| (*message).to_owned()));
+            failures.lock().unwrap().push(format!("CORELOG_CUT={number}: {}", message.unwrap_or_default()));
         }
     }
 }
@@ -178,7 +178,7 @@ fn has_cleaned_file(broker: &Broker) -> bool {
     broker.node.disk.paths().iter().any(|path| path.ends_with(".cleaned"))
 }
 
-fn until_cleaned_file(broker: &mut Broker) {
+fn run_until_cleaned_file(broker: &mut Broker) {
     for _ in 0..200 {
         broker.pass_ms(100);
         for _ in 0..2_000 {
@@ -195,11 +195,11 @@ fn until_cleaned_file(broker: &mut Broker) {
 
 #[test]
 fn small_offset_map_needs_several_passes() {
-    let room = |config: &mut BrokerConfig| config.cleaner.keys_bytes = 240;
+    let small_offset_map = |config: &mut BrokerConfig| config.cleaner.offset_map_bytes = 240;
     let settings: Vec<_> = COMPACT.iter().copied().filter(|(key, _)| !key.starts_with("min.")).collect();
     let always: Settings<'_> = &[("min.cleanable.dirty.ratio", "0.0")];
     let settings = [settings.as_slice(), always].concat();
-    let mut broker = dirty(3, &settings, room);
+    let mut broker = dirty(3, &settings, small_offset_map);
     for _ in 0..40 {
         broker.clean(&mut |_, _| {});
     }
@@ -211,7 +211,7 @@ fn small_offset_map_needs_several_passes() {
     for index in 0..PARTITIONS {
         let logs = broker.node.logs_of(TOPIC, index as i32);
         let p = logs.partition(logs.find(TOPIC, index as i32).unwrap());
-        let dirty = p.cleaning.first_dirty;
+        let dirty = p.compaction.first_dirty;
         assert_eq!(dirty, p.active().base_offset, "only the active segment may be dirty");
         let mut keys = BTreeMap::<Vec<u8>, usize>::new();
         for (_, record) in broker.read_all(index).into_iter().flat_map(|b| b.records).filter(|(at, _)| *at < dirty.0) {
@@ -226,13 +226,13 @@ fn cleaner_is_throttled_without_blocking_produce() {
     const RATE: u64 = 20_000;
     let rate = |config: &mut BrokerConfig| config.set("log.cleaner.io.max.bytes.per.second", "20000").unwrap();
     let mut broker = dirty(4, COMPACT, rate);
-    until_cleaned_file(&mut broker);
+    run_until_cleaned_file(&mut broker);
     let before = broker.node.shard().logs().cleaner_stats();
     for second in 1..=5 {
         for _ in 0..10 {
             broker.write(0, 10, &mut |_, _| {});
             broker.pass_ms(100);
-            broker.node.settle();
+            broker.node.run_until_idle();
         }
         let stats = broker.node.shard().logs().cleaner_stats();
         let bytes = stats.bytes_read + stats.bytes_written - before.bytes_read - before.bytes_written;
@@ -256,7 +256,7 @@ fn tombstones_honor_delete_retention() {
     let begin_ms = broker.model.now.wall_ms;
     broker.clean(&mut |_, _| {});
     let logs = broker.node.logs_of(TOPIC, 0);
-    let clean = logs.partition(logs.find(TOPIC, 0).unwrap()).cleaning.first_dirty.0;
+    let clean = logs.partition(logs.find(TOPIC, 0).unwrap()).compaction.first_dirty.0;
     let seen: BTreeMap<_, _> = tombstones(&mut broker).into_iter().filter(|(offset, _)| *offset < clean).collect();
     assert!(seen.len() > 3, "only {} tombstones", seen.len());
     let before = broker.node.shard().logs().cleaner_stats().cleanings;
@@ -275,15 +275,18 @@ fn tombstones_honor_delete_retention() {
     broker.run(150, 60, &mut |_, _| {});
     broker.clean(&mut |_, _| {});
     broker.check();
-    let late = tombstones(&mut broker);
-    assert!(seen.keys().all(|offset| !late.contains_key(offset)), "tombstones did not expire: {seen:?} {late:?}");
+    let retained = tombstones(&mut broker);
+    assert!(
+        seen.keys().all(|offset| !retained.contains_key(offset)),
+        "tombstones did not expire: {seen:?} {retained:?}"
+    );
 }
 
 #[test]
 fn topic_deletion_during_compaction() {
     for steps in 0..40 {
         let mut broker = dirty(6, COMPACT, |_| ());
-        until_cleaned_file(&mut broker);
+        run_until_cleaned_file(&mut broker);
         for _ in 0..steps {
             broker.advance(&mut |_, _| {});
         }
@@ -318,12 +321,12 @@ fn io_errors_abort_only_compaction() {
             broker.clean(&mut |_, _| {});
             broker.write(0, 10, &mut |_, _| {});
         }
-        let told = broker.node.messages.iter().any(|(_, text)| text.contains(&format!("errno {errno}")));
-        assert!(told, "{on:?} of {path}: {:?}", broker.node.messages);
+        let logged = broker.node.messages.iter().any(|(_, text)| text.contains(&format!("errno {errno}")));
+        assert!(logged, "{on:?} of {path}: {:?}", broker.node.messages);
         let stats = broker.node.shard().logs().cleaner_stats();
-        let hopeless = errno == EIO;
-        assert_eq!(stats.uncleanable_partitions > 0, hopeless, "{on:?} of {path}: {stats:?}");
-        assert!(hopeless || stats.cleanings > 0, "{on:?} of {path}: {stats:?}");
+        let uncleanable = errno == EIO;
+        assert_eq!(stats.uncleanable_partitions > 0, uncleanable, "{on:?} of {path}: {stats:?}");
+        assert!(uncleanable || stats.cleanings > 0, "{on:?} of {path}: {stats:?}");
         broker.node.messages.clear();
         broker.check();
         let disk = broker.node.disk.restart(seed);
@@ -343,7 +346,7 @@ fn failed_rename_is_fatal_and_recoverable() {
             break;
         }
         if !broker.node.advance() {
-            broker.node.pass_us(100_000);
+            broker.node.advance_time_us(100_000);
         }
     }
     let message = broker.node.fatal.clone().expect("fatal error");
@@ -357,13 +360,13 @@ fn failed_rename_is_fatal_and_recoverable() {
 fn dump_accepts_interrupted_compaction() {
     for seed in (22..).take(env_number("CORELOG_SEEDS").unwrap_or(1) as usize) {
         let mut broker = dirty(seed, COMPACT, |_| ());
-        until_cleaned_file(&mut broker);
+        run_until_cleaned_file(&mut broker);
         let (mut unfinished, mut cleaned) = (0, 0);
         for cut in 0..80 {
-            let said =
+            let stdout =
                 dump(&broker.node.disk.restart(cut)).unwrap_or_else(|what| panic!("seed {seed} cut {cut}: {what}"));
-            unfinished += u32::from(said.contains(".cleaned\n"));
-            cleaned += u32::from(said.contains("cleaned segment of"));
+            unfinished += u32::from(stdout.contains(".cleaned\n"));
+            cleaned += u32::from(stdout.contains("cleaned segment of"));
             for _ in 0..2 {
                 broker.advance(&mut |_, _| {});
             }
@@ -377,16 +380,16 @@ fn dump_accepts_interrupted_compaction() {
 
 /// Runs `corelog dump` on the disk's files. Returns its output, as `Err` if it fails.
 fn dump(disk: &FaultDisk) -> Result<String, String> {
-    let folder = tempfile::tempdir().unwrap();
-    let files = write_to(folder.path(), disk);
+    let dir = tempfile::tempdir().unwrap();
+    let files = write_to(dir.path(), disk);
     // Indexes and producer snapshots may be torn; they are validated on use.
     let may_be_torn = |path: &str| path.contains("index") || path.ends_with(".snapshot");
     let files = files.iter().filter(|path| !may_be_torn(path.to_str().unwrap()));
     let output = Command::new(binary()).args(["dump", "--summary"]).args(files).output().unwrap();
-    let said = String::from_utf8(output.stdout).unwrap();
+    let stdout = String::from_utf8(output.stdout).unwrap();
     match output.status.success() {
-        true => Ok(said),
-        false => Err(format!("{}{said}", String::from_utf8_lossy(&output.stderr))),
+        true => Ok(stdout),
+        false => Err(format!("{}{stdout}", String::from_utf8_lossy(&output.stderr))),
     }
 }
 
@@ -395,14 +398,14 @@ fn corrupt_segment_is_reported_and_left_unchanged() {
     let mut broker = dirty(21, COMPACT, |_| ());
     let disk = broker.stop(&mut |_, _| {});
     let log = "topics/compacted-0/00000000000000000000.log";
-    let mut rotten = disk.clone();
-    rotten.damage(log, |bytes| bytes[200] ^= 1);
-    let mut broker = Broker::start(rotten, broker.model, 21);
+    let mut corrupted = disk.clone();
+    corrupted.corrupt(log, |bytes| bytes[200] ^= 1);
+    let mut broker = Broker::start(corrupted, broker.model, 21);
     for _ in 0..3 {
         broker.clean(&mut |_, _| {});
     }
-    let named = |(level, text): &&(LogLevel, String)| *level == LogLevel::Error && text.contains(log);
-    assert_eq!(broker.node.messages.iter().filter(named).count(), 1, "{:?}", broker.node.messages);
+    let is_reported = |(level, text): &&(LogLevel, String)| *level == LogLevel::Error && text.contains(log);
+    assert_eq!(broker.node.messages.iter().filter(is_reported).count(), 1, "{:?}", broker.node.messages);
     let stats = broker.node.shard().logs().cleaner_stats();
     assert!(stats.uncleanable_partitions == 1 && stats.cleanings > 0, "{stats:?}");
     assert_eq!(broker.node.disk.bytes(log).map(|bytes| bytes[200]), disk.bytes(log).map(|bytes| bytes[200] ^ 1));
@@ -411,7 +414,7 @@ fn corrupt_segment_is_reported_and_left_unchanged() {
 #[test]
 #[ignore = "full tier"]
 fn older_checkpoint_recovers_or_fails_startup() {
-    let (mut held, mut refused) = (0, 0);
+    let (mut recovered, mut rejected) = (0, 0);
     let mut number = 0;
     let mut probe = |disk: &FaultDisk, model: &Model| {
         number += 1;
@@ -423,10 +426,10 @@ fn older_checkpoint_recovers_or_fails_startup() {
             |path: &String| disk.bytes(path).and_then(|b| Some(u64::from_le_bytes(*b[16..].first_chunk()?)));
         let copies: Vec<String> = disk.paths().into_iter().filter(|path| path.starts_with("shard-0/check")).collect();
         let Some(newest) = copies.iter().max_by_key(|path| generation(path)).cloned() else { return };
-        disk.damage(&newest, |bytes| bytes[40] ^= 1);
+        disk.corrupt(&newest, |bytes| bytes[40] ^= 1);
         match Node::start(disk.clone(), &model.config, model.now, false) {
             Ok(_) => {
-                held += 1;
+                recovered += 1;
                 let mut model = model.clone();
                 let pending: Vec<i64> = model
                     .partitions
@@ -441,21 +444,21 @@ fn older_checkpoint_recovers_or_fails_startup() {
                 broker.check();
             }
             Err((_, error)) => {
-                refused += 1;
+                rejected += 1;
                 assert!(error.message.contains("checkpoint"), "{}", error.message);
             }
         }
     };
-    history(30, 60, &mut Seen::default(), &mut probe);
-    println!("{held} starts from the older copy, {refused} refused");
-    assert!(held > 5, "{held} starts from the older copy, {refused} refused");
+    run_script(30, 60, &mut Coverage::default(), &mut probe);
+    println!("{recovered} starts from the older copy, {rejected} refused");
+    assert!(recovered > 5, "{recovered} starts from the older copy, {rejected} refused");
 }
 
 #[test]
 fn resharding_during_compaction() {
     let mut broker = dirty(31, COMPACT, |_| ());
     for (round, shards) in [2, 3, 1, 2].into_iter().enumerate() {
-        until_cleaned_file(&mut broker);
+        run_until_cleaned_file(&mut broker);
         for _ in 0..round * 9 {
             broker.advance(&mut |_, _| {});
         }
@@ -493,11 +496,12 @@ fn compact_and_delete_policy() {
         let logs = broker.node.logs_of(TOPIC, index as i32);
         let start = logs.log_start_offset(logs.find(TOPIC, index as i32).unwrap()).0;
         assert!(start > 0 && stats.cleanings > 0, "{start} {stats:?}");
-        let records: BTreeMap<i64, Sent> = broker.read_all(index).into_iter().flat_map(|b| b.records).collect();
+        let records: BTreeMap<i64, ModelRecord> = broker.read_all(index).into_iter().flat_map(|b| b.records).collect();
         let state = &broker.model.partitions[index];
         assert!(records.iter().all(|(offset, record)| state.records.get(offset) == Some(record)));
-        let late = |records: &BTreeMap<i64, Sent>| records.range(start..).map(|(_, r)| r.clone()).collect::<Vec<_>>();
-        assert_eq!(view(late(&records).iter()), view(late(&state.records).iter()));
+        let retained =
+            |records: &BTreeMap<i64, ModelRecord>| records.range(start..).map(|(_, r)| r.clone()).collect::<Vec<_>>();
+        assert_eq!(latest_values(retained(&records).iter()), latest_values(retained(&state.records).iter()));
     }
-    broker.nobody_complains();
+    broker.assert_no_warnings();
 }

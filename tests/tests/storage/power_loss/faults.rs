@@ -10,7 +10,7 @@ use corelog_tests::sim::node::Node;
 use corelog_tests::sim::random::Random;
 use corelog_wire::error_code::ErrorCode;
 
-use crate::power_loss::model::{BLOCK, End, Ledger, config, produce_error};
+use crate::power_loss::model::{BLOCK, NodeModel, Shutdown, config, produce_error};
 use crate::power_loss::world::World;
 
 /// Large enough that write-back pauses between passes, leaving some records only in the journal.
@@ -20,7 +20,7 @@ const JOURNAL_FILE: u64 = 128 << 10;
 const LAYOUTS: [(u32, u32); 4] = [(1, 1), (1, 2), (2, 2), (3, 2)];
 
 /// Runs a mixed workload and returns with requests still in flight.
-fn busy(seed: u64, shards: u32) -> World {
+fn busy_world(seed: u64, shards: u32) -> World {
     let mut world = World::with_shards(config(JOURNAL_FILE, JOURNAL_FILE * 16), seed, 14_000, shards);
     world.create("plain", 2, Durability::Fsync, JOURNAL_FILE / 2, None);
     world.create("short", 1, Durability::Fsync, JOURNAL_FILE / 4, Some(JOURNAL_FILE / 2));
@@ -29,23 +29,23 @@ fn busy(seed: u64, shards: u32) -> World {
     world.run(200, &mut |_, _| {});
     for _ in 0..6 {
         world.create("gone", 1, Durability::Fsync, JOURNAL_FILE, None);
-        world.settle(&mut |_, _| {});
+        world.run_until_idle(&mut |_, _| {});
         world.delete("gone");
-        world.settle(&mut |_, _| {});
+        world.run_until_idle(&mut |_, _| {});
     }
     world.run(20, &mut |_, _| {});
     world
 }
 
 /// Runs the workload until the journals are closed, then cuts the power. The model restarts with `next_shards`.
-pub(crate) fn quiet(seed: u64, (shards, then): (u32, u32)) -> (FaultDisk, Ledger) {
-    let mut world = busy(seed, shards);
+pub(crate) fn idle_disk(seed: u64, (shards, next_shards): (u32, u32)) -> (FaultDisk, NodeModel) {
+    let mut world = busy_world(seed, shards);
     for _ in 0..3 {
-        world.settle(&mut |_, _| {});
+        world.run_until_idle(&mut |_, _| {});
         world.pass_us(150_000);
     }
-    world.settle(&mut |_, _| {});
-    world.model.shards = then;
+    world.run_until_idle(&mut |_, _| {});
+    world.model.shards = next_shards;
     (world.node.disk.restart(seed), world.model)
 }
 
@@ -56,7 +56,7 @@ fn scale() -> u64 {
 
 fn run_until_fatal(world: &mut World) -> String {
     for _ in 0..2_000 {
-        world.run_turn();
+        world.step();
         if let Some(message) = &world.node.fatal {
             return message.clone();
         }
@@ -80,7 +80,7 @@ fn write_or_sync_error_is_fatal_and_lossless() {
     ];
     for (number, (on, path)) in (0..).zip(faults) {
         for skip in if on == StepKind::Sync { [0, 1] } else { [0, 3] } {
-            let mut world = busy(number, 1);
+            let mut world = busy_world(number, 1);
             world.node.disk.inject(Fault { on, path: path.to_owned(), skip, times: 1, errno: EIO });
             if path.starts_with("metadata") {
                 for index in 0..3 {
@@ -92,15 +92,16 @@ fn write_or_sync_error_is_fatal_and_lossless() {
             assert!(message.contains(path.rsplit('/').next().unwrap()), "{path}: {message}");
             let acknowledged = world.model.acknowledged;
             for _ in 0..20 {
-                world.run_turn();
+                world.step();
             }
             assert_eq!(world.model.acknowledged, acknowledged, "acknowledgement after a fatal error");
-            for (disk, end) in
-                [(world.node.disk.restart(skip.into()), End::PowerCut), (world.node.disk.kill(1), End::Killed)]
-            {
+            for (disk, end) in [
+                (world.node.disk.restart(skip.into()), Shutdown::PowerCut),
+                (world.node.disk.kill(1), Shutdown::Killed),
+            ] {
                 let mut model = world.model.clone();
                 let mut node = model.restart(disk, end);
-                model.go_on(&mut node);
+                model.check_writable(&mut node);
                 model.stop(node);
             }
         }
@@ -121,7 +122,7 @@ fn transient_enospc_loses_nothing() {
     for (number, (on, path)) in (0..).zip(faults) {
         for times in [1, 7] {
             let mut world = World::new(config(JOURNAL_FILE, JOURNAL_FILE * 16), number, 14_000);
-            world.patience = 100;
+            world.idle_timeout_secs = 100;
             world.node.disk.inject(Fault { on, path: path.to_owned(), skip: 0, times, errno: ENOSPC });
             world.create("plain", 2, Durability::Fsync, JOURNAL_FILE / 2, None);
             world.create("tiny", 3, Durability::Fsync, JOURNAL_FILE, None);
@@ -130,24 +131,24 @@ fn transient_enospc_loses_nothing() {
             if path.starts_with("metadata") {
                 for index in 0..16 {
                     for _ in 0..16 {
-                        world.settle(&mut |_, _| {});
+                        world.run_until_idle(&mut |_, _| {});
                         world.pass_us(1_100_000);
                     }
                     world.create(&format!("more-{index}"), 1, Durability::Fsync, JOURNAL_FILE, None);
                 }
             }
-            world.settle(&mut |_, _| {});
-            let told = world
+            world.run_until_idle(&mut |_, _| {});
+            let logged = world
                 .node
                 .messages
                 .iter()
                 .any(|(level, text)| matches!(level, LogLevel::Warn | LogLevel::Error) && text.contains("28"));
-            assert!(told, "{on:?} of {path} was not logged: {:?}", world.node.messages);
-            world.patience = 0;
+            assert!(logged, "{on:?} of {path} was not logged: {:?}", world.node.messages);
+            world.idle_timeout_secs = 0;
             world.run(50, &mut |_, _| {});
             let mut model = world.model.clone();
-            model.restart(world.node.disk.restart(number), End::PowerCut);
-            world.settle(&mut |_, _| {});
+            model.restart(world.node.disk.restart(number), Shutdown::PowerCut);
+            world.run_until_idle(&mut |_, _| {});
             world.stop_and_start(&mut |_, _| {});
         }
     }
@@ -155,8 +156,8 @@ fn transient_enospc_loses_nothing() {
 
 #[test]
 fn produce_fails_below_disk_reserve() {
-    let mut world = busy(5, 1);
-    world.settle(&mut |_, _| {});
+    let mut world = busy_world(5, 1);
+    world.run_until_idle(&mut |_, _| {});
     let target = world.random_partition().unwrap();
     world.node.event(Event::FreeSpace { bytes: 2 * JOURNAL_FILE, total_bytes: 2 << 40 });
     let connection = world.node.connect();
@@ -167,9 +168,9 @@ fn produce_fails_below_disk_reserve() {
     world.node.event(Event::FreeSpace { bytes: 1 << 40, total_bytes: 2 << 40 });
     let batch = world.model.batch(500, None);
     let pending = world.model.produce(&mut world.node, connection, target, batch, None);
-    world.node.settle();
+    world.node.run_until_idle();
     let reply = world.node.reply(connection).unwrap();
-    world.model.answered(pending, &reply);
+    world.model.handle_response(pending, &reply);
 }
 
 fn journal_files(disk: &FaultDisk) -> usize {
@@ -180,36 +181,36 @@ fn journal_files(disk: &FaultDisk) -> usize {
 fn reserve_accounts_for_writes_since_last_measurement() {
     let mut world = World::new(config(JOURNAL_FILE, JOURNAL_FILE * 16), 6, 14_000);
     world.create("plain", 2, Durability::Fsync, JOURNAL_FILE, None);
-    world.settle(&mut |_, _| {});
+    world.run_until_idle(&mut |_, _| {});
     let target = world.random_partition().unwrap();
     let files = journal_files(&world.node.disk);
-    let room = JOURNAL_FILE;
-    world.node.event(Event::FreeSpace { bytes: 2 * JOURNAL_FILE + room, total_bytes: 2 << 40 });
+    let available = JOURNAL_FILE;
+    world.node.event(Event::FreeSpace { bytes: 2 * JOURNAL_FILE + available, total_bytes: 2 << 40 });
     let connection = world.node.connect();
-    let mut taken = 0;
-    let refused = loop {
+    let mut accepted = 0;
+    let rejected = loop {
         let batch = world.model.batch(5_000, None);
         let size = batch.len() as u64;
         let pending = world.model.produce(&mut world.node, connection, target, batch, None);
-        world.node.settle();
+        world.node.run_until_idle();
         let reply = world.node.reply(connection).expect("no backpressure");
         match produce_error(&reply) {
-            ErrorCode::NONE => taken += size,
+            ErrorCode::NONE => accepted += size,
             error => break error,
         }
-        world.model.answered(pending, &reply);
-        assert!(taken <= room, "{taken} of {room} bytes");
+        world.model.handle_response(pending, &reply);
+        assert!(accepted <= available, "{accepted} of {available} bytes");
     };
-    assert_eq!(refused, ErrorCode::KAFKA_STORAGE_ERROR);
-    assert!(taken + 6_000 > room, "{taken} of {room} bytes");
+    assert_eq!(rejected, ErrorCode::KAFKA_STORAGE_ERROR);
+    assert!(accepted + 6_000 > available, "{accepted} of {available} bytes");
     assert_eq!(journal_files(&world.node.disk), files.max(3), "the journal does not grow into the reserve");
-    let told = |world: &World, words: &str| world.node.messages.iter().any(|(_, text)| text.contains(words));
-    assert!(told(&world, "file system is full"), "{:?}", world.node.messages);
+    let logged = |world: &World, fragment: &str| world.node.messages.iter().any(|(_, text)| text.contains(fragment));
+    assert!(logged(&world, "file system is full"), "{:?}", world.node.messages);
     // Still too little space for the rejected batch.
     world.node.event(Event::FreeSpace { bytes: 2 * JOURNAL_FILE + 1_000, total_bytes: 2 << 40 });
-    assert!(!told(&world, "free space again"), "{:?}", world.node.messages);
+    assert!(!logged(&world, "free space again"), "{:?}", world.node.messages);
     world.node.event(Event::FreeSpace { bytes: 1 << 40, total_bytes: 2 << 40 });
-    assert!(told(&world, "free space again"), "{:?}", world.node.messages);
+    assert!(logged(&world, "free space again"), "{:?}", world.node.messages);
 }
 
 /// Fails segment writes with ENOSPC and produces until a request blocks and is rejected. With `journal_too`, the
@@ -217,7 +218,7 @@ fn reserve_accounts_for_writes_since_last_measurement() {
 fn without_space(journal_too: bool) -> World {
     let mut world = World::new(config(JOURNAL_FILE, JOURNAL_FILE * 16), 7, 14_000);
     world.create("plain", 1, Durability::Fsync, JOURNAL_FILE, None);
-    world.settle(&mut |_, _| {});
+    world.run_until_idle(&mut |_, _| {});
     for path in ["topics/", "shard-0/journal"] {
         for on in [StepKind::Write, StepKind::Open, StepKind::CreateDir, StepKind::Allocate] {
             if path == "topics/" || journal_too && on == StepKind::Allocate {
@@ -230,7 +231,7 @@ fn without_space(journal_too: bool) -> World {
     for _ in 0..100 {
         let batch = world.model.batch(9_000, None);
         let pending = world.model.produce(&mut world.node, connection, target, batch, None);
-        world.node.settle();
+        world.node.run_until_idle();
         let Some(reply) = world.node.reply(connection) else {
             // The next free-space report fails blocked producers, whatever its value.
             world.node.event(Event::FreeSpace { bytes: 1 << 40, total_bytes: 2 << 40 });
@@ -239,7 +240,7 @@ fn without_space(journal_too: bool) -> World {
             world.model.now = world.node.now;
             return world;
         };
-        world.model.answered(pending, &reply);
+        world.model.handle_response(pending, &reply);
     }
     panic!("produce never blocked");
 }
@@ -249,8 +250,8 @@ fn full_disk_rejects_blocked_producers() {
     for journal_too in [false, true] {
         let mut world = without_space(journal_too);
         let disk = world.node.disk.restart(1);
-        let mut node = world.model.restart(disk, End::PowerCut);
-        world.model.go_on(&mut node);
+        let mut node = world.model.restart(disk, Shutdown::PowerCut);
+        world.model.check_writable(&mut node);
         world.model.stop(node);
     }
 }
@@ -259,14 +260,14 @@ fn full_disk_rejects_blocked_producers() {
 fn startup_on_full_disk_is_read_only() {
     let mut world = World::new(config(JOURNAL_FILE, JOURNAL_FILE * 16), 8, 14_000);
     world.create("plain", 1, Durability::Fsync, JOURNAL_FILE, None);
-    world.settle(&mut |_, _| {});
+    world.run_until_idle(&mut |_, _| {});
     let (connection, target) = (world.node.connect(), world.random_partition().unwrap());
     for _ in 0..JOURNAL_FILE / 5_000 {
         let batch = world.model.batch(5_000, None);
         let pending = world.model.produce(&mut world.node, connection, target, batch, None);
-        world.node.settle();
+        world.node.run_until_idle();
         let reply = world.node.reply(connection).unwrap();
-        world.model.answered(pending, &reply);
+        world.model.handle_response(pending, &reply);
     }
     let mut disk = world.node.disk.kill(1);
     for (on, path) in
@@ -275,7 +276,7 @@ fn startup_on_full_disk_is_read_only() {
         disk.inject(Fault { on, path: path.to_owned(), skip: 0, times: u32::MAX, errno: ENOSPC });
     }
     // `restart` also fetches and verifies all records.
-    let mut node = world.model.restart(disk, End::Killed);
+    let mut node = world.model.restart(disk, Shutdown::Killed);
     node.event(Event::FreeSpace { bytes: 0, total_bytes: 2 << 40 });
     let connection = node.connect();
     let batch = world.model.batch(500, None);
@@ -296,7 +297,7 @@ fn metadata_writes_need_no_free_space() {
             let (key, value) = ("log.retention.ms".to_owned(), Some((1_000 + change).to_string()));
             node.propose(&[MetadataRecord::BrokerConfig { key, value }]);
         }
-        node.settle();
+        node.run_until_idle();
         assert_eq!(node.fatal, None);
         disk = node.disk.kill(start);
         disk.set_capacity(0);
@@ -308,45 +309,45 @@ fn shutdown_on_full_disk_terminates() {
     let mut world = without_space(false);
     world.node.stop();
     for _ in 0..20 {
-        world.node.settle();
-        world.node.pass_us(500_000);
+        world.node.run_until_idle();
+        world.node.advance_time_us(500_000);
     }
     let message = world.node.fatal.clone().expect("fatal error");
     assert!(message.contains("the disk is full"), "{message}");
-    let mut node = world.model.restart(world.node.disk.kill(1), End::Killed);
-    world.model.go_on(&mut node);
+    let mut node = world.model.restart(world.node.disk.kill(1), Shutdown::Killed);
+    world.model.check_writable(&mut node);
     world.model.stop(node);
 }
 
 /// Recovers a corrupt disk. On success, verifies the model. On failure, checks `--accept-loss` and returns the error.
-fn start_or_refuse(disk: &FaultDisk, model: &Ledger, what: &str) -> Option<String> {
+fn recover_or_fail(disk: &FaultDisk, model: &NodeModel, case: &str) -> Option<String> {
     match Node::start_with(disk.clone(), &model.config, model.now, false, model.shards) {
         Ok((node, _)) => {
             let mut model = model.clone();
-            let held = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-                let mut node = model.hold(node, End::PowerCut);
-                node.settle();
+            let verified = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+                let mut node = model.verify(node, Shutdown::PowerCut);
+                node.run_until_idle();
             }));
-            assert!(held.is_ok(), "{what}: recovery lost data silently");
+            assert!(verified.is_ok(), "{case}: recovery lost data silently");
             None
         }
         Err((_, error)) => {
             assert!(!error.message.is_empty());
-            if error.kind == StartErrorKind::Damaged {
+            if error.kind == StartErrorKind::Corrupt {
                 let (mut node, report) = Node::start_with(disk.clone(), &model.config, model.now, true, model.shards)
-                    .unwrap_or_else(|(_, error)| panic!("{what}: failed despite --accept-loss: {}", error.message));
+                    .unwrap_or_else(|(_, error)| panic!("{case}: failed despite --accept-loss: {}", error.message));
                 assert!(
                     report.lines.iter().any(|(level, _)| matches!(level, LogLevel::Warn | LogLevel::Error)),
-                    "{what}: the loss was not logged"
+                    "{case}: the loss was not logged"
                 );
-                node.settle();
+                node.run_until_idle();
                 assert_eq!(node.fatal, None);
                 node.stop();
-                node.settle();
-                assert!(node.has_stopped(), "{what}: {:?}", node.messages);
+                node.run_until_idle();
+                assert!(node.has_stopped(), "{case}: {:?}", node.messages);
                 let disk = node.disk.kill(1);
                 let again = Node::start_with(disk, &model.config, node.now, false, model.shards);
-                assert!(again.is_ok(), "{what}: accepting the loss must persist");
+                assert!(again.is_ok(), "{case}: accepting the loss must persist");
             }
             Some(error.message)
         }
@@ -355,27 +356,27 @@ fn start_or_refuse(disk: &FaultDisk, model: &Ledger, what: &str) -> Option<Strin
 
 fn flip(disk: &FaultDisk, path: &str, bit: usize) -> FaultDisk {
     let mut disk = disk.clone();
-    disk.damage(path, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+    disk.corrupt(path, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
     disk
 }
 
-fn flips(disk: &FaultDisk, model: &Ledger, path: &str, times: usize, random: &mut Random) -> Vec<Option<String>> {
+fn flips(disk: &FaultDisk, model: &NodeModel, path: &str, times: usize, random: &mut Random) -> Vec<Option<String>> {
     let bytes = disk.bytes(path).unwrap();
     // Skip the trailing padding.
     let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) + 1;
     (0..times)
         .map(|_| {
             let bit = random.below(used * 8);
-            start_or_refuse(&flip(disk, path, bit), model, &format!("bit {bit} of {path}"))
+            recover_or_fail(&flip(disk, path, bit), model, &format!("bit {bit} of {path}"))
         })
         .collect()
 }
 
 #[test]
 fn journal_bit_flips_are_reported_or_harmless() {
-    let (mut refused, mut harmless) = (0, 0);
+    let (mut rejected, mut harmless) = (0, 0);
     for seed in 0..4 * scale() {
-        let (disk, model) = quiet(seed, LAYOUTS[seed as usize % LAYOUTS.len()]);
+        let (disk, model) = idle_disk(seed, LAYOUTS[seed as usize % LAYOUTS.len()]);
         let mut random = Random::new(seed);
         for path in disk.paths().iter().filter(|path| path.contains("/journal-")) {
             for outcome in flips(&disk, &model, path, 6, &mut random) {
@@ -383,20 +384,20 @@ fn journal_bit_flips_are_reported_or_harmless() {
                     None => harmless += 1,
                     Some(message) => {
                         assert!(message.contains("corrupt") || message.contains("missing"), "{path}: {message}");
-                        refused += 1;
+                        rejected += 1;
                     }
                 }
             }
         }
     }
-    assert!(refused > 5 && harmless > 5, "{refused} refused, {harmless} harmless");
+    assert!(rejected > 5 && harmless > 5, "{rejected} refused, {harmless} harmless");
 }
 
 #[test]
 fn checkpoint_bit_flips_are_reported_or_harmless() {
     for name in ["shard-0/checkpoint", "metadata/snapshot"] {
         for seed in 0..4 * scale() {
-            let (disk, model) = quiet(seed, LAYOUTS[seed as usize % LAYOUTS.len()]);
+            let (disk, model) = idle_disk(seed, LAYOUTS[seed as usize % LAYOUTS.len()]);
             let mut random = Random::new(seed);
             let copies: Vec<String> = disk.paths().into_iter().filter(|path| path.starts_with(name)).collect();
             assert_eq!(copies.len(), 2, "both copies of {name} were written");
@@ -407,13 +408,13 @@ fn checkpoint_bit_flips_are_reported_or_harmless() {
             for path in &copies {
                 both = flip(&both, path, 8 * 60);
             }
-            let message = start_or_refuse(&both, &model, "both copies").expect("startup fails without a valid slot");
+            let message = recover_or_fail(&both, &model, "both copies").expect("startup fails without a valid slot");
             assert!(copies.iter().all(|path| message.contains(path)), "{message}");
             // A missing slot looks like one that was never written.
             for path in &copies {
                 let mut without = disk.clone();
                 without.erase(path);
-                start_or_refuse(&without, &model, &format!("without {path}"));
+                recover_or_fail(&without, &model, &format!("without {path}"));
             }
         }
     }
@@ -422,31 +423,31 @@ fn checkpoint_bit_flips_are_reported_or_harmless() {
 #[test]
 fn corrupt_segment_data_is_never_served() {
     for seed in 0..scale() {
-        let (disk, mut model) = quiet(seed, (1, 1));
+        let (disk, mut model) = idle_disk(seed, (1, 1));
         // The broker does not verify the CRCs of spliced reads.
         model.config.set("valid config", "direct").expect("it is known");
         let mut random = Random::new(seed);
-        let (mut served, mut named) = (0, 0);
+        let (mut served, mut reported) = (0, 0);
         for path in disk.paths().iter().filter(|path| path.starts_with("topics/")) {
             let bits = disk.bytes(path).unwrap().len() * 8;
             if bits == 0 || path.ends_with(".metadata") {
                 continue;
             }
             for _ in 0..3 {
-                let rotten = flip(&disk, path, random.below(bits));
-                let (node, _) = Node::start(rotten, &model.config, model.now, false)
+                let corrupted = flip(&disk, path, random.below(bits));
+                let (node, _) = Node::start(corrupted, &model.config, model.now, false)
                     .unwrap_or_else(|(_, error)| panic!("{path}: {}", error.message));
-                match model.clone().read_what_can_be_read(node) {
+                match model.clone().read_until_error(node) {
                     None => served += 1,
                     Some(messages) => {
                         let file =
                             messages.iter().any(|(level, text)| *level == LogLevel::Error && text.contains(path));
                         assert!(path.ends_with(".log") && file, "{path}: {messages:?}");
-                        named += 1;
+                        reported += 1;
                     }
                 }
             }
         }
-        assert!(served > 0 && named > 0, "{served} served, {named} named");
+        assert!(served > 0 && reported > 0, "{served} served, {reported} named");
     }
 }

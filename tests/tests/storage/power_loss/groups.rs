@@ -26,21 +26,21 @@ const COMMIT: i16 = 8;
 const FETCH: i16 = 9;
 const DELETE: i16 = 2;
 /// Maximum pipelined commits per group.
-const DEEP: usize = 3;
+const IN_FLIGHT_MAX: usize = 3;
 
 /// Expected state of a group.
 #[derive(Clone, Debug, Default)]
-struct Promised {
+struct GroupModel {
     /// Highest acknowledged offset. `None` before the first commit and after a deletion.
     acknowledged: Option<i64>,
     /// Offsets below this were deleted with the group.
     lowest: i64,
     /// Highest offset sent.
-    asked: i64,
-    is_going: bool,
+    last_sent: i64,
+    delete_pending: bool,
 }
 
-enum Asked {
+enum PendingRequest {
     Commit(i64),
     Delete,
 }
@@ -48,8 +48,8 @@ enum Asked {
 struct World {
     node: Node,
     config: BrokerConfig,
-    groups: Vec<(String, ConnectionId, Promised)>,
-    under_way: Vec<std::collections::VecDeque<Asked>>,
+    groups: Vec<(String, ConnectionId, GroupModel)>,
+    in_flight: Vec<std::collections::VecDeque<PendingRequest>>,
 }
 
 fn settings() -> BrokerConfig {
@@ -67,34 +67,34 @@ impl World {
         let disk = FaultDisk::new(BLOCK, seed);
         let started = Node::start_with(disk, &config, now, false, shards);
         let (mut node, _) = started.map_err(|(_, error)| error).unwrap();
-        node.settle();
+        node.run_until_idle();
         let id = node.connect();
         node.send(id, 4, &FindCoordinatorRequest { key: "", key_type: GROUP_KEY, coordinator_keys: (&["g"]).into() });
         let topics = [CreatableTopic { name: "t", num_partitions: 1, replication_factor: 1, ..Default::default() }];
         node.send(id, 5, &CreateTopicsRequest { topics: (&topics).into(), timeout_ms: 5_000, validate_only: false });
-        node.settle();
+        node.run_until_idle();
         assert!(node.reply(id).is_some() && node.reply(id).is_some(), "{:?}", node.messages);
-        let groups = (0..GROUPS).map(|at| (format!("group-{at}"), node.connect(), Promised::default())).collect();
-        Self { node, config, groups, under_way: (0..GROUPS).map(|_| Default::default()).collect() }
+        let groups = (0..GROUPS).map(|at| (format!("group-{at}"), node.connect(), GroupModel::default())).collect();
+        Self { node, config, groups, in_flight: (0..GROUPS).map(|_| Default::default()).collect() }
     }
 
-    fn ask(&mut self, at: usize, random: &mut Random) {
-        let (name, id, promised) = &mut self.groups[at];
-        let under_way = &mut self.under_way[at];
-        if under_way.iter().any(|it| matches!(it, Asked::Delete)) || under_way.len() >= DEEP {
+    fn send_request(&mut self, at: usize, random: &mut Random) {
+        let (name, id, model) = &mut self.groups[at];
+        let in_flight = &mut self.in_flight[at];
+        if in_flight.iter().any(|it| matches!(it, PendingRequest::Delete)) || in_flight.len() >= IN_FLIGHT_MAX {
             return;
         }
-        if random.chance(6) && under_way.is_empty() && promised.acknowledged.is_some() {
-            promised.is_going = true;
-            under_way.push_back(Asked::Delete);
+        if random.chance(6) && in_flight.is_empty() && model.acknowledged.is_some() {
+            model.delete_pending = true;
+            in_flight.push_back(PendingRequest::Delete);
             self.node.send(*id, DELETE, &DeleteGroupsRequest { groups_names: (&[name.as_str()]).into() });
             return;
         }
-        promised.asked += 1;
+        model.last_sent += 1;
         let text = "x".repeat(random.below(300));
         let partitions = [OffsetCommitRequestPartition {
             partition_index: 0,
-            committed_offset: promised.asked,
+            committed_offset: model.last_sent,
             committed_leader_epoch: -1,
             committed_metadata: Some(&text),
         }];
@@ -106,26 +106,26 @@ impl World {
             topics: (&topics).into(),
             ..Default::default()
         };
-        under_way.push_back(Asked::Commit(promised.asked));
+        in_flight.push_back(PendingRequest::Commit(model.last_sent));
         self.node.send(*id, COMMIT, &request);
     }
 
-    fn take_answers(&mut self) {
-        for ((_, id, promised), under_way) in self.groups.iter_mut().zip(&mut self.under_way) {
+    fn take_responses(&mut self) {
+        for ((_, id, model), in_flight) in self.groups.iter_mut().zip(&mut self.in_flight) {
             while let Some(reply) = self.node.reply(*id) {
-                match under_way.pop_front().expect("pending request") {
-                    Asked::Commit(offset) => {
+                match in_flight.pop_front().expect("pending request") {
+                    PendingRequest::Commit(offset) => {
                         let response: OffsetCommitResponse<'_> = decode(ApiKey::OffsetCommit, COMMIT, &reply);
                         let partition = response.topics.first().unwrap().partitions.first().unwrap();
                         assert_eq!(partition.error_code, ErrorCode::NONE);
-                        promised.acknowledged = Some(offset);
+                        model.acknowledged = Some(offset);
                     }
-                    Asked::Delete => {
+                    PendingRequest::Delete => {
                         let response: DeleteGroupsResponse<'_> = decode(ApiKey::DeleteGroups, DELETE, &reply);
                         assert_eq!(response.results.first().unwrap().error_code, ErrorCode::NONE);
-                        promised.acknowledged = None;
-                        promised.lowest = promised.asked + 1;
-                        promised.is_going = false;
+                        model.acknowledged = None;
+                        model.lowest = model.last_sent + 1;
+                        model.delete_pending = false;
                     }
                 }
             }
@@ -137,42 +137,42 @@ impl World {
 fn check(disk: FaultDisk, world: &World, shards: u32) {
     let started = Node::start_with(disk, &world.config, world.node.now, false, shards);
     let (mut node, _) = started.map_err(|(_, error)| error).unwrap();
-    node.settle();
+    node.run_until_idle();
     let id = node.connect();
-    let mut told = BTreeMap::new();
+    let mut fetched = BTreeMap::new();
     for (name, ..) in &world.groups {
         let groups = [OffsetFetchRequestGroup { group_id: name, topics: None, ..Default::default() }];
         node.send(id, FETCH, &OffsetFetchRequest { groups: (&groups).into(), ..Default::default() });
-        node.settle();
+        node.run_until_idle();
         let reply = node.reply(id).expect("everything is loaded");
         let response: OffsetFetchResponse<'_> = decode(ApiKey::OffsetFetch, FETCH, &reply);
         let group = response.groups.first().unwrap();
         assert_eq!(group.error_code, ErrorCode::NONE);
         let offset = group.topics.first().map(|topic| topic.partitions.first().unwrap().committed_offset);
-        told.insert(name.clone(), offset);
+        fetched.insert(name.clone(), offset);
     }
-    for (name, _, promised) in &world.groups {
-        match told[name] {
+    for (name, _, model) in &world.groups {
+        match fetched[name] {
             Some(offset) => {
-                let range = promised.acknowledged.unwrap_or(promised.lowest).max(1)..=promised.asked;
-                assert!(range.contains(&offset), "{name}: offset {offset}, expected {promised:?}");
+                let range = model.acknowledged.unwrap_or(model.lowest).max(1)..=model.last_sent;
+                assert!(range.contains(&offset), "{name}: offset {offset}, expected {model:?}");
             }
             None => {
-                let may_be_none = promised.acknowledged.is_none() || promised.is_going;
-                assert!(may_be_none, "{name}: no offset, expected {promised:?}");
+                let may_be_none = model.acknowledged.is_none() || model.delete_pending;
+                assert!(may_be_none, "{name}: no offset, expected {model:?}");
             }
         }
     }
 }
 
-fn cut_everywhere(seed: u64, shards: u32, after: u32) {
+fn run_with_crashes(seed: u64, shards: u32, other_shards: u32) {
     let mut random = Random::new(seed);
     let mut world = World::new(seed, shards);
     let (mut cuts, mut boundary) = (0, 0_u64);
     for _ in 0..220 {
         for _ in 0..random.below(3) {
             let at = random.below(GROUPS);
-            world.ask(at, &mut random);
+            world.send_request(at, &mut random);
         }
         for _ in 0..random.below(5) {
             if world.node.disk.in_flight() > 0 {
@@ -183,28 +183,28 @@ fn cut_everywhere(seed: u64, shards: u32, after: u32) {
                         0 => world.node.disk.kill(boundary),
                         _ => world.node.disk.restart(boundary),
                     };
-                    check(disk, &world, if cuts % 2 == 0 { shards } else { after });
+                    check(disk, &world, if cuts % 2 == 0 { shards } else { other_shards });
                 }
             }
             world.node.advance();
-            world.take_answers();
+            world.take_responses();
         }
-        world.node.pass_us(700);
-        world.take_answers();
+        world.node.advance_time_us(700);
+        world.take_responses();
     }
-    world.node.settle();
-    world.take_answers();
-    assert!(world.under_way.iter().all(|it| it.is_empty()), "requests still pending: {:?}", world.node.messages);
-    assert!(world.groups.iter().all(|(.., promised)| promised.asked > 5), "every group has committed");
+    world.node.run_until_idle();
+    world.take_responses();
+    assert!(world.in_flight.iter().all(|it| it.is_empty()), "requests still pending: {:?}", world.node.messages);
+    assert!(world.groups.iter().all(|(.., model)| model.last_sent > 5), "every group has committed");
     assert!(cuts > 30, "{cuts} cuts");
 }
 
 #[test]
 fn commits_survive_power_loss() {
-    cut_everywhere(1, 1, 2);
+    run_with_crashes(1, 1, 2);
 }
 
 #[test]
 fn commits_survive_power_loss_on_several_shards() {
-    cut_everywhere(2, 3, 1);
+    run_with_crashes(2, 3, 1);
 }

@@ -10,7 +10,7 @@ use corelog_tests::sim::random::Random;
 use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::RecordBatch;
 
-use crate::power_loss::model::{End, Ledger, config};
+use crate::power_loss::model::{NodeModel, Shutdown, config};
 use crate::power_loss::world::World;
 
 const JOURNAL_FILE: u64 = 64 << 10;
@@ -19,7 +19,7 @@ const JOURNAL_FILE: u64 = 64 << 10;
 fn world(seed: u64, segment: u64) -> (World, (TopicId, usize)) {
     let mut world = World::new(config(JOURNAL_FILE, JOURNAL_FILE * 16), seed, 14_000);
     world.create("indexed", 1, Durability::Fsync, segment, None);
-    world.settle(&mut |_, _| {});
+    world.run_until_idle(&mut |_, _| {});
     let target = world.random_partition().unwrap();
     (world, target)
 }
@@ -32,21 +32,21 @@ fn append(world: &mut World, target: (TopicId, usize), count: usize, size: usize
         let batch = world.model.batch(size, None);
         pending.push(world.model.produce(&mut world.node, connection, target, batch, None));
         // Advance the clock so that the timestamps differ.
-        world.node.pass_us(2_000);
+        world.node.advance_time_us(2_000);
         world.model.now = world.node.now;
         if number % 16 == 15 || number + 1 == count {
-            world.node.settle();
+            world.node.run_until_idle();
             for pending in pending.drain(..) {
                 let reply = world.node.reply(connection).expect("produce response");
-                world.model.answered(pending, &reply);
+                world.model.handle_response(pending, &reply);
             }
         }
     }
-    world.node.settle();
+    world.node.run_until_idle();
 }
 
 /// Fetches one batch. Returns its next offset and the number of disk steps used.
-fn fetch_one(model: &mut Ledger, node: &mut Node, target: (TopicId, usize), from: i64) -> (i64, u64) {
+fn fetch_one(model: &mut NodeModel, node: &mut Node, target: (TopicId, usize), from: i64) -> (i64, u64) {
     let connection = node.connect();
     let before = node.disk.boundaries();
     let pending = model.fetch(node, connection, target, from, 1);
@@ -56,7 +56,7 @@ fn fetch_one(model: &mut Ledger, node: &mut Node, target: (TopicId, usize), from
         }
         assert!(node.advance(), "no fetch response: {:?}", node.messages);
     };
-    let found = model.answered(pending, &reply);
+    let found = model.handle_response(pending, &reply);
     assert_eq!(found.len(), 1, "one batch at {from}");
     (found[0].1, node.disk.boundaries() - before)
 }
@@ -66,8 +66,8 @@ fn active_index_memory_is_bounded() {
     let (mut world, target) = world(3, 64 << 20);
     world.model.config.set("log.index.interval.bytes", "1").unwrap();
     // The new interval takes effect on restart.
-    let disk = world.model.clone().stop(std::mem::replace(&mut world.node, blank()));
-    world.node = world.model.restart(disk, End::Clean);
+    let disk = world.model.clone().stop(std::mem::replace(&mut world.node, placeholder_node()));
+    world.node = world.model.restart(disk, Shutdown::Clean);
     let mut random = Random::new(3);
     for round in 1..=4_i64 {
         append(&mut world, target, 500, 1_000);
@@ -89,13 +89,13 @@ fn active_index_memory_is_bounded() {
             assert!(steps <= 12, "{steps} disk steps for offset {from}: the index was not used");
         }
     }
-    let node = std::mem::replace(&mut world.node, blank());
+    let node = std::mem::replace(&mut world.node, placeholder_node());
     let disk = world.model.stop(node);
     assert!(check(&disk) > 3_000, "the files have all entries");
 }
 
-fn blank() -> Node {
-    let model = Ledger::new(config(JOURNAL_FILE, JOURNAL_FILE * 16));
+fn placeholder_node() -> Node {
+    let model = NodeModel::new(config(JOURNAL_FILE, JOURNAL_FILE * 16));
     Node::start(FaultDisk::new(crate::power_loss::model::BLOCK, 1), &model.config, model.now, false).ok().unwrap().0
 }
 
@@ -108,7 +108,7 @@ fn index_files(disk: &FaultDisk) -> BTreeMap<String, Vec<u8>> {
 }
 
 /// Fetches every offset in descending order, which forces index lookups.
-fn fetch_backwards(model: &mut Ledger, node: &mut Node, target: (TopicId, usize)) {
+fn fetch_backwards(model: &mut NodeModel, node: &mut Node, target: (TopicId, usize)) {
     let logs = node.shard().logs();
     let id = logs.find(target.0, 0).unwrap();
     let (begin, end) = (logs.log_start_offset(id).0, logs.durable_end_offset(id).0);
@@ -118,21 +118,21 @@ fn fetch_backwards(model: &mut Ledger, node: &mut Node, target: (TopicId, usize)
 }
 
 /// Corrupts index files in various ways and returns the mutations applied.
-fn damage(disk: &mut FaultDisk, whole: &BTreeMap<String, Vec<u8>>) -> Vec<&'static str> {
+fn corrupt_indexes(disk: &mut FaultDisk, originals: &BTreeMap<String, Vec<u8>>) -> Vec<&'static str> {
     let mut done = vec![];
-    for (number, (path, bytes)) in whole.iter().enumerate() {
+    for (number, (path, bytes)) in originals.iter().enumerate() {
         assert!(bytes.len() >= 16, "{path} is too short");
-        let what = ["erased", "kept", "cut", "flipped", "kept", "erased", "zeroed"][number % 7];
+        let mutation = ["erased", "kept", "cut", "flipped", "kept", "erased", "zeroed"][number % 7];
         let is_times = path.ends_with(".timeindex");
-        match what {
+        match mutation {
             "erased" => disk.erase(path),
             "cut" if is_times => disk.replace(path, &bytes[..bytes.len() - 5]),
             // A position that is not that of a batch, or a timestamp too large.
-            "flipped" => disk.damage(path, |bytes| bytes[if is_times { 2 } else { 7 }] ^= 0x40),
-            "zeroed" if is_times => disk.damage(path, |bytes| bytes.fill(0)),
+            "flipped" => disk.corrupt(path, |bytes| bytes[if is_times { 2 } else { 7 }] ^= 0x40),
+            "zeroed" if is_times => disk.corrupt(path, |bytes| bytes.fill(0)),
             _ => continue,
         }
-        done.push(what);
+        done.push(mutation);
     }
     done
 }
@@ -142,37 +142,37 @@ fn missing_and_corrupt_indexes_are_rebuilt() {
     let (mut world, target) = world(5, 24_000);
     append(&mut world, target, 300, 2_000);
     let World { node, mut model, .. } = world;
-    let sound = model.stop(node);
-    check(&sound);
-    let whole = index_files(&sound);
-    assert!(whole.len() > 30, "{} index files of sealed segments", whole.len());
-    let mut damaged = sound.clone();
-    let mut done = damage(&mut damaged, &whole);
+    let intact = model.stop(node);
+    check(&intact);
+    let originals = index_files(&intact);
+    assert!(originals.len() > 30, "{} index files of sealed segments", originals.len());
+    let mut corrupt = intact.clone();
+    let mut done = corrupt_indexes(&mut corrupt, &originals);
     done.sort_unstable();
     done.dedup();
     assert_eq!(done, ["cut", "erased", "flipped", "zeroed"]);
 
-    let (mut node, _) = Node::start(damaged.clone(), &model.config, model.now, false).ok().unwrap();
+    let (mut node, _) = Node::start(corrupt.clone(), &model.config, model.now, false).ok().unwrap();
     fetch_backwards(&mut model, &mut node, target);
-    node.settle();
-    assert_eq!(index_files(&node.disk), whole, "{:?}", node.messages);
-    let told = node.messages.iter().filter(|(_, text)| text.contains("corrupt index files")).count();
-    assert!(told > 10 && node.messages.iter().all(|(_, text)| !text.contains("cannot")), "{:?}", node.messages);
+    node.run_until_idle();
+    assert_eq!(index_files(&node.disk), originals, "{:?}", node.messages);
+    let logged = node.messages.iter().filter(|(_, text)| text.contains("corrupt index files")).count();
+    assert!(logged > 10 && node.messages.iter().all(|(_, text)| !text.contains("cannot")), "{:?}", node.messages);
 
     // An index that is lost again is rebuilt after the next restart at the latest.
-    let (path, _) = whole.first_key_value().unwrap();
+    let (path, _) = originals.first_key_value().unwrap();
     node.disk.erase(path);
     fetch_backwards(&mut model, &mut node, target);
-    node.settle();
+    node.run_until_idle();
     let stopped = model.stop(node);
     let (mut node, _) = Node::start(stopped, &model.config, model.now, false).ok().unwrap();
     fetch_backwards(&mut model, &mut node, target);
-    node.settle();
-    assert_eq!(index_files(&node.disk), whole);
+    node.run_until_idle();
+    assert_eq!(index_files(&node.disk), originals);
 
     // A rebuild tolerates a shutdown, power loss or kill at any step.
     for stop_at in 0..60 {
-        let (mut node, _) = Node::start(damaged.clone(), &model.config, model.now, false).ok().unwrap();
+        let (mut node, _) = Node::start(corrupt.clone(), &model.config, model.now, false).ok().unwrap();
         let logs = node.shard().logs();
         let begin = logs.durable_end_offset(logs.find(target.0, 0).unwrap()).0 / 2;
         for from in (begin - 3..begin).rev().flat_map(|from| [from, from / 2]) {
@@ -182,12 +182,12 @@ fn missing_and_corrupt_indexes_are_rebuilt() {
             node.advance();
         }
         let seed = stop_at;
-        model.clone().restart(node.disk.restart(seed), End::PowerCut);
-        model.clone().restart(node.disk.kill(seed), End::Killed);
+        model.clone().restart(node.disk.restart(seed), Shutdown::PowerCut);
+        model.clone().restart(node.disk.kill(seed), Shutdown::Killed);
         node.stop();
-        node.settle();
+        node.run_until_idle();
         assert!(node.has_stopped() && node.disk.in_flight() == 0, "{:?}", node.messages);
-        model.clone().restart(node.disk.kill(seed), End::Clean);
+        model.clone().restart(node.disk.kill(seed), Shutdown::Clean);
     }
 }
 
@@ -200,12 +200,12 @@ fn index_is_not_rebuilt_from_corrupt_segment() {
     let log = "topics/indexed-0/00000000000000000000.log";
     let bytes = disk.bytes(log).unwrap();
     let second = RecordBatch::split_from(&bytes).unwrap().0.size();
-    disk.damage(log, |bytes| bytes[second + 100] ^= 1);
+    disk.corrupt(log, |bytes| bytes[second + 100] ^= 1);
     disk.erase(&log.replace(".log", ".index"));
     let (mut node, _) = Node::start(disk, &model.config, model.now, false).ok().unwrap();
     fetch_one(&mut model, &mut node, target, 0);
-    node.settle();
-    let told = |(_, text): &&(_, String)| text.contains(log) && text.contains("cannot rebuild");
-    assert_eq!(node.messages.iter().filter(told).count(), 1, "{:?}", node.messages);
+    node.run_until_idle();
+    let logged = |(_, text): &&(_, String)| text.contains(log) && text.contains("cannot rebuild");
+    assert_eq!(node.messages.iter().filter(logged).count(), 1, "{:?}", node.messages);
     assert_eq!(node.disk.bytes(&log.replace(".log", ".index")), None);
 }

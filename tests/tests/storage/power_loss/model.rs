@@ -21,13 +21,13 @@ const FETCH: i16 = 13;
 
 /// How the previous process terminated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum Shutdown {
     Clean,
     Killed,
     PowerCut,
 }
 
-impl End {
+impl Shutdown {
     fn keeps(self, level: Durability) -> bool {
         match self {
             Self::Clean => true,
@@ -60,7 +60,7 @@ pub(crate) fn config(journal_file: u64, memory: u64) -> BrokerConfig {
 pub(crate) enum State {
     Creating,
     Live,
-    Doomed,
+    Deleting,
 }
 
 #[derive(Clone, Debug)]
@@ -75,9 +75,9 @@ pub(crate) struct Topic {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Partition {
     /// CRCs of acknowledged or fetched batches, by base offset.
-    kept: BTreeMap<i64, u32>,
+    observed: BTreeMap<i64, u32>,
     /// Highest value returned to any client; likewise `log_start`.
-    pub(crate) visible: i64,
+    pub(crate) high_watermark: i64,
     pub(crate) log_start: i64,
     /// All produced batches, by CRC.
     sent: BTreeMap<u32, Arc<Vec<u8>>>,
@@ -100,7 +100,7 @@ pub(crate) enum Pending {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Ledger {
+pub(crate) struct NodeModel {
     pub(crate) config: BrokerConfig,
     /// Shard count for the next restart.
     pub(crate) shards: u32,
@@ -117,7 +117,7 @@ fn checksum(batch: &[u8]) -> u32 {
     u32::from_be_bytes(batch[17..21].try_into().unwrap())
 }
 
-impl Ledger {
+impl NodeModel {
     pub(crate) fn new(config: BrokerConfig) -> Self {
         Self {
             config,
@@ -201,12 +201,12 @@ impl Ledger {
     }
 
     /// Checks a response and updates the model. For a fetch, returns (base offset, next offset, bytes) per batch.
-    pub(crate) fn answered(&mut self, pending: Pending, reply: &[u8]) -> Vec<(i64, i64, Vec<u8>)> {
+    pub(crate) fn handle_response(&mut self, pending: Pending, reply: &[u8]) -> Vec<(i64, i64, Vec<u8>)> {
         match pending {
             Pending::Produce { topic, partition, batch, producer } => {
                 let response: ProduceResponse<'_> = decode(ApiKey::Produce, PRODUCE, reply);
                 let result = response.responses.first().unwrap().partition_responses.first().unwrap();
-                let Some(model) = self.topics.get_mut(&topic).filter(|topic| topic.state != State::Doomed) else {
+                let Some(model) = self.topics.get_mut(&topic).filter(|topic| topic.state != State::Deleting) else {
                     return vec![];
                 };
                 assert_eq!(result.error_code, ErrorCode::NONE, "{} {:?}", model.name, result.error_message);
@@ -227,25 +227,25 @@ impl Ledger {
                         producer.acknowledged.pop_front();
                     }
                 }
-                let before = model.kept.insert(base, checksum(&batch));
+                let before = model.observed.insert(base, checksum(&batch));
                 assert!(before.is_none_or(|crc| crc == checksum(&batch)), "offset {base} was assigned twice");
                 vec![]
             }
             Pending::Fetch { topic, partition, from } => {
                 let response: FetchResponse<'_> = decode(ApiKey::Fetch, FETCH, reply);
                 let result = response.responses.first().unwrap().partitions.first().unwrap();
-                let Some(model) = self.topics.get_mut(&topic).filter(|topic| topic.state != State::Doomed) else {
+                let Some(model) = self.topics.get_mut(&topic).filter(|topic| topic.state != State::Deleting) else {
                     return vec![];
                 };
                 let name = format!("{}-{partition}", model.name);
                 let model = &mut model.partitions[partition];
                 if result.error_code == ErrorCode::OFFSET_OUT_OF_RANGE {
-                    assert!(from <= model.visible, "{name}: {from} was visible");
+                    assert!(from <= model.high_watermark, "{name}: {from} was visible");
                     return vec![];
                 }
                 assert_eq!(result.error_code, ErrorCode::NONE, "{name} from {from}");
                 // Responses on different connections may be reordered.
-                model.visible = model.visible.max(result.high_watermark);
+                model.high_watermark = model.high_watermark.max(result.high_watermark);
                 model.log_start = model.log_start.max(result.log_start_offset);
                 let bytes: Vec<u8> =
                     result.records.map_or(vec![], |records| records.pieces().flatten().copied().collect());
@@ -259,7 +259,7 @@ impl Ledger {
                     assert!(next.is_some() || (base <= from && end > from), "{name} from {from}: it begins at {base}");
                     assert!(end <= result.high_watermark, "{name}: {end} is not visible yet");
                     model.check(&name, &batch);
-                    model.kept.insert(base, batch.crc());
+                    model.observed.insert(base, batch.crc());
                     next = Some(end);
                     found.push((base, end, batch.as_bytes().to_vec()));
                 }
@@ -269,16 +269,17 @@ impl Ledger {
     }
 
     /// Completes pending topic creations and deletions that every shard has applied.
-    pub(crate) fn note_topics(&mut self, node: &Node) {
+    pub(crate) fn sync_topics(&mut self, node: &Node) {
         let image = node.shard().metadata().image();
         let mut gone = vec![];
         for (id, topic) in &mut self.topics {
-            let knowing = node.shards().iter().filter(|shard| shard.metadata().image().topic_by_id(*id).is_some());
-            let knowing = knowing.count();
+            let shards_with_topic =
+                node.shards().iter().filter(|shard| shard.metadata().image().topic_by_id(*id).is_some());
+            let shards_with_topic = shards_with_topic.count();
             match topic.state {
-                State::Creating if knowing == node.shards().len() => topic.state = State::Live,
-                State::Doomed if knowing == 0 => gone.push(*id),
-                State::Live => assert!(knowing == node.shards().len(), "topic {} is gone", topic.name),
+                State::Creating if shards_with_topic == node.shards().len() => topic.state = State::Live,
+                State::Deleting if shards_with_topic == 0 => gone.push(*id),
+                State::Live => assert!(shards_with_topic == node.shards().len(), "topic {} is gone", topic.name),
                 _ => {}
             }
         }
@@ -292,24 +293,24 @@ impl Ledger {
     }
 
     /// Recovers a node from `disk`, verifies it, and adopts the recovered state as the new baseline.
-    pub(crate) fn restart(&mut self, disk: FaultDisk, end: End) -> Node {
+    pub(crate) fn restart(&mut self, disk: FaultDisk, end: Shutdown) -> Node {
         self.now.monotonic.0 += 1_000;
         let (node, report) = Node::start_with(disk, &self.config, self.now, false, self.shards)
             .unwrap_or_else(|(_, error)| panic!("startup failed: {}", error.message));
-        assert!(report.was_clean || end != End::Clean, "clean shutdown was not detected");
-        self.hold(node, end)
+        assert!(report.was_clean || end != Shutdown::Clean, "clean shutdown was not detected");
+        self.verify(node, end)
     }
 
     /// Verifies a freshly recovered node against the model.
-    pub(crate) fn hold(&mut self, mut node: Node, end: End) -> Node {
+    pub(crate) fn verify(&mut self, mut node: Node, end: Shutdown) -> Node {
         let image = node.shard().metadata().image();
-        let there: Vec<TopicId> = image.topics().map(|topic| topic.id()).collect();
+        let recovered_topics: Vec<TopicId> = image.topics().map(|topic| topic.id()).collect();
         // Forget unacknowledged creations that did not survive.
-        self.topics.retain(|id, topic| topic.state != State::Creating || there.contains(id));
+        self.topics.retain(|id, topic| topic.state != State::Creating || recovered_topics.contains(id));
         for topic in self.topics.values_mut().filter(|topic| topic.state == State::Creating) {
             topic.state = State::Live;
         }
-        self.note_topics(&node);
+        self.sync_topics(&node);
         for (id, topic) in &mut self.topics {
             topic.state = State::Live;
             for (index, partition) in topic.partitions.iter_mut().enumerate() {
@@ -318,22 +319,29 @@ impl Ledger {
                 }
                 let logs = node.logs_of(*id, index as i32);
                 let found = logs.find(*id, index as i32).expect("a topic has its partitions");
-                let (log_start, visible) = (logs.log_start_offset(found).0, logs.durable_end_offset(found).0);
+                let (log_start, high_watermark) = (logs.log_start_offset(found).0, logs.durable_end_offset(found).0);
                 let log_end = logs.log_end_offset(found).0;
-                let what = format!("{}-{index} after {end:?}", topic.name);
-                assert!(log_start <= visible && visible <= log_end, "{what}: {log_start} {visible} {log_end}");
-                assert!(log_start == 0 || topic.retention_bytes.is_some(), "{what}: it begins at {log_start}");
+                let context = format!("{}-{index} after {end:?}", topic.name);
+                assert!(
+                    log_start <= high_watermark && high_watermark <= log_end,
+                    "{context}: {log_start} {high_watermark} {log_end}"
+                );
+                assert!(log_start == 0 || topic.retention_bytes.is_some(), "{context}: it begins at {log_start}");
                 if end.keeps(topic.level) {
                     assert!(
                         log_start >= partition.log_start,
-                        "{what}: log start {log_start}, was {}",
+                        "{context}: log start {log_start}, was {}",
                         partition.log_start
                     );
-                    assert!(visible >= partition.visible, "{what}: {visible} was {}", partition.visible);
+                    assert!(
+                        high_watermark >= partition.high_watermark,
+                        "{context}: {high_watermark} was {}",
+                        partition.high_watermark
+                    );
                 } else {
                     partition.producers.clear();
                 }
-                (partition.log_start, partition.visible) = (log_start, visible);
+                (partition.log_start, partition.high_watermark) = (log_start, high_watermark);
             }
         }
         let connection = node.connect();
@@ -341,22 +349,22 @@ impl Ledger {
         for id in ids {
             for partition in 0..self.topics[&id].partitions.len() {
                 let all = self.read_all(&mut node, connection, (id, partition));
-                self.topics.get_mut(&id).unwrap().hold(partition, &all, end);
+                self.topics.get_mut(&id).unwrap().verify(partition, &all, end);
             }
         }
         node
     }
 
     /// Verifies the readable data of a corrupt disk. Returns the node's log messages if any fetch failed.
-    pub(crate) fn read_what_can_be_read(mut self, mut node: Node) -> Option<Vec<(LogLevel, String)>> {
-        self.note_topics(&node);
+    pub(crate) fn read_until_error(mut self, mut node: Node) -> Option<Vec<(LogLevel, String)>> {
+        self.sync_topics(&node);
         let connection = node.connect();
         let targets: Vec<(TopicId, usize)> = self
             .topics
             .iter()
             .flat_map(|(id, topic)| (0..topic.partitions.len()).map(move |index| (*id, index)))
             .collect();
-        let mut refused = false;
+        let mut rejected = false;
         for target in targets {
             let logs = node.logs_of(target.0, target.1 as i32);
             let found = logs.find(target.0, target.1 as i32).unwrap();
@@ -367,16 +375,16 @@ impl Ledger {
                 let response: FetchResponse<'_> = decode(ApiKey::Fetch, FETCH, &reply);
                 let error = response.responses.first().unwrap().partitions.first().unwrap().error_code;
                 if error != ErrorCode::NONE {
-                    refused |= error != ErrorCode::OFFSET_OUT_OF_RANGE;
+                    rejected |= error != ErrorCode::OFFSET_OUT_OF_RANGE;
                     break;
                 }
-                let Some((_, next, _)) = self.answered(pending, &reply).pop() else {
+                let Some((_, next, _)) = self.handle_response(pending, &reply).pop() else {
                     panic!("empty fetch without an error")
                 };
                 at = next;
             }
         }
-        refused.then_some(node.messages)
+        rejected.then_some(node.messages)
     }
 
     /// Reads a partition from the log start to the high watermark.
@@ -386,13 +394,13 @@ impl Ledger {
         connection: ConnectionId,
         target: (TopicId, usize),
     ) -> Vec<(i64, i64, Vec<u8>)> {
-        let before = self.topics[&target.0].partitions[target.1].kept.clone();
+        let before = self.topics[&target.0].partitions[target.1].observed.clone();
         let mut all: Vec<(i64, i64, Vec<u8>)> = vec![];
         let mut at = self.topics[&target.0].partitions[target.1].log_start;
-        while at < self.topics[&target.0].partitions[target.1].visible {
+        while at < self.topics[&target.0].partitions[target.1].high_watermark {
             let pending = self.fetch(node, connection, target, at, 30_000);
             let reply = wait_for(node, connection);
-            let found = self.answered(pending, &reply);
+            let found = self.handle_response(pending, &reply);
             match found.last() {
                 Some((_, end, _)) => at = *end,
                 // Retention advanced the log start during the read.
@@ -409,12 +417,12 @@ impl Ledger {
             all.extend(found);
         }
         // Undo the model updates of these fetches: verification needs the pre-crash state.
-        self.topics.get_mut(&target.0).unwrap().partitions[target.1].kept = before;
+        self.topics.get_mut(&target.0).unwrap().partitions[target.1].observed = before;
         all
     }
 
     /// Checks that every partition deduplicates retries, and accepts and serves a new batch.
-    pub(crate) fn go_on(&mut self, node: &mut Node) {
+    pub(crate) fn check_writable(&mut self, node: &mut Node) {
         let connection = node.connect();
         let targets: Vec<(TopicId, usize)> = self
             .topics
@@ -426,34 +434,34 @@ impl Ledger {
             let last = |(id, producer): (&i64, &Producer)| {
                 producer.acknowledged.back().map(|(sequence, _, batch)| (*id, *sequence, batch.clone()))
             };
-            let again: Vec<_> = partition.producers.iter().filter_map(last).collect();
+            let retries: Vec<_> = partition.producers.iter().filter_map(last).collect();
             let log_end = |node: &Node| {
                 let logs = node.logs_of(target.0, target.1 as i32);
                 logs.log_end_offset(logs.find(target.0, target.1 as i32).unwrap()).0
             };
             let before = log_end(node);
-            for (id, sequence, batch) in again {
+            for (id, sequence, batch) in retries {
                 let producers = &mut self.topics.get_mut(&target.0).unwrap().partitions[target.1].producers;
                 producers.get_mut(&id).unwrap().in_flight += 1;
                 let pending = self.produce(node, connection, target, batch, Some((id, sequence)));
                 let reply = wait_for(node, connection);
-                self.answered(pending, &reply);
+                self.handle_response(pending, &reply);
             }
             assert_eq!(log_end(node), before, "duplicates are not appended");
             let batch = self.batch(700, None);
             let pending = self.produce(node, connection, target, batch, None);
             let reply = wait_for(node, connection);
-            self.answered(pending, &reply);
-            let kept = &self.topics[&target.0].partitions[target.1].kept;
-            assert_eq!(kept.last_key_value().map(|(base, _)| *base), Some(before), "the next offset");
+            self.handle_response(pending, &reply);
+            let observed = &self.topics[&target.0].partitions[target.1].observed;
+            assert_eq!(observed.last_key_value().map(|(base, _)| *base), Some(before), "the next offset");
             let pending = self.fetch(node, connection, target, before, 30_000);
             let reply = wait_for(node, connection);
-            assert_eq!(self.answered(pending, &reply).len(), 1, "the acknowledged batch must be fetchable");
+            assert_eq!(self.handle_response(pending, &reply).len(), 1, "the acknowledged batch must be fetchable");
         }
     }
 
     /// Asserts that an idle node has no files of deleted topics.
-    pub(crate) fn check_folders(&self, node: &Node) {
+    pub(crate) fn check_dirs(&self, node: &Node) {
         let paths = node.disk.paths();
         assert!(!paths.iter().any(|path| path.contains("-delete")), "a deleted directory remains: {paths:?}");
         for (id, name) in &self.deleted {
@@ -471,7 +479,7 @@ impl Ledger {
     /// Shuts down cleanly, verifies the indexes and producer snapshots, and returns the disk.
     pub(crate) fn stop(&mut self, mut node: Node) -> FaultDisk {
         node.stop();
-        node.settle();
+        node.run_until_idle();
         assert!(node.has_stopped(), "shutdown must complete: {:?} {:?}", node.fatal, node.messages);
         assert_eq!(node.disk.in_flight(), 0, "I/O in flight after shutdown");
         corelog_tests::sim::snapshots::check(&node.disk, |_| false);
@@ -481,34 +489,38 @@ impl Ledger {
 }
 
 impl Topic {
-    fn hold(&mut self, index: usize, all: &[(i64, i64, Vec<u8>)], end: End) {
-        let what = format!("{}-{index} after {end:?}", self.name);
+    fn verify(&mut self, index: usize, all: &[(i64, i64, Vec<u8>)], end: Shutdown) {
+        let context = format!("{}-{index} after {end:?}", self.name);
         let partition = &mut self.partitions[index];
         let found: BTreeMap<i64, u32> = all.iter().map(|(base, _, batch)| (*base, checksum(batch))).collect();
         let distinct: BTreeSet<u32> = found.values().copied().collect();
-        assert_eq!(distinct.len(), found.len(), "{what}: duplicate batch");
+        assert_eq!(distinct.len(), found.len(), "{context}: duplicate batch");
         let mut next = all.first().map(|(base, ..)| *base);
         let mut epoch = 0;
         for (base, end, bytes) in all {
-            assert_eq!(next, Some(*base), "{what}: a gap");
+            assert_eq!(next, Some(*base), "{context}: a gap");
             next = Some(*end);
             let (batch, _) = RecordBatch::split_from(bytes).unwrap();
-            assert!(batch.partition_leader_epoch() >= epoch, "{what}: leader epoch regressed");
+            assert!(batch.partition_leader_epoch() >= epoch, "{context}: leader epoch regressed");
             epoch = batch.partition_leader_epoch();
         }
-        assert!(all.is_empty() || next == Some(partition.visible), "{what}: {next:?} is not {}", partition.visible);
+        assert!(
+            all.is_empty() || next == Some(partition.high_watermark),
+            "{context}: {next:?} is not {}",
+            partition.high_watermark
+        );
         if end.keeps(self.level) {
-            let first = found.first_key_value().map_or(partition.visible, |(base, _)| *base);
-            assert!(first <= partition.log_start, "{what}: begins at {first}");
-            for (base, crc) in partition.kept.range(first..) {
-                assert_eq!(found.get(base), Some(crc), "{what}: acknowledged offset {base}");
+            let first = found.first_key_value().map_or(partition.high_watermark, |(base, _)| *base);
+            assert!(first <= partition.log_start, "{context}: begins at {first}");
+            for (base, crc) in partition.observed.range(first..) {
+                assert_eq!(found.get(base), Some(crc), "{context}: acknowledged offset {base}");
             }
             if let Some(least) = self.retention_bytes.filter(|_| partition.log_start > 0) {
                 let bytes: usize = all.iter().map(|(.., batch)| batch.len()).sum();
-                assert!(bytes as u64 >= least, "{what}: retention left {bytes} bytes of {least}");
+                assert!(bytes as u64 >= least, "{context}: retention left {bytes} bytes of {least}");
             }
         }
-        partition.kept = found;
+        partition.observed = found;
     }
 }
 
@@ -518,7 +530,7 @@ impl Partition {
         assert!(batch.has_valid_crc(), "{name} at {base}: CRC mismatch");
         let sent = self.sent.get(&batch.crc()).unwrap_or_else(|| panic!("{name} at {base}: batch was never produced"));
         assert_eq!(sent[16..], batch.as_bytes()[16..], "{name} at {base}");
-        let known = self.kept.get(&base);
+        let known = self.observed.get(&base);
         assert!(known.is_none_or(|crc| *crc == batch.crc()), "{name} at {base}: batch changed");
     }
 }

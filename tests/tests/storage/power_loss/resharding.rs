@@ -11,14 +11,14 @@ use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 use corelog_tests::sim::node::Node;
 use corelog_tests::sim::random::Random;
 
-use crate::power_loss::faults::quiet;
-use crate::power_loss::model::{End, Ledger, config};
-use crate::power_loss::world::{World, cuts_of_start};
+use crate::power_loss::faults::idle_disk;
+use crate::power_loss::model::{NodeModel, Shutdown, config};
+use crate::power_loss::world::{World, interrupted_recoveries};
 
 /// Covers every transition between one, two and three shards.
-const CHANGES: [u32; 7] = [1, 2, 3, 1, 3, 2, 1];
+const SHARD_COUNTS: [u32; 7] = [1, 2, 3, 1, 3, 2, 1];
 
-fn nothing(_: &FaultDisk, _: &Ledger) {}
+fn no_probe(_: &FaultDisk, _: &NodeModel) {}
 
 fn create_topics(world: &mut World) {
     let size = world.model.config.journal.file_bytes;
@@ -28,42 +28,42 @@ fn create_topics(world: &mut World) {
     world.create("tiny", 3, Durability::Fsync, size, None);
     world.create("memory", 1, Durability::Memory, size / 3, None);
     world.create("gone", 2, Durability::Fsync, size / 4, None);
-    world.settle(&mut nothing);
+    world.run_until_idle(&mut no_probe);
 }
 
 /// Terminates the node, cycling through the shutdown kinds.
-fn end(world: &mut World, round: usize) -> (FaultDisk, End) {
+fn end(world: &mut World, round: usize) -> (FaultDisk, Shutdown) {
     match round % 3 {
-        0 => (world.stop(&mut nothing), End::Clean),
-        1 => (world.node.disk.kill(round as u64), End::Killed),
-        _ => (world.node.disk.restart(round as u64), End::PowerCut),
+        0 => (world.stop(&mut no_probe), Shutdown::Clean),
+        1 => (world.node.disk.kill(round as u64), Shutdown::Killed),
+        _ => (world.node.disk.restart(round as u64), Shutdown::PowerCut),
     }
 }
 
 /// Recovers an interrupted resharding with a random shard count and verifies the result.
-fn check(cut: &FaultDisk, model: &Ledger, number: usize, seed: u64) {
+fn check(cut: &FaultDisk, model: &NodeModel, number: usize, seed: u64) {
     let mut model = model.clone();
     let random = &mut Random::new(seed * 10_000 + number as u64);
     model.shards = 1 + random.below(3) as u32;
     let disk = if number % 3 == 2 { cut.kill(random.next_u64()) } else { cut.restart(random.next_u64()) };
     if number % 16 == 7 {
-        for cut in cuts_of_start(&disk, &model, Some((2, random))) {
+        for cut in interrupted_recoveries(&disk, &model, Some((2, random))) {
             let mut model = model.clone();
             model.shards = 1 + random.below(3) as u32;
-            model.restart(cut.restart(random.next_u64()), End::PowerCut);
+            model.restart(cut.restart(random.next_u64()), Shutdown::PowerCut);
         }
     }
-    let mut node = model.restart(disk, End::PowerCut);
-    node.settle();
-    model.check_folders(&node);
-    check_shard_folders(&node.disk, model.shards);
+    let mut node = model.restart(disk, Shutdown::PowerCut);
+    node.run_until_idle();
+    model.check_dirs(&node);
+    check_shard_dirs(&node.disk, model.shards);
     if number % 5 == 1 {
-        model.go_on(&mut node);
+        model.check_writable(&mut node);
         let disk = model.stop(node);
         model.shards = 1 + random.below(3) as u32;
-        let node = model.restart(disk, End::Clean);
-        model.check_folders(&node);
-        check_shard_folders(&node.disk, model.shards);
+        let node = model.restart(disk, Shutdown::Clean);
+        model.check_dirs(&node);
+        check_shard_dirs(&node.disk, model.shards);
     }
 }
 
@@ -76,15 +76,15 @@ fn is_changing(disk: &FaultDisk, generation: usize) -> bool {
 }
 
 /// Asserts that exactly one layout generation exists, with `shards` directories.
-fn check_shard_folders(disk: &FaultDisk, shards: u32) {
+fn check_shard_dirs(disk: &FaultDisk, shards: u32) {
     let paths = disk.paths();
-    let folder = |path: &'_ str| path.split_once('/').map(|(folder, _)| folder.to_owned());
-    let mut folders: Vec<String> = paths.iter().filter_map(|path| folder(path)).collect();
-    folders.retain(|folder| folder.starts_with("shard-"));
-    folders.dedup();
-    let generation = |folder: &String| folder.split_once('.').map_or("0", |(_, generation)| generation).to_owned();
-    assert_eq!(folders.len(), shards as usize, "{folders:?}");
-    assert!(folders.iter().all(|folder| generation(folder) == generation(&folders[0])), "{folders:?}");
+    let dir = |path: &'_ str| path.split_once('/').map(|(dir, _)| dir.to_owned());
+    let mut dirs: Vec<String> = paths.iter().filter_map(|path| dir(path)).collect();
+    dirs.retain(|dir| dir.starts_with("shard-"));
+    dirs.dedup();
+    let generation = |dir: &String| dir.split_once('.').map_or("0", |(_, generation)| generation).to_owned();
+    assert_eq!(dirs.len(), shards as usize, "{dirs:?}");
+    assert!(dirs.iter().all(|dir| generation(dir) == generation(&dirs[0])), "{dirs:?}");
 }
 
 #[test]
@@ -93,19 +93,19 @@ fn power_loss_during_resharding() {
     let step = if stride == 1 { 1 } else { by_tier(11, 3, 1) };
     let seeds = env_number("CORELOG_SEED").map_or(0..env_number("CORELOG_SEEDS").unwrap_or(1), |seed| seed..seed + 1);
     for seed in seeds {
-        let mut world = World::with_shards(config(64 << 10, 1 << 20), seed, 14_000, CHANGES[0]);
+        let mut world = World::with_shards(config(64 << 10, 1 << 20), seed, 14_000, SHARD_COUNTS[0]);
         create_topics(&mut world);
         let mut cuts = 0;
-        for (round, shards) in CHANGES.into_iter().enumerate().skip(1) {
-            world.run(60, &mut nothing);
+        for (round, shards) in SHARD_COUNTS.into_iter().enumerate().skip(1) {
+            world.run(60, &mut no_probe);
             if round == 3 {
                 world.delete("gone");
-                world.run(5, &mut nothing);
+                world.run(5, &mut no_probe);
             }
             let before = world.model.shards;
             let (disk, end) = end(&mut world, round);
             world.model.shards = shards;
-            let all = cuts_of_start(&disk, &world.model, None);
+            let all = interrupted_recoveries(&disk, &world.model, None);
             let chosen = |(number, cut): &(usize, &FaultDisk)| number % stride == round || is_changing(cut, round);
             let chosen: Vec<(usize, &FaultDisk)> = all.iter().enumerate().filter(chosen).step_by(step).collect();
             let model = &world.model;
@@ -115,12 +115,12 @@ fn power_loss_during_resharding() {
                 }
             });
             cuts += chosen.len();
-            world.start(disk, end, &mut nothing);
-            check_shard_folders(&world.node.disk, shards);
+            world.start(disk, end, &mut no_probe);
+            check_shard_dirs(&world.node.disk, shards);
             println!("script {seed}: {before} to {shards} shards, {cuts} cuts");
         }
-        world.run(20, &mut nothing);
-        world.settle(&mut nothing);
+        world.run(20, &mut no_probe);
+        world.run_until_idle(&mut no_probe);
         assert!(
             cuts * step > 200 && world.model.acknowledged > 200 && world.model.duplicates > 5,
             "insufficient coverage"
@@ -130,7 +130,7 @@ fn power_loss_during_resharding() {
 
 #[test]
 fn enospc_keeps_old_layout() {
-    let (disk, model) = quiet(1, (2, 3));
+    let (disk, model) = idle_disk(1, (2, 3));
     for (on, path) in [
         (StepKind::Write, "topics/"),
         (StepKind::SetLen, "topics/"),
@@ -144,76 +144,76 @@ fn enospc_keeps_old_layout() {
         let Err((full, error)) = Node::start_with(full, &model.config, model.now, false, 3) else {
             panic!("{on:?} {path}: startup succeeded")
         };
-        assert_eq!(error.kind, StartErrorKind::Refused);
+        assert_eq!(error.kind, StartErrorKind::Rejected);
         for part in ["no space to convert the data directory to 3 shards instead of 2", path, "--cores 2"] {
             assert!(error.message.contains(part), "{}", error.message);
         }
-        check_shard_folders(&full, 2);
+        check_shard_dirs(&full, 2);
         for (shards, disk) in [(2, full.restart(1)), (2, full.kill(2)), (3, full.kill(3)), (1, full.restart(4))] {
             let mut model = model.clone();
             model.shards = shards;
-            let mut node = model.restart(disk, End::PowerCut);
-            node.settle();
-            check_shard_folders(&node.disk, shards);
+            let mut node = model.restart(disk, Shutdown::PowerCut);
+            node.run_until_idle();
+            check_shard_dirs(&node.disk, shards);
         }
     }
 }
 
 #[test]
 fn new_layout_needs_one_checkpoint_slot() {
-    let (disk, mut model) = quiet(2, (1, 2));
+    let (disk, mut model) = idle_disk(2, (1, 2));
     let (node, report) = Node::start_with(disk, &model.config, model.now, false, 2).map_err(|(_, e)| e).unwrap();
-    let told = |(_, line): &(_, String)| line.contains("converted to 2 shards instead of 1, with ");
-    assert!(report.lines.iter().any(told), "{:?}", report.lines);
+    let logged = |(_, line): &(_, String)| line.contains("converted to 2 shards instead of 1, with ");
+    assert!(report.lines.iter().any(logged), "{:?}", report.lines);
     let disk = node.disk.kill(1);
     let copies = ["shard-1.1/checkpoint-a", "shard-1.1/checkpoint-b"];
     for copy in copies {
         let mut without = disk.clone();
         without.erase(copy);
-        model.clone().restart(without, End::PowerCut);
+        model.clone().restart(without, Shutdown::PowerCut);
     }
     let mut neither = disk.clone();
     copies.iter().for_each(|copy| neither.erase(copy));
     for shards in [1, 2, 3] {
-        let refused = Node::start_with(neither.clone(), &model.config, model.now, true, shards);
-        let Err((_, error)) = refused else { panic!("startup succeeded without a checkpoint") };
+        let rejected = Node::start_with(neither.clone(), &model.config, model.now, true, shards);
+        let Err((_, error)) = rejected else { panic!("startup succeeded without a checkpoint") };
         assert!(copies.iter().all(|copy| error.message.contains(copy)), "{}", error.message);
     }
     model.shards = 1;
-    let mut node = model.restart(disk, End::PowerCut);
-    model.go_on(&mut node);
+    let mut node = model.restart(disk, Shutdown::PowerCut);
+    model.check_writable(&mut node);
 }
 
 #[test]
 fn accept_loss_persists_across_resharding() {
-    let (damaged, model) = (3..20).find_map(with_a_loss).expect("some seed leaves records only in the journal");
-    assert!(refusal(&damaged, &model, 2).is_some(), "a failed resharding must not accept the loss");
-    let started = Node::start_with(damaged, &model.config, model.now, true, 1).map_err(|(_, error)| error);
+    let (corrupt, model) = (3..20).find_map(disk_with_data_loss).expect("some seed leaves records only in the journal");
+    assert!(startup_error(&corrupt, &model, 2).is_some(), "a failed resharding must not accept the loss");
+    let started = Node::start_with(corrupt, &model.config, model.now, true, 1).map_err(|(_, error)| error);
     let (node, report) = started.unwrap();
     assert!(report.lines.iter().any(|(_, line)| line.contains("lost")), "{:?}", report.lines);
     for shards in [1, 2, 3] {
         assert!(
-            refusal(&node.disk.kill(2), &model, shards).is_none(),
+            startup_error(&node.disk.kill(2), &model, shards).is_none(),
             "{shards} shards: accepting the loss must persist"
         );
     }
 }
 
 /// Corrupts shard 1's journal and returns the disk after a failed resharding. `None` if no records were lost.
-fn with_a_loss(seed: u64) -> Option<(FaultDisk, Ledger)> {
-    let (disk, model) = quiet(seed, (2, 1));
+fn disk_with_data_loss(seed: u64) -> Option<(FaultDisk, NodeModel)> {
+    let (disk, model) = idle_disk(seed, (2, 1));
     let mut journals = disk.paths().into_iter().filter(|path| path.starts_with("shard-1/journal-"));
-    let damaged = journals.find_map(|path| {
+    let corrupt = journals.find_map(|path| {
         let mut disk = disk.clone();
-        disk.damage(&path, |bytes| bytes[8_192..].fill(0x5a));
-        let (after, error) = refusal(&disk, &model, 1).filter(|(_, e)| e.kind == StartErrorKind::Damaged)?;
+        disk.corrupt(&path, |bytes| bytes[8_192..].fill(0x5a));
+        let (after, error) = startup_error(&disk, &model, 1).filter(|(_, e)| e.kind == StartErrorKind::Corrupt)?;
         assert!(error.message.contains("shard-1/journal-"), "{}", error.message);
-        check_shard_folders(&after, 2);
+        check_shard_dirs(&after, 2);
         Some(after.kill(1))
     });
-    damaged.map(|damaged| (damaged, model))
+    corrupt.map(|corrupt| (corrupt, model))
 }
 
-fn refusal(disk: &FaultDisk, model: &Ledger, shards: u32) -> Option<(FaultDisk, StartError)> {
+fn startup_error(disk: &FaultDisk, model: &NodeModel, shards: u32) -> Option<(FaultDisk, StartError)> {
     Node::start_with(disk.clone(), &model.config, model.now, false, shards).err()
 }

@@ -13,36 +13,36 @@ use corelog_tests::sim::node::Node;
 use corelog_tests::sim::random::Random;
 use corelog_wire::ids::TopicId;
 
-use crate::power_loss::model::{BLOCK, End, Ledger, Partition, Pending, Producer, State, Topic};
+use crate::power_loss::model::{BLOCK, NodeModel, Partition, Pending, Producer, Shutdown, State, Topic};
 
 const CLIENTS: usize = 5;
 
 /// Callback that receives the disk and the model at every I/O boundary.
-pub(crate) type Probe<'a> = dyn FnMut(&FaultDisk, &Ledger) + 'a;
+pub(crate) type Probe<'a> = dyn FnMut(&FaultDisk, &NodeModel) + 'a;
 
 pub(crate) struct World {
     pub(crate) node: Node,
-    pub(crate) model: Ledger,
+    pub(crate) model: NodeModel,
     pub(crate) random: Random,
     clients: Vec<(ConnectionId, VecDeque<Pending>)>,
     next_topic: u8,
     next_producer: i64,
     size_max: usize,
     /// How long a request may stay pending while no I/O is in flight.
-    pub(crate) patience: u32,
-    pub(crate) seen: Seen,
+    pub(crate) idle_timeout_secs: u32,
+    pub(crate) coverage: Coverage,
 }
 
 /// Counters that show which code paths the run exercised.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Seen {
-    pub(crate) deepest: usize,
+pub(crate) struct Coverage {
+    pub(crate) max_in_flight: usize,
     pub(crate) journal_ordinal: u64,
     pub(crate) metadata_ordinal: u64,
     pub(crate) checkpoints: u64,
     pub(crate) snapshots: u64,
     pub(crate) carried: usize,
-    pub(crate) closings: usize,
+    pub(crate) closing_commits: usize,
     pub(crate) log_starts: usize,
     pub(crate) segments: usize,
     pub(crate) removed_segments: bool,
@@ -59,12 +59,12 @@ impl World {
     pub(crate) fn with_shards(mut config: BrokerConfig, seed: u64, size_max: usize, shards: u32) -> Self {
         let reads = if seed.is_multiple_of(2) { "direct" } else { "splice" };
         config.set("corelog.segment.reads", reads).expect("valid config");
-        let together = ["3", "1000", "1"][seed as usize % 3];
-        config.set("corelog.syncfs.partitions.min", together).expect("a number");
-        let mut model = Ledger::new(config);
+        let syncfs_min = ["3", "1000", "1"][seed as usize % 3];
+        config.set("corelog.syncfs.partitions.min", syncfs_min).expect("a number");
+        let mut model = NodeModel::new(config);
         model.shards = shards;
         let disk = FaultDisk::new(BLOCK, seed);
-        let node = model.restart(disk, End::Clean);
+        let node = model.restart(disk, Shutdown::Clean);
         let mut world = Self {
             node,
             model,
@@ -73,8 +73,8 @@ impl World {
             next_topic: 0,
             next_producer: 0,
             size_max,
-            patience: 0,
-            seen: Seen::default(),
+            idle_timeout_secs: 0,
+            coverage: Coverage::default(),
         };
         world.connect();
         world
@@ -124,10 +124,10 @@ impl World {
 
     pub(crate) fn delete(&mut self, name: &str) {
         let (id, topic) = self.model.topics.iter_mut().find(|(_, topic)| topic.name == name).unwrap();
-        topic.state = State::Doomed;
+        topic.state = State::Deleting;
         let id = *id;
         self.node.propose(&[MetadataRecord::RemoveTopic { topic_id: id }]);
-        self.model.note_topics(&self.node);
+        self.model.sync_topics(&self.node);
     }
 
     /// Calls `probe`, then completes one disk step. Returns `false` if idle.
@@ -137,12 +137,12 @@ impl World {
         }
         let moved = self.node.advance();
         assert_eq!(self.node.fatal, None);
-        self.take_answers();
+        self.take_responses();
         moved
     }
 
-    pub(crate) fn settle(&mut self, probe: &mut Probe<'_>) {
-        for _ in 0..=self.patience {
+    pub(crate) fn run_until_idle(&mut self, probe: &mut Probe<'_>) {
+        for _ in 0..=self.idle_timeout_secs {
             while self.advance(probe) {}
             if self.clients.iter().all(|(_, pending)| pending.is_empty()) {
                 return;
@@ -152,39 +152,39 @@ impl World {
         panic!("node is idle with pending requests: {:?}", self.node.messages);
     }
 
-    fn take_answers(&mut self) {
-        self.model.note_topics(&self.node);
+    fn take_responses(&mut self) {
+        self.model.sync_topics(&self.node);
         for (connection, pending) in &mut self.clients {
             while let Some(reply) = self.node.reply(*connection) {
                 let pending = pending.pop_front().expect("pending request");
-                self.model.answered(pending, &reply);
+                self.model.handle_response(pending, &reply);
             }
         }
         assert_eq!(self.node.closed, [], "{:?}", self.node.messages);
-        self.seen.deepest = self.seen.deepest.max(self.node.deepest());
+        self.coverage.max_in_flight = self.coverage.max_in_flight.max(self.node.max_in_flight());
     }
 
     pub(crate) fn pass_us(&mut self, us: u64) {
-        self.node.pass_us(us);
+        self.node.advance_time_us(us);
         self.model.now = self.node.now;
-        self.take_answers();
+        self.take_responses();
     }
 
     /// Runs one workload iteration, tolerating a fatal error.
-    pub(crate) fn run_turn(&mut self) {
+    pub(crate) fn step(&mut self) {
         if self.node.fatal.is_none() {
             self.request();
         }
         for _ in 0..self.random.below(5) {
             self.node.advance();
         }
-        self.node.pass_us(500);
+        self.node.advance_time_us(500);
         self.model.now = self.node.now;
-        self.take_answers();
+        self.take_responses();
     }
 
-    pub(crate) fn run(&mut self, turns: usize, probe: &mut Probe<'_>) {
-        for turn in 0..turns {
+    pub(crate) fn run(&mut self, iterations: usize, probe: &mut Probe<'_>) {
+        for iteration in 0..iterations {
             for _ in 0..self.random.below(4) {
                 self.request();
             }
@@ -194,7 +194,7 @@ impl World {
             let quiet = self.random.chance(4);
             if quiet {
                 // Go idle to trigger a closing commit.
-                self.settle(probe);
+                self.run_until_idle(probe);
             }
             let us = match self.random.below(40) {
                 0 => 1_100_000,
@@ -202,8 +202,8 @@ impl World {
                 _ => 500,
             };
             self.pass_us(us);
-            if turn % 10 == 0 {
-                self.look();
+            if iteration % 10 == 0 {
+                self.update_coverage();
             }
         }
     }
@@ -224,7 +224,7 @@ impl World {
         let (name, log_start, visible) = {
             let topic = &self.model.topics[&target.0];
             let partition = &topic.partitions[target.1];
-            (topic.name.clone(), partition.log_start, partition.visible)
+            (topic.name.clone(), partition.log_start, partition.high_watermark)
         };
         if self.random.chance(20) && visible > log_start {
             let from = log_start + self.random.below((visible - log_start) as usize) as i64;
@@ -232,7 +232,7 @@ impl World {
             let connection = self.clients[client].0;
             let pending = self.model.fetch(&mut self.node, connection, target, from, max);
             self.clients[client].1.push_back(pending);
-            return self.take_answers();
+            return self.take_responses();
         }
         let size = match (name.as_str(), self.random.below(10)) {
             ("tiny", _) => 80 + self.random.below(200),
@@ -274,28 +274,28 @@ impl World {
         let connection = self.clients[client].0;
         let pending = self.model.produce(&mut self.node, connection, target, batch, producer);
         self.clients[client].1.push_back(pending);
-        self.take_answers();
+        self.take_responses();
     }
 
     pub(crate) fn stop_and_start(&mut self, probe: &mut Probe<'_>) {
         let disk = self.stop(probe);
-        self.start(disk, End::Clean, probe);
-        *self.seen.restarts.entry("clean").or_default() += 1;
+        self.start(disk, Shutdown::Clean, probe);
+        *self.coverage.restarts.entry("clean").or_default() += 1;
     }
 
     /// Shuts down cleanly, probing each step, and returns the disk.
     pub(crate) fn stop(&mut self, probe: &mut Probe<'_>) -> FaultDisk {
         self.node.stop();
-        self.settle_stop(probe);
+        self.finish_shutdown(probe);
         assert!(self.node.has_stopped(), "shutdown must complete: {:?}", self.node.messages);
         let found = corelog_tests::sim::snapshots::check(&self.node.disk, |_| false);
-        self.seen.producer_snapshots += found.snapshots;
+        self.coverage.producer_snapshots += found.snapshots;
         corelog_tests::sim::indexes::check(&self.node.disk);
         assert_eq!(found.strays, 0, "stale producer snapshots");
         self.node.disk.kill(1)
     }
 
-    fn settle_stop(&mut self, probe: &mut Probe<'_>) {
+    fn finish_shutdown(&mut self, probe: &mut Probe<'_>) {
         // Connections are expected to close during shutdown.
         loop {
             if self.node.disk.in_flight() > 0 {
@@ -303,7 +303,7 @@ impl World {
             }
             let moved = self.node.advance();
             self.node.closed.clear();
-            self.take_answers();
+            self.take_responses();
             if !moved {
                 return;
             }
@@ -312,20 +312,20 @@ impl World {
 
     pub(crate) fn kill_and_start(&mut self, probe: &mut Probe<'_>) {
         let disk = self.node.disk.kill(self.random.next_u64());
-        self.start(disk, End::Killed, probe);
-        *self.seen.restarts.entry("killed").or_default() += 1;
+        self.start(disk, Shutdown::Killed, probe);
+        *self.coverage.restarts.entry("killed").or_default() += 1;
     }
 
     pub(crate) fn cut_and_start(&mut self, probe: &mut Probe<'_>) {
         let disk = self.node.disk.restart(self.random.next_u64());
-        self.start(disk, End::PowerCut, probe);
-        *self.seen.restarts.entry("power cut").or_default() += 1;
+        self.start(disk, Shutdown::PowerCut, probe);
+        *self.coverage.restarts.entry("power cut").or_default() += 1;
     }
 
     /// Recovers from `disk`, probing every I/O boundary of the recovery.
-    pub(crate) fn start(&mut self, disk: FaultDisk, end: End, probe: &mut Probe<'_>) {
-        self.look();
-        for cut in cuts_of_start(&disk, &self.model, None) {
+    pub(crate) fn start(&mut self, disk: FaultDisk, end: Shutdown, probe: &mut Probe<'_>) {
+        self.update_coverage();
+        for cut in interrupted_recoveries(&disk, &self.model, None) {
             probe(&cut, &self.model);
         }
         self.node = self.model.restart(disk, end);
@@ -333,7 +333,7 @@ impl World {
         self.connect();
     }
 
-    fn look(&mut self) {
+    fn update_coverage(&mut self) {
         let disk = &self.node.disk;
         let mut carried = 0;
         let mut log_starts = 0;
@@ -341,33 +341,38 @@ impl World {
             let bytes = disk.bytes(&path).unwrap();
             let generation = |bytes: &[u8]| bytes.get(16..24).map_or(0, |b| u64::from_le_bytes(b.try_into().unwrap()));
             if path.starts_with("shard-") && path.contains("/checkpoint") {
-                self.seen.checkpoints = self.seen.checkpoints.max(generation(&bytes));
+                self.coverage.checkpoints = self.coverage.checkpoints.max(generation(&bytes));
             } else if path.starts_with("metadata/snapshot") {
-                self.seen.snapshots = self.seen.snapshots.max(generation(&bytes));
+                self.coverage.snapshots = self.coverage.snapshots.max(generation(&bytes));
             } else if path.starts_with("metadata/journal") {
-                self.seen.metadata_ordinal = self.seen.metadata_ordinal.max(generation(&bytes));
+                self.coverage.metadata_ordinal = self.coverage.metadata_ordinal.max(generation(&bytes));
             } else if path.starts_with("shard-") && path.contains("/journal") {
-                self.seen.journal_ordinal = self.seen.journal_ordinal.max(generation(&bytes));
+                self.coverage.journal_ordinal = self.coverage.journal_ordinal.max(generation(&bytes));
                 for part in inspect(&bytes, BLOCK) {
                     match part {
                         Part::Entry(_, header) if header.kind == EntryKind::CarriedRecords => carried += 1,
                         Part::Entry(_, header) if header.kind == EntryKind::LogStart => log_starts += 1,
-                        Part::Commit(_, header) if header.flags != 0 => self.seen.closings += 1,
+                        Part::Commit(_, header) if header.flags != 0 => self.coverage.closing_commits += 1,
                         _ => {}
                     }
                 }
             } else if path.ends_with(".log") {
-                self.seen.segments += usize::from(!path.ends_with("00000000000000000000.log"));
+                self.coverage.segments += usize::from(!path.ends_with("00000000000000000000.log"));
             }
         }
-        self.seen.carried += carried;
-        self.seen.log_starts += log_starts;
-        self.seen.removed_segments |= self.model.topics.values().any(|t| t.partitions.iter().any(|p| p.log_start > 0));
+        self.coverage.carried += carried;
+        self.coverage.log_starts += log_starts;
+        self.coverage.removed_segments |=
+            self.model.topics.values().any(|t| t.partitions.iter().any(|p| p.log_start > 0));
     }
 }
 
 /// Returns `disk` as left by a recovery interrupted at each I/O boundary, or at a random `sample` of them.
-pub(crate) fn cuts_of_start(disk: &FaultDisk, model: &Ledger, some: Option<(usize, &mut Random)>) -> Vec<FaultDisk> {
+pub(crate) fn interrupted_recoveries(
+    disk: &FaultDisk,
+    model: &NodeModel,
+    sample: Option<(usize, &mut Random)>,
+) -> Vec<FaultDisk> {
     let whole = Node::start_with(disk.clone(), &model.config, model.now, false, model.shards);
     let boundaries = whole.map_or_else(|(_, error)| panic!("{}", error.message), |(node, _)| node.disk.boundaries());
     let cut = |boundary| {
@@ -378,7 +383,7 @@ pub(crate) fn cuts_of_start(disk: &FaultDisk, model: &Ledger, some: Option<(usiz
             Ok(_) => panic!("recovery succeeded despite power loss at {boundary}"),
         }
     };
-    match some {
+    match sample {
         None => (0..boundaries).map(cut).collect(),
         Some((times, random)) => (0..times).map(|_| cut(random.below(boundaries as usize) as u64)).collect(),
     }

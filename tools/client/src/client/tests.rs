@@ -28,7 +28,7 @@ const TOPIC_ID: TopicId = TopicId([7; 16]);
 
 /// A request that the client sent.
 #[derive(Clone, Debug)]
-struct Sent {
+struct SentRequest {
     connection: ConnectionId,
     api: ApiKey,
     version: i16,
@@ -36,7 +36,7 @@ struct Sent {
     frame: Bytes,
 }
 
-impl Sent {
+impl SentRequest {
     fn decode<'a, R: Request<'a>>(&'a self) -> R {
         assert_eq!(self.api, R::KEY);
         let mut decoder = Decoder::new(&self.frame);
@@ -48,10 +48,10 @@ impl Sent {
 }
 
 /// A request's correlation id and its response, once scripted.
-type Unanswered = (i32, Option<Vec<u8>>);
+type PendingResponse = (i32, Option<Vec<u8>>);
 
 /// The client under test, with mock brokers and a clock.
-struct World {
+struct MockCluster {
     client: Client,
     now: Duration,
     /// Pending connection attempts.
@@ -60,9 +60,9 @@ struct World {
     /// Bytes per connection not yet reported as written.
     unwritten: BTreeMap<ConnectionId, usize>,
     closed: Vec<ConnectionId>,
-    sent: VecDeque<Sent>,
+    sent: VecDeque<SentRequest>,
     /// Outstanding requests per connection. Responses are delivered in request order.
-    unanswered: BTreeMap<ConnectionId, VecDeque<Unanswered>>,
+    pending: BTreeMap<ConnectionId, VecDeque<PendingResponse>>,
     versions: Vec<ApiVersion>,
     /// The leader of each partition of the one topic.
     leaders: Vec<i32>,
@@ -81,11 +81,11 @@ fn all_versions() -> Vec<ApiVersion> {
     ApiKey::ALL.iter().map(range).collect()
 }
 
-impl World {
-    fn new(change: impl FnOnce(&mut ClientConfig)) -> Self {
+impl MockCluster {
+    fn new(configure: impl FnOnce(&mut ClientConfig)) -> Self {
         let mut config = ClientConfig::new(vec![address(1)]);
         config.producer.linger = Duration::ZERO;
-        change(&mut config);
+        configure(&mut config);
         Self {
             client: Client::new(config),
             now: Duration::from_secs(1000),
@@ -94,7 +94,7 @@ impl World {
             unwritten: BTreeMap::new(),
             closed: Vec::new(),
             sent: VecDeque::new(),
-            unanswered: BTreeMap::new(),
+            pending: BTreeMap::new(),
             versions: all_versions(),
             leaders: vec![1],
             topic_id: TOPIC_ID,
@@ -102,15 +102,15 @@ impl World {
     }
 
     /// Creates a cluster with these partition leaders and a client that has its metadata.
-    fn ready(leaders: &[i32], change: impl FnOnce(&mut ClientConfig)) -> Self {
-        let mut world = Self::new(change);
-        world.leaders = leaders.to_vec();
-        world.client.want_topic(TOPIC);
-        world.run();
-        assert!(world.sent.is_empty() && world.client.metadata().partition_count(TOPIC).is_some());
+    fn ready(leaders: &[i32], configure: impl FnOnce(&mut ClientConfig)) -> Self {
+        let mut mock = Self::new(configure);
+        mock.leaders = leaders.to_vec();
+        mock.client.track_topic(TOPIC);
+        mock.run();
+        assert!(mock.sent.is_empty() && mock.client.metadata().partition_count(TOPIC).is_some());
         // Skip past the metadata refresh backoff.
-        world.now += Duration::from_secs(10);
-        world
+        mock.now += Duration::from_secs(10);
+        mock
     }
 
     /// Polls the client once and records its actions.
@@ -136,7 +136,7 @@ impl World {
     /// Reports all queued bytes as written.
     fn write(&mut self) {
         for (id, count) in std::mem::take(&mut self.unwritten) {
-            self.client.written(self.now, id, count);
+            self.client.handle_written(self.now, id, count);
         }
     }
 
@@ -147,12 +147,12 @@ impl World {
             bytes = rest;
             let mut decoder = Decoder::new(frame);
             let header = RequestHeader::decode(&mut decoder).unwrap();
-            let is_answered = header.api() != Some(ApiKey::Produce)
+            let expects_response = header.api() != Some(ApiKey::Produce)
                 || ProduceRequest::decode(&mut decoder, header.request_api_version).unwrap().acks != 0;
-            if is_answered {
-                self.unanswered.entry(connection).or_default().push_back((header.correlation_id, None));
+            if expects_response {
+                self.pending.entry(connection).or_default().push_back((header.correlation_id, None));
             }
-            self.sent.push_back(Sent {
+            self.sent.push_back(SentRequest {
                 connection,
                 api: header.api().unwrap(),
                 version: header.request_api_version,
@@ -171,7 +171,7 @@ impl World {
             while let Some((id, address)) = self.connecting.pop_front() {
                 is_idle = false;
                 self.open.insert(id, address);
-                self.client.opened(self.now, id);
+                self.client.handle_connected(self.now, id);
             }
             let mut left = VecDeque::new();
             while let Some(sent) = self.sent.pop_front() {
@@ -179,11 +179,14 @@ impl World {
                     ApiKey::ApiVersions => {
                         is_idle = false;
                         let versions = self.versions.clone();
-                        self.answer(&sent, &ApiVersionsResponse { api_keys: (&versions).into(), ..Default::default() });
+                        self.respond(
+                            &sent,
+                            &ApiVersionsResponse { api_keys: (&versions).into(), ..Default::default() },
+                        );
                     }
                     ApiKey::Metadata => {
                         is_idle = false;
-                        self.answer_metadata(&sent);
+                        self.respond_metadata(&sent);
                     }
                     _ => left.push_back(sent),
                 }
@@ -199,7 +202,7 @@ impl World {
     }
 
     /// Advances the clock, running the client at each of its deadlines.
-    fn pass(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         let until = self.now + time;
         while let Some(at) = self.client.deadline(self.now).filter(|at| *at <= until) {
             self.now = at.max(self.now);
@@ -212,11 +215,11 @@ impl World {
     }
 
     /// Responds to a request, once all earlier requests on its connection have a response.
-    fn answer<'a>(&mut self, sent: &Sent, response: &impl Message<'a>) {
+    fn respond<'a>(&mut self, sent: &SentRequest, response: &impl Message<'a>) {
         let bytes = encode_response(sent.correlation_id, sent.api, sent.version, response).unwrap().concat();
-        let waiting = self.unanswered.get_mut(&sent.connection).unwrap();
-        let place = waiting.iter_mut().find(|(id, _)| *id == sent.correlation_id).expect("it is not answered yet");
-        place.1 = Some(bytes);
+        let waiting = self.pending.get_mut(&sent.connection).unwrap();
+        let slot = waiting.iter_mut().find(|(id, _)| *id == sent.correlation_id).expect("it is not answered yet");
+        slot.1 = Some(bytes);
         let mut ready = Vec::new();
         while let Some((_, Some(_))) = waiting.front() {
             ready.extend(waiting.pop_front().and_then(|(_, bytes)| bytes).unwrap());
@@ -226,15 +229,15 @@ impl World {
 
     fn receive(&mut self, connection: ConnectionId, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let room = self.client.room(connection).expect("the connection is there");
-            let count = room.len().min(bytes.len());
-            room[..count].copy_from_slice(&bytes[..count]);
-            self.client.received(self.now, connection, count);
+            let buffer = self.client.read_buffer(connection).expect("the connection is there");
+            let count = buffer.len().min(bytes.len());
+            buffer[..count].copy_from_slice(&bytes[..count]);
+            self.client.handle_read(self.now, connection, count);
             bytes = &bytes[count..];
         }
     }
 
-    fn answer_metadata(&mut self, sent: &Sent) {
+    fn respond_metadata(&mut self, sent: &SentRequest) {
         let brokers: Vec<_> =
             (1..=3).map(|id| MetadataResponseBroker { node_id: id, host: "b", port: 9000 + id, rack: None }).collect();
         let partitions: Vec<_> = self
@@ -260,23 +263,23 @@ impl World {
             topics: (&topics).into(),
             ..Default::default()
         };
-        self.answer(sent, &response);
+        self.respond(sent, &response);
     }
 
     /// Pops the next request, asserting its API.
-    fn next(&mut self, api: ApiKey) -> Sent {
+    fn next(&mut self, api: ApiKey) -> SentRequest {
         let sent = self.sent.pop_front().unwrap_or_else(|| panic!("{api} was not sent"));
         assert_eq!(sent.api, api);
         sent
     }
 
     /// The broker that a request went to.
-    fn broker_of(&self, sent: &Sent) -> i32 {
+    fn broker_of(&self, sent: &SentRequest) -> i32 {
         i32::from(self.open[&sent.connection].port) - 9000
     }
 
     fn break_connection(&mut self, id: ConnectionId) {
         self.open.remove(&id);
-        self.client.closed(self.now, id, ConnectionError::Broken("reset".to_owned()));
+        self.client.handle_closed(self.now, id, ConnectionError::Broken("reset".to_owned()));
     }
 }

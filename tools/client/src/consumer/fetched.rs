@@ -34,13 +34,13 @@ pub struct Fetched {
     /// Aborted transactions as `(first offset, producer id)`.
     pub(super) aborted: Vec<(i64, i64)>,
     pub(super) check_crcs: bool,
-    pub(super) place: u64,
+    pub(super) assignment_id: u64,
 }
 
 /// A corrupt or undecodable batch.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the batch at offset {offset} cannot be read: {reason}")]
-pub struct RecordsFault {
+pub struct RecordsError {
     /// The batch's base offset, or the last known offset if its header is unreadable.
     pub offset: i64,
     /// Description of the problem.
@@ -49,13 +49,13 @@ pub struct RecordsFault {
 
 impl Fetched {
     /// Builds the result of a fetch at offset `from`. `data` must borrow from `frame`.
-    pub fn new(topic: Arc<str>, from: i64, frame: &Bytes, data: &PartitionData<'_>, committed_only: bool) -> Self {
+    pub fn new(topic: Arc<str>, from: i64, frame: &Bytes, data: &PartitionData<'_>, read_committed: bool) -> Self {
         let records = data.records.and_then(|records| records.as_slice()).unwrap_or(&[]);
         // Parse only the batch headers here. Records are decoded on demand.
-        let sound = batches(records).map_while(Result::ok);
+        let valid = batches(records).map_while(Result::ok);
         let (next, leader_epoch) =
-            sound.fold((from, -1), |(next, _), batch| (next.max(batch.next_offset()), batch.partition_leader_epoch()));
-        let end = match (committed_only, data.last_stable_offset) {
+            valid.fold((from, -1), |(next, _), batch| (next.max(batch.next_offset()), batch.partition_leader_epoch()));
+        let end = match (read_committed, data.last_stable_offset) {
             (true, stable) if stable >= 0 => stable,
             _ => data.high_watermark,
         };
@@ -70,12 +70,12 @@ impl Fetched {
             high_watermark: data.high_watermark,
             log_start: data.log_start_offset,
             records: frame.slice_ref(records),
-            aborted: match committed_only {
+            aborted: match read_committed {
                 true => aborted.map(|aborted| (aborted.first_offset, aborted.producer_id)).collect(),
                 false => Vec::new(),
             },
             check_crcs: true,
-            place: 0,
+            assignment_id: 0,
         }
     }
 
@@ -92,16 +92,16 @@ impl Fetched {
     pub fn records<B>(
         &self,
         mut visit: impl FnMut(&Record<'_>) -> ControlFlow<B>,
-    ) -> Result<ControlFlow<B>, RecordsFault> {
+    ) -> Result<ControlFlow<B>, RecordsError> {
         let mut aborted = self.aborted.clone();
         aborted.sort_unstable_by(|a, b| b.cmp(a));
         // Producers that are inside an aborted transaction at the current offset.
         let mut aborting = BTreeSet::new();
         let mut offset = self.from;
         for batch in batches(&self.records) {
-            let batch = batch.map_err(|error| RecordsFault { offset, reason: error.to_string() })?;
+            let batch = batch.map_err(|error| RecordsError { offset, reason: error.to_string() })?;
             offset = batch.base_offset();
-            let fault = |reason: String| RecordsFault { offset, reason };
+            let fault = |reason: String| RecordsError { offset, reason };
             if self.check_crcs && !batch.has_valid_crc() {
                 return Err(fault("CRC mismatch".to_owned()));
             }

@@ -14,40 +14,40 @@ use corelog_wire::ids::TopicId;
 use super::fetched::Fetched;
 use super::{Assignment, Consumer, Position, ReadError, ReadEvent, Request, State};
 use crate::cluster::{Cluster, Tag};
-use crate::connection::{Answer, ConnectionError};
+use crate::connection::{ConnectionError, Response};
 
 /// First Fetch version that identifies topics by id.
 const FETCH_BY_ID: i16 = 13;
 
 /// Rotation of the partition order per request. Prime, so that every partition eventually comes first.
-const TURN_STEP: usize = 7_919;
+const ROTATION_STEP: usize = 7_919;
 
 impl Consumer {
     /// Sends Fetch and ListOffsets requests, keeping at most one of each in flight per leader.
-    pub(super) fn ask(&mut self, now: Duration, cluster: &mut Cluster) {
-        for (place, offset) in self.orphans(cluster) {
-            self.fail(place, ReadError::OutOfRange(offset));
+    pub(super) fn send_requests(&mut self, now: Duration, cluster: &mut Cluster) {
+        for (assignment_id, offset) in self.invalidated(cluster) {
+            self.fail(assignment_id, ReadError::OutOfRange(offset));
         }
-        let mut wanted: BTreeMap<(i32, bool), Vec<u64>> = BTreeMap::new();
-        for (place, assignment) in &self.assignments {
+        let mut by_leader: BTreeMap<(i32, bool), Vec<u64>> = BTreeMap::new();
+        for (assignment_id, assignment) in &self.assignments {
             if !assignment.wants_request() || assignment.not_before > now {
                 continue;
             }
             match cluster.metadata.leader(&assignment.topic, assignment.partition) {
                 Some((leader, _)) => {
                     let is_fetch = matches!(assignment.state, State::At(_));
-                    wanted.entry((leader, is_fetch)).or_default().push(*place);
+                    by_leader.entry((leader, is_fetch)).or_default().push(*assignment_id);
                 }
                 None => cluster.metadata.mark_stale(),
             }
         }
         for request in self.requests.values() {
-            wanted.remove(&(request.broker, request.is_fetch));
+            by_leader.remove(&(request.broker, request.is_fetch));
         }
         // Bound the memory held by buffered results.
         let is_full =
             self.events.values().map(ReadEvent::bytes).sum::<usize>() >= self.config.bytes_max.max(1) as usize;
-        for ((broker, is_fetch), mut partitions) in wanted {
+        for ((broker, is_fetch), mut partitions) in by_leader {
             if is_fetch && is_full {
                 continue;
             }
@@ -56,14 +56,16 @@ impl Consumer {
                 self.is_dirty = true;
                 continue;
             }
-            let name = |place: &u64| (&self.assignments[place].topic, self.assignments[place].partition);
+            let name = |assignment_id: &u64| {
+                (&self.assignments[assignment_id].topic, self.assignments[assignment_id].partition)
+            };
             partitions.sort_by(|a, b| name(a).cmp(&name(b)));
             // Rotate for fairness, since the first partitions may fill the response.
-            let first = (self.next_serial as usize).wrapping_mul(TURN_STEP) % partitions.len();
+            let first = (self.next_serial as usize).wrapping_mul(ROTATION_STEP) % partitions.len();
             partitions.rotate_left(first);
             // Partitions of one topic stay together.
             let topic = &self.assignments[&partitions[0]].topic;
-            partitions.sort_by_key(|place| self.assignments[place].topic != *topic);
+            partitions.sort_by_key(|assignment_id| self.assignments[assignment_id].topic != *topic);
             match is_fetch {
                 true => self.fetch(now, cluster, broker, partitions),
                 false => self.list_offsets(now, cluster, broker, partitions),
@@ -72,32 +74,32 @@ impl Consumer {
     }
 
     /// Returns the assignments, with their offsets, whose topic was recreated after the position was resolved.
-    fn orphans(&mut self, cluster: &Cluster) -> Vec<(u64, i64)> {
-        let mut orphans = Vec::new();
-        for (place, assignment) in &mut self.assignments {
+    fn invalidated(&mut self, cluster: &Cluster) -> Vec<(u64, i64)> {
+        let mut invalidated = Vec::new();
+        for (assignment_id, assignment) in &mut self.assignments {
             let State::At(offset) = assignment.state else { continue };
-            if assignment.is_orphan(cluster) && offset > 0 {
+            if assignment.is_topic_recreated(cluster) && offset > 0 {
                 // The new topic may not have this partition, or no leader for it yet.
                 if cluster.metadata.leader(&assignment.topic, assignment.partition).is_some() {
-                    orphans.push((*place, offset));
+                    invalidated.push((*assignment_id, offset));
                 }
             } else if let Some(id) = cluster.metadata.topic_id(&assignment.topic) {
                 // Offset 0 is also valid in a recreated topic.
                 assignment.topic_id = id;
             }
         }
-        orphans
+        invalidated
     }
 
     /// Groups assignments by topic. Those of one topic must be adjacent.
-    fn by_topic<'a, T>(&'a self, partitions: &[u64], line: impl Fn(&'a Assignment) -> T) -> Vec<(&'a str, Vec<T>)> {
+    fn by_topic<'a, T>(&'a self, partitions: &[u64], entry: impl Fn(&'a Assignment) -> T) -> Vec<(&'a str, Vec<T>)> {
         let mut topics: Vec<(&str, Vec<T>)> = Vec::new();
-        for place in partitions {
-            let assignment = &self.assignments[place];
+        for assignment_id in partitions {
+            let assignment = &self.assignments[assignment_id];
             if topics.last().is_none_or(|(name, _)| *name != &*assignment.topic) {
                 topics.push((&assignment.topic, Vec::new()));
             }
-            topics.last_mut().expect("just pushed").1.push(line(assignment));
+            topics.last_mut().expect("just pushed").1.push(entry(assignment));
         }
         topics
     }
@@ -110,7 +112,7 @@ impl Consumer {
             partition_index: assignment.partition,
             current_leader_epoch: leader_epoch(assignment),
             timestamp: match assignment.state {
-                State::Unplaced(position) => position.timestamp(),
+                State::Unresolved(position) => position.timestamp(),
                 _ => panic!("only unresolved positions are looked up"),
             },
         });
@@ -118,7 +120,7 @@ impl Consumer {
             topics.iter().map(|(name, partitions)| ListOffsetsTopic { name, partitions: partitions.into() }).collect();
         let request = ListOffsetsRequest {
             replica_id: -1,
-            isolation_level: i8::from(self.config.committed_only),
+            isolation_level: i8::from(self.config.read_committed),
             topics: (&topics).into(),
             timeout_ms: 0,
         };
@@ -151,7 +153,7 @@ impl Consumer {
             max_wait_ms: i32::try_from(self.config.wait_max.as_millis()).unwrap_or(i32::MAX),
             min_bytes: self.config.bytes_min,
             max_bytes: self.config.bytes_max,
-            isolation_level: i8::from(self.config.committed_only),
+            isolation_level: i8::from(self.config.read_committed),
             topics: (&topics).into(),
             ..Default::default()
         };
@@ -170,13 +172,13 @@ impl Consumer {
         result: Result<(), crate::connection::SendError>,
     ) {
         if let Err(error) = result {
-            partitions.into_iter().for_each(|place| self.fail(place, ReadError::Unsendable(error)));
+            partitions.into_iter().for_each(|assignment_id| self.fail(assignment_id, ReadError::Unsendable(error)));
             return;
         }
-        for place in &partitions {
-            let Some(Assignment { state, .. }) = self.assignments.get_mut(place) else { continue };
+        for assignment_id in &partitions {
+            let Some(Assignment { state, .. }) = self.assignments.get_mut(assignment_id) else { continue };
             *state = match *state {
-                State::Unplaced(position) => State::Placing(position),
+                State::Unresolved(position) => State::Resolving(position),
                 State::At(offset) => State::Fetching(offset),
                 other => other,
             };
@@ -185,99 +187,102 @@ impl Consumer {
         self.next_serial += 1;
     }
 
-    pub(crate) fn offsets_answered(
+    pub(crate) fn handle_list_offsets_response(
         &mut self,
         now: Duration,
         cluster: &mut Cluster,
         serial: u64,
-        result: &Result<Answer, ConnectionError>,
+        result: &Result<Response, ConnectionError>,
     ) {
         let Some(request) = self.requests.remove(&serial) else { return };
         self.is_dirty = true;
         let response = result.as_ref().ok().and_then(|answer| answer.decode::<ListOffsetsResponse<'_>>().ok());
-        let mut answers: BTreeMap<&str, BTreeMap<i32, _>> = BTreeMap::new();
+        let mut responses: BTreeMap<&str, BTreeMap<i32, _>> = BTreeMap::new();
         for topic in response.iter().flat_map(|response| response.topics) {
-            answers
+            responses
                 .entry(topic.name)
                 .or_default()
                 .extend(topic.partitions.iter().map(|one| (one.partition_index, one)));
         }
-        for place in request.partitions {
-            let Some(assignment) = self.assignments.get_mut(&place) else { continue };
-            let State::Placing(position) = assignment.state else { continue };
-            let answer = answers.get(&*assignment.topic).and_then(|of_topic| of_topic.get(&assignment.partition));
-            match answer {
-                Some(answer) if answer.error_code.is_none() && answer.offset >= 0 => {
-                    (assignment.state, assignment.not_before) = (State::At(answer.offset), Duration::ZERO);
+        for assignment_id in request.partitions {
+            let Some(assignment) = self.assignments.get_mut(&assignment_id) else { continue };
+            let State::Resolving(position) = assignment.state else { continue };
+            let response = responses.get(&*assignment.topic).and_then(|of_topic| of_topic.get(&assignment.partition));
+            match response {
+                Some(response) if response.error_code.is_none() && response.offset >= 0 => {
+                    (assignment.state, assignment.not_before) = (State::At(response.offset), Duration::ZERO);
                     assignment.topic_id = cluster.metadata.topic_id(&assignment.topic).unwrap_or(TopicId::ZERO);
                     assignment.last_failure = None;
                 }
-                Some(answer) if answer.error_code.is_none() && matches!(position, Position::Timestamp(_)) => {
-                    assignment.state = State::Unplaced(Position::End);
+                Some(response) if response.error_code.is_none() && matches!(position, Position::Timestamp(_)) => {
+                    assignment.state = State::Unresolved(Position::End);
                 }
-                Some(answer) if !answer.error_code.is_none() && !answer.error_code.is_retriable() => {
-                    self.fail(place, ReadError::Refused(answer.error_code));
+                Some(response) if !response.error_code.is_none() && !response.error_code.is_retriable() => {
+                    self.fail(assignment_id, ReadError::Rejected(response.error_code));
                 }
                 _ => {
                     cluster.metadata.mark_stale();
-                    assignment.step_back(now, failure(result, answer.map(|answer| answer.error_code)));
+                    assignment.back_off(now, failure(result, response.map(|response| response.error_code)));
                 }
             }
         }
     }
 
-    pub(crate) fn fetch_answered(
+    pub(crate) fn handle_fetch_response(
         &mut self,
         now: Duration,
         cluster: &mut Cluster,
         serial: u64,
-        result: &Result<Answer, ConnectionError>,
+        result: &Result<Response, ConnectionError>,
     ) {
         let Some(request) = self.requests.remove(&serial) else { return };
         self.is_dirty = true;
-        let frame = result.as_ref().ok().map(|answer| &answer.frame);
+        let frame = result.as_ref().ok().map(|response| &response.frame);
         let response = result.as_ref().ok().and_then(|answer| answer.decode::<FetchResponse<'_>>().ok());
         let error = response.as_ref().map(|response| response.error_code).filter(|error| !error.is_none());
         let response = response.filter(|response| response.error_code.is_none());
         // A response has either topic names or ids, in any order.
-        let mut answers = Vec::with_capacity(request.partitions.len());
+        let mut responses = Vec::with_capacity(request.partitions.len());
         for topic in response.iter().flat_map(|response| response.responses) {
             let key = |data: &PartitionData<'_>| (data.partition_index, topic.topic_id, topic.topic);
-            answers.extend(topic.partitions.iter().map(|data| (key(&data), data)));
+            responses.extend(topic.partitions.iter().map(|data| (key(&data), data)));
         }
-        answers.sort_unstable_by_key(|(key, _)| *key);
-        for place in request.partitions {
-            let Some(assignment) = self.assignments.get_mut(&place) else { continue };
+        responses.sort_unstable_by_key(|(key, _)| *key);
+        for assignment_id in request.partitions {
+            let Some(assignment) = self.assignments.get_mut(&assignment_id) else { continue };
             let State::Fetching(offset) = assignment.state else { continue };
-            let find = |id, name| answers.binary_search_by(|(key, _)| key.cmp(&(assignment.partition, id, name))).ok();
+            let find =
+                |id, name| responses.binary_search_by(|(key, _)| key.cmp(&(assignment.partition, id, name))).ok();
             let by_id = cluster.metadata.topic_id(&assignment.topic).and_then(|id| find(id, ""));
-            match by_id.or_else(|| find(TopicId::ZERO, &assignment.topic)).map(|at| &answers[at].1) {
+            match by_id.or_else(|| find(TopicId::ZERO, &assignment.topic)).map(|at| &responses[at].1) {
                 Some(data) if data.error_code.is_none() => {
-                    self.read(place, offset, frame.expect("a response was decoded"), data);
+                    self.buffer_records(assignment_id, offset, frame.expect("a response was decoded"), data);
                 }
                 Some(data) if data.error_code == ErrorCode::OFFSET_OUT_OF_RANGE => {
-                    self.fail(place, ReadError::OutOfRange(offset));
+                    self.fail(assignment_id, ReadError::OutOfRange(offset));
                 }
-                Some(data) if !data.error_code.is_retriable() => self.fail(place, ReadError::Refused(data.error_code)),
+                Some(data) if !data.error_code.is_retriable() => {
+                    self.fail(assignment_id, ReadError::Rejected(data.error_code))
+                }
                 data => {
                     cluster.metadata.mark_stale();
-                    assignment.step_back(now, failure(result, data.map(|data| data.error_code).or(error)));
+                    assignment.back_off(now, failure(result, data.map(|data| data.error_code).or(error)));
                 }
             }
         }
     }
 
-    fn read(&mut self, place: u64, offset: i64, frame: &Bytes, data: &PartitionData<'_>) {
-        let assignment = self.assignments.get_mut(&place).expect("checked by the caller");
-        let mut fetched = Fetched::new(assignment.topic.clone(), offset, frame, data, self.config.committed_only);
-        (fetched.check_crcs, fetched.place) = (self.config.check_crcs, place);
-        (assignment.state, assignment.last_failure) = (State::Held(offset, fetched.next), None);
-        self.tell(place, ReadEvent::Fetched(fetched));
+    fn buffer_records(&mut self, assignment_id: u64, offset: i64, frame: &Bytes, data: &PartitionData<'_>) {
+        let assignment = self.assignments.get_mut(&assignment_id).expect("checked by the caller");
+        let mut fetched = Fetched::new(assignment.topic.clone(), offset, frame, data, self.config.read_committed);
+        (fetched.check_crcs, fetched.assignment_id) = (self.config.check_crcs, assignment_id);
+        (assignment.state, assignment.last_failure) = (State::Buffered(offset, fetched.next), None);
+        self.emit(assignment_id, ReadEvent::Fetched(fetched));
     }
 }
 
 /// Describes a retriable failure. `error` is the response's error code for the partition, if any.
-fn failure(result: &Result<Answer, ConnectionError>, error: Option<ErrorCode>) -> String {
+fn failure(result: &Result<Response, ConnectionError>, error: Option<ErrorCode>) -> String {
     match (result, error) {
         (Err(error), _) => error.to_string(),
         (Ok(_), Some(error)) => error.to_string(),

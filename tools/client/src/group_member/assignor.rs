@@ -59,7 +59,7 @@ impl Assignor {
     /// Returns one assignment per member, in the order of `members`.
     pub fn assign(self, members: &[Member], counts: &PartitionCounts) -> Vec<Partitions> {
         let mut order: Vec<usize> = (0..members.len()).collect();
-        order.sort_by(|a, b| in_order(&members[*a], &members[*b]));
+        order.sort_by(|a, b| compare_members(&members[*a], &members[*b]));
         let assigned = match self {
             Self::Range => range(members, &order, counts),
             Self::RoundRobin => round_robin(members, &order, counts),
@@ -90,7 +90,7 @@ impl FromStr for Assignor {
 }
 
 /// Orders static members first, by instance id, so that their assignments survive restarts.
-fn in_order(a: &Member, b: &Member) -> Ordering {
+fn compare_members(a: &Member, b: &Member) -> Ordering {
     match (&a.instance_id, &b.instance_id) {
         (Some(one), Some(other)) => one.cmp(other),
         (Some(_), None) => Ordering::Less,
@@ -102,17 +102,17 @@ fn in_order(a: &Member, b: &Member) -> Ordering {
 fn range(members: &[Member], order: &[usize], counts: &PartitionCounts) -> Vec<Partitions> {
     let mut assigned = vec![Partitions::new(); members.len()];
     for (topic, count) in counts {
-        let readers: Vec<usize> =
+        let subscribers: Vec<usize> =
             order.iter().copied().filter(|member| members[*member].subscription.topics.contains(topic)).collect();
-        if readers.is_empty() {
+        if subscribers.is_empty() {
             continue;
         }
-        let share = *count as usize / readers.len();
-        let extra = *count as usize % readers.len();
+        let per_member = *count as usize / subscribers.len();
+        let extra = *count as usize % subscribers.len();
         let mut next = 0;
-        for (place, reader) in readers.into_iter().enumerate() {
-            let length = (share + usize::from(place < extra)) as i32;
-            assigned[reader].extend((next..next + length).map(|partition| (topic.clone(), partition)));
+        for (rank, subscriber) in subscribers.into_iter().enumerate() {
+            let length = (per_member + usize::from(rank < extra)) as i32;
+            assigned[subscriber].extend((next..next + length).map(|partition| (topic.clone(), partition)));
             next += length;
         }
     }
@@ -121,17 +121,17 @@ fn range(members: &[Member], order: &[usize], counts: &PartitionCounts) -> Vec<P
 
 fn round_robin(members: &[Member], order: &[usize], counts: &PartitionCounts) -> Vec<Partitions> {
     let mut assigned = vec![Partitions::new(); members.len()];
-    let mut turn = 0;
+    let mut cursor = 0;
     for (topic, count) in counts {
         if !members.iter().any(|member| member.subscription.topics.contains(topic)) {
             continue;
         }
         for partition in 0..*count {
-            while !members[order[turn % order.len()]].subscription.topics.contains(topic) {
-                turn += 1;
+            while !members[order[cursor % order.len()]].subscription.topics.contains(topic) {
+                cursor += 1;
             }
-            assigned[order[turn % order.len()]].insert((topic.clone(), partition));
-            turn += 1;
+            assigned[order[cursor % order.len()]].insert((topic.clone(), partition));
+            cursor += 1;
         }
     }
     assigned

@@ -14,48 +14,48 @@ use corelog_wire::header::RequestHeader;
 use super::{GroupError, GroupMember};
 use crate::address::Address;
 use crate::cluster::{Cluster, Tag};
-use crate::connection::{Answer, ConnectionError};
+use crate::connection::{ConnectionError, Response};
 use crate::consumer::Consumer;
 
 /// First FindCoordinator version with batched keys (KIP-699).
-const MANY_KEYS: i16 = 4;
+const BATCHED_VERSION: i16 = 4;
 
 /// A member's reaction to a coordinator error code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    Fine,
-    Again,
+pub(super) enum ErrorAction {
+    Proceed,
+    Retry,
     /// The coordinator has moved or is unavailable.
-    Elsewhere,
+    Rediscover,
     /// The group is rebalancing.
     Rejoin,
     /// The member id is unknown, or is still valid but its generation is stale.
-    Forgotten {
+    Evicted {
         keeps_id: bool,
     },
     Fatal,
 }
 
-pub(super) fn verdict(error: ErrorCode) -> Verdict {
+pub(super) fn classify(error: ErrorCode) -> ErrorAction {
     match error {
-        ErrorCode::NONE => Verdict::Fine,
+        ErrorCode::NONE => ErrorAction::Proceed,
         ErrorCode::NOT_COORDINATOR | ErrorCode::COORDINATOR_NOT_AVAILABLE | ErrorCode::REQUEST_TIMED_OUT => {
-            Verdict::Elsewhere
+            ErrorAction::Rediscover
         }
-        ErrorCode::REBALANCE_IN_PROGRESS => Verdict::Rejoin,
-        ErrorCode::UNKNOWN_MEMBER_ID => Verdict::Forgotten { keeps_id: false },
-        ErrorCode::ILLEGAL_GENERATION => Verdict::Forgotten { keeps_id: true },
-        error if error.is_retriable() => Verdict::Again,
-        _ => Verdict::Fatal,
+        ErrorCode::REBALANCE_IN_PROGRESS => ErrorAction::Rejoin,
+        ErrorCode::UNKNOWN_MEMBER_ID => ErrorAction::Evicted { keeps_id: false },
+        ErrorCode::ILLEGAL_GENERATION => ErrorAction::Evicted { keeps_id: true },
+        error if error.is_retriable() => ErrorAction::Retry,
+        _ => ErrorAction::Fatal,
     }
 }
 
 /// The result of FindCoordinator.
-pub(crate) enum Found {
+pub(crate) enum CoordinatorLookup {
     /// The coordinator's broker id and address.
     At(i32, Address),
     /// The broker's error code and message.
-    Nowhere(ErrorCode, Option<String>),
+    Unavailable(ErrorCode, Option<String>),
 }
 
 /// A malformed FindCoordinator response.
@@ -70,20 +70,23 @@ pub(crate) enum LookupError {
 }
 
 /// Decodes a FindCoordinator response for a single key.
-pub(crate) fn read_coordinator(answer: &Answer) -> Result<Found, LookupError> {
+pub(crate) fn read_coordinator(answer: &Response) -> Result<CoordinatorLookup, LookupError> {
     let response: FindCoordinatorResponse<'_> = answer.decode()?;
     let (error, message, id, host, port) = match response.coordinators.first() {
-        Some(one) if answer.version >= MANY_KEYS => {
+        Some(one) if answer.version >= BATCHED_VERSION => {
             (one.error_code, one.error_message, one.node_id, one.host, one.port)
         }
-        None if answer.version >= MANY_KEYS => return Err(LookupError::Empty),
+        None if answer.version >= BATCHED_VERSION => return Err(LookupError::Empty),
         _ => (response.error_code, response.error_message, response.node_id, response.host, response.port),
     };
     if !error.is_none() {
-        return Ok(Found::Nowhere(error, message.filter(|message| !message.is_empty()).map(str::to_owned)));
+        return Ok(CoordinatorLookup::Unavailable(
+            error,
+            message.filter(|message| !message.is_empty()).map(str::to_owned),
+        ));
     }
     match u16::try_from(port) {
-        Ok(port) if port > 0 && !host.is_empty() && id >= 0 => Ok(Found::At(id, Address::new(host, port))),
+        Ok(port) if port > 0 && !host.is_empty() && id >= 0 => Ok(CoordinatorLookup::At(id, Address::new(host, port))),
         _ => Err(LookupError::Invalid { id, host: host.to_owned(), port }),
     }
 }
@@ -91,11 +94,11 @@ pub(crate) fn read_coordinator(answer: &Answer) -> Result<Found, LookupError> {
 /// Encodes a FindCoordinator request for one group.
 pub(crate) fn find_coordinator(header: &RequestHeader<'_>, group: &str) -> Result<Segments, EncodeError> {
     let keys = [group];
-    let has_many = header.request_api_version >= MANY_KEYS;
+    let is_batched = header.request_api_version >= BATCHED_VERSION;
     let request = FindCoordinatorRequest {
-        key: if has_many { "" } else { group },
+        key: if is_batched { "" } else { group },
         key_type: GROUP_KEY,
-        coordinator_keys: if has_many { (&keys).into() } else { Array::EMPTY },
+        coordinator_keys: if is_batched { (&keys).into() } else { Array::EMPTY },
     };
     encode_request(header, &request)
 }
@@ -110,7 +113,7 @@ impl GroupMember {
         if self.coordinator.is_some() {
             return true;
         }
-        if self.finding.is_none() && self.not_before <= now {
+        if self.find_request.is_none() && self.not_before <= now {
             let deadline = Some(cluster.request_deadline(now));
             let tag = Tag::Group(self.next_serial);
             let group = &self.config.group_id;
@@ -119,7 +122,7 @@ impl GroupMember {
                 .send_with(ApiKey::FindCoordinator, i16::MAX, deadline, tag, |header| find_coordinator(header, group));
             match sent {
                 Ok(_) => {
-                    self.finding = Some(self.next_serial);
+                    self.find_request = Some(self.next_serial);
                     self.next_serial += 1;
                 }
                 Err(error) => self.fail(cluster, consumer, GroupError::Unsendable(error)),
@@ -128,33 +131,33 @@ impl GroupMember {
         false
     }
 
-    pub(super) fn found(
+    pub(super) fn handle_find_coordinator_response(
         &mut self,
         now: Duration,
         cluster: &mut Cluster,
         consumer: &mut Consumer,
-        result: &Result<Answer, ConnectionError>,
+        result: &Result<Response, ConnectionError>,
     ) {
-        let Ok(answer) = result else { return self.pause(now) };
-        match read_coordinator(answer) {
-            Ok(Found::At(_, address)) => {
+        let Ok(response) = result else { return self.back_off(now) };
+        match read_coordinator(response) {
+            Ok(CoordinatorLookup::At(_, address)) => {
                 if let Some(lost) = self.lost_coordinator.take().filter(|lost| *lost != address) {
                     cluster.forget_coordinator(&lost);
                 }
                 self.coordinator = Some(address);
             }
-            Ok(Found::Nowhere(error, _)) if error.is_retriable() => self.pause(now),
-            Ok(Found::Nowhere(error, _)) => {
-                self.fail(cluster, consumer, GroupError::Refused(ApiKey::FindCoordinator, error));
+            Ok(CoordinatorLookup::Unavailable(error, _)) if error.is_retriable() => self.back_off(now),
+            Ok(CoordinatorLookup::Unavailable(error, _)) => {
+                self.fail(cluster, consumer, GroupError::Rejected(ApiKey::FindCoordinator, error));
             }
-            Err(reason) => self.fail(cluster, consumer, nonsense(ApiKey::FindCoordinator, reason)),
+            Err(reason) => self.fail(cluster, consumer, malformed(ApiKey::FindCoordinator, reason)),
         }
     }
 
     /// Abandons in-flight requests and schedules rediscovery after a backoff.
     pub(super) fn lose_coordinator(&mut self, now: Duration, cluster: &mut Cluster) {
-        self.pause(now);
-        (self.step, self.heartbeat, self.commit, self.fetch) = (None, None, None, None);
+        self.back_off(now);
+        (self.phase_request, self.heartbeat, self.commit, self.fetch) = (None, None, None, None);
         // An interrupted sync cannot be resumed.
         if matches!(self.phase, super::Phase::Assigning { .. } | super::Phase::Syncing { .. }) {
             self.phase = super::Phase::Joining;
@@ -162,13 +165,13 @@ impl GroupMember {
         if let Some(address) = self.coordinator.take() {
             // Discovery usually returns the same broker, so also wait out its reconnect backoff.
             self.not_before = self.not_before.max(cluster.coordinator_lost_until(&address).unwrap_or_default());
-            cluster.hang_up(&address);
+            cluster.disconnect_coordinator(&address);
             self.lost_coordinator = Some(address);
         }
     }
 
     /// Sends a request to the coordinator and returns its serial, or `None` if the connection is not ready.
-    pub(super) fn ask(
+    pub(super) fn send(
         &self,
         now: Duration,
         cluster: &mut Cluster,
@@ -187,6 +190,6 @@ impl GroupMember {
     }
 }
 
-pub(super) fn nonsense(api: ApiKey, reason: impl std::fmt::Display) -> GroupError {
-    GroupError::Nonsense(format!("malformed {api} response: {reason}"))
+pub(super) fn malformed(api: ApiKey, reason: impl std::fmt::Display) -> GroupError {
+    GroupError::Malformed(format!("malformed {api} response: {reason}"))
 }

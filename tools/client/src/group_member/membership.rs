@@ -14,18 +14,18 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 
 use super::assignor::{Member, PartitionCounts};
-use super::coordinator::{Verdict, nonsense, verdict};
+use super::coordinator::{ErrorAction, classify, malformed};
 use super::subscription::{Partitions, Subscription, decode_assignment, encode_assignment};
-use super::{GroupError, GroupEvent, GroupMember, Led, Owned, Phase};
+use super::{GroupError, GroupEvent, GroupMember, LeaderState, OwnedPartition, Phase};
 use crate::cluster::Cluster;
-use crate::connection::Answer;
+use crate::connection::Response;
 use crate::consumer::Consumer;
-use crate::limits::{ANSWER_GRACE, GROUP_MEMBERS_MAX, GROUP_METADATA_BYTES_MAX};
+use crate::limits::{GROUP_MEMBERS_MAX, GROUP_METADATA_BYTES_MAX, RESPONSE_GRACE};
 
 const PROTOCOL_TYPE: &str = "consumer";
 
 /// First LeaveGroup version that uses `members` instead of `member_id`.
-const LEAVE_MANY: i16 = 3;
+const BATCHED_LEAVE_VERSION: i16 = 3;
 
 fn millis(time: Duration) -> i32 {
     i32::try_from(time.as_millis()).unwrap_or(i32::MAX)
@@ -39,11 +39,11 @@ impl GroupMember {
         {
             self.assign(cluster);
         }
-        let is_under_way = self.step.is_some();
+        let is_in_flight = self.phase_request.is_some();
         let sent = match &self.phase {
-            Phase::Joining if !is_under_way => self.send_join(now, cluster),
-            Phase::Syncing { assignments } if !is_under_way => self.send_sync(now, cluster, assignments),
-            Phase::Leaving { has_committed, .. } if !is_under_way && (*has_committed || self.is_committed()) => {
+            Phase::Joining if !is_in_flight => self.send_join(now, cluster),
+            Phase::Syncing { assignments } if !is_in_flight => self.send_sync(now, cluster, assignments),
+            Phase::Leaving { has_committed, .. } if !is_in_flight && (*has_committed || self.is_committed()) => {
                 self.send_leave(now, cluster)
             }
             Phase::Stable => return self.keep_alive(now, cluster, consumer),
@@ -51,7 +51,7 @@ impl GroupMember {
         };
         match sent {
             Ok(Some(serial)) => {
-                self.step = Some(serial);
+                self.phase_request = Some(serial);
                 self.next_serial += 1;
             }
             Ok(None) => {}
@@ -60,8 +60,8 @@ impl GroupMember {
     }
 
     /// Returns the deadline for JoinGroup and SyncGroup, which wait for the other members.
-    fn long_deadline(&self, now: Duration, cluster: &Cluster) -> Duration {
-        cluster.request_deadline(now).max(now + self.config.rebalance_timeout + ANSWER_GRACE)
+    fn rebalance_deadline(&self, now: Duration, cluster: &Cluster) -> Duration {
+        cluster.request_deadline(now).max(now + self.config.rebalance_timeout + RESPONSE_GRACE)
     }
 
     fn send_join(&self, now: Duration, cluster: &mut Cluster) -> Result<Option<u64>, GroupError> {
@@ -84,18 +84,18 @@ impl GroupMember {
             protocols: (&protocols).into(),
             reason: Some(self.reason).filter(|reason| !reason.is_empty()),
         };
-        let deadline = self.long_deadline(now, cluster);
-        self.ask(now, cluster, ApiKey::JoinGroup, i16::MAX, deadline, |header| encode_request(header, &request))
+        let deadline = self.rebalance_deadline(now, cluster);
+        self.send(now, cluster, ApiKey::JoinGroup, i16::MAX, deadline, |header| encode_request(header, &request))
     }
 
-    pub(super) fn joined(
+    pub(super) fn handle_join_response(
         &mut self,
         now: Duration,
         cluster: &mut Cluster,
-        answer: &Answer,
+        response: &Response,
     ) -> Result<ErrorCode, GroupError> {
-        let wrong = |reason: &str| nonsense(ApiKey::JoinGroup, reason);
-        let response: JoinGroupResponse<'_> = answer.decode().map_err(|error| nonsense(ApiKey::JoinGroup, error))?;
+        let invalid = |reason: &str| malformed(ApiKey::JoinGroup, reason);
+        let response: JoinGroupResponse<'_> = response.decode().map_err(|error| malformed(ApiKey::JoinGroup, error))?;
         match response.error_code {
             ErrorCode::NONE => {}
             ErrorCode::MEMBER_ID_REQUIRED if self.member_id.is_empty() && !response.member_id.is_empty() => {
@@ -106,17 +106,17 @@ impl GroupMember {
         }
         let name = response.protocol_name.unwrap_or_default();
         let chosen = self.config.assignors.iter().find(|assignor| assignor.name() == name);
-        self.assignor = *chosen.ok_or_else(|| wrong(&format!("unsupported assignor {name:?}")))?;
+        self.assignor = *chosen.ok_or_else(|| invalid(&format!("unsupported assignor {name:?}")))?;
         if response.protocol_type.is_some_and(|of| of != PROTOCOL_TYPE) {
-            return Err(wrong("not a consumer group"));
+            return Err(invalid("not a consumer group"));
         }
         if response.generation_id < 0 || response.member_id.is_empty() {
-            return Err(wrong("missing generation or member id"));
+            return Err(invalid("missing generation or member id"));
         }
         self.generation = response.generation_id;
         self.member_id = response.member_id.to_owned();
         if response.leader != response.member_id {
-            self.led = None;
+            self.leader_state = None;
             self.phase = Phase::Syncing { assignments: Vec::new() };
             return Ok(ErrorCode::NONE);
         }
@@ -124,12 +124,12 @@ impl GroupMember {
         let topics: BTreeSet<Arc<str>> = members
             .iter()
             .flat_map(|member| &member.subscription.topics)
-            .map(|topic| cluster.metadata.want(topic))
+            .map(|topic| cluster.metadata.track(topic))
             .collect();
-        self.led = Some(Led { topics, counts: PartitionCounts::new(), seen_changes: cluster.changes });
+        self.leader_state = Some(LeaderState { topics, counts: PartitionCounts::new(), seen_changes: cluster.changes });
         if response.skip_assignment {
             // A returning static leader keeps the assignment but must still watch the metadata (KIP-814).
-            self.watch(cluster);
+            self.snapshot_topics(cluster);
             self.phase = Phase::Syncing { assignments: Vec::new() };
         } else {
             self.phase = Phase::Assigning { members, until: cluster.request_deadline(now) };
@@ -140,35 +140,35 @@ impl GroupMember {
     /// Returns whether every subscribed topic has metadata or an error.
     fn knows_topics(&self, cluster: &Cluster) -> bool {
         let is_known = |topic: &Arc<str>| cluster.metadata.topic(topic).is_some_and(|topic| topic.error.is_some());
-        self.led.as_ref().is_none_or(|led| led.topics.iter().all(is_known))
+        self.leader_state.as_ref().is_none_or(|leader_state| leader_state.topics.iter().all(is_known))
     }
 
     /// Returns the current partition counts of the group's topics.
-    fn counts(led: &Led, cluster: &Cluster) -> PartitionCounts {
+    fn counts(leader_state: &LeaderState, cluster: &Cluster) -> PartitionCounts {
         let count = |topic: &Arc<str>| {
             let known = cluster.metadata.topic(topic)?;
             let is_gone = known.error == Some(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
             let count = i32::try_from(known.partitions.len()).unwrap_or(i32::MAX);
             (count > 0 && !is_gone).then(|| (topic.clone(), count))
         };
-        led.topics.iter().filter_map(count).collect()
+        leader_state.topics.iter().filter_map(count).collect()
     }
 
     /// Records the partition counts, to detect later changes.
-    fn watch(&mut self, cluster: &Cluster) {
-        if let Some(led) = &mut self.led {
-            (led.counts, led.seen_changes) = (Self::counts(led, cluster), cluster.changes);
+    fn snapshot_topics(&mut self, cluster: &Cluster) {
+        if let Some(leader_state) = &mut self.leader_state {
+            (leader_state.counts, leader_state.seen_changes) = (Self::counts(leader_state, cluster), cluster.changes);
         }
     }
 
     /// Runs the assignor and moves to [`Phase::Syncing`].
     fn assign(&mut self, cluster: &Cluster) {
         let Phase::Assigning { members, .. } = &self.phase else { unreachable!("only a leader assigns") };
-        let led = self.led.as_ref().expect("a leader knows the topics of its group");
-        let assigned = self.assignor.assign(members, &Self::counts(led, cluster));
+        let leader_state = self.leader_state.as_ref().expect("a leader knows the topics of its group");
+        let assigned = self.assignor.assign(members, &Self::counts(leader_state, cluster));
         let encoded = members.iter().zip(&assigned).map(|(member, of)| (member.id.clone(), encode_assignment(of)));
         self.phase = Phase::Syncing { assignments: encoded.collect() };
-        self.watch(cluster);
+        self.snapshot_topics(cluster);
     }
 
     fn send_sync(
@@ -189,17 +189,17 @@ impl GroupMember {
             protocol_name: Some(self.assignor.name()),
             assignments: (&assignments).into(),
         };
-        let deadline = self.long_deadline(now, cluster);
-        self.ask(now, cluster, ApiKey::SyncGroup, i16::MAX, deadline, |header| encode_request(header, &request))
+        let deadline = self.rebalance_deadline(now, cluster);
+        self.send(now, cluster, ApiKey::SyncGroup, i16::MAX, deadline, |header| encode_request(header, &request))
     }
 
-    pub(super) fn synced(&mut self, now: Duration, answer: &Answer) -> Result<ErrorCode, GroupError> {
-        let garbled = |error| nonsense(ApiKey::SyncGroup, error);
-        let response: SyncGroupResponse<'_> = answer.decode().map_err(garbled)?;
+    pub(super) fn handle_sync_response(&mut self, now: Duration, response: &Response) -> Result<ErrorCode, GroupError> {
+        let undecodable = |error| malformed(ApiKey::SyncGroup, error);
+        let response: SyncGroupResponse<'_> = response.decode().map_err(undecodable)?;
         if !response.error_code.is_none() {
             return Ok(response.error_code);
         }
-        let assigned = decode_assignment(response.assignment).map_err(garbled)?;
+        let assigned = decode_assignment(response.assignment).map_err(undecodable)?;
         if !assigned.iter().all(|(topic, _)| self.topics.contains(topic)) {
             // A static member that restarts with a new subscription first receives its old assignment.
             return Ok(ErrorCode::REBALANCE_IN_PROGRESS);
@@ -207,27 +207,27 @@ impl GroupMember {
         self.assigned_by = Some(self.generation);
         self.heartbeat_at = now + self.config.heartbeat_interval;
         self.commit_at = now + self.config.commit_interval.unwrap_or_default();
-        let gone: Partitions = self.owned.keys().filter(|place| !assigned.contains(*place)).cloned().collect();
-        let added: Vec<_> = assigned.into_iter().filter(|place| !self.owned.contains_key(place)).collect();
-        self.owned.extend(added.iter().map(|place| (place.clone(), Owned::default())));
-        self.tell(GroupEvent::Assigned(added));
-        if gone.is_empty() {
+        let revoked: Partitions = self.owned.keys().filter(|key| !assigned.contains(*key)).cloned().collect();
+        let added: Vec<_> = assigned.into_iter().filter(|key| !self.owned.contains_key(key)).collect();
+        self.owned.extend(added.iter().map(|key| (key.clone(), OwnedPartition::default())));
+        self.emit(GroupEvent::Assigned(added));
+        if revoked.is_empty() {
             self.phase = Phase::Stable;
         } else {
             // Revoke, then rejoin so that the partitions can be reassigned (KIP-429).
             self.reason = "partitions were revoked";
-            self.begin_giving_up(now, gone);
+            self.begin_revoke(now, revoked);
         }
         Ok(ErrorCode::NONE)
     }
 
     /// Sends heartbeats. The leader also rejoins when partition counts change.
     fn keep_alive(&mut self, now: Duration, cluster: &mut Cluster, consumer: &mut Consumer) {
-        if let Some(led) = &mut self.led
-            && led.seen_changes != cluster.changes
+        if let Some(leader_state) = &mut self.leader_state
+            && leader_state.seen_changes != cluster.changes
         {
-            led.seen_changes = cluster.changes;
-            if Self::counts(led, cluster) != led.counts {
+            leader_state.seen_changes = cluster.changes;
+            if Self::counts(leader_state, cluster) != leader_state.counts {
                 return self.rejoin(now, "topic metadata changed");
             }
         }
@@ -242,7 +242,7 @@ impl GroupMember {
         };
         let deadline = cluster.request_deadline(now);
         let sent =
-            self.ask(now, cluster, ApiKey::Heartbeat, i16::MAX, deadline, |header| encode_request(header, &request));
+            self.send(now, cluster, ApiKey::Heartbeat, i16::MAX, deadline, |header| encode_request(header, &request));
         match sent {
             Ok(None) => {}
             Ok(serial) => {
@@ -254,8 +254,8 @@ impl GroupMember {
         }
     }
 
-    pub(super) fn heartbeat_answered(answer: &Answer) -> Result<ErrorCode, GroupError> {
-        let response: HeartbeatResponse = answer.decode().map_err(|error| nonsense(ApiKey::Heartbeat, error))?;
+    pub(super) fn handle_heartbeat_response(response: &Response) -> Result<ErrorCode, GroupError> {
+        let response: HeartbeatResponse = response.decode().map_err(|error| malformed(ApiKey::Heartbeat, error))?;
         Ok(response.error_code)
     }
 
@@ -266,29 +266,29 @@ impl GroupMember {
             reason: Some("the consumer is being closed"),
         };
         let deadline = cluster.request_deadline(now);
-        self.ask(now, cluster, ApiKey::LeaveGroup, i16::MAX, deadline, |header| {
-            let takes_many = header.request_api_version >= LEAVE_MANY;
+        self.send(now, cluster, ApiKey::LeaveGroup, i16::MAX, deadline, |header| {
+            let is_batched = header.request_api_version >= BATCHED_LEAVE_VERSION;
             let members = [member];
             let request = LeaveGroupRequest {
                 group_id: &self.config.group_id,
-                member_id: if takes_many { "" } else { &self.member_id },
-                members: if takes_many { (&members).into() } else { Array::EMPTY },
+                member_id: if is_batched { "" } else { &self.member_id },
+                members: if is_batched { (&members).into() } else { Array::EMPTY },
             };
             encode_request(header, &request)
         })
     }
 
     /// Completes leaving, unless the error is retriable.
-    pub(super) fn farewell_answered(
+    pub(super) fn handle_leave_response(
         &mut self,
         cluster: &mut Cluster,
-        answer: &Answer,
+        response: &Response,
     ) -> Result<ErrorCode, GroupError> {
-        let error = answer.decode::<LeaveGroupResponse<'_>>().map_or(ErrorCode::NONE, |response| response.error_code);
-        if matches!(verdict(error), Verdict::Again | Verdict::Elsewhere) {
+        let error = response.decode::<LeaveGroupResponse<'_>>().map_or(ErrorCode::NONE, |response| response.error_code);
+        if matches!(classify(error), ErrorAction::Retry | ErrorAction::Rediscover) {
             return Ok(error);
         }
-        self.left(cluster, GroupError::Refused(ApiKey::LeaveGroup, error));
+        self.finish_leave(cluster, GroupError::Rejected(ApiKey::LeaveGroup, error));
         Ok(ErrorCode::NONE)
     }
 }
@@ -298,7 +298,7 @@ fn members(response: &JoinGroupResponse<'_>) -> Result<Vec<Member>, GroupError> 
     let bytes: usize = response.members.iter().map(|member| member.metadata.len()).sum();
     if response.members.len() > GROUP_MEMBERS_MAX || bytes > GROUP_METADATA_BYTES_MAX {
         let reason = format!("group too large: {} members with {bytes} bytes of metadata", response.members.len());
-        return Err(nonsense(ApiKey::JoinGroup, reason));
+        return Err(malformed(ApiKey::JoinGroup, reason));
     }
     let member = |member: corelog_wire::api::join_group::JoinGroupResponseMember<'_>| Member {
         id: member.member_id.to_owned(),

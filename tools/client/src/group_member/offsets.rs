@@ -12,37 +12,37 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 use corelog_wire::ids::TopicId;
 
-use super::coordinator::{Verdict, nonsense, verdict};
+use super::coordinator::{ErrorAction, classify, malformed};
 use super::{GroupError, GroupEvent, GroupMember, NextOffsets, Phase};
 use crate::cluster::Cluster;
-use crate::connection::Answer;
+use crate::connection::Response;
 use crate::consumer::{Consumer, Position};
-use crate::groups::{self, NamedPartitions, TopicName};
+use crate::groups::{self, TopicPartitions, TopicRef};
 
 /// Last OffsetCommit and OffsetFetch version that identifies topics by name.
 const BY_NAME_MAX: i16 = 9;
 
 impl GroupMember {
     /// Returns whether the member has a generation and no blocking request is in flight.
-    fn may_ask_offsets(&self) -> bool {
-        let is_in_generation = matches!(self.phase, Phase::Stable | Phase::GivingUp { .. } | Phase::Leaving { .. })
+    fn can_send_offset_requests(&self) -> bool {
+        let is_in_generation = matches!(self.phase, Phase::Stable | Phase::Revoking { .. } | Phase::Leaving { .. })
             && self.generation >= 0;
-        is_in_generation && self.step.is_none()
+        is_in_generation && self.phase_request.is_none()
     }
 
     /// Fetches the committed offsets of newly assigned partitions.
     pub(super) fn fetch_offsets(&mut self, now: Duration, cluster: &mut Cluster) {
-        if self.fetch.is_some() || !self.may_ask_offsets() || matches!(self.phase, Phase::Leaving { .. }) {
+        if self.fetch.is_some() || !self.can_send_offset_requests() || matches!(self.phase, Phase::Leaving { .. }) {
             return;
         }
-        let wanted = self.owned.iter().filter(|(_, owned)| !owned.is_placed).map(|(place, _)| place);
-        let (topics, version_max) = named(cluster, wanted);
+        let wanted = self.owned.iter().filter(|(_, owned)| !owned.has_position).map(|(key, _)| key);
+        let (topics, version_max) = group_by_topic(cluster, wanted);
         if topics.is_empty() {
             return;
         }
         let group = &self.config.group_id;
         let deadline = cluster.request_deadline(now);
-        let sent = self.ask(now, cluster, ApiKey::OffsetFetch, version_max, deadline, |header| {
+        let sent = self.send(now, cluster, ApiKey::OffsetFetch, version_max, deadline, |header| {
             groups::encode_offset_fetch(header, group, Some(&topics), true)
         });
         // Any coordinator that supports JoinGroup also supports OffsetFetch.
@@ -52,37 +52,37 @@ impl GroupMember {
         }
     }
 
-    pub(super) fn offsets_fetched(
+    pub(super) fn handle_offset_fetch_response(
         &mut self,
         cluster: &mut Cluster,
         consumer: &mut Consumer,
-        answer: &Answer,
+        response: &Response,
     ) -> Result<ErrorCode, GroupError> {
-        let fetched = groups::read_offset_fetch(answer).map_err(|error| nonsense(ApiKey::OffsetFetch, error))?;
+        let fetched = groups::read_offset_fetch(response).map_err(|error| malformed(ApiKey::OffsetFetch, error))?;
         if !fetched.error.is_none() {
             return Ok(fetched.error);
         }
         let mut worst = ErrorCode::NONE;
-        for line in fetched.partitions {
-            let topic: Option<Arc<str>> = match &line.topic {
-                TopicName::Name(name) => Some(name.as_str().into()),
-                TopicName::Id(id) => {
+        for entry in fetched.partitions {
+            let topic: Option<Arc<str>> = match &entry.topic {
+                TopicRef::Name(name) => Some(name.as_str().into()),
+                TopicRef::Id(id) => {
                     self.topics.iter().find(|topic| cluster.metadata.topic_id(topic) == Some(*id)).cloned()
                 }
             };
-            let Some(place) = topic.map(|topic| (topic, line.partition)) else { continue };
-            let Some(owned) = self.owned.get_mut(&place).filter(|owned| !owned.is_placed) else { continue };
-            if !line.error.is_none() {
-                worst = line.error;
+            let Some(key) = topic.map(|topic| (topic, entry.partition)) else { continue };
+            let Some(owned) = self.owned.get_mut(&key).filter(|owned| !owned.has_position) else { continue };
+            if !entry.error.is_none() {
+                worst = entry.error;
                 continue;
             }
-            owned.is_placed = true;
-            owned.topic_id = cluster.metadata.topic_id(&place.0).unwrap_or_default();
-            owned.committed = (line.offset >= 0).then_some(line.offset);
+            owned.has_position = true;
+            owned.topic_id = cluster.metadata.topic_id(&key.0).unwrap_or_default();
+            owned.committed = (entry.offset >= 0).then_some(entry.offset);
             let position = owned.committed.map_or(self.config.reset, Position::Offset);
-            consumer.assign(cluster, &place.0, place.1, position);
+            consumer.assign(cluster, &key.0, key.1, position);
         }
-        if self.owned.values().any(|owned| !owned.is_placed) && worst.is_none() {
+        if self.owned.values().any(|owned| !owned.has_position) && worst.is_none() {
             // Retry the partitions that the response omitted.
             worst = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
         }
@@ -95,12 +95,12 @@ impl GroupMember {
     /// Commits the processed offsets if a commit is due.
     pub(super) fn commit_offsets(&mut self, now: Duration, cluster: &mut Cluster) {
         let is_due = match self.phase {
-            Phase::GivingUp { has_committed, .. } | Phase::Leaving { has_committed, .. } => {
+            Phase::Revoking { has_committed, .. } | Phase::Leaving { has_committed, .. } => {
                 !has_committed && self.config.commit_interval.is_some()
             }
             _ => self.config.commit_interval.is_some() && self.commit_at <= now,
         };
-        if self.commit.is_some() || !(is_due || self.is_commit_wanted) || !self.may_ask_offsets() {
+        if self.commit.is_some() || !(is_due || self.is_commit_wanted) || !self.can_send_offset_requests() {
             return;
         }
         for ((topic, _), owned) in &mut self.owned {
@@ -112,16 +112,16 @@ impl GroupMember {
         }
         let next_at = now + self.config.commit_interval.unwrap_or_default();
         let uncommitted: BTreeMap<(Arc<str>, i32), (i64, i32)> =
-            self.owned.iter().filter_map(|(place, owned)| Some((place.clone(), owned.uncommitted()?))).collect();
+            self.owned.iter().filter_map(|(key, owned)| Some((key.clone(), owned.uncommitted()?))).collect();
         if uncommitted.is_empty() {
             (self.commit_at, self.is_commit_wanted) = (next_at, false);
             return;
         }
-        let (topics, version_max) = named(cluster, uncommitted.keys());
-        let lines: Vec<Vec<OffsetCommitRequestPartition<'_>>> = topics
+        let (topics, version_max) = group_by_topic(cluster, uncommitted.keys());
+        let entries: Vec<Vec<OffsetCommitRequestPartition<'_>>> = topics
             .iter()
             .map(|topic| {
-                let line = |partition: &i32| {
+                let entry = |partition: &i32| {
                     let (offset, leader_epoch) = uncommitted[&(topic.name.clone(), *partition)];
                     OffsetCommitRequestPartition {
                         partition_index: *partition,
@@ -130,16 +130,16 @@ impl GroupMember {
                         committed_metadata: Some(""),
                     }
                 };
-                topic.partitions.iter().map(line).collect()
+                topic.partitions.iter().map(entry).collect()
             })
             .collect();
         let topics: Vec<_> = topics
             .iter()
-            .zip(&lines)
-            .map(|(NamedPartitions { name, id, .. }, lines)| OffsetCommitRequestTopic {
+            .zip(&entries)
+            .map(|(TopicPartitions { name, id, .. }, entries)| OffsetCommitRequestTopic {
                 name,
                 topic_id: *id,
-                partitions: lines.into(),
+                partitions: entries.into(),
             })
             .collect();
         let request = OffsetCommitRequest {
@@ -152,36 +152,40 @@ impl GroupMember {
         };
         let deadline = cluster.request_deadline(now);
         let sent = self
-            .ask(now, cluster, ApiKey::OffsetCommit, version_max, deadline, |header| encode_request(header, &request));
+            .send(now, cluster, ApiKey::OffsetCommit, version_max, deadline, |header| encode_request(header, &request));
         match sent {
             Ok(Some(serial)) => {
                 self.next_serial += 1;
                 (self.commit_at, self.is_commit_wanted) = (next_at, false);
-                let offsets = uncommitted.into_iter().map(|(place, (offset, _))| (place, offset)).collect();
+                let offsets = uncommitted.into_iter().map(|(key, (offset, _))| (key, offset)).collect();
                 self.commit = Some((serial, offsets));
             }
             Ok(None) => {}
             Err(error) => {
                 (self.commit_at, self.is_commit_wanted) = (next_at, false);
-                self.settle_for_uncommitted();
-                self.tell(GroupEvent::CommitFailed(error));
+                self.abandon_commit();
+                self.emit(GroupEvent::CommitFailed(error));
             }
         }
     }
 
-    pub(super) fn committed(&mut self, answer: &Answer, offsets: &NextOffsets) -> Result<ErrorCode, GroupError> {
+    pub(super) fn handle_commit_response(
+        &mut self,
+        response: &Response,
+        offsets: &NextOffsets,
+    ) -> Result<ErrorCode, GroupError> {
         let response: OffsetCommitResponse<'_> =
-            answer.decode().map_err(|error| nonsense(ApiKey::OffsetCommit, error))?;
+            response.decode().map_err(|error| malformed(ApiKey::OffsetCommit, error))?;
         let errors = response.topics.iter().flat_map(|topic| topic.partitions).map(|partition| partition.error_code);
         let mut errors = errors.filter(|error| !error.is_none());
         let Some(first) = errors.next() else {
-            for (place, offset) in offsets {
-                if let Some(owned) = self.owned.get_mut(place) {
+            for (key, offset) in offsets {
+                if let Some(owned) = self.owned.get_mut(key) {
                     owned.committed = Some(*offset);
                 }
             }
             // A cooperative member keeps consuming, so stop after one commit.
-            if let Phase::GivingUp { what, has_committed, .. } = &mut self.phase
+            if let Phase::Revoking { revoked: what, has_committed, .. } = &mut self.phase
                 && what.is_empty()
             {
                 *has_committed = true;
@@ -189,32 +193,32 @@ impl GroupMember {
             return Ok(ErrorCode::NONE);
         };
         // Membership errors take precedence over partition errors.
-        let is_of_member = |error: &ErrorCode| {
-            matches!(verdict(*error), Verdict::Elsewhere | Verdict::Rejoin | Verdict::Forgotten { .. })
+        let is_membership_error = |error: &ErrorCode| {
+            matches!(classify(*error), ErrorAction::Rediscover | ErrorAction::Rejoin | ErrorAction::Evicted { .. })
                 || *error == ErrorCode::FENCED_INSTANCE_ID
         };
-        let error = std::iter::once(first).chain(errors).find(is_of_member).unwrap_or(first);
-        let is_of_topic = matches!(error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
-        match verdict(error) {
+        let error = std::iter::once(first).chain(errors).find(is_membership_error).unwrap_or(first);
+        let is_unknown_topic = matches!(error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
+        match classify(error) {
             // Retry once the leader's SyncGroup completes the rebalance. A leaving leader never sends one.
-            Verdict::Rejoin if matches!(self.phase, Phase::Leaving { .. }) && self.led.is_none() => {
-                self.refusal = Some(error);
+            ErrorAction::Rejoin if matches!(self.phase, Phase::Leaving { .. }) && self.leader_state.is_none() => {
+                self.rejection = Some(error);
             }
-            Verdict::Rejoin => {
+            ErrorAction::Rejoin => {
                 if matches!(self.phase, Phase::Leaving { .. }) {
-                    self.tell(GroupEvent::CommitFailed(GroupError::Refused(ApiKey::OffsetCommit, error)));
+                    self.emit(GroupEvent::CommitFailed(GroupError::Rejected(ApiKey::OffsetCommit, error)));
                 }
-                self.settle_for_uncommitted();
+                self.abandon_commit();
             }
-            Verdict::Fatal if is_of_member(&error) => {}
+            ErrorAction::Fatal if is_membership_error(&error) => {}
             // Do not delay revoking or leaving for a non-retriable error or a deleted topic.
-            Verdict::Fatal => {
-                self.settle_for_uncommitted();
-                self.tell(GroupEvent::CommitFailed(GroupError::Refused(ApiKey::OffsetCommit, error)));
+            ErrorAction::Fatal => {
+                self.abandon_commit();
+                self.emit(GroupEvent::CommitFailed(GroupError::Rejected(ApiKey::OffsetCommit, error)));
                 return Ok(ErrorCode::NONE);
             }
-            Verdict::Again if is_of_topic => {
-                self.settle_for_uncommitted();
+            ErrorAction::Retry if is_unknown_topic => {
+                self.abandon_commit();
                 return Ok(ErrorCode::NONE);
             }
             // Retry after the backoff.
@@ -224,8 +228,8 @@ impl GroupMember {
     }
 
     /// Lets revoking or leaving proceed without a successful commit.
-    fn settle_for_uncommitted(&mut self) {
-        if let Phase::GivingUp { has_committed, .. } | Phase::Leaving { has_committed, .. } = &mut self.phase {
+    fn abandon_commit(&mut self) {
+        if let Phase::Revoking { has_committed, .. } | Phase::Leaving { has_committed, .. } = &mut self.phase {
             *has_committed = true;
         }
     }
@@ -233,12 +237,15 @@ impl GroupMember {
 
 /// Groups partitions by topic. Also returns the highest usable API version, which depends on whether all topic ids are
 /// known.
-fn named<'a>(cluster: &Cluster, places: impl Iterator<Item = &'a (Arc<str>, i32)>) -> (Vec<NamedPartitions>, i16) {
+fn group_by_topic<'a>(
+    cluster: &Cluster,
+    keys: impl Iterator<Item = &'a (Arc<str>, i32)>,
+) -> (Vec<TopicPartitions>, i16) {
     let with_id = |(name, partitions): (&Arc<str>, Vec<i32>)| {
         let id = cluster.metadata.topic_id(name).unwrap_or(TopicId::ZERO);
-        NamedPartitions { name: name.clone(), id, partitions }
+        TopicPartitions { name: name.clone(), id, partitions }
     };
-    let topics: Vec<_> = super::subscription::by_topic(places).into_iter().map(with_id).collect();
+    let topics: Vec<_> = super::subscription::by_topic(keys).into_iter().map(with_id).collect();
     let version_max = if topics.iter().all(|topic| !topic.id.is_zero()) { i16::MAX } else { BY_NAME_MAX };
     (topics, version_max)
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch, advance_sequence};
 
-use super::{Identity, ProducerConfig};
+use super::{ProducerConfig, ProducerIdState};
 use crate::cluster::Cluster;
 
 /// Byte positions of record batch header fields.
@@ -47,21 +47,21 @@ pub(super) struct Batch {
     /// Whether any attempt had an unknown outcome.
     pub(super) may_be_written: bool,
     /// Whether the connection failed during the last attempt.
-    pub(super) was_cut_off: bool,
-    pub(super) tries: u32,
+    pub(super) was_disconnected: bool,
+    pub(super) attempts: u32,
     /// Producer id and base sequence, once assigned.
-    number: Option<(i64, i32)>,
+    sequencing: Option<(i64, i32)>,
     content: Content,
 }
 
 impl Batch {
     /// Returns the start of the delivery timeout. For an unsent batch, that is no earlier than `progress`.
-    pub(super) fn waits_since(&self, progress: Duration) -> Duration {
-        if self.tries == 0 { self.opened_at.max(progress) } else { self.opened_at }
+    pub(super) fn timeout_start(&self, progress: Duration) -> Duration {
+        if self.attempts == 0 { self.opened_at.max(progress) } else { self.opened_at }
     }
 
-    pub(super) fn has_number(&self) -> bool {
-        self.number.is_some()
+    pub(super) fn has_sequence(&self) -> bool {
+        self.sequencing.is_some()
     }
 
     /// Returns the encoded batch. Panics if it has not been built yet.
@@ -73,7 +73,7 @@ impl Batch {
     }
 
     /// Splits the batch in half, preserving sequence numbers. Returns `None` for a single record or an unbuilt batch.
-    pub(super) fn halves(&self, config: &ProducerConfig) -> Option<(Self, Self)> {
+    pub(super) fn split(&self, config: &ProducerConfig) -> Option<(Self, Self)> {
         let Content::Built(bytes) = &self.content else { return None };
         let first_count = self.tokens.len() / 2;
         if first_count == 0 {
@@ -81,11 +81,11 @@ impl Batch {
         }
         let (batch, _) = RecordBatch::split_from(bytes).expect("a locally built batch is valid");
         let payload = batch.decompressed_payload(usize::MAX).expect("a locally built batch is valid");
-        let empty = |number, tokens: &[u64]| Self {
+        let empty = |sequencing, tokens: &[u64]| Self {
             record_bytes: 0,
             tokens: tokens.to_vec(),
             last_failure: None,
-            number,
+            sequencing,
             content: Content::Open(Box::new(
                 BatchBuilder::new().compression(config.compression, config.compression_level),
             )),
@@ -93,19 +93,19 @@ impl Batch {
         };
         let (first_tokens, second_tokens) = self.tokens.split_at(first_count);
         let advanced = |(id, sequence)| (id, advance_sequence(sequence, first_count as i32));
-        let mut halves = [empty(self.number, first_tokens), empty(self.number.map(advanced), second_tokens)];
+        let mut split = [empty(self.sequencing, first_tokens), empty(self.sequencing.map(advanced), second_tokens)];
         for (index, record) in batch.records(&payload).enumerate() {
             let record = record.expect("a locally built batch is valid");
             let headers: Vec<_> = record.headers.collect();
             let record =
                 NewRecord { timestamp: record.timestamp, key: record.key, value: record.value, headers: &headers };
-            let half = &mut halves[usize::from(index >= first_count)];
+            let half = &mut split[usize::from(index >= first_count)];
             half.record_bytes += record_size(&record);
             if let Content::Open(builder) = &mut half.content {
                 builder.append(&record);
             }
         }
-        Some(halves.into())
+        Some(split.into())
     }
 
     fn record_count(&self) -> i32 {
@@ -115,7 +115,7 @@ impl Batch {
 
 /// The unsent batches of one partition.
 #[derive(Debug)]
-pub(super) struct Lane {
+pub(super) struct PartitionQueue {
     pub(super) topic: Arc<str>,
     pub(super) partition: i32,
     open: Option<Batch>,
@@ -127,15 +127,15 @@ pub(super) struct Lane {
     pub(super) is_backing_off: bool,
     next_sequence: i32,
     /// Whether a batch was acknowledged under the current producer id.
-    is_known: bool,
+    has_ack: bool,
     /// Time of the last acknowledgement.
-    taken_at: Duration,
-    newest_taken: u64,
+    acked_at: Duration,
+    newest_acked: u64,
     /// Whether the last batch failed with a retriable error.
-    pub(super) is_refused: bool,
+    pub(super) is_rejected: bool,
 }
 
-impl Lane {
+impl PartitionQueue {
     pub(super) fn new(topic: Arc<str>, partition: i32) -> Self {
         Self {
             topic,
@@ -146,10 +146,10 @@ impl Lane {
             is_queued: false,
             is_backing_off: false,
             next_sequence: 0,
-            is_known: false,
-            taken_at: Duration::ZERO,
-            newest_taken: 0,
-            is_refused: false,
+            has_ack: false,
+            acked_at: Duration::ZERO,
+            newest_acked: 0,
+            is_rejected: false,
         }
     }
 
@@ -199,9 +199,9 @@ impl Lane {
             tokens: Vec::new(),
             last_failure: None,
             may_be_written: false,
-            was_cut_off: false,
-            tries: 0,
-            number: None,
+            was_disconnected: false,
+            attempts: 0,
+            sequencing: None,
             content: Content::Open(Box::new(
                 BatchBuilder::new().compression(config.compression, config.compression_level),
             )),
@@ -228,37 +228,37 @@ impl Lane {
     /// accept the second, since a new producer may start at any sequence.
     pub(super) fn can_send(&self, config: &ProducerConfig) -> bool {
         let Some(next) = self.waiting.front() else { return false };
-        let goes_alone = next.tries > 0 || !self.is_known;
-        !self.is_backing_off && self.in_flight < if goes_alone { 1 } else { config.requests_in_flight }
+        let no_pipelining = next.attempts > 0 || !self.has_ack;
+        !self.is_backing_off && self.in_flight < if no_pipelining { 1 } else { config.requests_in_flight }
     }
 
-    pub(super) fn taken(&mut self, now: Duration, serial: u64) {
-        (self.is_known, self.is_refused, self.taken_at) = (true, false, now);
-        self.newest_taken = self.newest_taken.max(serial);
+    pub(super) fn record_ack(&mut self, now: Duration, serial: u64) {
+        (self.has_ack, self.is_rejected, self.acked_at) = (true, false, now);
+        self.newest_acked = self.newest_acked.max(serial);
     }
 
     /// Returns whether a later batch was acknowledged, so that resending this one would reorder records.
     pub(super) fn is_overtaken(&self, serial: u64) -> bool {
-        self.newest_taken > serial
+        self.newest_acked > serial
     }
 
     /// Returns the time of the last acknowledgement for this partition or its leader. Unsent batches time out relative
     /// to it, so a slow link or a quota does not expire them.
     pub(super) fn last_progress(&self, cluster: &Cluster, by_broker: &BTreeMap<i32, Duration>) -> Duration {
         let leader = cluster.metadata.leader(&self.topic, self.partition);
-        let of_broker = leader.filter(|_| !self.is_refused).and_then(|(leader, _)| by_broker.get(&leader).copied());
-        self.taken_at.max(of_broker.unwrap_or_default())
+        let of_broker = leader.filter(|_| !self.is_rejected).and_then(|(leader, _)| by_broker.get(&leader).copied());
+        self.acked_at.max(of_broker.unwrap_or_default())
     }
 
     /// Dequeues the next batch, assigns its sequence, encodes it and counts it as in flight.
-    pub(super) fn take_next(&mut self, identity: Identity, progress: Duration) -> Option<Batch> {
+    pub(super) fn take_next(&mut self, identity: ProducerIdState, progress: Duration) -> Option<Batch> {
         let mut batch = self.waiting.pop_front()?;
-        batch.opened_at = batch.waits_since(progress);
+        batch.opened_at = batch.timeout_start(progress);
         let identity = match identity {
-            Identity::Known { id, epoch } => Some((id, epoch)),
+            ProducerIdState::Known { id, epoch } => Some((id, epoch)),
             _ => None,
         };
-        let number = identity.map(|(id, epoch)| match batch.number {
+        let sequencing = identity.map(|(id, epoch)| match batch.sequencing {
             Some((of, sequence)) if of == id => (id, epoch, sequence),
             _ => {
                 let sequence = self.next_sequence;
@@ -267,34 +267,34 @@ impl Lane {
             }
         });
         let old = std::mem::replace(&mut batch.content, Content::Built(Bytes::new()));
-        let bytes = match (old, number) {
+        let bytes = match (old, sequencing) {
             (Content::Open(builder), Some((id, epoch, sequence))) => {
                 builder.producer(id, epoch, sequence).build().into()
             }
             (Content::Open(builder), None) => builder.build().into(),
-            (Content::Built(bytes), Some((id, epoch, sequence))) if batch.number != Some((id, sequence)) => {
+            (Content::Built(bytes), Some((id, epoch, sequence))) if batch.sequencing != Some((id, sequence)) => {
                 renumbered(&bytes, id, epoch, sequence)
             }
             (Content::Built(bytes), _) => bytes,
         };
         batch.content = Content::Built(bytes);
-        batch.number = number.map(|(id, _, sequence)| (id, sequence));
-        batch.tries += 1;
+        batch.sequencing = sequencing.map(|(id, _, sequence)| (id, sequence));
+        batch.attempts += 1;
         self.in_flight += 1;
         Some(batch)
     }
 
     /// Reverses [`Self::take_next`]. The batch keeps its sequence.
-    pub(super) fn untake(&mut self, mut batch: Batch) {
-        batch.tries -= 1;
+    pub(super) fn undo_take(&mut self, mut batch: Batch) {
+        batch.attempts -= 1;
         self.in_flight -= 1;
         self.waiting.push_front(batch);
     }
 
     /// Reinserts a batch for retry, in serial order.
-    pub(super) fn put_back(&mut self, batch: Batch) {
-        let place = self.waiting.partition_point(|waiting| waiting.serial < batch.serial);
-        self.waiting.insert(place, batch);
+    pub(super) fn requeue(&mut self, batch: Batch) {
+        let index = self.waiting.partition_point(|waiting| waiting.serial < batch.serial);
+        self.waiting.insert(index, batch);
     }
 
     /// Returns whether an earlier batch is queued or any batch is in flight.
@@ -303,8 +303,8 @@ impl Lane {
     }
 
     /// Restarts at sequence 0 for a new producer id.
-    pub(super) fn restart_numbers(&mut self) {
-        (self.next_sequence, self.is_known) = (0, false);
+    pub(super) fn reset_sequence(&mut self) {
+        (self.next_sequence, self.has_ack) = (0, false);
     }
 }
 

@@ -9,9 +9,9 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use super::partition_queue::Batch;
-use super::{Acks, DeliveryError, Identity, Producer, Request};
+use super::{Acks, DeliveryError, Producer, ProducerIdState, Request};
 use crate::cluster::{Cluster, Tag};
-use crate::connection::{Answer, ConnectionError};
+use crate::connection::{ConnectionError, Response};
 use crate::limits::{RETRY_BACKOFF, SPLIT_BATCH_BYTES_MIN};
 
 /// First Produce version that identifies topics by id.
@@ -22,8 +22,8 @@ impl Producer {
     pub(super) fn send_to(&mut self, now: Duration, cluster: &mut Cluster, broker: i32) {
         loop {
             let in_flight = self.in_flight.get(&broker).copied().unwrap_or(0);
-            let lanes = self.ready.get(&broker).map_or(0, |lanes| lanes.len());
-            if in_flight >= self.config.requests_in_flight || lanes == 0 || cluster.broker(now, broker).is_none() {
+            let queues = self.ready.get(&broker).map_or(0, |queues| queues.len());
+            if in_flight >= self.config.requests_in_flight || queues == 0 || cluster.broker(now, broker).is_none() {
                 return;
             }
             let batches = self.take_batches(cluster, broker);
@@ -39,20 +39,20 @@ impl Producer {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         for _ in 0..queue.len() {
             let index = *queue.front().expect("counted");
-            if !self.lanes[index].can_send(&self.config) {
+            if !self.queues[index].can_send(&self.config) {
                 // Since it became ready, its batches expired or it started backing off.
                 queue.pop_front();
-                self.lanes[index].is_queued = false;
+                self.queues[index].is_queued = false;
                 continue;
             }
-            let progress = self.lanes[index].last_progress(cluster, &self.taken_at);
-            let batch = self.lanes[index].take_next(self.identity, progress).expect("a sendable queue has a batch");
+            let progress = self.queues[index].last_progress(cluster, &self.acked_at);
+            let batch = self.queues[index].take_next(self.producer_id, progress).expect("a sendable queue has a batch");
             if bytes > 0 && bytes + batch.bytes().len() > self.config.request_bytes_max {
-                self.lanes[index].untake(batch);
+                self.queues[index].undo_take(batch);
                 break;
             }
             queue.pop_front();
-            self.lanes[index].is_queued = false;
+            self.queues[index].is_queued = false;
             bytes += batch.bytes().len();
             taken.push((index, batch));
         }
@@ -61,7 +61,7 @@ impl Producer {
         }
         // Group by topic.
         taken.sort_by(|(a, _), (b, _)| {
-            let key = |index: usize| (&self.lanes[index].topic, self.lanes[index].partition);
+            let key = |index: usize| (&self.queues[index].topic, self.queues[index].partition);
             key(*a).cmp(&key(*b))
         });
         taken
@@ -70,12 +70,12 @@ impl Producer {
     fn send_batches(&mut self, now: Duration, cluster: &mut Cluster, broker: i32, batches: Vec<(usize, Batch)>) {
         let mut topics: Vec<(&str, TopicId, Vec<PartitionProduceData<'_>>)> = Vec::new();
         for (index, batch) in &batches {
-            let lane = &self.lanes[*index];
-            if topics.last().is_none_or(|(name, ..)| *name != &*lane.topic) {
-                let id = cluster.metadata.topic_id(&lane.topic).unwrap_or(TopicId::ZERO);
-                topics.push((&lane.topic, id, Vec::new()));
+            let queue = &self.queues[*index];
+            if topics.last().is_none_or(|(name, ..)| *name != &*queue.topic) {
+                let id = cluster.metadata.topic_id(&queue.topic).unwrap_or(TopicId::ZERO);
+                topics.push((&queue.topic, id, Vec::new()));
             }
-            let data = PartitionProduceData { index: lane.partition, records: Some(batch.bytes()) };
+            let data = PartitionProduceData { index: queue.partition, records: Some(batch.bytes()) };
             topics.last_mut().expect("just pushed").2.push(data);
         }
         let topic_data: Vec<_> = topics
@@ -89,35 +89,37 @@ impl Producer {
             topic_data: (&topic_data).into(),
         };
         let version_max = if topics.iter().all(|(_, id, _)| !id.is_zero()) { i16::MAX } else { BY_ID - 1 };
-        let is_answered = self.config.acks != Acks::None;
+        let expects_response = self.config.acks != Acks::None;
         let deadline = cluster.request_deadline(now);
         let (serial, tag) = (self.next_serial, Tag::Produce(self.next_serial));
         let connection = cluster.broker(now, broker).expect("checked by the caller");
-        let sent = match is_answered || !self.hears_of_writes {
-            true => connection.send(&request, version_max, is_answered.then_some(deadline), tag),
-            false => connection.send_unanswered(&request, version_max, deadline, tag),
+        let sent = match expects_response || !self.tracks_writes {
+            true => connection.send(&request, version_max, expects_response.then_some(deadline), tag),
+            false => connection.send_one_way(&request, version_max, deadline, tag),
         };
         self.next_serial += 1;
         match sent {
-            Ok(_) if is_answered || self.hears_of_writes => {
+            Ok(_) if expects_response || self.tracks_writes => {
                 *self.in_flight.entry(broker).or_default() += 1;
                 self.requests.insert(serial, Request { broker, batches });
             }
-            result => self.conclude(now, cluster, batches, &result.map(|_| -1).map_err(DeliveryError::Unsendable)),
+            result => {
+                self.complete_batches(now, cluster, batches, &result.map(|_| -1).map_err(DeliveryError::Unsendable))
+            }
         }
     }
 
     /// Completes an acks=0 request that has been written to the socket.
-    pub(crate) fn written(&mut self, now: Duration, cluster: &Cluster, serial: u64) {
+    pub(crate) fn handle_written(&mut self, now: Duration, cluster: &Cluster, serial: u64) {
         if let Some(request) = self.requests.remove(&serial) {
             *self.in_flight.get_mut(&request.broker).expect("it was counted") -= 1;
-            self.taken_at.insert(request.broker, now);
-            self.conclude(now, cluster, request.batches, &Ok(-1));
+            self.acked_at.insert(request.broker, now);
+            self.complete_batches(now, cluster, request.batches, &Ok(-1));
         }
     }
 
     /// Completes batches that will get no response.
-    fn conclude(
+    fn complete_batches(
         &mut self,
         now: Duration,
         cluster: &Cluster,
@@ -125,25 +127,25 @@ impl Producer {
         result: &Result<i64, DeliveryError>,
     ) {
         for (index, batch) in batches {
-            self.lanes[index].in_flight -= 1;
-            self.lanes[index].taken(now, batch.serial);
+            self.queues[index].in_flight -= 1;
+            self.queues[index].record_ack(now, batch.serial);
             self.deliver(index, batch, result.clone());
             self.enqueue(cluster, index);
         }
     }
 
     /// Handles a Produce response or the failure of its connection.
-    pub(crate) fn answered(
+    pub(crate) fn handle_response(
         &mut self,
         now: Duration,
         cluster: &mut Cluster,
         serial: u64,
-        result: &Result<Answer, ConnectionError>,
+        result: &Result<Response, ConnectionError>,
     ) {
         let Some(request) = self.requests.remove(&serial) else { return };
         *self.in_flight.get_mut(&request.broker).expect("it was counted") -= 1;
         for (index, _) in &request.batches {
-            self.lanes[*index].in_flight -= 1;
+            self.queues[*index].in_flight -= 1;
         }
         let response = match result {
             Ok(answer) => answer.decode::<ProduceResponse<'_>>().map_err(|error| error.to_string()),
@@ -155,23 +157,23 @@ impl Producer {
                 topic.partition_responses.iter().map(move |partition| (topic.name, topic.topic_id, partition))
             })
         };
-        let mut answers = all();
-        let mut lanes = Vec::with_capacity(request.batches.len());
+        let mut responses = all();
+        let mut queues = Vec::with_capacity(request.batches.len());
         for (index, mut batch) in request.batches {
-            let lane = &self.lanes[index];
-            let id = cluster.metadata.topic_id(&lane.topic);
-            let is_its = |(name, topic_id, partition): &(&str, TopicId, PartitionProduceResponse<'_>)| {
-                partition.index == lane.partition && (**name == *lane.topic || Some(*topic_id) == id)
+            let queue = &self.queues[index];
+            let id = cluster.metadata.topic_id(&queue.topic);
+            let is_match = |(name, topic_id, partition): &(&str, TopicId, PartitionProduceResponse<'_>)| {
+                partition.index == queue.partition && (**name == *queue.topic || Some(*topic_id) == id)
             };
-            let found = answers.next().filter(&is_its).or_else(|| all().find(&is_its));
+            let found = responses.next().filter(&is_match).or_else(|| all().find(&is_match));
             match (&response, found) {
                 (Ok(_), Some((.., partition))) => {
                     if partition.error_code.is_none() {
-                        self.taken_at.insert(request.broker, now);
+                        self.acked_at.insert(request.broker, now);
                     }
-                    batch.may_be_written |= !is_refused_unwritten(partition.error_code);
-                    batch.was_cut_off = false;
-                    self.settle(now, cluster, index, batch, &partition);
+                    batch.may_be_written |= !is_definitely_unwritten(partition.error_code);
+                    batch.was_disconnected = false;
+                    self.handle_partition_response(now, cluster, index, batch, &partition);
                 }
                 (unknown, _) => {
                     let reason = unknown.as_ref().err().cloned();
@@ -179,41 +181,42 @@ impl Producer {
                     batch.may_be_written = true;
                     let size = batch.bytes().len();
                     // Brokers close the connection on oversized requests, so further retries are futile.
-                    let is_hung_up_on = matches!(result, Err(ConnectionError::Broken(_)));
-                    let was_cut_off = std::mem::replace(&mut batch.was_cut_off, is_hung_up_on);
-                    if is_hung_up_on && was_cut_off && size > self.config.request_bytes_max {
-                        self.give_up(now, index, batch, DeliveryError::TooLarge(size, reason));
+                    let is_disconnected = matches!(result, Err(ConnectionError::Broken(_)));
+                    let was_disconnected = std::mem::replace(&mut batch.was_disconnected, is_disconnected);
+                    if is_disconnected && was_disconnected && size > self.config.request_bytes_max {
+                        self.fail_batch(now, index, batch, DeliveryError::TooLarge(size, reason));
                     } else {
                         self.retry(now, index, batch, reason);
                     }
                 }
             }
-            lanes.push(index);
+            queues.push(index);
         }
-        for index in lanes {
+        for index in queues {
             self.enqueue(cluster, index);
         }
     }
 
     /// Delivers, retries, splits or fails a batch according to its error code.
-    fn settle(
+    fn handle_partition_response(
         &mut self,
         now: Duration,
         cluster: &mut Cluster,
         index: usize,
         batch: Batch,
-        answer: &PartitionProduceResponse<'_>,
+        response: &PartitionProduceResponse<'_>,
     ) {
-        let error = answer.error_code;
+        let error = response.error_code;
         match error {
             // A duplicate means that an earlier attempt was written (KIP-98).
             ErrorCode::NONE | ErrorCode::DUPLICATE_SEQUENCE_NUMBER => {
-                self.lanes[index].taken(now, batch.serial);
-                self.deliver(index, batch, Ok(answer.base_offset));
+                self.queues[index].record_ack(now, batch.serial);
+                self.deliver(index, batch, Ok(response.base_offset));
             }
             // An earlier batch must be retried first, or has failed and a new producer id is pending.
             ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
-                if self.lanes[index].has_older(batch.serial) || !matches!(self.identity, Identity::Known { .. }) =>
+                if self.queues[index].has_older(batch.serial)
+                    || !matches!(self.producer_id, ProducerIdState::Known { .. }) =>
             {
                 self.retry(now, index, batch, error.to_string());
             }
@@ -226,45 +229,45 @@ impl Producer {
             ErrorCode::UNKNOWN_PRODUCER_ID
             | ErrorCode::INVALID_PRODUCER_EPOCH
             | ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER
-                if !batch.may_be_written && !self.lanes[index].is_overtaken(batch.serial) =>
+                if !batch.may_be_written && !self.queues[index].is_overtaken(batch.serial) =>
             {
-                if matches!(self.identity, Identity::Known { .. }) {
-                    self.identity = Identity::Missing { not_before: now };
+                if matches!(self.producer_id, ProducerIdState::Known { .. }) {
+                    self.producer_id = ProducerIdState::Missing { not_before: now };
                 }
                 self.retry(now, index, batch, error.to_string());
             }
             _ if error.is_retriable() => {
-                self.lanes[index].is_refused = true;
+                self.queues[index].is_rejected = true;
                 cluster.metadata.mark_stale();
                 self.retry(now, index, batch, error.to_string());
             }
             _ => {
-                let record = answer.record_errors.iter().find_map(|record| record.batch_index_error_message);
-                let words = record.or(answer.error_message).map(str::to_owned);
-                self.give_up(now, index, batch, DeliveryError::Refused(error, words));
+                let record = response.record_errors.iter().find_map(|record| record.batch_index_error_message);
+                let message = record.or(response.error_message).map(str::to_owned);
+                self.fail_batch(now, index, batch, DeliveryError::Rejected(error, message));
             }
         }
     }
 
     /// Retries a batch as two halves and lowers the batch size.
     fn split(&mut self, now: Duration, index: usize, batch: &Batch) {
-        let (first, second) = batch.halves(&self.config).expect("the batch is built and has several records");
+        let (first, second) = batch.split(&self.config).expect("the batch is built and has several records");
         self.config.batch_bytes = (self.config.batch_bytes / 2).max(SPLIT_BATCH_BYTES_MIN);
         // Both halves have the same serial, so the one requeued last goes first.
-        self.lanes[index].put_back(second);
+        self.queues[index].requeue(second);
         self.retry(now, index, first, ErrorCode::MESSAGE_TOO_LARGE.to_string());
     }
 
     fn retry(&mut self, now: Duration, index: usize, mut batch: Batch, reason: String) {
-        if batch.waits_since(Duration::ZERO) + self.config.delivery_timeout <= now {
-            self.give_up(now, index, batch, DeliveryError::TimedOut(Some(reason)));
+        if batch.timeout_start(Duration::ZERO) + self.config.delivery_timeout <= now {
+            self.fail_batch(now, index, batch, DeliveryError::TimedOut(Some(reason)));
             return;
         }
         batch.last_failure = Some(reason);
-        let lane = &mut self.lanes[index];
-        lane.put_back(batch);
-        if !lane.is_backing_off {
-            lane.is_backing_off = true;
+        let queue = &mut self.queues[index];
+        queue.requeue(batch);
+        if !queue.is_backing_off {
+            queue.is_backing_off = true;
             self.backing_off.push_back((now + RETRY_BACKOFF, index));
         }
     }
@@ -272,7 +275,7 @@ impl Producer {
 
 /// Returns whether `error` guarantees that the batch was not appended. Other errors can occur after the leader's
 /// append.
-fn is_refused_unwritten(error: ErrorCode) -> bool {
+fn is_definitely_unwritten(error: ErrorCode) -> bool {
     match error {
         ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID => true,
         ErrorCode::UNKNOWN_SERVER_ERROR => false,

@@ -40,7 +40,7 @@ pub(crate) struct Report {
 impl Report {
     pub(crate) fn run(&self, is_json: bool) -> Result<(), Failure> {
         let runs = run::read(&self.files).map_err(Failure::new)?;
-        if let Some(file) = self.files.iter().find(|file| is_same(file, &self.output)) {
+        if let Some(file) = self.files.iter().find(|file| is_same_file(file, &self.output)) {
             let file = file.display();
             return Err(Failure::new(format!(
                 "the report would overwrite the input file {file}; choose another --output"
@@ -51,11 +51,11 @@ impl Report {
             false => report::html(&runs),
         };
         let mut written = vec![write(self.output.clone(), &page)?];
-        if let Some(folder) = &self.hgrm {
-            let failed = |error| Failure::new(format!("cannot create directory {}: {error}", folder.display()));
-            fs::create_dir_all(folder).map_err(failed)?;
-            for (place, run) in runs.iter().enumerate() {
-                written.extend(write_percentiles(folder, place + 1, run)?);
+        if let Some(dir) = &self.hgrm {
+            let failed = |error| Failure::new(format!("cannot create directory {}: {error}", dir.display()));
+            fs::create_dir_all(dir).map_err(failed)?;
+            for (id, run) in runs.iter().enumerate() {
+                written.extend(write_percentiles(dir, id + 1, run)?);
             }
         }
         show(|output| match is_json {
@@ -66,9 +66,9 @@ impl Report {
 }
 
 /// Returns whether both paths refer to the same existing file.
-fn is_same(one: &Path, other: &Path) -> bool {
-    let place = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
-    place(one).is_some_and(|one| place(other) == Some(one))
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let id = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    id(one).is_some_and(|one| id(other) == Some(one))
 }
 
 fn write(file: PathBuf, text: &str) -> Result<PathBuf, Failure> {
@@ -79,14 +79,14 @@ fn write(file: PathBuf, text: &str) -> Result<PathBuf, Failure> {
 }
 
 /// Writes one file per latency histogram. The numeric prefix keeps sanitized names unique.
-fn write_percentiles(folder: &Path, place: usize, run: &Run) -> Result<Vec<PathBuf>, Failure> {
-    let plain = |name: &str| -> String {
+fn write_percentiles(dir: &Path, id: usize, run: &Run) -> Result<Vec<PathBuf>, Failure> {
+    let sanitize = |name: &str| -> String {
         let letters = name.chars().take(NAME_MAX);
         letters.map(|letter| if letter.is_ascii_alphanumeric() || letter == '.' { letter } else { '-' }).collect()
     };
     let files = run.latencies.iter().map(|(name, times)| {
-        let file = format!("{place}-{}-{}.hgrm", plain(&run.outcome.name), plain(name));
-        write(folder.join(file), &histogram::distribution(times))
+        let file = format!("{id}-{}-{}.hgrm", sanitize(&run.outcome.name), sanitize(name));
+        write(dir.join(file), &histogram::distribution(times))
     });
     files.collect()
 }

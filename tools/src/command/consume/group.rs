@@ -3,14 +3,14 @@
 //! An offset is committed only after its record was written to stdout. Heartbeats continue while stdout is blocked. On
 //! exit the member commits, then leaves the group unless it is static.
 
-use super::printer::{PIECE_BYTES, Piece, Printer, Shown};
-use super::{Consume, TURN_MAX};
+use super::printer::{CHUNK_BYTES, Chunk, PrintedOffset, Printer};
+use super::{Consume, POLL_TIMEOUT};
 use crate::exit::Failure;
 use crate::interrupt::on_interrupt;
-use crate::offset_spec::{Place, now_ms};
-use crate::output::{OutputEnd, say};
-use crate::stall::{Verdict, Vigil};
-use corelog_client::consumer::{Fetched, Position, ReadError, ReadEvent, RecordsFault};
+use crate::offset_spec::{OffsetSpec, now_ms};
+use crate::output::{OutputError, notice};
+use crate::stall::{StallAction, StallMonitor};
+use corelog_client::consumer::{Fetched, Position, ReadError, ReadEvent, RecordsError};
 use corelog_client::driver::Driver;
 use corelog_client::group_member::assignor::Assignor;
 use corelog_client::group_member::{GroupConfig, GroupError, GroupEvent};
@@ -31,20 +31,20 @@ const IDLE_MAX: Duration = Duration::from_secs(6);
 
 /// Join duration after which a notice is printed. Allows for `group.initial.rebalance.delay.ms`, a heartbeat interval
 /// and the other members' commits.
-const JOIN_SILENCE: Duration = Duration::from_secs(10);
+const JOIN_WARN_AFTER: Duration = Duration::from_secs(10);
 
 impl Consume {
     /// Returns the start position for partitions without a committed offset.
-    fn reset(&self) -> Result<Position, Failure> {
+    fn reset_position(&self) -> Result<Position, Failure> {
         match self.from {
-            Place::Beginning => Ok(Position::Beginning),
-            Place::End => Ok(Position::End),
-            Place::Timestamp(timestamp) => Ok(Position::Timestamp(timestamp)),
-            Place::Ago(ago) => {
+            OffsetSpec::Beginning => Ok(Position::Beginning),
+            OffsetSpec::End => Ok(Position::End),
+            OffsetSpec::Timestamp(timestamp) => Ok(Position::Timestamp(timestamp)),
+            OffsetSpec::Ago(ago) => {
                 let ago = i64::try_from(ago.as_millis()).unwrap_or(i64::MAX);
                 Ok(Position::Timestamp((now_ms() - ago).max(0)))
             }
-            Place::Offset(_) | Place::Last(_) => {
+            OffsetSpec::Offset(_) | OffsetSpec::Last(_) => {
                 let message = "with --group, --from must be beginning, end or @TIME; use `corelog group reset-offsets` \
                  to set specific offsets";
                 Err(Failure::with_status(2, message))
@@ -54,7 +54,7 @@ impl Consume {
 
     pub(super) fn run_in_group(&self, driver: &mut Driver, group: &str, partitions: usize) -> Result<(), Failure> {
         let mut config = GroupConfig::new(group, vec![self.topic.clone()]);
-        config.reset = self.reset()?;
+        config.reset = self.reset_position()?;
         config.instance_id.clone_from(&self.instance_id);
         config.assignors = if self.assignor.is_empty() { Assignor::ALL.to_vec() } else { self.assignor.clone() };
         if self.no_commit {
@@ -94,12 +94,12 @@ impl Consume {
         ends: &Offsets,
         is_interrupted: &AtomicBool,
         printer: &mut Printer,
-    ) -> Result<Result<(), Failure>, OutputEnd> {
+    ) -> Result<Result<(), Failure>, OutputError> {
         let mut ends = ends.clone();
         let mut left = self.count.unwrap_or(u64::MAX);
-        let mut vigil = self.vigil();
+        let mut stall_monitor = self.stall_monitor();
         // A rebalance waits for the slowest member, so warn but never time out.
-        let mut others = Vigil::of_usual(JOIN_SILENCE);
+        let mut join_monitor = StallMonitor::with_warn_after(JOIN_WARN_AFTER);
         let mut touched = BTreeSet::new();
         let mut idle_since = None;
         while left > 0 && !is_interrupted.load(Ordering::Acquire) {
@@ -113,30 +113,30 @@ impl Consume {
                         Err(failure) => return Ok(Err(failure)),
                     }
                 }
-                if let Err(failure) = self.hear(group, event) {
+                if let Err(failure) = self.handle_group_event(group, event) {
                     return Ok(Err(failure));
                 }
             }
-            mark(driver, printer)?;
+            mark_printed(driver, printer)?;
             let (client, _) = driver.client_mut();
             // Records taken during a revocation would be printed again by the next owner.
-            let may_read = printer.has_room() && !client.is_giving_up();
+            let may_read = printer.has_capacity() && !client.is_revoking();
             let Some(event) = (if may_read { client.take_read() } else { None }) else {
                 if self.exit && printer.is_idle() && self.is_at_end(driver, &ends, &mut idle_since) {
-                    begin(driver, &touched);
+                    mark_idle_partitions(driver, &touched);
                     break;
                 }
                 if driver.has_lost_reader() {
-                    return Err(OutputEnd::Closed);
+                    return Err(OutputError::Closed);
                 }
-                if others.look(driver.client().is_waiting_for_members()) == Verdict::Tell {
-                    say(format_args!("waiting for the other members of group {group}"));
+                if join_monitor.check(driver.client().is_waiting_for_members()) == StallAction::Warn {
+                    notice(format_args!("waiting for the other members of group {group}"));
                 }
                 let began = Instant::now();
-                if let Err(failure) = self.wait(driver, &mut vigil) {
+                if let Err(failure) = self.wait(driver, &mut stall_monitor) {
                     return Ok(Err(failure));
                 }
-                others.pass(began.elapsed());
+                join_monitor.advance(began.elapsed());
                 continue;
             };
             let fetched = match event {
@@ -161,15 +161,15 @@ impl Consume {
     }
 
     /// Queues fetched records in chunks, so that a partly printed fetch can be partly committed.
-    fn print(&self, fetched: &Fetched, end: i64, left: &mut u64, printer: &mut Printer) -> Result<(), RecordsFault> {
+    fn print(&self, fetched: &Fetched, end: i64, left: &mut u64, printer: &mut Printer) -> Result<(), RecordsError> {
         let Fetched { topic, partition, leader_epoch, .. } = fetched;
         let piece = |text, next| {
             let (topic, partition, leader_epoch) = (topic.clone(), *partition, *leader_epoch);
-            Piece { text, shown: Shown { topic, partition, next, leader_epoch } }
+            Chunk { text, offset: PrintedOffset { topic, partition, next, leader_epoch } }
         };
         let mut text = Vec::new();
         let shown = self.write(fetched, end, left, &mut text, |text, next| {
-            if text.len() >= PIECE_BYTES {
+            if text.len() >= CHUNK_BYTES {
                 printer.print(piece(std::mem::take(text), next));
             }
         });
@@ -179,20 +179,20 @@ impl Consume {
     }
 
     /// Keeps the client running until the printer is drained. After Ctrl-C, waits only briefly.
-    fn finish(driver: &mut Driver, is_interrupted: &AtomicBool, printer: &mut Printer) -> Result<(), OutputEnd> {
+    fn finish(driver: &mut Driver, is_interrupted: &AtomicBool, printer: &mut Printer) -> Result<(), OutputError> {
         let mut interrupted_at = None;
         loop {
-            mark(driver, printer)?;
+            mark_printed(driver, printer)?;
             if is_interrupted.load(Ordering::Acquire) {
                 interrupted_at.get_or_insert_with(Instant::now);
             }
-            if printer.is_idle() || interrupted_at.is_some_and(|at| at.elapsed() >= TURN_MAX) {
+            if printer.is_idle() || interrupted_at.is_some_and(|at| at.elapsed() >= POLL_TIMEOUT) {
                 return Ok(());
             }
             if driver.has_lost_reader() {
-                return Err(OutputEnd::Closed);
+                return Err(OutputError::Closed);
             }
-            driver.turn(TURN_MAX);
+            driver.poll(POLL_TIMEOUT);
         }
     }
 
@@ -204,7 +204,7 @@ impl Consume {
     /// waits [`IDLE_MAX`] for an assignment.
     fn is_at_end(&self, driver: &Driver, ends: &Offsets, idle_since: &mut Option<Instant>) -> bool {
         let client = driver.client();
-        let is_idle = client.is_group_settled() && client.group_partitions().next().is_none();
+        let is_idle = client.is_group_stable() && client.group_partitions().next().is_none();
         *idle_since = is_idle.then(|| idle_since.unwrap_or_else(Instant::now));
         if idle_since.is_some_and(|since| since.elapsed() < IDLE_MAX) {
             return false;
@@ -213,46 +213,46 @@ impl Consume {
             let end = ends.get(partition).copied().unwrap_or(0);
             client.position(topic, *partition).is_some_and(|position| position >= end)
         };
-        client.is_group_settled() && client.group_partitions().all(is_read)
+        client.is_group_stable() && client.group_partitions().all(is_read)
     }
 
     /// Logs a group event, or fails if the event is fatal.
-    fn hear(&self, group: &str, event: GroupEvent) -> Result<(), Failure> {
+    fn handle_group_event(&self, group: &str, event: GroupEvent) -> Result<(), Failure> {
         let list = |partitions: Vec<(Arc<str>, i32)>| {
             let numbers: Vec<_> = partitions.iter().map(|(_, partition)| partition.to_string()).collect();
             if numbers.is_empty() { "none".to_owned() } else { numbers.join(", ") }
         };
         let topic = &self.topic;
-        let is_watched = std::io::stderr().is_terminal();
+        let is_interactive = std::io::stderr().is_terminal();
         match event {
-            GroupEvent::Assigned(partitions) if is_watched => {
-                say(format_args!("group {group}: assigned partitions of {topic}: {}", list(partitions)));
+            GroupEvent::Assigned(partitions) if is_interactive => {
+                notice(format_args!("group {group}: assigned partitions of {topic}: {}", list(partitions)));
             }
-            GroupEvent::Revoked(partitions) if is_watched => {
-                say(format_args!("group {group}: revoked partitions of {topic}: {}", list(partitions)));
+            GroupEvent::Revoked(partitions) if is_interactive => {
+                notice(format_args!("group {group}: revoked partitions of {topic}: {}", list(partitions)));
             }
             GroupEvent::Assigned(_) | GroupEvent::Revoked(_) | GroupEvent::Left => {}
-            GroupEvent::Lost(partitions) => say(format_args!(
+            GroupEvent::Lost(partitions) => notice(format_args!(
                 "removed from group {group}; uncommitted records of partitions {} of {topic} may be \
                  consumed again",
                 list(partitions)
             )),
-            GroupEvent::OutOfRange(_, partition, offset) => say(format_args!(
+            GroupEvent::OutOfRange(_, partition, offset) => notice(format_args!(
                 "partition {partition} of topic {topic} no longer has offset {offset}; resuming at \
                  --from, or at the log start if the topic was recreated"
             )),
             GroupEvent::CommitFailed(error) => {
-                say(format_args!("offset commit failed: {error}; records may be consumed again"));
+                notice(format_args!("offset commit failed: {error}; records may be consumed again"));
             }
-            GroupEvent::Failed(error) => return Err(self.out_of_group(group, &error)),
+            GroupEvent::Failed(error) => return Err(self.membership_failure(group, &error)),
         }
         Ok(())
     }
 
     /// Converts a fatal group error into a user-facing failure.
-    fn out_of_group(&self, group: &str, error: &GroupError) -> Failure {
+    fn membership_failure(&self, group: &str, error: &GroupError) -> Failure {
         let code = match error {
-            GroupError::Refused(_, code) => *code,
+            GroupError::Rejected(_, code) => *code,
             _ => ErrorCode::NONE,
         };
         Failure::new(match code {
@@ -279,14 +279,14 @@ impl Consume {
         let (client, now) = driver.client_mut();
         client.leave_group(now, timeout);
         while !driver.client().is_out_of_group() {
-            driver.turn(timeout);
+            driver.poll(timeout);
         }
         let mut result = Ok(());
         while let Some(event) = driver.client_mut().0.take_group_event() {
             let reason = match event {
                 GroupEvent::CommitFailed(error) => error.to_string(),
                 GroupEvent::Lost(_) => "this member was removed from the group".to_owned(),
-                GroupEvent::Failed(error) => return Err(self.out_of_group(group, &error)),
+                GroupEvent::Failed(error) => return Err(self.membership_failure(group, &error)),
                 _ => continue,
             };
             result = Err(Failure::new(format!(
@@ -298,23 +298,23 @@ impl Consume {
 }
 
 /// Marks the position of partitions that yielded no records, so that they get a committed offset too.
-fn begin(driver: &mut Driver, touched: &BTreeSet<i32>) {
+fn mark_idle_partitions(driver: &mut Driver, touched: &BTreeSet<i32>) {
     let (client, _) = driver.client_mut();
     let untouched: Vec<_> =
         client.group_partitions().filter(|(_, partition)| !touched.contains(partition)).cloned().collect();
     for (topic, partition) in untouched {
         if let Some(position) = client.position(&topic, partition) {
-            client.consumed(&topic, partition, position, -1);
+            client.mark_consumed(&topic, partition, position, -1);
         }
     }
 }
 
 /// Marks printed records as consumed and tells the client whether output is still pending.
-fn mark(driver: &mut Driver, printer: &mut Printer) -> Result<(), OutputEnd> {
+fn mark_printed(driver: &mut Driver, printer: &mut Printer) -> Result<(), OutputError> {
     let (client, _) = driver.client_mut();
-    while let Some(Shown { topic, partition, next, leader_epoch }) = printer.take_written()? {
+    while let Some(PrintedOffset { topic, partition, next, leader_epoch }) = printer.take_written()? {
         // The client ignores partitions that have been revoked since.
-        client.consumed(&topic, partition, next, leader_epoch);
+        client.mark_consumed(&topic, partition, next, leader_epoch);
     }
     client.set_busy(!printer.is_idle());
     Ok(())

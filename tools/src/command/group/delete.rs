@@ -1,10 +1,10 @@
 //! `corelog group delete` and `corelog group delete-offsets`.
 
-use super::{Asker, TopicAndPartitions};
+use super::{GroupAdmin, TopicAndPartitions};
 use crate::exit::Failure;
 use crate::output::{count, show};
 use clap::Args;
-use corelog_client::groups::{self, OfTopic};
+use corelog_client::groups::{self, TopicEntries};
 use corelog_wire::error_code::ErrorCode;
 use serde_json::json;
 use std::sync::Arc;
@@ -33,18 +33,18 @@ pub(super) struct DeleteOffsets {
 }
 
 impl Delete {
-    pub(super) fn run(&self, asker: &mut Asker) -> Result<(), Failure> {
+    pub(super) fn run(&self, group_admin: &mut GroupAdmin) -> Result<(), Failure> {
         let mut deleted = Vec::new();
         let mut failures = Vec::new();
         for name in &self.group {
-            match self.delete(asker, name) {
+            match self.delete(group_admin, name) {
                 Ok(true) => deleted.push(name.as_str()),
                 Ok(false) => {}
                 Err(failure) => failures.push(failure.message),
             }
         }
         show(|out| {
-            if asker.json {
+            if group_admin.json {
                 return out.json(&json!({ "deleted": deleted }));
             }
             for name in &deleted {
@@ -59,9 +59,9 @@ impl Delete {
     }
 
     /// Deletes one group. Returns `false` if it does not exist and `--if-exists` is set.
-    fn delete(&self, asker: &mut Asker, name: &str) -> Result<bool, Failure> {
+    fn delete(&self, group_admin: &mut GroupAdmin, name: &str) -> Result<bool, Failure> {
         let group: Arc<str> = name.into();
-        let outcomes = asker.ask_coordinator(
+        let outcomes = group_admin.request_coordinator(
             &group,
             |broker| groups::delete_group(broker, group.clone()),
             groups::groups_deleted,
@@ -74,33 +74,33 @@ impl Delete {
         };
         match outcome.result {
             Ok(()) => Ok(true),
-            Err(refused) => match refused.error {
+            Err(rejected) => match rejected.error {
                 ErrorCode::GROUP_ID_NOT_FOUND if self.if_exists => Ok(false),
-                ErrorCode::GROUP_ID_NOT_FOUND => Err(asker.no_such_group(name)),
+                ErrorCode::GROUP_ID_NOT_FOUND => Err(group_admin.no_such_group(name)),
                 ErrorCode::NON_EMPTY_GROUP => Err(Failure::new(format!(
                     "cannot delete group {name}: it is not empty; stop its members first (see `corelog \
                      group describe {name} --members`)"
                 ))),
-                _ => Err(Failure::new(format!("cannot delete group {name}: {refused}"))),
+                _ => Err(Failure::new(format!("cannot delete group {name}: {rejected}"))),
             },
         }
     }
 }
 
 impl DeleteOffsets {
-    pub(super) fn run(&self, asker: &mut Asker) -> Result<(), Failure> {
+    pub(super) fn run(&self, group_admin: &mut GroupAdmin) -> Result<(), Failure> {
         let group: Arc<str> = self.group.as_str().into();
-        let committed = asker.committed(&group)?;
-        if committed.is_empty() && asker.describe(&group)?.is_none() {
-            return Err(asker.no_such_group(&self.group));
+        let committed = group_admin.committed(&group)?;
+        if committed.is_empty() && group_admin.describe(&group)?.is_none() {
+            return Err(group_admin.no_such_group(&self.group));
         }
-        let mut wanted: Vec<OfTopic<i32>> = Vec::new();
+        let mut wanted: Vec<TopicEntries<i32>> = Vec::new();
         for TopicAndPartitions { topic, partitions } in &self.topic {
-            let there = committed.get(topic);
-            let is_there = |partition: &i32| there.is_some_and(|offsets| offsets.contains_key(partition));
+            let topic_offsets = committed.get(topic);
+            let is_committed = |partition: &i32| topic_offsets.is_some_and(|offsets| offsets.contains_key(partition));
             let chosen: Vec<i32> = match partitions {
-                Some(partitions) => partitions.iter().copied().filter(is_there).collect(),
-                None => there.map_or(Vec::new(), |offsets| offsets.keys().copied().collect()),
+                Some(partitions) => partitions.iter().copied().filter(is_committed).collect(),
+                None => topic_offsets.map_or(Vec::new(), |offsets| offsets.keys().copied().collect()),
             };
             if chosen.is_empty() {
                 let message = format!(
@@ -112,22 +112,23 @@ impl DeleteOffsets {
             wanted.push((topic.as_str().into(), chosen));
         }
         let call = |broker| groups::delete_offsets(broker, group.clone(), wanted.clone());
-        let (error, lines) = asker.ask_coordinator(&group, call, groups::offsets_deleted, |(error, _)| *error)?;
+        let (error, results) =
+            group_admin.request_coordinator(&group, call, groups::offsets_deleted, |(error, _)| *error)?;
         match error {
             ErrorCode::NONE => {}
-            ErrorCode::GROUP_ID_NOT_FOUND => return Err(asker.no_such_group(&self.group)),
+            ErrorCode::GROUP_ID_NOT_FOUND => return Err(group_admin.no_such_group(&self.group)),
             ErrorCode::NON_EMPTY_GROUP => {
                 return Err(Failure::new(format!("group {group} has active non-consumer members; stop them first")));
             }
             error => return Err(Failure::new(format!("cannot delete offsets of group {group}: {error}"))),
         }
-        let deleted: Vec<(&str, i32)> = lines
+        let deleted: Vec<(&str, i32)> = results
             .iter()
-            .filter(|(.., done)| done.is_ok())
+            .filter(|(.., result)| result.is_ok())
             .map(|(topic, partition, _)| (topic.as_str(), *partition))
             .collect();
         show(|out| {
-            if asker.json {
+            if group_admin.json {
                 let deleted: Vec<_> = deleted
                     .iter()
                     .map(|(topic, partition)| json!({ "topic": topic, "partition": partition }))
@@ -140,9 +141,9 @@ impl DeleteOffsets {
             }
             deleted.iter().try_for_each(|(topic, partition)| out.line(format_args!("{topic}\t{partition}")))
         })?;
-        let failures: Vec<_> = lines
+        let failures: Vec<_> = results
             .iter()
-            .filter_map(|(topic, partition, done)| Some((topic, partition, done.err()?)))
+            .filter_map(|(topic, partition, result)| Some((topic, partition, result.err()?)))
             .map(|(topic, partition, error)| match error {
                 ErrorCode::GROUP_SUBSCRIBED_TO_TOPIC => format!(
                     "cannot delete the offset of {topic}-{partition}: group {group} is subscribed to the \

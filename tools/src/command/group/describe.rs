@@ -1,8 +1,8 @@
 //! `corelog group describe`: committed offsets, lag and assignments.
 
-use super::{Asker, or_dash, shown};
+use super::{GroupAdmin, or_dash, text_or_dash};
 use crate::exit::Failure;
-use crate::output::{Output, OutputEnd, Table, count, show};
+use crate::output::{Output, OutputError, Table, count, show};
 use clap::Args;
 use corelog_client::consumer::Position;
 use corelog_client::groups::{GroupDescription, MemberDescription};
@@ -24,7 +24,7 @@ pub(super) struct Describe {
 }
 
 /// A partition that has a committed offset or is assigned to a member.
-struct Line<'a> {
+struct PartitionRow<'a> {
     topic: &'a str,
     partition: i32,
     committed: Option<i64>,
@@ -32,94 +32,103 @@ struct Line<'a> {
     member: Option<&'a MemberDescription>,
 }
 
-impl Line<'_> {
+impl PartitionRow<'_> {
     fn lag(&self) -> Option<i64> {
         Some(self.end?.saturating_sub(self.committed?).max(0))
     }
 }
 
 impl Describe {
-    pub(super) fn run(&self, asker: &mut Asker) -> Result<(), Failure> {
+    pub(super) fn run(&self, group_admin: &mut GroupAdmin) -> Result<(), Failure> {
         let id: Arc<str> = self.group.as_str().into();
-        let Some(group) = asker.describe(&id)? else { return Err(asker.no_such_group(&self.group)) };
-        let committed = asker.committed(&id)?;
-        let readers = readers(&group);
-        let mut places: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
-        for (topic, partition) in readers.keys() {
-            places.entry(topic).or_default().insert(*partition);
+        let Some(group) = group_admin.describe(&id)? else { return Err(group_admin.no_such_group(&self.group)) };
+        let committed = group_admin.committed(&id)?;
+        let owners = owners(&group);
+        let mut by_topic: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
+        for (topic, partition) in owners.keys() {
+            by_topic.entry(topic).or_default().insert(*partition);
         }
         for (topic, offsets) in &committed {
-            places.entry(topic).or_default().extend(offsets.keys());
+            by_topic.entry(topic).or_default().extend(offsets.keys());
         }
-        let ends = ends(asker, &places)?;
+        let ends = ends(group_admin, &by_topic)?;
         let known =
             |of: &BTreeMap<String, Offsets>, topic: &str, partition: i32| of.get(topic)?.get(&partition).copied();
-        let lines: Vec<Line<'_>> = places
+        let rows: Vec<PartitionRow<'_>> = by_topic
             .iter()
             .flat_map(|(topic, partitions)| partitions.iter().map(move |partition| (*topic, *partition)))
-            .map(|(topic, partition)| Line {
+            .map(|(topic, partition)| PartitionRow {
                 topic,
                 partition,
                 committed: known(&committed, topic, partition),
                 end: known(&ends, topic, partition),
-                member: readers.get(&(topic, partition)).copied(),
+                member: owners.get(&(topic, partition)).copied(),
             })
             .collect();
-        show(|out| match (asker.json, out.is_terminal()) {
-            (true, _) => out.json(&as_json(&group, &lines)),
-            (false, true) => self.for_people(out, &group, &lines),
+        show(|out| match (group_admin.json, out.is_terminal()) {
+            (true, _) => out.json(&as_json(&group, &rows)),
+            (false, true) => self.print_terminal(out, &group, &rows),
             (false, false) if self.members => out.table(&members(&group)),
-            (false, false) => out.table(&lag(&lines)),
+            (false, false) => out.table(&lag(&rows)),
         })
     }
 
-    fn for_people(&self, out: &mut Output, group: &GroupDescription, lines: &[Line<'_>]) -> Result<(), OutputEnd> {
+    fn print_terminal(
+        &self,
+        out: &mut Output,
+        group: &GroupDescription,
+        rows: &[PartitionRow<'_>],
+    ) -> Result<(), OutputError> {
         let protocol = if group.protocol.is_empty() { String::new() } else { format!(", {}", group.protocol) };
-        let members_there = count(group.members.len() as u64, "member");
-        let lags: i64 = lines.iter().filter_map(Line::lag).sum();
-        out.heading(&format!("{}: {}{protocol}, {members_there}, lag {lags}", group.id, shown(&group.state)))?;
+        let member_count = count(group.members.len() as u64, "member");
+        let lags: i64 = rows.iter().filter_map(PartitionRow::lag).sum();
+        out.heading(&format!("{}: {}{protocol}, {member_count}, lag {lags}", group.id, text_or_dash(&group.state)))?;
         if self.members {
             return out.table(&members(group));
         }
-        if lines.is_empty() {
+        if rows.is_empty() {
             return out.line("no committed offsets or assigned partitions");
         }
-        out.table(&lag(lines))
+        out.table(&lag(rows))
     }
 }
 
 /// Maps each assigned partition to its member.
-fn readers(group: &GroupDescription) -> BTreeMap<(&str, i32), &MemberDescription> {
-    let mut readers = BTreeMap::new();
+fn owners(group: &GroupDescription) -> BTreeMap<(&str, i32), &MemberDescription> {
+    let mut owners = BTreeMap::new();
     for member in &group.members {
         for (topic, partition) in member.assigned.iter().flatten() {
-            readers.insert((&**topic, *partition), member);
+            owners.insert((&**topic, *partition), member);
         }
     }
-    readers
+    owners
 }
 
 /// Fetches log end offsets, omitting unknown and leaderless partitions.
-fn ends(asker: &mut Asker, places: &BTreeMap<&str, BTreeSet<i32>>) -> Result<BTreeMap<String, Offsets>, Failure> {
-    let there = asker.topics(places.keys().map(|topic| (*topic).to_owned()).collect())?;
+fn ends(
+    group_admin: &mut GroupAdmin,
+    by_topic: &BTreeMap<&str, BTreeSet<i32>>,
+) -> Result<BTreeMap<String, Offsets>, Failure> {
+    let existing = group_admin.topics(by_topic.keys().map(|topic| (*topic).to_owned()).collect())?;
     // Fetch metadata for all topics in one request.
-    there.keys().for_each(|name| asker.driver.client_mut().0.want_topic(name));
+    existing.keys().for_each(|name| group_admin.driver.client_mut().0.track_topic(name));
     let mut ends = BTreeMap::new();
-    for (name, topic) in there {
+    for (name, topic) in existing {
         let led =
             topic.partitions.iter().filter(|partition| partition.leader.is_some()).map(|partition| partition.index);
-        let led: Vec<i32> = led.filter(|index| places[&*name].contains(index)).collect();
-        let found = asker.offsets(&name, &led, Position::End)?;
+        let led: Vec<i32> = led.filter(|index| by_topic[&*name].contains(index)).collect();
+        let found = group_admin.offsets(&name, &led, Position::End)?;
         ends.insert(name, found);
     }
     Ok(ends)
 }
 
-fn lag(lines: &[Line<'_>]) -> Table {
+fn lag(rows: &[PartitionRow<'_>]) -> Table {
     let mut table = Table::new(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER", "CLIENT", "HOST"]);
-    for line in lines {
-        let of =
-            |text: fn(&MemberDescription) -> &str| line.member.map_or("-".to_owned(), |member| shown(text(member)));
+    for line in rows {
+        let of = |text: fn(&MemberDescription) -> &str| {
+            line.member.map_or("-".to_owned(), |member| text_or_dash(text(member)))
+        };
         table.row([
             line.topic.to_owned(),
             line.partition.to_string(),
@@ -141,7 +150,7 @@ fn assigned(member: &MemberDescription) -> String {
         topics.entry(topic).or_default().push(partition.to_string());
     }
     let topics: Vec<_> = topics.iter().map(|(topic, partitions)| format!("{topic}:{}", partitions.join(","))).collect();
-    shown(&topics.join(" "))
+    text_or_dash(&topics.join(" "))
 }
 
 fn members(group: &GroupDescription) -> Table {
@@ -149,16 +158,16 @@ fn members(group: &GroupDescription) -> Table {
     for member in &group.members {
         table.row([
             member.id.clone(),
-            shown(member.instance_id.as_deref().unwrap_or_default()),
-            shown(&member.client_id),
-            shown(&member.host),
+            text_or_dash(member.instance_id.as_deref().unwrap_or_default()),
+            text_or_dash(&member.client_id),
+            text_or_dash(&member.host),
             assigned(member),
         ]);
     }
     table
 }
 
-fn as_json(group: &GroupDescription, lines: &[Line<'_>]) -> Value {
+fn as_json(group: &GroupDescription, rows: &[PartitionRow<'_>]) -> Value {
     let members: Vec<_> = group
         .members
         .iter()
@@ -175,7 +184,7 @@ fn as_json(group: &GroupDescription, lines: &[Line<'_>]) -> Value {
             })
         })
         .collect();
-    let partitions: Vec<_> = lines
+    let partitions: Vec<_> = rows
         .iter()
         .map(|line| {
             json!({

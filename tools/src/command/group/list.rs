@@ -1,6 +1,6 @@
 //! `corelog group list`.
 
-use super::{Asker, shown};
+use super::{GroupAdmin, text_or_dash};
 use crate::exit::Failure;
 use crate::output::{Table, show};
 use clap::Args;
@@ -28,10 +28,10 @@ fn state(text: &str) -> Result<String, String> {
 }
 
 impl List {
-    pub(super) fn run(&self, asker: &mut Asker) -> Result<(), Failure> {
-        let groups = asker.list(&self.state)?;
+    pub(super) fn run(&self, group_admin: &mut GroupAdmin) -> Result<(), Failure> {
+        let groups = group_admin.list(&self.state)?;
         show(|out| {
-            if asker.json {
+            if group_admin.json {
                 let groups: Vec<_> = groups
                     .iter()
                     .map(|group| {
@@ -52,9 +52,9 @@ impl List {
             for group in &groups {
                 table.row([
                     group.id.clone(),
-                    shown(&group.state),
-                    shown(&group.kind.to_lowercase()),
-                    shown(&group.protocol_type),
+                    text_or_dash(&group.state),
+                    text_or_dash(&group.kind.to_lowercase()),
+                    text_or_dash(&group.protocol_type),
                 ]);
             }
             out.table(&table)

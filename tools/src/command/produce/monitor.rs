@@ -1,51 +1,51 @@
 //! Warnings about stalled deliveries, so that an unavailable broker does not look like a hang.
 
 use crate::output::count;
-use crate::stall::{Verdict, Vigil};
+use crate::stall::{StallAction, StallMonitor};
 use std::time::Duration;
 
 /// Time after Ctrl-C at which pending records are reported.
-const ENDING_SILENCE_MAX: Duration = Duration::from_secs(1);
+const SHUTDOWN_WARN_AFTER: Duration = Duration::from_secs(1);
 
 /// Detects that pending records make no progress. The caller supplies elapsed time.
 #[derive(Debug)]
-pub(super) struct Watch {
-    vigil: Vigil,
+pub(super) struct DeliveryMonitor {
+    stall: StallMonitor,
     /// Completed records at the previous check.
-    settled: u64,
+    completed: u64,
     /// Time with pending records since Ctrl-C.
-    ending: Option<Duration>,
-    is_ending_told: bool,
+    since_interrupt: Option<Duration>,
+    warned_on_shutdown: bool,
 }
 
-impl Watch {
+impl DeliveryMonitor {
     pub(super) fn new() -> Self {
-        Self { vigil: Vigil::new(None), settled: 0, ending: None, is_ending_told: false }
+        Self { stall: StallMonitor::new(None), completed: 0, since_interrupt: None, warned_on_shutdown: false }
     }
 
     /// Returns a warning if one is due, given the time since the previous check and the current record counts.
-    pub(super) fn look(
+    pub(super) fn check(
         &mut self,
-        passed: Duration,
-        (waiting, settled): (u64, u64),
+        elapsed: Duration,
+        (waiting, completed): (u64, u64),
         is_interrupted: bool,
-        obstacle: impl FnOnce() -> Option<String>,
+        stall_reason: impl FnOnce() -> Option<String>,
     ) -> Option<String> {
-        self.vigil.pass(passed);
-        let is_stuck = waiting > 0 && settled == self.settled;
-        self.settled = settled;
-        let verdict = self.vigil.look(is_stuck);
-        if is_interrupted && waiting > 0 && !self.is_ending_told {
-            let waited = self.ending.map_or(Duration::ZERO, |waited| waited + passed);
-            self.ending = Some(waited);
-            if waited >= ENDING_SILENCE_MAX {
-                self.is_ending_told = true;
-                let reason = obstacle().map(|reason| format!(" ({reason})")).unwrap_or_default();
+        self.stall.advance(elapsed);
+        let is_stuck = waiting > 0 && completed == self.completed;
+        self.completed = completed;
+        let verdict = self.stall.check(is_stuck);
+        if is_interrupted && waiting > 0 && !self.warned_on_shutdown {
+            let waited = self.since_interrupt.map_or(Duration::ZERO, |waited| waited + elapsed);
+            self.since_interrupt = Some(waited);
+            if waited >= SHUTDOWN_WARN_AFTER {
+                self.warned_on_shutdown = true;
+                let reason = stall_reason().map(|reason| format!(" ({reason})")).unwrap_or_default();
                 return Some(format!("waiting for {}{reason}; press Ctrl-C again to abort", count(waiting, "record")));
             }
         }
-        (verdict == Verdict::Tell).then(|| {
-            let reason = obstacle().unwrap_or_else(|| "the broker is not responding".to_owned());
+        (verdict == StallAction::Warn).then(|| {
+            let reason = stall_reason().unwrap_or_else(|| "the broker is not responding".to_owned());
             format!("{} pending: {reason}; still trying", count(waiting, "line"))
         })
     }
@@ -56,26 +56,31 @@ mod tests {
     use super::*;
 
     /// Feeds one `(waiting, completed)` sample per second and collects the warnings.
-    fn said<const N: usize>(watch: &mut Watch, lines: [(u64, u64); N], is_interrupted: bool) -> Vec<String> {
-        let look = |lines| watch.look(Duration::from_secs(1), lines, is_interrupted, || Some("it is away".to_owned()));
-        lines.into_iter().filter_map(look).collect()
+    fn warnings<const N: usize>(
+        watch: &mut DeliveryMonitor,
+        lines: [(u64, u64); N],
+        is_interrupted: bool,
+    ) -> Vec<String> {
+        let check =
+            |lines| watch.check(Duration::from_secs(1), lines, is_interrupted, || Some("it is away".to_owned()));
+        lines.into_iter().filter_map(check).collect()
     }
 
     #[test]
     fn warns_once_per_stall() {
-        let mut watch = Watch::new();
-        assert!(said(&mut watch, [(0, 0); 10], false).is_empty());
-        assert!(said(&mut watch, [1, 2, 3, 4, 5, 6].map(|settled| (9, settled)), false).is_empty());
-        assert_eq!(said(&mut watch, [(2, 6); 10], false), ["2 lines pending: it is away; still trying"]);
-        assert!(said(&mut watch, [(1, 7), (1, 7), (0, 8)], false).is_empty());
-        assert_eq!(said(&mut watch, [(1, 8); 10], false), ["1 line pending: it is away; still trying"]);
+        let mut watch = DeliveryMonitor::new();
+        assert!(warnings(&mut watch, [(0, 0); 10], false).is_empty());
+        assert!(warnings(&mut watch, [1, 2, 3, 4, 5, 6].map(|completed| (9, completed)), false).is_empty());
+        assert_eq!(warnings(&mut watch, [(2, 6); 10], false), ["2 lines pending: it is away; still trying"]);
+        assert!(warnings(&mut watch, [(1, 7), (1, 7), (0, 8)], false).is_empty());
+        assert_eq!(warnings(&mut watch, [(1, 8); 10], false), ["1 line pending: it is away; still trying"]);
     }
 
     #[test]
     fn reports_pending_records_after_interrupt() {
-        let mut watch = Watch::new();
-        assert!(said(&mut watch, [(0, 3); 5], true).is_empty());
-        let said = said(&mut watch, [(2, 3), (2, 3)], true);
-        assert_eq!(said, ["waiting for 2 records (it is away); press Ctrl-C again to abort"]);
+        let mut watch = DeliveryMonitor::new();
+        assert!(warnings(&mut watch, [(0, 3); 5], true).is_empty());
+        let warnings = warnings(&mut watch, [(2, 3), (2, 3)], true);
+        assert_eq!(warnings, ["waiting for 2 records (it is away); press Ctrl-C again to abort"]);
     }
 }

@@ -2,7 +2,7 @@ use alloc::vec::Vec;
 
 use proptest::prelude::*;
 
-use super::super::tests::{parse, reseal, with_payload};
+use super::super::tests::{parse, update_crc, with_payload};
 use super::super::*;
 use super::*;
 use crate::compression::compress;
@@ -30,7 +30,7 @@ fn good() -> Vec<u8> {
 fn with_field(batch: &[u8], at: usize, bytes: &[u8]) -> Vec<u8> {
     let mut batch = batch.to_vec();
     batch[at..at + bytes.len()].copy_from_slice(bytes);
-    reseal(&mut batch);
+    update_crc(&mut batch);
     batch
 }
 
@@ -88,7 +88,7 @@ fn summarizes_valid_batch() {
             offset_delta_of_max_timestamp: 1,
             timestamp_patch: None,
             compression: Compression::None,
-            plain_bytes: batch.payload().len(),
+            uncompressed_bytes: batch.payload().len(),
             producer_id: 7,
             producer_epoch: 1,
             base_sequence: i32::MAX - 1,
@@ -131,9 +131,9 @@ fn requires_magic_2() {
 fn crc_mismatch_is_corrupt_message() {
     let bytes = good();
     for at in CRC_AT..bytes.len() {
-        let mut damaged = bytes.clone();
-        damaged[at] ^= 0x10;
-        assert_eq!(code(&damaged, &rules()), CORRUPT, "byte {at}");
+        let mut corrupt = bytes.clone();
+        corrupt[at] ^= 0x10;
+        assert_eq!(code(&corrupt, &rules()), CORRUPT, "byte {at}");
     }
 }
 
@@ -143,8 +143,8 @@ fn checks_codec_against_produce_version() {
         let bytes = batch_of(&[NOW; 5]).compression(compression, None).build();
         for produce_version in 3..=13 {
             let rules = ProduceRules { produce_version, ..rules() };
-            let refused = compression == Compression::Zstd && produce_version < 7;
-            assert_eq!(code(&bytes, &rules), if refused { COMPRESSION } else { None }, "{compression}");
+            let rejected = compression == Compression::Zstd && produce_version < 7;
+            assert_eq!(code(&bytes, &rules), if rejected { COMPRESSION } else { None }, "{compression}");
         }
     }
     for id in 5..8 {
@@ -413,7 +413,7 @@ proptest! {
     #[test]
     fn scan_agrees_with_full_parser(
         records in prop::collection::vec((prop::option::of("[a-z]{0,20}"), prop::option::of("[a-z]{0,80}"), 0usize..3), 1..12),
-        damage in prop::collection::vec((any::<prop::sample::Index>(), prop_oneof![0u8..16, any::<u8>()]), 0..3),
+        corruption in prop::collection::vec((any::<prop::sample::Index>(), prop_oneof![0u8..16, any::<u8>()]), 0..3),
         codec in 1usize..5,
     ) {
         let rules = ProduceRules { timestamp_type: TimestampType::LogAppendTime, ..rules() };
@@ -425,7 +425,7 @@ proptest! {
         }
         let batch = builder.build();
         let mut payload = parse(&batch).payload().to_vec();
-        for (at, value) in damage {
+        for (at, value) in corruption {
             let at = at.index(payload.len());
             payload[at] = value;
         }

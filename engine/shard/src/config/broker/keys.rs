@@ -322,7 +322,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         "Size in bytes of each shard's compaction offset map, at 24 bytes per key. Capped at 1/16 of the \
          shard's memory. Logs with more keys take several passes.",
         |config, value| {
-            config.cleaner.keys_bytes = value.number().max(0).unsigned_abs();
+            config.cleaner.offset_map_bytes = value.number().max(0).unsigned_abs();
             Ok(())
         },
     ),
@@ -332,7 +332,7 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = &[
         Some("0.9"),
         "Maximum load factor of the compaction offset map. Capped at 0.95.",
         |config, value| {
-            config.cleaner.load = Ratio::new(value.double().clamp(0.0, 1.0));
+            config.cleaner.load_factor = Ratio::new(value.double().clamp(0.0, 1.0));
             Ok(())
         },
     ),

@@ -1,6 +1,6 @@
 //! Configuration of a client metrics subscription (KIP-714).
 
-use super::{unknown, words};
+use super::{split_list, unknown};
 use crate::config::{ConfigError, ConfigErrorKind, ConfigKey, Effect, Kind};
 use crate::limits::CLIENT_METRICS_MATCHES_MAX;
 use crate::pattern::Pattern;
@@ -36,7 +36,7 @@ pub(super) const CLIENT_METRICS_KEYS: &[ConfigKey<ClientMetricsConfig>] = &[
             if value.list().len() > CLIENT_METRICS_MATCHES_MAX {
                 return Err(format!("more than {CLIENT_METRICS_MATCHES_MAX} patterns").into());
             }
-            config.matches = value.list().iter().map(|text| read_match(text)).collect::<Result<_, _>>()?;
+            config.matches = value.list().iter().map(|text| parse_match(text)).collect::<Result<_, _>>()?;
             Ok(())
         }),
     },
@@ -47,7 +47,7 @@ pub(super) const CLIENT_METRICS_KEYS: &[ConfigKey<ClientMetricsConfig>] = &[
         synonyms: &[],
         doc: "Name prefixes of the metrics to collect, or * for all.",
         effect: Effect::Field(|config, value| {
-            config.metrics = value.list().iter().flat_map(|text| words(text)).collect();
+            config.metrics = value.list().iter().flat_map(|text| split_list(text)).collect();
             Ok(())
         }),
     },
@@ -82,7 +82,7 @@ pub enum MatchField {
 }
 
 impl MatchField {
-    fn read(name: &str) -> Option<Self> {
+    fn parse(name: &str) -> Option<Self> {
         Some(match name {
             "client_instance_id" => Self::ClientInstanceId,
             "client_id" => Self::ClientId,
@@ -95,12 +95,12 @@ impl MatchField {
     }
 }
 
-fn read_match(text: &str) -> Result<(MatchField, Pattern), ConfigErrorKind> {
+fn parse_match(text: &str) -> Result<(MatchField, Pattern), ConfigErrorKind> {
     let mut parts = text.split('=');
     let (Some(name), Some(pattern), None) = (parts.next(), parts.next(), parts.next()) else {
         return Err(format!("Illegal client matching pattern: \"{text}\" is not SELECTOR=PATTERN").into());
     };
-    let field = MatchField::read(name.trim())
+    let field = MatchField::parse(name.trim())
         .ok_or_else(|| format!("Illegal client matching pattern: unknown selector \"{}\"", name.trim()))?;
     let pattern = Pattern::new(pattern.trim())
         .map_err(|error| format!("Illegal client matching pattern: \"{}\": {error}", pattern.trim()))?;
@@ -109,7 +109,7 @@ fn read_match(text: &str) -> Result<(MatchField, Pattern), ConfigErrorKind> {
 
 impl ClientMetricsConfig {
     /// Parses a subscription. Fails on the first invalid key.
-    pub fn read(configs: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
+    pub fn parse(configs: &BTreeMap<String, String>) -> Result<Self, ConfigError> {
         let mut config = Self { metrics: Vec::new(), interval_ms: 0, matches: Vec::new() };
         super::super::key::set_defaults(CLIENT_METRICS_KEYS, &mut config);
         for (name, text) in configs {
@@ -128,7 +128,7 @@ impl ClientMetricsConfig {
     /// Returns `true` if the push interval is in range. Separate from [`Self::parse`] because Kafka uses a different
     /// error code for it.
     #[must_use]
-    pub fn has_sound_interval(&self) -> bool {
+    pub fn has_valid_interval(&self) -> bool {
         INTERVAL_MS.contains(&self.interval_ms)
     }
 }
@@ -139,26 +139,26 @@ mod tests {
     use alloc::string::ToString;
     use alloc::vec;
 
-    fn read(pairs: &[(&str, &str)]) -> Result<ClientMetricsConfig, ConfigError> {
-        ClientMetricsConfig::read(&pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
+    fn parse(pairs: &[(&str, &str)]) -> Result<ClientMetricsConfig, ConfigError> {
+        ClientMetricsConfig::parse(&pairs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect())
     }
 
     #[test]
     fn parsing_matches_kafka() {
-        let config = read(&[
+        let config = parse(&[
             ("metrics", "org.apache.kafka.producer., *"),
             ("interval.ms", "100"),
             ("match", "client_software_version = 11\\.1.*, client_id=a"),
         ])
         .unwrap();
         assert_eq!(config.metrics, vec!["org.apache.kafka.producer.", "*"]);
-        assert_eq!((config.interval_ms, config.has_sound_interval()), (100, true));
+        assert_eq!((config.interval_ms, config.has_valid_interval()), (100, true));
         assert_eq!(config.matches.len(), 2);
         assert!(config.matches[0].1.matches("11.1.7") && config.matches[0].0 == MatchField::ClientSoftwareVersion);
-        let defaults = read(&[]).unwrap();
+        let defaults = parse(&[]).unwrap();
         assert!(defaults.metrics.is_empty() && defaults.matches.is_empty() && defaults.interval_ms == 300_000);
         for interval in ["99", "3600001", "-5"] {
-            assert!(!read(&[("interval.ms", interval)]).unwrap().has_sound_interval());
+            assert!(!parse(&[("interval.ms", interval)]).unwrap().has_valid_interval());
         }
         for (key, value) in [
             ("interval.ms", "x"),
@@ -167,7 +167,7 @@ mod tests {
             ("match", "client_id=("),
             ("other", "1"),
         ] {
-            assert_eq!(read(&[(key, value)]).unwrap_err().key, key, "{value}");
+            assert_eq!(parse(&[(key, value)]).unwrap_err().key, key, "{value}");
         }
     }
 }

@@ -26,7 +26,7 @@ macro_rules! keys {
             default: $default,
             synonyms: &[$(Synonym { name: $synonym, factor: 1 })?],
             doc: $doc,
-            effect: Effect::Nothing,
+            effect: Effect::Ignored,
         }),*]
     };
 }

@@ -69,7 +69,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         default: Some("9"),
         synonyms: &[same("compression.lz4.level")],
         doc: "Level used when the broker recompresses with lz4.",
-        effect: Effect::Nothing,
+        effect: Effect::Ignored,
     },
     ConfigKey {
         name: "compression.type",
@@ -111,7 +111,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         default: Some("false"),
         synonyms: &[],
         doc: "Whether share groups may use this topic as a dead-letter queue.",
-        effect: Effect::Nothing,
+        effect: Effect::Ignored,
     },
     ConfigKey {
         name: "file.delete.delay.ms",
@@ -119,7 +119,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         default: Some("60000"),
         synonyms: &[same("log.segment.delete.delay.ms")],
         doc: "Delay before the files of a deleted segment are removed.",
-        effect: Effect::Nothing,
+        effect: Effect::Ignored,
     },
     ConfigKey {
         name: "flush.messages",
@@ -178,7 +178,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         default: Some("-2"),
         synonyms: &[same("log.local.retention.bytes")],
         doc: "Local retention size with tiered storage.",
-        effect: Effect::Nothing,
+        effect: Effect::Ignored,
     },
     ConfigKey {
         name: "local.retention.ms",
@@ -186,7 +186,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         default: Some("-2"),
         synonyms: &[same("log.local.retention.ms")],
         doc: "Local retention time with tiered storage.",
-        effect: Effect::Nothing,
+        effect: Effect::Ignored,
     },
     ConfigKey {
         name: "max.compaction.lag.ms",
@@ -295,7 +295,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         default: Some("false"),
         synonyms: &[same("log.preallocate")],
         doc: "Whether segment files are preallocated.",
-        effect: Effect::Nothing,
+        effect: Effect::Ignored,
     },
     ConfigKey {
         name: "remote.copy.lag.bytes",
@@ -303,7 +303,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         default: Some("-1"),
         synonyms: &[same("log.remote.copy.lag.bytes")],
         doc: "Size threshold that delays uploads to tiered storage.",
-        effect: Effect::Nothing,
+        effect: Effect::Ignored,
     },
     ConfigKey {
         name: "remote.copy.lag.ms",
@@ -311,7 +311,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         default: Some("0"),
         synonyms: &[same("log.remote.copy.lag.ms")],
         doc: "Time threshold that delays uploads to tiered storage.",
-        effect: Effect::Nothing,
+        effect: Effect::Ignored,
     },
     ConfigKey {
         name: "remote.log.copy.disable",
@@ -319,7 +319,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         default: Some("false"),
         synonyms: &[],
         doc: "Whether uploads to tiered storage are suspended.",
-        effect: Effect::Nothing,
+        effect: Effect::Ignored,
     },
     ConfigKey {
         name: "remote.log.delete.on.disable",
@@ -327,7 +327,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         default: Some("false"),
         synonyms: &[],
         doc: "Whether remote segments are deleted when tiered storage is disabled.",
-        effect: Effect::Nothing,
+        effect: Effect::Ignored,
     },
     ConfigKey {
         name: "remote.storage.enable",
@@ -416,7 +416,7 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = &[
         default: Some("false"),
         synonyms: &[same("unclean.leader.election.enable")],
         doc: "Whether an out-of-sync replica may become leader.",
-        effect: Effect::Nothing,
+        effect: Effect::Ignored,
     },
     ConfigKey {
         name: "corelog.durability",

@@ -35,8 +35,8 @@ use join::Replacement;
 use members::{Member, Members, Profile, Protocol};
 use rebalance::JoinPhase;
 
-pub(crate) use effects::{Effect, JoinAnswer, JoinedMember, PersistTicket, SyncAnswer};
-pub(crate) use requests::{GroupSettings, Joining, Leaving, MemberSuffix, Syncing};
+pub(crate) use effects::{Effect, JoinResponse, JoinedMember, PersistTicket, SyncResponse};
+pub(crate) use requests::{GroupSettings, JoinParams, LeavingMember, MemberSuffix, SyncParams};
 pub(crate) use stored::{StoredGroup, StoredMember};
 
 use crate::types::{Instant, Now};
@@ -91,12 +91,12 @@ pub(crate) struct Described<'a> {
     /// The selected protocol; `None` unless the group is Stable.
     pub(crate) protocol_name: Option<&'a str>,
     /// Sorted by member id.
-    pub(crate) members: Vec<DescribedMember<'a>>,
+    pub(crate) members: Vec<MemberDescription<'a>>,
 }
 
 /// A member in a DescribeGroups response.
 #[derive(Clone, Debug)]
-pub(crate) struct DescribedMember<'a> {
+pub(crate) struct MemberDescription<'a> {
     pub(crate) member_id: &'a str,
     pub(crate) instance_id: Option<&'a str>,
     pub(crate) client_id: &'a str,
@@ -133,9 +133,9 @@ pub(crate) struct Group<T> {
     sync_deadline: Option<Instant>,
     last_ticket: PersistTicket,
     /// In-flight write of this generation's assignment.
-    assigning: Option<PersistTicket>,
+    assignment_ticket: Option<PersistTicket>,
     /// In-flight write of `replacements`. Later ones queue in `next_replacements`.
-    replacing: Option<PersistTicket>,
+    replacement_ticket: Option<PersistTicket>,
     replacements: Vec<Replacement>,
     next_replacements: Vec<Replacement>,
 }
@@ -157,8 +157,8 @@ impl<T> Group<T> {
             join_phase: None,
             sync_deadline: None,
             last_ticket: PersistTicket(0),
-            assigning: None,
-            replacing: None,
+            assignment_ticket: None,
+            replacement_ticket: None,
             replacements: Vec::new(),
             next_replacements: Vec::new(),
         }
@@ -207,14 +207,14 @@ impl<T> Group<T> {
         };
         self.members.insert(&stored.member_id, Member::new(stored.instance_id, profile, stored.assignment));
         self.members.begin_session(now.monotonic, &stored.member_id);
-        self.members.get_mut(&stored.member_id).expect("just added").is_unheard = true;
+        self.members.get_mut(&stored.member_id).expect("just added").is_unconfirmed = true;
     }
 
     /// Marks an empty group Dead. The caller writes the tombstone and removes the group.
     pub(crate) fn delete(&mut self) -> Result<(), ErrorCode> {
         match self.state {
             GroupState::Empty => {
-                self.die();
+                self.mark_dead();
                 Ok(())
             }
             GroupState::Dead => Err(ErrorCode::GROUP_ID_NOT_FOUND),
@@ -225,12 +225,12 @@ impl<T> Group<T> {
     /// Marks the group Dead and fails all waiting requests with `error`.
     pub(crate) fn shut_down(&mut self, error: ErrorCode, out: &mut Vec<Effect<T>>) {
         for (id, waiter) in self.members.take_all_joining() {
-            out.push(Effect::Join { waiter, answer: JoinAnswer::refused(error, &id) });
+            out.push(Effect::Join { waiter, response: JoinResponse::rejected(error, &id) });
         }
         for (_, waiter) in self.members.take_all_syncing() {
-            out.push(Effect::Sync { waiter, answer: SyncAnswer::refused(error) });
+            out.push(Effect::Sync { waiter, response: SyncResponse::rejected(error) });
         }
-        self.die();
+        self.mark_dead();
     }
 
     /// Returns the monotonic deadline for [`Self::expire`]. It may be early.
@@ -282,7 +282,7 @@ impl<T> Group<T> {
 
     pub(crate) fn describe(&self) -> Described<'_> {
         let protocol_name = self.protocol_name.as_deref().filter(|_| self.state == GroupState::Stable);
-        let members = self.members.iter().map(|(id, member)| DescribedMember {
+        let members = self.members.iter().map(|(id, member)| MemberDescription {
             member_id: id,
             instance_id: member.instance_id.as_deref(),
             client_id: &member.profile.client_id,
@@ -303,7 +303,7 @@ impl<T> Group<T> {
         match self.state {
             GroupState::Dead => Err(ErrorCode::GROUP_ID_NOT_FOUND),
             GroupState::Empty => Ok(()),
-            _ if self.is_of_consumers() => Ok(()),
+            _ if self.is_consumer_group() => Ok(()),
             _ => Err(ErrorCode::NON_EMPTY_GROUP),
         }
     }
@@ -312,7 +312,7 @@ impl<T> Group<T> {
     pub(crate) fn is_subscribed_to(&self, topic: &str) -> bool {
         match &self.subscribed_topics {
             Some(topics) => topics.contains(topic),
-            None => self.is_of_consumers(),
+            None => self.is_consumer_group(),
         }
     }
 
@@ -326,7 +326,7 @@ impl<T> Group<T> {
         }
     }
 
-    fn is_of_consumers(&self) -> bool {
+    fn is_consumer_group(&self) -> bool {
         self.protocol_type() == Some(CONSUMER_PROTOCOL_TYPE)
     }
 
@@ -337,14 +337,14 @@ impl<T> Group<T> {
     /// Returns the union of the members' subscriptions, if known.
     fn read_subscriptions(&self) -> Option<BTreeSet<String>> {
         match self.protocol_name() {
-            _ if !self.is_of_consumers() => None,
+            _ if !self.is_consumer_group() => None,
             _ if self.members.is_empty() => Some(BTreeSet::new()),
             Some(protocol) => self.members.subscribed_topics(protocol),
             None => None,
         }
     }
 
-    fn enter(&mut self, now: Now, state: GroupState) {
+    fn transition_to(&mut self, now: Now, state: GroupState) {
         use GroupState::{CompletingRebalance, Dead, Empty, PreparingRebalance, Stable};
         let is_allowed = match state {
             PreparingRebalance => matches!(self.state, Empty | CompletingRebalance | Stable),
@@ -357,13 +357,13 @@ impl<T> Group<T> {
         self.state_since_ms = Some(now.wall_ms);
     }
 
-    fn die(&mut self) {
+    fn mark_dead(&mut self) {
         self.state = GroupState::Dead;
         self.members = Members::new();
         self.assigned_bytes = 0;
         self.leader = None;
         self.join_phase = None;
         self.sync_deadline = None;
-        self.forget_persists();
+        self.clear_pending_writes();
     }
 }

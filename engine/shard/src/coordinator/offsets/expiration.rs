@@ -13,34 +13,34 @@ use corelog_wire::ids::TopicId;
 use crate::context::Context;
 use crate::coordinator::Coordinator;
 use crate::coordinator::group::classic::{GroupState, OffsetExpiry};
-use crate::coordinator::offsets::Committed;
-use crate::coordinator::partition::Entry;
+use crate::coordinator::offsets::OffsetAndMetadata;
+use crate::coordinator::partition::GroupEntry;
 use crate::coordinator::runtime::writes::{Change, ChangeSet};
 use crate::limits;
 use crate::types::{Instant, Micros};
 
 /// Schedule and progress of expiration scans.
 #[derive(Debug, Default)]
-pub(crate) struct Sweeps {
+pub(crate) struct Expiration {
     /// Time of the next retention scan.
     due_at: Option<Instant>,
     /// The running scan, followed by queued ones.
-    queue: VecDeque<Sweep>,
+    queue: VecDeque<ExpirationScan>,
     /// Whether the running scan waits for loading or for log capacity.
-    is_held_up: bool,
+    is_blocked: bool,
 }
 
 #[derive(Debug)]
-struct Sweep {
-    what: What,
+struct ExpirationScan {
+    kind: ExpirationKind,
     /// Cursor: the last partition and group visited.
     after: Option<(i32, Option<Arc<str>>)>,
 }
 
 #[derive(Debug)]
-enum What {
+enum ExpirationKind {
     /// Offsets and groups past their retention time.
-    Outdated,
+    Retention,
     /// Offsets of these topics. Those without a topic id match if committed by `before_ms`.
     DeletedTopics { topics: DeletedTopics, before_ms: Option<i64> },
 }
@@ -48,22 +48,22 @@ enum What {
 /// Topic ids by name. A recreated topic can have several.
 type DeletedTopics = BTreeMap<Arc<str>, Vec<TopicId>>;
 
-impl Sweeps {
+impl Expiration {
     pub(crate) fn topic_deleted(&mut self, name: Arc<str>, id: TopicId) {
         // Merge into a scan that has not started.
         match self.queue.back_mut() {
-            Some(Sweep { what: What::DeletedTopics { topics, before_ms: None }, .. }) => {
+            Some(ExpirationScan { kind: ExpirationKind::DeletedTopics { topics, before_ms: None }, .. }) => {
                 topics.entry(name).or_default().push(id);
             }
             _ => {
-                let what = What::DeletedTopics { topics: [(name, [id].into())].into(), before_ms: None };
-                self.queue.push_back(Sweep { what, after: None });
+                let kind = ExpirationKind::DeletedTopics { topics: [(name, [id].into())].into(), before_ms: None };
+                self.queue.push_back(ExpirationScan { kind, after: None });
             }
         }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        if self.queue.is_empty() || self.is_held_up { self.due_at } else { Some(Instant::ZERO) }
+        if self.queue.is_empty() || self.is_blocked { self.due_at } else { Some(Instant::ZERO) }
     }
 }
 
@@ -71,41 +71,41 @@ impl Coordinator {
     /// Performs a bounded amount of expiration work.
     pub(crate) fn expire_offsets(&mut self, cx: &mut Context<'_>) {
         if self.is_stopping {
-            self.sweeps = Sweeps::default();
+            self.expiration = Expiration::default();
             return;
         }
         if self.groups == 0 && self.loads.is_empty() {
             // Nothing can expire. The next group restarts the timer.
-            self.sweeps = Sweeps::default();
+            self.expiration = Expiration::default();
             return;
         }
         let interval = Micros::from_millis(cx.config.groups.offsets_check_interval_ms);
-        let due_at = *self.sweeps.due_at.get_or_insert(cx.now.monotonic.saturating_add(interval));
+        let due_at = *self.expiration.due_at.get_or_insert(cx.now.monotonic.saturating_add(interval));
         if due_at <= cx.now.monotonic {
-            self.sweeps.due_at = Some(cx.now.monotonic.saturating_add(interval));
-            if !self.sweeps.queue.iter().any(|scan| matches!(scan.what, What::Outdated)) {
-                self.sweeps.queue.push_back(Sweep { what: What::Outdated, after: None });
+            self.expiration.due_at = Some(cx.now.monotonic.saturating_add(interval));
+            if !self.expiration.queue.iter().any(|scan| matches!(scan.kind, ExpirationKind::Retention)) {
+                self.expiration.queue.push_back(ExpirationScan { kind: ExpirationKind::Retention, after: None });
             }
         }
-        let mut left = limits::GROUPS_SWEPT_PER_TURN;
-        self.sweeps.is_held_up = false;
-        while left > 0 && !self.writes.is_busy() {
-            let Some(mut scan) = self.sweeps.queue.pop_front() else { break };
-            if let What::DeletedTopics { before_ms, .. } = &mut scan.what {
+        let mut budget = limits::GROUPS_SCANNED_PER_ITERATION;
+        self.expiration.is_blocked = false;
+        while budget > 0 && !self.writes.is_busy() {
+            let Some(mut scan) = self.expiration.queue.pop_front() else { break };
+            if let ExpirationKind::DeletedTopics { before_ms, .. } = &mut scan.kind {
                 before_ms.get_or_insert(cx.now.wall_ms);
             }
-            if self.sweep_on(cx, &mut scan, &mut left) {
+            if self.continue_scan(cx, &mut scan, &mut budget) {
                 continue;
             }
-            self.sweeps.queue.push_front(scan);
+            self.expiration.queue.push_front(scan);
         }
-        self.sweeps.is_held_up |= self.writes.is_busy();
+        self.expiration.is_blocked |= self.writes.is_busy();
     }
 
     /// Returns whether the scan has finished.
-    fn sweep_on(&mut self, cx: &mut Context<'_>, scan: &mut Sweep, left: &mut usize) -> bool {
-        while *left > 0 && !self.writes.is_busy() {
-            *left -= 1;
+    fn continue_scan(&mut self, cx: &mut Context<'_>, scan: &mut ExpirationScan, budget: &mut usize) -> bool {
+        while *budget > 0 && !self.writes.is_busy() {
+            *budget -= 1;
             let (index, name) = match &scan.after {
                 None => (i32::MIN, None),
                 Some((index, name)) => (*index, name.as_deref()),
@@ -114,9 +114,9 @@ impl Coordinator {
             let is_same = scan.after.as_ref().is_some_and(|(at, _)| *at == index);
             if !partition.is_loaded {
                 // A topic deletion must wait for the load; a retention scan can skip the partition.
-                if matches!(scan.what, What::DeletedTopics { .. }) {
-                    *left = 0;
-                    self.sweeps.is_held_up = true;
+                if matches!(scan.kind, ExpirationKind::DeletedTopics { .. }) {
+                    *budget = 0;
+                    self.expiration.is_blocked = true;
                     return false;
                 }
                 scan.after = Some((index + 1, None));
@@ -126,47 +126,55 @@ impl Coordinator {
                 scan.after = Some((index + 1, None));
                 continue;
             };
-            self.sweep_group(cx, index, &name, &scan.what, left);
+            self.expire_group(cx, index, &name, &scan.kind, budget);
             scan.after = Some((index, Some(name)));
         }
         false
     }
 
-    fn sweep_group(&mut self, cx: &mut Context<'_>, index: i32, name: &Arc<str>, what: &What, left: &mut usize) {
+    fn expire_group(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: i32,
+        name: &Arc<str>,
+        kind: &ExpirationKind,
+        budget: &mut usize,
+    ) {
         let Some(entry) = self.partitions.get(&index).and_then(|of| of.entry(name)) else { return };
         if entry.group.state() == GroupState::Dead {
             return;
         }
-        let outdated = match what {
-            What::Outdated => {
+        let expired = match kind {
+            ExpirationKind::Retention => {
                 let retention_ms = cx.config.groups.offsets_retention_ms;
-                let mut outdated = outdated(entry, cx.metadata.image(), cx.now.wall_ms, retention_ms);
-                let mut walked = 0;
-                if entry.pending > 0 && !outdated.is_empty() {
+                let mut expired = expired(entry, cx.metadata.image(), cx.now.wall_ms, retention_ms);
+                let mut visited = 0;
+                if entry.pending > 0 && !expired.is_empty() {
                     // Skip offsets with a pending commit.
-                    let all = self.writes.pending(index).inspect(|_| walked += 1);
+                    let all = self.writes.pending(index).inspect(|_| visited += 1);
                     let pending: BTreeSet<_> = all.filter_map(|it| it.offset_of(name)).collect();
-                    *left = left.saturating_sub(walked / 16);
-                    outdated.retain(|(topic, partition)| !pending.contains(&(&**topic, *partition)));
+                    *budget = budget.saturating_sub(visited / 16);
+                    expired.retain(|(topic, partition)| !pending.contains(&(&**topic, *partition)));
                 }
-                outdated
+                expired
             }
-            What::DeletedTopics { topics, before_ms } => {
-                *left = left.saturating_sub(topics.len().min(entry.offsets.topics().len()) / 16);
-                let mut gone = OfDeletedTopics::new(entry, topics, before_ms.unwrap_or(i64::MAX));
+            ExpirationKind::DeletedTopics { topics, before_ms } => {
+                *budget = budget.saturating_sub(topics.len().min(entry.offsets.topics().len()) / 16);
+                let mut orphaned = DeletedTopicOffsets::new(entry, topics, before_ms.unwrap_or(i64::MAX));
                 if entry.pending > 0 {
                     let pending = self.writes.pending(index);
-                    *left = left.saturating_sub(gone.follow(name, pending) / 16);
+                    *budget = budget.saturating_sub(orphaned.apply_pending(name, pending) / 16);
                 }
-                gone.keys.into_iter().collect()
+                orphaned.keys.into_iter().collect()
             }
         };
-        *left = left.saturating_sub(entry.offsets.len() / 16);
-        let is_over =
-            matches!(what, What::Outdated) && outdated.len() == entry.offsets.len() && entry.group.is_empty_and_idle();
-        let is_over = is_over && entry.pending == 0;
+        *budget = budget.saturating_sub(entry.offsets.len() / 16);
+        let should_delete = matches!(kind, ExpirationKind::Retention)
+            && expired.len() == entry.offsets.len()
+            && entry.group.is_empty_and_idle();
+        let should_delete = should_delete && entry.pending == 0;
         let mut set = ChangeSet::default();
-        for (topic, partition) in outdated {
+        for (topic, partition) in expired {
             if set.bytes() >= limits::GROUP_BATCH_BYTES / 2 {
                 let full = core::mem::take(&mut set);
                 if self.write(cx, index, full, None).is_err() {
@@ -177,10 +185,10 @@ impl Coordinator {
                 return;
             }
         }
-        if is_over && set.gone(name).is_err() {
+        if should_delete && set.deleted(name).is_err() {
             return;
         }
-        if set.is_empty() || self.write(cx, index, set, None).is_err() || !is_over {
+        if set.is_empty() || self.write(cx, index, set, None).is_err() || !should_delete {
             return;
         }
         // Block joins and commits. The group is restored if the tombstone write fails.
@@ -191,9 +199,9 @@ impl Coordinator {
 }
 
 /// Returns the offsets that are past retention or whose topic no longer exists.
-fn outdated(entry: &Entry, image: &MetadataImage, now_ms: i64, retention_ms: i64) -> Vec<(Arc<str>, i32)> {
+fn expired(entry: &GroupEntry, image: &MetadataImage, now_ms: i64, retention_ms: i64) -> Vec<(Arc<str>, i32)> {
     let expiry = entry.group.offset_expiry();
-    let is_outdated = |it: &Committed| {
+    let is_expired = |it: &OffsetAndMetadata| {
         let since_ms = match expiry {
             OffsetExpiry::Never => return false,
             OffsetExpiry::SinceEmpty(at_ms) => at_ms,
@@ -204,50 +212,52 @@ fn outdated(entry: &Entry, image: &MetadataImage, now_ms: i64, retention_ms: i64
             _ => now_ms.saturating_sub(since_ms) >= retention_ms,
         }
     };
-    let mut outdated = Vec::new();
+    let mut expired = Vec::new();
     for (topic, offsets) in entry.offsets.topics() {
         let id = image.topic_by_name(topic).map_or(TopicId::ZERO, |topic| topic.id());
         let is_in_use = entry.group.is_subscribed_to(topic);
-        let is_over = |it: &Committed| !it.topic_id.is_zero() && it.topic_id != id || !is_in_use && is_outdated(it);
-        outdated.extend(offsets.iter().filter(|(_, it)| is_over(it)).map(|(index, _)| (Arc::clone(topic), *index)));
+        let should_delete =
+            |it: &OffsetAndMetadata| !it.topic_id.is_zero() && it.topic_id != id || !is_in_use && is_expired(it);
+        expired
+            .extend(offsets.iter().filter(|(_, it)| should_delete(it)).map(|(index, _)| (Arc::clone(topic), *index)));
     }
-    outdated
+    expired
 }
 
 /// Collects a group's offsets for deleted topics.
-struct OfDeletedTopics<'a> {
+struct DeletedTopicOffsets<'a> {
     topics: &'a DeletedTopics,
     before_ms: i64,
     keys: BTreeSet<(Arc<str>, i32)>,
 }
 
-impl<'a> OfDeletedTopics<'a> {
+impl<'a> DeletedTopicOffsets<'a> {
     /// Starts with the durable offsets.
-    fn new(entry: &Entry, topics: &'a DeletedTopics, before_ms: i64) -> Self {
+    fn new(entry: &GroupEntry, topics: &'a DeletedTopics, before_ms: i64) -> Self {
         let mut found = Self { topics, before_ms, keys: BTreeSet::new() };
         let of_group = entry.offsets.topics();
         match of_group.len() < topics.len() {
-            true => of_group.for_each(|(topic, offsets)| found.look_at(topic, offsets)),
+            true => of_group.for_each(|(topic, offsets)| found.add_topic(topic, offsets)),
             false => {
                 let both = topics.keys().filter_map(|topic| entry.offsets.of_topic(topic));
-                both.for_each(|(topic, offsets)| found.look_at(topic, offsets));
+                both.for_each(|(topic, offsets)| found.add_topic(topic, offsets));
             }
         }
         found
     }
 
-    fn look_at(&mut self, topic: &Arc<str>, offsets: &BTreeMap<i32, Committed>) {
+    fn add_topic(&mut self, topic: &Arc<str>, offsets: &BTreeMap<i32, OffsetAndMetadata>) {
         if !self.topics.contains_key(topic) {
             return;
         }
         for (index, committed) in offsets {
-            if self.is_gone(topic, committed) {
+            if self.is_deleted(topic, committed) {
                 self.keys.insert((Arc::clone(topic), *index));
             }
         }
     }
 
-    fn is_gone(&self, topic: &str, committed: &Committed) -> bool {
+    fn is_deleted(&self, topic: &str, committed: &OffsetAndMetadata) -> bool {
         self.topics.get(topic).is_some_and(|ids| match committed.topic_id.is_zero() {
             true => committed.commit_ms <= self.before_ms,
             false => ids.contains(&committed.topic_id),
@@ -256,7 +266,7 @@ impl<'a> OfDeletedTopics<'a> {
 
     /// Accounts for pending changes. Tombstones are appended after them and must not erase a commit for a recreated
     /// topic. Returns the number of changes visited.
-    fn follow<'c>(&mut self, group: &str, pending: impl Iterator<Item = &'c Change>) -> usize {
+    fn apply_pending<'c>(&mut self, group: &str, pending: impl Iterator<Item = &'c Change>) -> usize {
         let mut count = 0;
         for change in pending {
             count += 1;
@@ -266,7 +276,7 @@ impl<'a> OfDeletedTopics<'a> {
             }
             let key = (Arc::clone(topic), *partition);
             match committed {
-                Some(committed) if self.is_gone(topic, committed) => self.keys.insert(key),
+                Some(committed) if self.is_deleted(topic, committed) => self.keys.insert(key),
                 _ => self.keys.remove(&key),
             };
         }

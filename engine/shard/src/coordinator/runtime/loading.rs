@@ -13,8 +13,8 @@ use corelog_wire::record_batch;
 
 use crate::context::Context;
 use crate::coordinator::group::classic::Group;
-use crate::coordinator::partition::Entry;
-use crate::coordinator::records::{self, Said};
+use crate::coordinator::partition::GroupEntry;
+use crate::coordinator::records::{self, CoordinatorRecord};
 use crate::coordinator::{Coordinator, settings};
 use crate::io::{Action, LogLevel};
 use crate::limits;
@@ -30,7 +30,7 @@ const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
 /// Progress of the partitions being loaded.
 #[derive(Debug, Default)]
-pub(crate) struct Loads {
+pub(crate) struct Loader {
     stages: BTreeMap<i32, Stage>,
     /// Partitions that can make progress.
     ready: VecDeque<i32>,
@@ -49,13 +49,13 @@ enum Stage {
     Restoring { after: Option<Arc<str>> },
 }
 
-impl Loads {
+impl Loader {
     pub(crate) fn begin(&mut self, index: i32) {
         self.stages.insert(index, Stage::Ready);
         self.ready.push_back(index);
     }
 
-    pub(crate) fn forget(&mut self, index: i32) {
+    pub(crate) fn cancel(&mut self, index: i32) {
         self.stages.remove(&index);
         self.ready.retain(|it| *it != index);
         self.reads.retain(|_, it| *it != index);
@@ -90,8 +90,8 @@ impl Coordinator {
                 self.loads.ready.push_back(*index);
             }
         }
-        let mut bytes_left = limits::GROUP_LOAD_BYTES_PER_TURN;
-        let mut groups_left = limits::GROUPS_SWEPT_PER_TURN;
+        let mut bytes_left = limits::GROUP_LOAD_BYTES_PER_ITERATION;
+        let mut groups_left = limits::GROUPS_SCANNED_PER_ITERATION;
         while bytes_left > 0 && groups_left > 0 && self.loads.reads.len() < limits::GROUP_LOADS_MAX {
             let Some(index) = self.loads.ready.pop_front() else { break };
             match self.loads.stages.get(&index) {
@@ -145,7 +145,7 @@ impl Coordinator {
     }
 
     /// Handles a completed read. Ignores reads that the coordinator did not start.
-    pub(crate) fn read_ended(&mut self, cx: &mut Context<'_>, read: ReadId, result: &Result<Fetched, ErrorCode>) {
+    pub(crate) fn handle_read(&mut self, cx: &mut Context<'_>, read: ReadId, result: &Result<Fetched, ErrorCode>) {
         let Some(index) = self.loads.reads.remove(&read) else { return };
         match result {
             Ok(Fetched::Memory(segments)) if !segments.is_empty() => {
@@ -153,7 +153,7 @@ impl Coordinator {
                 self.set_stage(index, Stage::Ready);
             }
             Ok(Fetched::Memory(_)) => self.read_failed(cx, index, ErrorCode::KAFKA_STORAGE_ERROR),
-            Ok(Fetched::InPlace(_)) => unreachable!("zero-copy was not requested"),
+            Ok(Fetched::FileRange(_)) => unreachable!("zero-copy was not requested"),
             Err(error) => self.read_failed(cx, index, *error),
         }
     }
@@ -184,10 +184,10 @@ impl Coordinator {
                 &joined
             }
         };
-        let mut odd = 0_usize;
+        let mut malformed = 0_usize;
         for batch in record_batch::batches(bytes) {
             let Ok(batch) = batch else {
-                odd += 1;
+                malformed += 1;
                 break;
             };
             let Some(partition) = self.partitions.get_mut(&index) else { return };
@@ -197,33 +197,35 @@ impl Coordinator {
                 continue;
             }
             let Ok(payload) = batch.decompressed_payload(DECOMPRESSED_BYTES_MAX) else {
-                odd += 1;
+                malformed += 1;
                 continue;
             };
             for record in batch.records(&payload) {
                 let Ok(record) = record else {
-                    odd += 1;
+                    malformed += 1;
                     break;
                 };
                 if Offset(record.offset) < from {
                     continue;
                 }
-                match record.key.map(|key| records::read(key, record.value)) {
-                    Some(Ok(said)) => self.replay_record(cx, index, said),
-                    Some(Err(_)) | None => odd += 1,
+                match record.key.map(|key| records::decode(key, record.value)) {
+                    Some(Ok(decoded)) => self.replay_record(cx, index, decoded),
+                    Some(Err(_)) | None => malformed += 1,
                 }
             }
         }
-        if odd > 0 {
-            let message =
-                format!("skipped {odd} malformed records or batches in {}-{index}", crate::coordinator::OFFSETS_TOPIC);
+        if malformed > 0 {
+            let message = format!(
+                "skipped {malformed} malformed records or batches in {}-{index}",
+                crate::coordinator::OFFSETS_TOPIC
+            );
             cx.actions.push(Action::Log { level: LogLevel::Error, message });
         }
     }
 
-    fn replay_record(&mut self, cx: &mut Context<'_>, index: i32, said: Said<'_>) {
-        match said {
-            Said::Offset { group, topic, partition, committed: Some(committed) } => {
+    fn replay_record(&mut self, cx: &mut Context<'_>, index: i32, decoded: CoordinatorRecord<'_>) {
+        match decoded {
+            CoordinatorRecord::Offset { group, topic, partition, committed: Some(committed) } => {
                 let entry = self.loaded_entry(cx, index, group);
                 let topic = entry.offsets.topic_name(topic).cloned().unwrap_or_else(|| topic.into());
                 let memory = committed.memory();
@@ -231,35 +233,38 @@ impl Coordinator {
                 self.memory += memory;
                 self.memory -= before.map_or(0, |it| it.memory());
             }
-            Said::Offset { group, topic, partition, committed: None } => {
+            CoordinatorRecord::Offset { group, topic, partition, committed: None } => {
                 let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(group)) else { return };
                 let before = entry.offsets.remove(topic, partition);
-                let is_nothing = entry.offsets.is_empty() && entry.stored.is_none();
+                let is_unused = entry.offsets.is_empty() && entry.stored.is_none();
                 self.memory -= before.map_or(0, |it| it.memory());
-                if is_nothing {
-                    self.forget(index, &group.into());
+                if is_unused {
+                    self.remove_group(index, &group.into());
                 }
             }
-            Said::Group { group, stored: Some(stored) } => {
+            CoordinatorRecord::Group { group, stored: Some(stored) } => {
                 self.loaded_entry(cx, index, group).stored = Some(stored);
             }
-            Said::Group { group, stored: None } => {
-                let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(group)) else { return };
+            CoordinatorRecord::Group { group, stored: None } => {
+                let Some(entry) = self.partitions.get_mut(&index).and_then(|partition| partition.entry_mut(group))
+                else {
+                    return;
+                };
                 entry.stored = None;
                 if entry.offsets.is_empty() {
-                    self.forget(index, &group.into());
+                    self.remove_group(index, &group.into());
                 }
             }
-            Said::Other => {}
+            CoordinatorRecord::Other => {}
         }
     }
 
     /// Returns the group, creating it regardless of limits.
-    fn loaded_entry(&mut self, cx: &Context<'_>, index: i32, group: &str) -> &mut Entry {
+    fn loaded_entry(&mut self, cx: &Context<'_>, index: i32, group: &str) -> &mut GroupEntry {
         let partition = self.partitions.get_mut(&index).expect("partition is loading");
         if partition.entry(group).is_none() {
             self.groups += 1;
-            let entry = Entry { is_stored: true, ..Entry::new(Group::new(cx.now, group.into())) };
+            let entry = GroupEntry { is_stored: true, ..GroupEntry::new(Group::new(cx.now, group.into())) };
             partition.insert(group.into(), entry);
         }
         partition.entry_mut(group).expect("inserted above")
@@ -280,11 +285,11 @@ impl Coordinator {
             };
             let entry = partition.entry_mut(&name).expect("found above");
             if entry.stored.is_some() {
-                entry.group = entry.remembered(cx.now, &settings, &name);
+                entry.group = entry.restore_group(cx.now, &settings, &name);
                 entry.stored.take_if(|stored| !stored.members.is_empty());
                 self.set_timer(index, &name);
             }
-            self.weigh(index, &name);
+            self.update_memory_usage(index, &name);
             after = Some(name);
         }
         self.set_stage(index, Stage::Restoring { after });

@@ -11,25 +11,25 @@ use crate::types::ShardId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     /// On this shard, with the partition index.
-    Here(i32),
+    Local(i32),
     /// On another shard of this node.
-    There(ShardId),
+    OtherShard(ShardId),
     /// Not on this node. The client must rediscover the coordinator.
-    Nowhere(ErrorCode),
+    Unavailable(ErrorCode),
 }
 
 pub(crate) fn route(cx: &Context<'_>, group: &str) -> Route {
-    let nowhere = Route::Nowhere(ErrorCode::NOT_COORDINATOR);
-    let Some(topic) = cx.metadata.image().topic_by_name(OFFSETS_TOPIC) else { return nowhere };
-    let Ok(count) = i32::try_from(topic.partitions().len()) else { return nowhere };
+    let unavailable = Route::Unavailable(ErrorCode::NOT_COORDINATOR);
+    let Some(topic) = cx.metadata.image().topic_by_name(OFFSETS_TOPIC) else { return unavailable };
+    let Ok(count) = i32::try_from(topic.partitions().len()) else { return unavailable };
     let index = partition_of(group, count);
     match topic.partition(PartitionIndex(index)) {
         Some(assignment) if assignment.leader.0 == cx.config.node_id => {}
-        _ => return nowhere,
+        _ => return unavailable,
     }
-    match cx.seat.owner(topic.id(), index) {
-        owner if owner == cx.seat.me => Route::Here(index),
-        owner => Route::There(owner),
+    match cx.topology.owner(topic.id(), index) {
+        owner if owner == cx.topology.shard_id => Route::Local(index),
+        owner => Route::OtherShard(owner),
     }
 }
 

@@ -17,7 +17,7 @@ use corelog_wire::record_batch::{
 
 use crate::context::Context;
 use crate::coordinator::group::classic::{PersistTicket, StoredGroup};
-use crate::coordinator::offsets::Committed;
+use crate::coordinator::offsets::OffsetAndMetadata;
 use crate::coordinator::records::{self, NewRecord};
 use crate::limits;
 use crate::storage::{AckPoint, PartitionId};
@@ -27,13 +27,13 @@ use crate::types::RequestId;
 #[derive(Debug)]
 pub(crate) enum Change {
     /// An offset commit, or a tombstone if `committed` is `None`.
-    Offset { group: Arc<str>, topic: Arc<str>, partition: i32, committed: Option<Committed> },
+    Offset { group: Arc<str>, topic: Arc<str>, partition: i32, committed: Option<OffsetAndMetadata> },
     /// Creation of an empty group.
     Created { group: Arc<str> },
     /// A metadata write requested by the group.
     Stored { group: Arc<str>, ticket: PersistTicket },
     /// Deletion of a group and its offsets.
-    Gone { group: Arc<str> },
+    Deleted { group: Arc<str> },
 }
 
 impl Change {
@@ -42,14 +42,14 @@ impl Change {
             Self::Offset { group, .. }
             | Self::Created { group }
             | Self::Stored { group, .. }
-            | Self::Gone { group } => group,
+            | Self::Deleted { group } => group,
         }
     }
 
     /// Returns the topic and partition if this is an offset change of the given group.
-    pub(crate) fn offset_of(&self, of: &str) -> Option<(&str, i32)> {
+    pub(crate) fn offset_of(&self, group_id: &str) -> Option<(&str, i32)> {
         match self {
-            Self::Offset { group, topic, partition, .. } if **group == *of => Some((topic, *partition)),
+            Self::Offset { group, topic, partition, .. } if **group == *group_id => Some((topic, *partition)),
             _ => None,
         }
     }
@@ -79,7 +79,7 @@ impl ChangeSet {
         group: &Arc<str>,
         topic: Arc<str>,
         partition: i32,
-        committed: Option<Committed>,
+        committed: Option<OffsetAndMetadata>,
     ) -> Result<(), EncodeError> {
         let record = records::offset(group, &topic, partition, committed.as_ref())?;
         self.push(record, Change::Offset { group: Arc::clone(group), topic, partition, committed });
@@ -112,8 +112,8 @@ impl ChangeSet {
     }
 
     /// Adds a group tombstone.
-    pub(crate) fn gone(&mut self, group: &Arc<str>) -> Result<(), EncodeError> {
-        self.push(records::group(group, None)?, Change::Gone { group: Arc::clone(group) });
+    pub(crate) fn deleted(&mut self, group: &Arc<str>) -> Result<(), EncodeError> {
+        self.push(records::group(group, None)?, Change::Deleted { group: Arc::clone(group) });
         Ok(())
     }
 
@@ -150,7 +150,7 @@ pub(crate) struct Write {
 
 /// All writes that are not durable yet.
 #[derive(Debug, Default)]
-pub(crate) struct Writes {
+pub(crate) struct WriteQueue {
     /// Not in the log yet, by partition, oldest first.
     unwritten: BTreeMap<i32, VecDeque<Batch>>,
     unwritten_bytes: usize,
@@ -158,7 +158,7 @@ pub(crate) struct Writes {
     in_flight: VecDeque<(AckPoint, Write)>,
 }
 
-impl Writes {
+impl WriteQueue {
     /// Queues a change set. Fails if it exceeds the batch size limit `size_max` or the queue is full.
     pub(crate) fn add(
         &mut self,
@@ -170,7 +170,7 @@ impl Writes {
     ) -> Result<(), ErrorCode> {
         let is_too_large = || {
             let mut alone = BatchBuilder::new();
-            set.records.iter().for_each(|record| alone.append(&record.at(now_ms)));
+            set.records.iter().for_each(|record| alone.append(&record.timestamped(now_ms)));
             alone.uncompressed_size() > size_max
         };
         if set.bytes + record_batch::HEADER_LEN > size_max && is_too_large() {
@@ -188,7 +188,7 @@ impl Writes {
         }
         let batch = batches.back_mut().expect("pushed above");
         let before = batch.builder.uncompressed_size();
-        set.records.iter().for_each(|record| batch.builder.append(&record.at(now_ms)));
+        set.records.iter().for_each(|record| batch.builder.append(&record.timestamped(now_ms)));
         self.unwritten_bytes += batch.builder.uncompressed_size() - before;
         batch.changes.extend(set.changes);
         batch.waiters.extend(waiter);
@@ -201,7 +201,7 @@ impl Writes {
         cx: &mut Context<'_>,
         log_of: impl Fn(i32) -> Option<PartitionId>,
     ) -> Vec<(Write, ErrorCode)> {
-        let mut refused = Vec::new();
+        let mut rejected = Vec::new();
         while let Some(mut entry) = self.unwritten.first_entry() {
             let partition = *entry.key();
             let Some(batch) = entry.get_mut().front() else {
@@ -209,7 +209,7 @@ impl Writes {
                 continue;
             };
             let size = batch.builder.uncompressed_size();
-            if !cx.logs.has_room(size) {
+            if !cx.logs.has_capacity(size) {
                 break;
             }
             let Batch { builder, changes, waiters } = entry.get_mut().pop_front().expect("checked above");
@@ -218,10 +218,10 @@ impl Writes {
             let log = log_of(partition).filter(|log| cx.logs.exists(*log)).ok_or(ErrorCode::NOT_COORDINATOR);
             match log.and_then(|log| append(cx, log, builder)) {
                 Ok(ack) => self.in_flight.push_back((ack, write)),
-                Err(error) => refused.push((write, error)),
+                Err(error) => rejected.push((write, error)),
             }
         }
-        refused
+        rejected
     }
 
     /// Removes and returns the oldest write if it is durable.
@@ -234,18 +234,18 @@ impl Writes {
     }
 
     /// Removes and returns all writes of an unloaded partition.
-    pub(crate) fn forget(&mut self, partition: i32) -> Vec<Write> {
-        let mut forgotten = Vec::new();
-        let (gone, kept) =
+    pub(crate) fn cancel(&mut self, partition: i32) -> Vec<Write> {
+        let mut cancelled = Vec::new();
+        let (deleted, kept) =
             core::mem::take(&mut self.in_flight).into_iter().partition(|(_, it)| it.partition == partition);
         self.in_flight = kept;
-        let gone: VecDeque<(AckPoint, Write)> = gone;
-        forgotten.extend(gone.into_iter().map(|(_, write)| write));
+        let deleted: VecDeque<(AckPoint, Write)> = deleted;
+        cancelled.extend(deleted.into_iter().map(|(_, write)| write));
         for Batch { builder, changes, waiters } in self.unwritten.remove(&partition).unwrap_or_default() {
             self.unwritten_bytes -= builder.uncompressed_size() - record_batch::HEADER_LEN;
-            forgotten.push(Write { partition, changes, waiters });
+            cancelled.push(Write { partition, changes, waiters });
         }
-        forgotten
+        cancelled
     }
 
     /// The changes of a partition that are not durable, oldest first.
@@ -284,7 +284,7 @@ fn append(cx: &mut Context<'_>, log: PartitionId, builder: BatchBuilder) -> Resu
         offset_delta_of_max_timestamp: batch.last_offset_delta(),
         timestamp_patch: None,
         compression: Compression::None,
-        plain_bytes: batch.payload().len(),
+        uncompressed_bytes: batch.payload().len(),
         producer_id: NO_PRODUCER_ID,
         producer_epoch: NO_PRODUCER_EPOCH,
         base_sequence: NO_SEQUENCE,
@@ -293,7 +293,7 @@ fn append(cx: &mut Context<'_>, log: PartitionId, builder: BatchBuilder) -> Resu
     };
     match cx.logs.append(cx.now, log, &batch, &validated) {
         Ok(appended) => Ok(appended.ack),
-        Err(refused) => Err(client_error(refused.code())),
+        Err(rejected) => Err(client_error(rejected.code())),
     }
 }
 

@@ -5,12 +5,12 @@ use super::*;
 pub(super) const MINUTE_MS: u64 = 60_000;
 
 /// Starts shards with the offsets topic and a four-partition topic `t`.
-pub(super) fn host(shards: u32) -> Host {
+pub(super) fn host(shards: u32) -> TestBroker {
     host_with(shards, |_| {})
 }
 
-pub(super) fn host_with(shards: u32, change: impl FnOnce(&mut BrokerConfig)) -> Host {
-    let mut host = Host::with_shards(shards, |config| {
+pub(super) fn host_with(shards: u32, change: impl FnOnce(&mut BrokerConfig)) -> TestBroker {
+    let mut host = TestBroker::with_shards(shards, |config| {
         config.set("group.initial.rebalance.delay.ms", "0").unwrap();
         config.set("offsets.topic.segment.bytes", "1048576").unwrap();
         change(config);
@@ -27,12 +27,12 @@ pub(super) fn host_with(shards: u32, change: impl FnOnce(&mut BrokerConfig)) -> 
 }
 
 /// Opens a connection on the last shard.
-pub(super) fn open(host: &mut Host, shards: u32) -> ConnectionId {
+pub(super) fn open(host: &mut TestBroker, shards: u32) -> ConnectionId {
     host.open(on_shard((shards - 1) as u16, 1))
 }
 
 /// An OffsetCommit from a non-member.
-pub(super) struct Simple<'a> {
+pub(super) struct SimpleCommit<'a> {
     pub(super) group: &'a str,
     pub(super) partitions: &'a [OffsetCommitRequestPartition<'a>],
 }
@@ -46,13 +46,13 @@ pub(super) fn partition(index: i32, offset: i64, metadata: Option<&str>) -> Offs
     }
 }
 
-impl Simple<'_> {
-    pub(super) fn send(&self, host: &mut Host, id: ConnectionId, version: i16, topic: &str) {
+impl SimpleCommit<'_> {
+    pub(super) fn send(&self, host: &mut TestBroker, id: ConnectionId, version: i16, topic: &str) {
         let frame = self.frame(host, version, topic);
         host.send_bytes(id, frame);
     }
 
-    pub(super) fn frame(&self, host: &Host, version: i16, topic: &str) -> Vec<u8> {
+    pub(super) fn frame(&self, host: &TestBroker, version: i16, topic: &str) -> Vec<u8> {
         let topics =
             [OffsetCommitRequestTopic { name: topic, topic_id: TopicId::ZERO, partitions: self.partitions.into() }];
         let request = OffsetCommitRequest {
@@ -71,17 +71,17 @@ pub(super) fn commit_errors(version: i16, reply: &[u8]) -> Vec<ErrorCode> {
 }
 
 /// Commits an offset for one partition of `t`, durably.
-pub(super) fn commit(host: &mut Host, id: ConnectionId, group: &str, index: i32, offset: i64) -> ErrorCode {
-    Simple { group, partitions: &[partition(index, offset, None)] }.send(host, id, 8, "t");
+pub(super) fn commit(host: &mut TestBroker, id: ConnectionId, group: &str, index: i32, offset: i64) -> ErrorCode {
+    SimpleCommit { group, partitions: &[partition(index, offset, None)] }.send(host, id, 8, "t");
     host.commit();
     let reply = host.reply(id);
     commit_errors(8, &reply)[0]
 }
 
 /// Topic, partition, offset, leader epoch and metadata.
-pub(super) type Told = (String, i32, i64, i32, String);
+pub(super) type FetchedOffset = (String, i32, i64, i32, String);
 
-pub(super) fn fetch_all(host: &mut Host, id: ConnectionId, group: &str) -> Result<Vec<Told>, ErrorCode> {
+pub(super) fn fetch_all(host: &mut TestBroker, id: ConnectionId, group: &str) -> Result<Vec<FetchedOffset>, ErrorCode> {
     let groups = [OffsetFetchRequestGroup { group_id: group, topics: None, ..Default::default() }];
     let request = OffsetFetchRequest { groups: (&groups).into(), ..Default::default() };
     host.send(id, 9, &request);
@@ -91,21 +91,21 @@ pub(super) fn fetch_all(host: &mut Host, id: ConnectionId, group: &str) -> Resul
     if !group.error_code.is_none() {
         return Err(group.error_code);
     }
-    let told = group.topics.iter().flat_map(|topic| {
+    let fetched = group.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(move |it| {
             let text = it.metadata.unwrap().to_string();
             (topic.name.to_string(), it.partition_index, it.committed_offset, it.committed_leader_epoch, text)
         })
     });
-    Ok(told.collect())
+    Ok(fetched.collect())
 }
 
-pub(super) fn offsets(host: &mut Host, id: ConnectionId, group: &str) -> Vec<(i32, i64)> {
+pub(super) fn offsets(host: &mut TestBroker, id: ConnectionId, group: &str) -> Vec<(i32, i64)> {
     fetch_all(host, id, group).unwrap().into_iter().map(|(_, index, offset, ..)| (index, offset)).collect()
 }
 
 pub(super) fn list(
-    host: &mut Host,
+    host: &mut TestBroker,
     id: ConnectionId,
     states: &[&str],
     types: &[&str],
@@ -131,16 +131,22 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) fn new(host: &mut Host, connection: u64) -> Self {
+    pub(super) fn new(host: &mut TestBroker, connection: u64) -> Self {
         Self { id: host.open(connection), member_id: String::new(), generation: -1 }
     }
 
-    pub(super) fn send_join(&self, host: &mut Host, group: &str) {
+    pub(super) fn send_join(&self, host: &mut TestBroker, group: &str) {
         self.send_join_as(host, 5, group, ("range", b"\0\0\0\0\0\0\0\0\0\0"));
     }
 
     /// Joins with this assignor and metadata; version 0 needs no id.
-    pub(super) fn send_join_as(&self, host: &mut Host, version: i16, group: &str, (name, metadata): (&str, &[u8])) {
+    pub(super) fn send_join_as(
+        &self,
+        host: &mut TestBroker,
+        version: i16,
+        group: &str,
+        (name, metadata): (&str, &[u8]),
+    ) {
         let protocols = [JoinGroupRequestProtocol { name, metadata }];
         let request = JoinGroupRequest {
             group_id: group,
@@ -155,7 +161,7 @@ impl Member {
     }
 
     /// Joins an empty group and completes the rebalance.
-    pub(super) fn join_alone(&mut self, host: &mut Host, group: &str) {
+    pub(super) fn join_alone(&mut self, host: &mut TestBroker, group: &str) {
         self.send_join(host, group);
         let reply = host.reply(self.id);
         let response: JoinGroupResponse<'_> = decode(ApiKey::JoinGroup, 5, &reply);
@@ -176,7 +182,7 @@ impl Member {
         assert_eq!((response.error_code, response.assignment), (ErrorCode::NONE, &b"mine"[..]));
     }
 
-    pub(super) fn send_sync(&self, host: &mut Host, group: &str) {
+    pub(super) fn send_sync(&self, host: &mut TestBroker, group: &str) {
         let assignments = [SyncGroupRequestAssignment { member_id: &self.member_id, assignment: b"mine" }];
         let request = SyncGroupRequest {
             group_id: group,
@@ -190,7 +196,7 @@ impl Member {
         host.send(self.id, 5, &request);
     }
 
-    pub(super) fn heartbeat(&self, host: &mut Host, group: &str) -> ErrorCode {
+    pub(super) fn heartbeat(&self, host: &mut TestBroker, group: &str) -> ErrorCode {
         let request = HeartbeatRequest {
             group_id: group,
             generation_id: self.generation,
@@ -202,7 +208,7 @@ impl Member {
         decode::<HeartbeatResponse>(ApiKey::Heartbeat, 4, &reply).error_code
     }
 
-    pub(super) fn commit(&self, host: &mut Host, group: &str, offset: i64) -> ErrorCode {
+    pub(super) fn commit(&self, host: &mut TestBroker, group: &str, offset: i64) -> ErrorCode {
         let partitions = [partition(0, offset, Some("text"))];
         let topics =
             [OffsetCommitRequestTopic { name: "t", topic_id: TopicId::ZERO, partitions: (&partitions).into() }];
@@ -219,7 +225,7 @@ impl Member {
         commit_errors(9, &reply)[0]
     }
 
-    pub(super) fn leave(&self, host: &mut Host, group: &str) -> Vec<ErrorCode> {
+    pub(super) fn leave(&self, host: &mut TestBroker, group: &str) -> Vec<ErrorCode> {
         let members = [MemberIdentity { member_id: &self.member_id, ..Default::default() }];
         host.send(self.id, 5, &LeaveGroupRequest { group_id: group, members: (&members).into(), ..Default::default() });
         let reply = host.reply(self.id);

@@ -91,7 +91,7 @@ fn topic_deletion_removes_offsets() {
         host.create_topic("u", 1, &[]);
         for group in ["a", "b"] {
             assert_eq!(commit(&mut host, id, group, 0, 5), ErrorCode::NONE);
-            Simple { group, partitions: &[partition(0, 6, None)] }.send(&mut host, id, 8, "u");
+            SimpleCommit { group, partitions: &[partition(0, 6, None)] }.send(&mut host, id, 8, "u");
             host.commit();
             host.reply(id);
         }
@@ -102,8 +102,9 @@ fn topic_deletion_removes_offsets() {
         host.commit();
         host.reply(id);
         for group in ["a", "b"] {
-            let told: Vec<_> = fetch_all(&mut host, id, group).unwrap().into_iter().map(|it| (it.0, it.2)).collect();
-            assert_eq!(told, [("u".to_string(), 6)]);
+            let returned: Vec<_> =
+                fetch_all(&mut host, id, group).unwrap().into_iter().map(|it| (it.0, it.2)).collect();
+            assert_eq!(returned, [("u".to_string(), 6)]);
         }
         host.restart();
         host.commit();
@@ -120,7 +121,7 @@ fn topic_deletion_removes_pending_commits() {
     let deletion = controller::delete_topic(host.image(), controller::TopicRef::Name("t")).unwrap();
     host.propose(&deletion);
     let partitions = [partition(0, 6, None), partition(1, 6, None)];
-    let frame = Simple { group: "g", partitions: &partitions }.frame(&host, 8, "t");
+    let frame = SimpleCommit { group: "g", partitions: &partitions }.frame(&host, 8, "t");
     host.commit_with(Event::Frame { connection: id, frame: frame.into() });
     host.commit();
     let reply = host.reply(id);
@@ -137,7 +138,7 @@ fn expiration_keeps_commits_for_recreated_topic() {
     // Enough offsets for the scan to take several iterations.
     let partitions: Vec<_> = (0..4_000).map(|index| partition(index, 1, None)).collect();
     for group in ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"] {
-        Simple { group, partitions: &partitions }.send(&mut host, id, 8, "wide");
+        SimpleCommit { group, partitions: &partitions }.send(&mut host, id, 8, "wide");
         host.commit();
         host.reply(id);
     }
@@ -150,7 +151,7 @@ fn expiration_keeps_commits_for_recreated_topic() {
     while host.image().topic_by_id(topic_id).is_none() {
         assert!(host.step());
     }
-    Simple { group: "z", partitions: &[partition(0, 77, None)] }.send(&mut host, id, 8, "t");
+    SimpleCommit { group: "z", partitions: &[partition(0, 77, None)] }.send(&mut host, id, 8, "t");
     host.commit();
     let reply = host.reply(id);
     assert_eq!(commit_errors(8, &reply), [ErrorCode::NONE]);

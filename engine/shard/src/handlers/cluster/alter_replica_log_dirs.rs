@@ -68,14 +68,14 @@ mod tests {
     use corelog_wire::api_key::ApiKey;
 
     use super::*;
-    use crate::server::testing::{Host, decode, on_shard};
+    use crate::server::testing::{TestBroker, decode, on_shard};
 
     const DIRECTORY: &str = "/data/corelog";
 
     #[test]
     fn all_versions_accept_only_current_dir() {
         for shards in [1, 3] {
-            let mut host = Host::with_shards(shards, |config| config.data_dir = DIRECTORY.to_string());
+            let mut host = TestBroker::with_shards(shards, |config| config.data_dir = DIRECTORY.to_string());
             host.create_topic("t", 3, &[]);
             let id = host.open(on_shard(shards as u16 - 1, 1));
             for version in 1..=2 {
@@ -87,7 +87,7 @@ mod tests {
                     AlterReplicaLogDir { path: "/elsewhere", topics: (&there).into() },
                     AlterReplicaLogDir { path: DIRECTORY, topics: (&unknown).into() },
                 ];
-                let reply = host.ask(id, version, &AlterReplicaLogDirsRequest { dirs: (&dirs).into() });
+                let reply = host.round_trip(id, version, &AlterReplicaLogDirsRequest { dirs: (&dirs).into() });
                 let response: AlterReplicaLogDirsResponse<'_> = decode(ApiKey::AlterReplicaLogDirs, version, &reply);
                 let results: Vec<_> = response
                     .results
@@ -109,14 +109,14 @@ mod tests {
 
     #[test]
     fn remote_replica_is_not_available() {
-        let mut host = Host::with(|config| config.data_dir = DIRECTORY.to_string());
+        let mut host = TestBroker::with(|config| config.data_dir = DIRECTORY.to_string());
         let topic = host.create_topic("t", 1, &[]);
         host.config().node_id += 1;
         host.lose_partition(topic, 0);
         let id = host.open(1);
         let topics = [AlterReplicaLogDirTopic { name: "t", partitions: (&[0]).into() }];
         let dirs = [AlterReplicaLogDir { path: DIRECTORY, topics: (&topics).into() }];
-        let reply = host.ask(id, 2, &AlterReplicaLogDirsRequest { dirs: (&dirs).into() });
+        let reply = host.round_trip(id, 2, &AlterReplicaLogDirsRequest { dirs: (&dirs).into() });
         let response: AlterReplicaLogDirsResponse<'_> = decode(ApiKey::AlterReplicaLogDirs, 2, &reply);
         let topic = response.results.iter().next().unwrap();
         assert_eq!(topic.partitions.iter().next().unwrap().error_code, ErrorCode::REPLICA_NOT_AVAILABLE);

@@ -37,33 +37,38 @@ pub(crate) fn handle(
     let identity = &services.identity;
     if !ApiKey::ApiVersions.serves(call.to.version) {
         // List the supported versions so that a newer client can retry with one of them (KIP-511).
-        return Ok(refuse(&ReplyTo { version: 0, ..call.to }, ErrorCode::UNSUPPORTED_VERSION, &ranges(image)));
+        return Ok(error_response(
+            &ReplyTo { version: 0, ..call.to },
+            ErrorCode::UNSUPPORTED_VERSION,
+            &version_ranges(image),
+        ));
     }
     let request: ApiVersionsRequest<'_> = call.decode()?;
     let client = services.clients.entry(call.request.id.connection).or_default();
     client.set_software(request.client_software_name, request.client_software_version);
     let version = call.to.version;
-    let is_named = is_software_name(request.client_software_name) && is_software_name(request.client_software_version);
-    if version >= 3 && !is_named {
-        return Ok(refuse(&call.to, ErrorCode::INVALID_REQUEST, &[]));
+    let has_valid_software =
+        is_software_name(request.client_software_name) && is_software_name(request.client_software_version);
+    if version >= 3 && !has_valid_software {
+        return Ok(error_response(&call.to, ErrorCode::INVALID_REQUEST, &[]));
     }
     match (request.cluster_id, request.node_id) {
         (None, NO_NODE) => {}
         // A mismatch means that the client's metadata is stale (KIP-1242).
         (Some(cluster_id), node_id) if node_id != NO_NODE => {
             if cluster_id != identity.cluster_id || node_id != identity.node_id {
-                return Ok(refuse(&call.to, ErrorCode::REBOOTSTRAP_REQUIRED, &[]));
+                return Ok(error_response(&call.to, ErrorCode::REBOOTSTRAP_REQUIRED, &[]));
             }
         }
         // Cluster ID and node ID must be set together.
-        _ => return Ok(refuse(&call.to, ErrorCode::INVALID_REQUEST, &[])),
+        _ => return Ok(error_response(&call.to, ErrorCode::INVALID_REQUEST, &[])),
     }
     let (lowest, highest) = METADATA_LEVELS.into_inner();
     let supported = [SupportedFeatureKey { name: METADATA_VERSION, min_version: lowest, max_version: highest }];
     let finalized =
         [FinalizedFeatureKey { name: METADATA_VERSION, max_version_level: highest, min_version_level: highest }];
     Ok(call.to.respond(&ApiVersionsResponse {
-        api_keys: (&ranges(image)).into(),
+        api_keys: (&version_ranges(image)).into(),
         supported_features: (&supported).into(),
         finalized_features_epoch: FEATURES_EPOCH,
         finalized_features: (&finalized).into(),
@@ -71,11 +76,11 @@ pub(crate) fn handle(
     }))
 }
 
-fn refuse(to: &ReplyTo, error_code: ErrorCode, ranges: &[ApiVersion]) -> HandlerResult {
-    to.respond(&ApiVersionsResponse { error_code, api_keys: ranges.into(), ..Default::default() })
+fn error_response(to: &ReplyTo, error_code: ErrorCode, version_ranges: &[ApiVersion]) -> HandlerResult {
+    to.respond(&ApiVersionsResponse { error_code, api_keys: version_ranges.into(), ..Default::default() })
 }
 
-fn ranges(image: &MetadataImage) -> Vec<ApiVersion> {
+fn version_ranges(image: &MetadataImage) -> Vec<ApiVersion> {
     let has_subscriptions = image.resource_configs().keys().any(|of| matches!(of, ConfigResource::ClientMetrics(_)));
     let is_for_metrics = |api: &&ApiKey| matches!(api, ApiKey::GetTelemetrySubscriptions | ApiKey::PushTelemetry);
     let range = |api: &ApiKey| ApiVersion {

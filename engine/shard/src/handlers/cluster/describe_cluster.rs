@@ -73,14 +73,14 @@ fn check_endpoint_type(endpoint_type: i8) -> Result<(), (ErrorCode, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::testing::{CLUSTER_ID, Host, NODE_ID, decode};
+    use crate::server::testing::{CLUSTER_ID, NODE_ID, TestBroker, decode};
     use corelog_replication::ids::{BrokerId, DirectoryId, Incarnation};
     use corelog_replication::metadata::MetadataRecord;
     use corelog_wire::api_key::ApiKey;
 
     #[test]
     fn every_version_describes() {
-        let mut host = Host::with(|config| config.set("broker.rack", "left").unwrap());
+        let mut host = TestBroker::with(|config| config.set("broker.rack", "left").unwrap());
         host.propose(&[MetadataRecord::RegisterBroker {
             broker_id: BrokerId(NODE_ID + 1),
             incarnation: Incarnation(1),
@@ -97,7 +97,7 @@ mod tests {
                     endpoint_type: BROKER_ENDPOINTS,
                     include_fenced_brokers: asked && version >= 2,
                 };
-                let reply = host.ask(id, version, &request);
+                let reply = host.round_trip(id, version, &request);
                 let response: DescribeClusterResponse<'_> = decode(ApiKey::DescribeCluster, version, &reply);
                 assert_eq!((response.error_code, response.error_message), (ErrorCode::NONE, None));
                 assert_eq!(response.endpoint_type, BROKER_ENDPOINTS);
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn rejects_non_broker_endpoint_types() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         let id = host.open(1);
         for version in 1..=2 {
             for (endpoint_type, expected) in [
@@ -129,7 +129,7 @@ mod tests {
                     include_cluster_authorized_operations: true,
                     ..Default::default()
                 };
-                let reply = host.ask(id, version, &request);
+                let reply = host.round_trip(id, version, &request);
                 let response: DescribeClusterResponse<'_> = decode(ApiKey::DescribeCluster, version, &reply);
                 assert_eq!(response.error_code, expected, "endpoint type {endpoint_type}");
                 assert!(response.error_message.is_some());

@@ -20,14 +20,14 @@ use crate::storage::Volume;
 use crate::types::ShardId;
 
 /// Partition descriptions by topic name.
-pub(crate) type Found = BTreeMap<String, Vec<DescribeLogDirsPartition>>;
+pub(crate) type PartitionsByTopic = BTreeMap<String, Vec<DescribeLogDirsPartition>>;
 
 /// A DescribeLogDirs request waiting for sub-responses from other shards.
 #[derive(Debug)]
 pub(crate) struct DelayedDescribeLogDirs {
     to: ReplyTo,
-    found: Found,
-    awaits: Vec<ShardId>,
+    found: PartitionsByTopic,
+    pending_shards: Vec<ShardId>,
 }
 
 /// Describes the local partitions and gathers the rest from the other shards.
@@ -39,20 +39,20 @@ pub(crate) fn handle(
     let request: DescribeLogDirsRequest<'_> = call.decode()?;
     let named = request.topics.iter().flatten().map(|topic| 1 + topic.partitions.len()).sum();
     call.check_entries(named)?;
-    let found = find(cx, &request);
+    let found = describe_local(cx, &request);
     if call.is_subrequest {
         return Ok(HandlerResult::SubResponse(SubResponse::DescribeLogDirs(found)));
     }
-    let awaits: Vec<ShardId> = cx.seat.others().collect();
-    let pending = DelayedDescribeLogDirs { to: call.to, found, awaits: awaits.clone() };
-    if awaits.is_empty() {
+    let pending_shards: Vec<ShardId> = cx.topology.others().collect();
+    let pending = DelayedDescribeLogDirs { to: call.to, found, pending_shards: pending_shards.clone() };
+    if pending_shards.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
     let weight = call.body.remaining() * 2;
-    Ok(Wait::new(weight).shards(awaits).delay(pending))
+    Ok(Wait::new(weight).shards(pending_shards).delay(pending))
 }
 
-fn find(cx: &Context<'_>, request: &DescribeLogDirsRequest<'_>) -> Found {
+fn describe_local(cx: &Context<'_>, request: &DescribeLogDirsRequest<'_>) -> PartitionsByTopic {
     let mut wanted: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
     for topic in request.topics.into_iter().flatten() {
         wanted.entry(topic.topic).or_default().extend(topic.partitions);
@@ -60,7 +60,7 @@ fn find(cx: &Context<'_>, request: &DescribeLogDirsRequest<'_>) -> Found {
     let is_wanted = |topic: &str, index: i32| {
         request.topics.is_none() || wanted.get(topic).is_some_and(|indexes| indexes.contains(&index))
     };
-    let mut found = Found::new();
+    let mut found = PartitionsByTopic::new();
     for partition in cx.logs.iter().filter(|partition| is_wanted(&partition.topic, partition.index)) {
         found.entry(partition.topic.clone()).or_default().push(DescribeLogDirsPartition {
             partition_index: partition.index,
@@ -97,11 +97,11 @@ impl DelayedOperation for DelayedDescribeLogDirs {
 
 impl TryComplete<Gathered<Self>> for DelayedDescribeLogDirs {
     fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, found): Gathered<Self>) -> Status {
-        self.awaits.retain(|shard| *shard != from);
+        self.pending_shards.retain(|shard| *shard != from);
         for (topic, partitions) in found {
             self.found.entry(topic).or_default().extend(partitions);
         }
-        Status::complete_if(self.awaits.is_empty())
+        Status::complete_if(self.pending_shards.is_empty())
     }
 }
 

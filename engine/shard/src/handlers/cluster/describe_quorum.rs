@@ -30,8 +30,8 @@ pub(crate) fn handle(
     let request: DescribeQuorumRequest<'_> = call.decode()?;
     let named = request.topics.iter().map(|topic| 1 + topic.partitions.len()).sum();
     call.check_entries(named)?;
-    if !is_about_the_metadata(&request) {
-        return Ok(refuse(call, &request));
+    if !targets_metadata_partition(&request) {
+        return Ok(error_response(call, &request));
     }
     let image = cx.metadata.image();
     let node = cx.config.node_id;
@@ -71,7 +71,7 @@ pub(crate) fn handle(
     }))
 }
 
-fn is_about_the_metadata(request: &DescribeQuorumRequest<'_>) -> bool {
+fn targets_metadata_partition(request: &DescribeQuorumRequest<'_>) -> bool {
     let mut topics = request.topics.iter();
     let only = topics.next().filter(|_| topics.next().is_none());
     only.is_some_and(|topic| {
@@ -79,14 +79,14 @@ fn is_about_the_metadata(request: &DescribeQuorumRequest<'_>) -> bool {
     })
 }
 
-fn refuse(call: &RequestContext<'_>, request: &DescribeQuorumRequest<'_>) -> HandlerResult {
-    let refused = |partition: PartitionData| PartitionResult {
+fn error_response(call: &RequestContext<'_>, request: &DescribeQuorumRequest<'_>) -> HandlerResult {
+    let rejected = |partition: PartitionData| PartitionResult {
         partition_index: partition.partition_index,
         error_code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
         error_message: Some(NO_QUORUM),
         ..Default::default()
     };
-    let row = |topic: TopicData<'_>| topic.partitions.iter().map(refused).collect::<Vec<_>>();
+    let row = |topic: TopicData<'_>| topic.partitions.iter().map(rejected).collect::<Vec<_>>();
     let rows: Vec<Vec<PartitionResult<'_>>> = request.topics.iter().map(row).collect();
     let topics: Vec<_> = request
         .topics
@@ -103,18 +103,18 @@ mod tests {
     use corelog_wire::ids::DirectoryId;
 
     use super::*;
-    use crate::server::testing::{Host, NODE_ID, decode, on_shard};
+    use crate::server::testing::{NODE_ID, TestBroker, decode, on_shard};
 
     #[test]
     fn all_versions_report_one_voter() {
         for shards in [1, 3] {
-            let mut host = Host::with_shards(shards, |_| {});
+            let mut host = TestBroker::with_shards(shards, |_| {});
             host.create_topic("t", 1, &[]);
             let id = host.open(on_shard(shards as u16 - 1, 1));
             for version in 0..=2 {
                 let partitions = [PartitionData { partition_index: 0 }];
                 let topics = [TopicData { topic_name: METADATA_TOPIC, partitions: (&partitions).into() }];
-                let reply = host.ask(id, version, &DescribeQuorumRequest { topics: (&topics).into() });
+                let reply = host.round_trip(id, version, &DescribeQuorumRequest { topics: (&topics).into() });
                 let response: DescribeQuorumResponse<'_> = decode(ApiKey::DescribeQuorum, version, &reply);
                 assert_eq!(response.error_code, ErrorCode::NONE);
                 let topic = response.topics.iter().next().unwrap();
@@ -135,13 +135,13 @@ mod tests {
 
     #[test]
     fn rejects_other_partitions() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         let id = host.open(1);
         for (topic_name, index) in [("t", 0), (METADATA_TOPIC, 1)] {
             for version in 0..=2 {
                 let partitions = [PartitionData { partition_index: index }];
                 let topics = [TopicData { topic_name, partitions: (&partitions).into() }];
-                let reply = host.ask(id, version, &DescribeQuorumRequest { topics: (&topics).into() });
+                let reply = host.round_trip(id, version, &DescribeQuorumRequest { topics: (&topics).into() });
                 let response: DescribeQuorumResponse<'_> = decode(ApiKey::DescribeQuorum, version, &reply);
                 let topic = response.topics.iter().next().unwrap();
                 let partition = topic.partitions.iter().next().unwrap();

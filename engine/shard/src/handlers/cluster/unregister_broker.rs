@@ -27,18 +27,18 @@ mod tests {
     use corelog_wire::api_key::ApiKey;
 
     use super::*;
-    use crate::server::testing::{Host, NODE_ID, decode};
+    use crate::server::testing::{NODE_ID, TestBroker, decode};
 
     #[test]
     fn always_fails() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         let id = host.open(1);
         for (broker_id, expected) in [
             (NODE_ID, ErrorCode::INVALID_REQUEST),
             (NODE_ID + 1, ErrorCode::BROKER_ID_NOT_REGISTERED),
             (-1, ErrorCode::BROKER_ID_NOT_REGISTERED),
         ] {
-            let reply = host.ask(id, 0, &UnregisterBrokerRequest { broker_id });
+            let reply = host.round_trip(id, 0, &UnregisterBrokerRequest { broker_id });
             let response: UnregisterBrokerResponse<'_> = decode(ApiKey::UnregisterBroker, 0, &reply);
             assert_eq!(response.error_code, expected);
             assert!(response.error_message.is_some());

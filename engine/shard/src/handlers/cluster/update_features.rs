@@ -26,35 +26,35 @@ pub(crate) fn handle(
     let request: UpdateFeaturesRequest<'_> = call.decode()?;
     call.check_entries(request.feature_updates.len())?;
     let mut names = BTreeSet::new();
-    let twice = request.feature_updates.iter().find(|update| !names.insert(update.feature));
-    let refused = match twice {
+    let duplicate = request.feature_updates.iter().find(|update| !names.insert(update.feature));
+    let rejected = match duplicate {
         Some(update) => {
             let message = format!("Duplicate feature '{}' in request", update.feature);
             Some((ErrorCode::INVALID_REQUEST, message))
         }
         // One invalid update fails the whole request.
         None => {
-            let mut refusals = request.feature_updates.iter().filter_map(|update| why_not(&update));
-            refusals.next().map(|message| (ErrorCode::INVALID_UPDATE_VERSION, message))
+            let mut rejections = request.feature_updates.iter().filter_map(|update| validation_error(&update));
+            rejections.next().map(|message| (ErrorCode::INVALID_UPDATE_VERSION, message))
         }
     };
     // Per-feature results (versions 0 and 1) are sent only on success.
-    let updates = request.feature_updates.iter().filter(|_| refused.is_none());
+    let updates = request.feature_updates.iter().filter(|_| rejected.is_none());
     let results: Vec<_> =
         updates.map(|update| UpdatableFeatureResult { feature: update.feature, ..Default::default() }).collect();
     Ok(call.to.respond(&UpdateFeaturesResponse {
-        error_code: refused.as_ref().map_or(ErrorCode::NONE, |(code, _)| *code),
-        error_message: refused.as_ref().map(|(_, message)| message.as_str()),
+        error_code: rejected.as_ref().map_or(ErrorCode::NONE, |(code, _)| *code),
+        error_message: rejected.as_ref().map(|(_, message)| message.as_str()),
         results: (&results).into(),
         ..Default::default()
     }))
 }
 
 /// Returns the error message if the update is invalid.
-fn why_not(update: &FeatureUpdateKey<'_>) -> Option<String> {
+fn validation_error(update: &FeatureUpdateKey<'_>) -> Option<String> {
     let FeatureUpdateKey { feature, max_version_level: level, upgrade_type, .. } = *update;
     let (lowest, highest) = METADATA_LEVELS.into_inner();
-    let why = if !matches!(upgrade_type, UPGRADE | SAFE_DOWNGRADE | UNSAFE_DOWNGRADE) {
+    let reason = if !matches!(upgrade_type, UPGRADE | SAFE_DOWNGRADE | UNSAFE_DOWNGRADE) {
         format!("The controller does not support the given upgrade type {upgrade_type}")
     } else if level < 0 {
         "The version cannot be less than 0".into()
@@ -72,7 +72,7 @@ fn why_not(update: &FeatureUpdateKey<'_>) -> Option<String> {
          information"
         )
     };
-    Some(format!("Invalid update version {level} for feature {feature}. {why}"))
+    Some(format!("Invalid update version {level} for feature {feature}. {reason}"))
 }
 
 #[cfg(test)]
@@ -80,7 +80,7 @@ mod tests {
     use corelog_wire::api_key::ApiKey;
 
     use super::*;
-    use crate::server::testing::{Host, decode};
+    use crate::server::testing::{TestBroker, decode};
 
     fn update(feature: &str, max_version_level: i16, upgrade_type: i8) -> FeatureUpdateKey<'_> {
         FeatureUpdateKey { feature, max_version_level, upgrade_type, ..Default::default() }
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn all_versions_accept_only_current_level() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         let id = host.open(1);
         let same = update("metadata.version", 30, UPGRADE);
         let cases = [
@@ -105,12 +105,12 @@ mod tests {
         for version in 0..=2 {
             for (updates, expected) in cases {
                 let request = UpdateFeaturesRequest { feature_updates: updates.into(), ..Default::default() };
-                let reply = host.ask(id, version, &request);
+                let reply = host.round_trip(id, version, &request);
                 let response: UpdateFeaturesResponse<'_> = decode(ApiKey::UpdateFeatures, version, &reply);
                 assert_eq!(response.error_code, expected, "version {version}: {updates:?}");
                 assert_eq!(response.error_message.is_some(), !expected.is_none());
-                let is_told = expected.is_none() && version < 2;
-                assert_eq!(response.results.len(), if is_told { updates.len() } else { 0 });
+                let has_results = expected.is_none() && version < 2;
+                assert_eq!(response.results.len(), if has_results { updates.len() } else { 0 });
                 assert!(response.results.iter().all(|result| result.error_code.is_none()));
             }
         }
@@ -118,15 +118,15 @@ mod tests {
 
     #[test]
     fn error_messages_state_reason() {
-        let why = |feature, level, kind| why_not(&update(feature, level, kind));
+        let reason = |feature, level, kind| validation_error(&update(feature, level, kind));
         for kind in [UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE] {
-            assert_eq!(why("metadata.version", 30, kind), None);
-            assert!(why("metadata.version", 6, kind).unwrap().ends_with("only supports versions 7-30"));
-            assert!(why("group.version", 1, kind).unwrap().ends_with("does not support this feature"));
+            assert_eq!(reason("metadata.version", 30, kind), None);
+            assert!(reason("metadata.version", 6, kind).unwrap().ends_with("only supports versions 7-30"));
+            assert!(reason("group.version", 1, kind).unwrap().ends_with("does not support this feature"));
         }
-        assert!(why("metadata.version", 29, UPGRADE).unwrap().contains("Can't downgrade"));
-        assert!(why("metadata.version", 29, SAFE_DOWNGRADE).unwrap().contains("might delete metadata"));
-        assert!(why("metadata.version", 29, UNSAFE_DOWNGRADE).unwrap().contains("might delete metadata"));
-        assert!(why("metadata.version", 30, 9).unwrap().contains("type 9"));
+        assert!(reason("metadata.version", 29, UPGRADE).unwrap().contains("Can't downgrade"));
+        assert!(reason("metadata.version", 29, SAFE_DOWNGRADE).unwrap().contains("might delete metadata"));
+        assert!(reason("metadata.version", 29, UNSAFE_DOWNGRADE).unwrap().contains("might delete metadata"));
+        assert!(reason("metadata.version", 30, 9).unwrap().contains("type 9"));
     }
 }

@@ -25,13 +25,13 @@ use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError,
 #[derive(Debug)]
 pub(crate) struct DelayedAlterClientQuotas {
     to: ReplyTo,
-    entries: Vec<Altered>,
+    entries: Vec<EntityOutcome>,
     waiting: BTreeMap<ProposalId, usize>,
 }
 
 /// The result for one entity, with its components as given in the request.
 #[derive(Debug)]
-struct Altered {
+struct EntityOutcome {
     parts: Vec<(String, Option<String>)>,
     outcome: Result<(), Rejection>,
 }
@@ -52,22 +52,22 @@ pub(crate) fn handle(
         entries: Vec::with_capacity(request.entries.len()),
         waiting: BTreeMap::new(),
     };
-    let mut times: BTreeMap<QuotaEntity, usize> = BTreeMap::new();
+    let mut occurrences: BTreeMap<QuotaEntity, usize> = BTreeMap::new();
     for entry in request.entries {
         if let Ok(entity) = quota_entity(&parts(&entry)) {
-            *times.entry(entity).or_insert(0) += 1;
+            *occurrences.entry(entity).or_insert(0) += 1;
         }
     }
     let mut added = 0;
     for (index, entry) in request.entries.iter().enumerate() {
-        let outcome = alter(cx, &entry, &times, &mut added, request.validate_only);
+        let outcome = alter(cx, &entry, &occurrences, &mut added, request.validate_only);
         if let Ok(Some(proposal)) = outcome {
             let other = pending.waiting.insert(proposal, index);
             assert!(other.is_none(), "each proposal belongs to one entity");
         }
         let part = |(kind, name): (&str, Option<&str>)| (kind.to_string(), name.map(ToString::to_string));
         let parts = parts(&entry).into_iter().map(part).collect();
-        pending.entries.push(Altered { parts, outcome: outcome.map(|_| ()) });
+        pending.entries.push(EntityOutcome { parts, outcome: outcome.map(|_| ()) });
     }
     if pending.waiting.is_empty() {
         return Ok(pending.on_complete(services, cx));
@@ -85,12 +85,12 @@ fn parts<'a>(entry: &EntryData<'a>) -> Vec<(&'a str, Option<&'a str>)> {
 fn alter(
     cx: &mut Context<'_>,
     entry: &EntryData<'_>,
-    times: &BTreeMap<QuotaEntity, usize>,
+    occurrences: &BTreeMap<QuotaEntity, usize>,
     added: &mut usize,
     validate_only: bool,
 ) -> Result<Option<ProposalId>, Rejection> {
     let entity = quota_entity(&parts(entry))?;
-    if times.get(&entity) != Some(&1) {
+    if occurrences.get(&entity) != Some(&1) {
         return Err(invalid_request("Ignoring duplicate entity in request".to_string()));
     }
     let changes: Vec<_> = entry.ops.iter().map(|op| (op.key, (!op.remove).then_some(op.value))).collect();
@@ -107,7 +107,7 @@ fn alter(
     Ok(Some(proposal))
 }
 
-impl Altered {
+impl EntityOutcome {
     fn entity(&self) -> Vec<EntityResult<'_>> {
         let parts = self.parts.iter();
         parts.map(|(kind, name)| EntityResult { entity_type: kind, entity_name: name.as_deref() }).collect()
@@ -116,13 +116,13 @@ impl Altered {
 
 impl DelayedOperation for DelayedAlterClientQuotas {
     fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
-        let entities: Vec<Vec<EntityResult<'_>>> = self.entries.iter().map(Altered::entity).collect();
+        let entities: Vec<Vec<EntityResult<'_>>> = self.entries.iter().map(EntityOutcome::entity).collect();
         let entries: Vec<_> = (self.entries.iter().zip(&entities))
             .map(|(altered, entity)| {
-                let refused = altered.outcome.as_ref().err();
+                let rejected = altered.outcome.as_ref().err();
                 EntryResult {
-                    error_code: refused.map_or(ErrorCode::NONE, |rejection| rejection.code),
-                    error_message: refused.map(|rejection| rejection.message.as_str()),
+                    error_code: rejected.map_or(ErrorCode::NONE, |rejection| rejection.code),
+                    error_message: rejected.map(|rejection| rejection.message.as_str()),
                     entity: entity.into(),
                 }
             })

@@ -9,7 +9,7 @@ use corelog_wire::api::alter_configs::{
 };
 
 use crate::context::Context;
-use crate::handlers::configs::config_changes::{self, Altered, Resource};
+use crate::handlers::configs::config_changes::{self, Resource, ResourceOutcome};
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
@@ -34,12 +34,12 @@ fn resource<'a>(resource: AlterConfigsResource<'a>) -> Resource<'a> {
 
 fn change<'a>(resource: &AlterConfigsResource<'a>) -> Result<ConfigChange<'a>, Rejection> {
     let without = resource.configs.iter().filter(|config| config.value.is_none());
-    config_changes::null_values(without.map(|config| config.name))?;
+    config_changes::reject_null_values(without.map(|config| config.name))?;
     let configs = resource.configs.iter().map(|config| (config.name, config.value.unwrap_or_default()));
     Ok(ConfigChange::Replacement(configs.collect()))
 }
 
-fn respond(to: &ReplyTo, resources: &[Altered]) -> HandlerResult {
+fn respond(to: &ReplyTo, resources: &[ResourceOutcome]) -> HandlerResult {
     let responses: Vec<_> = resources
         .iter()
         .map(|resource| AlterConfigsResourceResponse {
@@ -62,13 +62,13 @@ mod tests {
     use corelog_wire::error_code::ErrorCode;
 
     use super::*;
-    use crate::server::testing::{Host, NODE_ID, decode};
+    use crate::server::testing::{NODE_ID, TestBroker, decode};
     use crate::types::ConnectionId;
 
     type Setting<'a> = (&'a str, Option<&'a str>);
 
     fn send(
-        host: &mut Host,
+        host: &mut TestBroker,
         id: ConnectionId,
         version: i16,
         validate_only: bool,
@@ -90,7 +90,7 @@ mod tests {
         host.send(id, version, &AlterConfigsRequest { resources: (&resources).into(), validate_only });
     }
 
-    fn results(host: &mut Host, id: ConnectionId, version: i16) -> Vec<(String, ErrorCode)> {
+    fn results(host: &mut TestBroker, id: ConnectionId, version: i16) -> Vec<(String, ErrorCode)> {
         let reply = host.reply(id);
         let response: AlterConfigsResponse<'_> = decode(ApiKey::AlterConfigs, version, &reply);
         response.responses.iter().map(|one| (one.resource_name.to_string(), one.error_code)).collect()
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn all_versions_replace_configs() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         let topic = host.create_topic("t", 1, &[("retention.ms", "5"), ("max.message.bytes", "7")]);
         let id = host.open(1);
         for version in 0..=2 {
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn invalid_resources_change_nothing() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         host.create_topic("t", 1, &[("retention.ms", "5")]);
         let id = host.open(1);
         let node = NODE_ID.to_string();

@@ -39,17 +39,17 @@ pub(super) struct Resource<'a> {
 pub(crate) struct DelayedConfigChanges {
     to: ReplyTo,
     encode: Encode,
-    pub(super) resources: Vec<Altered>,
+    pub(super) resources: Vec<ResourceOutcome>,
     waiting: BTreeMap<ProposalId, usize>,
 }
 
 /// Dynamic broker configs including this request's changes. The key `None` holds the cluster-wide defaults.
-type OfBrokers = BTreeMap<Option<BrokerId>, BTreeMap<String, String>>;
+type BrokerOverrides = BTreeMap<Option<BrokerId>, BTreeMap<String, String>>;
 
 /// Changes made by earlier resources of the same request.
 #[derive(Default)]
-struct Earlier {
-    of_brokers: OfBrokers,
+struct StagedChanges {
+    broker_overrides: BrokerOverrides,
     /// Number of newly configured groups and subscriptions. `subscriptions` counts only the latter.
     added: usize,
     subscriptions: usize,
@@ -57,13 +57,13 @@ struct Earlier {
 
 /// The result for one resource.
 #[derive(Debug)]
-pub(super) struct Altered {
+pub(super) struct ResourceOutcome {
     pub(super) kind: i8,
     pub(super) name: String,
     pub(super) outcome: Result<(), Rejection>,
 }
 
-impl Altered {
+impl ResourceOutcome {
     pub(super) fn error_code(&self) -> ErrorCode {
         self.outcome.as_ref().err().map_or(ErrorCode::NONE, |rejection| rejection.code)
     }
@@ -81,16 +81,16 @@ pub(super) fn alter(
     resources: Vec<Resource<'_>>,
     validate_only: bool,
 ) -> HandlerResult {
-    let mut times: BTreeMap<(i8, &str), usize> = BTreeMap::new();
+    let mut occurrences: BTreeMap<(i8, &str), usize> = BTreeMap::new();
     for resource in &resources {
-        *times.entry((resource.kind, resource.name)).or_insert(0) += 1;
+        *occurrences.entry((resource.kind, resource.name)).or_insert(0) += 1;
     }
     let mut pending =
         DelayedConfigChanges { to, encode, resources: Vec::with_capacity(resources.len()), waiting: BTreeMap::new() };
-    let mut earlier = Earlier::default();
+    let mut staged = StagedChanges::default();
     for (index, resource) in resources.iter().enumerate() {
-        let outcome = match times.get(&(resource.kind, resource.name)) {
-            Some(1) => alter_resource(cx, resource, validate_only, &mut earlier),
+        let outcome = match occurrences.get(&(resource.kind, resource.name)) {
+            Some(1) => alter_resource(cx, resource, validate_only, &mut staged),
             _ => Err(invalid_request("Each resource must appear at most once.".to_string())),
         };
         if let Ok(Some(proposal)) = outcome {
@@ -98,13 +98,13 @@ pub(super) fn alter(
             assert!(other.is_none(), "each proposal belongs to one resource");
         }
         let (kind, name) = (resource.kind, resource.name.to_string());
-        pending.resources.push(Altered { kind, name, outcome: outcome.map(|_| ()) });
+        pending.resources.push(ResourceOutcome { kind, name, outcome: outcome.map(|_| ()) });
     }
     if pending.waiting.is_empty() {
         return pending.respond();
     }
     let proposals = pending.waiting.keys().copied().collect();
-    let weight = pending.resources.iter().map(|resource| resource.name.len() + size_of::<Altered>()).sum();
+    let weight = pending.resources.iter().map(|resource| resource.name.len() + size_of::<ResourceOutcome>()).sum();
     let wait = Wait::new(weight).proposals(proposals);
     wait.delay(pending)
 }
@@ -114,7 +114,7 @@ fn alter_resource(
     cx: &mut Context<'_>,
     resource: &Resource<'_>,
     validate_only: bool,
-    earlier: &mut Earlier,
+    staged: &mut StagedChanges,
 ) -> Result<Option<ProposalId>, Rejection> {
     let change = resource.change.as_ref().map_err(Clone::clone)?;
     change.check_keys()?;
@@ -125,15 +125,15 @@ fn alter_resource(
                 "" => None,
                 name => Some(check_broker_id(cx, name)?),
             };
-            alter_brokers(cx, broker, change, validate_only, &mut earlier.of_brokers)
+            alter_brokers(cx, broker, change, validate_only, &mut staged.broker_overrides)
         }
         GROUP_RESOURCE => {
             let group = ConfigResource::Group(resource.name.to_string());
-            alter_other(cx, group, change, validate_only, earlier)
+            alter_group_or_subscription(cx, group, change, validate_only, staged)
         }
         CLIENT_METRICS_RESOURCE => {
             let subscription = ConfigResource::ClientMetrics(resource.name.to_string());
-            alter_other(cx, subscription, change, validate_only, earlier)
+            alter_group_or_subscription(cx, subscription, change, validate_only, staged)
         }
         BROKER_LOGGER_RESOURCE => {
             check_broker_id(cx, resource.name)?;
@@ -163,27 +163,27 @@ fn alter_brokers(
     broker: Option<BrokerId>,
     change: &ConfigChange<'_>,
     validate_only: bool,
-    of_brokers: &mut OfBrokers,
+    broker_overrides: &mut BrokerOverrides,
 ) -> Result<Option<ProposalId>, Rejection> {
     let node = BrokerId(cx.config.node_id);
     let image = cx.metadata.image();
-    let configs = |target, applied| of_brokers.get(&target).cloned().unwrap_or(applied);
-    let of_all = configs(None, image.broker_configs().clone());
-    let of_one = configs(Some(node), image.configs_of_broker(node));
-    let (before, other) = if broker.is_some() { (of_one, of_all) } else { (of_all, of_one) };
-    let rules = BrokerRules { config: cx.config, other, is_own: broker.is_some() };
+    let configs = |target, applied| broker_overrides.get(&target).cloned().unwrap_or(applied);
+    let cluster_wide = configs(None, image.broker_configs().clone());
+    let per_broker = configs(Some(node), image.configs_of_broker(node));
+    let (before, other) = if broker.is_some() { (per_broker, cluster_wide) } else { (cluster_wide, per_broker) };
+    let rules = BrokerRules { config: cx.config, other, is_per_broker: broker.is_some() };
     let altered = controller::alter_broker_configs(broker, &before, change, &rules)?;
     let proposal = propose(cx, &altered.records, validate_only)?;
-    of_brokers.insert(broker, altered.configs);
+    broker_overrides.insert(broker, altered.configs);
     Ok(proposal)
 }
 
-fn alter_other(
+fn alter_group_or_subscription(
     cx: &mut Context<'_>,
     resource: ConfigResource,
     change: &ConfigChange<'_>,
     validate_only: bool,
-    earlier: &mut Earlier,
+    staged: &mut StagedChanges,
 ) -> Result<Option<ProposalId>, Rejection> {
     let image = cx.metadata.image();
     let none = BTreeMap::new();
@@ -193,18 +193,18 @@ fn alter_other(
     // Check the limit first, because compiling the match patterns is expensive.
     if before.is_empty()
         && is_subscription(&resource)
-        && subscriptions() + earlier.subscriptions >= limits::CLIENT_METRICS_MAX
+        && subscriptions() + staged.subscriptions >= limits::CLIENT_METRICS_MAX
     {
         let message = format!("limit of {} client metrics subscriptions reached", limits::CLIENT_METRICS_MAX);
         return Err(Rejection { code: ErrorCode::POLICY_VIOLATION, message });
     }
     let rules = ResourceRules { config: cx.config, resource: &resource };
-    let altered = controller::alter_resource_configs(image, earlier.added, &resource, before, change, &rules)?;
+    let altered = controller::alter_resource_configs(image, staged.added, &resource, before, change, &rules)?;
     let is_new = before.is_empty() && !altered.configs.is_empty();
-    earlier.added += usize::from(is_new);
-    earlier.subscriptions += usize::from(is_new && is_subscription(&resource));
+    staged.added += usize::from(is_new);
+    staged.subscriptions += usize::from(is_new && is_subscription(&resource));
     if is_subscription(&resource)
-        && !ClientMetricsConfig::read(&altered.configs).is_ok_and(|config| config.has_sound_interval())
+        && !ClientMetricsConfig::parse(&altered.configs).is_ok_and(|config| config.has_valid_interval())
     {
         return Err(invalid_request(
             "Invalid value for configuration interval.ms: interval must be between 100 and 3600000".to_string(),
@@ -242,7 +242,7 @@ impl ConfigRules for ResourceRules<'_> {
     fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), InvalidConfig> {
         let checked = match self.resource {
             ConfigResource::Group(_) => check_group(self.config, configs),
-            ConfigResource::ClientMetrics(_) => ClientMetricsConfig::read(configs).map(|_| ()),
+            ConfigResource::ClientMetrics(_) => ClientMetricsConfig::parse(configs).map(|_| ()),
         };
         checked.map_err(|error| error.client_message(configs).into())
     }
@@ -267,7 +267,7 @@ impl ConfigRules for TopicRules<'_> {
 struct BrokerRules<'a> {
     config: &'a BrokerConfig,
     other: BTreeMap<String, String>,
-    is_own: bool,
+    is_per_broker: bool,
 }
 
 impl ConfigRules for BrokerRules<'_> {
@@ -277,9 +277,9 @@ impl ConfigRules for BrokerRules<'_> {
 
     fn check(&self, configs: &BTreeMap<String, String>) -> Result<(), InvalidConfig> {
         let mut changed = self.config.clone();
-        let (cluster, own) = if self.is_own { (&self.other, configs) } else { (configs, &self.other) };
-        let refused = changed.set_dynamic(cluster, own);
-        match refused.into_iter().find(|error| configs.contains_key(&error.key)) {
+        let (cluster, own) = if self.is_per_broker { (&self.other, configs) } else { (configs, &self.other) };
+        let rejected = changed.set_dynamic(cluster, own);
+        match rejected.into_iter().find(|error| configs.contains_key(&error.key)) {
             Some(error) => Err(error.client_message(configs).into()),
             None => Ok(()),
         }
@@ -298,7 +298,7 @@ fn invalid_config(message: String) -> Rejection {
 }
 
 /// Fails with `INVALID_REQUEST` if `keys`, the keys with null values, is not empty.
-pub(super) fn null_values<'a>(keys: impl Iterator<Item = &'a str>) -> Result<(), Rejection> {
+pub(super) fn reject_null_values<'a>(keys: impl Iterator<Item = &'a str>) -> Result<(), Rejection> {
     let keys: Vec<&str> = keys.collect();
     match keys.is_empty() {
         true => Ok(()),
@@ -335,4 +335,4 @@ impl TryComplete<Decided> for DelayedConfigChanges {
 }
 
 /// Encodes the response of AlterConfigs or IncrementalAlterConfigs.
-type Encode = fn(&ReplyTo, &[Altered]) -> HandlerResult;
+type Encode = fn(&ReplyTo, &[ResourceOutcome]) -> HandlerResult;

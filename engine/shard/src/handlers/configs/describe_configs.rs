@@ -25,7 +25,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::message::Message;
 
 use crate::config::{
-    ConfigDescription, ConfigPlace, Kind, describe_broker, describe_client_metrics, describe_cluster, describe_group,
+    ConfigDescription, ConfigSynonym, Kind, describe_broker, describe_client_metrics, describe_cluster, describe_group,
     describe_topic,
 };
 use crate::context::Context;
@@ -43,42 +43,42 @@ pub(crate) fn handle(
     // Encode each resource immediately to bound memory: a request may list every topic, and descriptions are much
     // larger than their encoding.
     let version = call.to.version;
-    let mut left = limits::DESCRIBED_BYTES_MAX;
-    let mut answers = Vec::with_capacity(request.resources.len());
+    let mut remaining_bytes = limits::DESCRIBED_BYTES_MAX;
+    let mut responses = Vec::with_capacity(request.resources.len());
     // Topics without overrides have identical descriptions, so compute that one once.
-    let mut usual: Option<Vec<ConfigDescription>> = None;
+    let mut cached_defaults: Option<Vec<ConfigDescription>> = None;
     for resource in request.resources {
-        let is_usual = is_usual_topic(cx, &resource);
-        let described = match usual.take_if(|_| is_usual) {
-            _ if left == 0 => Err(too_many()),
-            Some(usual) => Ok(usual),
+        let uses_defaults = is_default_topic_query(cx, &resource);
+        let described = match cached_defaults.take_if(|_| uses_defaults) {
+            _ if remaining_bytes == 0 => Err(response_too_large()),
+            Some(cached_defaults) => Ok(cached_defaults),
             None => describe(cx, &resource),
         };
-        let mut answer = answer_alone(&request, &resource, &described, version);
-        if let Ok(bytes) = &answer {
-            left = left.checked_sub(bytes.len()).unwrap_or_else(|| {
-                answer = answer_alone(&request, &resource, &Err(too_many()), version);
+        let mut response = encode_single(&request, &resource, &described, version);
+        if let Ok(bytes) = &response {
+            remaining_bytes = remaining_bytes.checked_sub(bytes.len()).unwrap_or_else(|| {
+                response = encode_single(&request, &resource, &Err(response_too_large()), version);
                 0
             });
         }
-        match answer {
-            Ok(answer) => answers.push(answer),
+        match response {
+            Ok(response) => responses.push(response),
             Err(error) => return Err(RequestError::Encode { api: call.to.api, version, error }),
         }
-        if is_usual {
-            usual = described.ok();
+        if uses_defaults {
+            cached_defaults = described.ok();
         }
     }
-    let result = |answer| {
-        let answer = DescribeConfigsResponse::decode(&mut Decoder::new(answer), version).expect("encoded above");
-        answer.results.first().expect("one result per resource")
+    let result = |response| {
+        let response = DescribeConfigsResponse::decode(&mut Decoder::new(response), version).expect("encoded above");
+        response.results.first().expect("one result per resource")
     };
-    let results: Vec<DescribeConfigsResult<'_>> = answers.iter().map(|answer| result(answer)).collect();
+    let results: Vec<DescribeConfigsResult<'_>> = responses.iter().map(|response| result(response)).collect();
     Ok(call.to.respond(&DescribeConfigsResponse { results: (&results).into(), ..Default::default() }))
 }
 
 /// Returns whether `resource` requests all keys of a topic that has no overrides.
-fn is_usual_topic(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> bool {
+fn is_default_topic_query(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> bool {
     let topic = || cx.metadata.image().topic_by_name(resource.resource_name);
     resource.resource_type == TOPIC_RESOURCE
         && resource.configuration_keys.is_none_or(|keys| keys.is_empty())
@@ -86,7 +86,7 @@ fn is_usual_topic(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> b
 }
 
 /// Encodes a response containing only this resource.
-fn answer_alone(
+fn encode_single(
     request: &DescribeConfigsRequest<'_>,
     resource: &DescribeConfigsResource<'_>,
     described: &Result<Vec<ConfigDescription>, Rejection>,
@@ -99,10 +99,10 @@ fn answer_alone(
     };
     let rows = configs.iter().zip(&synonyms);
     let rows: Vec<_> = rows.map(|(config, synonyms)| row(config, synonyms, request.include_documentation)).collect();
-    let refused = described.as_ref().err();
+    let rejected = described.as_ref().err();
     let result = DescribeConfigsResult {
-        error_code: refused.map_or(ErrorCode::NONE, |rejection| rejection.code),
-        error_message: refused.map(|rejection| rejection.message.as_str()),
+        error_code: rejected.map_or(ErrorCode::NONE, |rejection| rejection.code),
+        error_message: rejected.map(|rejection| rejection.message.as_str()),
         resource_type: resource.resource_type,
         resource_name: resource.resource_name,
         configs: (&rows).into(),
@@ -134,11 +134,11 @@ fn describe(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> Result<
             Err(invalid_request("Client metrics subscription name must not be empty".to_string()))
         }
         GROUP_RESOURCE => {
-            let own = own_configs(cx, &ConfigResource::Group(name.to_string()));
+            let own = resource_overrides(cx, &ConfigResource::Group(name.to_string()));
             Ok(describe_group(cx.config, &own, wanted))
         }
         CLIENT_METRICS_RESOURCE => {
-            let own = own_configs(cx, &ConfigResource::ClientMetrics(name.to_string()));
+            let own = resource_overrides(cx, &ConfigResource::ClientMetrics(name.to_string()));
             Ok(describe_client_metrics(cx.config, &own, wanted))
         }
         // There are no configurable loggers.
@@ -147,7 +147,7 @@ fn describe(cx: &Context<'_>, resource: &DescribeConfigsResource<'_>) -> Result<
     }
 }
 
-fn own_configs(cx: &Context<'_>, resource: &ConfigResource) -> BTreeMap<String, String> {
+fn resource_overrides(cx: &Context<'_>, resource: &ConfigResource) -> BTreeMap<String, String> {
     cx.metadata.image().resource_configs().get(resource).cloned().unwrap_or_default()
 }
 
@@ -173,18 +173,18 @@ pub(super) fn check_broker_id(cx: &Context<'_>, name: &str) -> Result<BrokerId, 
     }
 }
 
-fn too_many() -> Rejection {
+fn response_too_large() -> Rejection {
     let max = limits::DESCRIBED_BYTES_MAX >> 20;
     invalid_request(format!("response exceeds {max} MiB; request fewer resources or keys"))
 }
 
 fn synonyms<'a>(config: &'a ConfigDescription) -> Vec<DescribeConfigsSynonym<'a>> {
-    let synonym = |place: &'a ConfigPlace| DescribeConfigsSynonym {
+    let synonym = |place: &'a ConfigSynonym| DescribeConfigsSynonym {
         name: place.name,
         value: place.value.as_deref(),
         source: place.source,
     };
-    config.places.iter().map(synonym).collect()
+    config.synonyms.iter().map(synonym).collect()
 }
 
 fn row<'r>(

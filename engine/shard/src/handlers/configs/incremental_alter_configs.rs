@@ -10,7 +10,7 @@ use corelog_wire::api::incremental_alter_configs::{
 };
 
 use crate::context::Context;
-use crate::handlers::configs::config_changes::{self, Altered, Resource};
+use crate::handlers::configs::config_changes::{self, Resource, ResourceOutcome};
 use crate::handlers::configs::describe_configs::invalid_request;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
@@ -36,7 +36,7 @@ fn resource<'a>(resource: AlterConfigsResource<'a>) -> Resource<'a> {
 
 fn change<'a>(resource: &AlterConfigsResource<'a>) -> Result<ConfigChange<'a>, Rejection> {
     let is_null = |config: &AlterableConfig<'_>| config.value.is_none() && config.config_operation != DELETE_OPERATION;
-    config_changes::null_values(resource.configs.iter().filter(is_null).map(|config| config.name))?;
+    config_changes::reject_null_values(resource.configs.iter().filter(is_null).map(|config| config.name))?;
     let operation = |config: AlterableConfig<'a>| {
         let value = config.value.unwrap_or_default();
         let operation = match config.config_operation {
@@ -51,7 +51,7 @@ fn change<'a>(resource: &AlterConfigsResource<'a>) -> Result<ConfigChange<'a>, R
     Ok(ConfigChange::Incremental(resource.configs.iter().map(operation).collect::<Result<Vec<_>, _>>()?))
 }
 
-fn respond(to: &ReplyTo, resources: &[Altered]) -> HandlerResult {
+fn respond(to: &ReplyTo, resources: &[ResourceOutcome]) -> HandlerResult {
     let responses: Vec<_> = resources
         .iter()
         .map(|resource| AlterConfigsResourceResponse {

@@ -16,7 +16,7 @@ use corelog_wire::api::list_config_resources::{
 use corelog_wire::error_code::ErrorCode;
 
 /// Supported resource types.
-const KINDS: [i8; 5] =
+const RESOURCE_TYPES: [i8; 5] =
     [TOPIC_RESOURCE, BROKER_RESOURCE, BROKER_LOGGER_RESOURCE, CLIENT_METRICS_RESOURCE, GROUP_RESOURCE];
 
 pub(crate) fn handle(
@@ -27,10 +27,10 @@ pub(crate) fn handle(
     let request: ListConfigResourcesRequest<'_> = call.decode()?;
     let wanted: Vec<i8> = match (call.to.version, request.resource_types.is_empty()) {
         (0, _) => [CLIENT_METRICS_RESOURCE].into(),
-        (_, true) => KINDS.into(),
+        (_, true) => RESOURCE_TYPES.into(),
         (_, false) => request.resource_types.iter().collect(),
     };
-    if wanted.iter().any(|kind| !KINDS.contains(kind)) {
+    if wanted.iter().any(|kind| !RESOURCE_TYPES.contains(kind)) {
         let error_code = ErrorCode::UNSUPPORTED_VERSION;
         return Ok(call.to.respond(&ListConfigResourcesResponse { error_code, ..Default::default() }));
     }
@@ -38,7 +38,7 @@ pub(crate) fn handle(
     let brokers: Vec<String> = image.brokers().keys().map(ToString::to_string).collect();
     let mut found: Vec<ConfigResource<'_>> = Vec::new();
     // Duplicate types in the request are ignored.
-    for kind in KINDS.into_iter().filter(|kind| wanted.contains(kind)) {
+    for kind in RESOURCE_TYPES.into_iter().filter(|kind| wanted.contains(kind)) {
         let row = |name| ConfigResource { resource_name: name, resource_type: kind };
         match kind {
             TOPIC_RESOURCE => found.extend(image.topics().map(|topic| row(topic.name()))),
@@ -61,11 +61,11 @@ mod tests {
     use corelog_wire::api_key::ApiKey;
 
     use super::*;
-    use crate::server::testing::{Host, decode};
+    use crate::server::testing::{TestBroker, decode};
 
-    fn list(host: &mut Host, version: i16, kinds: &[i8]) -> Result<Vec<(i8, String)>, ErrorCode> {
+    fn list(host: &mut TestBroker, version: i16, kinds: &[i8]) -> Result<Vec<(i8, String)>, ErrorCode> {
         let id = host.open(1);
-        let reply = host.ask(id, version, &ListConfigResourcesRequest { resource_types: kinds.into() });
+        let reply = host.round_trip(id, version, &ListConfigResourcesRequest { resource_types: kinds.into() });
         host.disconnect(id);
         let response: ListConfigResourcesResponse<'_> = decode(ApiKey::ListConfigResources, version, &reply);
         match response.error_code {
@@ -77,7 +77,7 @@ mod tests {
 
     #[test]
     fn every_version_lists() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         host.create_topic("t", 1, &[]);
         let set = |resource| MetadataRecord::ResourceConfig {
             resource,

@@ -38,18 +38,18 @@ pub(crate) fn handle(
     for group in request.groups_names {
         let entry = pending.groups.len();
         let found = coordinator.locate(cx, group);
-        let mut is_later = false;
+        let mut is_writing = false;
         pending.groups.push(found, |place| {
             let waiter = Waiter { request: call.request.id, entry };
             let result = place.and_then(|index| coordinator.delete_group(cx, index, group, waiter));
-            is_later = result.is_ok();
+            is_writing = result.is_ok();
             (group.to_string(), result.err().unwrap_or(ErrorCode::NONE))
         });
-        if is_later {
+        if is_writing {
             pending.unwritten.insert(entry);
         }
     }
-    let shards = pending.groups.awaits().to_vec();
+    let shards = pending.groups.pending_shards().to_vec();
     if shards.is_empty() && pending.unwritten.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
@@ -61,7 +61,7 @@ pub(crate) fn handle(
 
 impl DelayedDeleteGroups {
     fn is_complete(&self) -> bool {
-        self.unwritten.is_empty() && self.groups.awaits().is_empty()
+        self.unwritten.is_empty() && self.groups.pending_shards().is_empty()
     }
 }
 
@@ -69,7 +69,7 @@ impl DelayedOperation for DelayedDeleteGroups {
     fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
         let groups = match self.groups.finish() {
             Ok(groups) => groups,
-            Err(ours) => return HandlerResult::SubResponse(SubResponse::DeleteGroups(ours)),
+            Err(local) => return HandlerResult::SubResponse(SubResponse::DeleteGroups(local)),
         };
         let results: Vec<_> = groups
             .iter()

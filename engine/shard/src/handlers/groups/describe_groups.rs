@@ -13,7 +13,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::routing::PerGroup;
 use crate::context::Context;
-use crate::coordinator::group::classic::{Described, DescribedMember, GroupState};
+use crate::coordinator::group::classic::{Described, GroupState, MemberDescription};
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::limits;
@@ -29,11 +29,11 @@ const GROUP_OPERATIONS: i32 = 0b1101_0100_1000;
 pub(crate) struct DelayedDescribeGroups {
     to: ReplyTo,
     with_operations: bool,
-    groups: PerGroup<Found>,
+    groups: PerGroup<GroupDescription>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct GroupDescription {
     group: String,
     error: ErrorCode,
     message: Option<String>,
@@ -61,7 +61,7 @@ pub(crate) fn handle(
     let coordinator = &mut services.coordinator;
     let request: DescribeGroupsRequest<'_> = call.decode()?;
     call.check_entries(request.groups.len())?;
-    let mut left = limits::DESCRIBED_BYTES_MAX;
+    let mut remaining = limits::DESCRIBED_BYTES_MAX;
     let mut pending = DelayedDescribeGroups {
         to: call.to,
         with_operations: request.include_authorized_operations,
@@ -70,25 +70,25 @@ pub(crate) fn handle(
     for group in request.groups {
         let found = coordinator.locate(cx, group);
         pending.groups.push(found, |place| match place {
-            Err(error) => Found::refused(group, error),
-            Ok(_) if left == 0 => Found::refused(group, ErrorCode::UNKNOWN_SERVER_ERROR),
+            Err(error) => GroupDescription::with_error(group, error),
+            Ok(_) if remaining == 0 => GroupDescription::with_error(group, ErrorCode::UNKNOWN_SERVER_ERROR),
             Ok(index) => match coordinator.describe(index, group) {
-                None => Found::unknown(group, call.to.version),
-                Some(described) => match left.checked_sub(bytes_of(&described)) {
+                None => GroupDescription::unknown(group, call.to.version),
+                Some(described) => match remaining.checked_sub(estimated_size(&described)) {
                     Some(rest) => {
-                        left = rest;
-                        Found::of(group, &described)
+                        remaining = rest;
+                        GroupDescription::new(group, &described)
                     }
                     None => {
                         // Skip the remaining groups: sizing one costs almost as much as describing it.
-                        left = 0;
-                        Found::refused(group, ErrorCode::UNKNOWN_SERVER_ERROR)
+                        remaining = 0;
+                        GroupDescription::with_error(group, ErrorCode::UNKNOWN_SERVER_ERROR)
                     }
                 },
             },
         });
     }
-    let shards = pending.groups.awaits().to_vec();
+    let shards = pending.groups.pending_shards().to_vec();
     if shards.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
@@ -97,15 +97,15 @@ pub(crate) fn handle(
 }
 
 /// Estimates the response bytes for a group's members.
-fn bytes_of(described: &Described<'_>) -> usize {
+fn estimated_size(described: &Described<'_>) -> usize {
     const MEMBER_BYTES: usize = 256;
-    let texts = |it: &DescribedMember<'_>| it.member_id.len() + it.client_id.len() + it.client_host.len();
-    let member = |it: &DescribedMember<'_>| MEMBER_BYTES + texts(it) + it.metadata.len() + it.assignment.len();
+    let string_bytes = |it: &MemberDescription<'_>| it.member_id.len() + it.client_id.len() + it.client_host.len();
+    let member = |it: &MemberDescription<'_>| MEMBER_BYTES + string_bytes(it) + it.metadata.len() + it.assignment.len();
     described.members.iter().map(member).sum()
 }
 
-impl Found {
-    fn refused(group: &str, error: ErrorCode) -> Self {
+impl GroupDescription {
+    fn with_error(group: &str, error: ErrorCode) -> Self {
         Self {
             group: group.to_string(),
             error,
@@ -118,7 +118,7 @@ impl Found {
     }
 
     fn unknown(group: &str, version: i16) -> Self {
-        let dead = Self { state: GroupState::Dead.name(), ..Self::refused(group, ErrorCode::NONE) };
+        let dead = Self { state: GroupState::Dead.name(), ..Self::with_error(group, ErrorCode::NONE) };
         match version >= FIRST_WITH_GROUP_ID_NOT_FOUND {
             true => {
                 let message = Some(format!("Group {group} not found."));
@@ -128,13 +128,13 @@ impl Found {
         }
     }
 
-    fn of(group: &str, described: &Described<'_>) -> Self {
+    fn new(group: &str, described: &Described<'_>) -> Self {
         Self {
             state: described.state.name(),
             protocol_type: described.protocol_type.unwrap_or_default().to_string(),
             protocol_name: described.protocol_name.unwrap_or_default().to_string(),
-            members: described.members.iter().map(Member::of).collect(),
-            ..Self::refused(group, ErrorCode::NONE)
+            members: described.members.iter().map(Member::new).collect(),
+            ..Self::with_error(group, ErrorCode::NONE)
         }
     }
 
@@ -156,7 +156,7 @@ impl Found {
 }
 
 impl Member {
-    fn of(member: &DescribedMember<'_>) -> Self {
+    fn new(member: &MemberDescription<'_>) -> Self {
         Self {
             member_id: member.member_id.to_string(),
             instance_id: member.instance_id.map(ToString::to_string),
@@ -183,7 +183,7 @@ impl DelayedOperation for DelayedDescribeGroups {
     fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
         let groups = match self.groups.finish() {
             Ok(groups) => groups,
-            Err(ours) => return HandlerResult::SubResponse(SubResponse::DescribeGroups(ours)),
+            Err(local) => return HandlerResult::SubResponse(SubResponse::DescribeGroups(local)),
         };
         let members: Vec<Vec<_>> = groups.iter().map(|it| it.members.iter().map(Member::response).collect()).collect();
         let described = groups.iter().zip(&members);

@@ -52,7 +52,7 @@ pub(crate) fn handle(
     if !wants_topic || cx.metadata.image().topic_by_name(OFFSETS_TOPIC).is_some() {
         return Ok(pending.on_complete(services, cx));
     }
-    if !cx.seat.is_first() {
+    if !cx.topology.is_metadata_shard() {
         return Ok(HandlerResult::Forward(METADATA_SHARD));
     }
     if call.attempt.permit == WritePermit::Deferred {
@@ -71,9 +71,9 @@ impl DelayedOperation for DelayedFindCoordinator {
     fn on_complete(self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let version = self.to.version;
         let image = cx.metadata.image();
-        let here = image.brokers().get(&BrokerId(services.identity.node_id));
+        let broker = image.brokers().get(&BrokerId(services.identity.node_id));
         let has_topic = image.topic_by_name(OFFSETS_TOPIC).is_some();
-        let find = |key| coordinator(here, has_topic, version, self.key_type, key);
+        let find = |key| coordinator(broker, has_topic, version, self.key_type, key);
         if version >= FIRST_WITH_KEYS {
             let coordinators: Vec<_> = self.keys.iter().map(|key| find(key)).collect();
             return self
@@ -101,13 +101,13 @@ impl TryComplete<Decided> for DelayedFindCoordinator {
 
 /// Builds the response entry for `key`.
 fn coordinator<'a>(
-    here: Option<&'a BrokerImage>,
+    broker: Option<&'a BrokerImage>,
     has_topic: bool,
     version: i16,
     key_type: i8,
     key: &'a str,
 ) -> Coordinator<'a> {
-    let nobody = |error_code, message| Coordinator {
+    let failure = |error_code, message| Coordinator {
         key,
         node_id: -1,
         host: "",
@@ -117,22 +117,22 @@ fn coordinator<'a>(
     };
     match key_type {
         GROUP_KEY if !has_topic => {
-            return nobody(
+            return failure(
                 ErrorCode::COORDINATOR_NOT_AVAILABLE,
                 "The coordinator is not available: failed to create __consumer_offsets",
             );
         }
         GROUP_KEY | TRANSACTION_KEY => {}
         SHARE_KEY if version < FIRST_WITH_SHARES => {
-            return nobody(ErrorCode::INVALID_REQUEST, "Share coordinator keys require FindCoordinator version 6");
+            return failure(ErrorCode::INVALID_REQUEST, "Share coordinator keys require FindCoordinator version 6");
         }
         SHARE_KEY if is_share_partition(key) => {}
         SHARE_KEY => {
-            return nobody(ErrorCode::INVALID_REQUEST, "Invalid key format: expected groupId:topicId:partition");
+            return failure(ErrorCode::INVALID_REQUEST, "Invalid key format: expected groupId:topicId:partition");
         }
-        _ => return nobody(ErrorCode::INVALID_REQUEST, "Unknown coordinator type"),
+        _ => return failure(ErrorCode::INVALID_REQUEST, "Unknown coordinator type"),
     }
-    match here {
+    match broker {
         Some(BrokerImage { id, host, port, .. }) => Coordinator {
             key,
             node_id: id.0,
@@ -141,7 +141,7 @@ fn coordinator<'a>(
             error_code: ErrorCode::NONE,
             error_message: Some(""),
         },
-        None => nobody(
+        None => failure(
             ErrorCode::COORDINATOR_NOT_AVAILABLE,
             "The coordinator is not available: the broker is not registered yet",
         ),
@@ -167,16 +167,22 @@ mod tests {
     use corelog_wire::api_key::ApiKey;
 
     use super::*;
-    use crate::server::testing::{Host, NODE_ID, decode};
+    use crate::server::testing::{NODE_ID, TestBroker, decode};
     use crate::types::ConnectionId;
 
     /// Checks the returned broker and returns the error code for each key.
-    fn ask(host: &mut Host, id: ConnectionId, version: i16, key_type: i8, keys: &[&str]) -> Vec<(String, ErrorCode)> {
+    fn find_coordinators(
+        host: &mut TestBroker,
+        id: ConnectionId,
+        version: i16,
+        key_type: i8,
+        keys: &[&str],
+    ) -> Vec<(String, ErrorCode)> {
         let (key, coordinator_keys) = match version {
             0..FIRST_WITH_KEYS => (keys[0], [].as_slice().into()),
             _ => ("", keys.into()),
         };
-        let reply = host.ask(id, version, &FindCoordinatorRequest { key, key_type, coordinator_keys });
+        let reply = host.round_trip(id, version, &FindCoordinatorRequest { key, key_type, coordinator_keys });
         let response: FindCoordinatorResponse<'_> = decode(ApiKey::FindCoordinator, version, &reply);
         let check = |error: ErrorCode, node: (i32, &str, i32)| {
             let expected = if error.is_none() { (NODE_ID, "broker.example", 9092) } else { (-1, "", -1) };
@@ -199,7 +205,7 @@ mod tests {
 
     #[test]
     fn every_version_finds_this_broker() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         let id = host.open(1);
         host.create_topic(OFFSETS_TOPIC, 1, &[]);
         for version in 0..=6 {
@@ -210,21 +216,21 @@ mod tests {
             };
             for (key_type, expected) in types {
                 for key in ["a", ""] {
-                    let found = ask(&mut host, id, version, *key_type, &[key]);
+                    let found = find_coordinators(&mut host, id, version, *key_type, &[key]);
                     assert_eq!(found, [(key.to_string(), *expected)], "version {version}, type {key_type}");
                 }
             }
         }
         for version in FIRST_WITH_KEYS..=6 {
-            assert_eq!(ask(&mut host, id, version, GROUP_KEY, &[]), []);
-            let found = ask(&mut host, id, version, TRANSACTION_KEY, &["b", "a", "b"]);
+            assert_eq!(find_coordinators(&mut host, id, version, GROUP_KEY, &[]), []);
+            let found = find_coordinators(&mut host, id, version, TRANSACTION_KEY, &["b", "a", "b"]);
             assert_eq!(found, ["b", "a", "b"].map(|key| (key.to_string(), ErrorCode::NONE)));
         }
     }
 
     #[test]
     fn rejects_unsupported_key_types() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         let id = host.open(1);
         let share = "g:AAAAAAAAAAAAAAAAAAAAAQ:0";
         for version in 1..=6 {
@@ -234,7 +240,10 @@ mod tests {
                 (-1, ErrorCode::INVALID_REQUEST),
                 (i8::MIN, ErrorCode::INVALID_REQUEST),
             ] {
-                assert_eq!(ask(&mut host, id, version, key_type, &[share]), [(share.to_string(), expected)]);
+                assert_eq!(
+                    find_coordinators(&mut host, id, version, key_type, &[share]),
+                    [(share.to_string(), expected)]
+                );
             }
         }
     }

@@ -14,15 +14,15 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let coordinator = &mut services.coordinator;
     let request: HeartbeatRequest<'_> = call.decode()?;
-    let answer = |error_code| call.to.respond(&HeartbeatResponse { error_code, ..HeartbeatResponse::default() });
+    let respond = |error_code| call.to.respond(&HeartbeatResponse { error_code, ..HeartbeatResponse::default() });
     let index = match locate_named(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
         Err(reason) => {
             // As in Kafka, heartbeats succeed while the coordinator loads, so that members need not rejoin.
             let loading = |error| error == ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
-            return Ok(not_here(reason, |error| answer(if loading(error) { ErrorCode::NONE } else { error })));
+            return Ok(not_here(reason, |error| respond(if loading(error) { ErrorCode::NONE } else { error })));
         }
     };
     let (member, instance) = (request.member_id, request.group_instance_id);
-    Ok(answer(coordinator.heartbeat(cx, index, request.group_id, member, instance, request.generation_id)))
+    Ok(respond(coordinator.heartbeat(cx, index, request.group_id, member, instance, request.generation_id)))
 }

@@ -8,7 +8,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::routing::{locate_named, not_here};
 use crate::context::Context;
-use crate::coordinator::group::classic::{JoinAnswer, Joining};
+use crate::coordinator::group::classic::{JoinParams, JoinResponse};
 use crate::handlers::delayed::{DelayedOperation, GroupJoined, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
@@ -23,7 +23,7 @@ const FIRST_WITH_SKIPPED_ASSIGNMENT: i16 = 9;
 #[derive(Debug)]
 pub(crate) struct DelayedJoinGroup {
     to: ReplyTo,
-    result: Option<JoinAnswer>,
+    result: Option<JoinResponse>,
 }
 
 pub(crate) fn handle(
@@ -35,18 +35,18 @@ pub(crate) fn handle(
     let request: JoinGroupRequest<'_> = call.decode()?;
     call.check_entries(request.protocols.len())?;
     let pending = DelayedJoinGroup { to: call.to, result: None };
-    let refuse = |error| pending.refuse(error, request.member_id);
+    let error_response = |error| pending.error_response(error, request.member_id);
     let index = match locate_named(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
-        Err(reason) => return Ok(not_here(reason, refuse)),
+        Err(reason) => return Ok(not_here(reason, error_response)),
     };
     let bounds = cx.config.groups.session_timeout_ms_min..=cx.config.groups.session_timeout_ms_max;
     if !bounds.contains(&request.session_timeout_ms) {
-        return Ok(refuse(ErrorCode::INVALID_SESSION_TIMEOUT));
+        return Ok(error_response(ErrorCode::INVALID_SESSION_TIMEOUT));
     }
     let version = call.to.version;
     let client_host = format!("/{}", call.session().address.ip());
-    let joining = Joining {
+    let joining = JoinParams {
         member_id: request.member_id,
         instance_id: request.group_instance_id,
         client_id: call.client_id.unwrap_or_default(),
@@ -61,16 +61,16 @@ pub(crate) fn handle(
         requires_known_member_id: version >= FIRST_WITH_KNOWN_IDS && request.group_instance_id.is_none(),
         supports_skip_assignment: version >= FIRST_WITH_SKIPPED_ASSIGNMENT,
         reason: request.reason.filter(|reason| !reason.is_empty()),
-        new_member_id: coordinator.draw_member_id(),
+        new_member_id: coordinator.generate_member_id(),
     };
     match coordinator.join(cx, index, request.group_id, joining, call.request.id) {
         Ok(()) => Ok(Wait::new(0).delay(pending)),
-        Err(error) => Ok(refuse(error)),
+        Err(error) => Ok(error_response(error)),
     }
 }
 
 impl DelayedJoinGroup {
-    fn refuse(&self, error_code: ErrorCode, member_id: &str) -> HandlerResult {
+    fn error_response(&self, error_code: ErrorCode, member_id: &str) -> HandlerResult {
         self.to.respond(&JoinGroupResponse {
             error_code,
             member_id,

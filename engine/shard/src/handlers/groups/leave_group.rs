@@ -8,7 +8,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::routing::{locate_named, not_here};
 use crate::context::Context;
-use crate::coordinator::group::classic::Leaving;
+use crate::coordinator::group::classic::LeavingMember;
 use crate::handlers::{HandlerResult, RequestContext, RequestError, Services};
 
 /// The first version in which several members leave at once.
@@ -22,26 +22,26 @@ pub(crate) fn handle(
     let coordinator = &mut services.coordinator;
     let request: LeaveGroupRequest<'_> = call.decode()?;
     call.check_entries(request.members.len())?;
-    let refuse = |error_code| call.to.respond(&LeaveGroupResponse { error_code, ..LeaveGroupResponse::default() });
+    let respond = |error_code| call.to.respond(&LeaveGroupResponse { error_code, ..LeaveGroupResponse::default() });
     let index = match locate_named(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
-        Err(reason) => return Ok(not_here(reason, refuse)),
+        Err(reason) => return Ok(not_here(reason, respond)),
     };
     let has_members = call.to.version >= FIRST_WITH_MEMBERS;
-    let leaving: Vec<Leaving<'_>> = match has_members {
+    let leaving: Vec<LeavingMember<'_>> = match has_members {
         true => request
             .members
             .iter()
             .map(|it| {
                 let reason = it.reason.filter(|reason| !reason.is_empty());
-                Leaving { member_id: it.member_id, instance_id: it.group_instance_id, reason }
+                LeavingMember { member_id: it.member_id, instance_id: it.group_instance_id, reason }
             })
             .collect(),
-        false => vec![Leaving { member_id: request.member_id, instance_id: None, reason: None }],
+        false => vec![LeavingMember { member_id: request.member_id, instance_id: None, reason: None }],
     };
     match coordinator.leave(cx, index, request.group_id, &leaving) {
-        Err(error) => Ok(refuse(error)),
-        Ok(errors) if !has_members => Ok(refuse(errors.first().copied().unwrap_or(ErrorCode::NONE))),
+        Err(error) => Ok(respond(error)),
+        Ok(errors) if !has_members => Ok(respond(errors.first().copied().unwrap_or(ErrorCode::NONE))),
         Ok(errors) => {
             let members: Vec<_> = leaving
                 .iter()

@@ -6,7 +6,7 @@ use corelog_wire::api::list_groups::{ListGroupsRequest, ListGroupsResponse, List
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::coordinator::requests::Listed;
+use crate::coordinator::requests::GroupListing;
 use crate::handlers::delayed::{DelayedOperation, Gathered, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, SubResponse};
 use crate::types::ShardId;
@@ -18,8 +18,8 @@ const TYPE: &str = "classic";
 #[derive(Debug)]
 pub(crate) struct DelayedListGroups {
     to: ReplyTo,
-    awaits: Vec<ShardId>,
-    found: Result<Vec<Listed>, ErrorCode>,
+    pending_shards: Vec<ShardId>,
+    found: Result<Vec<GroupListing>, ErrorCode>,
 }
 
 pub(crate) fn handle(
@@ -30,23 +30,23 @@ pub(crate) fn handle(
     let coordinator = &mut services.coordinator;
     let request: ListGroupsRequest<'_> = call.decode()?;
     call.check_entries(request.states_filter.len() + request.types_filter.len())?;
-    let has = |filter: &corelog_wire::array::Array<'_, &str>, name: &str| {
-        filter.is_empty() || filter.iter().any(|wanted| wanted.trim().eq_ignore_ascii_case(name))
+    let matches_filter = |filter: &corelog_wire::array::Array<'_, &str>, name: &str| {
+        filter.is_empty() || filter.iter().any(|requested| requested.trim().eq_ignore_ascii_case(name))
     };
-    let has_type =
-        request.types_filter.is_empty() || request.types_filter.iter().any(|wanted| wanted.eq_ignore_ascii_case(TYPE));
+    let has_type = request.types_filter.is_empty()
+        || request.types_filter.iter().any(|requested| requested.eq_ignore_ascii_case(TYPE));
     let found = coordinator.list(cx).map(|mut groups| {
-        groups.retain(|listed| has_type && has(&request.states_filter, listed.state.name()));
+        groups.retain(|listed| has_type && matches_filter(&request.states_filter, listed.state.name()));
         groups
     });
     if call.is_subrequest {
         return Ok(HandlerResult::SubResponse(SubResponse::ListGroups(found)));
     }
-    let pending = DelayedListGroups { to: call.to, awaits: cx.seat.others().collect(), found };
-    if pending.awaits.is_empty() {
+    let pending = DelayedListGroups { to: call.to, pending_shards: cx.topology.others().collect(), found };
+    if pending.pending_shards.is_empty() {
         return Ok(pending.on_complete(services, cx));
     }
-    let wait = Wait::new(call.body.remaining() * 2).shards(pending.awaits.clone());
+    let wait = Wait::new(call.body.remaining() * 2).shards(pending.pending_shards.clone());
     Ok(wait.delay(pending))
 }
 
@@ -75,12 +75,12 @@ impl DelayedOperation for DelayedListGroups {
 
 impl TryComplete<Gathered<Self>> for DelayedListGroups {
     fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, found): Gathered<Self>) -> Status {
-        self.awaits.retain(|shard| *shard != from);
+        self.pending_shards.retain(|shard| *shard != from);
         match (&mut self.found, found) {
             (Ok(groups), Ok(more)) => groups.extend(more),
             (found @ Ok(_), Err(error)) => *found = Err(error),
             (Err(_), _) => {}
         }
-        Status::complete_if(self.awaits.is_empty())
+        Status::complete_if(self.pending_shards.is_empty())
     }
 }

@@ -20,8 +20,8 @@ use corelog_wire::ids::TopicId;
 use super::routing::{locate, not_here};
 use crate::context::Context;
 use crate::coordinator::Waiter;
-use crate::coordinator::offsets::Committed;
-use crate::coordinator::requests::{Committer, Written};
+use crate::coordinator::offsets::OffsetAndMetadata;
+use crate::coordinator::requests::{Committer, WriteStatus};
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 
@@ -30,7 +30,7 @@ const FIRST_WITH_GROUP_ID_NOT_FOUND: i16 = 9;
 /// The first version that names topics by id.
 const FIRST_WITH_IDS: i16 = 10;
 /// Selects the broker's `offsets.retention.minutes`.
-const RETENTION_OF_BROKER: i64 = -1;
+const DEFAULT_RETENTION: i64 = -1;
 
 /// A request whose offsets are being written.
 #[derive(Debug)]
@@ -44,12 +44,12 @@ pub(crate) struct DelayedOffsetCommit {
 
 #[derive(Debug)]
 struct Topic {
-    name: Name,
+    name: TopicName,
     partitions: Range<usize>,
 }
 
 #[derive(Debug)]
-enum Name {
+enum TopicName {
     Known(Arc<TopicImage>),
     Unknown(String, TopicId),
 }
@@ -70,8 +70,8 @@ pub(crate) fn handle(
         topics: Vec::with_capacity(request.topics.len()),
         partitions: Vec::with_capacity(count),
     };
-    let found: Vec<_> = request.topics.iter().map(|topic| find(cx, by_id, &topic)).collect();
-    let mut is_about_any = false;
+    let found: Vec<_> = request.topics.iter().map(|topic| find_topic(cx, by_id, &topic)).collect();
+    let mut any_known = false;
     let mut offsets = Vec::with_capacity(count);
     for (topic, found) in request.topics.iter().zip(&found) {
         let first = pending.partitions.len();
@@ -82,11 +82,11 @@ pub(crate) fn handle(
             let error_code = match found {
                 None if by_id => ErrorCode::UNKNOWN_TOPIC_ID,
                 Some(image) if exists(&image) => {
-                    is_about_any = true;
+                    any_known = true;
                     if is_too_long(metadata, cx.config.groups.offset_metadata_max) {
                         ErrorCode::OFFSET_METADATA_TOO_LARGE
                     } else {
-                        let committed = Committed {
+                        let committed = OffsetAndMetadata {
                             offset: Offset(partition.committed_offset),
                             leader_epoch: LeaderEpoch(partition.committed_leader_epoch),
                             metadata: metadata.into(),
@@ -103,12 +103,12 @@ pub(crate) fn handle(
             pending.partitions.push(OffsetCommitResponsePartition { partition_index, error_code });
         }
         let name = match found {
-            Some(image) => Name::Known(Arc::clone(image)),
-            None => Name::Unknown(topic.name.to_string(), topic.topic_id),
+            Some(image) => TopicName::Known(Arc::clone(image)),
+            None => TopicName::Unknown(topic.name.to_string(), topic.topic_id),
         };
         pending.topics.push(Topic { name, partitions: first..pending.partitions.len() });
     }
-    if !is_about_any {
+    if !any_known {
         // As in Kafka, skip group validation if no partition exists.
         return Ok(pending.respond(Ok(())));
     }
@@ -116,7 +116,7 @@ pub(crate) fn handle(
         Ok(index) => index,
         Err(reason) => return Ok(not_here(reason, |error| pending.respond(Err(error)))),
     };
-    let by = Committer {
+    let committer = Committer {
         member_id: request.member_id,
         instance_id: request.group_instance_id,
         generation: request.generation_id_or_member_epoch,
@@ -126,9 +126,9 @@ pub(crate) fn handle(
         },
     };
     let waiter = Waiter { request: call.request.id, entry: 0 };
-    match coordinator.commit(cx, index, request.group_id, by, offsets, waiter) {
-        Ok(Written::Nothing) => Ok(pending.respond(Ok(()))),
-        Ok(Written::Later) => {
+    match coordinator.commit(cx, index, request.group_id, committer, offsets, waiter) {
+        Ok(WriteStatus::NotNeeded) => Ok(pending.respond(Ok(()))),
+        Ok(WriteStatus::Pending) => {
             let wait = Wait::new(call.body.remaining() * 2)
                 .deadline(Some(deadline(cx.now.monotonic, cx.config.groups.commit_timeout_ms)));
             Ok(wait.delay(pending))
@@ -137,7 +137,7 @@ pub(crate) fn handle(
     }
 }
 
-fn find(cx: &Context<'_>, by_id: bool, topic: &OffsetCommitRequestTopic<'_>) -> Option<Arc<TopicImage>> {
+fn find_topic(cx: &Context<'_>, by_id: bool, topic: &OffsetCommitRequestTopic<'_>) -> Option<Arc<TopicImage>> {
     let image = cx.metadata.image();
     match by_id {
         true => image.topic_by_id(topic.topic_id).cloned(),
@@ -153,7 +153,7 @@ fn is_too_long(text: &str, max: usize) -> bool {
 /// Returns the explicit expiration timestamp, or -1 for the default retention.
 fn expire_ms(now_ms: i64, retention_ms: i64) -> i64 {
     match retention_ms {
-        RETENTION_OF_BROKER => -1,
+        DEFAULT_RETENTION => -1,
         // Clamp so that a negative retention cannot yield the -1 sentinel.
         ms => now_ms.saturating_add(ms).max(0),
     }
@@ -163,18 +163,18 @@ impl DelayedOffsetCommit {
     /// Builds the response. A group-level error applies to every existing partition.
     pub(crate) fn respond(mut self, result: Result<(), ErrorCode>) -> HandlerResult {
         if let Err(error) = result {
-            let concerned = self.partitions.iter_mut().filter(|partition| {
+            let affected = self.partitions.iter_mut().filter(|partition| {
                 partition.error_code.is_none() || partition.error_code == ErrorCode::OFFSET_METADATA_TOO_LARGE
             });
-            concerned.for_each(|partition| partition.error_code = error);
+            affected.for_each(|partition| partition.error_code = error);
         }
         let topics: Vec<_> = self
             .topics
             .iter()
             .map(|topic| {
                 let (name, topic_id) = match &topic.name {
-                    Name::Known(image) => (image.name(), image.id()),
-                    Name::Unknown(name, id) => (name.as_str(), *id),
+                    TopicName::Known(image) => (image.name(), image.id()),
+                    TopicName::Unknown(name, id) => (name.as_str(), *id),
                 };
                 let partitions = self.partitions[topic.partitions.clone()].into();
                 OffsetCommitResponseTopic { name, topic_id, partitions }

@@ -13,7 +13,7 @@ use corelog_wire::error_code::ErrorCode;
 use super::routing::{locate_named, not_here};
 use crate::context::Context;
 use crate::coordinator::Waiter;
-use crate::coordinator::requests::Written;
+use crate::coordinator::requests::WriteStatus;
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services, deadline};
 
@@ -43,7 +43,7 @@ pub(crate) fn handle(
         partitions: Vec::with_capacity(count),
     };
     // The existing partitions and their indexes in the response.
-    let (mut wanted, mut entries) = (Vec::with_capacity(count), Vec::with_capacity(count));
+    let (mut requested, mut entries) = (Vec::with_capacity(count), Vec::with_capacity(count));
     for topic in request.topics {
         let first = pending.partitions.len();
         let image = cx.metadata.image().topic_by_name(topic.name);
@@ -52,7 +52,7 @@ pub(crate) fn handle(
             let exists = image.is_some_and(|image| image.partition(PartitionIndex(partition_index)).is_some());
             let error_code = if exists { ErrorCode::NONE } else { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION };
             if exists {
-                wanted.push((topic.name, partition_index));
+                requested.push((topic.name, partition_index));
                 entries.push(pending.partitions.len());
             }
             pending.partitions.push(OffsetDeleteResponsePartition { partition_index, error_code });
@@ -64,12 +64,12 @@ pub(crate) fn handle(
         Err(reason) => return Ok(not_here(reason, |error| pending.respond(Err(error)))),
     };
     let waiter = Waiter { request: call.request.id, entry: 0 };
-    match coordinator.delete_offsets(cx, index, request.group_id, &wanted, waiter) {
+    match coordinator.delete_offsets(cx, index, request.group_id, &requested, waiter) {
         Ok((errors, written)) => {
             for (entry, error) in entries.into_iter().zip(errors) {
                 pending.partitions[entry].error_code = error;
             }
-            if written == Written::Nothing {
+            if written == WriteStatus::NotNeeded {
                 return Ok(pending.respond(Ok(())));
             }
             let wait = Wait::new(call.body.remaining() * 2)

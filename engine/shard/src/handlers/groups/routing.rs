@@ -9,7 +9,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::coordinator::Coordinator;
-use crate::coordinator::requests::NotHere;
+use crate::coordinator::requests::LocateError;
 use crate::handlers::{HandlerResult, RequestContext};
 use crate::types::ShardId;
 
@@ -19,10 +19,10 @@ pub(super) fn locate(
     cx: &mut Context<'_>,
     call: &RequestContext<'_>,
     group: &str,
-) -> Result<i32, NotHere> {
+) -> Result<i32, LocateError> {
     match coordinator.locate(cx, group) {
         // The origin routed on stale metadata. Let the client rediscover the coordinator.
-        Err(NotHere::Elsewhere(_)) if call.is_subrequest => Err(NotHere::Refused(ErrorCode::NOT_COORDINATOR)),
+        Err(LocateError::OtherShard(_)) if call.is_subrequest => Err(LocateError::Rejected(ErrorCode::NOT_COORDINATOR)),
         found => found,
     }
 }
@@ -33,18 +33,18 @@ pub(super) fn locate_named(
     cx: &mut Context<'_>,
     call: &RequestContext<'_>,
     group: &str,
-) -> Result<i32, NotHere> {
+) -> Result<i32, LocateError> {
     match group {
-        "" => Err(NotHere::Refused(ErrorCode::INVALID_GROUP_ID)),
+        "" => Err(LocateError::Rejected(ErrorCode::INVALID_GROUP_ID)),
         _ => locate(coordinator, cx, call, group),
     }
 }
 
 /// Forwards or rejects a request for a group that this shard does not coordinate.
-pub(super) fn not_here(not_here: NotHere, refuse: impl FnOnce(ErrorCode) -> HandlerResult) -> HandlerResult {
+pub(super) fn not_here(not_here: LocateError, reject: impl FnOnce(ErrorCode) -> HandlerResult) -> HandlerResult {
     match not_here {
-        NotHere::Elsewhere(shard) => HandlerResult::Forward(shard),
-        NotHere::Refused(error) => refuse(error),
+        LocateError::OtherShard(shard) => HandlerResult::Forward(shard),
+        LocateError::Rejected(error) => reject(error),
     }
 }
 
@@ -55,7 +55,7 @@ pub(super) struct PerGroup<R> {
     results: Vec<R>,
     /// The shard responsible for each result.
     owners: Vec<Owner>,
-    awaits: Vec<ShardId>,
+    pending_shards: Vec<ShardId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,23 +70,23 @@ impl<R> PerGroup<R> {
             is_subrequest,
             results: Vec::with_capacity(groups),
             owners: Vec::with_capacity(groups),
-            awaits: Vec::new(),
+            pending_shards: Vec::new(),
         }
     }
 
     /// Appends a group. `result` receives its partition, or the error to report unless another shard supplies a result.
-    pub(super) fn push(&mut self, found: Result<i32, NotHere>, result: impl FnOnce(Result<i32, ErrorCode>) -> R) {
+    pub(super) fn push(&mut self, found: Result<i32, LocateError>, result: impl FnOnce(Result<i32, ErrorCode>) -> R) {
         let (owner, result) = match found {
             Ok(index) => (Owner::Local, result(Ok(index))),
-            Err(NotHere::Elsewhere(shard)) => (Owner::Remote(shard), result(Err(ErrorCode::NOT_COORDINATOR))),
+            Err(LocateError::OtherShard(shard)) => (Owner::Remote(shard), result(Err(ErrorCode::NOT_COORDINATOR))),
             // A sub-request also returns these errors to the origin.
-            Err(NotHere::Refused(error)) => (Owner::Local, result(Err(error))),
+            Err(LocateError::Rejected(error)) => (Owner::Local, result(Err(error))),
         };
         if let Owner::Remote(shard) = owner
             && !self.is_subrequest
-            && !self.awaits.contains(&shard)
+            && !self.pending_shards.contains(&shard)
         {
-            self.awaits.push(shard);
+            self.pending_shards.push(shard);
         }
         self.owners.push(owner);
         self.results.push(result);
@@ -97,8 +97,8 @@ impl<R> PerGroup<R> {
     }
 
     /// Returns the shards that have not responded.
-    pub(super) fn awaits(&self) -> &[ShardId] {
-        &self.awaits
+    pub(super) fn pending_shards(&self) -> &[ShardId] {
+        &self.pending_shards
     }
 
     pub(super) fn result_mut(&mut self, entry: usize) -> &mut R {
@@ -107,14 +107,14 @@ impl<R> PerGroup<R> {
 
     /// Merges the results of another shard. Returns whether all shards have responded.
     pub(super) fn merge(&mut self, from: ShardId, results: Vec<(usize, R)>) -> bool {
-        self.awaits.retain(|shard| *shard != from);
+        self.pending_shards.retain(|shard| *shard != from);
         for (entry, result) in results {
             // After a metadata change, a shard may report on a group that was not routed to it.
             if self.owners.get(entry) == Some(&Owner::Remote(from)) {
                 self.results[entry] = result;
             }
         }
-        self.awaits.is_empty()
+        self.pending_shards.is_empty()
     }
 
     /// Returns all results or, for a sub-request, `Err` with the local results and their indices.

@@ -5,7 +5,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::routing::{locate_named, not_here};
 use crate::context::Context;
-use crate::coordinator::group::classic::{SyncAnswer, Syncing};
+use crate::coordinator::group::classic::{SyncParams, SyncResponse};
 use crate::handlers::delayed::{DelayedOperation, GroupSynced, Status, TryComplete, Wait};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
@@ -16,7 +16,7 @@ const FIRST_WITH_PROTOCOL: i16 = 5;
 #[derive(Debug)]
 pub(crate) struct DelayedSyncGroup {
     to: ReplyTo,
-    result: Option<SyncAnswer>,
+    result: Option<SyncResponse>,
 }
 
 pub(crate) fn handle(
@@ -28,22 +28,23 @@ pub(crate) fn handle(
     let request: SyncGroupRequest<'_> = call.decode()?;
     call.check_entries(request.assignments.len())?;
     let pending = DelayedSyncGroup { to: call.to, result: None };
-    let refuse = |error_code| pending.to.respond(&SyncGroupResponse { error_code, ..SyncGroupResponse::default() });
+    let error_response =
+        |error_code| pending.to.respond(&SyncGroupResponse { error_code, ..SyncGroupResponse::default() });
     let lacks_protocol = request.protocol_type.is_none() || request.protocol_name.is_none();
     if call.to.version >= FIRST_WITH_PROTOCOL && lacks_protocol {
-        return Ok(refuse(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
+        return Ok(error_response(ErrorCode::INCONSISTENT_GROUP_PROTOCOL));
     }
     let index = match locate_named(coordinator, cx, call, request.group_id) {
         Ok(index) => index,
         Err(reason) => {
             // Clients do not expect COORDINATOR_LOAD_IN_PROGRESS here. Make them rejoin, as Kafka 3.x does.
             return Ok(not_here(reason, |error| match error {
-                ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => refuse(ErrorCode::REBALANCE_IN_PROGRESS),
-                error => refuse(error),
+                ErrorCode::COORDINATOR_LOAD_IN_PROGRESS => error_response(ErrorCode::REBALANCE_IN_PROGRESS),
+                error => error_response(error),
             }));
         }
     };
-    let syncing = Syncing {
+    let syncing = SyncParams {
         member_id: request.member_id,
         instance_id: request.group_instance_id,
         generation: request.generation_id,
@@ -53,7 +54,7 @@ pub(crate) fn handle(
     };
     match coordinator.sync(cx, index, request.group_id, syncing, call.request.id) {
         Ok(()) => Ok(Wait::new(0).delay(pending)),
-        Err(error) => Ok(refuse(error)),
+        Err(error) => Ok(error_response(error)),
     }
 }
 

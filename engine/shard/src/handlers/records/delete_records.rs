@@ -34,9 +34,9 @@ pub(crate) struct DelayedDeleteRecords {
 #[derive(Debug)]
 enum Deletion {
     /// The new log start offset was appended to the local journal.
-    Begun { index: i32, id: PartitionId, ack: AckPoint },
+    Pending { index: i32, id: PartitionId, ack: AckPoint },
     /// The final result, or a placeholder for a remote partition.
-    Ended(DeleteRecordsPartitionResult),
+    Done(DeleteRecordsPartitionResult),
 }
 
 pub(crate) fn handle(
@@ -50,21 +50,21 @@ pub(crate) fn handle(
     let mut partitions = PerPartition::new(call.is_subrequest, request.topics.len(), count);
     let mut last = AckPoint::NOW;
     for topic in request.topics {
-        for wanted in topic.partitions {
-            let index = wanted.partition_index;
-            let found = find(cx, topic.name, index);
+        for requested in topic.partitions {
+            let index = requested.partition_index;
+            let found = locate(cx, topic.name, index);
             let deletion = match found {
-                Err(error) => Deletion::ended(index, Err(error)),
+                Err(error) => Deletion::done(index, Err(error)),
                 // Placeholder, replaced if the sub-response arrives in time.
                 Ok(Location::Remote(_) | Location::NotLeader) => {
-                    Deletion::ended(index, Err(ErrorCode::REQUEST_TIMED_OUT))
+                    Deletion::done(index, Err(ErrorCode::REQUEST_TIMED_OUT))
                 }
-                Ok(Location::Local(id)) => match delete(cx, id, Offset(wanted.offset)) {
+                Ok(Location::Local(id)) => match delete(cx, id, Offset(requested.offset)) {
                     Ok(ack) => {
                         last = last.and(ack);
-                        Deletion::Begun { index, id, ack }
+                        Deletion::Pending { index, id, ack }
                     }
-                    Err(error) => Deletion::ended(index, Err(error)),
+                    Err(error) => Deletion::done(index, Err(error)),
                 },
             };
             partitions.push(found.ok(), deletion);
@@ -83,7 +83,7 @@ pub(crate) fn handle(
     Ok(wait.delay(pending))
 }
 
-fn find(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCode> {
+fn locate(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCode> {
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let assignment = topic.partition(PartitionIndex(index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     if metadata::is_internal(topic.name()) {
@@ -119,9 +119,9 @@ impl DelayedOperation for DelayedDeleteRecords {
     fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let results = match self.partitions.finish() {
             Ok(results) => results,
-            Err(ours) => {
-                let ours = ours.into_iter().map(|(entry, deletion)| (entry, deletion.result(cx))).collect();
-                return HandlerResult::SubResponse(SubResponse::DeleteRecords(ours));
+            Err(local) => {
+                let local = local.into_iter().map(|(entry, deletion)| (entry, deletion.result(cx))).collect();
+                return HandlerResult::SubResponse(SubResponse::DeleteRecords(local));
             }
         };
         let rows: Vec<(&str, Vec<DeleteRecordsPartitionResult>)> =
@@ -141,9 +141,9 @@ impl TryComplete<Acknowledged> for DelayedDeleteRecords {
 
 impl TryComplete<Gathered<Self>> for DelayedDeleteRecords {
     fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
-        let results = results.into_iter().map(|(entry, result)| (entry, Deletion::Ended(result))).collect();
-        self.partitions.merge(from, results, |gone| {
-            if let Deletion::Ended(result) = gone {
+        let results = results.into_iter().map(|(entry, result)| (entry, Deletion::Done(result))).collect();
+        self.partitions.merge(from, results, |missing| {
+            if let Deletion::Done(result) = missing {
                 result.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
             }
         });
@@ -158,18 +158,18 @@ impl TryComplete<Expired> for DelayedDeleteRecords {
 }
 
 impl Deletion {
-    fn ended(partition_index: i32, outcome: Result<Offset, ErrorCode>) -> Self {
-        Self::Ended(result(partition_index, outcome))
+    fn done(partition_index: i32, outcome: Result<Offset, ErrorCode>) -> Self {
+        Self::Done(result(partition_index, outcome))
     }
 
     fn result(&self, cx: &Context<'_>) -> DeleteRecordsPartitionResult {
         let (index, outcome) = match self {
-            Self::Ended(result) => return *result,
-            Self::Begun { index, id, .. } if !cx.logs.exists(*id) => {
+            Self::Done(result) => return *result,
+            Self::Pending { index, id, .. } if !cx.logs.exists(*id) => {
                 (*index, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION))
             }
-            Self::Begun { index, ack, .. } if !cx.logs.reached(*ack) => (*index, Err(ErrorCode::REQUEST_TIMED_OUT)),
-            Self::Begun { index, id, .. } => (*index, Ok(cx.logs.log_start_offset(*id))),
+            Self::Pending { index, ack, .. } if !cx.logs.reached(*ack) => (*index, Err(ErrorCode::REQUEST_TIMED_OUT)),
+            Self::Pending { index, id, .. } => (*index, Ok(cx.logs.log_start_offset(*id))),
         };
         result(index, outcome)
     }

@@ -22,7 +22,7 @@ const NONE: i32 = -1;
 
 /// The producers of one partition.
 #[derive(Debug)]
-pub(crate) struct Described {
+pub(crate) struct PartitionProducers {
     index: i32,
     outcome: Result<Vec<ProducerState>, ErrorCode>,
 }
@@ -31,7 +31,7 @@ pub(crate) struct Described {
 #[derive(Debug)]
 pub(crate) struct DelayedDescribeProducers {
     to: ReplyTo,
-    partitions: PerPartition<Described>,
+    partitions: PerPartition<PartitionProducers>,
 }
 
 pub(crate) fn handle(
@@ -43,14 +43,14 @@ pub(crate) fn handle(
     let count = request.topics.iter().map(|topic| topic.partition_indexes.len()).sum::<usize>();
     call.check_entries(request.topics.len() + count)?;
     let mut partitions = PerPartition::new(call.is_subrequest, request.topics.len(), count);
-    let mut left = limits::DESCRIBED_BYTES_MAX / size_of::<ProducerState>();
+    let mut remaining = limits::DESCRIBED_BYTES_MAX / size_of::<ProducerState>();
     for topic in request.topics {
         for index in topic.partition_indexes {
-            let found = find(cx, topic.name, index);
+            let found = locate(cx, topic.name, index);
             let outcome = match found {
-                Ok(Location::Local(id)) => match left.checked_sub(cx.logs.partition(id).producers.len()) {
+                Ok(Location::Local(id)) => match remaining.checked_sub(cx.logs.partition(id).producers.len()) {
                     Some(rest) => {
-                        left = rest;
+                        remaining = rest;
                         Ok(producers(cx, id))
                     }
                     None => Err(ErrorCode::UNKNOWN_SERVER_ERROR),
@@ -58,7 +58,7 @@ pub(crate) fn handle(
                 Ok(Location::Remote(_) | Location::NotLeader) => Ok(Vec::new()),
                 Err(error) => Err(error),
             };
-            partitions.push(found.ok(), Described { index, outcome });
+            partitions.push(found.ok(), PartitionProducers { index, outcome });
         }
         partitions.end_topic(topic.name);
     }
@@ -67,11 +67,11 @@ pub(crate) fn handle(
         return Ok(pending.on_complete(services, cx));
     }
     let shards = pending.partitions.awaits().to_vec();
-    let weight = size_of::<Described>() * count;
+    let weight = size_of::<PartitionProducers>() * count;
     Ok(Wait::new(weight).shards(shards).delay(pending))
 }
 
-fn find(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCode> {
+fn locate(cx: &Context<'_>, topic: &str, index: i32) -> Result<Location, ErrorCode> {
     topic_name::validate(topic).map_err(|_| ErrorCode::INVALID_TOPIC_EXCEPTION)?;
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     let assignment = topic.partition(PartitionIndex(index)).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
@@ -94,7 +94,7 @@ fn producers(cx: &Context<'_>, id: PartitionId) -> Vec<ProducerState> {
     states.collect()
 }
 
-impl Described {
+impl PartitionProducers {
     fn response(&self) -> PartitionResponse<'_> {
         PartitionResponse {
             partition_index: self.index,
@@ -109,11 +109,11 @@ impl DelayedOperation for DelayedDescribeProducers {
     fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
         let results = match self.partitions.finish() {
             Ok(results) => results,
-            Err(ours) => return HandlerResult::SubResponse(SubResponse::DescribeProducers(ours)),
+            Err(local) => return HandlerResult::SubResponse(SubResponse::DescribeProducers(local)),
         };
         let rows: Vec<(&str, Vec<PartitionResponse<'_>>)> = results
             .iter()
-            .map(|(name, partitions)| (name, partitions.iter().map(Described::response).collect()))
+            .map(|(name, partitions)| (name, partitions.iter().map(PartitionProducers::response).collect()))
             .collect();
         let topics: Vec<_> =
             rows.iter().map(|(name, partitions)| TopicResponse { name, partitions: partitions.into() }).collect();
@@ -123,7 +123,7 @@ impl DelayedOperation for DelayedDescribeProducers {
 
 impl TryComplete<Gathered<Self>> for DelayedDescribeProducers {
     fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
-        self.partitions.merge(from, results, |gone| gone.outcome = Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
+        self.partitions.merge(from, results, |missing| missing.outcome = Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
         Status::complete_if(self.partitions.awaits().is_empty())
     }
 }
@@ -138,7 +138,7 @@ mod tests {
     use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
     use super::*;
-    use crate::server::testing::{Host, decode, on_shard};
+    use crate::server::testing::{TestBroker, decode, on_shard};
 
     const NOW_MS: i64 = 1_700_000_000_000;
 
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn producers_of_every_shard_are_described() {
         for shards in [1, 3] {
-            let mut host = Host::with_shards(shards, |_| {});
+            let mut host = TestBroker::with_shards(shards, |_| {});
             host.create_topic("t", 3, &[]);
             let id = host.open(on_shard(shards as u16 - 1, 1));
             for (index, producer_id, base_sequence) in [(0, 70, 0), (2, 90, 0), (2, 70, 0), (2, 90, 2)] {
@@ -172,7 +172,7 @@ mod tests {
                 TopicRequest { name: "x", partition_indexes: (&[0]).into() },
                 TopicRequest { name: "no/name", partition_indexes: (&[0]).into() },
             ];
-            let reply = host.ask(id, 0, &DescribeProducersRequest { topics: (&topics).into() });
+            let reply = host.round_trip(id, 0, &DescribeProducersRequest { topics: (&topics).into() });
             let response: DescribeProducersResponse<'_> = decode(ApiKey::DescribeProducers, 0, &reply);
             let rows: Vec<_> = response
                 .topics

@@ -35,11 +35,11 @@ use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError,
 use crate::io::{FileRange, Piece};
 use crate::limits;
 use crate::partition::fetch_session::{
-    FetchContext, FetchPartition, FetchPartitions, NO_SESSION, News, SessionRequest, TopicKey,
+    FetchContext, FetchPartition, FetchPartitions, NO_SESSION, PartitionResponseState, SessionRequest, TopicKey,
 };
 use crate::partition::replica;
-use crate::quota::Fetching;
-use crate::storage::{Fetched, Logs, PartitionId, Read, ReadId, SegmentRange};
+use crate::quota::FetchDecision;
+use crate::storage::{Fetched, LogStore, PartitionId, Read, ReadId, SegmentRange};
 use crate::types::{Instant, LeaderEpoch, Offset, RequestId, ShardId};
 use smallvec::{SmallVec, smallvec};
 use sub_fetch::{InboundSubFetch, OutboundSubFetch};
@@ -62,7 +62,7 @@ pub(crate) struct DelayedFetch {
     context: FetchContext,
     partitions: FetchPartitions,
     /// Parallel to `partitions`.
-    found: SmallVec<[Found; 1]>,
+    state: SmallVec<[PartitionState; 1]>,
     min_bytes: u64,
     max_bytes: usize,
     is_read_committed: bool,
@@ -81,7 +81,7 @@ pub(crate) struct DelayedFetch {
 enum Stage {
     Waiting,
     /// The long poll is over. Unless `is_fresh`, partitions must be resolved again before reading.
-    Due {
+    Ready {
         is_fresh: bool,
     },
     /// `outstanding` reads are in flight; completed reads hold at most `held_bytes`.
@@ -93,13 +93,13 @@ enum Stage {
 
 /// Per-partition state and result of a fetch.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct PartitionState {
     id: Option<PartitionId>,
     /// The owning shard, if the partition is remote.
-    there: Option<ShardId>,
+    remote_shard: Option<ShardId>,
     error: ErrorCode,
     /// Bytes counted towards `min_bytes`.
-    counted: u64,
+    available_bytes: u64,
     high_watermark: Offset,
     log_start_offset: Offset,
     /// The diverging epoch and its end offset.
@@ -109,24 +109,24 @@ pub(crate) struct Found {
     records: Fetched,
 }
 
-impl Found {
-    fn refused(error: ErrorCode) -> Self {
+impl PartitionState {
+    fn with_error(error: ErrorCode) -> Self {
         Self {
             id: None,
-            there: None,
+            remote_shard: None,
             error,
-            counted: 0,
+            available_bytes: 0,
             high_watermark: Offset::NONE,
             log_start_offset: Offset::NONE,
             diverging: None,
             leader: None,
-            records: Fetched::nothing(),
+            records: Fetched::empty(),
         }
     }
 
-    fn in_place(&self) -> Option<SegmentRange> {
+    fn zero_copy(&self) -> Option<SegmentRange> {
         match self.records {
-            Fetched::InPlace(found) => Some(found),
+            Fetched::FileRange(state) => Some(state),
             Fetched::Memory(_) => None,
         }
     }
@@ -137,11 +137,11 @@ impl Found {
     }
 
     fn fail(&mut self, error: ErrorCode) {
-        *self = Self { leader: self.leader, there: self.there, ..Self::refused(error) };
+        *self = Self { leader: self.leader, remote_shard: self.remote_shard, ..Self::with_error(error) };
     }
 
-    fn news(&self) -> News {
-        News {
+    fn response_state(&self) -> PartitionResponseState {
+        PartitionResponseState {
             error: self.error,
             high_watermark: self.high_watermark,
             log_start_offset: self.log_start_offset,
@@ -159,8 +159,8 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: FetchRequest<'_> = call.decode()?;
     let forgotten = request.forgotten_topics_data.iter().map(|topic| 1 + topic.partitions.len()).sum::<usize>();
-    let wanted = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
-    call.check_entries(request.topics.len() + wanted + forgotten)?;
+    let requested = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
+    call.check_entries(request.topics.len() + requested + forgotten)?;
     let names = request.topics.iter().map(|topic| topic.topic);
     if names
         .chain(request.forgotten_topics_data.iter().map(|topic| topic.topic))
@@ -173,17 +173,17 @@ pub(crate) fn handle(
     let replica_id = if to.version >= 15 { request.replica_state.replica_id } else { request.replica_id };
     if replica_id >= 0 {
         return Ok(match to.version >= FIRST_WITH_ERROR {
-            true => refuse(&to, ErrorCode::CLUSTER_AUTHORIZATION_FAILED, NO_SESSION),
+            true => error_response(&to, ErrorCode::CLUSTER_AUTHORIZATION_FAILED, NO_SESSION),
             false => HandlerResult::Close(RequestError::FollowerFetch),
         });
     }
     let uses_topic_ids = to.version >= FIRST_WITH_IDS;
-    let mut partitions = wanted_partitions(&request, wanted, uses_topic_ids);
+    let mut partitions = requested_partitions(&request, requested, uses_topic_ids);
     let session = SessionRequest { id: request.session_id, epoch: request.session_epoch, uses_topic_ids };
     let forgotten = forgotten_partitions(request.forgotten_topics_data, uses_topic_ids);
     let context = match services.sessions.begin(now_ms(cx), session, &mut partitions, forgotten) {
         Ok(context) => context,
-        Err(error) => return Ok(refuse(&to, error, NO_SESSION)),
+        Err(error) => return Ok(error_response(&to, error, NO_SESSION)),
     };
     // Cap the size at the quota's burst limit: a larger response would always be throttled.
     let quota_bytes_max = cx.quotas.fetch_bytes_max(to.client).unwrap_or(usize::MAX);
@@ -192,7 +192,7 @@ pub(crate) fn handle(
         id: call.request.id,
         to,
         context,
-        found: SmallVec::with_capacity(partitions.len()),
+        state: SmallVec::with_capacity(partitions.len()),
         partitions,
         min_bytes: u64::try_from(request.min_bytes).unwrap_or(0).min(max_bytes as u64),
         max_bytes,
@@ -211,7 +211,7 @@ fn now_ms(cx: &Context<'_>) -> u64 {
     cx.now.monotonic.as_millis()
 }
 
-fn wanted_partitions(request: &FetchRequest<'_>, count: usize, uses_topic_ids: bool) -> FetchPartitions {
+fn requested_partitions(request: &FetchRequest<'_>, count: usize, uses_topic_ids: bool) -> FetchPartitions {
     let mut partitions = FetchPartitions::with_capacity(count);
     for topic in request.topics {
         let key = topic_key(topic.topic, topic.topic_id, uses_topic_ids);
@@ -242,50 +242,54 @@ fn topic_key(name: &str, id: TopicId, uses_topic_ids: bool) -> TopicKey {
 }
 
 /// Responds with a top-level error.
-fn refuse(to: &ReplyTo, error_code: ErrorCode, session_id: i32) -> HandlerResult {
+fn error_response(to: &ReplyTo, error_code: ErrorCode, session_id: i32) -> HandlerResult {
     to.respond(&FetchResponse { error_code, session_id, ..FetchResponse::default() })
 }
 
 /// Locates a partition and validates the requested epochs and offset.
-fn find(cx: &Context<'_>, wanted: &FetchPartition) -> Found {
+fn resolve(cx: &Context<'_>, requested: &FetchPartition) -> PartitionState {
     let image = cx.metadata.image();
-    let topic = match find_topic(image, &wanted.topic) {
+    let topic = match find_topic(image, &requested.topic) {
         Ok(topic) => topic,
-        Err(error) => return Found::refused(error),
+        Err(error) => return PartitionState::with_error(error),
     };
-    let Some(assignment) = topic.partition(PartitionIndex(wanted.partition)) else {
-        return Found::refused(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    let Some(assignment) = topic.partition(PartitionIndex(requested.partition)) else {
+        return PartitionState::with_error(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     };
     let leader = Some((assignment.leader.0, assignment.leader_epoch.0));
     let id = match place(cx, topic, assignment) {
         Location::Local(id) => id,
-        Location::Remote(shard) => return Found { there: Some(shard), ..Found::refused(ErrorCode::NONE) },
-        Location::NotLeader => return Found { leader, ..Found::refused(ErrorCode::NOT_LEADER_OR_FOLLOWER) },
+        Location::Remote(shard) => {
+            return PartitionState { remote_shard: Some(shard), ..PartitionState::with_error(ErrorCode::NONE) };
+        }
+        Location::NotLeader => {
+            return PartitionState { leader, ..PartitionState::with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
+        }
     };
     // Any negative epoch skips validation here; in ListOffsets only -1 does.
-    if let Err(error) = check_leader_epoch(cx, id, wanted.current_leader_epoch.max(UNKNOWN_EPOCH)) {
+    if let Err(error) = check_leader_epoch(cx, id, requested.current_leader_epoch.max(UNKNOWN_EPOCH)) {
         // Only clients with a stale epoch need the current leader.
         let leader = leader.filter(|_| error == ErrorCode::FENCED_LEADER_EPOCH);
-        return Found { leader, ..Found::refused(error) };
+        return PartitionState { leader, ..PartitionState::with_error(error) };
     }
     let (log_start, log_end) = (cx.logs.log_start_offset(id), cx.logs.log_end_offset(id));
-    let diverging = match diverging_epoch(cx, id, wanted) {
+    let diverging = match diverging_epoch(cx, id, requested) {
         Ok(diverging) => diverging,
-        Err(error) => return Found::refused(error),
+        Err(error) => return PartitionState::with_error(error),
     };
-    if diverging.is_none() && !(log_start..=log_end).contains(&wanted.fetch_offset) {
-        return Found::refused(ErrorCode::OFFSET_OUT_OF_RANGE);
+    if diverging.is_none() && !(log_start..=log_end).contains(&requested.fetch_offset) {
+        return PartitionState::with_error(ErrorCode::OFFSET_OUT_OF_RANGE);
     }
-    Found {
+    PartitionState {
         id: Some(id),
-        there: None,
+        remote_shard: None,
         error: ErrorCode::NONE,
-        counted: 0,
+        available_bytes: 0,
         high_watermark: replica::high_watermark(cx.logs.partition(id)),
         log_start_offset: log_start,
         diverging,
         leader: None,
-        records: Fetched::nothing(),
+        records: Fetched::empty(),
     }
 }
 
@@ -303,14 +307,14 @@ fn find_topic<'i>(image: &'i MetadataImage, key: &TopicKey) -> Result<&'i Arc<To
 fn diverging_epoch(
     cx: &Context<'_>,
     id: PartitionId,
-    wanted: &FetchPartition,
+    requested: &FetchPartition,
 ) -> Result<Option<(LeaderEpoch, Offset)>, ErrorCode> {
-    let fetched_epoch = wanted.last_fetched_epoch;
+    let fetched_epoch = requested.last_fetched_epoch;
     if fetched_epoch < LeaderEpoch(0) {
         return Ok(None);
     }
     let partition = cx.logs.partition(id);
-    if fetched_epoch > partition.leader_epoch || wanted.fetch_offset < partition.log_start {
+    if fetched_epoch > partition.leader_epoch || requested.fetch_offset < partition.log_start {
         return Err(ErrorCode::OFFSET_OUT_OF_RANGE);
     }
     let starts = partition.epochs.starts();
@@ -319,58 +323,60 @@ fn diverging_epoch(
     // starts.
     let epoch = after.checked_sub(1).map_or(fetched_epoch, |index| starts[index].epoch);
     let end_offset = starts.get(after).map_or(partition.log_end, |next| next.start_offset);
-    let diverges = epoch < fetched_epoch || end_offset < wanted.fetch_offset;
+    let diverges = epoch < fetched_epoch || end_offset < requested.fetch_offset;
     Ok(diverges.then_some((epoch, end_offset)))
 }
 
 /// Returns the bytes a partition contributes towards `min_bytes`.
-fn count(logs: &Logs, found: &Found, wanted: &FetchPartition, min_bytes: u64) -> u64 {
-    let Some(id) = found.id.filter(|_| found.diverging.is_none()) else { return 0 };
-    if wanted.fetch_offset >= replica::high_watermark(logs.partition(id)) {
+fn count(logs: &LogStore, state: &PartitionState, requested: &FetchPartition, min_bytes: u64) -> u64 {
+    let Some(id) = state.id.filter(|_| state.diverging.is_none()) else { return 0 };
+    if requested.fetch_offset >= replica::high_watermark(logs.partition(id)) {
         return 0;
     }
     // Ignore a partition limit below `min_bytes`: the first batch may exceed it.
-    let limit = u64::try_from(wanted.max_bytes).unwrap_or(0).max(min_bytes);
-    replica::available_bytes(logs, id, wanted.fetch_offset).min(limit)
+    let limit = u64::try_from(requested.max_bytes).unwrap_or(0).max(min_bytes);
+    replica::available_bytes(logs, id, requested.fetch_offset).min(limit)
 }
 
 impl DelayedFetch {
     /// Starts the long poll, or marks the fetch ready if it need not wait.
-    fn begin(mut self, cx: &Context<'_>, is_due: bool, deadline: Option<Instant>) -> HandlerResult {
-        self.find_all(cx);
+    fn begin(mut self, cx: &Context<'_>, is_ready: bool, deadline: Option<Instant>) -> HandlerResult {
+        self.resolve_all(cx);
         self.plan_subrequests();
-        let has_anything = self.found.iter().any(|found| !found.is_unknown());
-        let is_pressing = |found: &Found| !found.error.is_none() && !found.is_unknown() || found.diverging.is_some();
-        let is_due = is_due || self.available >= self.min_bytes || !has_anything || self.found.iter().any(is_pressing);
+        let any_known = self.state.iter().any(|state| !state.is_unknown());
+        let ends_long_poll =
+            |state: &PartitionState| !state.error.is_none() && !state.is_unknown() || state.diverging.is_some();
+        let is_ready =
+            is_ready || self.available >= self.min_bytes || !any_known || self.state.iter().any(ends_long_poll);
         let wait = Wait::new(self.weight());
-        if is_due {
-            self.stage = Stage::Due { is_fresh: true };
+        if is_ready {
+            self.stage = Stage::Ready { is_fresh: true };
             return wait.delay(self);
         }
-        let watched = self.found.iter().enumerate().filter_map(|(index, found)| Some((found.id?, index)));
+        let watched = self.state.iter().enumerate().filter_map(|(index, state)| Some((state.id?, index)));
         wait.deadline(deadline).partitions(watched.collect()).delay(self)
     }
 
-    fn find_all(&mut self, cx: &Context<'_>) {
-        let before = core::mem::replace(&mut self.found, SmallVec::with_capacity(self.partitions.len()));
+    fn resolve_all(&mut self, cx: &Context<'_>) {
+        let before = core::mem::replace(&mut self.state, SmallVec::with_capacity(self.partitions.len()));
         let is_first = before.is_empty();
         let mut before = before.into_iter();
         self.available = self.available_remotely();
-        for wanted in &self.partitions {
-            let mut found = match before.next() {
-                Some(known) if known.there.is_some() => {
-                    self.found.push(known);
+        for requested in &self.partitions {
+            let mut state = match before.next() {
+                Some(known) if known.remote_shard.is_some() => {
+                    self.state.push(known);
                     continue;
                 }
-                _ => find(cx, wanted),
+                _ => resolve(cx, requested),
             };
-            if found.there.is_some() && (self.inbound.is_some() || !is_first) {
+            if state.remote_shard.is_some() && (self.inbound.is_some() || !is_first) {
                 // The topic was recreated on another shard. Make the client refresh its metadata.
-                found = Found::refused(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+                state = PartitionState::with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER);
             }
-            found.counted = count(cx.logs, &found, wanted, self.min_bytes);
-            self.available += found.counted;
-            self.found.push(found);
+            state.available_bytes = count(cx.logs, &state, requested, self.min_bytes);
+            self.available += state.available_bytes;
+            self.state.push(state);
         }
     }
 
@@ -382,14 +388,14 @@ impl DelayedFetch {
     }
 
     fn weight(&self) -> usize {
-        (core::mem::size_of::<FetchPartition>() + core::mem::size_of::<Found>()) * self.partitions.len()
+        (core::mem::size_of::<FetchPartition>() + core::mem::size_of::<PartitionState>()) * self.partitions.len()
     }
 
     /// Ends the long poll, unless reading has already started.
-    fn set_due(&mut self) -> Status {
+    fn set_ready(&mut self) -> Status {
         match self.stage {
-            Stage::Waiting => self.stage = Stage::Due { is_fresh: false },
-            Stage::Due { .. } => {}
+            Stage::Waiting => self.stage = Stage::Ready { is_fresh: false },
+            Stage::Ready { .. } => {}
             Stage::Reading { .. } => return Status::Pending,
         }
         Status::ReadyToRead
@@ -401,37 +407,42 @@ impl DelayedFetch {
 
     /// Reads in-memory records and starts disk reads for the rest, at most `zero_copy_max` of them zero-copy. Returns
     /// the ID, entry index and expected size of each disk read.
-    fn read(&mut self, cx: &mut Context<'_>, bytes_max: usize, mut in_place_max: usize) -> Vec<(ReadId, usize, usize)> {
-        if self.stage != (Stage::Due { is_fresh: true }) {
-            self.find_all(cx);
+    fn read(
+        &mut self,
+        cx: &mut Context<'_>,
+        bytes_max: usize,
+        mut zero_copy_max: usize,
+    ) -> Vec<(ReadId, usize, usize)> {
+        if self.stage != (Stage::Ready { is_fresh: true }) {
+            self.resolve_all(cx);
         }
-        let mut left = self.per_shard_bytes(self.max_bytes.min(bytes_max));
+        let mut remaining = self.per_shard_bytes(self.max_bytes.min(bytes_max));
         // Read at least one batch. A zero budget means other shards have already returned records.
-        let mut whole_first = bytes_max > 0;
+        let mut min_one_batch = bytes_max > 0;
         let mut reads = Vec::new();
-        for (index, (wanted, found)) in self.partitions.iter().zip(&mut self.found).enumerate() {
-            let Some(id) = found.id.filter(|_| found.diverging.is_none()) else { continue };
-            let limit = usize::try_from(wanted.max_bytes).unwrap_or(0).min(left);
-            if wanted.fetch_offset >= found.high_watermark || limit == 0 && !whole_first {
+        for (index, (requested, state)) in self.partitions.iter().zip(&mut self.state).enumerate() {
+            let Some(id) = state.id.filter(|_| state.diverging.is_none()) else { continue };
+            let limit = usize::try_from(requested.max_bytes).unwrap_or(0).min(remaining);
+            if requested.fetch_offset >= state.high_watermark || limit == 0 && !min_one_batch {
                 continue;
             }
-            let in_place = in_place_max > 0;
-            match replica::read(cx.logs, id, wanted.fetch_offset, limit, whole_first, in_place, cx.actions) {
+            let zero_copy = zero_copy_max > 0;
+            match replica::read(cx.logs, id, requested.fetch_offset, limit, min_one_batch, zero_copy, cx.actions) {
                 Read::Records { segments, bytes } => {
-                    left = left.saturating_sub(bytes);
-                    whole_first = whole_first && bytes == 0;
-                    found.records = Fetched::Memory(segments);
+                    remaining = remaining.saturating_sub(bytes);
+                    min_one_batch = min_one_batch && bytes == 0;
+                    state.records = Fetched::Memory(segments);
                 }
                 Read::Pending(read) => {
-                    let available = replica::available_bytes(cx.logs, id, wanted.fetch_offset);
+                    let available = replica::available_bytes(cx.logs, id, requested.fetch_offset);
                     let expected = usize::try_from(available).unwrap_or(usize::MAX).min(limit);
                     reads.push((read, index, expected));
-                    left = left.saturating_sub(expected);
-                    whole_first = false;
-                    in_place_max = in_place_max.saturating_sub(1);
+                    remaining = remaining.saturating_sub(expected);
+                    min_one_batch = false;
+                    zero_copy_max = zero_copy_max.saturating_sub(1);
                 }
-                Read::OutOfRange => found.fail(ErrorCode::OFFSET_OUT_OF_RANGE),
-                Read::Failed(error) => found.fail(error),
+                Read::OutOfRange => state.fail(ErrorCode::OFFSET_OUT_OF_RANGE),
+                Read::Failed(error) => state.fail(error),
             }
         }
         self.stage = Stage::Reading { outstanding: reads.len() + self.open_sub_fetches(), held_bytes: 0 };
@@ -439,12 +450,12 @@ impl DelayedFetch {
     }
 
     /// Returns the open file ranges of zero-copy reads.
-    fn in_place(&self) -> Vec<SegmentRange> {
-        self.found.iter().filter_map(Found::in_place).collect()
+    fn zero_copy(&self) -> Vec<SegmentRange> {
+        self.state.iter().filter_map(PartitionState::zero_copy).collect()
     }
 
     fn record_bytes(&self) -> usize {
-        self.found.iter().map(|found| found.records.len()).sum()
+        self.state.iter().map(|state| state.records.len()).sum()
     }
 
     /// Sends an empty response with the throttle time, leaving the fetch session unchanged (KIP-219).
@@ -457,20 +468,22 @@ impl DelayedFetch {
     /// Updates the fetch session and responds with the records read.
     fn respond(mut self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         self.keep_within_limit();
-        let news: SmallVec<[News; 1]> = self.found.iter().map(Found::news).collect();
-        let mut send: SmallVec<[bool; 8]> = smallvec![true; news.len()];
-        let session_id = match services.sessions.finish(now_ms(cx), &self.context, &self.partitions, &news, &mut send) {
-            Ok(session_id) => session_id,
-            Err(error) => return refuse(&self.to, error, self.session_id()),
-        };
+        let response_state: SmallVec<[PartitionResponseState; 1]> =
+            self.state.iter().map(PartitionState::response_state).collect();
+        let mut send: SmallVec<[bool; 8]> = smallvec![true; response_state.len()];
+        let session_id =
+            match services.sessions.finish(now_ms(cx), &self.context, &self.partitions, &response_state, &mut send) {
+                Ok(session_id) => session_id,
+                Err(error) => return error_response(&self.to, error, self.session_id()),
+            };
         let sent =
-            || self.partitions.iter().zip(&self.found).zip(&send).filter(|(_, send)| **send).map(|(sent, _)| sent);
-        let mut data: SmallVec<[PartitionData<'_>; 1]> = SmallVec::with_capacity(news.len());
-        data.extend(sent().map(|(wanted, found)| self.partition_data(wanted, found)));
+            || self.partitions.iter().zip(&self.state).zip(&send).filter(|(_, send)| **send).map(|(sent, _)| sent);
+        let mut data: SmallVec<[PartitionData<'_>; 1]> = SmallVec::with_capacity(response_state.len());
+        data.extend(sent().map(|(requested, state)| self.partition_data(requested, state)));
         let mut responses: SmallVec<[FetchableTopicResponse<'_>; 1]> = SmallVec::new();
         let mut first = 0;
-        let mut keys: SmallVec<[&TopicKey; 8]> = SmallVec::with_capacity(news.len());
-        keys.extend(sent().map(|(wanted, _)| &wanted.topic));
+        let mut keys: SmallVec<[&TopicKey; 8]> = SmallVec::with_capacity(response_state.len());
+        keys.extend(sent().map(|(requested, _)| &requested.topic));
         // Group only adjacent partitions by topic: their order determines fairness in the next fetch.
         for run in keys.chunk_by(|a, b| a == b) {
             let (topic, topic_id) = match run[0] {
@@ -489,46 +502,46 @@ impl DelayedFetch {
             ..FetchResponse::default()
         };
         let ranges: Vec<FileRange> =
-            sent().filter_map(|(_, found)| found.in_place()).map(|found| found.range).collect();
+            sent().filter_map(|(_, state)| state.zero_copy()).map(|state| state.range).collect();
         match ranges.is_empty() {
-            true => self.to.respond_in(cx.answers, &response, 0),
+            true => self.to.respond_in(cx.response_memory, &response, 0),
             false => self.to.respond_from_files(&response, &ranges),
         }
     }
 
-    fn partition_data<'s>(&'s self, wanted: &FetchPartition, found: &'s Found) -> PartitionData<'s> {
-        let current_leader = match found.leader {
+    fn partition_data<'s>(&'s self, requested: &FetchPartition, state: &'s PartitionState) -> PartitionData<'s> {
+        let current_leader = match state.leader {
             Some((leader_id, leader_epoch)) if self.to.version >= FIRST_WITH_ENDPOINTS => {
                 LeaderIdAndEpoch { leader_id, leader_epoch }
             }
             _ => LeaderIdAndEpoch::default(),
         };
-        let diverging_epoch = match found.diverging {
+        let diverging_epoch = match state.diverging {
             Some((epoch, end_offset)) => EpochEndOffset { epoch: epoch.0, end_offset: end_offset.0 },
             None => EpochEndOffset::default(),
         };
         PartitionData {
-            partition_index: wanted.partition,
-            error_code: self.error_for_client(found.error),
-            high_watermark: found.high_watermark.0,
+            partition_index: requested.partition,
+            error_code: self.error_for_client(state.error),
+            high_watermark: state.high_watermark.0,
             // Without transactions everything below the high watermark is stable.
-            last_stable_offset: found.high_watermark.0,
-            log_start_offset: found.log_start_offset.0,
+            last_stable_offset: state.high_watermark.0,
+            log_start_offset: state.log_start_offset.0,
             diverging_epoch,
             current_leader,
-            aborted_transactions: self.aborted_transactions(found),
-            records: Some(match &found.records {
+            aborted_transactions: self.aborted_transactions(state),
+            records: Some(match &state.records {
                 Fetched::Memory(segments) => Records::Segments(segments),
-                Fetched::InPlace(found) => Records::Elsewhere(found.range.len),
+                Fetched::FileRange(state) => Records::External(state.range.len),
             }),
             ..PartitionData::default()
         }
     }
 
     /// As in Kafka: empty for `read_committed` reads and unknown partitions, otherwise null.
-    fn aborted_transactions(&self, found: &Found) -> Option<Array<'static, AbortedTransaction>> {
-        let is_read = found.error.is_none() && found.diverging.is_none();
-        (is_read && self.is_read_committed || found.is_unknown()).then_some(Array::EMPTY)
+    fn aborted_transactions(&self, state: &PartitionState) -> Option<Array<'static, AbortedTransaction>> {
+        let is_read = state.error.is_none() && state.diverging.is_none();
+        (is_read && self.is_read_committed || state.is_unknown()).then_some(Array::EMPTY)
     }
 
     /// Maps `KAFKA_STORAGE_ERROR`, unknown before version 6, to another retriable error.
@@ -541,11 +554,12 @@ impl DelayedFetch {
 
     /// Returns the endpoints of the leaders referenced in the response (KIP-951).
     fn endpoints<'c>(&self, image: &'c MetadataImage) -> Vec<NodeEndpoint<'c>> {
-        if self.to.version < FIRST_WITH_ENDPOINTS || self.found.iter().all(|found| found.leader.is_none()) {
+        if self.to.version < FIRST_WITH_ENDPOINTS || self.state.iter().all(|state| state.leader.is_none()) {
             return Vec::new();
         }
-        let named = |id: i32| self.found.iter().any(|found| found.leader.is_some_and(|(leader, _)| leader == id));
-        let brokers = image.brokers().values().filter(|broker| named(broker.id.0));
+        let is_referenced =
+            |id: i32| self.state.iter().any(|state| state.leader.is_some_and(|(leader, _)| leader == id));
+        let brokers = image.brokers().values().filter(|broker| is_referenced(broker.id.0));
         let endpoint = |broker: &'c BrokerImage| NodeEndpoint {
             node_id: broker.id.0,
             host: &broker.host,
@@ -561,13 +575,13 @@ impl DelayedOperation for DelayedFetch {
         if let Some(inbound) = self.inbound.take() {
             return self.sub_response(inbound);
         }
-        let mut ranges = self.in_place();
-        let Fetching { is_sent, throttle_ms } =
-            cx.quotas.take_fetch(self.to.client, self.record_bytes(), cx.now.monotonic);
+        let mut ranges = self.zero_copy();
+        let FetchDecision { is_sent, throttle_ms } =
+            cx.quotas.charge_fetch(self.to.client, self.record_bytes(), cx.now.monotonic);
         let mut result = if is_sent { self.respond(services, cx) } else { self.throttle(throttle_ms) };
         // The reactor closes the files that the response refers to. Close the others here.
         let pieces = if let HandlerResult::Respond(response) = &result { &response.pieces[..] } else { &[] };
-        for unused in ranges.extract_if(.., |found| !pieces.contains(&Piece::File(found.range))) {
+        for unused in ranges.extract_if(.., |state| !pieces.contains(&Piece::File(state.range))) {
             cx.logs.close_file(unused.range.file, cx.actions);
         }
         if let HandlerResult::Respond(response) = &mut result {
@@ -581,8 +595,8 @@ impl DelayedOperation for DelayedFetch {
         for owner in self.awaited() {
             env.send_request(owner, ShardRequest::Cancel(self.id));
         }
-        for found in self.in_place() {
-            env.cx.logs.close_file(found.range.file, env.cx.actions);
+        for state in self.zero_copy() {
+            env.cx.logs.close_file(state.range.file, env.cx.actions);
         }
     }
 
@@ -593,15 +607,15 @@ impl DelayedOperation for DelayedFetch {
                 self.report_available(env);
                 return ReadStatus::Idle;
             }
-            Stage::Due { .. } => {}
+            Stage::Ready { .. } => {}
             Stage::Reading { .. } => return ReadStatus::Idle,
         }
         let Some(bytes_max) = budget.grant(self.held_bytes()).filter(|_| !budget.is_splicing) else {
-            self.stage = Stage::Due { is_fresh: false };
+            self.stage = Stage::Ready { is_fresh: false };
             // A splicing connection polls again when it has drained.
             return if budget.is_splicing { ReadStatus::Idle } else { ReadStatus::NeedsMemory };
         };
-        let files_max = if budget.may_splice { limits::LENT_FILES_PER_ANSWER_MAX } else { 0 };
+        let files_max = if budget.may_splice { limits::SPLICED_FILES_PER_RESPONSE_MAX } else { 0 };
         let reads = self.read(&mut env.cx, bytes_max, files_max);
         if self.has_read_all() {
             return ReadStatus::Complete;
@@ -618,18 +632,18 @@ impl DelayedOperation for DelayedFetch {
     fn held_bytes(&self) -> usize {
         match self.stage {
             Stage::Reading { held_bytes, .. } => held_bytes + self.gathered_bytes,
-            Stage::Waiting | Stage::Due { .. } => self.gathered_bytes,
+            Stage::Waiting | Stage::Ready { .. } => self.gathered_bytes,
         }
     }
 }
 
 impl TryComplete<NewRecords> for DelayedFetch {
     fn try_complete(&mut self, env: &mut Env<'_>, NewRecords(index): NewRecords) -> Status {
-        let counted = count(env.cx.logs, &self.found[index], &self.partitions[index], self.min_bytes);
-        self.available = self.available - self.found[index].counted + counted;
-        self.found[index].counted = counted;
+        let available_bytes = count(env.cx.logs, &self.state[index], &self.partitions[index], self.min_bytes);
+        self.available = self.available - self.state[index].available_bytes + available_bytes;
+        self.state[index].available_bytes = available_bytes;
         if self.available >= self.min_bytes {
-            return self.set_due();
+            return self.set_ready();
         }
         self.report_available(env);
         Status::Pending
@@ -638,7 +652,7 @@ impl TryComplete<NewRecords> for DelayedFetch {
 
 impl TryComplete<Interrupted> for DelayedFetch {
     fn try_complete(&mut self, _: &mut Env<'_>, _: Interrupted) -> Status {
-        self.set_due()
+        self.set_ready()
     }
 }
 
@@ -650,8 +664,8 @@ impl TryComplete<ReadDone> for DelayedFetch {
         *outstanding -= 1;
         *held_bytes += bytes;
         match result {
-            Ok(fetched) => self.found[index].records = fetched,
-            Err(error) => self.found[index].fail(error),
+            Ok(fetched) => self.state[index].records = fetched,
+            Err(error) => self.state[index].fail(error),
         }
         Status::complete_if(self.has_read_all())
     }

@@ -28,7 +28,7 @@ pub(crate) struct DelayedInitProducerId {
 pub(crate) struct ProducerIds {
     current: Block,
     next: Block,
-    asked_for: Option<(ProposalId, Block)>,
+    pending_block: Option<(ProposalId, Block)>,
 }
 
 /// The ID range `first..end`.
@@ -45,19 +45,19 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: InitProducerIdRequest<'_> = call.decode()?;
     let pending = DelayedInitProducerId { to: call.to };
-    let has_half = (request.producer_id == NO_PRODUCER_ID) != (request.producer_epoch == NO_PRODUCER_EPOCH);
+    let is_inconsistent = (request.producer_id == NO_PRODUCER_ID) != (request.producer_epoch == NO_PRODUCER_EPOCH);
     Ok(match request.transactional_id {
-        _ if has_half => pending.refuse(ErrorCode::INVALID_REQUEST),
-        Some("") => pending.refuse(ErrorCode::INVALID_REQUEST),
+        _ if is_inconsistent => pending.error_response(ErrorCode::INVALID_REQUEST),
+        Some("") => pending.error_response(ErrorCode::INVALID_REQUEST),
         // Kafka's error for an unavailable feature.
-        Some(_) => pending.refuse(ErrorCode::UNSUPPORTED_VERSION),
+        Some(_) => pending.error_response(ErrorCode::UNSUPPORTED_VERSION),
         // An idempotent producer always gets a new ID.
         None => pending.on_complete(services, cx),
     })
 }
 
 impl DelayedInitProducerId {
-    fn refuse(&self, error_code: ErrorCode) -> HandlerResult {
+    fn error_response(&self, error_code: ErrorCode) -> HandlerResult {
         self.to.respond(&InitProducerIdResponse {
             error_code,
             producer_id: NO_PRODUCER_ID,
@@ -79,8 +79,10 @@ impl DelayedOperation for DelayedInitProducerId {
                 wait.delay(self)
             }
             // For compatibility with Java producers before 3.3, which do not retry other codes here.
-            Err(rejection) if rejection.code.is_retriable() => self.refuse(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
-            Err(rejection) => self.refuse(rejection.code),
+            Err(rejection) if rejection.code.is_retriable() => {
+                self.error_response(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
+            }
+            Err(rejection) => self.error_response(rejection.code),
         }
     }
 }
@@ -94,16 +96,16 @@ impl TryComplete<Decided> for DelayedInitProducerId {
 impl ProducerIds {
     /// Returns the next ID, or the block proposal to wait for.
     fn take(&mut self, cx: &mut Context<'_>, node: BrokerId) -> Result<Result<i64, ProposalId>, Rejection> {
-        if self.current.left() == 0 {
+        if self.current.remaining() == 0 {
             self.current = core::mem::take(&mut self.next);
         }
-        let asked = if self.current.left() + self.next.left() <= limits::PRODUCER_IDS_LOW {
-            self.ask(cx, node)
+        let requested = if self.current.remaining() + self.next.remaining() <= limits::PRODUCER_IDS_LOW {
+            self.request_block(cx, node)
         } else {
             Ok(None)
         };
-        if self.current.left() == 0 {
-            return Ok(Err(asked?.expect("a block is requested when IDs run out")));
+        if self.current.remaining() == 0 {
+            return Ok(Err(requested?.expect("a block is requested when IDs run out")));
         }
         let id = self.current.first;
         self.current.first += 1;
@@ -111,29 +113,31 @@ impl ProducerIds {
     }
 
     /// Proposes a new block unless one is pending.
-    fn ask(&mut self, cx: &mut Context<'_>, node: BrokerId) -> Result<Option<ProposalId>, Rejection> {
-        if let Some((proposal, _)) = self.asked_for {
+    fn request_block(&mut self, cx: &mut Context<'_>, node: BrokerId) -> Result<Option<ProposalId>, Rejection> {
+        if let Some((proposal, _)) = self.pending_block {
             return Ok(Some(proposal));
         }
         let allocation = controller::allocate_producer_ids(cx.metadata.image(), node, PRODUCER_ID_BLOCK_LENGTH)?;
         let proposal = cx.metadata.propose(&allocation.records)?;
         let first = allocation.first.0;
-        self.asked_for = Some((proposal, Block { first, end: first + i64::from(allocation.length) }));
+        self.pending_block = Some((proposal, Block { first, end: first + i64::from(allocation.length) }));
         Ok(Some(proposal))
     }
 
     /// Installs the pending block if `proposal` committed it. Ignores unrelated proposals.
-    pub(crate) fn decided(&mut self, proposal: ProposalId, outcome: &Result<(), Rejection>) {
-        let Some((_, block)) = self.asked_for.take_if(|(asked_for, _)| *asked_for == proposal) else { return };
+    pub(crate) fn handle_decision(&mut self, proposal: ProposalId, outcome: &Result<(), Rejection>) {
+        let Some((_, block)) = self.pending_block.take_if(|(pending_block, _)| *pending_block == proposal) else {
+            return;
+        };
         if outcome.is_ok() {
-            assert!(self.next.left() == 0, "at most one block is prefetched");
+            assert!(self.next.remaining() == 0, "at most one block is prefetched");
             self.next = block;
         }
     }
 }
 
 impl Block {
-    fn left(self) -> i64 {
+    fn remaining(self) -> i64 {
         self.end - self.first
     }
 }

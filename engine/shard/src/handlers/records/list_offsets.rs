@@ -30,7 +30,7 @@ const UNKNOWN_EPOCH: i32 = -1;
 pub(crate) struct DelayedListOffsets {
     to: ReplyTo,
     partitions: PerPartition<ListOffsetsPartitionResponse>,
-    waiting: usize,
+    pending_lookups: usize,
 }
 
 pub(crate) fn handle(
@@ -42,12 +42,12 @@ pub(crate) fn handle(
     let count = request.topics.iter().map(|topic| topic.partitions.len()).sum::<usize>();
     call.check_entries(request.topics.len() + count)?;
     let partitions = PerPartition::new(call.is_subrequest, request.topics.len(), count);
-    let mut pending = DelayedListOffsets { to: call.to, partitions, waiting: 0 };
-    let repeated = repeated(&request);
+    let mut pending = DelayedListOffsets { to: call.to, partitions, pending_lookups: 0 };
+    let duplicates = duplicates(&request);
     let mut lookups = Vec::new();
     for topic in request.topics {
         for partition in topic.partitions {
-            let mut answer = ListOffsetsPartitionResponse {
+            let mut response = ListOffsetsPartitionResponse {
                 partition_index: partition.partition_index,
                 error_code: ErrorCode::NONE,
                 timestamp: UNKNOWN,
@@ -55,28 +55,28 @@ pub(crate) fn handle(
                 leader_epoch: UNKNOWN_EPOCH,
             };
             let mut place = None;
-            if repeated.contains(&(topic.name, partition.partition_index)) {
-                answer.error_code = ErrorCode::INVALID_REQUEST;
+            if duplicates.contains(&(topic.name, partition.partition_index)) {
+                response.error_code = ErrorCode::INVALID_REQUEST;
             } else if !is_supported(partition.timestamp, call.to.version) {
-                answer.error_code = ErrorCode::UNSUPPORTED_VERSION;
+                response.error_code = ErrorCode::UNSUPPORTED_VERSION;
             } else {
-                match find(cx, topic.name, &partition) {
+                match locate(cx, topic.name, &partition) {
                     Ok(found) => {
                         place = Some(found);
                         if let Location::Local(id) = found
-                            && let Some(read) = look_up(cx, id, &partition, &mut answer)
+                            && let Some(read) = look_up(cx, id, &partition, &mut response)
                         {
                             lookups.push((read, pending.partitions.len()));
                         }
                     }
-                    Err(error) => answer.error_code = error,
+                    Err(error) => response.error_code = error,
                 }
             }
-            pending.partitions.push(place, answer);
+            pending.partitions.push(place, response);
         }
         pending.partitions.end_topic(topic.name);
     }
-    pending.waiting = lookups.len();
+    pending.pending_lookups = lookups.len();
     if pending.is_complete() {
         return Ok(pending.on_complete(services, cx));
     }
@@ -86,17 +86,17 @@ pub(crate) fn handle(
 }
 
 /// Partitions that the request names more than once.
-fn repeated<'a>(request: &ListOffsetsRequest<'a>) -> BTreeSet<(&'a str, i32)> {
-    let (mut seen, mut repeated) = (BTreeSet::new(), BTreeSet::new());
+fn duplicates<'a>(request: &ListOffsetsRequest<'a>) -> BTreeSet<(&'a str, i32)> {
+    let (mut seen, mut duplicates) = (BTreeSet::new(), BTreeSet::new());
     for topic in request.topics {
         for partition in topic.partitions {
             let key = (topic.name, partition.partition_index);
             if !seen.insert(key) {
-                repeated.insert(key);
+                duplicates.insert(key);
             }
         }
     }
-    repeated
+    duplicates
 }
 
 /// Whether `version` supports `timestamp`. Negative timestamps are sentinels.
@@ -112,10 +112,10 @@ fn is_supported(timestamp: i64, version: i16) -> bool {
     version >= since
 }
 
-fn find(cx: &Context<'_>, topic: &str, wanted: &ListOffsetsPartition) -> Result<Location, ErrorCode> {
+fn locate(cx: &Context<'_>, topic: &str, requested: &ListOffsetsPartition) -> Result<Location, ErrorCode> {
     let image = cx.metadata.image();
     let topic = image.topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    let index = PartitionIndex(wanted.partition_index);
+    let index = PartitionIndex(requested.partition_index);
     let assignment = topic.partition(index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     match place(cx, topic, assignment) {
         Location::NotLeader => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
@@ -124,12 +124,16 @@ fn find(cx: &Context<'_>, topic: &str, wanted: &ListOffsetsPartition) -> Result<
 }
 
 /// Validates the client's leader epoch; -1 skips the check (KIP-320).
-pub(super) fn check_leader_epoch(cx: &Context<'_>, id: PartitionId, believed: LeaderEpoch) -> Result<(), ErrorCode> {
+pub(super) fn check_leader_epoch(
+    cx: &Context<'_>,
+    id: PartitionId,
+    client_epoch: LeaderEpoch,
+) -> Result<(), ErrorCode> {
     let leader_epoch = cx.logs.leader_epoch(id);
-    match believed {
+    match client_epoch {
         LeaderEpoch(UNKNOWN_EPOCH) => Ok(()),
-        _ if believed < leader_epoch => Err(ErrorCode::FENCED_LEADER_EPOCH),
-        _ if believed > leader_epoch => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
+        _ if client_epoch < leader_epoch => Err(ErrorCode::FENCED_LEADER_EPOCH),
+        _ if client_epoch > leader_epoch => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
         _ => Ok(()),
     }
 }
@@ -138,23 +142,23 @@ pub(super) fn check_leader_epoch(cx: &Context<'_>, id: PartitionId, believed: Le
 fn look_up(
     cx: &mut Context<'_>,
     id: PartitionId,
-    wanted: &ListOffsetsPartition,
-    answer: &mut ListOffsetsPartitionResponse,
+    requested: &ListOffsetsPartition,
+    response: &mut ListOffsetsPartitionResponse,
 ) -> Option<ReadId> {
-    if let Err(error) = check_leader_epoch(cx, id, LeaderEpoch(wanted.current_leader_epoch)) {
-        answer.error_code = error;
+    if let Err(error) = check_leader_epoch(cx, id, LeaderEpoch(requested.current_leader_epoch)) {
+        response.error_code = error;
         return None;
     }
-    let target = match wanted.timestamp {
+    let target = match requested.timestamp {
         LATEST_TIMESTAMP => {
-            answer.offset = replica::high_watermark(cx.logs.partition(id)).0;
-            answer.leader_epoch = cx.logs.leader_epoch(id).0;
+            response.offset = replica::high_watermark(cx.logs.partition(id)).0;
+            response.leader_epoch = cx.logs.leader_epoch(id).0;
             return None;
         }
         // Identical without tiered storage.
         EARLIEST_TIMESTAMP | EARLIEST_LOCAL_TIMESTAMP => {
-            answer.offset = cx.logs.log_start_offset(id).0;
-            answer.leader_epoch = epoch_at(cx, id, Offset(answer.offset)).0;
+            response.offset = cx.logs.log_start_offset(id).0;
+            response.leader_epoch = epoch_at(cx, id, Offset(response.offset)).0;
             return None;
         }
         LATEST_TIERED_TIMESTAMP | EARLIEST_PENDING_UPLOAD_TIMESTAMP => return None,
@@ -163,12 +167,12 @@ fn look_up(
     };
     match replica::lookup_timestamp(cx.logs, id, target, cx.actions) {
         Lookup::Done(found) => {
-            fill_in(answer, found);
+            fill_in(response, found);
             None
         }
         Lookup::Pending(read) => Some(read),
         Lookup::Failed(error) => {
-            answer.error_code = error;
+            response.error_code = error;
             None
         }
     }
@@ -184,20 +188,20 @@ fn epoch_at(cx: &Context<'_>, id: PartitionId, offset: Offset) -> LeaderEpoch {
     }
 }
 
-fn fill_in(answer: &mut ListOffsetsPartitionResponse, found: Option<FoundOffset>) {
+fn fill_in(response: &mut ListOffsetsPartitionResponse, found: Option<FoundOffset>) {
     if let Some(FoundOffset { offset, timestamp_ms, leader_epoch }) = found {
-        *answer = ListOffsetsPartitionResponse {
+        *response = ListOffsetsPartitionResponse {
             offset: offset.0,
             timestamp: timestamp_ms,
             leader_epoch: leader_epoch.0,
-            ..*answer
+            ..*response
         };
     }
 }
 
 impl DelayedListOffsets {
     fn is_complete(&self) -> bool {
-        self.waiting == 0 && self.partitions.awaits().is_empty()
+        self.pending_lookups == 0 && self.partitions.awaits().is_empty()
     }
 }
 
@@ -208,7 +212,7 @@ impl DelayedOperation for DelayedListOffsets {
         }
         let results = match self.partitions.finish() {
             Ok(results) => results,
-            Err(ours) => return HandlerResult::SubResponse(SubResponse::ListOffsets(ours)),
+            Err(local) => return HandlerResult::SubResponse(SubResponse::ListOffsets(local)),
         };
         let topics: Vec<_> = results
             .iter()
@@ -224,14 +228,14 @@ impl TryComplete<LookupDone> for DelayedListOffsets {
             Ok(found) => fill_in(self.partitions.result_mut(index), found),
             Err(error) => self.partitions.result_mut(index).error_code = error,
         }
-        self.waiting -= 1;
+        self.pending_lookups -= 1;
         Status::complete_if(self.is_complete())
     }
 }
 
 impl TryComplete<Gathered<Self>> for DelayedListOffsets {
     fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
-        self.partitions.merge(from, results, |gone| gone.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        self.partitions.merge(from, results, |missing| missing.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         Status::complete_if(self.is_complete())
     }
 }

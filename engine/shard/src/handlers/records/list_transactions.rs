@@ -46,11 +46,11 @@ mod tests {
     use corelog_wire::api_key::ApiKey;
 
     use super::*;
-    use crate::server::testing::{Host, decode};
+    use crate::server::testing::{TestBroker, decode};
 
     #[test]
     fn every_version_lists_nothing() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         let id = host.open(1);
         for version in 0..=2 {
             let request = ListTransactionsRequest {
@@ -59,13 +59,13 @@ mod tests {
                 duration_filter: if version >= 1 { 1_000 } else { -1 },
                 transactional_id_pattern: (version >= 2).then_some("a.*"),
             };
-            let reply = host.ask(id, version, &request);
+            let reply = host.round_trip(id, version, &request);
             let response: ListTransactionsResponse<'_> = decode(ApiKey::ListTransactions, version, &reply);
             assert_eq!((response.error_code, response.transaction_states.len()), (ErrorCode::NONE, 0));
             assert!(response.unknown_state_filters.iter().eq(["Nonsense"]));
         }
         let request = ListTransactionsRequest { transactional_id_pattern: Some("("), ..Default::default() };
-        let reply = host.ask(id, 2, &request);
+        let reply = host.round_trip(id, 2, &request);
         let response: ListTransactionsResponse<'_> = decode(ApiKey::ListTransactions, 2, &reply);
         assert_eq!(response.error_code, ErrorCode::INVALID_REGULAR_EXPRESSION);
     }

@@ -35,9 +35,9 @@ pub(crate) fn handle(
     call.check_entries(request.topics.len() + count)?;
     let mut partitions = PerPartition::new(call.is_subrequest, request.topics.len(), count);
     for topic in request.topics {
-        for wanted in topic.partitions {
-            let found = find(cx, topic.topic, &wanted);
-            partitions.push(found.ok(), look_up(cx, found, &wanted));
+        for requested in topic.partitions {
+            let found = locate(cx, topic.topic, &requested);
+            partitions.push(found.ok(), look_up(cx, found, &requested));
         }
         partitions.end_topic(topic.topic);
     }
@@ -54,7 +54,7 @@ impl DelayedOperation for DelayedOffsetForLeaderEpoch {
     fn on_complete(self, _: &mut Services, _: &mut Context<'_>) -> HandlerResult {
         let results = match self.partitions.finish() {
             Ok(results) => results,
-            Err(ours) => return HandlerResult::SubResponse(SubResponse::OffsetForLeaderEpoch(ours)),
+            Err(local) => return HandlerResult::SubResponse(SubResponse::OffsetForLeaderEpoch(local)),
         };
         let topics: Vec<_> = results
             .iter()
@@ -66,40 +66,44 @@ impl DelayedOperation for DelayedOffsetForLeaderEpoch {
 
 impl TryComplete<Gathered<Self>> for DelayedOffsetForLeaderEpoch {
     fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
-        self.partitions.merge(from, results, |gone| gone.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+        self.partitions.merge(from, results, |missing| missing.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         Status::complete_if(self.partitions.awaits().is_empty())
     }
 }
 
-fn look_up(cx: &Context<'_>, found: Result<Location, ErrorCode>, wanted: &OffsetForLeaderPartition) -> EpochEndOffset {
-    let nothing = EpochEndOffset {
+fn look_up(
+    cx: &Context<'_>,
+    found: Result<Location, ErrorCode>,
+    requested: &OffsetForLeaderPartition,
+) -> EpochEndOffset {
+    let undefined = EpochEndOffset {
         error_code: ErrorCode::NONE,
-        partition: wanted.partition,
+        partition: requested.partition,
         leader_epoch: LEADER_EPOCH_UNDEFINED,
         end_offset: END_OFFSET_UNDEFINED,
     };
     let id = match found {
         Ok(Location::Local(id)) => id,
-        Ok(Location::Remote(_) | Location::NotLeader) => return nothing,
-        Err(error_code) => return EpochEndOffset { error_code, ..nothing },
+        Ok(Location::Remote(_) | Location::NotLeader) => return undefined,
+        Err(error_code) => return EpochEndOffset { error_code, ..undefined },
     };
-    if let Err(error_code) = list_offsets::check_leader_epoch(cx, id, LeaderEpoch(wanted.current_leader_epoch)) {
-        return EpochEndOffset { error_code, ..nothing };
+    if let Err(error_code) = list_offsets::check_leader_epoch(cx, id, LeaderEpoch(requested.current_leader_epoch)) {
+        return EpochEndOffset { error_code, ..undefined };
     }
     let partition = cx.logs.partition(id);
-    match partition.epochs.end_of(LeaderEpoch(wanted.leader_epoch), partition.leader_epoch, partition.log_end) {
+    match partition.epochs.end_of(LeaderEpoch(requested.leader_epoch), partition.leader_epoch, partition.log_end) {
         Some((leader_epoch, end)) => EpochEndOffset {
             leader_epoch: leader_epoch.0,
             end_offset: end.min(replica::high_watermark(partition)).0,
-            ..nothing
+            ..undefined
         },
-        None => nothing,
+        None => undefined,
     }
 }
 
-fn find(cx: &Context<'_>, topic: &str, wanted: &OffsetForLeaderPartition) -> Result<Location, ErrorCode> {
+fn locate(cx: &Context<'_>, topic: &str, requested: &OffsetForLeaderPartition) -> Result<Location, ErrorCode> {
     let topic = cx.metadata.image().topic_by_name(topic).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
-    let index = PartitionIndex(wanted.partition);
+    let index = PartitionIndex(requested.partition);
     let assignment = topic.partition(index).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
     match place(cx, topic, assignment) {
         Location::NotLeader => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),

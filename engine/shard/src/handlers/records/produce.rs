@@ -56,7 +56,7 @@ pub(crate) struct DelayedProduce {
     /// The partitions of all topics.
     partitions: SmallVec<[PartitionResult; 1]>,
     /// Shards with an outstanding sub-request.
-    awaits: Vec<ShardId>,
+    pending_shards: Vec<ShardId>,
     /// Whether all local appends have reached their durability level.
     is_acknowledged: bool,
     /// Remaining budget of per-record errors in the response.
@@ -80,8 +80,8 @@ enum TopicName {
 pub(crate) struct PartitionResult {
     index: i32,
     /// The owning shard, if the partition is remote.
-    there: Option<ShardId>,
-    is_ours: bool,
+    remote_shard: Option<ShardId>,
+    is_local: bool,
     error: ErrorCode,
     base_offset: Offset,
     log_append_time_ms: i64,
@@ -89,12 +89,12 @@ pub(crate) struct PartitionResult {
     ack: AckPoint,
     /// Leader ID and epoch, if another broker leads the partition.
     leader: Option<(i32, i32)>,
-    refusal: Option<Box<Refusal>>,
+    error_detail: Option<Box<PartitionError>>,
 }
 
 /// Error message and per-record errors of a rejected batch (KIP-467).
 #[derive(Debug)]
-struct Refusal {
+struct PartitionError {
     message: String,
     record_errors: Vec<RecordError>,
 }
@@ -106,12 +106,12 @@ pub(crate) struct SuspendedProduce {
     /// Log capacity required to resume.
     pub(crate) next_bytes: usize,
     /// Recompression in progress for the next partition.
-    work: Option<Box<Work>>,
+    work: Option<Box<Recompression>>,
 }
 
 /// A batch being recompressed with the topic's `compression.type`.
 #[derive(Debug)]
-struct Work {
+struct Recompression {
     validated: Validated,
     batch: Reencoded,
 }
@@ -119,17 +119,17 @@ struct Work {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "always boxed")]
 enum Reencoded {
-    InPart(Reencoding),
+    InProgress(Reencoding),
     /// Waiting for log capacity. The result may be larger than the original batch.
-    Whole(Vec<u8>),
+    Finished(Vec<u8>),
 }
 
-impl Work {
+impl Recompression {
     /// Returns the log capacity required, given the original batch size `len`.
     fn bytes(&self, len: usize) -> usize {
         match &self.batch {
-            Reencoded::InPart(_) => len,
-            Reencoded::Whole(bytes) => bytes.len(),
+            Reencoded::InProgress(_) => len,
+            Reencoded::Finished(bytes) => bytes.len(),
         }
     }
 }
@@ -138,11 +138,11 @@ impl Work {
 enum Step {
     Done(PartitionResult),
     /// Out of log capacity, or of CPU budget for this iteration.
-    Later(Box<Work>),
+    Suspended(Box<Recompression>),
 }
 
 /// Request fields common to all partitions.
-struct Terms<'a> {
+struct ProduceParams<'a> {
     version: i16,
     client_id: Option<&'a str>,
     has_transactional_id: bool,
@@ -163,7 +163,7 @@ pub(crate) fn handle(
         acks: request.acks,
         topics: SmallVec::with_capacity(request.topic_data.len()),
         partitions: SmallVec::with_capacity(count),
-        awaits: Vec::new(),
+        pending_shards: Vec::new(),
         is_acknowledged: false,
         record_errors_left: limits::RECORD_ERRORS_MAX,
     };
@@ -180,78 +180,78 @@ impl SuspendedProduce {
 /// Validates and appends one partition's batch, resuming `work` if it was suspended.
 fn append(
     cx: &mut Context<'_>,
-    terms: &Terms<'_>,
+    params: &ProduceParams<'_>,
     topic: Option<&TopicImage>,
     index: i32,
     records: Option<&[u8]>,
-    work: Option<Box<Work>>,
+    work: Option<Box<Recompression>>,
 ) -> Step {
-    let (id, result, records) = match admit(cx, terms, topic, index, records) {
+    let (id, result, records) = match check_append(cx, params, topic, index, records) {
         Ok(admitted) => admitted,
         Err(result) => return Step::Done(*result),
     };
     let log_start_offset = cx.logs.log_start_offset(id);
-    let refused = |result: PartitionResult| Step::Done(PartitionResult { log_start_offset, ..result });
+    let with_error = |result: PartitionResult| Step::Done(PartitionResult { log_start_offset, ..result });
     let config = &cx.logs.partition(id).config;
     let mut work = match work {
         Some(work) => work,
         None => {
-            let rules = rules(terms.version, config, cx.now.wall_ms);
+            let rules = rules(params.version, config, cx.now.wall_ms);
             let (batch, validated) = match record_batch::validate(records, &rules) {
                 Ok(validated) => validated,
                 Err(rejection) => {
                     // Charge a fixed cost too: a codec may decompress a whole block before yielding output.
-                    let walked = rejection.walked_bytes / limits::UNFOLDED_BYTES_PER_REENCODED;
-                    cx.logs.note_reencoded(limits::REFUSED_BATCH_BYTES + records.len() + walked);
-                    return refused(result.rejected(rejection));
+                    let walked = rejection.scanned_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
+                    cx.logs.charge_recompression(limits::REJECTED_BATCH_BYTES + records.len() + walked);
+                    return with_error(result.with_rejection(rejection));
                 }
             };
             // Batches above the decompression limit are stored as received.
-            let may_unfold = validated.plain_bytes <= DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
-            let codec = config.reencodes(validated.compression).filter(|_| may_unfold);
+            let may_decompress = validated.uncompressed_bytes <= DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT;
+            let codec = config.target_compression(validated.compression).filter(|_| may_decompress);
             let plain_bytes_max = config.reencoded_bytes_max();
             if validated.compression != Compression::None {
                 // Compressed input costs CPU time regardless of its decompressed size.
-                let unfolded = validated.plain_bytes / limits::UNFOLDED_BYTES_PER_REENCODED;
-                cx.logs.note_reencoded(unfolded.max(records.len() / limits::COMPRESSED_BYTES_PER_REENCODED));
+                let decompressed = validated.uncompressed_bytes / limits::DECOMPRESSED_BYTES_PER_REENCODED;
+                cx.logs.charge_recompression(decompressed.max(records.len() / limits::COMPRESSED_BYTES_PER_REENCODED));
             }
             if validated.is_transactional {
-                let why = "Transactions are not supported by this broker";
-                return Step::Done(result.refused_because(ErrorCode::INVALID_TXN_STATE, why));
+                let reason = "Transactions are not supported by this broker";
+                return Step::Done(result.with_error_message(ErrorCode::INVALID_TXN_STATE, reason));
             }
             match codec {
                 None => return Step::Done(append_batch(cx, id, result, &batch, &validated)),
                 Some((to, level)) => match Reencoding::new(&batch, to, level, plain_bytes_max) {
-                    Ok(reencoding) => Box::new(Work { validated, batch: Reencoded::InPart(reencoding) }),
+                    Ok(reencoding) => Box::new(Recompression { validated, batch: Reencoded::InProgress(reencoding) }),
                     Err(error) => {
-                        return refused(result.refused_because(ErrorCode::MESSAGE_TOO_LARGE, error.to_string()));
+                        return with_error(result.with_error_message(ErrorCode::MESSAGE_TOO_LARGE, error.to_string()));
                     }
                 },
             }
         }
     };
     let (source, _) = RecordBatch::split_from(records).expect("batch was validated");
-    while let Reencoded::InPart(reencoding) = &mut work.batch {
-        let may = cx.logs.may_reencode();
-        if may == 0 {
-            return Step::Later(work);
+    while let Reencoded::InProgress(reencoding) = &mut work.batch {
+        let budget = cx.logs.recompression_budget();
+        if budget == 0 {
+            return Step::Suspended(work);
         }
-        match reencoding.step(&source, may) {
+        match reencoding.step(&source, budget) {
             0 => break,
-            bytes => cx.logs.note_reencoded(bytes),
+            bytes => cx.logs.charge_recompression(bytes),
         }
     }
-    let Work { validated, batch } = *work;
+    let Recompression { validated, batch } = *work;
     let bytes = match batch {
-        Reencoded::InPart(reencoding) => reencoding.finish(&source),
-        Reencoded::Whole(bytes) => bytes,
+        Reencoded::InProgress(reencoding) => reencoding.finish(&source),
+        Reencoded::Finished(bytes) => bytes,
     };
     let config = &cx.logs.partition(id).config;
     if let Err((error, message)) = check_size(config, bytes.len()) {
-        return refused(result.refused_because(error, message));
+        return with_error(result.with_error_message(error, message));
     }
-    if !cx.logs.has_room(bytes.len()) {
-        return Step::Later(Box::new(Work { validated, batch: Reencoded::Whole(bytes) }));
+    if !cx.logs.has_capacity(bytes.len()) {
+        return Step::Suspended(Box::new(Recompression { validated, batch: Reencoded::Finished(bytes) }));
     }
     let (batch, _) = RecordBatch::split_from(&bytes).expect("encoder produces a valid batch");
     Step::Done(append_batch(cx, id, result, &batch, &validated.reencoded(&batch)))
@@ -259,52 +259,52 @@ fn append(
 
 /// Resolves the partition and runs the checks that need no parsing. `Err` holds a failed result, or a placeholder for a
 /// remote partition.
-fn admit<'r>(
+fn check_append<'r>(
     cx: &Context<'_>,
-    terms: &Terms<'_>,
+    params: &ProduceParams<'_>,
     topic: Option<&TopicImage>,
     index: i32,
     records: Option<&'r [u8]>,
 ) -> Result<(PartitionId, PartitionResult, &'r [u8]), Box<PartitionResult>> {
     let mut result = PartitionResult::new(index);
     let Some(topic) = topic else {
-        return Err(Box::new(result.refused(unknown_topic(terms.version))));
+        return Err(Box::new(result.with_error(unknown_topic(params.version))));
     };
     let Some(assignment) = topic.partition(PartitionIndex(index)) else {
-        return Err(Box::new(result.refused(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)));
+        return Err(Box::new(result.with_error(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)));
     };
     let id = match place(cx, topic, assignment) {
         Location::Local(id) => {
-            result.is_ours = true;
+            result.is_local = true;
             id
         }
-        Location::Remote(shard) => return Err(Box::new(PartitionResult { there: Some(shard), ..result })),
+        Location::Remote(shard) => return Err(Box::new(PartitionResult { remote_shard: Some(shard), ..result })),
         Location::NotLeader => {
             let leader = (assignment.leader.0, assignment.leader_epoch.0);
             return Err(Box::new(PartitionResult {
                 leader: Some(leader),
-                ..result.refused(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+                ..result.with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER)
             }));
         }
     };
-    if !matches!(terms.acks, -1..=1) {
+    if !matches!(params.acks, -1..=1) {
         let message = format!(
             "Produce request specified an invalid value for required acks: {} (expected 0, 1 or -1)",
-            terms.acks
+            params.acks
         );
-        return Err(Box::new(result.refused_because(ErrorCode::INVALID_REQUIRED_ACKS, message)));
+        return Err(Box::new(result.with_error_message(ErrorCode::INVALID_REQUIRED_ACKS, message)));
     }
-    if terms.has_transactional_id {
+    if params.has_transactional_id {
         return Err(Box::new(
-            result.refused_because(ErrorCode::INVALID_TXN_STATE, "Transactions are not supported by this broker"),
+            result.with_error_message(ErrorCode::INVALID_TXN_STATE, "Transactions are not supported by this broker"),
         ));
     }
-    if metadata::is_internal(topic.name()) && terms.client_id != Some(ADMIN_CLIENT_ID) {
+    if metadata::is_internal(topic.name()) && params.client_id != Some(ADMIN_CLIENT_ID) {
         let message = format!("Cannot append to internal topic {}", topic.name());
-        return Err(Box::new(result.refused_because(ErrorCode::INVALID_TOPIC_EXCEPTION, message)));
+        return Err(Box::new(result.with_error_message(ErrorCode::INVALID_TOPIC_EXCEPTION, message)));
     }
     let Some(records) = records else {
-        return Err(Box::new(result.refused_because(
+        return Err(Box::new(result.with_error_message(
             ErrorCode::INVALID_RECORD,
             "Produce requests must have at least one record batch per partition",
         )));
@@ -312,16 +312,16 @@ fn admit<'r>(
     let config = &cx.logs.partition(id).config;
     // As in Kafka, `min.insync.replicas` is capped at the replication factor. The ISR contains only the leader.
     let needed = assignment.replicas.len().min(usize::try_from(config.min_insync_replicas).unwrap_or(usize::MAX));
-    if terms.acks == -1 && needed > 1 {
+    if params.acks == -1 && needed > 1 {
         let message = format!(
             "There are fewer in-sync replicas than required: an ISR of 1 is insufficient to \
              satisfy the min.isr requirement of {needed} (min.insync.replicas)"
         );
-        return Err(Box::new(result.refused_because(ErrorCode::NOT_ENOUGH_REPLICAS, message)));
+        return Err(Box::new(result.with_error_message(ErrorCode::NOT_ENOUGH_REPLICAS, message)));
     }
     match check_size(config, records.len()) {
         Ok(()) => Ok((id, result, records)),
-        Err((error, message)) => Err(Box::new(result.refused_because(error, message))),
+        Err((error, message)) => Err(Box::new(result.with_error_message(error, message))),
     }
 }
 
@@ -331,10 +331,10 @@ fn check_size(config: &TopicConfig, size: usize) -> Result<(), (ErrorCode, Strin
     if size > max {
         let message = match config.max_message_bytes > max {
             true => {
-                let why = config.bounds.message_bytes_reason();
+                let reason = config.bounds.message_bytes_reason();
                 format!(
                     "The record batch ({size} bytes) is larger than the max message size: the broker limit is \
-                 {max}, {why}"
+                 {max}, {reason}"
                 )
             }
             false => format!(
@@ -371,7 +371,7 @@ fn append_batch(
         Err(error) => {
             let (error, message) = (error.code(), alloc::format!("{error}"));
             let log_start_offset = cx.logs.log_start_offset(id);
-            PartitionResult { log_start_offset, ..result.refused_because(error, message) }
+            PartitionResult { log_start_offset, ..result.with_error_message(error, message) }
         }
     }
 }
@@ -410,9 +410,9 @@ impl DelayedProduce {
         cx: &mut Context<'_>,
         call: &RequestContext<'_>,
         request: &ProduceRequest<'_>,
-        mut work: Option<Box<Work>>,
+        mut work: Option<Box<Recompression>>,
     ) -> HandlerResult {
-        let terms = Terms {
+        let params = ProduceParams {
             version: call.to.version,
             client_id: call.client_id,
             has_transactional_id: request.transactional_id.is_some(),
@@ -426,7 +426,7 @@ impl DelayedProduce {
                 continue;
             }
             let image = cx.metadata.image();
-            let known = match terms.version >= FIRST_WITH_IDS {
+            let known = match params.version >= FIRST_WITH_IDS {
                 true => image.topic_by_id(topic.topic_id),
                 false => image.topic_by_name(topic.name),
             };
@@ -444,19 +444,19 @@ impl DelayedProduce {
                     None if is_too_long => 0,
                     None => len,
                 };
-                let is_ours = known.as_ref().is_some_and(|topic| cx.seat.owns(topic.id(), partition.index));
-                if is_ours && !cx.logs.can_accept(next_bytes) {
+                let is_local = known.as_ref().is_some_and(|topic| cx.topology.owns(topic.id(), partition.index));
+                if is_local && !cx.logs.can_accept(next_bytes) {
                     return HandlerResult::Backpressured(SuspendedProduce { pending: self, next_bytes, work });
                 }
-                match append(cx, &terms, known.as_deref(), partition.index, partition.records, work.take()) {
+                match append(cx, &params, known.as_deref(), partition.index, partition.records, work.take()) {
                     Step::Done(mut result) => {
-                        result.name_bad_records(&mut self.record_errors_left);
-                        if let Some(topic) = known.as_deref().filter(|_| result.is_ours && !result.error.is_none()) {
-                            cx.logs.note_refused(topic.id(), partition.index);
+                        result.limit_record_errors(&mut self.record_errors_left);
+                        if let Some(topic) = known.as_deref().filter(|_| result.is_local && !result.error.is_none()) {
+                            cx.logs.record_rejected_produce(topic.id(), partition.index);
                         }
                         self.partitions.push(result);
                     }
-                    Step::Later(work) => {
+                    Step::Suspended(work) => {
                         let next_bytes = work.bytes(len);
                         return HandlerResult::Backpressured(SuspendedProduce {
                             pending: self,
@@ -485,28 +485,28 @@ impl DelayedProduce {
             // As in Kafka, the timeout applies only to acks=all.
             .deadline((request.acks == -1 && !self.is_subrequest).then(|| deadline(cx.now.monotonic, wait_ms)))
             .ack((!self.is_acknowledged).then_some(ack))
-            .shards(self.awaits.clone());
+            .shards(self.pending_shards.clone());
         wait.delay(self)
     }
 
     /// Collects the shards that own remote partitions. Sub-requests do not fan out further.
     fn plan_subrequests(&mut self) {
         if !self.is_subrequest {
-            self.awaits.extend(self.partitions.iter().filter_map(|partition| partition.there));
-            self.awaits.sort_unstable();
-            self.awaits.dedup();
+            self.pending_shards.extend(self.partitions.iter().filter_map(|partition| partition.remote_shard));
+            self.pending_shards.sort_unstable();
+            self.pending_shards.dedup();
         }
     }
 
     fn is_complete(&self) -> bool {
-        self.is_acknowledged && self.awaits.is_empty()
+        self.is_acknowledged && self.pending_shards.is_empty()
     }
 
     /// Responds to the client, or to the origin shard of a sub-request.
     pub(crate) fn respond(self, cx: &mut Context<'_>) -> HandlerResult {
         if self.is_subrequest {
-            let ours = self.partitions.into_iter().enumerate().filter(|(_, partition)| partition.is_ours);
-            return HandlerResult::SubResponse(SubResponse::Produce(ours.collect()));
+            let local = self.partitions.into_iter().enumerate().filter(|(_, partition)| partition.is_local);
+            return HandlerResult::SubResponse(SubResponse::Produce(local.collect()));
         }
         if self.acks == 0 {
             // As in Kafka, acks=0 errors are signalled by closing the connection.
@@ -515,10 +515,10 @@ impl DelayedProduce {
                 None => HandlerResult::NoResponse,
             };
         }
-        self.answer_client(cx)
+        self.respond_to_client(cx)
     }
 
-    fn answer_client(self, cx: &mut Context<'_>) -> HandlerResult {
+    fn respond_to_client(self, cx: &mut Context<'_>) -> HandlerResult {
         let (client, now) = (self.to.client, cx.now.monotonic);
         let throttle_ms =
             cx.quotas.throttle_ms(client, Kind::Produce, now).max(cx.quotas.throttle_ms(client, Kind::Request, now));
@@ -543,18 +543,18 @@ impl DelayedProduce {
             node_endpoints: (&endpoints).into(),
             throttle_time_ms: i32::try_from(throttle_ms).unwrap_or(i32::MAX),
         };
-        self.to.respond_in(cx.answers, &response, throttle_ms)
+        self.to.respond_in(cx.response_memory, &response, throttle_ms)
     }
 
     /// Returns the endpoints of the leaders referenced in the response (KIP-951).
     fn endpoints<'c>(&self, image: &'c MetadataImage) -> Vec<NodeEndpoint<'c>> {
-        let named =
+        let is_referenced =
             |id| self.partitions.iter().any(|partition| partition.leader.is_some_and(|(leader, _)| leader == id));
         if self.to.version < FIRST_WITH_ENDPOINTS || self.partitions.iter().all(|partition| partition.leader.is_none())
         {
             return Vec::new();
         }
-        let brokers = image.brokers().values().filter(|broker| named(broker.id.0));
+        let brokers = image.brokers().values().filter(|broker| is_referenced(broker.id.0));
         let endpoint = |broker: &'c BrokerImage| NodeEndpoint {
             node_id: broker.id.0,
             host: &broker.host,
@@ -580,14 +580,14 @@ impl TryComplete<Acknowledged> for DelayedProduce {
 
 impl TryComplete<Gathered<Self>> for DelayedProduce {
     fn try_complete(&mut self, _: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
-        self.awaits.retain(|shard| *shard != from);
-        for partition in self.partitions.iter_mut().filter(|partition| partition.there == Some(from)) {
+        self.pending_shards.retain(|shard| *shard != from);
+        for partition in self.partitions.iter_mut().filter(|partition| partition.remote_shard == Some(from)) {
             // A partition missing from the sub-response was deleted concurrently.
             partition.error = unknown_topic(self.to.version);
         }
         for (entry, result) in results {
             // The owning shard has already waited for durability.
-            self.partitions[entry] = PartitionResult { ack: AckPoint::NOW, there: Some(from), ..result };
+            self.partitions[entry] = PartitionResult { ack: AckPoint::NOW, remote_shard: Some(from), ..result };
         }
         Status::complete_if(self.is_complete())
     }
@@ -597,13 +597,13 @@ impl TryComplete<Expired> for DelayedProduce {
     /// Fails unacknowledged partitions with `REQUEST_TIMED_OUT`. Their batches stay in the log.
     fn try_complete(&mut self, env: &mut Env<'_>, _: Expired) -> Status {
         for partition in &mut self.partitions {
-            let is_done = match partition.there {
-                Some(shard) => !self.awaits.contains(&shard),
+            let is_done = match partition.remote_shard {
+                Some(shard) => !self.pending_shards.contains(&shard),
                 None => env.cx.logs.reached(partition.ack),
             };
             if partition.error.is_none() && !is_done {
                 let index = partition.index;
-                let timed_out = PartitionResult::new(index).refused(ErrorCode::REQUEST_TIMED_OUT);
+                let timed_out = PartitionResult::new(index).with_error(ErrorCode::REQUEST_TIMED_OUT);
                 *partition = PartitionResult { base_offset: partition.base_offset, ..timed_out };
             }
         }
@@ -628,45 +628,45 @@ impl PartitionResult {
     fn new(index: i32) -> Self {
         Self {
             index,
-            there: None,
-            is_ours: false,
+            remote_shard: None,
+            is_local: false,
             error: ErrorCode::NONE,
             base_offset: Offset::NONE,
             log_append_time_ms: NONE,
             log_start_offset: Offset::NONE,
             ack: AckPoint::NOW,
             leader: None,
-            refusal: None,
+            error_detail: None,
         }
     }
 
-    fn refused(self, error: ErrorCode) -> Self {
+    fn with_error(self, error: ErrorCode) -> Self {
         Self { error, ..self }
     }
 
     #[cold]
-    fn refused_because(self, error: ErrorCode, message: impl Into<String>) -> Self {
-        let refusal = Refusal { message: message.into(), record_errors: Vec::new() };
-        Self { error, refusal: Some(Box::new(refusal)), ..self }
+    fn with_error_message(self, error: ErrorCode, message: impl Into<String>) -> Self {
+        let error_detail = PartitionError { message: message.into(), record_errors: Vec::new() };
+        Self { error, error_detail: Some(Box::new(error_detail)), ..self }
     }
 
     #[cold]
-    fn rejected(self, rejection: BatchRejection) -> Self {
+    fn with_rejection(self, rejection: BatchRejection) -> Self {
         let BatchRejection { code, message, record_errors, .. } = rejection;
-        Self { error: code, refusal: Some(Box::new(Refusal { message, record_errors })), ..self }
+        Self { error: code, error_detail: Some(Box::new(PartitionError { message, record_errors })), ..self }
     }
 
     /// Charges the per-record errors to the budget, or drops them if they exceed it.
-    fn name_bad_records(&mut self, left: &mut usize) {
-        let Some(refusal) = &mut self.refusal else { return };
-        match left.checked_sub(refusal.record_errors.len()) {
-            Some(rest) => *left = rest,
-            None => refusal.record_errors = Vec::new(),
+    fn limit_record_errors(&mut self, remaining: &mut usize) {
+        let Some(error_detail) = &mut self.error_detail else { return };
+        match remaining.checked_sub(error_detail.record_errors.len()) {
+            Some(rest) => *remaining = rest,
+            None => error_detail.record_errors = Vec::new(),
         }
     }
 
     fn record_errors(&self) -> Vec<BatchIndexAndErrorMessage<'_>> {
-        let errors = self.refusal.as_ref().map_or(&[][..], |refusal| &refusal.record_errors);
+        let errors = self.error_detail.as_ref().map_or(&[][..], |error_detail| &error_detail.record_errors);
         errors
             .iter()
             .map(|error| BatchIndexAndErrorMessage {
@@ -689,7 +689,7 @@ impl PartitionResult {
             log_append_time_ms: self.log_append_time_ms,
             log_start_offset: self.log_start_offset.0,
             record_errors: record_errors.into(),
-            error_message: self.refusal.as_ref().map(|refusal| refusal.message.as_str()),
+            error_message: self.error_detail.as_ref().map(|error_detail| error_detail.message.as_str()),
             current_leader: leader.filter(|_| version >= FIRST_WITH_ENDPOINTS).unwrap_or_default(),
         }
     }

@@ -17,8 +17,8 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: CreateAclsRequest<'_> = call.decode()?;
     call.check_entries(request.creations.len())?;
-    let refused = AclCreationResult { error_code: ErrorCode::SECURITY_DISABLED, error_message: Some(NO_AUTHORIZER) };
-    let results = vec![refused; request.creations.len()];
+    let rejected = AclCreationResult { error_code: ErrorCode::SECURITY_DISABLED, error_message: Some(NO_AUTHORIZER) };
+    let results = vec![rejected; request.creations.len()];
     Ok(call.to.respond(&CreateAclsResponse { results: (&results).into(), ..Default::default() }))
 }
 
@@ -30,20 +30,20 @@ mod tests {
     use corelog_wire::api_key::ApiKey;
 
     use super::*;
-    use crate::server::testing::{Host, decode};
+    use crate::server::testing::{TestBroker, decode};
 
     #[test]
     fn all_versions_return_security_disabled() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         let id = host.open(1);
         let rules = [AclCreation { resource_name: "t", principal: "User:a", host: "*", ..Default::default() }; 3];
         for version in 1..=3 {
             for count in [0, 1, 3] {
-                let reply = host.ask(id, version, &CreateAclsRequest { creations: rules[..count].into() });
+                let reply = host.round_trip(id, version, &CreateAclsRequest { creations: rules[..count].into() });
                 let response: CreateAclsResponse<'_> = decode(ApiKey::CreateAcls, version, &reply);
                 let results: Vec<_> = response.results.iter().map(|it| (it.error_code, it.error_message)).collect();
-                let refused = (ErrorCode::SECURITY_DISABLED, Some("No Authorizer is configured."));
-                assert_eq!(results, vec![refused; count], "version {version}");
+                let rejected = (ErrorCode::SECURITY_DISABLED, Some("No Authorizer is configured."));
+                assert_eq!(results, vec![rejected; count], "version {version}");
             }
         }
     }

@@ -16,12 +16,12 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: DeleteAclsRequest<'_> = call.decode()?;
     call.check_entries(request.filters.len())?;
-    let refused = DeleteAclsFilterResult {
+    let rejected = DeleteAclsFilterResult {
         error_code: ErrorCode::SECURITY_DISABLED,
         error_message: Some(NO_AUTHORIZER),
         ..Default::default()
     };
-    let results = vec![refused; request.filters.len()];
+    let results = vec![rejected; request.filters.len()];
     Ok(call.to.respond(&DeleteAclsResponse { filter_results: (&results).into(), ..Default::default() }))
 }
 
@@ -33,22 +33,22 @@ mod tests {
     use corelog_wire::api_key::ApiKey;
 
     use super::*;
-    use crate::server::testing::{Host, decode};
+    use crate::server::testing::{TestBroker, decode};
 
     #[test]
     fn all_versions_return_security_disabled() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         let id = host.open(1);
         let filters = [DeleteAclsFilter { resource_type_filter: 1, pattern_type_filter: 1, ..Default::default() }; 3];
         for version in 1..=3 {
             for count in [0, 1, 3] {
-                let reply = host.ask(id, version, &DeleteAclsRequest { filters: filters[..count].into() });
+                let reply = host.round_trip(id, version, &DeleteAclsRequest { filters: filters[..count].into() });
                 let response: DeleteAclsResponse<'_> = decode(ApiKey::DeleteAcls, version, &reply);
                 assert!(response.filter_results.iter().all(|it| it.matching_acls.is_empty()));
                 let results: Vec<_> =
                     response.filter_results.iter().map(|it| (it.error_code, it.error_message)).collect();
-                let refused = (ErrorCode::SECURITY_DISABLED, Some("No Authorizer is configured."));
-                assert_eq!(results, vec![refused; count], "version {version}");
+                let rejected = (ErrorCode::SECURITY_DISABLED, Some("No Authorizer is configured."));
+                assert_eq!(results, vec![rejected; count], "version {version}");
             }
         }
     }

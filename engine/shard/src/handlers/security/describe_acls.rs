@@ -24,15 +24,15 @@ mod tests {
     use corelog_wire::api_key::ApiKey;
 
     use super::*;
-    use crate::server::testing::{Host, decode};
+    use crate::server::testing::{TestBroker, decode};
 
     #[test]
     fn all_versions_return_security_disabled() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         let id = host.open(1);
         for version in 1..=3 {
             let request = DescribeAclsRequest { resource_type_filter: 1, pattern_type_filter: 1, ..Default::default() };
-            let reply = host.ask(id, version, &request);
+            let reply = host.round_trip(id, version, &request);
             let response: DescribeAclsResponse<'_> = decode(ApiKey::DescribeAcls, version, &reply);
             assert_eq!(response.error_code, ErrorCode::SECURITY_DISABLED, "version {version}");
             assert_eq!(response.error_message, Some("No Authorizer is configured on the broker"));

@@ -22,10 +22,10 @@ pub(crate) fn handle(
     // Maps each user to whether it appears only once.
     let mut users: BTreeMap<&str, bool> = BTreeMap::new();
     for user in request.users.into_iter().flatten() {
-        users.entry(user.name).and_modify(|is_once| *is_once = false).or_insert(true);
+        users.entry(user.name).and_modify(|is_unique| *is_unique = false).or_insert(true);
     }
-    let refusals: Vec<(&str, ErrorCode, String)> = users.into_iter().map(refuse).collect();
-    let results: Vec<_> = refusals
+    let rejections: Vec<(&str, ErrorCode, String)> = users.into_iter().map(user_error).collect();
+    let results: Vec<_> = rejections
         .iter()
         .map(|(user, error_code, message)| DescribeUserScramCredentialsResult {
             user,
@@ -42,8 +42,8 @@ pub(crate) fn handle(
     }))
 }
 
-fn refuse((user, is_once): (&str, bool)) -> (&str, ErrorCode, String) {
-    match is_once {
+fn user_error((user, is_unique): (&str, bool)) -> (&str, ErrorCode, String) {
+    match is_unique {
         true => {
             let message = format!("Attempt to describe a user credential that does not exist: {user}");
             (user, ErrorCode::RESOURCE_NOT_FOUND, message)
@@ -62,17 +62,17 @@ mod tests {
     use corelog_wire::api_key::ApiKey;
 
     use super::*;
-    use crate::server::testing::{Host, decode};
+    use crate::server::testing::{TestBroker, decode};
 
     #[test]
     fn reports_no_credentials() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         let id = host.open(1);
         let mut describe = |names: Option<&[&str]>| {
             let users: Option<Vec<UserName<'_>>> =
                 names.map(|names| names.iter().map(|name| UserName { name }).collect());
             let request = DescribeUserScramCredentialsRequest { users: users.as_ref().map(Into::into) };
-            let reply = host.ask(id, 0, &request);
+            let reply = host.round_trip(id, 0, &request);
             let response: DescribeUserScramCredentialsResponse<'_> =
                 decode(ApiKey::DescribeUserScramCredentials, 0, &reply);
             assert_eq!((response.error_code, response.error_message), (ErrorCode::NONE, Some("")));

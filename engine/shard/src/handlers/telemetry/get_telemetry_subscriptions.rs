@@ -20,31 +20,31 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let request: GetTelemetrySubscriptionsRequest = call.decode()?;
     let client = services.clients.entry(call.request.id.connection).or_default();
-    let wanted = match services.telemetry.subscribe(
+    let subscription = match services.telemetry.subscribe(
         request.client_instance_id,
         &client.source(call),
         cx.now.monotonic.as_millis(),
     ) {
-        Ok(wanted) => wanted,
+        Ok(subscription) => subscription,
         Err(error_code) => {
-            let refused = GetTelemetrySubscriptionsResponse { error_code, ..Default::default() };
-            return Ok(call.to.respond(&refused));
+            let rejected = GetTelemetrySubscriptionsResponse { error_code, ..Default::default() };
+            return Ok(call.to.respond(&rejected));
         }
     };
-    let metrics: Vec<&str> = wanted.metrics.iter().map(|metric| metric.as_str()).collect();
+    let metrics: Vec<&str> = subscription.metrics.iter().map(|metric| metric.as_str()).collect();
     let response = GetTelemetrySubscriptionsResponse {
         error_code: ErrorCode::NONE,
-        client_instance_id: wanted.id,
-        subscription_id: wanted.subscription_id,
+        client_instance_id: subscription.id,
+        subscription_id: subscription.subscription_id,
         accepted_compression_types: (&CODECS).into(),
-        push_interval_ms: i32::try_from(wanted.interval_ms).unwrap_or(i32::MAX),
+        push_interval_ms: i32::try_from(subscription.interval_ms).unwrap_or(i32::MAX),
         telemetry_max_bytes: i32::try_from(cx.config.telemetry_bytes_max).unwrap_or(i32::MAX),
         delta_temporality: true,
         requested_metrics: (&metrics).into(),
         ..Default::default()
     };
-    if let Some(previous) = client.instance.replace(wanted.id).filter(|previous| *previous != wanted.id) {
-        services.telemetry.forget(previous);
+    if let Some(previous) = client.instance.replace(subscription.id).filter(|previous| *previous != subscription.id) {
+        services.telemetry.remove(previous);
     }
     Ok(call.to.respond(&response))
 }

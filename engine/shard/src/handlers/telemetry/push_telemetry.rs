@@ -24,8 +24,8 @@ pub(crate) fn handle(
     let now_ms = cx.now.monotonic.as_millis();
     let client = services.clients.entry(call.request.id.connection).or_default();
     let error_code = match services.telemetry.push(&push, &client.source(call), cx.config.telemetry_bytes_max, now_ms) {
-        Ok(said) => {
-            cx.actions.extend(said.map(|message| Action::Log { level: LogLevel::Info, message }));
+        Ok(log_line) => {
+            cx.actions.extend(log_line.map(|message| Action::Log { level: LogLevel::Info, message }));
             ErrorCode::NONE
         }
         Err(error_code) => error_code,

@@ -16,7 +16,7 @@ use corelog_wire::api::alter_partition_reassignments::{
 use corelog_wire::error_code::ErrorCode;
 
 /// A partition index and its result.
-type OfPartition = (i32, Result<(), Rejection>);
+type PartitionOutcome = (i32, Result<(), Rejection>);
 
 pub(crate) fn handle(
     _: &mut Services,
@@ -27,12 +27,14 @@ pub(crate) fn handle(
     let partitions = || request.topics.iter().flat_map(|topic| topic.partitions.iter());
     let replicas = |partition: ReassignablePartition<'_>| 1 + partition.replicas.map_or(0, |replicas| replicas.len());
     call.check_entries(request.topics.len() + partitions().map(replicas).sum::<usize>())?;
-    let may_grow = request.allow_replication_factor_change;
-    let outcomes: Vec<(&str, Vec<OfPartition>)> = request
+    let allow_factor_change = request.allow_replication_factor_change;
+    let outcomes: Vec<(&str, Vec<PartitionOutcome>)> = request
         .topics
         .iter()
         .map(|topic| {
-            let outcome = |it: ReassignablePartition<'_>| (it.partition_index, reassign(cx, topic.name, &it, may_grow));
+            let outcome = |it: ReassignablePartition<'_>| {
+                (it.partition_index, validate_reassignment(cx, topic.name, &it, allow_factor_change))
+            };
             (topic.name, topic.partitions.iter().map(outcome).collect())
         })
         .collect();
@@ -40,11 +42,11 @@ pub(crate) fn handle(
         .iter()
         .map(|(name, partitions)| {
             let rows = partitions.iter().map(|(partition_index, outcome)| {
-                let refused = outcome.as_ref().err();
+                let rejected = outcome.as_ref().err();
                 ReassignablePartitionResponse {
                     partition_index: *partition_index,
-                    error_code: refused.map_or(ErrorCode::NONE, |rejection| rejection.code),
-                    error_message: refused.map(|rejection| rejection.message.as_str()),
+                    error_code: rejected.map_or(ErrorCode::NONE, |rejection| rejection.code),
+                    error_message: rejected.map(|rejection| rejection.message.as_str()),
                 }
             });
             (*name, rows.collect())
@@ -55,7 +57,7 @@ pub(crate) fn handle(
         .map(|(name, partitions)| ReassignableTopicResponse { name, partitions: partitions.into() })
         .collect();
     Ok(call.to.respond(&AlterPartitionReassignmentsResponse {
-        allow_replication_factor_change: may_grow,
+        allow_replication_factor_change: allow_factor_change,
         error_message: None,
         responses: (&responses).into(),
         ..Default::default()
@@ -63,19 +65,19 @@ pub(crate) fn handle(
 }
 
 /// Error messages omit the topic name, which would inflate the response once per partition.
-fn reassign(
+fn validate_reassignment(
     cx: &Context<'_>,
     topic: &str,
-    wanted: &ReassignablePartition<'_>,
-    may_grow: bool,
+    target: &ReassignablePartition<'_>,
+    allow_factor_change: bool,
 ) -> Result<(), Rejection> {
     let unknown = |message: String| Rejection { code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message };
     let image = cx.metadata.image();
     let found =
         image.topic_by_name(topic).ok_or_else(|| unknown("Unable to find a topic with this name.".to_string()))?;
-    let index = PartitionIndex(wanted.partition_index);
+    let index = PartitionIndex(target.partition_index);
     let partition = found.partition(index).ok_or_else(|| unknown(format!("Unable to find partition {index}.")))?;
-    let Some(replicas) = wanted.replicas else {
+    let Some(replicas) = target.replicas else {
         let message = "No partition reassignment is in progress.".to_string();
         return Err(Rejection { code: ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, message });
     };
@@ -95,7 +97,7 @@ fn reassign(
     if replicas.len() < count {
         return invalid("manual partition assignment includes the broker more than once".to_string());
     }
-    if !may_grow && count != partition.replicas.len() {
+    if !allow_factor_change && count != partition.replicas.len() {
         let message = format!("The replication factor is changed from {} to {count}", partition.replicas.len());
         return Err(Rejection { code: ErrorCode::INVALID_REPLICATION_FACTOR, message });
     }
@@ -115,11 +117,11 @@ mod tests {
     use corelog_wire::api_key::ApiKey;
 
     use super::*;
-    use crate::server::testing::{Host, NODE_ID, decode};
+    use crate::server::testing::{NODE_ID, TestBroker, decode};
 
     #[test]
     fn all_versions_accept_only_current_assignment() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         host.create_topic("t", 1, &[]);
         host.propose(&[MetadataRecord::RegisterBroker {
             broker_id: BrokerId(NODE_ID + 1),
@@ -150,7 +152,7 @@ mod tests {
                     topics: (&topics).into(),
                     timeout_ms: 1_000,
                 };
-                let reply = host.ask(id, version, &request);
+                let reply = host.round_trip(id, version, &request);
                 let api = ApiKey::AlterPartitionReassignments;
                 let response: AlterPartitionReassignmentsResponse<'_> = decode(api, version, &reply);
                 assert_eq!((response.error_code, response.error_message), (ErrorCode::NONE, None));
@@ -167,7 +169,7 @@ mod tests {
 
     #[test]
     fn accepts_unchanged_replication_factor() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         host.create_topic("t", 1, &[]);
         let id = host.open(1);
         let partitions = [ReassignablePartition { partition_index: 0, replicas: Some((&[NODE_ID]).into()) }];
@@ -177,7 +179,7 @@ mod tests {
             topics: (&topics).into(),
             timeout_ms: 1_000,
         };
-        let reply = host.ask(id, 1, &request);
+        let reply = host.round_trip(id, 1, &request);
         let response: AlterPartitionReassignmentsResponse<'_> = decode(ApiKey::AlterPartitionReassignments, 1, &reply);
         assert!(!response.allow_replication_factor_change);
         let topic = response.responses.iter().next().unwrap();

@@ -7,7 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_replication::controller::{self, MorePartitions, Rejection};
+use corelog_replication::controller::{self, NewPartitions, Rejection};
 use corelog_replication::quorum::ProposalId;
 use corelog_wire::api::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,
@@ -55,7 +55,7 @@ pub(crate) fn handle(
     if call.attempt.permit == WritePermit::Deferred {
         return Ok(call.queue_for_metadata(Some(deadline)));
     }
-    let topics: Vec<MorePartitions<'_>> = request.topics.iter().map(more_partitions).collect();
+    let topics: Vec<NewPartitions<'_>> = request.topics.iter().map(more_partitions).collect();
     let results = controller::create_partitions(cx.metadata.image(), &topics, cx.config.partitions_max());
     let mut pending = DelayedCreatePartitions {
         to: call.to,
@@ -66,7 +66,7 @@ pub(crate) fn handle(
     for result in results {
         let mut outcome = match call.attempt.permit {
             WritePermit::TimedOut => Err(permit_timed_out()),
-            _ if result.outcome.is_ok() && is_internal(&result.name) => Err(found_by_their_number()),
+            _ if result.outcome.is_ok() && is_internal(&result.name) => Err(internal_topic_error()),
             _ => result.outcome,
         };
         if let Ok(records) = &outcome
@@ -74,9 +74,9 @@ pub(crate) fn handle(
         {
             let strict = call.to.version >= FIRST_WITH_THROTTLING;
             let partitions = records.iter().map(new_partitions).sum();
-            let taken = cx.quotas.take_mutations(call.to.client, partitions, strict, cx.now.monotonic);
-            pending.throttle_ms = pending.throttle_ms.max(taken.throttle_ms);
-            if taken.refused {
+            let charge = cx.quotas.charge_mutations(call.to.client, partitions, strict, cx.now.monotonic);
+            pending.throttle_ms = pending.throttle_ms.max(charge.throttle_ms);
+            if charge.rejected {
                 outcome = Err(quota_exceeded());
             }
         }
@@ -100,23 +100,23 @@ pub(crate) fn handle(
 
 /// Coordinators map keys to partitions by the partition count, so changing it would orphan their state. Kafka permits
 /// the change.
-fn found_by_their_number() -> Rejection {
+fn internal_topic_error() -> Rejection {
     let message = "the partition count of an internal topic cannot be changed".to_string();
     Rejection { code: ErrorCode::INVALID_PARTITIONS, message }
 }
 
 fn new_partitions(record: &MetadataRecord) -> usize {
     match record {
-        MetadataRecord::MorePartitions { partitions, .. } => partitions.len(),
+        MetadataRecord::AddPartitions { partitions, .. } => partitions.len(),
         _ => 0,
     }
 }
 
-fn more_partitions(topic: CreatePartitionsTopic<'_>) -> MorePartitions<'_> {
+fn more_partitions(topic: CreatePartitionsTopic<'_>) -> NewPartitions<'_> {
     let assignments = topic
         .assignments
         .map(|assignments| assignments.iter().map(|assignment| assignment.broker_ids.iter().collect()).collect());
-    MorePartitions { name: topic.name, count: topic.count, assignments }
+    NewPartitions { name: topic.name, count: topic.count, assignments }
 }
 
 impl DelayedOperation for DelayedCreatePartitions {

@@ -23,7 +23,7 @@ use crate::handlers::delayed::{Decided, DelayedOperation, Expired, Status, TryCo
 use crate::handlers::topics::metadata;
 use crate::handlers::write_permit::{WritePermit, permit_timed_out};
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
-use crate::ids::draw_topic_id;
+use crate::ids::random_topic_id;
 
 /// First version that supports `THROTTLING_QUOTA_EXCEEDED`.
 const FIRST_WITH_THROTTLING: i16 = 6;
@@ -69,7 +69,7 @@ pub(crate) fn handle(
         cx.metadata.image(),
         &topics,
         &metadata::topic_defaults(config),
-        &mut || draw_topic_id(&mut services.creation.random),
+        &mut || random_topic_id(&mut services.creation.random),
         &|configs| check_configs(config, configs),
         request.validate_only,
     );
@@ -87,9 +87,9 @@ pub(crate) fn handle(
         let partitions = result.outcome.as_ref().map_or(0, |created| created.num_partitions);
         if partitions > 0 && !request.validate_only {
             let strict = call.to.version >= FIRST_WITH_THROTTLING;
-            let taken = cx.quotas.take_mutations(call.to.client, partitions as usize, strict, cx.now.monotonic);
-            pending.throttle_ms = pending.throttle_ms.max(taken.throttle_ms);
-            if taken.refused {
+            let charge = cx.quotas.charge_mutations(call.to.client, partitions as usize, strict, cx.now.monotonic);
+            pending.throttle_ms = pending.throttle_ms.max(charge.throttle_ms);
+            if charge.rejected {
                 result.outcome = Err(quota_exceeded());
             }
         }
@@ -103,7 +103,7 @@ pub(crate) fn handle(
                 Err(error) => result.outcome = Err(error.into()),
             }
         }
-        let configs = by_name.get(result.name.as_str()).map(|topic| set_configs(topic)).unwrap_or_default();
+        let configs = by_name.get(result.name.as_str()).map(|topic| requested_configs(topic)).unwrap_or_default();
         pending.topics.push(Topic { name: result.name, outcome: result.outcome, configs });
     }
     if pending.waiting.is_empty() {
@@ -135,7 +135,7 @@ fn new_topic(topic: CreatableTopic<'_>) -> NewTopic<'_> {
     }
 }
 
-fn set_configs(topic: &NewTopic<'_>) -> BTreeMap<String, String> {
+fn requested_configs(topic: &NewTopic<'_>) -> BTreeMap<String, String> {
     let set = |(key, value): &(&str, Option<&str>)| Some((key.to_string(), value.as_ref()?.to_string()));
     topic.configs.iter().filter_map(set).collect()
 }
@@ -153,16 +153,16 @@ pub(super) fn check_configs(config: &BrokerConfig, configs: &BTreeMap<&str, &str
 impl DelayedOperation for DelayedCreateTopics {
     fn on_complete(self, _: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let with_configs = self.to.version >= 5;
-        let rows: Vec<Vec<ConfigRow<'_>>> = self
+        let rows: Vec<Vec<EffectiveConfig<'_>>> = self
             .topics
             .iter()
             .map(|topic| match topic.outcome.is_ok() && with_configs {
-                true => config_rows(cx.config, &topic.configs),
+                true => effective_configs(cx.config, &topic.configs),
                 false => Vec::new(),
             })
             .collect();
         let configs: Vec<Vec<CreatableTopicConfigs<'_>>> =
-            rows.iter().map(|rows| rows.iter().map(ConfigRow::response).collect()).collect();
+            rows.iter().map(|rows| rows.iter().map(EffectiveConfig::response).collect()).collect();
         let topics: Vec<_> =
             self.topics.iter().zip(&configs).map(|(topic, configs)| topic.response(self.to.version, configs)).collect();
         let throttle_time_ms = i32::try_from(self.throttle_ms).unwrap_or(i32::MAX);
@@ -219,13 +219,13 @@ impl Topic {
 }
 
 /// The effective value and source of a topic config.
-struct ConfigRow<'a> {
+struct EffectiveConfig<'a> {
     name: &'a str,
     value: Option<String>,
     source: i8,
 }
 
-impl ConfigRow<'_> {
+impl EffectiveConfig<'_> {
     fn response(&self) -> CreatableTopicConfigs<'_> {
         CreatableTopicConfigs {
             name: self.name,
@@ -238,12 +238,12 @@ impl ConfigRow<'_> {
 }
 
 /// Resolves every topic config: topic override first, then broker config, then default.
-fn config_rows<'a>(broker: &BrokerConfig, own: &BTreeMap<String, String>) -> Vec<ConfigRow<'a>> {
-    let row = |name: &'static str, value: Option<String>, source| ConfigRow { name, value, source };
+fn effective_configs<'a>(broker: &BrokerConfig, overrides: &BTreeMap<String, String>) -> Vec<EffectiveConfig<'a>> {
+    let row = |name: &'static str, value: Option<String>, source| EffectiveConfig { name, value, source };
     TOPIC_KEYS
         .iter()
         .map(|key| {
-            if let Some(value) = own.get(key.name) {
+            if let Some(value) = overrides.get(key.name) {
                 return row(key.name, Some(value.clone()), TOPIC_SOURCE);
             }
             let set = |source| Some((key.synonyms.iter().find_map(|it| broker_value(broker, source, it))?, source));

@@ -48,7 +48,7 @@ pub(crate) fn handle(
     };
     call.check_entries(topics.len())?;
     if !cx.config.delete_topics {
-        return Ok(refuse_all(&call.to, &topics));
+        return Ok(deletion_disabled(&call.to, &topics));
     }
     let deadline = call.write_deadline(request.timeout_ms);
     if call.attempt.permit == WritePermit::Deferred {
@@ -64,9 +64,9 @@ pub(crate) fn handle(
             let strict = call.to.version >= FIRST_WITH_THROTTLING;
             let found = cx.metadata.image().topic_by_id(topic.topic_id);
             let partitions = found.map_or(0, |topic| topic.partitions().len());
-            let taken = cx.quotas.take_mutations(call.to.client, partitions, strict, cx.now.monotonic);
-            pending.throttle_ms = pending.throttle_ms.max(taken.throttle_ms);
-            if taken.refused {
+            let charge = cx.quotas.charge_mutations(call.to.client, partitions, strict, cx.now.monotonic);
+            pending.throttle_ms = pending.throttle_ms.max(charge.throttle_ms);
+            if charge.rejected {
                 topic.outcome = Err(quota_exceeded());
             }
         }
@@ -89,7 +89,7 @@ pub(crate) fn handle(
 }
 
 /// Fails every entry, without validation, because `delete.topic.enable` is false.
-fn refuse_all<'a>(to: &ReplyTo, topics: &[TopicToDelete<'a>]) -> HandlerResult {
+fn deletion_disabled<'a>(to: &ReplyTo, topics: &[TopicToDelete<'a>]) -> HandlerResult {
     let error_code = match to.version >= FIRST_WITH_DISABLED {
         true => ErrorCode::TOPIC_DELETION_DISABLED,
         false => ErrorCode::INVALID_REQUEST,

@@ -15,7 +15,7 @@ use corelog_wire::api::describe_topic_partitions::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::topics::metadata::{Row, TOPIC_OPERATIONS, is_internal, why_unknown};
+use crate::handlers::topics::metadata::{PartitionInfo, TOPIC_OPERATIONS, is_internal, unknown_topic_error};
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 
 pub(crate) fn handle(
@@ -31,43 +31,43 @@ pub(crate) fn handle(
     if let Some(cursor) = request.cursor {
         let is_named = request.topics.is_empty() || named.contains(cursor.topic_name);
         if !is_named || cursor.partition_index < 0 {
-            return Ok(refuse(&call.to, &request));
+            return Ok(invalid_cursor(&call.to, &request));
         }
     }
     let limit = request.response_partition_limit.min(cx.config.request_partitions_max).max(1);
     let mut page = Page {
         begin: request.cursor,
-        left: usize::try_from(limit).expect("limit is at least 1"),
+        remaining: usize::try_from(limit).expect("limit is at least 1"),
         topics: Vec::new(),
         next: None,
     };
     if request.topics.is_empty() {
-        page.fill(image, image.topics().skip_while(|topic| topic.name() < first).map(Found::Topic));
+        page.fill(image, image.topics().skip_while(|topic| topic.name() < first).map(TopicLookup::Topic));
     } else {
-        let find = |name| image.topic_by_name(name).map_or(Found::Unknown(name), Found::Topic);
+        let find = |name| image.topic_by_name(name).map_or(TopicLookup::Unknown(name), TopicLookup::Topic);
         page.fill(image, named.into_iter().map(find));
     }
     Ok(page.respond(&call.to))
 }
 
 /// Reports an invalid cursor on every requested topic, because the response has no top-level error code.
-fn refuse(to: &ReplyTo, request: &DescribeTopicPartitionsRequest<'_>) -> HandlerResult {
-    let refused = |name| DescribeTopicPartitionsResponseTopic {
+fn invalid_cursor(to: &ReplyTo, request: &DescribeTopicPartitionsRequest<'_>) -> HandlerResult {
+    let rejected = |name| DescribeTopicPartitionsResponseTopic {
         error_code: ErrorCode::INVALID_REQUEST,
         name: Some(name),
         ..DescribeTopicPartitionsResponseTopic::default()
     };
-    let topics: Vec<_> = request.topics.iter().map(|topic| refused(topic.name)).collect();
+    let topics: Vec<_> = request.topics.iter().map(|topic| rejected(topic.name)).collect();
     to.respond(&DescribeTopicPartitionsResponse { topics: (&topics).into(), ..Default::default() })
 }
 
 /// The result of looking up a requested topic.
-enum Found<'a> {
+enum TopicLookup<'a> {
     Topic(&'a Arc<TopicImage>),
     Unknown(&'a str),
 }
 
-impl<'a> Found<'a> {
+impl<'a> TopicLookup<'a> {
     fn name(&self) -> &'a str {
         match self {
             Self::Topic(topic) => topic.name(),
@@ -81,21 +81,21 @@ struct Page<'a> {
     /// The request's cursor.
     begin: Option<Cursor<'a>>,
     /// Number of partitions that still fit.
-    left: usize,
-    topics: Vec<(Found<'a>, Vec<Row>)>,
+    remaining: usize,
+    topics: Vec<(TopicLookup<'a>, Vec<PartitionInfo>)>,
     /// Cursor of the next page.
     next: Option<Cursor<'a>>,
 }
 
 impl<'a> Page<'a> {
-    fn fill(&mut self, image: &MetadataImage, topics: impl Iterator<Item = Found<'a>>) {
+    fn fill(&mut self, image: &MetadataImage, topics: impl Iterator<Item = TopicLookup<'a>>) {
         for found in topics {
             let topic_name = found.name();
-            if self.left == 0 {
+            if self.remaining == 0 {
                 self.next = Some(Cursor { topic_name, partition_index: 0 });
                 return;
             }
-            let Found::Topic(topic) = &found else {
+            let TopicLookup::Topic(topic) = &found else {
                 self.topics.push((found, Vec::new()));
                 continue;
             };
@@ -103,8 +103,9 @@ impl<'a> Page<'a> {
             let begin = begin.map_or(0, |cursor| usize::try_from(cursor.partition_index).unwrap_or(0));
             let partitions = topic.partitions();
             let rest = partitions.get(begin..).unwrap_or_default();
-            let rows: Vec<Row> = rest.iter().take(self.left).map(|partition| Row::of(image, partition)).collect();
-            self.left -= rows.len();
+            let rows: Vec<PartitionInfo> =
+                rest.iter().take(self.remaining).map(|partition| PartitionInfo::of(image, partition)).collect();
+            self.remaining -= rows.len();
             let next = rest.get(rows.len()).map(|partition| partition.index.0);
             self.topics.push((found, rows));
             if let Some(partition_index) = next {
@@ -128,7 +129,7 @@ impl<'a> Page<'a> {
 }
 
 fn topic<'r>(
-    found: &Found<'r>,
+    found: &TopicLookup<'r>,
     partitions: &'r [DescribeTopicPartitionsResponsePartition<'r>],
 ) -> DescribeTopicPartitionsResponseTopic<'r> {
     let name = found.name();
@@ -141,13 +142,15 @@ fn topic<'r>(
         ..DescribeTopicPartitionsResponseTopic::default()
     };
     match found {
-        Found::Topic(topic) => DescribeTopicPartitionsResponseTopic { topic_id: topic.id(), ..response },
-        Found::Unknown(name) => DescribeTopicPartitionsResponseTopic { error_code: why_unknown(name), ..response },
+        TopicLookup::Topic(topic) => DescribeTopicPartitionsResponseTopic { topic_id: topic.id(), ..response },
+        TopicLookup::Unknown(name) => {
+            DescribeTopicPartitionsResponseTopic { error_code: unknown_topic_error(name), ..response }
+        }
     }
 }
 
 /// Unlike in Metadata, a missing leader is not an error.
-fn partition(row: &Row) -> DescribeTopicPartitionsResponsePartition<'_> {
+fn partition(row: &PartitionInfo) -> DescribeTopicPartitionsResponsePartition<'_> {
     DescribeTopicPartitionsResponsePartition {
         error_code: ErrorCode::NONE,
         partition_index: row.index,

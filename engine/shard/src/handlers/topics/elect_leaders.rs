@@ -16,7 +16,7 @@ use corelog_wire::api::elect_leaders::{
 use corelog_wire::error_code::ErrorCode;
 
 /// Error code and message for one partition.
-type Refusal = (ErrorCode, String);
+type ElectionError = (ErrorCode, String);
 
 pub(crate) fn handle(
     _: &mut Services,
@@ -28,7 +28,7 @@ pub(crate) fn handle(
     call.check_entries(topics().map(|topic| 1 + topic.partitions.len()).sum())?;
     let is_known = matches!(request.election_type, PREFERRED_ELECTION | UNCLEAN_ELECTION);
     let unknown = || (ErrorCode::INVALID_REQUEST, format!("Unknown election type {}", request.election_type));
-    let found: Vec<(&str, Vec<(i32, Refusal)>)> = match request.topic_partitions {
+    let found: Vec<(&str, Vec<(i32, ElectionError)>)> = match request.topic_partitions {
         Some(topics) => {
             let elect = |topic: &str, index| match is_known {
                 true => elect(cx, request.election_type, topic, index),
@@ -45,7 +45,7 @@ pub(crate) fn handle(
             .image()
             .topics()
             .map(|topic| {
-                let wrong = topic.partitions().iter().filter(|it| !has_leader(request.election_type, it));
+                let wrong = topic.partitions().iter().filter(|it| !has_desired_leader(request.election_type, it));
                 let row =
                     |it: &PartitionAssignment| (it.index.0, elect(cx, request.election_type, topic.name(), it.index.0));
                 (topic.name(), wrong.map(row).collect())
@@ -76,20 +76,20 @@ pub(crate) fn handle(
     }))
 }
 
-fn has_leader(election_type: i8, partition: &PartitionAssignment) -> bool {
+fn has_desired_leader(election_type: i8, partition: &PartitionAssignment) -> bool {
     // A partition always has a leader here.
     election_type == UNCLEAN_ELECTION || partition.replicas.first() == Some(&partition.leader)
 }
 
 /// Error messages omit the topic name, which would inflate the response once per partition.
-fn elect(cx: &Context<'_>, election_type: i8, topic: &str, index: i32) -> Refusal {
+fn elect(cx: &Context<'_>, election_type: i8, topic: &str, index: i32) -> ElectionError {
     let unknown = |what: String| (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, what);
     let Some(found) = cx.metadata.image().topic_by_name(topic) else {
         return unknown(String::from("No such topic"));
     };
     match found.partition(PartitionIndex(index)) {
         None => unknown(format!("No such partition as {index}")),
-        Some(partition) if has_leader(election_type, partition) => {
+        Some(partition) if has_desired_leader(election_type, partition) => {
             (ErrorCode::ELECTION_NOT_NEEDED, String::from("Leader election not needed for topic partition."))
         }
         Some(_) => (ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, String::from("The preferred leader was not available.")),
@@ -104,12 +104,12 @@ mod tests {
     use corelog_wire::api_key::ApiKey;
 
     use super::*;
-    use crate::server::testing::{Host, decode, on_shard};
+    use crate::server::testing::{TestBroker, decode, on_shard};
 
     type Found = Vec<(String, Vec<(i32, ErrorCode)>)>;
 
     fn ask(
-        host: &mut Host,
+        host: &mut TestBroker,
         version: i16,
         election_type: i8,
         topics: Option<&[TopicPartitions<'_>]>,
@@ -117,7 +117,7 @@ mod tests {
         let id = host.open(on_shard(2, 1));
         let request =
             ElectLeadersRequest { election_type, topic_partitions: topics.map(Into::into), timeout_ms: 1_000 };
-        let reply = host.ask(id, version, &request);
+        let reply = host.round_trip(id, version, &request);
         let response: ElectLeadersResponse<'_> = decode(ApiKey::ElectLeaders, version, &reply);
         host.disconnect(id);
         let row = |topic: ReplicaElectionResult<'_>| {
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn all_versions_report_election_not_needed() {
-        let mut host = Host::with_shards(3, |_| {});
+        let mut host = TestBroker::with_shards(3, |_| {});
         host.create_topic("t", 2, &[]);
         for version in 0..=2 {
             for election_type in [PREFERRED_ELECTION, UNCLEAN_ELECTION] {
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn rejects_unknown_election_type() {
-        let mut host = Host::with_shards(3, |_| {});
+        let mut host = TestBroker::with_shards(3, |_| {});
         host.create_topic("t", 1, &[]);
         let topics = [TopicPartitions { topic: "t", partitions: (&[0]).into() }];
         for version in 1..=2 {

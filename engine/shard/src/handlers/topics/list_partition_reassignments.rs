@@ -24,11 +24,11 @@ mod tests {
     use corelog_wire::error_code::ErrorCode;
 
     use super::*;
-    use crate::server::testing::{Host, decode};
+    use crate::server::testing::{TestBroker, decode};
 
     #[test]
     fn lists_no_reassignments() {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         host.create_topic("t", 1, &[]);
         let id = host.open(1);
         let topics = [
@@ -36,7 +36,7 @@ mod tests {
             ListPartitionReassignmentsTopics { name: "x", partition_indexes: (&[0]).into() },
         ];
         for topics in [None, Some((&topics).into())] {
-            let reply = host.ask(id, 0, &ListPartitionReassignmentsRequest { timeout_ms: 1_000, topics });
+            let reply = host.round_trip(id, 0, &ListPartitionReassignmentsRequest { timeout_ms: 1_000, topics });
             let response: ListPartitionReassignmentsResponse<'_> =
                 decode(ApiKey::ListPartitionReassignments, 0, &reply);
             assert_eq!((response.error_code, response.error_message), (ErrorCode::NONE, None));

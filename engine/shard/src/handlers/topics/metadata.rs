@@ -28,7 +28,7 @@ use crate::handlers::delayed::{Decided, DelayedOperation, Status, TryComplete, W
 use crate::handlers::topics::create_topics::check_configs;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError, Services};
-use crate::ids::draw_topic_id;
+use crate::ids::random_topic_id;
 use crate::types::METADATA_SHARD;
 
 /// First version that supports lookup by topic ID. Versions 10 and 11 have the field but do not allow its use.
@@ -51,16 +51,16 @@ pub(crate) fn is_internal(name: &str) -> bool {
 #[derive(Debug)]
 pub(crate) struct DelayedMetadata {
     to: ReplyTo,
-    wanted: Wanted,
+    selection: TopicSelection,
     /// Creation errors by topic name.
-    refused: BTreeMap<String, ErrorCode>,
+    creation_errors: BTreeMap<String, ErrorCode>,
     with_topic_operations: bool,
     with_cluster_operations: bool,
     waiting: usize,
 }
 
 #[derive(Debug)]
-enum Wanted {
+enum TopicSelection {
     All,
     Names(Vec<String>),
     Ids(Vec<TopicId>),
@@ -83,22 +83,22 @@ pub(crate) fn handle(
     let request: MetadataRequest<'_> = call.decode()?;
     call.check_entries(request.topics.map_or(0, |topics| topics.len()))?;
     let version = call.to.version;
-    let wanted = match request.topics {
-        None => Wanted::All,
-        Some(topics) if version == 0 && topics.is_empty() => Wanted::All,
-        Some(topics) => named(version, topics),
+    let selection = match request.topics {
+        None => TopicSelection::All,
+        Some(topics) if version == 0 && topics.is_empty() => TopicSelection::All,
+        Some(topics) => select_topics(version, topics),
     };
     let mut pending = DelayedMetadata {
         to: call.to,
-        wanted,
-        refused: BTreeMap::new(),
+        selection,
+        creation_errors: BTreeMap::new(),
         with_topic_operations: request.include_topic_authorized_operations,
         with_cluster_operations: request.include_cluster_authorized_operations,
         waiting: 0,
     };
     let mut proposals = Vec::new();
-    if request.allow_auto_topic_creation && cx.config.auto_create_topics && pending.misses_any(cx) {
-        if !cx.seat.is_first() {
+    if request.allow_auto_topic_creation && cx.config.auto_create_topics && pending.needs_auto_creation(cx) {
+        if !cx.topology.is_metadata_shard() {
             return Ok(HandlerResult::Forward(METADATA_SHARD));
         }
         if call.attempt.permit == WritePermit::Deferred {
@@ -115,21 +115,21 @@ pub(crate) fn handle(
 }
 
 /// Validates and deduplicates the requested topics.
-fn named(version: i16, topics: Array<'_, MetadataRequestTopic<'_>>) -> Wanted {
+fn select_topics(version: i16, topics: Array<'_, MetadataRequestTopic<'_>>) -> TopicSelection {
     let has_id = |topic: MetadataRequestTopic<'_>| !topic.topic_id.is_zero();
     let by_id = topics.iter().any(has_id);
     if by_id && version >= FIRST_WITH_IDS {
         // As in Kafka, names are ignored if any topic has an ID.
         let ids: BTreeSet<TopicId> = topics.iter().filter(|topic| has_id(*topic)).map(|topic| topic.topic_id).collect();
-        return Wanted::Ids(ids.into_iter().collect());
+        return TopicSelection::Ids(ids.into_iter().collect());
     }
     if by_id || topics.iter().any(|topic| topic.name.is_none()) {
-        let as_they_stand = topics.iter().map(|topic| (topic.name.unwrap_or_default().to_string(), topic.topic_id));
-        return Wanted::Malformed(as_they_stand.collect());
+        let echoed = topics.iter().map(|topic| (topic.name.unwrap_or_default().to_string(), topic.topic_id));
+        return TopicSelection::Malformed(echoed.collect());
     }
     let mut seen = BTreeSet::new();
     let names = topics.iter().filter_map(|topic| topic.name).filter(|name| seen.insert(*name));
-    Wanted::Names(names.map(ToString::to_string).collect())
+    TopicSelection::Names(names.map(ToString::to_string).collect())
 }
 
 impl TopicCreation {
@@ -181,7 +181,7 @@ impl TopicCreation {
             cx.metadata.image(),
             topics,
             &topic_defaults(config),
-            &mut || draw_topic_id(&mut self.random),
+            &mut || random_topic_id(&mut self.random),
             &|configs| check_configs(config, configs),
             false,
         );
@@ -203,15 +203,15 @@ pub(super) fn topic_defaults(config: &BrokerConfig) -> TopicDefaults {
 
 impl DelayedMetadata {
     /// Returns whether a requested topic is missing and eligible for auto-creation.
-    fn misses_any(&self, cx: &Context<'_>) -> bool {
-        let Wanted::Names(names) = &self.wanted else { return false };
+    fn needs_auto_creation(&self, cx: &Context<'_>) -> bool {
+        let TopicSelection::Names(names) = &self.selection else { return false };
         let may_be_created = |name: &String| name == OFFSETS_TOPIC || !is_internal(name);
         names.iter().any(|name| may_be_created(name) && cx.metadata.image().topic_by_name(name).is_none())
     }
 
     /// Proposes the creation of the missing topics.
     fn create_missing(&mut self, services: &mut Services, cx: &mut Context<'_>) -> Vec<ProposalId> {
-        let Wanted::Names(names) = &self.wanted else { return Vec::new() };
+        let TopicSelection::Names(names) = &self.selection else { return Vec::new() };
         let mut proposals = Vec::new();
         let mut missing = Vec::new();
         for name in names {
@@ -222,7 +222,7 @@ impl DelayedMetadata {
                 match services.creation.create_offsets_topic(cx) {
                     Ok(proposal) => proposals.push(proposal),
                     Err(rejection) => {
-                        self.refused.insert(name.clone(), client_error(rejection.code));
+                        self.creation_errors.insert(name.clone(), auto_creation_error(rejection.code));
                     }
                 }
             } else if !is_internal(name) {
@@ -237,31 +237,34 @@ impl DelayedMetadata {
             match proposal {
                 Ok(proposal) => proposals.push(proposal),
                 Err(rejection) => {
-                    self.refused.insert(name, client_error(rejection.code));
+                    self.creation_errors.insert(name, auto_creation_error(rejection.code));
                 }
             }
         }
         proposals
     }
 
-    fn found<'s>(&'s self, image: &'s MetadataImage) -> Vec<Found<'s>> {
-        match &self.wanted {
-            Wanted::All => image.topics().map(Found::Topic).collect(),
-            Wanted::Names(names) => names.iter().map(|name| self.found_by_name(image, name)).collect(),
-            Wanted::Ids(ids) => {
-                ids.iter().map(|id| image.topic_by_id(*id).map_or(Found::NoId(*id), Found::Topic)).collect()
+    fn found<'s>(&'s self, image: &'s MetadataImage) -> Vec<TopicLookup<'s>> {
+        match &self.selection {
+            TopicSelection::All => image.topics().map(TopicLookup::Topic).collect(),
+            TopicSelection::Names(names) => names.iter().map(|name| self.lookup_by_name(image, name)).collect(),
+            TopicSelection::Ids(ids) => ids
+                .iter()
+                .map(|id| image.topic_by_id(*id).map_or(TopicLookup::UnknownId(*id), TopicLookup::Topic))
+                .collect(),
+            TopicSelection::Malformed(topics) => {
+                topics.iter().map(|(name, id)| TopicLookup::Malformed(name, *id)).collect()
             }
-            Wanted::Malformed(topics) => topics.iter().map(|(name, id)| Found::Malformed(name, *id)).collect(),
         }
     }
 
-    fn found_by_name<'s>(&'s self, image: &'s MetadataImage, name: &'s str) -> Found<'s> {
-        if let Some(error) = self.refused.get(name) {
-            return Found::NoName(name, *error);
+    fn lookup_by_name<'s>(&'s self, image: &'s MetadataImage, name: &'s str) -> TopicLookup<'s> {
+        if let Some(error) = self.creation_errors.get(name) {
+            return TopicLookup::UnknownName(name, *error);
         }
         match image.topic_by_name(name) {
-            Some(topic) => Found::Topic(topic),
-            None => Found::NoName(name, why_unknown(name)),
+            Some(topic) => TopicLookup::Topic(topic),
+            None => TopicLookup::UnknownName(name, unknown_topic_error(name)),
         }
     }
 }
@@ -270,8 +273,8 @@ impl DelayedOperation for DelayedMetadata {
     fn on_complete(self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
         let image = cx.metadata.image();
         let found = self.found(image);
-        let rows: Vec<Rows> = found.iter().map(|topic| Rows::of(image, topic)).collect();
-        let partitions: Vec<Vec<MetadataResponsePartition<'_>>> = rows.iter().map(Rows::responses).collect();
+        let rows: Vec<PartitionInfos> = found.iter().map(|topic| PartitionInfos::of(image, topic)).collect();
+        let partitions: Vec<Vec<MetadataResponsePartition<'_>>> = rows.iter().map(PartitionInfos::responses).collect();
         let topics: Vec<_> = found
             .iter()
             .zip(&partitions)
@@ -306,8 +309,8 @@ impl DelayedOperation for DelayedMetadata {
                 true => CLUSTER_OPERATIONS,
                 false => AUTHORIZED_OPERATIONS_OMITTED,
             },
-            error_code: match self.wanted {
-                Wanted::Malformed(_) => ErrorCode::INVALID_REQUEST,
+            error_code: match self.selection {
+                TopicSelection::Malformed(_) => ErrorCode::INVALID_REQUEST,
                 _ => ErrorCode::NONE,
             },
             ..MetadataResponse::default()
@@ -323,19 +326,19 @@ impl TryComplete<Decided> for DelayedMetadata {
 }
 
 /// The result of looking up a requested topic.
-enum Found<'a> {
+enum TopicLookup<'a> {
     Topic(&'a Arc<TopicImage>),
-    NoName(&'a str, ErrorCode),
-    NoId(TopicId),
+    UnknownName(&'a str, ErrorCode),
+    UnknownId(TopicId),
     Malformed(&'a str, TopicId),
 }
 
-impl Found<'_> {
+impl TopicLookup<'_> {
     fn error(&self) -> ErrorCode {
         match self {
             Self::Topic(_) => ErrorCode::NONE,
-            Self::NoName(_, error) => *error,
-            Self::NoId(_) => ErrorCode::UNKNOWN_TOPIC_ID,
+            Self::UnknownName(_, error) => *error,
+            Self::UnknownId(_) => ErrorCode::UNKNOWN_TOPIC_ID,
             Self::Malformed(..) => ErrorCode::INVALID_REQUEST,
         }
     }
@@ -343,27 +346,27 @@ impl Found<'_> {
     fn name(&self) -> Option<&str> {
         match self {
             Self::Topic(topic) => Some(topic.name()),
-            Self::NoName(name, _) | Self::Malformed(name, _) => Some(name),
-            Self::NoId(_) => None,
+            Self::UnknownName(name, _) | Self::Malformed(name, _) => Some(name),
+            Self::UnknownId(_) => None,
         }
     }
 
     fn id(&self) -> TopicId {
         match self {
             Self::Topic(topic) => topic.id(),
-            Self::NoName(..) => TopicId::ZERO,
-            Self::NoId(id) | Self::Malformed(_, id) => *id,
+            Self::UnknownName(..) => TopicId::ZERO,
+            Self::UnknownId(id) | Self::Malformed(_, id) => *id,
         }
     }
 }
 
 /// Owns the per-partition arrays that the response for one topic borrows.
-struct Rows {
-    rows: Vec<Row>,
+struct PartitionInfos {
+    rows: Vec<PartitionInfo>,
 }
 
 /// Leader and replica state of a partition.
-pub(super) struct Row {
+pub(super) struct PartitionInfo {
     error: ErrorCode,
     pub(super) index: i32,
     /// -1 if the leader is offline.
@@ -374,7 +377,7 @@ pub(super) struct Row {
     pub(super) offline: Vec<i32>,
 }
 
-impl Row {
+impl PartitionInfo {
     pub(super) fn of(image: &MetadataImage, partition: &PartitionAssignment) -> Self {
         let replicas: Vec<i32> = partition.replicas.iter().map(|broker| broker.0).collect();
         let is_online = |id: &&i32| image.brokers().contains_key(&BrokerId(**id));
@@ -391,10 +394,10 @@ impl Row {
     }
 }
 
-impl Rows {
-    fn of(image: &MetadataImage, found: &Found<'_>) -> Self {
-        let Found::Topic(topic) = found else { return Self { rows: vec![] } };
-        Self { rows: topic.partitions().iter().map(|partition| Row::of(image, partition)).collect() }
+impl PartitionInfos {
+    fn of(image: &MetadataImage, found: &TopicLookup<'_>) -> Self {
+        let TopicLookup::Topic(topic) = found else { return Self { rows: vec![] } };
+        Self { rows: topic.partitions().iter().map(|partition| PartitionInfo::of(image, partition)).collect() }
     }
 
     fn responses(&self) -> Vec<MetadataResponsePartition<'_>> {
@@ -414,7 +417,7 @@ impl Rows {
 }
 
 /// Returns the error for a missing topic, depending on whether its name is valid.
-pub(super) fn why_unknown(name: &str) -> ErrorCode {
+pub(super) fn unknown_topic_error(name: &str) -> ErrorCode {
     match topic_name::validate(name) {
         Ok(_) => ErrorCode::UNKNOWN_TOPIC_OR_PARTITION,
         Err(_) => ErrorCode::INVALID_TOPIC_EXCEPTION,
@@ -422,7 +425,7 @@ pub(super) fn why_unknown(name: &str) -> ErrorCode {
 }
 
 /// Maps a creation error to a Metadata error. All but an invalid name or replication factor become retriable.
-fn client_error(error: ErrorCode) -> ErrorCode {
+fn auto_creation_error(error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::INVALID_TOPIC_EXCEPTION | ErrorCode::INVALID_REPLICATION_FACTOR => error,
         ErrorCode::INVALID_REQUEST => ErrorCode::INVALID_TOPIC_EXCEPTION,

@@ -20,7 +20,7 @@ use corelog_wire::error_code::ErrorCode;
 use proptest::prelude::*;
 
 use crate::limits;
-use crate::server::testing::{Host, decode, on_shard};
+use crate::server::testing::{TestBroker, decode, on_shard};
 use crate::types::{ConnectionId, ShardId};
 
 /// A list-valued config that accepts any `partition:broker` entry.
@@ -38,7 +38,7 @@ enum Change {
     Append(u8),
     Subtract(u8),
     /// Sends a Metadata request that auto-creates the topic.
-    Look,
+    AutoCreate,
 }
 
 impl Change {
@@ -48,12 +48,12 @@ impl Change {
             Self::Delete => (ApiKey::DeleteTopics, 5),
             Self::Extend(_) => (ApiKey::CreatePartitions, 3),
             Self::Append(_) | Self::Subtract(_) => (ApiKey::IncrementalAlterConfigs, 1),
-            Self::Look => (ApiKey::Metadata, 9),
+            Self::AutoCreate => (ApiKey::Metadata, 9),
         }
     }
 }
 
-fn send(host: &mut Host, id: ConnectionId, name: &str, change: Change) {
+fn send(host: &mut TestBroker, id: ConnectionId, name: &str, change: Change) {
     let (_, version) = change.api();
     match change {
         Change::Create(num_partitions) => {
@@ -87,7 +87,7 @@ fn send(host: &mut Host, id: ConnectionId, name: &str, change: Change) {
             let resources = (&resources).into();
             host.send(id, version, &IncrementalAlterConfigsRequest { resources, validate_only: false })
         }
-        Change::Look => {
+        Change::AutoCreate => {
             let topics = [MetadataRequestTopic { name: Some(name), ..Default::default() }];
             let topics = Some((&topics).into());
             host.send(id, version, &MetadataRequest { topics, allow_auto_topic_creation: true, ..Default::default() })
@@ -116,7 +116,7 @@ fn error(change: Change, reply: &[u8]) -> ErrorCode {
 }
 
 /// Sends all changes before any is durable and returns their error codes.
-fn pipeline(host: &mut Host, id: ConnectionId, name: &str, changes: &[Change]) -> Vec<ErrorCode> {
+fn pipeline(host: &mut TestBroker, id: ConnectionId, name: &str, changes: &[Change]) -> Vec<ErrorCode> {
     for change in changes {
         send(host, id, name, *change);
     }
@@ -126,13 +126,13 @@ fn pipeline(host: &mut Host, id: ConnectionId, name: &str, changes: &[Change]) -
 }
 
 /// The entries of the list.
-fn list(host: &mut Host, name: &str) -> BTreeSet<String> {
+fn list(host: &mut TestBroker, name: &str) -> BTreeSet<String> {
     let topic = host.image().topic_by_name(name).unwrap();
     let value = topic.configs().get(LIST).cloned().unwrap_or_default();
     value.split(',').filter(|entry| !entry.is_empty()).map(ToString::to_string).collect()
 }
 
-fn count(host: &mut Host, name: &str) -> Option<usize> {
+fn count(host: &mut TestBroker, name: &str) -> Option<usize> {
     host.image().topic_by_name(name).map(|topic| topic.partitions().len())
 }
 
@@ -140,23 +140,23 @@ fn count(host: &mut Host, name: &str) -> Option<usize> {
 fn pipelined_writes_see_earlier_writes() {
     const NONE: ErrorCode = ErrorCode::NONE;
     for shards in [1, 3] {
-        let mut host = Host::with_shards(shards, |_| {});
+        let mut host = TestBroker::with_shards(shards, |_| {});
         let id = host.open(on_shard(shards as u16 - 1, 1));
         host.create_topic("t", 3, &[]);
         let changes = [Change::Extend(4), Change::Extend(5), Change::Extend(5), Change::Extend(6)];
-        let answers = pipeline(&mut host, id, "t", &changes);
-        assert_eq!(answers, [NONE, NONE, ErrorCode::INVALID_PARTITIONS, NONE]);
+        let responses = pipeline(&mut host, id, "t", &changes);
+        assert_eq!(responses, [NONE, NONE, ErrorCode::INVALID_PARTITIONS, NONE]);
         assert_eq!(count(&mut host, "t"), Some(6));
 
         let changes = [Change::Delete, Change::Create(2), Change::Extend(3), Change::Create(1), Change::Append(7)];
-        let answers = pipeline(&mut host, id, "t", &changes);
-        assert_eq!(answers, [NONE, NONE, NONE, ErrorCode::TOPIC_ALREADY_EXISTS, NONE]);
+        let responses = pipeline(&mut host, id, "t", &changes);
+        assert_eq!(responses, [NONE, NONE, NONE, ErrorCode::TOPIC_ALREADY_EXISTS, NONE]);
         assert_eq!((count(&mut host, "t"), list(&mut host, "t").len()), (Some(3), 1));
 
         let changes = [Change::Delete, Change::Extend(9), Change::Create(1), Change::Delete, Change::Delete];
-        let answers = pipeline(&mut host, id, "t", &changes);
+        let responses = pipeline(&mut host, id, "t", &changes);
         let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
-        assert_eq!(answers, [NONE, unknown, NONE, NONE, unknown]);
+        assert_eq!(responses, [NONE, unknown, NONE, NONE, unknown]);
         assert_eq!(count(&mut host, "t"), None);
         assert!(host.server().is_idle());
     }
@@ -164,7 +164,7 @@ fn pipelined_writes_see_earlier_writes() {
 
 #[test]
 fn concurrent_appends_are_not_lost() {
-    let mut host = Host::with_shards(2, |_| {});
+    let mut host = TestBroker::with_shards(2, |_| {});
     host.create_topic("t", 1, &[]);
     let ids: Vec<_> = (0..20_u8).map(|number| host.open(on_shard(u16::from(number) % 2, number.into()))).collect();
     for (entry, id) in ids.iter().enumerate() {
@@ -179,9 +179,9 @@ fn concurrent_appends_are_not_lost() {
 
 #[test]
 fn auto_creation_waits_for_pending_creation() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let ids = [host.open(1), host.open(2), host.open(3)];
-    let changes = [Change::Create(3), Change::Look, Change::Look];
+    let changes = [Change::Create(3), Change::AutoCreate, Change::AutoCreate];
     for (id, change) in ids.into_iter().zip(changes) {
         send(&mut host, id, "t", change);
         assert_eq!(host.try_reply(id), None);
@@ -195,7 +195,7 @@ fn auto_creation_waits_for_pending_creation() {
 
 #[test]
 fn topics_of_one_request_commit_together() {
-    let mut host = Host::with_large_metadata();
+    let mut host = TestBroker::with_large_metadata();
     host.commit();
     let id = host.open(1);
     let names: Vec<String> = (0..1_000).map(|number| format!("t{number}")).collect();
@@ -210,7 +210,7 @@ fn topics_of_one_request_commit_together() {
 
 #[test]
 fn write_that_times_out_in_the_queue_has_no_effect() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     host.create_topic("u", 1, &[]);
     let ids = [host.open(1), host.open(2)];
@@ -237,7 +237,7 @@ fn write_that_times_out_in_the_queue_has_no_effect() {
 
 #[test]
 fn queue_time_counts_towards_the_timeout() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let ids = [host.open(1), host.open(2)];
     send(&mut host, ids[0], "t", Change::Create(1));
     send(&mut host, ids[1], "u", Change::Create(1));
@@ -256,27 +256,27 @@ fn queue_time_counts_towards_the_timeout() {
 
 #[test]
 fn connections_are_served_round_robin() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
-    let (greedy, modest) = (host.open(1), host.open(2));
+    let (busy, other) = (host.open(1), host.open(2));
     for number in 0..limits::PIPELINED_REQUESTS_MAX + 5 {
-        send(&mut host, greedy, "t", Change::Append((number % 100) as u8));
+        send(&mut host, busy, "t", Change::Append((number % 100) as u8));
     }
-    send(&mut host, modest, "t", Change::Append(200));
-    let (_, parked, queued, _) = host.server().size();
-    assert!(parked <= limits::PIPELINED_REQUESTS_MAX + 1 && queued <= parked, "{parked} {queued}");
-    while host.try_reply(modest).is_none() {
+    send(&mut host, other, "t", Change::Append(200));
+    let (_, delayed, queued, _) = host.server().size();
+    assert!(delayed <= limits::PIPELINED_REQUESTS_MAX + 1 && queued <= delayed, "{delayed} {queued}");
+    while host.try_reply(other).is_none() {
         assert!(host.step());
     }
-    let answered = core::iter::from_fn(|| host.try_reply(greedy)).count();
-    assert!(answered <= 2, "{answered} writes completed first");
+    let completed = core::iter::from_fn(|| host.try_reply(busy)).count();
+    assert!(completed <= 2, "{completed} writes completed first");
     host.commit();
     assert_eq!(list(&mut host, "t").len(), 101);
 }
 
 #[test]
 fn disconnect_cancels_queued_write() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let ids = [host.open(1), host.open(2), host.open(3)];
     for (id, name) in ids.into_iter().zip(["a", "b", "c"]) {
         send(&mut host, id, name, Change::Create(1));
@@ -291,7 +291,7 @@ fn disconnect_cancels_queued_write() {
 
 #[test]
 fn shutdown_completes_queued_writes() {
-    let mut host = Host::with_shards(2, |_| {});
+    let mut host = TestBroker::with_shards(2, |_| {});
     let ids = [1, 2, 3, on_shard(1, 4), on_shard(1, 5), on_shard(1, 6)].map(|number| host.open(number));
     for id in ids {
         send(&mut host, id, &format!("t-{}", id.0), Change::Create(1));
@@ -306,10 +306,10 @@ fn shutdown_completes_queued_writes() {
 /// With a stalled disk, shutdown times out and starts no further write.
 #[test]
 fn shutdown_abandons_writes_after_timeout() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
     send(&mut host, id, "a", Change::Create(1));
-    send(&mut host, id, "b", Change::Look);
+    send(&mut host, id, "b", Change::AutoCreate);
     host.stop_all();
     host.advance_ms(60_000);
     assert_eq!(error(Change::Create(1), &host.reply(id)), ErrorCode::REQUEST_TIMED_OUT);
@@ -339,7 +339,7 @@ impl Model {
             (Change::Subtract(entry), _) => {
                 self.entries.remove(&entry);
             }
-            (Change::Look, _) => unreachable!("not generated by the strategy"),
+            (Change::AutoCreate, _) => unreachable!("not generated by the strategy"),
         }
         ErrorCode::NONE
     }
@@ -383,7 +383,7 @@ proptest! {
     /// Under any interleaving, responses match the serial model and no update is lost.
     #[test]
     fn writes_are_serializable(steps in proptest::collection::vec(step(), 1..80)) {
-        let mut host = Host::with_shards(2, |_| {});
+        let mut host = TestBroker::with_shards(2, |_| {});
         host.create_topic("shared", 1, &[]);
         let ids: Vec<_> = (0..CLIENTS).map(|client| host.open(on_shard(client as u16 % 2, client as u64))).collect();
         let names: Vec<_> = (0..CLIENTS).map(|client| format!("own{client}")).collect();
@@ -406,11 +406,11 @@ proptest! {
                 Step::Disk => {
                     host.step();
                 }
-                Step::Hold => host.hold_mail_from_first_to(ShardId(1)),
-                Step::Release => host.release_mail(),
+                Step::Hold => host.delay_metadata_to(ShardId(1)),
+                Step::Release => host.release_messages(),
             }
         }
-        host.release_mail();
+        host.release_messages();
         host.commit();
         for (id, expected) in ids.iter().zip(expected) {
             for (change, code) in expected {

@@ -22,13 +22,13 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::ClientInstanceId;
 
-use crate::server::testing::{Host, batch, decode, on_shard};
+use crate::server::testing::{TestBroker, batch, decode, on_shard};
 use crate::types::ConnectionId;
 use crate::types::Micros;
 
 /// Sets a quota for the default user or for the client id "test".
-fn limit(host: &mut Host, of_user: bool, key: &str, value: f64) {
-    let entity = match of_user {
+fn set_quota(host: &mut TestBroker, per_user: bool, key: &str, value: f64) {
+    let entity = match per_user {
         true => QuotaEntity { user: Some(QuotaName::Default), ..Default::default() },
         false => QuotaEntity { client_id: Some(QuotaName::Named("test".to_string())), ..Default::default() },
     };
@@ -37,7 +37,7 @@ fn limit(host: &mut Host, of_user: bool, key: &str, value: f64) {
 }
 
 /// Produces a record of `bytes` bytes. Returns the throttle time if there is a response.
-fn produce(host: &mut Host, id: ConnectionId, acks: i16, bytes: usize) -> Option<i32> {
+fn produce(host: &mut TestBroker, id: ConnectionId, acks: i16, bytes: usize) -> Option<i32> {
     let records = batch(&[&"x".repeat(bytes)]);
     let partitions = [PartitionProduceData { index: 0, records: Some(&records) }];
     let topics = [TopicProduceData { name: "t", partition_data: (&partitions).into(), ..Default::default() }];
@@ -51,7 +51,7 @@ fn produce(host: &mut Host, id: ConnectionId, acks: i16, bytes: usize) -> Option
 }
 
 /// Fetches from offset 0. Returns the throttle time and the record bytes.
-fn fetch(host: &mut Host, id: ConnectionId) -> (i32, usize) {
+fn fetch(host: &mut TestBroker, id: ConnectionId) -> (i32, usize) {
     let partitions = [FetchPartition { partition: 0, partition_max_bytes: 1 << 20, ..Default::default() }];
     let topics = [FetchTopic { topic: "t", partitions: (&partitions).into(), ..Default::default() }];
     let request = FetchRequest {
@@ -73,11 +73,11 @@ fn fetch(host: &mut Host, id: ConnectionId) -> (i32, usize) {
 
 #[test]
 fn producer_over_quota_is_throttled() {
-    for of_user in [false, true] {
-        let mut host = Host::new();
+    for per_user in [false, true] {
+        let mut host = TestBroker::new();
         host.create_topic("t", 1, &[]);
         let id = host.open(1);
-        limit(&mut host, of_user, PRODUCER_BYTE_RATE, 1_000.0);
+        set_quota(&mut host, per_user, PRODUCER_BYTE_RATE, 1_000.0);
         assert_eq!(produce(&mut host, id, 1, 5_000), Some(0));
         let throttle_ms = produce(&mut host, id, 1, 7_000).unwrap();
         assert!((2_000..3_000).contains(&throttle_ms), "{throttle_ms}");
@@ -95,10 +95,10 @@ fn producer_over_quota_is_throttled() {
 
 #[test]
 fn acks_0_producer_is_throttled() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
-    limit(&mut host, false, PRODUCER_BYTE_RATE, 1_000.0);
+    set_quota(&mut host, false, PRODUCER_BYTE_RATE, 1_000.0);
     assert_eq!(produce(&mut host, id, 0, 15_000), None);
     assert!(host.paused.contains(&id) && !host.closed.contains(&id));
     host.advance_ms(20_000);
@@ -108,10 +108,10 @@ fn acks_0_producer_is_throttled() {
 #[test]
 fn throttled_connection_is_closed_when_idle() {
     let idle_ms = 10_000;
-    let mut host = Host::with(|config| config.connections_idle_ms_max = Some(idle_ms));
+    let mut host = TestBroker::with(|config| config.connections_idle_ms_max = Some(idle_ms));
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
-    limit(&mut host, false, PRODUCER_BYTE_RATE, 1.0);
+    set_quota(&mut host, false, PRODUCER_BYTE_RATE, 1.0);
     assert!(produce(&mut host, id, 1, 5_000).unwrap() as u64 > 100 * idle_ms, "more than an hour");
     assert_eq!(produce(&mut host, id, 1, 10), None);
     host.advance_ms(idle_ms - 1);
@@ -124,11 +124,11 @@ fn throttled_connection_is_closed_when_idle() {
 
 #[test]
 fn fetch_over_quota_is_empty_and_uncharged() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     assert_eq!(produce(&mut host, id, 1, 6_000), Some(0));
-    limit(&mut host, false, CONSUMER_BYTE_RATE, 1_000.0);
+    set_quota(&mut host, false, CONSUMER_BYTE_RATE, 1_000.0);
     let (throttle_ms, bytes) = fetch(&mut host, id);
     assert_eq!(throttle_ms, 0);
     assert!(bytes > 6_000);
@@ -141,11 +141,11 @@ fn fetch_over_quota_is_empty_and_uncharged() {
 
 #[test]
 fn batch_larger_than_the_quota_is_delivered() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     assert_eq!(produce(&mut host, id, 1, 60_000), Some(0));
-    limit(&mut host, false, CONSUMER_BYTE_RATE, 1_000.0);
+    set_quota(&mut host, false, CONSUMER_BYTE_RATE, 1_000.0);
     let (throttle_ms, bytes) = fetch(&mut host, id);
     assert!(bytes > 60_000, "the consumer must progress despite a window of 10,000 bytes");
     assert!((50_000..52_000).contains(&throttle_ms), "{throttle_ms}: expected 60 s minus the window");
@@ -156,39 +156,39 @@ fn batch_larger_than_the_quota_is_delivered() {
 
 #[test]
 fn quota_applies_across_shards() {
-    let mut host = Host::with_shards(3, |_| {});
+    let mut host = TestBroker::with_shards(3, |_| {});
     host.create_topic("t", 1, &[]);
-    let (here, there) = (host.open(1), host.open(on_shard(2, 1)));
-    limit(&mut host, false, PRODUCER_BYTE_RATE, 1_000.0);
-    assert_eq!(produce(&mut host, here, 1, 7_000), Some(0));
-    assert_eq!(produce(&mut host, there, 1, 7_000), Some(0), "usage has not been exchanged yet");
+    let (first, second) = (host.open(1), host.open(on_shard(2, 1)));
+    set_quota(&mut host, false, PRODUCER_BYTE_RATE, 1_000.0);
+    assert_eq!(produce(&mut host, first, 1, 7_000), Some(0));
+    assert_eq!(produce(&mut host, second, 1, 7_000), Some(0), "usage has not been exchanged yet");
     host.advance_ms(100);
-    let throttle_ms = produce(&mut host, there, 1, 10).unwrap();
+    let throttle_ms = produce(&mut host, second, 1, 10).unwrap();
     assert!((4_000..5_000).contains(&throttle_ms), "{throttle_ms}");
-    let throttle_ms = produce(&mut host, here, 1, 10).unwrap();
+    let throttle_ms = produce(&mut host, first, 1, 10).unwrap();
     assert!((4_000..5_000).contains(&throttle_ms), "{throttle_ms}");
 }
 
 #[test]
 fn request_quota_sets_throttle_time() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
-    limit(&mut host, false, REQUEST_PERCENTAGE, 1.0);
-    let describe = |host: &mut Host| {
-        let reply = host.ask(id, 1, &DescribeClusterRequest { endpoint_type: 1, ..Default::default() });
+    set_quota(&mut host, false, REQUEST_PERCENTAGE, 1.0);
+    let describe = |host: &mut TestBroker| {
+        let reply = host.round_trip(id, 1, &DescribeClusterRequest { endpoint_type: 1, ..Default::default() });
         let response: DescribeClusterResponse<'_> = decode(ApiKey::DescribeCluster, 1, &reply);
         assert_eq!(response.error_code, ErrorCode::NONE);
         response.throttle_time_ms
     };
     assert_eq!(describe(&mut host), 0);
-    host.took(Micros(90_000));
+    host.record_elapsed(Micros(90_000));
     assert_eq!(describe(&mut host), 0);
-    host.took(Micros(60_000));
+    host.record_elapsed(Micros(60_000));
     assert_eq!(describe(&mut host), 1_000, "a window at most");
     assert!(host.paused.contains(&id));
     host.advance_ms(1_000);
     let request = ApiVersionsRequest { client_software_name: "a", client_software_version: "1", ..Default::default() };
-    let reply = host.ask(id, 4, &request);
+    let reply = host.round_trip(id, 4, &request);
     let response: ApiVersionsResponse<'_> = decode(ApiKey::ApiVersions, 4, &reply);
     assert_eq!(response.throttle_time_ms, 0, "the field is not first in this response");
     assert!(host.paused.contains(&id), "the connection is still throttled");
@@ -196,10 +196,10 @@ fn request_quota_sets_throttle_time() {
 
 #[test]
 fn request_time_is_charged_on_every_shard() {
-    let mut host = Host::with_shards(2, |_| {});
+    let mut host = TestBroker::with_shards(2, |_| {});
     host.create_topic("t", 8, &[]);
     let id = host.open(on_shard(1, 1));
-    limit(&mut host, false, REQUEST_PERCENTAGE, 1.0);
+    set_quota(&mut host, false, REQUEST_PERCENTAGE, 1.0);
     let records = batch(&["x"]);
     let partitions: Vec<_> = (0..8).map(|index| PartitionProduceData { index, records: Some(&records) }).collect();
     let topics = [TopicProduceData { name: "t", partition_data: (&partitions).into(), ..Default::default() }];
@@ -210,9 +210,9 @@ fn request_time_is_charged_on_every_shard() {
     );
     host.commit();
     assert!(host.try_reply(id).is_some());
-    host.took(Micros(500_000));
+    host.record_elapsed(Micros(500_000));
     host.advance_ms(100);
-    let reply = host.ask(id, 1, &DescribeClusterRequest { endpoint_type: 1, ..Default::default() });
+    let reply = host.round_trip(id, 1, &DescribeClusterRequest { endpoint_type: 1, ..Default::default() });
     let response: DescribeClusterResponse<'_> = decode(ApiKey::DescribeCluster, 1, &reply);
     assert_eq!(response.throttle_time_ms, 1_000, "the sub-request on shard 0 took 500 ms");
 }
@@ -220,10 +220,10 @@ fn request_time_is_charged_on_every_shard() {
 #[test]
 fn mutation_quota_rejects_or_throttles() {
     for shards in [1, 3] {
-        let mut host = Host::with_shards(shards, |_| {});
+        let mut host = TestBroker::with_shards(shards, |_| {});
         let id = host.open(on_shard(shards as u16 - 1, 1));
-        limit(&mut host, false, CONTROLLER_MUTATION_RATE, 1.0);
-        let create = |host: &mut Host, version: i16, name: &str, num_partitions: i32| {
+        set_quota(&mut host, false, CONTROLLER_MUTATION_RATE, 1.0);
+        let create = |host: &mut TestBroker, version: i16, name: &str, num_partitions: i32| {
             let topics = [CreatableTopic { name, num_partitions, replication_factor: 1, ..Default::default() }];
             let request = CreateTopicsRequest { topics: (&topics).into(), timeout_ms: 5_000, validate_only: false };
             host.send(id, version, &request);
@@ -265,7 +265,7 @@ fn mutation_quota_rejects_or_throttles() {
 
 #[test]
 fn connection_rate_quotas_reach_the_reactor() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let set = |name: QuotaName, value: f64| MetadataRecord::ClientQuota {
         entity: QuotaEntity { ip: Some(name), ..Default::default() },
         key: CONNECTION_CREATION_RATE.to_string(),
@@ -290,9 +290,12 @@ fn advertises_telemetry(version: i16, reply: &[u8]) -> bool {
 
 #[test]
 fn clients_push_subscribed_metrics() {
-    let mut host = Host::with_shards(2, |_| {});
+    let mut host = TestBroker::with_shards(2, |_| {});
     let id = host.open(on_shard(1, 1));
-    assert!(!advertises_telemetry(0, &host.ask(id, 0, &ApiVersionsRequest::default())), "there is no subscription");
+    assert!(
+        !advertises_telemetry(0, &host.round_trip(id, 0, &ApiVersionsRequest::default())),
+        "there is no subscription"
+    );
     let set = |key: &str, value: &str| MetadataRecord::ResourceConfig {
         resource: ConfigResource::ClientMetrics("m".to_string()),
         key: key.to_string(),
@@ -308,11 +311,11 @@ fn clients_push_subscribed_metrics() {
     let id = host.open(on_shard(1, 1));
     let names =
         ApiVersionsRequest { client_software_name: "library", client_software_version: "2", ..Default::default() };
-    assert!(advertises_telemetry(3, &host.ask(id, 3, &names)));
-    let subscribe = |host: &mut Host,
+    assert!(advertises_telemetry(3, &host.round_trip(id, 3, &names)));
+    let subscribe = |host: &mut TestBroker,
                      instance: ClientInstanceId|
      -> (ErrorCode, ClientInstanceId, i32, Vec<alloc::string::String>) {
-        let reply = host.ask(id, 0, &GetTelemetrySubscriptionsRequest { client_instance_id: instance });
+        let reply = host.round_trip(id, 0, &GetTelemetrySubscriptionsRequest { client_instance_id: instance });
         let response: GetTelemetrySubscriptionsResponse<'_> = decode(ApiKey::GetTelemetrySubscriptions, 0, &reply);
         let metrics = response.requested_metrics.iter().map(ToString::to_string).collect();
         (response.error_code, response.client_instance_id, response.subscription_id, metrics)
@@ -320,22 +323,23 @@ fn clients_push_subscribed_metrics() {
     let (error, instance, subscription_id, metrics) = subscribe(&mut host, ClientInstanceId::ZERO);
     assert_eq!((error, metrics), (ErrorCode::NONE, ["a.".to_string()].into()));
     assert_eq!(subscribe(&mut host, instance).0, ErrorCode::THROTTLING_QUOTA_EXCEEDED);
-    let push = |host: &mut Host, metrics: &[u8]| {
+    let push = |host: &mut TestBroker, metrics: &[u8]| {
         let request =
             PushTelemetryRequest { client_instance_id: instance, subscription_id, metrics, ..Default::default() };
-        let reply = host.ask(id, 0, &request);
+        let reply = host.round_trip(id, 0, &request);
         let response: PushTelemetryResponse = decode(ApiKey::PushTelemetry, 0, &reply);
         response.error_code
     };
     // One metric, named "a.b", without a value.
     assert_eq!(push(&mut host, &[10, 9, 18, 7, 18, 5, 10, 3, b'a', b'.', b'b']), ErrorCode::NONE);
-    let said = host.messages.iter().filter(|(_, said)| said.contains("a.b") && said.contains("library 2")).count();
-    assert_eq!(said, 1, "{:?}", host.messages);
+    let logged =
+        host.messages.iter().filter(|(_, logged)| logged.contains("a.b") && logged.contains("library 2")).count();
+    assert_eq!(logged, 1, "{:?}", host.messages);
     host.advance_ms(1_000);
     assert_eq!(push(&mut host, b"nonsense"), ErrorCode::INVALID_RECORD);
     host.disconnect(id);
     let id = host.open(on_shard(1, 1));
-    let reply = host.ask(id, 0, &GetTelemetrySubscriptionsRequest { client_instance_id: instance });
+    let reply = host.round_trip(id, 0, &GetTelemetrySubscriptionsRequest { client_instance_id: instance });
     let response: GetTelemetrySubscriptionsResponse<'_> = decode(ApiKey::GetTelemetrySubscriptions, 0, &reply);
     assert_eq!((response.error_code, response.client_instance_id), (ErrorCode::NONE, instance), "it keeps its id");
     assert!(response.requested_metrics.is_empty(), "its software is not known on this connection");

@@ -8,15 +8,15 @@ use corelog_wire::record_batch;
 use super::*;
 
 /// Starts a broker whose topic has five sealed single-batch segments and an active one.
-fn host(reads: &str) -> Host {
-    let mut host = Host::with(|config| config.set("corelog.segment.reads", reads).unwrap());
+fn host(reads: &str) -> TestBroker {
+    let mut host = TestBroker::with(|config| config.set("corelog.segment.reads", reads).unwrap());
     host.create_topic("t", 1, &[SMALL_SEGMENTS]);
     fill(&mut host, "t");
     host.restart();
     host
 }
 
-fn fill(host: &mut Host, topic: &str) {
+fn fill(host: &mut TestBroker, topic: &str) {
     let id = host.open(99);
     for _ in 0..3 {
         produce(host, id, topic, &["a", "b"]);
@@ -33,13 +33,13 @@ fn error_and_records(reply: &[u8]) -> (ErrorCode, Vec<u8>) {
 }
 
 /// Fetches from `offset` and returns the error code and the records.
-fn records(host: &mut Host, id: ConnectionId, offset: i64) -> (ErrorCode, Vec<u8>) {
+fn records(host: &mut TestBroker, id: ConnectionId, offset: i64) -> (ErrorCode, Vec<u8>) {
     fetch(host, id, "t", offset, 1, 0);
     host.commit();
     error_and_records(&host.reply(id))
 }
 
-fn segment_path(host: &Host, base_offset: i64) -> String {
+fn segment_path(host: &TestBroker, base_offset: i64) -> String {
     let name = format!("{base_offset:020}.log");
     host.paths().find(|path| path.ends_with(&name)).unwrap().into()
 }
@@ -59,11 +59,11 @@ fn spliced_responses_match_direct_reads() {
         }
     }
     assert!(seen >= 9);
-    assert_eq!(direct.from_files, 0);
-    assert!(splice.from_files > 0);
+    assert_eq!(direct.spliced_bytes, 0);
+    assert!(splice.spliced_bytes > 0);
     for mut host in [direct, splice] {
         assert_eq!(host.open_segments(), 0);
-        assert!(is_at_rest(&mut host));
+        assert!(is_quiescent(&mut host));
     }
 }
 
@@ -91,7 +91,7 @@ fn memory_and_files_are_joined_in_order() {
         record_batch::batches(records.as_slice().unwrap()).next().unwrap().unwrap().size()
     };
     assert_eq!((first(0), first(1), first(2)), (batch(&["in memory"]).len(), batch(&["a", "b"]).len(), first(0)));
-    assert!(host.from_files > 0);
+    assert!(host.spliced_bytes > 0);
     assert_eq!(host.open_segments(), 0);
 }
 
@@ -106,25 +106,25 @@ fn one_spliced_response_per_connection() {
     for _ in 0..3 {
         host.commit();
         host.reply(id);
-        let sent = host.from_files;
+        let sent = host.spliced_bytes;
         host.commit();
-        assert_eq!((host.try_reply(id), host.from_files), (None, sent), "the previous response has not drained");
+        assert_eq!((host.try_reply(id), host.spliced_bytes), (None, sent), "the previous response has not drained");
         host.drain(id);
     }
-    assert!(is_at_rest(&mut host));
+    assert!(is_quiescent(&mut host));
     assert_eq!(host.open_segments(), 0);
 }
 
 #[test]
 fn falls_back_to_memory_at_the_connection_limit() {
     let mut host = host("splice");
-    let count = limits::LENDING_CONNECTIONS_MAX as u64;
-    let ask = |host: &mut Host, number: u64| {
+    let count = limits::SPLICING_CONNECTIONS_MAX as u64;
+    let ask = |host: &mut TestBroker, number: u64| {
         let id = host.open(number);
-        let before = host.from_files;
+        let before = host.spliced_bytes;
         host.slow.insert(id);
         assert!(!records(host, id, 0).1.is_empty());
-        (id, host.from_files > before)
+        (id, host.spliced_bytes > before)
     };
     for number in 1..=count {
         assert!(ask(&mut host, number).1);
@@ -146,8 +146,8 @@ fn falls_back_to_memory_at_the_connection_limit() {
 
 #[test]
 fn files_per_response_are_bounded() {
-    let mut host = Host::with(|config| config.set("corelog.segment.reads", "splice").unwrap());
-    let names: Vec<String> = (0..limits::LENT_FILES_PER_ANSWER_MAX + 3).map(|index| format!("t{index}")).collect();
+    let mut host = TestBroker::with(|config| config.set("corelog.segment.reads", "splice").unwrap());
+    let names: Vec<String> = (0..limits::SPLICED_FILES_PER_RESPONSE_MAX + 3).map(|index| format!("t{index}")).collect();
     for name in &names {
         host.create_topic(name, 1, &[SMALL_SEGMENTS]);
         fill(&mut host, name);
@@ -170,7 +170,7 @@ fn files_per_response_are_bounded() {
     for topic in response.responses {
         assert_eq!(topic.partitions.first().unwrap().records.unwrap().len(), size);
     }
-    assert_eq!(host.from_files, limits::LENT_FILES_PER_ANSWER_MAX * size);
+    assert_eq!(host.spliced_bytes, limits::SPLICED_FILES_PER_RESPONSE_MAX * size);
     assert_eq!(host.open_segments(), 0);
 }
 
@@ -184,7 +184,7 @@ fn disconnect_closes_files() {
     assert_eq!((host.server().size(), host.open_segments()), ((0, 0, 0, 0), 0));
     let id = host.open(1);
     assert!(!records(&mut host, id, 0).1.is_empty());
-    assert!(host.from_files > 0);
+    assert!(host.spliced_bytes > 0);
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn topic_deletion_closes_files() {
     host.commit();
     assert_eq!(error_and_records(&host.reply(id)), (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, vec![]));
     assert_eq!(host.open_segments(), 0);
-    assert!(is_at_rest(&mut host));
+    assert!(is_quiescent(&mut host));
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn read_error_closes_files() {
     assert_eq!(error_and_records(&host.reply(id)).0, ErrorCode::KAFKA_STORAGE_ERROR);
     host.commit();
     assert_eq!(host.open_segments(), 0);
-    assert!(is_at_rest(&mut host));
+    assert!(is_quiescent(&mut host));
 }
 
 #[test]

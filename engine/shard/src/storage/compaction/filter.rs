@@ -3,40 +3,42 @@
 //! The latest record of each key is retained, unless it is a tombstone past its delete horizon (KIP-534). So are
 //! records beyond the offset map. Offsets never change.
 
-use crate::storage::compaction::offset_map::Keys;
+use crate::storage::compaction::offset_map::OffsetMap;
 use crate::types::Offset;
 use alloc::vec::Vec;
-use corelog_wire::record_batch::{Compacted, HEADER_LEN, Record, RecordBatch, RecordsError, emptied};
+use corelog_wire::record_batch::{
+    CompactedBatchBuilder, HEADER_LEN, Record, RecordBatch, RecordsError, without_records,
+};
 
 /// Inputs to the filter other than the batch and the offset map.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Circumstances {
+pub(super) struct FilterContext {
     /// Wall-clock start time of the compaction.
     pub(super) now_ms: i64,
     /// `delete.retention.ms`.
     pub(super) delete_retention_ms: i64,
     /// The batch is aborted data, or a transaction marker whose data is gone.
-    pub(super) is_void: bool,
+    pub(super) is_discardable: bool,
     /// Retain the header even without records: this is the last batch of its producer or of the cleaned range.
-    pub(super) is_needed: bool,
+    pub(super) keep_header: bool,
 }
 
 /// The result of filtering a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// Drop the batch.
-    Gone,
+    Dropped,
     /// Copy the batch unmodified.
-    Unchanged(Newest),
+    Unchanged(MaxTimestamp),
     /// Write this uncompressed batch, after recompressing it with the original codec.
-    Changed(Vec<u8>, Newest),
+    Changed(Vec<u8>, MaxTimestamp),
     /// Write only this header.
     Emptied([u8; HEADER_LEN]),
 }
 
 /// The first retained record with the largest timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Newest {
+pub(super) struct MaxTimestamp {
     pub(super) timestamp_ms: i64,
     pub(super) offset: Offset,
 }
@@ -48,58 +50,59 @@ pub(super) struct Newest {
 pub(super) fn filter(
     batch: &RecordBatch<'_>,
     payload: &[u8],
-    keys: &Keys,
-    known: Circumstances,
+    keys: &OffsetMap,
+    context: FilterContext,
 ) -> Result<Outcome, RecordsError> {
     let is_control = batch.attributes().is_control();
     let horizon_ms = batch.attributes().has_delete_horizon().then(|| batch.base_timestamp());
-    let is_over = horizon_ms.is_some_and(|at_ms| at_ms <= known.now_ms);
+    let is_expired = horizon_ms.is_some_and(|at_ms| at_ms <= context.now_ms);
     // One byte per record, since a batch may hold a million.
     let mut kept: Vec<bool> = Vec::new();
     let mut has_tombstones = false;
-    let mut newest: Option<Newest> = None;
+    let mut newest: Option<MaxTimestamp> = None;
     for record in batch.records(payload) {
         let record = record?;
         // Retain records beyond the offset map: a tombstone there may still shadow earlier values.
-        let is_compared = Offset(record.offset) <= keys.latest();
-        let stays = match (is_control, known.is_void) {
-            (true, is_void) => !(is_void && is_over),
+        let is_mapped = Offset(record.offset) <= keys.latest();
+        let retain = match (is_control, context.is_discardable) {
+            (true, is_discardable) => !(is_discardable && is_expired),
             (false, true) => false,
-            (false, false) => !is_compared || is_newest(&record, keys) && (record.value.is_some() || !is_over),
+            (false, false) => !is_mapped || is_newest(&record, keys) && (record.value.is_some() || !is_expired),
         };
-        kept.push(stays);
-        if !stays {
+        kept.push(retain);
+        if !retain {
             continue;
         }
         has_tombstones |= record.value.is_none();
         if newest.is_none_or(|newest| newest.timestamp_ms < record.timestamp) {
-            newest = Some(Newest { timestamp_ms: record.timestamp, offset: Offset(record.offset) });
+            newest = Some(MaxTimestamp { timestamp_ms: record.timestamp, offset: Offset(record.offset) });
         }
     }
     let Some(newest) = newest else {
-        return Ok(match (known.is_needed, kept.is_empty()) {
-            (false, _) => Outcome::Gone,
+        return Ok(match (context.keep_header, kept.is_empty()) {
+            (false, _) => Outcome::Dropped,
             // It was emptied before.
-            (true, true) => Outcome::Unchanged(Newest { timestamp_ms: -1, offset: Offset::NONE }),
-            (true, false) => Outcome::Emptied(emptied(batch)),
+            (true, true) => Outcome::Unchanged(MaxTimestamp { timestamp_ms: -1, offset: Offset::NONE }),
+            (true, false) => Outcome::Emptied(without_records(batch)),
         });
     };
     // The delete horizon starts once a tombstone's earlier values, or a marker's data, have been removed.
-    let expires = has_tombstones && Offset(batch.last_offset()) <= keys.latest() || is_control && known.is_void;
-    let set_horizon_ms = known.now_ms.saturating_add(known.delete_retention_ms);
+    let expires =
+        has_tombstones && Offset(batch.last_offset()) <= keys.latest() || is_control && context.is_discardable;
+    let set_horizon_ms = context.now_ms.saturating_add(context.delete_retention_ms);
     let new_horizon_ms = (expires && horizon_ms.is_none()).then_some(set_horizon_ms);
-    if kept.iter().all(|stays| *stays) && new_horizon_ms.is_none() {
+    if kept.iter().all(|retain| *retain) && new_horizon_ms.is_none() {
         return Ok(Outcome::Unchanged(newest));
     }
-    let mut compacted = Compacted::new(batch, new_horizon_ms.or(horizon_ms));
-    for (record, _) in batch.records(payload).zip(kept).filter(|(_, stays)| *stays) {
+    let mut compacted = CompactedBatchBuilder::new(batch, new_horizon_ms.or(horizon_ms));
+    for (record, _) in batch.records(payload).zip(kept).filter(|(_, retain)| *retain) {
         compacted.keep(batch, &record?);
     }
     Ok(Outcome::Changed(compacted.finish(batch), newest))
 }
 
 /// Returns whether this is the latest record of its key. Records without a key are dropped.
-fn is_newest(record: &Record<'_>, keys: &Keys) -> bool {
+fn is_newest(record: &Record<'_>, keys: &OffsetMap) -> bool {
     record.key.is_some_and(|key| keys.newest(key).is_none_or(|newest| newest <= Offset(record.offset)))
 }
 
@@ -110,8 +113,8 @@ mod tests {
 
     const NOW: i64 = 1_000_000;
 
-    const PLAIN: Circumstances =
-        Circumstances { now_ms: NOW, delete_retention_ms: 500, is_void: false, is_needed: false };
+    const PLAIN: FilterContext =
+        FilterContext { now_ms: NOW, delete_retention_ms: 500, is_discardable: false, keep_header: false };
 
     /// A batch at offset 10 with these keys; those that are `true` have a value.
     fn batch(records: &[(Option<&str>, bool)]) -> Vec<u8> {
@@ -125,9 +128,9 @@ mod tests {
     }
 
     /// Builds an offset map that is complete up to `latest`.
-    fn keys(noted: &[(&str, i64)], latest: i64) -> Keys {
-        let mut keys = Keys::new(10, 1 << 20, 900_000_000, Offset(0), (3, 4));
-        while keys.make_room(usize::MAX) > 0 {}
+    fn keys(noted: &[(&str, i64)], latest: i64) -> OffsetMap {
+        let mut keys = OffsetMap::new(10, 1 << 20, 900_000_000, Offset(0), (3, 4));
+        while keys.initialize(usize::MAX) > 0 {}
         let mut noted = noted.to_vec();
         noted.sort_by_key(|(_, offset)| *offset);
         for (key, offset) in noted {
@@ -144,9 +147,9 @@ mod tests {
         batch.records(batch.payload()).map(|record| record.unwrap().offset).collect()
     }
 
-    fn run(bytes: &[u8], keys: &Keys, known: Circumstances) -> Outcome {
+    fn run(bytes: &[u8], keys: &OffsetMap, context: FilterContext) -> Outcome {
         let (batch, _) = RecordBatch::split_from(bytes).unwrap();
-        filter(&batch, batch.payload(), keys, known).unwrap()
+        filter(&batch, batch.payload(), keys, context).unwrap()
     }
 
     #[test]
@@ -157,7 +160,7 @@ mod tests {
         let Outcome::Changed(made, newest) = outcome else { unreachable!() };
         let (after, _) = RecordBatch::split_from(&made).unwrap();
         assert_eq!((after.base_offset(), after.last_offset(), after.last_sequence()), (10, 14, 11));
-        assert_eq!(newest, Newest { timestamp_ms: NOW - 96, offset: Offset(13) });
+        assert_eq!(newest, MaxTimestamp { timestamp_ms: NOW - 96, offset: Offset(13) });
         assert_eq!(after.max_timestamp(), NOW - 96);
         // Records beyond the offset map are retained.
         assert_eq!(offsets(&run(&bytes, &keys(&[("a", 10), ("b", 11)], 12), PLAIN)), [10, 11, 13, 14]);
@@ -168,11 +171,11 @@ mod tests {
     fn drops_empty_batch_unless_header_is_needed() {
         let bytes = batch(&[(Some("a"), true), (Some("b"), true)]);
         let all = keys(&[("a", 20), ("b", 21)], 30);
-        assert_eq!(run(&bytes, &all, PLAIN), Outcome::Gone);
-        let needed = Circumstances { is_needed: true, ..PLAIN };
+        assert_eq!(run(&bytes, &all, PLAIN), Outcome::Dropped);
+        let needed = FilterContext { keep_header: true, ..PLAIN };
         let Outcome::Emptied(header) = run(&bytes, &all, needed) else { panic!("its header stays") };
-        assert!(matches!(run(&header, &all, needed), Outcome::Unchanged(Newest { offset: Offset::NONE, .. })));
-        assert_eq!(run(&header, &all, PLAIN), Outcome::Gone);
+        assert!(matches!(run(&header, &all, needed), Outcome::Unchanged(MaxTimestamp { offset: Offset::NONE, .. })));
+        assert_eq!(run(&header, &all, PLAIN), Outcome::Dropped);
     }
 
     #[test]
@@ -185,14 +188,14 @@ mod tests {
         let (view, _) = RecordBatch::split_from(&marked).unwrap();
         assert!(view.attributes().has_delete_horizon());
         assert_eq!((view.base_timestamp(), view.max_timestamp()), (NOW + 500, NOW - 97));
-        let at = |now_ms| run(&marked, &map, Circumstances { now_ms, ..PLAIN });
+        let at = |now_ms| run(&marked, &map, FilterContext { now_ms, ..PLAIN });
         assert!(matches!(at(NOW + 499), Outcome::Unchanged(_)), "the horizon is set once");
         assert_eq!(offsets(&at(NOW + 500)), [11]);
         let Outcome::Changed(rest, _) = at(NOW + 500) else { unreachable!() };
         let (view, _) = RecordBatch::split_from(&rest).unwrap();
         assert_eq!((view.attributes().has_delete_horizon(), view.base_timestamp()), (true, NOW + 500));
         let newer = keys(&[("a", 25), ("b", 26)], 30);
-        assert_eq!(run(&marked, &newer, PLAIN), Outcome::Gone);
+        assert_eq!(run(&marked, &newer, PLAIN), Outcome::Dropped);
     }
 
     #[test]
@@ -202,7 +205,7 @@ mod tests {
         let Outcome::Changed(marked, _) = run(&bytes, &keys(&[("a", 10), ("b", 11)], 11), PLAIN) else {
             panic!("expected a delete horizon")
         };
-        let late = Circumstances { now_ms: NOW + 500, ..PLAIN };
+        let late = FilterContext { now_ms: NOW + 500, ..PLAIN };
         assert!(matches!(run(&marked, &keys(&[("a", 10)], 10), late), Outcome::Unchanged(_)), "nor is it now");
         assert_eq!(offsets(&run(&marked, &keys(&[], 11), late)), [10]);
     }
@@ -212,16 +215,16 @@ mod tests {
         let bytes = end_transaction_marker(ControlType::Commit, 4, 0, 1, NOW - 5);
         let map = keys(&[], 30);
         assert!(matches!(run(&bytes, &map, PLAIN), Outcome::Unchanged(_)), "its data is there");
-        let void = Circumstances { is_void: true, ..PLAIN };
+        let void = FilterContext { is_discardable: true, ..PLAIN };
         let Outcome::Changed(marked, _) = run(&bytes, &map, void) else { panic!("expected a delete horizon") };
         let (view, _) = RecordBatch::split_from(&marked).unwrap();
         assert!(view.attributes().is_control() && view.attributes().has_delete_horizon());
-        let at = |now_ms, is_needed| run(&marked, &map, Circumstances { now_ms, is_needed, ..void });
+        let at = |now_ms, keep_header| run(&marked, &map, FilterContext { now_ms, keep_header, ..void });
         assert!(matches!(at(NOW + 499, false), Outcome::Unchanged(_)));
-        assert_eq!(at(NOW + 500, false), Outcome::Gone);
+        assert_eq!(at(NOW + 500, false), Outcome::Dropped);
         assert!(matches!(at(NOW + 500, true), Outcome::Emptied(_)));
         let aborted = batch(&[(Some("a"), true)]);
-        assert_eq!(run(&aborted, &keys(&[("a", 10)], 30), void), Outcome::Gone, "data that was aborted");
+        assert_eq!(run(&aborted, &keys(&[("a", 10)], 30), void), Outcome::Dropped, "data that was aborted");
     }
 
     #[test]

@@ -1,18 +1,18 @@
 //! State machine of one compaction job: map keys, copy surviving records, journal the replacement, swap files.
 
 use crate::io::{FileId, IoError, IoResult, LogLevel, Step, StorageTask};
-use crate::storage::compaction::filter::{Circumstances, Newest, Outcome};
-use crate::storage::compaction::offset_map::Keys;
+use crate::storage::compaction::filter::{FilterContext, MaxTimestamp, Outcome};
+use crate::storage::compaction::offset_map::OffsetMap;
 use crate::storage::compaction::output::Output;
 use crate::storage::compaction::replacement::Replacement;
 use crate::storage::compaction::source::{Next, Source};
 use crate::storage::compaction::transactions::Transactions;
 use crate::storage::compaction::{CompactionContext, Pacer, RETRY_DELAY, filter, replacement, selection};
 use crate::storage::journal::{EntryKind, NewEntry};
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::read::ReadContext;
 use crate::storage::submit::{Io, opened_files};
-use crate::storage::writeback::is_retried;
+use crate::storage::writeback::is_retriable;
 use crate::storage::{Durability, PartitionId, StorageError};
 use crate::types::{Instant, Now, Offset};
 use alloc::boxed::Box;
@@ -36,7 +36,7 @@ pub(super) struct Job {
     pub(super) first_dirty: Offset,
     /// End offset of the last cleanable segment.
     pub(super) bound: Offset,
-    pub(super) keys: Keys,
+    pub(super) keys: OffsetMap,
     pub(super) transactions: Transactions,
     pub(super) source: Source,
     /// Remaining groups of source segments. The first is in progress.
@@ -60,16 +60,16 @@ pub(super) enum Stage {
     Written(Output),
     /// The replacement is journaled and the job holds the partition's slot. `done` counts swap steps that succeeded in
     /// earlier attempts.
-    Announced { sequence: u64, replacement: Replacement, gone: Vec<Offset>, done: usize },
+    Journaled { sequence: u64, replacement: Replacement, sources: Vec<Offset>, done: usize },
     /// The renames and removals are in flight.
-    Switching { sequence: u64, replacement: Replacement, gone: Vec<Offset>, done: usize },
+    Swapping { sequence: u64, replacement: Replacement, sources: Vec<Offset>, done: usize },
 }
 
 /// A filtered batch being recompressed.
 pub(super) struct Encoding {
     pub(super) plain: Vec<u8>,
     pub(super) work: Reencoding,
-    pub(super) newest: Newest,
+    pub(super) newest: MaxTimestamp,
 }
 
 impl core::fmt::Debug for Encoding {
@@ -79,17 +79,17 @@ impl core::fmt::Debug for Encoding {
 }
 
 /// The result of one step.
-pub(super) enum Turn {
+pub(super) enum StepResult {
     /// Waiting for a completion or a later poll.
     Wait,
     /// Ready for the next step.
-    On,
+    Continue,
     /// Compacted as far as the offset map reached.
     Complete,
     /// Aborted; retried after the backoff.
-    GivenUp,
+    Aborted,
     /// Failed for the given reason; the partition becomes uncleanable.
-    Impossible(String),
+    Failed(String),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -109,35 +109,35 @@ impl Job {
         budget: &mut isize,
         pacer: &mut Pacer,
         cx: &mut CompactionContext<'_>,
-    ) -> Turn {
+    ) -> StepResult {
         match &self.stage {
-            Stage::Announced { .. } => return self.switch_segments(now, pacer, cx),
-            Stage::Switching { .. } | Stage::Writing { .. } => return Turn::Wait,
-            _ if self.source.reading.is_some() => return Turn::Wait,
+            Stage::Journaled { .. } => return self.swap_segments(now, pacer, cx),
+            Stage::Swapping { .. } | Stage::Writing { .. } => return StepResult::Wait,
+            _ if self.source.reading.is_some() => return StepResult::Wait,
             _ => {}
         }
         let stopping = cx.slots.is_stopping;
-        let may_go_on = |p: &&Partition| p.config.cleanup_policy.compact && !stopping;
+        let may_continue = |p: &&PartitionLog| p.config.cleanup_policy.compact && !stopping;
         let enabled = pacer.config.is_enabled;
-        let p = cx.partitions.get(self.id).filter(may_go_on).filter(|_| enabled);
-        let Some(p) = p else { return Turn::GivenUp };
+        let p = cx.partitions.get(self.id).filter(may_continue).filter(|_| enabled);
+        let Some(p) = p else { return StepResult::Aborted };
         if let Some(at) = pacer.throttle.wait_until(now.monotonic) {
-            pacer.again(at);
-            return Turn::Wait;
+            pacer.wake_at(at);
+            return StepResult::Wait;
         }
         if *budget <= 0 {
-            pacer.again(Instant::ZERO);
-            return Turn::Wait;
+            pacer.wake_at(Instant::ZERO);
+            return StepResult::Wait;
         }
         match &mut self.stage {
             Stage::Mapping => {
-                let made = self.keys.make_room((*budget).unsigned_abs());
+                let made = self.keys.initialize((*budget).unsigned_abs());
                 if made > 0 {
                     *budget -= made as isize;
-                    return Turn::On;
+                    return StepResult::Continue;
                 }
             }
-            Stage::Written(_) => return self.announce(now, pacer, cx),
+            Stage::Written(_) => return self.journal_replacement(now, pacer, cx),
             Stage::Copying { output, encoding, .. } => {
                 if let Some(mut work) = encoding.take() {
                     let (batch, _) = RecordBatch::split_from(&work.plain).expect("the filter builds valid batches");
@@ -148,10 +148,10 @@ impl Job {
                     } else {
                         output.append(&work.work.finish(&batch), work.newest);
                     }
-                    return Turn::On;
+                    return StepResult::Continue;
                 }
                 if output.pending() as u64 >= pacer.chunk_bytes().max(cx.io.block as u64) {
-                    return self.write_cleaned(now, false, pacer, cx);
+                    return self.write_output(now, false, pacer, cx);
                 }
             }
             _ => {}
@@ -159,11 +159,11 @@ impl Job {
         let segment = p.segments.get(p.segment_of(self.source.segment));
         let Some(segment) = segment.filter(|s| s.base_offset == self.source.segment) else {
             // Retention deleted the segment.
-            return Turn::GivenUp;
+            return StepResult::Aborted;
         };
         match self.source.next(p, segment, pacer.chunk_bytes()) {
-            Next::Read(len) => self.read_to_clean(now, len, pacer, cx),
-            Next::Damaged(what) => Turn::Impossible(what),
+            Next::Read(len) => self.read_source(now, len, pacer, cx),
+            Next::Corrupt(reason) => StepResult::Failed(reason),
             Next::End => self.segment_ended(now, pacer, cx),
             Next::Batch(size) => {
                 let data = self.source.data.slice(..size);
@@ -175,28 +175,28 @@ impl Job {
                 match taken {
                     Ok((bytes, is_full)) => {
                         *budget -= bytes as isize;
-                        self.source.pass(&batch);
-                        if is_full { self.begin_copying(cx) } else { Turn::On }
+                        self.source.advance_past(&batch);
+                        if is_full { self.begin_copying(cx) } else { StepResult::Continue }
                     }
-                    Err(what) => Turn::Impossible(format!("the batch at offset {}: {what}", batch.base_offset())),
+                    Err(reason) => StepResult::Failed(format!("the batch at offset {}: {reason}", batch.base_offset())),
                 }
             }
         }
     }
 
-    fn read_to_clean(&mut self, now: Now, len: u64, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> Turn {
+    fn read_source(&mut self, now: Now, len: u64, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
         let p = &cx.partitions[self.id];
         let Source { segment, position, .. } = self.source;
         self.source
             .begin_read(len, cx.io.read(StorageTask::Compaction, p.segment_path(segment), position, position + len));
         self.bytes_read += len;
         pacer.stats.bytes_read += len;
-        pacer.throttle.note(len, pacer.config.bytes_per_second, now.monotonic);
-        Turn::Wait
+        pacer.throttle.charge(len, pacer.config.bytes_per_second, now.monotonic);
+        StepResult::Wait
     }
 
     /// Moves on to the next source segment or stage.
-    fn segment_ended(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> Turn {
+    fn segment_ended(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
         let p = &cx.partitions[self.id];
         match &mut self.stage {
             Stage::Mapping => {
@@ -206,50 +206,50 @@ impl Job {
                     Some(next) => self.source = Source::new(next.base_offset),
                     None => return self.begin_copying(cx),
                 }
-                Turn::On
+                StepResult::Continue
             }
             Stage::Copying { at, .. } => {
                 *at += 1;
                 match self.groups.front().and_then(|group| group.get(*at)) {
                     Some(&next) => self.source = Source::new(next),
-                    None => return self.write_cleaned(now, true, pacer, cx),
+                    None => return self.write_output(now, true, pacer, cx),
                 }
-                Turn::On
+                StepResult::Continue
             }
-            Stage::Writing { .. } | Stage::Written(_) | Stage::Announced { .. } | Stage::Switching { .. } => {
+            Stage::Writing { .. } | Stage::Written(_) | Stage::Journaled { .. } | Stage::Swapping { .. } => {
                 unreachable!("no segment is read in this stage")
             }
         }
     }
 
     /// Starts the copy phase once the offset map is complete or full.
-    fn begin_copying(&mut self, cx: &mut CompactionContext<'_>) -> Turn {
+    fn begin_copying(&mut self, cx: &mut CompactionContext<'_>) -> StepResult {
         let p = &cx.partitions[self.id];
         self.groups = selection::groups(p, self.keys.latest());
         self.transactions = Transactions::new(Vec::new());
         self.begin_group(cx)
     }
 
-    fn begin_group(&mut self, cx: &mut CompactionContext<'_>) -> Turn {
-        let Some(group) = self.groups.front() else { return Turn::Complete };
+    fn begin_group(&mut self, cx: &mut CompactionContext<'_>) -> StepResult {
+        let Some(group) = self.groups.front() else { return StepResult::Complete };
         let p = &cx.partitions[self.id];
         let find = |base: Offset| p.segments.iter().find(|s| s.base_offset == base);
         let Some(segments) = group.iter().map(|base| find(*base)).collect::<Option<Vec<_>>>() else {
-            return Turn::GivenUp;
+            return StepResult::Aborted;
         };
         let created_ms = segments.last().expect("a group is not empty").created_ms;
-        let number = cx.partitions[self.id].cleaning.next_number();
+        let number = cx.partitions[self.id].compaction.next_number();
         let output = Output::new(&cx.partitions[self.id], number, group[0], created_ms, cx.io.block);
         self.source = Source::new(group[0]);
         self.stage = Stage::Copying { output, at: 0, encoding: None };
-        Turn::On
+        StepResult::Continue
     }
 
     /// Writes the buffered output. With `last`, also finishes and syncs the segment.
-    fn write_cleaned(&mut self, now: Now, last: bool, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> Turn {
+    fn write_output(&mut self, now: Now, last: bool, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
         if cx.partitions[self.id].busy || !cx.slots.has_capacity() {
-            pacer.again(now.monotonic + RETRY_DELAY);
-            return Turn::Wait;
+            pacer.wake_at(now.monotonic + RETRY_DELAY);
+            return StepResult::Wait;
         }
         let Stage::Copying { mut output, at, .. } = core::mem::replace(&mut self.stage, Stage::Mapping) else {
             unreachable!("output is written only while copying")
@@ -257,14 +257,14 @@ impl Job {
         let p = &cx.partitions[self.id];
         let bytes = output.pending() as u64;
         // A job that started without room for its worst case leaves producers as much space as it has used.
-        let spared = if p.cleaning.lacked_room { 0 } else { output.segment.len };
+        let spared = if p.compaction.ran_out_of_space { 0 } else { output.segment.len };
         if cx.disk.available < bytes + spared || cx.write_back.is_out_of_space() {
             let message = format!("compaction of {}-{} postponed: not enough disk space", p.topic, p.index);
             cx.io.log(LogLevel::Warn, message);
             // Restore the stage so that the temporary files get removed.
             self.stage = Stage::Copying { output, at, encoding: None };
-            cx.partitions[self.id].cleaning.lacked_room = true;
-            return Turn::GivenUp;
+            cx.partitions[self.id].compaction.ran_out_of_space = true;
+            return StepResult::Aborted;
         }
         cx.disk.available -= bytes;
         let steps = match last {
@@ -277,22 +277,22 @@ impl Job {
         };
         self.bytes_written += bytes;
         pacer.stats.bytes_written += bytes;
-        pacer.throttle.note(bytes, pacer.config.bytes_per_second, now.monotonic);
+        pacer.throttle.charge(bytes, pacer.config.bytes_per_second, now.monotonic);
         cx.slots.acquire(&mut cx.partitions[self.id]);
         self.writing = Some(submit_write(bytes, steps, cx));
         self.stage = Stage::Writing { output, at, last };
-        Turn::Wait
+        StepResult::Wait
     }
 
     /// Journals the replacement once the output is durable, or discards an output identical to its source.
-    fn announce(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> Turn {
+    fn journal_replacement(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
         let Stage::Written(output) = &self.stage else { unreachable!("`step` dispatches by stage") };
         let group = self.groups.front().expect("its segments were copied");
         let p = &cx.partitions[self.id];
         let bases: Vec<Offset> = p.segments.iter().map(|s| s.base_offset).collect();
-        let Some(at) = bases.iter().position(|base| *base == group[0]) else { return Turn::GivenUp };
+        let Some(at) = bases.iter().position(|base| *base == group[0]) else { return StepResult::Aborted };
         if !bases[at..].starts_with(group) {
-            return Turn::GivenUp;
+            return StepResult::Aborted;
         }
         if !output.is_changed && group.len() == 1 {
             let steps = replacement::removal_steps(p, output.segment.base_offset, output.number);
@@ -301,13 +301,13 @@ impl Job {
             return self.begin_group(cx);
         }
         let is_last = self.groups.len() == 1;
-        let first_dirty = if is_last { self.keys.latest() + 1 } else { p.cleaning.first_dirty };
+        let first_dirty = if is_last { self.keys.latest() + 1 } else { p.compaction.first_dirty };
         let replacement = Replacement::new(output.number, &output.segment, first_dirty);
         let payload = replacement.encode();
         let is_free = !p.busy && cx.slots.has_capacity();
         if !is_free || !cx.journal.has_reserve(payload.len()) || cx.write_back.is_before_checkpoint() {
-            pacer.again(now.monotonic + RETRY_DELAY);
-            return Turn::Wait;
+            pacer.wake_at(now.monotonic + RETRY_DELAY);
+            return StepResult::Wait;
         }
         let entry = NewEntry {
             kind: EntryKind::Replaced,
@@ -320,42 +320,42 @@ impl Job {
             segment_base_offset: replacement.segment.base_offset,
             payload_crc: crc32c::crc32c(&payload),
         };
-        let gone = group.clone();
+        let sources = group.clone();
         let placed = cx.journal.append(entry, &[&payload]);
         cx.write_back.track(placed.ordinal, self.id);
         cx.slots.acquire(&mut cx.partitions[self.id]);
-        self.stage = Stage::Announced { sequence: placed.sequence, replacement, gone, done: 0 };
-        Turn::Wait
+        self.stage = Stage::Journaled { sequence: placed.sequence, replacement, sources, done: 0 };
+        StepResult::Wait
     }
 
     /// Starts the file swap once the journal entry is durable.
-    fn switch_segments(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> Turn {
-        let Stage::Announced { sequence, replacement, gone, done } = &self.stage else {
+    fn swap_segments(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
+        let Stage::Journaled { sequence, replacement, sources, done } = &self.stage else {
             unreachable!("`step` dispatches by stage")
         };
         let Some(p) = cx.partitions.get_mut(self.id) else {
             // The topic was deleted. Unblock the removal of its directory.
             cx.slots.release(self.id, cx.partitions, cx.removals);
-            return Turn::GivenUp;
+            return StepResult::Aborted;
         };
         if *sequence > cx.journal.durable_sequence() {
-            return Turn::Wait;
+            return StepResult::Wait;
         }
         if now.monotonic < pacer.retry_at {
             let retry_at = pacer.retry_at;
-            pacer.again(retry_at);
-            return Turn::Wait;
+            pacer.wake_at(retry_at);
+            return StepResult::Wait;
         }
-        p.cleaning.switching = true;
-        p.cleaning.switches += 1;
-        let steps = replacement.steps(p, gone).split_off(*done);
-        for base in gone {
+        p.compaction.is_swapping = true;
+        p.compaction.file_generation += 1;
+        let steps = replacement.steps(p, sources).split_off(*done);
+        for base in sources {
             cx.reads.segment_removed(self.id, *base);
         }
         self.writing = Some(submit_write(0, steps, cx));
-        let (sequence, replacement, gone, done) = (*sequence, replacement.clone(), gone.clone(), *done);
-        self.stage = Stage::Switching { sequence, replacement, gone, done };
-        Turn::Wait
+        let (sequence, replacement, sources, done) = (*sequence, replacement.clone(), sources.clone(), *done);
+        self.stage = Stage::Swapping { sequence, replacement, sources, done };
+        StepResult::Wait
     }
 
     /// Installs the compacted segment in memory after the file swap.
@@ -365,8 +365,8 @@ impl Job {
         p.replace_segments(replacement).expect("the job held the partition's slot");
         // Cached batches have the byte positions of the old segments.
         p.tail.drop_before(replacement.segment.next_offset, &mut cx.tails.pool);
-        p.cleaning.switching = false;
-        p.cleaning.switches += 1;
+        p.compaction.is_swapping = false;
+        p.compaction.file_generation += 1;
         cx.tails.memory -= memory - p.tail.memory();
         cx.reads.segments_replaced(
             p,
@@ -381,7 +381,7 @@ impl Job {
         result: IoResult,
         pacer: &mut Pacer,
         cx: &mut CompactionContext<'_>,
-    ) -> Result<Turn, StorageError> {
+    ) -> Result<StepResult, StorageError> {
         let Some((bytes, opened)) = self.writing.take() else { return Ok(self.handle_read(result, cx)) };
         cx.slots.bytes_at_device -= bytes;
         if result.is_err() {
@@ -395,39 +395,43 @@ impl Job {
                 self.stage = stage;
                 return Ok(abort(&error, cx));
             }
-            (Stage::Switching { replacement, .. }, Ok(_)) => {
+            (Stage::Swapping { replacement, .. }, Ok(_)) => {
                 Self::segments_replaced(self.id, &replacement, cx);
                 self.groups.pop_front();
-                return Ok(if cx.partitions.get(self.id).is_some() { self.begin_group(cx) } else { Turn::GivenUp });
+                return Ok(if cx.partitions.get(self.id).is_some() {
+                    self.begin_group(cx)
+                } else {
+                    StepResult::Aborted
+                });
             }
-            (Stage::Switching { sequence, replacement, gone, done }, Err(error)) => {
-                if !is_retried(&error) {
+            (Stage::Swapping { sequence, replacement, sources, done }, Err(error)) => {
+                if !is_retriable(&error) {
                     return Err(StorageError::Io(error));
                 }
                 cx.io.log(LogLevel::Error, format!("{error}; retrying"));
-                let Some(p) = cx.partitions.get_mut(self.id) else { return Ok(Turn::GivenUp) };
+                let Some(p) = cx.partitions.get_mut(self.id) else { return Ok(StepResult::Aborted) };
                 cx.slots.acquire(p);
-                self.stage = Stage::Announced { sequence, replacement, gone, done: done + error.step };
+                self.stage = Stage::Journaled { sequence, replacement, sources, done: done + error.step };
                 pacer.retry_at = now.monotonic + RETRY_DELAY;
             }
-            (Stage::Mapping | Stage::Copying { .. } | Stage::Written(_) | Stage::Announced { .. }, _) => {
+            (Stage::Mapping | Stage::Copying { .. } | Stage::Written(_) | Stage::Journaled { .. }, _) => {
                 unreachable!("no write is in flight in this stage")
             }
         }
-        Ok(Turn::Wait)
+        Ok(StepResult::Wait)
     }
 
-    fn handle_read(&mut self, result: IoResult, cx: &mut CompactionContext<'_>) -> Turn {
+    fn handle_read(&mut self, result: IoResult, cx: &mut CompactionContext<'_>) -> StepResult {
         let file = self.source.reading.take().expect("a read is in flight");
         match result {
             Ok(read) => {
                 self.source.fill(&read.into_iter().next().unwrap_or_default(), cx.io.block as u64);
-                Turn::Wait
+                StepResult::Wait
             }
             Err(error) => {
                 cx.io.close([file]);
                 let exists = cx.partitions.get(self.id).is_some_and(|p| p.sealed(self.source.segment).is_some());
-                if exists { abort(&error, cx) } else { Turn::GivenUp }
+                if exists { abort(&error, cx) } else { StepResult::Aborted }
             }
         }
     }
@@ -442,12 +446,12 @@ fn submit_write(bytes: u64, steps: Vec<Step>, cx: &mut CompactionContext<'_>) ->
 }
 
 /// Classifies an I/O error that occurred before the replacement was journaled.
-fn abort(error: &IoError, cx: &mut CompactionContext<'_>) -> Turn {
-    if !is_retried(error) {
-        return Turn::Impossible(format!("{error}"));
+fn abort(error: &IoError, cx: &mut CompactionContext<'_>) -> StepResult {
+    if !is_retriable(error) {
+        return StepResult::Failed(format!("{error}"));
     }
     cx.io.log(LogLevel::Warn, format!("compaction postponed: {error}"));
-    Turn::GivenUp
+    StepResult::Aborted
 }
 
 /// Adds a batch's keys to the offset map. Returns the bytes processed and whether the map is full.
@@ -456,7 +460,7 @@ fn map_batch(job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), Ba
         return Ok((batch.size(), false));
     }
     let payload = batch.decompressed_payload(CLEANED_BYTES_MAX)?;
-    let is_void = job.transactions.pass(batch, &payload);
+    let is_void = job.transactions.advance_past(batch, &payload);
     if !batch.attributes().is_control() && !is_void {
         for record in batch.records(&payload) {
             let record = record?;
@@ -476,22 +480,22 @@ fn map_batch(job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), Ba
 }
 
 /// Copies the surviving records of a batch. Returns the same pair as [`map_batch`], never full.
-fn copy_batch(p: &Partition, job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), BatchError> {
+fn copy_batch(p: &PartitionLog, job: &mut Job, batch: &RecordBatch<'_>) -> Result<(usize, bool), BatchError> {
     let payload = batch.decompressed_payload(CLEANED_BYTES_MAX)?;
-    let known = Circumstances {
+    let known = FilterContext {
         now_ms: job.now_ms,
         delete_retention_ms: job.delete_retention_ms,
-        is_void: job.transactions.pass(batch, &payload),
-        is_needed: p.producers.is_last_batch(batch) || Offset(batch.next_offset()) == job.bound,
+        is_discardable: job.transactions.advance_past(batch, &payload),
+        keep_header: p.producers.is_last_batch(batch) || Offset(batch.next_offset()) == job.bound,
     };
     let outcome = filter::filter(batch, &payload, &job.keys, known)?;
-    let looked_at = payload.len().max(batch.size());
+    let processed = payload.len().max(batch.size());
     let Stage::Copying { output, encoding, .. } = &mut job.stage else { unreachable!("batches are copied in it") };
     output.is_changed |= !matches!(outcome, Outcome::Unchanged(_));
     match outcome {
-        Outcome::Gone => {}
+        Outcome::Dropped => {}
         Outcome::Unchanged(newest) => output.append(batch.as_bytes(), newest),
-        Outcome::Emptied(header) => output.append(&header, Newest { timestamp_ms: -1, offset: Offset::NONE }),
+        Outcome::Emptied(header) => output.append(&header, MaxTimestamp { timestamp_ms: -1, offset: Offset::NONE }),
         Outcome::Changed(plain, newest) => match batch.attributes().compression().unwrap_or(Compression::None) {
             Compression::None => output.append(&plain, newest),
             codec => {
@@ -501,5 +505,5 @@ fn copy_batch(p: &Partition, job: &mut Job, batch: &RecordBatch<'_>) -> Result<(
             }
         },
     }
-    Ok((looked_at, false))
+    Ok((processed, false))
 }

@@ -11,11 +11,11 @@ use siphasher::sip128::{Hasher128, SipHasher24};
 /// Size of one entry.
 pub(in crate::storage) const KEY_BYTES: u64 = 24;
 /// Maximum load factor, in parts per billion.
-const PARTS_FULL_MAX: u64 = 950_000_000;
-const PARTS: u64 = 1_000_000_000;
+const LOAD_FACTOR_MAX: u64 = 950_000_000;
+const BILLION: u64 = 1_000_000_000;
 
 /// A hash table with linear probing.
-pub(super) struct Keys {
+pub(super) struct OffsetMap {
     /// Two words of hash, then the offset plus one, or 0 in an empty slot.
     slots: Vec<[u64; 3]>,
     /// Number of slots once fully initialized.
@@ -27,21 +27,21 @@ pub(super) struct Keys {
     latest: Offset,
 }
 
-impl core::fmt::Debug for Keys {
+impl core::fmt::Debug for OffsetMap {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         write!(f, "{} of {} keys up to offset {}", self.len, self.len_max, self.latest)
     }
 }
 
-impl Keys {
+impl OffsetMap {
     /// Creates a map for offsets from `first`, sized for `wanted` keys at `load` parts per billion, within `bytes`. It
     /// holds at least one key. Call [`Self::make_room`] until it returns 0 before use.
     pub(super) fn new(wanted: u64, bytes: u64, load: u64, first: Offset, secret: (u64, u64)) -> Self {
-        let load = load.clamp(1, PARTS_FULL_MAX);
-        let most = (bytes / KEY_BYTES).max(2);
-        let needed = (u128::from(wanted) * u128::from(PARTS) / u128::from(load)) as u64 + 2;
-        let slots = needed.min(most);
-        let len_max = ((u128::from(slots) * u128::from(load) / u128::from(PARTS)) as u64).clamp(1, slots - 1);
+        let load = load.clamp(1, LOAD_FACTOR_MAX);
+        let slots_max = (bytes / KEY_BYTES).max(2);
+        let needed = (u128::from(wanted) * u128::from(BILLION) / u128::from(load)) as u64 + 2;
+        let slots = needed.min(slots_max);
+        let len_max = ((u128::from(slots) * u128::from(load) / u128::from(BILLION)) as u64).clamp(1, slots - 1);
         let as_size = |number: u64| usize::try_from(number).expect("memory fits the address space");
         let count = as_size(slots);
         let slots = Vec::with_capacity(count);
@@ -49,7 +49,7 @@ impl Keys {
     }
 
     /// Zeroes about `bytes` more of the table, to avoid one long stall. Returns the bytes zeroed, or 0 when done.
-    pub(super) fn make_room(&mut self, bytes: usize) -> usize {
+    pub(super) fn initialize(&mut self, bytes: usize) -> usize {
         let more = (self.count - self.slots.len()).min(bytes / KEY_BYTES as usize + 1);
         self.slots.resize(self.slots.len() + more, [0; 3]);
         more * KEY_BYTES as usize
@@ -117,8 +117,8 @@ mod tests {
         fn matches_btree_map_until_full(
             keys in prop::collection::vec(0_u16..300, 0..600), room in 0_u64..20_000, load in 0_u64..2_000_000_000,
         ) {
-            let mut map = Keys::new(keys.len() as u64, room, load, Offset(100), (1, 2));
-            while map.make_room(1_000) > 0 {}
+            let mut map = OffsetMap::new(keys.len() as u64, room, load, Offset(100), (1, 2));
+            while map.initialize(1_000) > 0 {}
             let mut model = BTreeMap::new();
             let mut full = false;
             for (key, offset) in keys.iter().zip(100_i64..) {
@@ -142,9 +142,9 @@ mod tests {
 
     #[test]
     fn respects_memory_limit() {
-        let map = Keys::new(u64::MAX / 2, 24_000, 900_000_000, Offset(0), (0, 0));
+        let map = OffsetMap::new(u64::MAX / 2, 24_000, 900_000_000, Offset(0), (0, 0));
         assert_eq!((map.count, map.len_max), (1_000, 900));
-        let small = Keys::new(10, 1 << 30, 900_000_000, Offset(0), (0, 0));
+        let small = OffsetMap::new(10, 1 << 30, 900_000_000, Offset(0), (0, 0));
         assert!(small.count < 20 && small.len_max >= 10, "{small:?}");
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::ids::Ids;
 use crate::io::{OpenMode, Step};
-use crate::storage::compaction::filter::Newest;
+use crate::storage::compaction::filter::MaxTimestamp;
 use crate::storage::log::index_files::{self, NewEntries};
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::segment::{AppendedToSegment, Segment};
 use crate::storage::paths;
 use crate::types::Offset;
@@ -37,7 +37,7 @@ impl core::fmt::Debug for Output {
 }
 
 impl Output {
-    pub(super) fn new(p: &Partition, number: u64, base_offset: Offset, created_ms: i64, block: usize) -> Self {
+    pub(super) fn new(p: &PartitionLog, number: u64, base_offset: Offset, created_ms: i64, block: usize) -> Self {
         Self {
             number,
             segment: Segment::new(base_offset, created_ms),
@@ -50,7 +50,7 @@ impl Output {
     }
 
     /// Appends one batch, whose largest record timestamp is `newest`.
-    pub(super) fn append(&mut self, bytes: &[u8], newest: Newest) {
+    pub(super) fn append(&mut self, bytes: &[u8], newest: MaxTimestamp) {
         let (batch, rest) = RecordBatch::split_from(bytes).expect("the batch is valid");
         assert!(rest.is_empty(), "one batch at a time");
         let full = (self.segment.index_entries() as u64 + 1) * crate::storage::log::index::OFFSET_ENTRY_BYTES as u64
@@ -78,7 +78,7 @@ impl Output {
     }
 
     /// Returns the steps that write all whole blocks in the buffer.
-    pub(super) fn write_steps(&mut self, p: &Partition, ids: &mut Ids) -> Vec<Step> {
+    pub(super) fn write_steps(&mut self, p: &PartitionLog, ids: &mut Ids) -> Vec<Step> {
         let whole = self.pending.len() - self.pending.len() % self.block;
         let mut rest = memory(self.pending.capacity(), self.block);
         rest.extend_from_slice(&self.pending[whole..]);
@@ -95,7 +95,7 @@ impl Output {
 
     /// Ends the segment at `next_offset`. Returns the steps that write the remaining data and the indexes, and sync
     /// them.
-    pub(super) fn finish_steps(&mut self, p: &Partition, next_offset: Offset, ids: &mut Ids) -> Vec<Step> {
+    pub(super) fn finish_steps(&mut self, p: &PartitionLog, next_offset: Offset, ids: &mut Ids) -> Vec<Step> {
         self.segment.next_offset = next_offset;
         self.segment.complete();
         let mut data = core::mem::replace(&mut self.pending, memory(0, self.block));
@@ -113,20 +113,20 @@ impl Output {
         steps.push(Step::SetLen { file, len: self.segment.len });
         steps.push(Step::Sync { file });
         steps.push(Step::Close { file });
-        let folder = p.dir();
+        let dir = p.dir();
         let index = &self.segment.index;
         let count = (index.offsets_from(0).len(), index.times_from(0).len());
-        let new = NewEntries { index, count, behind: (0, 0) };
-        let name = |extension: &str| paths::cleaned_file(&folder, self.segment.base_offset, extension, self.number);
-        index_files::writes_to(name, new, true, ids, &mut steps);
-        steps.push(Step::SyncDir { path: folder });
+        let new = NewEntries { index, count, existing: (0, 0) };
+        let name = |extension: &str| paths::cleaned_file(&dir, self.segment.base_offset, extension, self.number);
+        index_files::write_steps_named(name, new, true, ids, &mut steps);
+        steps.push(Step::SyncDir { path: dir });
         steps
     }
 
     /// Returns the steps that open the output file, truncating it before the first write.
-    fn open(&self, p: &Partition, ids: &mut Ids) -> (crate::io::FileId, Vec<Step>) {
-        let (file, folder) = (ids.file(), p.dir());
-        let path = paths::cleaned_file(&folder, self.segment.base_offset, "log", self.number);
+    fn open(&self, p: &PartitionLog, ids: &mut Ids) -> (crate::io::FileId, Vec<Step>) {
+        let (file, dir) = (ids.file(), p.dir());
+        let path = paths::cleaned_file(&dir, self.segment.base_offset, "log", self.number);
         let mut steps = vec![Step::Open { file, path, mode: OpenMode::WRITE }];
         if self.written == 0 {
             steps.push(Step::SetLen { file, len: 0 });

@@ -7,7 +7,7 @@
 use crate::io::Step;
 use crate::storage::checkpoint::SealedSegment;
 use crate::storage::journal::format::COUNT_MAX;
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::segment::{OFFSET_MAX, Segment};
 use crate::storage::paths;
 use crate::types::Offset;
@@ -98,84 +98,84 @@ impl Replacement {
             cleaned: number,
         };
         let first_dirty = Offset(field(9) as i64);
-        if !segment.is_possible() || !(Offset(0)..=OFFSET_MAX).contains(&first_dirty) || number > COUNT_MAX {
+        if !segment.is_valid() || !(Offset(0)..=OFFSET_MAX).contains(&first_dirty) || number > COUNT_MAX {
             return Err(ReplacementError::OutOfRange);
         }
         Ok(Self { number, segment, first_dirty })
     }
 
     /// Returns the steps that rename the new files into place and remove the source segments `gone`.
-    pub(super) fn steps(&self, p: &Partition, gone: &[Offset]) -> Vec<Step> {
-        let folder = p.dir();
+    pub(super) fn steps(&self, p: &PartitionLog, sources: &[Offset]) -> Vec<Step> {
+        let dir = p.dir();
         let base = self.segment.base_offset;
-        let mut steps: Vec<Step> = FILES.into_iter().map(|file| rename(&folder, base, file, self.number)).collect();
-        for &gone in gone.iter().filter(|gone| **gone != base) {
+        let mut steps: Vec<Step> = FILES.into_iter().map(|file| rename(&dir, base, file, self.number)).collect();
+        for &sources in sources.iter().filter(|sources| **sources != base) {
             for extension in ["index", "timeindex", "snapshot", "log"] {
-                steps.push(Step::RemoveFile { path: paths::file(&folder, gone, extension) });
+                steps.push(Step::RemoveFile { path: paths::file(&dir, sources, extension) });
             }
         }
-        steps.push(Step::SyncDir { path: folder });
+        steps.push(Step::SyncDir { path: dir });
         steps
     }
 }
 
-fn rename(folder: &str, base_offset: Offset, extension: &str, number: u64) -> Step {
+fn rename(dir: &str, base_offset: Offset, extension: &str, number: u64) -> Step {
     Step::Rename {
-        from: paths::cleaned_file(folder, base_offset, extension, number),
-        to: paths::file(folder, base_offset, extension),
+        from: paths::cleaned_file(dir, base_offset, extension, number),
+        to: paths::file(dir, base_offset, extension),
     }
 }
 
 /// Returns the steps that remove the temporary files of an abandoned output.
-pub(super) fn removal_steps(p: &Partition, base_offset: Offset, number: u64) -> Vec<Step> {
-    let folder = p.dir();
-    let path = |extension| paths::cleaned_file(&folder, base_offset, extension, number);
+pub(super) fn removal_steps(p: &PartitionLog, base_offset: Offset, number: u64) -> Vec<Step> {
+    let dir = p.dir();
+    let path = |extension| paths::cleaned_file(&dir, base_offset, extension, number);
     FILES.into_iter().map(|extension| Step::RemoveFile { path: path(extension) }).collect()
 }
 
 /// Returns the recovery steps for a partition directory containing `names`: finish committed replacements, and remove
 /// uncommitted outputs and replaced segments.
-pub(crate) fn steps_at_start<'a>(p: &Partition, names: impl Iterator<Item = &'a str>) -> Vec<Step> {
-    let folder = p.dir();
+pub(crate) fn recovery_steps<'a>(p: &PartitionLog, names: impl Iterator<Item = &'a str>) -> Vec<Step> {
+    let dir = p.dir();
     let known = |base_offset: Offset| p.segments.iter().find(|s| s.base_offset == base_offset);
     let mut steps = Vec::new();
     for name in names {
         if let Some((base_offset, extension, number)) = paths::parse_cleaned_name(name) {
             steps.push(match known(base_offset).is_some_and(|s| s.cleaned == number) {
-                true => rename(&folder, base_offset, extension, number),
-                false => Step::RemoveFile { path: format!("{folder}/{name}") },
+                true => rename(&dir, base_offset, extension, number),
+                false => Step::RemoveFile { path: format!("{dir}/{name}") },
             });
             continue;
         }
         let Some((base_offset, extension)) = paths::parse_name(name) else { continue };
         let is_ours = FILES.contains(&extension) || extension == "snapshot";
         if is_ours && base_offset < p.flushed.segment && known(base_offset).is_none() {
-            steps.push(Step::RemoveFile { path: format!("{folder}/{name}") });
+            steps.push(Step::RemoveFile { path: format!("{dir}/{name}") });
         }
     }
     if !steps.is_empty() {
-        steps.push(Step::SyncDir { path: folder });
+        steps.push(Step::SyncDir { path: dir });
     }
     steps
 }
 
-impl Partition {
+impl PartitionLog {
     /// Applies a replacement to the segment list. Returns the base offsets of the replaced segments.
     pub(crate) fn replace_segments(&mut self, replacement: &Replacement) -> Result<Vec<Offset>, ReplacementError> {
         let new = &replacement.segment;
         let first = self.segments.iter().position(|s| s.base_offset == new.base_offset);
-        let behind = self.segments.iter().position(|s| s.next_offset == new.next_offset).map(|last| last + 1);
-        let range = first.zip(behind).filter(|(first, behind)| first < behind);
+        let end = self.segments.iter().position(|s| s.next_offset == new.next_offset).map(|last| last + 1);
+        let range = first.zip(end).filter(|(first, end)| first < end);
         let is_sealed = new.next_offset <= self.flushed.segment;
-        let is_next = replacement.number > self.cleaning.cleanings;
-        let Some((first, behind)) = range.filter(|_| is_sealed && is_next) else {
+        let is_next = replacement.number > self.compaction.cleanings;
+        let Some((first, end)) = range.filter(|_| is_sealed && is_next) else {
             return Err(ReplacementError::NoSuchSegments(replacement.number, new.base_offset, new.next_offset - 1));
         };
-        let gone: Vec<Offset> = self.segments.drain(first..behind).map(|s| s.base_offset).collect();
+        let sources: Vec<Offset> = self.segments.drain(first..end).map(|s| s.base_offset).collect();
         self.segments.insert(first, new.restore());
-        self.cleaning.cleanings = replacement.number;
-        self.cleaning.first_dirty = self.cleaning.first_dirty.max(replacement.first_dirty);
-        Ok(gone)
+        self.compaction.cleanings = replacement.number;
+        self.compaction.first_dirty = self.compaction.first_dirty.max(replacement.first_dirty);
+        Ok(sources)
     }
 }
 
@@ -183,7 +183,7 @@ impl Partition {
 mod tests {
     use super::*;
     use crate::config::TopicConfig;
-    use crate::storage::{Flushed, PartitionId};
+    use crate::storage::{FlushPoint, PartitionId};
     use alloc::string::String;
     use corelog_wire::ids::TopicId;
 
@@ -191,12 +191,12 @@ mod tests {
         Segment { next_offset: Offset(next_offset), len: 5_000, ..Segment::new(Offset(base_offset), 9) }
     }
 
-    fn partition() -> Partition {
+    fn partition() -> PartitionLog {
         let topic = String::from("t");
-        let mut p = Partition::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default());
+        let mut p = PartitionLog::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default());
         p.segments = [(0, 10), (10, 20), (20, 30), (30, 40)].map(|(base, next)| sealed(base, next)).into();
         p.segments.push_back(Segment::new(Offset(40), 0));
-        p.flushed = Flushed::begin(Offset(40));
+        p.flushed = FlushPoint::begin(Offset(40));
         p
     }
 
@@ -232,9 +232,9 @@ mod tests {
     fn rejects_repeated_or_misaligned_replacement() {
         let mut p = partition();
         assert_eq!(p.replace_segments(&replacement(1, 10, 30)), Ok([10, 20].map(Offset).into()));
-        let bases = |p: &Partition| p.segments.iter().map(|s| (s.base_offset.0, s.cleaned)).collect::<Vec<_>>();
+        let bases = |p: &PartitionLog| p.segments.iter().map(|s| (s.base_offset.0, s.cleaned)).collect::<Vec<_>>();
         assert_eq!(bases(&p), [(0, 0), (10, 1), (30, 0), (40, 0)]);
-        assert_eq!((p.cleaning.cleanings, p.cleaning.first_dirty), (1, Offset(30)));
+        assert_eq!((p.compaction.cleanings, p.compaction.first_dirty), (1, Offset(30)));
         for wrong in [replacement(1, 0, 30), replacement(2, 10, 20), replacement(2, 20, 30), replacement(2, 30, 50)] {
             assert!(p.replace_segments(&wrong).is_err());
         }
@@ -260,13 +260,13 @@ mod tests {
             "00000000000000000050.snapshot",
             "leader-epoch-checkpoint",
         ];
-        let words = |step: &Step| match step {
+        let describe = |step: &Step| match step {
             Step::Rename { from, to } => format!("{from} {to}"),
             Step::RemoveFile { path } => path.clone(),
             Step::SyncDir { path } => format!("sync {path}"),
             other => panic!("{other:?}"),
         };
-        let steps: Vec<String> = steps_at_start(&p, names.into_iter()).iter().map(words).collect();
+        let steps: Vec<String> = recovery_steps(&p, names.into_iter()).iter().map(describe).collect();
         let base = "topics/t-0/000000000000000000";
         assert_eq!(
             steps,
@@ -280,6 +280,6 @@ mod tests {
                 String::from("sync topics/t-0"),
             ]
         );
-        assert!(steps_at_start(&p, ["00000000000000000000.log", "x"].into_iter()).is_empty());
+        assert!(recovery_steps(&p, ["00000000000000000000.log", "x"].into_iter()).is_empty());
     }
 }

@@ -1,14 +1,14 @@
 //! Selection of the partitions and segments to compact (Kafka's `LogCleanerManager`).
 
 use crate::config::Ratio;
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::types::Offset;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 /// The cleanable range of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Dirt {
+pub(super) struct LogToClean {
     /// First offset that has not been compacted.
     pub(super) first_dirty: Offset,
     /// End offset of the last cleanable segment.
@@ -21,23 +21,28 @@ pub(super) struct Dirt {
 
 /// Returns the cleanable range below `end`, or `None` if it has no dirty data. With `settled`, only segments whose base
 /// offset is below it are considered.
-pub(super) fn dirt(p: &Partition, end: Offset, settled: Option<Offset>, now_ms: i64) -> Option<Dirt> {
+pub(super) fn log_to_clean(
+    p: &PartitionLog,
+    end: Offset,
+    checkpointed: Option<Offset>,
+    now_ms: i64,
+) -> Option<LogToClean> {
     let config = &p.config;
-    let known = p.cleaning.first_dirty;
+    let known = p.compaction.first_dirty;
     let first_dirty = if (p.log_start..=p.log_end).contains(&known) { known } else { p.log_start };
     let min_lag_ms = config.min_compaction_lag_ms;
     let is_recent = |index| min_lag_ms > 0 && p.newest_ms(index) > now_ms.saturating_sub(min_lag_ms);
     let active = p.active().base_offset;
-    let mut dirt = Dirt { first_dirty, bound: first_dirty, ratio: Ratio::default(), is_due: false };
+    let mut log_to_clean = LogToClean { first_dirty, bound: first_dirty, ratio: Ratio::default(), is_due: false };
     let (mut clean_bytes, mut dirty_bytes) = (0, 0);
     let mut oldest_ms = i64::MAX;
     for (index, segment) in p.segments.iter().enumerate() {
         let is_clean = segment.next_offset <= first_dirty;
-        let may_go = segment.base_offset < active
+        let is_cleanable = segment.base_offset < active
             && segment.next_offset <= end
-            && settled.is_none_or(|settled| segment.base_offset < settled)
+            && checkpointed.is_none_or(|checkpointed| segment.base_offset < checkpointed)
             && (is_clean || !is_recent(index));
-        if !may_go {
+        if !is_cleanable {
             break;
         }
         if is_clean {
@@ -45,20 +50,20 @@ pub(super) fn dirt(p: &Partition, end: Offset, settled: Option<Offset>, now_ms: 
             continue;
         }
         dirty_bytes += segment.len;
-        dirt.bound = segment.next_offset;
+        log_to_clean.bound = segment.next_offset;
         if segment.first_timestamp_ms > 0 {
             oldest_ms = oldest_ms.min(segment.first_timestamp_ms);
         }
     }
-    dirt.ratio = Ratio::of(dirty_bytes, clean_bytes + dirty_bytes);
-    let has_waited = oldest_ms < now_ms.saturating_sub(config.max_compaction_lag_ms);
-    dirt.is_due = dirt.ratio > config.min_cleanable_dirty_ratio || has_waited && dirty_bytes > 0;
-    (dirty_bytes > 0).then_some(dirt)
+    log_to_clean.ratio = Ratio::of(dirty_bytes, clean_bytes + dirty_bytes);
+    let exceeds_max_lag = oldest_ms < now_ms.saturating_sub(config.max_compaction_lag_ms);
+    log_to_clean.is_due = log_to_clean.ratio > config.min_cleanable_dirty_ratio || exceeds_max_lag && dirty_bytes > 0;
+    (dirty_bytes > 0).then_some(log_to_clean)
 }
 
 /// Groups consecutive segments, up to the one containing `last`, so that each group fits one output segment. Returns
 /// their base offsets.
-pub(super) fn groups(p: &Partition, last: Offset) -> VecDeque<Vec<Offset>> {
+pub(super) fn groups(p: &PartitionLog, last: Offset) -> VecDeque<Vec<Offset>> {
     let config = &p.config;
     let index_bytes = |len: u64| {
         (len / config.index_interval_bytes.max(1) + 1) * crate::storage::log::index::OFFSET_ENTRY_BYTES as u64
@@ -86,7 +91,7 @@ pub(super) fn groups(p: &Partition, last: Offset) -> VecDeque<Vec<Offset>> {
 }
 
 /// Upper bound on the size of one of the [`groups`], and thus on the extra disk space a job needs.
-pub(super) fn group_bytes_max(p: &Partition) -> u64 {
+pub(super) fn group_bytes_max(p: &PartitionLog) -> u64 {
     let longest = p.segments.iter().map(|s| s.len).max().unwrap_or(0);
     p.size_bytes().min(longest.max(p.config.segment_bytes))
 }
@@ -96,16 +101,16 @@ mod tests {
     use super::*;
     use crate::config::TopicConfig;
     use crate::storage::log::segment::Segment;
-    use crate::storage::{Flushed, PartitionId};
+    use crate::storage::{FlushPoint, PartitionId};
     use alloc::string::String;
     use corelog_wire::ids::TopicId;
 
     const NOW: i64 = 1_000_000;
 
     /// Builds a log from `(length, age)` pairs, ten offsets per segment, plus an active segment.
-    fn partition(segments: &[(u64, i64)]) -> Partition {
+    fn partition(segments: &[(u64, i64)]) -> PartitionLog {
         let topic = String::from("t");
-        let mut p = Partition::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default());
+        let mut p = PartitionLog::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default());
         p.segments.clear();
         for (&(len, age_ms), base) in segments.iter().zip((0..).step_by(10)) {
             p.segments.push_back(Segment {
@@ -118,55 +123,55 @@ mod tests {
         }
         let end = segments.len() as i64 * 10;
         p.segments.push_back(Segment { next_offset: Offset(end + 5), len: 7, ..Segment::new(Offset(end), 0) });
-        p.flushed = Flushed::begin(Offset(end));
+        p.flushed = FlushPoint::begin(Offset(end));
         (p.log_end, p.durable_end) = (Offset(end + 5), Offset(end + 5));
         p
     }
 
-    fn look(p: &Partition) -> Option<(i64, i64, u64, bool)> {
-        dirt(p, p.durable_end, None, NOW)
-            .map(|d| (d.first_dirty.0, d.bound.0, (d.ratio.share() * 100.0) as u64, d.is_due))
+    fn summary(p: &PartitionLog) -> Option<(i64, i64, u64, bool)> {
+        log_to_clean(p, p.durable_end, None, NOW)
+            .map(|d| (d.first_dirty.0, d.bound.0, (d.ratio.fraction() * 100.0) as u64, d.is_due))
     }
 
     #[test]
     fn excludes_active_and_uncommitted_segments() {
         let mut p = partition(&[(100, 50), (100, 40), (200, 30)]);
-        assert_eq!(look(&p), Some((0, 30, 100, true)));
-        p.cleaning.first_dirty = Offset(20);
-        assert_eq!(look(&p), Some((20, 30, 50, false)), "the ratio must be exceeded");
+        assert_eq!(summary(&p), Some((0, 30, 100, true)));
+        p.compaction.first_dirty = Offset(20);
+        assert_eq!(summary(&p), Some((20, 30, 50, false)), "the ratio must be exceeded");
         p.config.min_cleanable_dirty_ratio = Ratio::new(0.49);
-        assert_eq!(look(&p), Some((20, 30, 50, true)));
+        assert_eq!(summary(&p), Some((20, 30, 50, true)));
         p.durable_end = Offset(29);
-        assert_eq!(look(&p), None);
-        p.cleaning.first_dirty = Offset(12);
-        assert_eq!(look(&p), Some((12, 20, 50, true)), "a segment that is clean in part is dirty");
+        assert_eq!(summary(&p), None);
+        p.compaction.first_dirty = Offset(12);
+        assert_eq!(summary(&p), Some((12, 20, 50, true)), "a segment that is clean in part is dirty");
         p.log_start = Offset(15);
-        assert_eq!(look(&p).map(|d| d.0), Some(15));
-        p.cleaning.first_dirty = Offset(1_000);
-        assert_eq!(look(&p).map(|d| d.0), Some(15), "first_dirty is past the log end");
-        assert_eq!(dirt(&p, p.durable_end, Some(Offset(10)), NOW), None, "it is in no checkpoint yet");
+        assert_eq!(summary(&p).map(|d| d.0), Some(15));
+        p.compaction.first_dirty = Offset(1_000);
+        assert_eq!(summary(&p).map(|d| d.0), Some(15), "first_dirty is past the log end");
+        assert_eq!(log_to_clean(&p, p.durable_end, Some(Offset(10)), NOW), None, "it is in no checkpoint yet");
     }
 
     #[test]
     fn honors_min_and_max_compaction_lag() {
         let mut p = partition(&[(100, 50), (100, 40), (100, 30)]);
         p.config.min_compaction_lag_ms = 40;
-        assert_eq!(look(&p), Some((0, 20, 100, true)));
+        assert_eq!(summary(&p), Some((0, 20, 100, true)));
         p.config.min_compaction_lag_ms = 100;
-        assert_eq!(look(&p), None);
+        assert_eq!(summary(&p), None);
         (p.segments[1].max_timestamp_ms, p.segments[2].created_ms) = (-1, NOW - 100);
-        assert_eq!(look(&p), None, "the first is too new");
+        assert_eq!(summary(&p), None, "the first is too new");
         p.segments[0].max_timestamp_ms = NOW - 101;
-        assert_eq!(look(&p), Some((0, 20, 100, true)), "without timestamps the beginning of the next one counts");
+        assert_eq!(summary(&p), Some((0, 20, 100, true)), "without timestamps the beginning of the next one counts");
         p.segments[2].created_ms = NOW - 99;
-        assert_eq!(look(&p), Some((0, 10, 100, true)));
+        assert_eq!(summary(&p), Some((0, 10, 100, true)));
         p.config.min_compaction_lag_ms = 0;
-        p.cleaning.first_dirty = Offset(20);
-        assert_eq!(look(&p), Some((20, 30, 33, false)));
+        p.compaction.first_dirty = Offset(20);
+        assert_eq!(summary(&p), Some((20, 30, 33, false)));
         p.config.max_compaction_lag_ms = 35;
-        assert!(!look(&p).is_some_and(|d| d.3));
+        assert!(!summary(&p).is_some_and(|d| d.3));
         p.config.max_compaction_lag_ms = 34;
-        assert!(look(&p).is_some_and(|d| d.3), "its first record is 35 ms old");
+        assert!(summary(&p).is_some_and(|d| d.3), "its first record is 35 ms old");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! A batch with an invalid length, offset or checksum fails the compaction, so corruption is never copied.
 
 use crate::io::FileId;
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::segment::Segment;
 use crate::types::Offset;
 use alloc::format;
@@ -23,7 +23,7 @@ pub(super) struct Source {
     /// Base offset of the next batch; only a lower bound in a compacted segment.
     expected: Offset,
     /// Bytes requested from `position` on. Exceeds the buffer's length after a short read.
-    asked: u64,
+    requested: u64,
     /// The file of the read in flight.
     pub(super) reading: Option<FileId>,
 }
@@ -38,65 +38,65 @@ pub(super) enum Next {
     /// End of the segment.
     End,
     /// The segment is corrupt, as described by this log message.
-    Damaged(String),
+    Corrupt(String),
 }
 
 impl Source {
     /// The beginning of a segment.
     pub(super) fn new(base_offset: Offset) -> Self {
         let (expected, data) = (base_offset, Bytes::new());
-        Self { segment: base_offset, position: 0, data, expected, asked: 0, reading: None }
+        Self { segment: base_offset, position: 0, data, expected, requested: 0, reading: None }
     }
 
     /// Peeks at the next batch. Reads are `chunk` bytes long unless the batch is larger.
-    pub(super) fn next(&self, p: &Partition, segment: &Segment, chunk: u64) -> Next {
+    pub(super) fn next(&self, p: &PartitionLog, segment: &Segment, chunk: u64) -> Next {
         if self.position == segment.len {
             return Next::End;
         }
         let left = segment.len - self.position;
-        let damaged = |what: &str| {
+        let corrupt = |reason: &str| {
             let path = p.segment_path(segment.base_offset);
-            Next::Damaged(format!("{path} is corrupt: batch at byte {}: {what}", self.position))
+            Next::Corrupt(format!("{path} is corrupt: batch at byte {}: {reason}", self.position))
         };
         let batch = match RecordBatch::split_from(&self.data) {
             Ok((batch, _)) => batch,
             Err(MalformedBatch::Incomplete(needed))
                 if needed as u64 <= left && needed <= p.config.stored_batch_bytes_max() =>
             {
-                return match self.asked >= needed as u64 {
-                    true => damaged("unexpected end of file"),
+                return match self.requested >= needed as u64 {
+                    true => corrupt("unexpected end of file"),
                     false => Next::Read(chunk.max(needed as u64).min(left)),
                 };
             }
-            Err(error) => return damaged(&format!("{error}")),
+            Err(error) => return corrupt(&format!("{error}")),
         };
-        let follows = segment.can_go_on(self.expected, Offset(batch.base_offset()))
+        let follows = segment.can_follow(self.expected, Offset(batch.base_offset()))
             && batch.last_offset_delta() >= 0
             && Offset(batch.next_offset()) <= segment.next_offset;
         match follows && batch.has_valid_crc() {
             true => Next::Batch(batch.size()),
-            false => damaged("invalid offset or checksum"),
+            false => corrupt("invalid offset or checksum"),
         }
     }
 
     /// Records that a read of `len` bytes has started.
     pub(super) fn begin_read(&mut self, len: u64, file: FileId) {
-        self.asked = len;
+        self.requested = len;
         self.reading = Some(file);
     }
 
     /// Fills the buffer from the result of a block-aligned read.
     pub(super) fn fill(&mut self, read: &Bytes, block: u64) {
         let skipped = ((self.position % block) as usize).min(read.len());
-        self.data = read.slice(skipped..read.len().min(skipped + self.asked as usize));
+        self.data = read.slice(skipped..read.len().min(skipped + self.requested as usize));
     }
 
     /// Advances past the first buffered batch.
-    pub(super) fn pass(&mut self, batch: &RecordBatch<'_>) {
+    pub(super) fn advance_past(&mut self, batch: &RecordBatch<'_>) {
         let size = batch.size();
         self.expected = Offset(batch.next_offset());
         self.position += size as u64;
-        self.asked = self.asked.saturating_sub(size as u64);
+        self.requested = self.requested.saturating_sub(size as u64);
         self.data = self.data.slice(size..);
     }
 }

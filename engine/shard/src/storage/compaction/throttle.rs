@@ -10,7 +10,7 @@ pub(super) struct Throttle {
 
 impl Throttle {
     /// Charges `bytes` of I/O.
-    pub(super) fn note(&mut self, bytes: u64, bytes_per_second: u64, now: Instant) {
+    pub(super) fn charge(&mut self, bytes: u64, bytes_per_second: u64, now: Instant) {
         let cost = u128::from(bytes) * 1_000_000 / u128::from(bytes_per_second.max(1));
         let cost = Micros(u64::try_from(cost).unwrap_or(u64::MAX));
         self.free_at = self.free_at.max(now).saturating_add(cost);
@@ -34,19 +34,19 @@ mod tests {
             match throttle.wait_until(now) {
                 Some(at) => now = at,
                 None => {
-                    throttle.note(70_000, 1_000_000, now);
+                    throttle.charge(70_000, 1_000_000, now);
                     bytes += 70_000;
                 }
             }
         }
         assert!((9_900_000..=10_070_000).contains(&bytes), "{bytes} bytes in ten seconds");
         now += Micros::from_secs(100);
-        throttle.note(1_000_000, 1_000_000, now);
+        throttle.charge(1_000_000, 1_000_000, now);
         assert_eq!(throttle.wait_until(now), Some(now + Micros::from_secs(1)));
-        throttle.note(u64::MAX, 1, now);
+        throttle.charge(u64::MAX, 1, now);
         assert_eq!(throttle.wait_until(now), Some(Instant::MAX));
         let mut free = Throttle::default();
-        free.note(1 << 30, u64::MAX, Instant(7));
+        free.charge(1 << 30, u64::MAX, Instant(7));
         assert_eq!(free.wait_until(Instant(7)), None);
     }
 }

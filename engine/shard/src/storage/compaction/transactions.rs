@@ -34,7 +34,7 @@ impl Transactions {
     }
 
     /// Advances past a batch. Returns whether it is discardable: aborted data, or a marker without data.
-    pub(super) fn pass(&mut self, batch: &RecordBatch<'_>, payload: &[u8]) -> bool {
+    pub(super) fn advance_past(&mut self, batch: &RecordBatch<'_>, payload: &[u8]) -> bool {
         while let Some(next) = self.ahead.pop_front_if(|next| next.first_offset <= Offset(batch.last_offset())) {
             self.aborted.entry(next.producer_id).or_insert(false);
         }

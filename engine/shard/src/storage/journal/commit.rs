@@ -15,27 +15,27 @@ use crate::io::Buffers;
 use crate::types::Instant;
 
 /// Pool of standard-size commit buffers. A buffer is reused only when it has no other references.
-pub(super) struct Pool {
+pub(super) struct CommitBufferPool {
     align: usize,
     /// Minimum buffer capacity. Larger buffers are not pooled.
-    usual: usize,
-    keep: usize,
+    standard_capacity: usize,
+    buffers_max: usize,
     spare: Vec<Bytes>,
 }
 
-impl Pool {
+impl CommitBufferPool {
     /// A pool that keeps up to `keep` buffers for commits in files of `file_len` bytes.
-    pub(super) fn new(block: usize, file_len: u64, keep: usize) -> Self {
+    pub(super) fn new(block: usize, file_len: u64, buffers_max: usize) -> Self {
         let align = block.max(ALIGN);
-        let usual = (COMMIT_BYTES_MAX.min(file_len as usize) + block).next_multiple_of(align);
-        Self { align, usual, keep, spare: Vec::with_capacity(keep) }
+        let standard_capacity = (COMMIT_BYTES_MAX.min(file_len as usize) + block).next_multiple_of(align);
+        Self { align, standard_capacity, buffers_max, spare: Vec::with_capacity(buffers_max) }
     }
 
     /// Returns an empty buffer and its usable capacity, at least `bytes`. The real capacity depends on the allocation
     /// address and would make commit boundaries nondeterministic.
     fn take(&mut self, bytes: usize) -> (BytesMut, usize) {
-        let capacity = bytes.next_multiple_of(self.align).max(self.usual);
-        let spare = if capacity == self.usual { self.take_spare() } else { None };
+        let capacity = bytes.next_multiple_of(self.align).max(self.standard_capacity);
+        let spare = if capacity == self.standard_capacity { self.take_spare() } else { None };
         (spare.unwrap_or_else(|| aligned(capacity, self.align)), capacity)
     }
 
@@ -47,9 +47,9 @@ impl Pool {
     }
 
     /// Returns a written buffer to the pool. The reactor may briefly hold another reference.
-    pub(super) fn give_back(&mut self, buffer: Bytes) {
+    pub(super) fn recycle(&mut self, buffer: Bytes) {
         // An oversized buffer is filled by its entry, so its length identifies it.
-        if self.spare.len() < self.keep && buffer.len() <= self.usual {
+        if self.spare.len() < self.buffers_max && buffer.len() <= self.standard_capacity {
             self.spare.push(buffer);
         }
     }
@@ -71,8 +71,8 @@ pub(super) struct PendingCommit {
     /// Usable capacity. The buffer must never reallocate.
     capacity: usize,
     /// Zero-copy blocks, each with its insertion point in `buffer`.
-    shared: SmallVec<[(usize, Bytes); 1]>,
-    shared_len: usize,
+    borrowed: SmallVec<[(usize, Bytes); 1]>,
+    borrowed_len: usize,
     /// Offset of the commit header in `buffer`: one block if a file header precedes it, else 0.
     header_at: usize,
     /// Maximum length of the buffer plus the zero-copy blocks.
@@ -95,46 +95,50 @@ pub(super) struct PendingCommit {
 
 /// Location of a commit in the ring.
 #[derive(Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct CommitLocation {
     pub(super) ordinal: u64,
     pub(super) slot: u32,
     /// File offset of the commit header. Never 0: block 0 holds the file header.
     pub(super) offset: u64,
     /// Maximum commit size in bytes.
-    pub(super) room: u64,
+    pub(super) available: u64,
 }
 
 impl PendingCommit {
     /// Opens a commit that fits an entry of `first` bytes, `copied` of which go into the buffer.
     pub(super) fn open(
-        pool: &mut Pool,
+        pool: &mut CommitBufferPool,
         block: usize,
         sequence: u64,
-        place: Place,
+        location: CommitLocation,
         first: usize,
         copied: usize,
     ) -> Self {
-        let starts_file = place.offset == block as u64;
+        let starts_file = location.offset == block as u64;
         let header_at = if starts_file { block } else { 0 };
         let needed = COMMIT_HEADER_LEN + first;
-        assert!(needed as u64 <= place.room, "a commit of {needed} bytes does not fit into {}", place.room);
-        let room = usize::try_from(place.room).unwrap_or(usize::MAX).min(COMMIT_BYTES_MAX.max(needed));
+        assert!(
+            needed as u64 <= location.available,
+            "a commit of {needed} bytes does not fit into {}",
+            location.available
+        );
+        let available = usize::try_from(location.available).unwrap_or(usize::MAX).min(COMMIT_BYTES_MAX.max(needed));
         let (mut buffer, capacity) = pool.take(header_at + (COMMIT_HEADER_LEN + copied).next_multiple_of(block));
         buffer.resize(header_at + COMMIT_HEADER_LEN, 0);
         Self {
-            len_max: header_at + room,
+            len_max: header_at + available,
             buffer,
             capacity,
-            shared: SmallVec::new(),
-            shared_len: 0,
+            borrowed: SmallVec::new(),
+            borrowed_len: 0,
             header_at,
             block,
             entries: 0,
             entry_headers_crc: 0,
             sequence,
-            ordinal: place.ordinal,
-            slot: place.slot,
-            offset: place.offset - header_at as u64,
+            ordinal: location.ordinal,
+            slot: location.slot,
+            offset: location.offset - header_at as u64,
             durable: false,
             awaited: false,
             linger_deadline: None,
@@ -143,7 +147,7 @@ impl PendingCommit {
 
     /// Returns the length so far, including headers and zero-copy blocks.
     fn len(&self) -> usize {
-        self.buffer.len() + self.shared_len
+        self.buffer.len() + self.borrowed_len
     }
 
     /// Returns the offset of the next entry.
@@ -154,7 +158,7 @@ impl PendingCommit {
     /// Returns whether an entry of `len` bytes fits, `copied` of which go into the buffer.
     pub(super) fn fits(&self, len: usize, copied: usize) -> bool {
         let start = self.next();
-        start + len <= self.len_max && start - self.shared_len + copied <= self.capacity
+        start + len <= self.len_max && start - self.borrowed_len + copied <= self.capacity
     }
 
     /// Copies an entry in. It must fit.
@@ -168,7 +172,7 @@ impl PendingCommit {
 
     /// Appends a batch located at `position` in its segment, copying only partial blocks. The pieces of `batch` must be
     /// block-aligned as in the segment.
-    pub(super) fn push_shared(&mut self, header: EntryHeader, position: u64, batch: &[Bytes]) {
+    pub(super) fn push_zero_copy(&mut self, header: EntryHeader, position: u64, batch: &[Bytes]) {
         let start = self.next() + ENTRY_HEADER_LEN;
         // Pad so that the payload and `position` are congruent modulo the block size.
         let gap = (position as usize).wrapping_sub(start) % self.block;
@@ -181,8 +185,8 @@ impl PendingCommit {
             let whole = rest.len() - rest.len() % self.block;
             self.buffer.extend_from_slice(head);
             if whole > 0 {
-                self.shared.push((self.buffer.len(), piece.slice(head.len()..head.len() + whole)));
-                self.shared_len += whole;
+                self.borrowed.push((self.buffer.len(), piece.slice(head.len()..head.len() + whole)));
+                self.borrowed_len += whole;
             }
             self.buffer.extend_from_slice(&rest[whole..]);
         }
@@ -191,7 +195,7 @@ impl PendingCommit {
 
     fn push_header(&mut self, header: &EntryHeader) -> usize {
         let start = self.next();
-        self.buffer.resize(start - self.shared_len, 0);
+        self.buffer.resize(start - self.borrowed_len, 0);
         let bytes = header.encode();
         self.entry_headers_crc = crc32c::crc32c_append(self.entry_headers_crc, &bytes);
         self.buffer.extend_from_slice(&bytes);
@@ -237,11 +241,11 @@ impl PendingCommit {
             let bytes = file_header.encode();
             self.buffer[..bytes.len()].copy_from_slice(&bytes);
         }
-        self.buffer.resize(self.write_len() - self.shared_len, 0);
+        self.buffer.resize(self.write_len() - self.borrowed_len, 0);
         let memory = self.buffer.freeze();
-        let mut pieces = Buffers::with_capacity(2 * self.shared.len() + 1);
+        let mut pieces = Buffers::with_capacity(2 * self.borrowed.len() + 1);
         let mut done = 0;
-        for (at, blocks) in self.shared {
+        for (at, blocks) in self.borrowed {
             if at > done {
                 pieces.push(memory.slice(done..at));
             }
@@ -262,7 +266,7 @@ mod tests {
     #[test]
     fn buffer_is_reused_once_unreferenced() {
         const BLOCK: usize = 512;
-        let mut pool = Pool::new(BLOCK, 64 << 10, 2);
+        let mut pool = CommitBufferPool::new(BLOCK, 64 << 10, 2);
         let (mut buffer, capacity) = pool.take(1);
         let start = buffer.as_ptr();
         assert_eq!((start.addr() % ALIGN, capacity), (0, 68 << 10));
@@ -270,7 +274,7 @@ mod tests {
         assert_eq!(buffer.as_ptr(), start, "must not reallocate");
         let memory = buffer.freeze();
         let written = memory.slice(BLOCK..2 * BLOCK);
-        pool.give_back(memory);
+        pool.recycle(memory);
 
         let (other, _) = pool.take(1);
         assert_ne!(other.as_ptr(), start, "still referenced by the write");
@@ -282,11 +286,11 @@ mod tests {
 
     #[test]
     fn oversized_buffer_is_not_pooled() {
-        let mut pool = Pool::new(4096, 64 << 10, 2);
+        let mut pool = CommitBufferPool::new(4096, 64 << 10, 2);
         let (mut buffer, capacity) = pool.take(100 << 10);
         assert_eq!(capacity, 100 << 10);
         buffer.resize(capacity, 1);
-        pool.give_back(buffer.freeze());
+        pool.recycle(buffer.freeze());
         assert!(pool.spare.is_empty());
     }
 }

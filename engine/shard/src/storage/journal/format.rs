@@ -49,7 +49,7 @@ impl JournalKind {
         }
     }
 
-    const fn of(code: u16) -> Option<Self> {
+    const fn from_code(code: u16) -> Option<Self> {
         match code {
             0 => Some(Self::Shard),
             1 => Some(Self::Metadata),
@@ -66,7 +66,7 @@ const fn level_code(level: Durability) -> u8 {
     }
 }
 
-const fn level_of(code: u8) -> Option<Durability> {
+const fn level_from_code(code: u8) -> Option<Durability> {
     match code {
         0 => Some(Durability::Fsync),
         1 => Some(Durability::Write),
@@ -105,7 +105,7 @@ impl EntryKind {
         }
     }
 
-    const fn of(code: u8) -> Option<Self> {
+    const fn from_code(code: u8) -> Option<Self> {
         match code {
             1 => Some(Self::Records),
             2 => Some(Self::CarriedRecords),
@@ -128,7 +128,7 @@ impl EntryKind {
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum FormatError {
     #[error("bad magic number")]
-    NotOurs,
+    BadMagic,
     #[error("checksum mismatch")]
     Checksum,
     #[error("unsupported format version {found} (expected at most version {VERSION})")]
@@ -196,12 +196,12 @@ impl FileHeader {
 
     /// Reads a header from the first bytes of a file.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        let bytes = open(bytes, FILE_HEADER_LEN, FILE_MAGIC)?;
+        let bytes = verify_header(bytes, FILE_HEADER_LEN, FILE_MAGIC)?;
         if u64_at(bytes, 16) == 0 || u64_at(bytes, 32) == 0 {
             return Err(FormatError::Field("ordinal or first sequence"));
         }
         Ok(Self {
-            kind: JournalKind::of(u16_at(bytes, 10)).ok_or(FormatError::Field("journal"))?,
+            kind: JournalKind::from_code(u16_at(bytes, 10)).ok_or(FormatError::Field("journal"))?,
             slot: u32_at(bytes, 12),
             ordinal: count_at(bytes, 16)?,
             incarnation: count_at(bytes, 24)?,
@@ -243,7 +243,7 @@ pub struct CommitHeader {
     /// Checksum of the concatenated entry headers.
     pub entry_headers_crc: u32,
     /// The generation of the newest checkpoint or snapshot that was durable when the commit was built; 0 for none.
-    pub copy_generation: u32,
+    pub checkpoint_generation: u32,
     /// Number of files in the ring when the commit was built.
     pub slots: u32,
     /// See [`super::Geometry::directory`].
@@ -264,7 +264,7 @@ impl CommitHeader {
         put(&mut bytes, 40, self.durable_sequence.to_le_bytes());
         put(&mut bytes, 48, self.metadata_offset.to_le_bytes());
         put(&mut bytes, 56, self.predecessor.to_le_bytes());
-        put(&mut bytes, 60, self.copy_generation.to_le_bytes());
+        put(&mut bytes, 60, self.checkpoint_generation.to_le_bytes());
         put(&mut bytes, 64, self.body_len.to_le_bytes());
         put(&mut bytes, 72, self.entry_headers_crc.to_le_bytes());
         put(&mut bytes, 76, self.slots.to_le_bytes());
@@ -275,7 +275,7 @@ impl CommitHeader {
 
     /// Reads a header and its checksum field from the first bytes of a block.
     pub fn decode(bytes: &[u8]) -> Result<(Self, u32), FormatError> {
-        let bytes = open(bytes, COMMIT_HEADER_LEN, COMMIT_MAGIC)?;
+        let bytes = verify_header(bytes, COMMIT_HEADER_LEN, COMMIT_MAGIC)?;
         let header = Self {
             flags: u16_at(bytes, 10),
             entries: u32_at(bytes, 12),
@@ -285,7 +285,7 @@ impl CommitHeader {
             durable_sequence: count_at(bytes, 40)?,
             metadata_offset: count_at(bytes, 48)?,
             predecessor: u32_at(bytes, 56),
-            copy_generation: u32_at(bytes, 60),
+            checkpoint_generation: u32_at(bytes, 60),
             body_len: u64_at(bytes, 64),
             entry_headers_crc: u32_at(bytes, 72),
             slots: slots_at(bytes, 76)?,
@@ -356,13 +356,13 @@ impl EntryHeader {
 
     /// Reads a header from the first bytes of an entry.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        let Some(bytes) = bytes.get(..ENTRY_HEADER_LEN) else { return Err(FormatError::NotOurs) };
+        let Some(bytes) = bytes.get(..ENTRY_HEADER_LEN) else { return Err(FormatError::BadMagic) };
         if crc32c::crc32c(&bytes[4..]) != u32_at(bytes, 0) {
             return Err(FormatError::Checksum);
         }
         Ok(Self {
-            kind: EntryKind::of(bytes[4]).ok_or(FormatError::Field("kind"))?,
-            level: level_of(bytes[6]).ok_or(FormatError::Field("durability level"))?,
+            kind: EntryKind::from_code(bytes[4]).ok_or(FormatError::Field("kind"))?,
+            level: level_from_code(bytes[6]).ok_or(FormatError::Field("durability level"))?,
             payload_len: u32_at(bytes, 8),
             payload_crc: u32_at(bytes, 12),
             sequence: u64_at(bytes, 16),
@@ -378,7 +378,7 @@ impl EntryHeader {
     }
 
     /// Verifies `payload`. Record batch fields outside the batch's CRC are compared with this header.
-    pub fn fits(&self, payload: &[u8]) -> bool {
+    pub fn matches_payload(&self, payload: &[u8]) -> bool {
         if payload.len() != self.payload_len as usize {
             return false;
         }
@@ -439,10 +439,10 @@ fn seal(bytes: &mut [u8]) -> u32 {
 }
 
 /// Checks magic number, checksum and version, and returns the first `len` bytes.
-fn open(bytes: &[u8], len: usize, magic: [u8; 4]) -> Result<&[u8], FormatError> {
-    let Some(bytes) = bytes.get(..len) else { return Err(FormatError::NotOurs) };
+fn verify_header(bytes: &[u8], len: usize, magic: [u8; 4]) -> Result<&[u8], FormatError> {
+    let Some(bytes) = bytes.get(..len) else { return Err(FormatError::BadMagic) };
     if bytes[..4] != magic {
-        return Err(FormatError::NotOurs);
+        return Err(FormatError::BadMagic);
     }
     if crc32c::crc32c(&bytes[8..]) != u32_at(bytes, 4) {
         return Err(FormatError::Checksum);
@@ -490,7 +490,7 @@ mod tests {
             predecessor: 0x1234_5678,
             body_len: 777,
             entry_headers_crc: 0x8765_4321,
-            copy_generation: 17,
+            checkpoint_generation: 17,
             slots: 8,
             directory: 9,
         }
@@ -599,11 +599,11 @@ mod tests {
             segment_base_offset: Offset(0),
             gap: 0,
         };
-        assert!(header.fits(&batch));
-        assert!(!header.fits(&batch[..79]));
+        assert!(header.matches_payload(&batch));
+        assert!(!header.matches_payload(&batch[..79]));
         for byte in 0..batch.len() {
             batch[byte] ^= 0x40;
-            assert!(!header.fits(&batch), "byte {byte}");
+            assert!(!header.matches_payload(&batch), "byte {byte}");
             batch[byte] ^= 0x40;
         }
     }

@@ -10,7 +10,7 @@ use core::fmt;
 use core::ops::Range;
 
 use super::format::{COMMIT_HEADER_LEN, COMMIT_MAGIC, CommitHeader, EntryHeader, EntryKind, FileHeader, FormatError};
-use super::reader::{commit_len, entries};
+use super::reader::{commit_len, parse_entries};
 
 /// A region of a journal file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,9 +22,9 @@ pub enum Part {
     /// An entry of the preceding commit, with its offset in bytes.
     Entry(u64, EntryHeader),
     /// A current commit header located after a break in the chain.
-    Behind(u64, CommitHeader),
+    Unchained(u64, CommitHeader),
     /// Blocks written before the file was recycled.
-    Earlier(Range<u64>),
+    Stale(Range<u64>),
     /// Blocks of zeros.
     Blank(Range<u64>),
     /// Unrecognized blocks: remains of a torn or stale commit.
@@ -53,8 +53,8 @@ impl fmt::Display for Part {
                 header.file_len,
                 header.block
             ),
-            Self::Commit(offset, header) => write!(f, "{offset}: {}", Shown(header)),
-            Self::Behind(offset, header) => write!(f, "{offset}: after chain break: {}", Shown(header)),
+            Self::Commit(offset, header) => write!(f, "{offset}: {}", DisplayCommit(header)),
+            Self::Unchained(offset, header) => write!(f, "{offset}: after chain break: {}", DisplayCommit(header)),
             Self::Entry(offset, header) if header.kind == EntryKind::Replaced => write!(
                 f,
                 "{offset}:   Replaced {:?} topic {} partition {} segments from {}, replacement {}",
@@ -77,7 +77,7 @@ impl fmt::Display for Part {
                 header.segment_base_offset,
                 header.payload_len
             ),
-            Self::Earlier(range) => write!(f, "{} to {}: stale commits", range.start, range.end),
+            Self::Stale(range) => write!(f, "{} to {}: stale commits", range.start, range.end),
             Self::Blank(range) => write!(f, "{} to {}: blank", range.start, range.end),
             Self::Other(range) => write!(f, "{} to {}: unrecognized data", range.start, range.end),
             Self::Corrupt(range, reason) => write!(f, "{} to {}: CORRUPT: {reason}", range.start, range.end),
@@ -85,9 +85,9 @@ impl fmt::Display for Part {
     }
 }
 
-struct Shown<'a>(&'a CommitHeader);
+struct DisplayCommit<'a>(&'a CommitHeader);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for DisplayCommit<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let header = self.0;
         write!(
@@ -125,7 +125,7 @@ pub fn inspect(file: &[u8], block: usize) -> Vec<Part> {
                 return Vec::from([Part::Blank(0..file.len() as u64)]);
             }
             let reason = match error {
-                FormatError::NotOurs => String::from("missing file header"),
+                FormatError::BadMagic => String::from("missing file header"),
                 error => format!("file header: {error}"),
             };
             parts.0.push(Part::Corrupt(0..block.min(file.len()) as u64, reason));
@@ -159,7 +159,7 @@ fn commit_at(
     file: &[u8],
     at: usize,
     block: usize,
-    of: Option<&FileHeader>,
+    file_header: Option<&FileHeader>,
     chain: Chain,
     parts: &mut Parts,
 ) -> Option<(usize, Chain)> {
@@ -175,7 +175,9 @@ fn commit_at(
             return Some((block, None));
         }
     };
-    if of.is_some_and(|of| (of.ordinal, of.incarnation) != (header.ordinal, header.incarnation)) {
+    if file_header.is_some_and(|file_header| {
+        (file_header.ordinal, file_header.incarnation) != (header.ordinal, header.incarnation)
+    }) {
         return None;
     }
     let len = commit_len(&header, block).filter(|&len| len <= bytes.len() as u64);
@@ -185,12 +187,12 @@ fn commit_at(
             let reason = if follows { "commit extends past the end of the file" } else { "broken commit chain" };
             parts.0.push(Part::Corrupt(here, reason.to_string()));
         }
-        parts.0.push(Part::Behind(at as u64, header));
+        parts.0.push(Part::Unchained(at as u64, header));
         return Some((block, None));
     };
     parts.0.push(Part::Commit(at as u64, header));
     let offset = |entry: usize| (at + entry) as u64;
-    match entries(&header, &bytes[..len]) {
+    match parse_entries(&header, &bytes[..len]) {
         Ok(found) => {
             for entry in found {
                 parts.0.push(Part::Entry(offset(entry.at), entry.header));
@@ -216,7 +218,7 @@ impl Parts {
         let fresh = if bytes.iter().all(|&byte| byte == 0) {
             Part::Blank(range.clone())
         } else if CommitHeader::decode(bytes).is_ok() {
-            Part::Earlier(range.clone())
+            Part::Stale(range.clone())
         } else {
             Part::Other(range.clone())
         };
@@ -225,7 +227,7 @@ impl Parts {
                 last.end = range.end;
             }
             // The body of a stale commit.
-            (Some(Part::Earlier(last)), Part::Earlier(_) | Part::Other(_)) => last.end = range.end,
+            (Some(Part::Stale(last)), Part::Stale(_) | Part::Other(_)) => last.end = range.end,
             _ => self.0.push(fresh),
         }
     }

@@ -25,8 +25,8 @@ pub mod writer;
 mod writer_tests;
 
 pub use format::{Durability, EntryHeader, EntryKind, JournalKind};
-pub use scan::{Damage, Files, Found, OpenError, Recovered};
-pub use writer::{Journal, NewEntry, Placed};
+pub use scan::{Corruption, Files, OpenError, RecoveredJournal, ScannedEntry};
+pub use writer::{EntryLocation, Journal, NewEntry};
 
 use alloc::format;
 use alloc::string::String;
@@ -39,9 +39,9 @@ pub const COMMIT_BYTES_MAX: usize = 1 << 20;
 /// Buffered and in-flight bytes above which producers get back-pressure.
 pub const UNWRITTEN_BYTES_MAX: usize = 16 << 20;
 /// Default for [`Geometry::batch_bytes`].
-pub const GATHER_BYTES_MAX: usize = 128 << 10;
+pub const BATCH_BYTES_MAX: usize = 128 << 10;
 /// Default for [`Geometry::zero_copy_bytes`]. Below it, copying is cheaper than an extra iovec.
-pub const SHARE_BYTES_MIN: usize = 16 << 10;
+pub const ZERO_COPY_BYTES_MIN: usize = 16 << 10;
 /// Maximum time a small commit waits for more entries when all of its entries have `memory` durability.
 pub const LINGER: Micros = Micros::from_millis(1);
 /// Idle time after which a closing commit is written.
@@ -69,9 +69,9 @@ pub struct Geometry {
     /// Maximum number of commits in flight, at least 1.
     pub depth: usize,
     /// A commit smaller than this is delayed while another is in flight.
-    pub gather_bytes: usize,
+    pub batch_bytes: usize,
     /// Record batches of at least this size are written without copying their whole blocks.
-    pub share_bytes: usize,
+    pub zero_copy_bytes: usize,
     /// The type of the journal.
     pub kind: JournalKind,
     /// The owning shard; 0 for the metadata log.
@@ -128,7 +128,7 @@ impl Geometry {
 
     /// Returns the worst-case size of an entry with a payload of `len` bytes.
     fn entry_len(&self, len: usize) -> usize {
-        let gap = if len >= self.share_bytes { self.block } else { 0 };
+        let gap = if len >= self.zero_copy_bytes { self.block } else { 0 };
         format::ENTRY_HEADER_LEN + gap + len
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::format::{COMMIT_HEADER_LEN, CommitHeader, ENTRY_HEADER_LEN, EntryHeader, FormatError, next_entry};
 use crate::io::{Disk, EIO, FileId, IoError, Step};
 
-const PIECE: usize = 4 << 20;
+const READ_AHEAD_BYTES: usize = 4 << 20;
 
 /// The reason why a location holds no valid next commit.
 #[derive(Debug, thiserror::Error)]
@@ -50,15 +50,15 @@ pub(super) struct FileReader {
     file: FileId,
     block: usize,
     len: u64,
-    piece: Bytes,
-    piece_at: u64,
+    buffer: Bytes,
+    buffer_offset: u64,
     /// The offsets of blocks that the device could not read.
     pub(super) unreadable: Vec<u64>,
 }
 
 impl FileReader {
     pub(super) fn new(file: FileId, block: usize, len: u64) -> Self {
-        Self { file, block, len, piece: Bytes::new(), piece_at: 0, unreadable: Vec::new() }
+        Self { file, block, len, buffer: Bytes::new(), buffer_offset: 0, unreadable: Vec::new() }
     }
 
     pub(super) fn len(&self) -> u64 {
@@ -71,23 +71,23 @@ impl FileReader {
         if len == 0 {
             return Ok(Bytes::new());
         }
-        let held = self.piece_at..self.piece_at + self.piece.len() as u64;
-        if !(held.start <= offset && offset + len as u64 <= held.end) {
-            let wanted = if ahead { len.max(PIECE) } else { len };
+        let buffered = self.buffer_offset..self.buffer_offset + self.buffer.len() as u64;
+        if !(buffered.start <= offset && offset + len as u64 <= buffered.end) {
+            let wanted = if ahead { len.max(READ_AHEAD_BYTES) } else { len };
             self.fetch(disk, offset, (self.len - offset).min(wanted as u64) as usize)?;
         }
-        let start = (offset - self.piece_at) as usize;
-        Ok(self.piece.slice(start..(start + len).min(self.piece.len())))
+        let start = (offset - self.buffer_offset) as usize;
+        Ok(self.buffer.slice(start..(start + len).min(self.buffer.len())))
     }
 
     fn fetch(&mut self, disk: &mut dyn Disk, offset: u64, len: usize) -> Result<(), IoError> {
         // Direct reads are of whole blocks; the file may end inside one.
         let len = len.next_multiple_of(self.block);
-        self.piece = match disk.run(Step::Read { file: self.file, offset, len }) {
+        self.buffer = match disk.run(Step::Read { file: self.file, offset, len }) {
             Err(error) if error.errno == EIO => self.fetch_block_by_block(disk, offset, len)?,
             other => other?,
         };
-        self.piece_at = offset;
+        self.buffer_offset = offset;
         Ok(())
     }
 
@@ -111,14 +111,14 @@ impl FileReader {
 
 /// An entry's header and position within its commit.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct EntryAt {
+pub(super) struct ParsedEntry {
     pub(super) header: EntryHeader,
     /// Byte offset of the header within the commit.
     pub(super) at: usize,
     pub(super) intact: bool,
 }
 
-impl EntryAt {
+impl ParsedEntry {
     /// Returns the payload's byte range within the commit.
     pub(super) fn payload(&self) -> Range<usize> {
         let start = self.at + ENTRY_HEADER_LEN + self.header.gap as usize;
@@ -132,7 +132,7 @@ pub(super) fn commit_len(header: &CommitHeader, block: usize) -> Option<u64> {
 }
 
 /// Parses a commit's entries. A corrupt entry header is an error; a corrupt payload only clears `intact`.
-pub(super) fn entries(header: &CommitHeader, commit: &[u8]) -> Result<Vec<EntryAt>, CommitError> {
+pub(super) fn parse_entries(header: &CommitHeader, commit: &[u8]) -> Result<Vec<ParsedEntry>, CommitError> {
     let end = COMMIT_HEADER_LEN + header.body_len as usize;
     let commit = commit.get(..end).ok_or(CommitError::Truncated)?;
     // Bound the allocation by the input size.
@@ -147,10 +147,10 @@ pub(super) fn entries(header: &CommitHeader, commit: &[u8]) -> Result<Vec<EntryA
             return Err(CommitError::StaleEntry(number));
         }
         headers_crc = crc32c::crc32c_append(headers_crc, &bytes[..ENTRY_HEADER_LEN]);
-        let mut entry = EntryAt { header: entry, at, intact: false };
+        let mut entry = ParsedEntry { header: entry, at, intact: false };
         let range = entry.payload();
         let payload = commit.get(range.clone()).ok_or(CommitError::Length { entry_end: range.end, end })?;
-        entry.intact = entry.header.fits(payload);
+        entry.intact = entry.header.matches_payload(payload);
         found.push(entry);
         entry_end = range.end;
         at = next_entry(entry_end);

@@ -12,21 +12,21 @@ use smallvec::smallvec;
 
 use super::{Geometry, JournalError, JournalKind, PREPARE_RETRY};
 use crate::ids::Ids;
-use crate::io::{Action, FileId, IoError, LogLevel, OpId, OpenMode, Step, may_pass};
+use crate::io::{Action, FileId, IoError, LogLevel, OpId, OpenMode, Step, is_transient};
 use crate::types::Instant;
 
 /// Size of each write when zero-filling a file.
-const PREPARE_PIECE: usize = 1 << 20;
+const ZERO_FILL_BYTES: usize = 1 << 20;
 
 /// Rotation needs a full file, an active file and the reserve.
-const FILES_THAT_TURN: usize = 3;
+const ROTATION_FILES_MIN: usize = 3;
 
 /// State of one file of the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Slot {
     Missing,
     /// Open, but possibly not fully prepared.
-    Raw(FileId),
+    Unprepared(FileId),
     Preparing(FileId),
     /// Open and prepared; either free or in use.
     Ready(FileId),
@@ -121,7 +121,7 @@ impl Ring {
     }
 
     /// Accounts for commit bytes added to a file.
-    pub(super) fn filled(&mut self, ordinal: u64, bytes: u64) {
+    pub(super) fn add_bytes(&mut self, ordinal: u64, bytes: u64) {
         let newest = self.in_use.iter_mut().rev().find(|used| used.ordinal == ordinal);
         newest.expect("commits go to files in use").bytes += bytes;
     }
@@ -165,7 +165,7 @@ impl Ring {
         if !self.may_prepare() {
             return;
         }
-        let (slot, file, steps) = self.preparation(ids);
+        let (slot, file, steps) = self.start_preparation(ids);
         let op = ids.op();
         let was_open = !matches!(steps.first(), Some(Step::Open { .. }));
         self.preparing = Some(Preparing { op, slot, file, was_open, removing: false });
@@ -179,24 +179,24 @@ impl Ring {
 
     /// Returns the disk space needed to grow to `files_max`.
     pub(super) fn growth_bytes(&self) -> u64 {
-        let there = self.slots.iter().filter(|slot| !matches!(slot, Slot::Missing)).count();
-        self.geometry.files_max.saturating_sub(there) as u64 * self.geometry.file_len
+        let existing = self.slots.iter().filter(|slot| !matches!(slot, Slot::Missing)).count();
+        self.geometry.files_max.saturating_sub(existing) as u64 * self.geometry.file_len
     }
 
     /// Preparation is allowed if growth is, if the file already exists, or if rotation requires it.
     fn may_prepare(&self) -> bool {
         let unready = self.slots.iter().find(|slot| !matches!(slot, Slot::Ready(_)));
-        self.may_grow || !self.can_turn() || matches!(unready, Some(Slot::Raw(_)))
+        self.may_grow || !self.can_rotate() || matches!(unready, Some(Slot::Unprepared(_)))
     }
 
     /// Whether there are enough files to free one while the next is filled.
-    fn can_turn(&self) -> bool {
-        self.slots.iter().filter(|slot| matches!(slot, Slot::Ready(_))).count() >= FILES_THAT_TURN
+    fn can_rotate(&self) -> bool {
+        self.slots.iter().filter(|slot| matches!(slot, Slot::Ready(_))).count() >= ROTATION_FILES_MIN
     }
 
     /// Returns whether lack of disk space leaves too few files to rotate.
     pub(super) fn is_stuck(&self) -> bool {
-        !self.can_turn() && self.is_short()
+        !self.can_rotate() && self.is_low_on_files()
     }
 
     pub(super) fn set_may_grow(&mut self, may_grow: bool) {
@@ -204,25 +204,25 @@ impl Ring {
     }
 
     /// Returns whether lack of disk space prevents preparing a needed file.
-    pub(super) fn is_short(&self) -> bool {
+    pub(super) fn is_low_on_files(&self) -> bool {
         self.spare() < 2 && (self.out_of_space || self.prepare_retry_at > Instant::ZERO || !self.may_prepare())
     }
 
     /// Returns the time of the next preparation retry, if one is needed.
     pub(super) fn prepare_retry_at(&self) -> Option<Instant> {
-        (self.is_short() && self.preparing.is_none() && self.may_prepare()).then_some(self.prepare_retry_at)
+        (self.is_low_on_files() && self.preparing.is_none() && self.may_prepare()).then_some(self.prepare_retry_at)
     }
 
     /// Marks the next slot as being prepared and returns the I/O steps.
-    pub(super) fn preparation(&mut self, ids: &mut Ids) -> (u32, FileId, Vec<Step>) {
-        let unready = self.slots.iter().position(|slot| matches!(slot, Slot::Missing | Slot::Raw(_)));
+    pub(super) fn start_preparation(&mut self, ids: &mut Ids) -> (u32, FileId, Vec<Step>) {
+        let unready = self.slots.iter().position(|slot| matches!(slot, Slot::Missing | Slot::Unprepared(_)));
         let index = unready.unwrap_or_else(|| {
             self.slots.push(Slot::Missing);
             self.slots.len() - 1
         });
         let slot = index as u32;
         let opened = match self.slots[index] {
-            Slot::Raw(file) => Some(file),
+            Slot::Unprepared(file) => Some(file),
             _ => None,
         };
         let file = opened.unwrap_or_else(|| ids.file());
@@ -230,7 +230,7 @@ impl Ring {
         (slot, file, preparation_steps(&self.geometry, slot, file, opened.is_some()))
     }
 
-    pub(super) fn prepared(&mut self, slot: u32) {
+    pub(super) fn finish_preparation(&mut self, slot: u32) {
         let Slot::Preparing(file) = self.slots[slot as usize] else { panic!("journal file {slot} was not prepared") };
         self.slots[slot as usize] = Slot::Ready(file);
         self.free.push_back(slot);
@@ -238,8 +238,8 @@ impl Ring {
     }
 
     /// Records a failed preparation. The next attempt rewrites the whole file.
-    pub(super) fn left_unprepared(&mut self, slot: u32, opened: Option<FileId>) {
-        self.slots[slot as usize] = opened.map_or(Slot::Missing, Slot::Raw);
+    pub(super) fn abort_preparation(&mut self, slot: u32, opened: Option<FileId>) {
+        self.slots[slot as usize] = opened.map_or(Slot::Missing, Slot::Unprepared);
     }
 
     /// Handles a preparation's completion. Returns `None` for any other operation.
@@ -255,13 +255,13 @@ impl Ring {
         let path = self.geometry.path(preparing.slot);
         match result {
             Ok(_) if preparing.removing => {}
-            Ok(_) => self.prepared(preparing.slot),
+            Ok(_) => self.finish_preparation(preparing.slot),
             Err(error) if preparing.removing => {
                 // Harmless: the next attempt rewrites the whole file.
                 let message = alloc::format!("cannot remove partial journal file {path}: {error}");
                 actions.push(Action::Log { level: LogLevel::Warn, message });
             }
-            Err(error) if error.step == 0 || may_pass(error) => {
+            Err(error) if error.step == 0 || is_transient(error) => {
                 let message = alloc::format!(
                     "cannot add journal file {path}: {error}; continuing with {} files",
                     self.slots.iter().filter(|slot| matches!(slot, Slot::Ready(_))).count()
@@ -278,7 +278,7 @@ impl Ring {
     fn remove_unfinished(&mut self, failed: Preparing, at_step: usize, ids: &mut Ids, actions: &mut Vec<Action>) {
         if failed.was_open {
             // Keep a pre-existing file: headers may include it in their file count.
-            self.slots[failed.slot as usize] = Slot::Raw(failed.file);
+            self.slots[failed.slot as usize] = Slot::Unprepared(failed.file);
             return;
         }
         self.slots[failed.slot as usize] = Slot::Missing;
@@ -296,7 +296,7 @@ impl Ring {
 
 /// Returns the steps that create, allocate, zero-fill and sync a file.
 fn preparation_steps(geometry: &Geometry, slot: u32, file: FileId, is_open: bool) -> Vec<Step> {
-    let piece = PREPARE_PIECE.max(geometry.block).min(geometry.file_len as usize);
+    let piece = ZERO_FILL_BYTES.max(geometry.block).min(geometry.file_len as usize);
     let mut zeros = AlignedBuf::with_capacity_and_align(piece, geometry.block.max(ALIGN));
     zeros.pad_with_zeros_to(piece);
     let zeros = zeros.freeze();

@@ -17,7 +17,7 @@ use core::ops::Range;
 use bytes::Bytes;
 
 use super::format::{COMMIT_MAGIC, CommitHeader, EntryHeader, FileHeader, FormatError};
-use super::reader::{CommitError, EntryAt, FileReader, commit_len, entries};
+use super::reader::{CommitError, FileReader, ParsedEntry, commit_len, parse_entries};
 use super::{Geometry, SLOTS_MAX};
 use crate::ids::Ids;
 use crate::io::{Disk, EWOULDBLOCK, FileId, IoError, OpenMode, Step};
@@ -46,7 +46,7 @@ impl OpenError {
 
 /// A corrupt or missing journal range that had been durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Damage {
+pub struct Corruption {
     /// The file, relative to the data directory.
     pub path: String,
     /// The corrupt byte range.
@@ -61,7 +61,7 @@ pub struct Damage {
     pub reason: String,
 }
 
-impl fmt::Display for Damage {
+impl fmt::Display for Corruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}, bytes {} to {}: {}", self.path, self.bytes.start, self.bytes.end, self.reason)?;
         if !self.sequences.is_empty() {
@@ -73,7 +73,7 @@ impl fmt::Display for Damage {
 
 /// An intact journal entry.
 #[derive(Debug)]
-pub struct Found<'a> {
+pub struct ScannedEntry<'a> {
     /// Its header.
     pub header: &'a EntryHeader,
     /// Its payload. Keeps the whole read buffer alive.
@@ -102,19 +102,19 @@ pub struct Files {
 
 /// A file with a valid header.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Use {
+pub(super) struct UsedFile {
     pub(super) slot: u32,
     pub(super) header: FileHeader,
 }
 
 /// Result of a scan, from which the writer starts.
 #[derive(Debug)]
-pub struct Recovered {
+pub struct RecoveredJournal {
     pub(super) geometry: Geometry,
     pub(super) files: Vec<Option<OpenFile>>,
-    pub(super) uses: BTreeMap<u64, Use>,
+    pub(super) uses: BTreeMap<u64, UsedFile>,
     /// Slot and commit bytes of each file with valid commits, by ordinal.
-    pub(super) counted: BTreeMap<u64, (u32, u64)>,
+    pub(super) valid_files: BTreeMap<u64, (u32, u64)>,
     pub(super) first_needed: u64,
     pub(super) end_crc: u32,
     pub(super) end_ordinal: u64,
@@ -123,7 +123,7 @@ pub struct Recovered {
     /// Expected file count according to the superblock and the file headers.
     slots_known: u32,
     /// Expected file count according to the commit headers.
-    slots_stated: u32,
+    slots_in_commits: u32,
     /// Sequence of the last valid commit, or 0.
     pub end: u64,
     /// Metadata offset in the last valid commit. Decreases only after an accepted loss.
@@ -134,12 +134,12 @@ pub struct Recovered {
     pub incarnation: u64,
     /// Newest checkpoint or snapshot generation recorded in a file's first commit, or 0. Files needed only by older
     /// generations may have been recycled.
-    pub copy_generation: u32,
+    pub checkpoint_generation: u32,
     /// Whether incomplete, unacknowledged commits follow the end.
     pub is_torn: bool,
     /// All corruption, in scan order. Each item means data loss unless it is `complete` and its entries are in the
     /// segments.
-    pub damage: Vec<Damage>,
+    pub corruption: Vec<Corruption>,
 }
 
 impl Files {
@@ -178,7 +178,7 @@ impl Files {
     }
 
     /// Sets the file count from the superblock, so that the scan detects deleted files.
-    pub fn expect(&mut self, known: u32) {
+    pub fn set_expected_count(&mut self, known: u32) {
         self.known = known.min(SLOTS_MAX);
     }
 
@@ -195,7 +195,7 @@ impl Files {
 
     /// Returns a reader per slot and the valid file headers by ordinal.
     #[expect(clippy::type_complexity, reason = "callers destructure the tuple")]
-    fn uses(&self, disk: &mut dyn Disk) -> Result<(Vec<Option<FileReader>>, BTreeMap<u64, Use>), OpenError> {
+    fn uses(&self, disk: &mut dyn Disk) -> Result<(Vec<Option<FileReader>>, BTreeMap<u64, UsedFile>), OpenError> {
         let context = OpenError::io("reading the journal");
         let mut uses = BTreeMap::new();
         let mut readers = Vec::new();
@@ -205,7 +205,7 @@ impl Files {
             let Some(reader) = readers.last_mut().and_then(Option::as_mut) else { continue };
             let bytes = reader.read(disk, 0, self.geometry.block, false).map_err(&context)?;
             if let Some(header) = self.geometry.file_header(slot, &bytes)? {
-                uses.insert(header.ordinal, Use { slot, header });
+                uses.insert(header.ordinal, UsedFile { slot, header });
             }
         }
         Ok((readers, uses))
@@ -224,21 +224,21 @@ impl Files {
         self,
         disk: &mut dyn Disk,
         first_needed: u64,
-        deliver: &mut dyn FnMut(Found<'_>),
-    ) -> Result<Recovered, OpenError> {
+        deliver: &mut dyn FnMut(ScannedEntry<'_>),
+    ) -> Result<RecoveredJournal, OpenError> {
         assert!(first_needed > 0, "ordinals begin at 1");
         let (readers, uses) = self.uses(disk)?;
-        let walk = Walk {
+        let scanner = Scanner {
             disk,
             deliver,
             readers,
-            walked: BTreeMap::new(),
-            survey: None,
-            recovered: Recovered {
+            scanned_to: BTreeMap::new(),
+            header_index: None,
+            recovered: RecoveredJournal {
                 geometry: self.geometry,
                 files: self.files,
                 uses,
-                counted: BTreeMap::new(),
+                valid_files: BTreeMap::new(),
                 first_needed,
                 end_crc: 0,
                 end_ordinal: 0,
@@ -248,14 +248,14 @@ impl Files {
                 end: 0,
                 metadata_offset: 0,
                 incarnation: 0,
-                copy_generation: 0,
+                checkpoint_generation: 0,
                 is_torn: false,
                 slots_known: self.known,
-                slots_stated: 0,
-                damage: Vec::new(),
+                slots_in_commits: 0,
+                corruption: Vec::new(),
             },
         };
-        walk.run()
+        scanner.run()
     }
 }
 
@@ -304,7 +304,7 @@ impl Geometry {
 
 /// Location and expected identity of the next commit.
 #[derive(Clone, Copy, Debug)]
-struct At {
+struct Cursor {
     /// `None` before the first file.
     slot: Option<u32>,
     ordinal: u64,
@@ -320,7 +320,7 @@ struct Commit {
     crc: u32,
     len: u64,
     bytes: Bytes,
-    entries: Vec<EntryAt>,
+    entries: Vec<ParsedEntry>,
 }
 
 impl Commit {
@@ -331,7 +331,7 @@ impl Commit {
 
 /// A commit header anywhere in the ring.
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct LocatedHeader {
     slot: u32,
     offset: u64,
     header: CommitHeader,
@@ -339,24 +339,24 @@ struct Seen {
 
 /// Evidence of how far the journal had been durable.
 #[derive(Clone, Copy, Debug)]
-struct Mark {
+struct DurabilityMark {
     sequence: u64,
     /// The later incarnation that continued after `sequence`, if any.
     successor: Option<u64>,
 }
 
-struct Walk<'a> {
+struct Scanner<'a> {
     disk: &'a mut dyn Disk,
-    deliver: &'a mut dyn FnMut(Found<'_>),
+    deliver: &'a mut dyn FnMut(ScannedEntry<'_>),
     readers: Vec<Option<FileReader>>,
     /// End offset of the last valid commit, by slot.
-    walked: BTreeMap<u32, u64>,
-    survey: Option<Vec<Seen>>,
-    recovered: Recovered,
+    scanned_to: BTreeMap<u32, u64>,
+    header_index: Option<Vec<LocatedHeader>>,
+    recovered: RecoveredJournal,
 }
 
-impl Walk<'_> {
-    fn run(mut self) -> Result<Recovered, OpenError> {
+impl Scanner<'_> {
+    fn run(mut self) -> Result<RecoveredJournal, OpenError> {
         let headers = self.recovered.uses.values().map(|used| used.header.slots).max().unwrap_or(0);
         let slots = headers.max(self.recovered.slots_known);
         self.check_files(0, slots);
@@ -370,7 +370,7 @@ impl Walk<'_> {
                 }
                 Ok(commit) => {
                     if at.sequence <= self.mark(&at)?.sequence {
-                        self.name_bad_payloads(&at, &commit);
+                        self.report_corrupt_payloads(&at, &commit);
                         at = self.accept_commit(&at, &commit);
                         continue;
                     }
@@ -381,7 +381,7 @@ impl Walk<'_> {
             };
             match self.next_file(&at) {
                 Some(next) => at = next,
-                None => match self.hole(&mut at, reason)? {
+                None => match self.handle_gap(&mut at, reason)? {
                     Some(next) => at = next,
                     None => return self.finish(&at),
                 },
@@ -409,13 +409,13 @@ impl Walk<'_> {
             };
             let (path, bytes) = (geometry.path(slot), len.unwrap_or(0)..geometry.file_len);
             let (lost, sequences) = (Vec::new(), 0..0);
-            recovered.damage.push(Damage { path, bytes, sequences, lost, complete: false, reason });
+            recovered.corruption.push(Corruption { path, bytes, sequences, lost, complete: false, reason });
         }
     }
 
     /// Finds the start of the chain. In order of preference: the first needed file, a later file that needs no
     /// predecessor, the newest earlier file, or a needed file that lost its header.
-    fn first(&mut self) -> Result<At, OpenError> {
+    fn first(&mut self) -> Result<Cursor, OpenError> {
         let recovered = &self.recovered;
         let needed = recovered.first_needed;
         if let Some((&ordinal, used)) = recovered.uses.range(needed..).next()
@@ -427,16 +427,18 @@ impl Walk<'_> {
             return Ok(used.start());
         }
         let block = recovered.geometry.block as u64;
-        let heads = |seen: &&Seen| seen.header.ordinal == needed && seen.offset == block;
-        if let Some(seen) = self.surveyed()?.iter().filter(heads).max_by_key(|seen| seen.header.incarnation) {
+        let is_first_commit = |seen: &&LocatedHeader| seen.header.ordinal == needed && seen.offset == block;
+        if let Some(seen) =
+            self.all_headers()?.iter().filter(is_first_commit).max_by_key(|seen| seen.header.incarnation)
+        {
             // The durability marks decide whether it is valid.
             let CommitHeader { ordinal, incarnation, sequence, predecessor, .. } = seen.header;
-            return Ok(At { slot: None, ordinal, incarnation, offset: 0, sequence, predecessor });
+            return Ok(Cursor { slot: None, ordinal, incarnation, offset: 0, sequence, predecessor });
         }
         let recovered = &mut self.recovered;
         // If no file has a header, the commits' durability marks decide instead.
         if needed > 1 && (!recovered.uses.is_empty() || recovered.files.is_empty()) {
-            recovered.damage.push(Damage {
+            recovered.corruption.push(Corruption {
                 path: recovered.geometry.dir.clone(),
                 bytes: 0..0,
                 sequences: 0..0,
@@ -449,11 +451,11 @@ impl Walk<'_> {
             }
         }
         let incarnation = recovered.uses.values().map(|used| used.header.incarnation).min().unwrap_or(0);
-        Ok(At { slot: None, ordinal: 0, incarnation, offset: 0, sequence: 1, predecessor: 0 })
+        Ok(Cursor { slot: None, ordinal: 0, incarnation, offset: 0, sequence: 1, predecessor: 0 })
     }
 
     /// Reads the commit at the cursor. The inner error explains why the chain does not continue there.
-    fn commit_at(&mut self, at: &At) -> Result<Result<Commit, CommitError>, OpenError> {
+    fn commit_at(&mut self, at: &Cursor) -> Result<Result<Commit, CommitError>, OpenError> {
         let Some(slot) = at.slot else { return Ok(Err(CommitError::MissingFile)) };
         self.read_commit(slot, at.offset, |header| {
             if header.ordinal != at.ordinal || header.incarnation != at.incarnation {
@@ -477,7 +479,7 @@ impl Walk<'_> {
         check: impl FnOnce(&CommitHeader) -> Result<(), CommitError>,
     ) -> Result<Result<Commit, CommitError>, OpenError> {
         let context = OpenError::io("reading the journal");
-        let Recovered { geometry, .. } = &self.recovered;
+        let RecoveredJournal { geometry, .. } = &self.recovered;
         let Some(reader) = self.readers[slot as usize].as_mut() else { return Ok(Err(CommitError::MissingFile)) };
         if offset >= geometry.file_len {
             return Ok(Err(CommitError::MissingNextFile));
@@ -502,14 +504,14 @@ impl Walk<'_> {
         let len = commit_len(&header, geometry.block).filter(|&len| len <= geometry.file_len - offset);
         let Some(len) = len else { return Ok(Err(CommitError::Truncated)) };
         let bytes = reader.read(self.disk, offset, len as usize, true).map_err(&context)?;
-        Ok(entries(&header, &bytes).map(|entries| Commit { header, crc, len, bytes, entries }))
+        Ok(parse_entries(&header, &bytes).map(|entries| Commit { header, crc, len, bytes, entries }))
     }
 
     /// Delivers a commit's intact entries and returns the cursor after it.
-    fn accept_commit(&mut self, at: &At, commit: &Commit) -> At {
+    fn accept_commit(&mut self, at: &Cursor, commit: &Commit) -> Cursor {
         if at.ordinal >= self.recovered.first_needed {
             for entry in commit.entries.iter().filter(|entry| entry.intact) {
-                (self.deliver)(Found {
+                (self.deliver)(ScannedEntry {
                     header: &entry.header,
                     payload: commit.bytes.slice(entry.payload()),
                     ordinal: at.ordinal,
@@ -518,19 +520,19 @@ impl Walk<'_> {
             }
         }
         let slot = at.slot.expect("a commit was read from a file");
-        self.walked.insert(slot, at.offset + commit.len);
+        self.scanned_to.insert(slot, at.offset + commit.len);
         let recovered = &mut self.recovered;
         recovered.end_ordinal = at.ordinal;
         recovered.marked = recovered.marked.max(commit.header.durable_sequence);
         recovered.metadata_offset = commit.header.metadata_offset;
         recovered.end_incarnation = at.incarnation;
-        recovered.hear(at.offset, &commit.header);
-        recovered.counted.entry(at.ordinal).or_insert((slot, 0)).1 += commit.len;
-        At { offset: at.offset + commit.len, sequence: at.sequence + 1, predecessor: commit.crc, ..*at }
+        recovered.observe_commit(at.offset, &commit.header);
+        recovered.valid_files.entry(at.ordinal).or_insert((slot, 0)).1 += commit.len;
+        Cursor { offset: at.offset + commit.len, sequence: at.sequence + 1, predecessor: commit.crc, ..*at }
     }
 
     /// Finds the file whose first commit continues the chain at the cursor.
-    fn next_file(&self, at: &At) -> Option<At> {
+    fn next_file(&self, at: &Cursor) -> Option<Cursor> {
         let later = self.recovered.uses.range(at.ordinal + 1..).map(|(_, used)| used.start());
         later.into_iter().find(|next| {
             next.sequence == at.sequence && next.predecessor == at.predecessor && next.incarnation >= at.incarnation
@@ -539,23 +541,23 @@ impl Walk<'_> {
 
     /// Returns the highest sequence that was durable in the cursor's incarnation. Uses the file header of a later
     /// incarnation if there is one; otherwise searches every block of the ring.
-    fn mark(&mut self, at: &At) -> Result<Mark, OpenError> {
+    fn mark(&mut self, at: &Cursor) -> Result<DurabilityMark, OpenError> {
         let uses = &self.recovered.uses;
         let later = uses.range(at.ordinal + 1..).map(|(_, used)| used.header);
         let later = later.filter(|header| header.incarnation > at.incarnation);
         if let Some(header) = later.min_by_key(|header| (header.previous_end, header.incarnation)) {
-            return Ok(Mark { sequence: header.previous_end, successor: Some(header.incarnation) });
+            return Ok(DurabilityMark { sequence: header.previous_end, successor: Some(header.incarnation) });
         }
         let of_files = uses.values().map(|used| (used.header.incarnation, used.header.durable_sequence));
         let mut marks: Vec<(u64, u64)> = of_files.collect();
-        marks.extend(self.surveyed()?.iter().map(|seen| (seen.header.incarnation, seen.header.durable_sequence)));
+        marks.extend(self.all_headers()?.iter().map(|seen| (seen.header.incarnation, seen.header.durable_sequence)));
         let marks = marks.into_iter().filter(|&(incarnation, _)| incarnation >= at.incarnation);
-        Ok(Mark { sequence: marks.map(|(_, mark)| mark).max().unwrap_or(0), successor: None })
+        Ok(DurabilityMark { sequence: marks.map(|(_, mark)| mark).max().unwrap_or(0), successor: None })
     }
 
     /// Returns all commit headers in the unscanned part of the ring, except those known to be stale. Cached.
-    fn surveyed(&mut self) -> Result<&[Seen], OpenError> {
-        if self.survey.is_none() {
+    fn all_headers(&mut self) -> Result<&[LocatedHeader], OpenError> {
+        if self.header_index.is_none() {
             let mut found = Vec::new();
             let geometry = &self.recovered.geometry;
             for (slot, reader) in (0u32..).zip(&mut self.readers) {
@@ -563,7 +565,7 @@ impl Walk<'_> {
                 let used = self.recovered.uses.values().find(|used| used.slot == slot);
                 let newest = used.map_or(0, |used| used.header.ordinal);
                 let end = reader.len().min(geometry.file_len);
-                let begin = self.walked.get(&slot).copied().unwrap_or(geometry.block as u64);
+                let begin = self.scanned_to.get(&slot).copied().unwrap_or(geometry.block as u64);
                 for offset in (begin..end).step_by(geometry.block) {
                     let block = reader.read(self.disk, offset, geometry.block, true);
                     let block = block.map_err(OpenError::io("reading the journal"))?;
@@ -574,19 +576,19 @@ impl Walk<'_> {
                         && header.directory == geometry.directory
                         && header.ordinal >= newest
                     {
-                        found.push(Seen { slot, offset, header });
+                        found.push(LocatedHeader { slot, offset, header });
                     }
                 }
             }
-            found.iter().for_each(|seen| self.recovered.hear(seen.offset, &seen.header));
-            self.survey = Some(found);
+            found.iter().for_each(|seen| self.recovered.observe_commit(seen.offset, &seen.header));
+            self.header_index = Some(found);
         }
-        Ok(self.survey.as_deref().expect("initialized above"))
+        Ok(self.header_index.as_deref().expect("initialized above"))
     }
 
     /// Handles a break in the chain, recording it as corruption unless it is the torn tail. Returns the cursor at which
     /// to resume, if any.
-    fn hole(&mut self, at: &mut At, reason: CommitError) -> Result<Option<At>, OpenError> {
+    fn handle_gap(&mut self, at: &mut Cursor, reason: CommitError) -> Result<Option<Cursor>, OpenError> {
         let mark = loop {
             let mark = self.mark(at)?;
             match mark.successor {
@@ -601,10 +603,10 @@ impl Walk<'_> {
         // A gap that ends before the first needed file only affects checkpointed data.
         let needed = self.recovered.first_needed;
         let below = next.is_some_and(|next| (next.ordinal, next.offset) <= (needed, geometry.block as u64));
-        let beheaded = next.is_some_and(|next| !self.recovered.uses.contains_key(&next.ordinal));
+        let lacks_header = next.is_some_and(|next| !self.recovered.uses.contains_key(&next.ordinal));
         let end = match next {
             // Earlier files may have been recycled, so only the header is lost.
-            Some(_) if below && beheaded => at.sequence,
+            Some(_) if below && lacks_header => at.sequence,
             next => next.map_or(mark.sequence + 1, |next| next.sequence).max(at.sequence),
         };
         let whole = end == at.sequence;
@@ -612,12 +614,12 @@ impl Walk<'_> {
         let (path, bytes) = match (here, next) {
             (Some(slot), Some(next)) if next.slot == at.slot => (geometry.path(slot), at.offset..next.offset),
             (Some(slot), _) => (geometry.path(slot), at.offset..geometry.file_len),
-            (None, Some(At { slot: Some(slot), offset, .. })) => (geometry.path(slot), 0..offset),
+            (None, Some(Cursor { slot: Some(slot), offset, .. })) => (geometry.path(slot), 0..offset),
             (None, _) => (geometry.dir.clone(), 0..0),
         };
         let complete = next.is_some_and(|_| whole || below);
         let reason = if whole { String::from("corrupt file header") } else { reason.to_string() };
-        self.recovered.damage.push(Damage {
+        self.recovered.corruption.push(Corruption {
             path,
             bytes,
             sequences: at.sequence..end,
@@ -629,44 +631,44 @@ impl Walk<'_> {
     }
 
     /// Finds the first commit after a gap whose predecessors had all been durable.
-    fn resume_point(&mut self, at: &At, mark: Mark) -> Result<Option<At>, OpenError> {
+    fn resume_point(&mut self, at: &Cursor, mark: DurabilityMark) -> Result<Option<Cursor>, OpenError> {
         let wanted = at.sequence..=mark.sequence + 1;
-        let behind = |seen: &&Seen| {
+        let is_after = |seen: &&LocatedHeader| {
             let header = &seen.header;
             // A later incarnation supersedes commits past the end that it recovered.
-            let dead =
+            let superseded =
                 mark.successor.is_some() && header.incarnation == at.incarnation && header.sequence > mark.sequence;
             (header.ordinal, seen.offset) > (at.ordinal, at.offset)
                 && header.incarnation >= at.incarnation
                 && wanted.contains(&header.sequence)
-                && !dead
+                && !superseded
         };
-        let mut seen: Vec<Seen> = self.surveyed()?.iter().filter(behind).copied().collect();
+        let mut seen: Vec<LocatedHeader> = self.all_headers()?.iter().filter(is_after).copied().collect();
         seen.sort_by_key(|seen| (seen.header.sequence, Reverse((seen.header.incarnation, seen.header.ordinal))));
         let files = self.recovered.uses.range(at.ordinal + 1..).map(|(_, used)| used.start());
-        let files: Vec<At> = files.filter(|next| next.incarnation >= at.incarnation).collect();
+        let files: Vec<Cursor> = files.filter(|next| next.incarnation >= at.incarnation).collect();
         let by_file = files.iter().filter(|next| wanted.contains(&next.sequence)).min_by_key(|next| next.sequence);
         let by_file = by_file.or_else(|| files.iter().find(|next| next.incarnation > at.incarnation)).copied();
 
-        for Seen { slot, offset, header } in seen {
+        for LocatedHeader { slot, offset, header } in seen {
             if by_file.is_some_and(|file| file.sequence < header.sequence) {
                 break;
             }
             let same = |other: &CommitHeader| (*other == header).then_some(()).ok_or(CommitError::Unreadable);
             if self.read_commit(slot, offset, same)?.is_ok_and(|commit| commit.is_intact()) {
                 let CommitHeader { ordinal, incarnation, sequence, predecessor, .. } = header;
-                return Ok(Some(At { slot: Some(slot), ordinal, incarnation, offset, sequence, predecessor }));
+                return Ok(Some(Cursor { slot: Some(slot), ordinal, incarnation, offset, sequence, predecessor }));
             }
         }
         Ok(by_file)
     }
 
     /// Records exactly which entries of a durable commit have corrupt payloads.
-    fn name_bad_payloads(&mut self, at: &At, commit: &Commit) {
+    fn report_corrupt_payloads(&mut self, at: &Cursor, commit: &Commit) {
         let slot = at.slot.expect("a commit was read from a file");
         let lost: Vec<EntryHeader> =
             commit.entries.iter().filter(|entry| !entry.intact).map(|entry| entry.header).collect();
-        self.recovered.damage.push(Damage {
+        self.recovered.corruption.push(Corruption {
             path: self.recovered.geometry.path(slot),
             bytes: at.offset..at.offset + commit.len,
             sequences: at.sequence..at.sequence + 1,
@@ -676,15 +678,16 @@ impl Walk<'_> {
         });
     }
 
-    fn finish(mut self, at: &At) -> Result<Recovered, OpenError> {
+    fn finish(mut self, at: &Cursor) -> Result<RecoveredJournal, OpenError> {
         // Recently prepared files are counted only in commit headers.
-        let (known, stated) = (self.recovered.slots_known, self.recovered.slots_stated);
+        let (known, stated) = (self.recovered.slots_known, self.recovered.slots_in_commits);
         if stated > known {
             self.check_files(known, stated);
         }
-        let behind = |seen: &Seen| seen.header.incarnation == at.incarnation && seen.header.sequence >= at.sequence;
+        let is_after =
+            |seen: &LocatedHeader| seen.header.incarnation == at.incarnation && seen.header.sequence >= at.sequence;
         let mut recovered = self.recovered;
-        recovered.is_torn |= self.survey.is_some_and(|seen| seen.iter().any(behind));
+        recovered.is_torn |= self.header_index.is_some_and(|seen| seen.iter().any(is_after));
         recovered.end = at.sequence - 1;
         recovered.end_crc = at.predecessor;
         for header in recovered.uses.values().map(|used| used.header) {
@@ -697,29 +700,29 @@ impl Walk<'_> {
     }
 }
 
-impl Recovered {
+impl RecoveredJournal {
     /// Returns whether a file has a valid header with this ordinal.
-    pub fn holds(&self, ordinal: u64) -> bool {
+    pub fn contains_ordinal(&self, ordinal: u64) -> bool {
         self.uses.contains_key(&ordinal)
     }
 
     /// Returns the highest file count recorded anywhere.
     pub(super) fn files_known(&self) -> u32 {
-        self.slots_known.max(self.slots_stated)
+        self.slots_known.max(self.slots_in_commits)
     }
 
     /// Records the checkpoint generation and file count from a commit header.
-    fn hear(&mut self, offset: u64, header: &CommitHeader) {
+    fn observe_commit(&mut self, offset: u64, header: &CommitHeader) {
         if offset == self.geometry.block as u64 {
-            self.copy_generation = self.copy_generation.max(header.copy_generation);
+            self.checkpoint_generation = self.checkpoint_generation.max(header.checkpoint_generation);
         }
-        self.slots_stated = self.slots_stated.max(header.slots);
+        self.slots_in_commits = self.slots_in_commits.max(header.slots);
     }
 }
 
-impl Use {
-    fn start(&self) -> At {
-        At {
+impl UsedFile {
+    fn start(&self) -> Cursor {
+        Cursor {
             slot: Some(self.slot),
             ordinal: self.header.ordinal,
             incarnation: self.header.incarnation,

@@ -11,8 +11,8 @@ use smallvec::smallvec;
 
 use super::JournalKind;
 use super::ring::{FileUse, Ring, Slot};
-use super::scan::{OpenError, Recovered};
-use super::writer::{Journal, Origin};
+use super::scan::{OpenError, RecoveredJournal};
+use super::writer::{Journal, StartState};
 use crate::ids::Ids;
 use crate::io::{Disk, EWOULDBLOCK, FileId, Step, is_full};
 
@@ -22,19 +22,20 @@ impl Journal {
     /// `incarnation` must already be durable in the superblock. Corrupt ranges in `recovered` are abandoned.
     pub fn start(
         disk: &mut dyn Disk,
-        recovered: Recovered,
+        recovered: RecoveredJournal,
         incarnation: u64,
         ids: &mut Ids,
     ) -> Result<Self, OpenError> {
-        recovered.take_over(disk, incarnation)?;
-        let kept = recovered.kept();
-        let mut in_use: BTreeMap<u64, (u32, u64)> = recovered.counted.clone();
-        in_use.retain(|&ordinal, _| ordinal >= recovered.first_needed || Some(ordinal) == kept);
+        recovered.make_durable(disk, incarnation)?;
+        let anchor_ordinal = recovered.anchor_ordinal();
+        let mut in_use: BTreeMap<u64, (u32, u64)> = recovered.valid_files.clone();
+        in_use.retain(|&ordinal, _| ordinal >= recovered.first_needed || Some(ordinal) == anchor_ordinal);
         for (&ordinal, used) in &recovered.uses {
-            if Some(ordinal) == kept {
+            if Some(ordinal) == anchor_ordinal {
                 in_use.entry(ordinal).or_insert((used.slot, 0));
             } else if !in_use.contains_key(&ordinal)
-                && (ordinal >= recovered.first_needed || kept.is_some_and(|kept| ordinal > kept))
+                && (ordinal >= recovered.first_needed
+                    || anchor_ordinal.is_some_and(|anchor_ordinal| ordinal > anchor_ordinal))
             {
                 let open = recovered.files[used.slot as usize].expect("a header was read from an open file");
                 recovered.wipe_header(disk, open.file)?;
@@ -47,7 +48,7 @@ impl Journal {
         let mut ring = Ring::new(recovered.geometry.clone(), slots, in_use, recovered.first_needed);
         let kind = recovered.geometry.kind;
         // Recreate missing files, or the next start would report them again.
-        let wanted = if recovered.damage.is_empty() { 0 } else { recovered.files_known() };
+        let wanted = if recovered.corruption.is_empty() { 0 } else { recovered.files_known() };
         while ring.free() == 0 || ring.spare() < 2 || ring.slots() < wanted {
             match prepare(disk, &recovered, &mut ring, ids) {
                 Ok(()) => {}
@@ -62,38 +63,38 @@ impl Journal {
                 Err(error) => return Err(error),
             }
         }
-        let origin = Origin {
+        let origin = StartState {
             incarnation,
             end: recovered.end,
             end_crc: recovered.end_crc,
             end_ordinal,
             marked: recovered.marked.min(recovered.end),
             next_ordinal: recovered.next_ordinal,
-            files: recovered.whole_files(),
+            files: recovered.complete_files(),
         };
         Ok(Self::new(recovered.geometry, ring, origin))
     }
 }
 
-fn prepare(disk: &mut dyn Disk, recovered: &Recovered, ring: &mut Ring, ids: &mut Ids) -> Result<(), OpenError> {
-    let (slot, file, steps) = ring.preparation(ids);
+fn prepare(disk: &mut dyn Disk, recovered: &RecoveredJournal, ring: &mut Ring, ids: &mut Ids) -> Result<(), OpenError> {
+    let (slot, file, steps) = ring.start_preparation(ids);
     for step in steps {
         let opening = matches!(step, Step::Open { .. });
         disk.run(step).map_err(|error| match error.errno {
             EWOULDBLOCK if opening => OpenError::Locked { path: recovered.geometry.path(slot) },
             _ => {
-                ring.left_unprepared(slot, (!opening).then_some(file));
+                ring.abort_preparation(slot, (!opening).then_some(file));
                 OpenError::Io { context: "preparing a journal file", error }
             }
         })?;
     }
-    ring.prepared(slot);
+    ring.finish_preparation(slot);
     Ok(())
 }
 
-impl Recovered {
+impl RecoveredJournal {
     /// Syncs the recovered files, after checking that they predate `incarnation`.
-    pub(crate) fn take_over(&self, disk: &mut dyn Disk, incarnation: u64) -> Result<(), OpenError> {
+    pub(crate) fn make_durable(&self, disk: &mut dyn Disk, incarnation: u64) -> Result<(), OpenError> {
         self.geometry.check_incarnation(self.incarnation, incarnation)?;
         let context = OpenError::io("starting the journal");
         for open in self.files.iter().flatten() {
@@ -113,7 +114,7 @@ impl Recovered {
 
     /// Returns the ordinal of the file that the chain continues from: the one with the last valid commit, else the
     /// newest released file, else the oldest file.
-    fn kept(&self) -> Option<u64> {
+    fn anchor_ordinal(&self) -> Option<u64> {
         if self.end_ordinal > 0 {
             return Some(self.end_ordinal);
         }
@@ -122,7 +123,7 @@ impl Recovered {
     }
 
     /// Returns the number of consecutive full-length files from slot 0.
-    fn whole_files(&self) -> u32 {
+    fn complete_files(&self) -> u32 {
         let whole = |open: &&Option<super::scan::OpenFile>| open.is_some_and(|o| o.len >= self.geometry.file_len);
         self.files.iter().take_while(whole).count() as u32
     }
@@ -142,14 +143,14 @@ impl Recovered {
     fn slots(&self) -> Vec<Slot> {
         let prepared = |slot: u32| {
             let long = self.files[slot as usize].is_some_and(|open| open.len >= self.geometry.file_len);
-            let counted = self.counted.values().any(|&(counted, _)| counted == slot);
+            let counted = self.valid_files.values().any(|&(counted, _)| counted == slot);
             counted || (long && self.uses.values().any(|used| used.slot == slot))
         };
         let files = (0u32..).zip(&self.files);
         let state = |(slot, open): (u32, &Option<_>)| match open {
             None => Slot::Missing,
             Some(super::scan::OpenFile { file, .. }) if prepared(slot) => Slot::Ready(*file),
-            Some(super::scan::OpenFile { file, .. }) => Slot::Raw(*file),
+            Some(super::scan::OpenFile { file, .. }) => Slot::Unprepared(*file),
         };
         files.map(state).collect()
     }

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use smallvec::smallvec;
 
-use super::commit::{PendingCommit, Place, Pool};
+use super::commit::{CommitBufferPool, CommitLocation, PendingCommit};
 use super::format::{
     COMMIT_HEADER_LEN, CommitHeader, Durability, ENTRY_HEADER_LEN, EntryHeader, EntryKind, FLAG_CLOSING, FileHeader,
 };
@@ -48,7 +48,7 @@ pub struct NewEntry {
 
 /// Location of an appended entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Placed {
+pub struct EntryLocation {
     /// The sequence of its commit.
     pub sequence: u64,
     /// The ordinal of its file.
@@ -57,7 +57,7 @@ pub struct Placed {
 
 /// Recovered state from which the writer continues.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Origin {
+pub(super) struct StartState {
     pub(super) incarnation: u64,
     /// Last recovered sequence, already durable; 0 in a new journal.
     pub(super) end: u64,
@@ -78,7 +78,7 @@ enum State {
     InFlight,
     /// Written, but may be lost on power failure.
     Written,
-    Stable,
+    Durable,
 }
 
 /// A submitted commit, tracked until it and all its predecessors are durable.
@@ -88,9 +88,9 @@ struct Commit {
     slot: u32,
     state: State,
     /// Whether durability was requested.
-    wanted: bool,
+    awaiting_sync: bool,
     durable_write: bool,
-    carries: bool,
+    has_entries: bool,
     mark: u64,
     write_len: usize,
     memory: Option<Bytes>,
@@ -103,7 +103,7 @@ struct Position {
     offset: u64,
 }
 
-struct Syncing {
+struct PendingSync {
     op: OpId,
     upto: u64,
     slot: u32,
@@ -113,7 +113,7 @@ struct Syncing {
 pub struct Journal {
     geometry: Geometry,
     ring: Ring,
-    pool: Pool,
+    pool: CommitBufferPool,
     incarnation: u64,
     previous_end: u64,
     /// The sequence of the next commit that is opened.
@@ -131,8 +131,8 @@ pub struct Journal {
     unwritten_bytes: usize,
     /// Total since startup.
     submitted_bytes: u64,
-    wanted: usize,
-    syncing: Option<Syncing>,
+    awaiting_sync: usize,
+    syncing: Option<PendingSync>,
     written: u64,
     durable: u64,
     durable_ordinal: u64,
@@ -141,7 +141,7 @@ pub struct Journal {
     marked: u64,
     last_submit: Instant,
     /// The generation of the newest checkpoint or snapshot that is durable.
-    copy_generation: u32,
+    checkpoint_generation: u32,
     /// Number of full-length files found by recovery.
     files_found: u32,
     /// Set at the end of a clean shutdown to stop file preparation.
@@ -150,10 +150,10 @@ pub struct Journal {
 }
 
 impl Journal {
-    pub(super) fn new(geometry: Geometry, ring: Ring, origin: Origin) -> Self {
+    pub(super) fn new(geometry: Geometry, ring: Ring, origin: StartState) -> Self {
         let keep = geometry.depth + 2;
         Self {
-            pool: Pool::new(geometry.block, geometry.file_len, keep),
+            pool: CommitBufferPool::new(geometry.block, geometry.file_len, keep),
             writes: Vec::with_capacity(geometry.depth),
             geometry,
             ring,
@@ -168,7 +168,7 @@ impl Journal {
             commits: VecDeque::new(),
             unwritten_bytes: 0,
             submitted_bytes: 0,
-            wanted: 0,
+            awaiting_sync: 0,
             syncing: None,
             written: origin.end,
             durable: origin.end,
@@ -176,7 +176,7 @@ impl Journal {
             durable_entries: origin.end,
             marked: origin.marked,
             last_submit: Instant::ZERO,
-            copy_generation: 0,
+            checkpoint_generation: 0,
             files_found: origin.files,
             closed: false,
             failed: false,
@@ -279,15 +279,19 @@ impl Journal {
 
     /// Returns whether a producer may append a payload of `bytes`. False while only the reserve file is left or too
     /// much is unwritten; retry after a completion or a release.
-    pub fn has_room(&self, bytes: usize) -> bool {
+    pub fn has_capacity(&self, bytes: usize) -> bool {
         if self.failed || (self.unwritten_bytes > 0 && self.unwritten_bytes + bytes > UNWRITTEN_BYTES_MAX) {
             return false;
         }
-        if self.fits_here(bytes) { self.ring.spare() >= 1 } else { self.ring.free() >= 1 && self.ring.spare() >= 2 }
+        if self.fits_in_current_file(bytes) {
+            self.ring.spare() >= 1
+        } else {
+            self.ring.free() >= 1 && self.ring.spare() >= 2
+        }
     }
 
     /// Returns whether `count` payloads totalling `bytes`, none above `largest`, may be appended.
-    pub fn has_room_for(&self, count: usize, bytes: usize, largest: usize) -> bool {
+    pub fn has_capacity_for(&self, count: usize, bytes: usize, largest: usize) -> bool {
         let block = self.geometry.block;
         let entries = bytes + count * (self.geometry.entry_len(largest) - largest);
         // Bound the number of commits, each padded to a block: of two consecutive commits, one is at least half full or
@@ -295,8 +299,8 @@ impl Journal {
         let usual = COMMIT_BYTES_MAX.min(self.geometry.file_len as usize);
         let commits = count.min(4 * entries / usual + 4);
         let total = entries + commits * (COMMIT_HEADER_LEN + block);
-        if count <= 1 || self.fits_here(total) {
-            return self.has_room(if count <= 1 { largest } else { total });
+        if count <= 1 || self.fits_in_current_file(total) {
+            return self.has_capacity(if count <= 1 { largest } else { total });
         }
         // Any two consecutive files hold more than one file's worth of data.
         let usable = self.geometry.file_len as usize - 2 * block;
@@ -306,7 +310,7 @@ impl Journal {
 
     /// Returns whether an internal entry (carried records, log start) may be appended. These may use the reserve file.
     pub fn has_reserve(&self, bytes: usize) -> bool {
-        !self.failed && (self.fits_here(bytes) || self.ring.free() >= 1)
+        !self.failed && (self.fits_in_current_file(bytes) || self.ring.free() >= 1)
     }
 
     /// As [`Self::has_reserve`], for `count` entries of `bytes` bytes together, less than half a file.
@@ -315,21 +319,21 @@ impl Journal {
         self.has_reserve(bytes + between)
     }
 
-    fn fits_here(&self, bytes: usize) -> bool {
+    fn fits_in_current_file(&self, bytes: usize) -> bool {
         if let Some(open) = &self.open
-            && open.fits(self.geometry.entry_len(bytes), ENTRY_HEADER_LEN + bytes.max(self.ends_len()))
+            && open.fits(self.geometry.entry_len(bytes), ENTRY_HEADER_LEN + bytes.max(self.zero_copy_overhead()))
         {
             return true;
         }
         let gathered = self.open.as_ref().map_or(0, PendingCommit::blocks_len);
         self.position.is_some_and(|at| {
-            let room = self.geometry.file_len.saturating_sub(at.offset + gathered);
-            room >= self.commit_len(bytes) + self.geometry.block as u64
+            let available = self.geometry.file_len.saturating_sub(at.offset + gathered);
+            available >= self.commit_len(bytes) + self.geometry.block as u64
         })
     }
 
     /// Returns the most bytes buffered for a zero-copy batch: padding and two partial blocks.
-    fn ends_len(&self) -> usize {
+    fn zero_copy_overhead(&self) -> usize {
         3 * self.geometry.block
     }
 
@@ -341,7 +345,7 @@ impl Journal {
     /// Copies an entry into the open commit. Nothing is written until [`Self::submit_pending`].
     ///
     /// The caller must first check [`Self::has_capacity`] or [`Self::has_reserve`].
-    pub fn append(&mut self, entry: NewEntry, payload: &[&[u8]]) -> Placed {
+    pub fn append(&mut self, entry: NewEntry, payload: &[&[u8]]) -> EntryLocation {
         let len = payload.iter().map(|piece| piece.len()).sum::<usize>();
         assert!(len <= self.geometry.payload_max(), "an entry of {len} bytes does not fit into a journal file");
         let placed = self.reserve(ENTRY_HEADER_LEN + len, ENTRY_HEADER_LEN + len);
@@ -350,36 +354,36 @@ impl Journal {
     }
 
     /// Returns whether a batch of `len` bytes should use [`Self::reserve_zero_copy`] and [`Self::push_zero_copy`].
-    pub fn shares(&self, len: usize) -> bool {
-        len >= self.geometry.share_bytes
+    pub fn is_zero_copy(&self, len: usize) -> bool {
+        len >= self.geometry.zero_copy_bytes
     }
 
     /// Reserves space for a batch of `len` bytes. The caller must first check [`Self::has_capacity`], and must call
     /// [`Self::push_zero_copy`] before any other append.
-    pub fn reserve_shared(&mut self, len: usize) -> Placed {
-        self.reserve(self.geometry.entry_len(len), ENTRY_HEADER_LEN + self.ends_len())
+    pub fn reserve_zero_copy(&mut self, len: usize) -> EntryLocation {
+        self.reserve(self.geometry.entry_len(len), ENTRY_HEADER_LEN + self.zero_copy_overhead())
     }
 
     /// Appends the reserved batch, located at `position` in its segment. Its pieces must be split at segment block
     /// boundaries and must not change afterwards.
-    pub fn push_shared(&mut self, entry: &NewEntry, position: u64, batch: &[Bytes]) {
+    pub fn push_zero_copy(&mut self, entry: &NewEntry, position: u64, batch: &[Bytes]) {
         let len = batch.iter().map(Bytes::len).sum::<usize>();
-        self.push(entry, len, |open, header| open.push_shared(header, position, batch));
+        self.push(entry, len, |open, header| open.push_zero_copy(header, position, batch));
     }
 
     /// Ensures that the open commit fits an entry of `len` bytes, `copied` of which go into its buffer.
-    fn reserve(&mut self, len: usize, copied: usize) -> Placed {
+    fn reserve(&mut self, len: usize, copied: usize) -> EntryLocation {
         if self.failed {
-            return Placed { sequence: self.next_sequence, ordinal: self.next_ordinal };
+            return EntryLocation { sequence: self.next_sequence, ordinal: self.next_ordinal };
         }
         if !self.open.as_ref().is_some_and(|open| open.fits(len, copied)) {
-            self.close_open();
+            self.seal_open_commit();
             let block = self.geometry.block as u64;
             let place = self.place((COMMIT_HEADER_LEN + len).next_multiple_of(block as usize) as u64, block);
             self.open_commit(place, len, copied);
         }
         let open = self.open.as_ref().expect("a commit was just opened");
-        Placed { sequence: open.sequence, ordinal: open.ordinal }
+        EntryLocation { sequence: open.sequence, ordinal: open.ordinal }
     }
 
     fn push(&mut self, entry: &NewEntry, len: usize, push: impl FnOnce(&mut PendingCommit, EntryHeader)) {
@@ -410,7 +414,7 @@ impl Journal {
     }
 
     /// Locates a commit of `len` bytes, rolling to the next file unless `spare` bytes would remain.
-    fn place(&mut self, len: u64, spare: u64) -> Place {
+    fn place(&mut self, len: u64, spare: u64) -> CommitLocation {
         let file_len = self.geometry.file_len;
         let here = self.position.filter(|at| at.offset + len + spare <= file_len);
         let at = here.unwrap_or_else(|| {
@@ -419,10 +423,15 @@ impl Journal {
             Position { ordinal, slot: self.ring.begin(ordinal), offset: self.geometry.block as u64 }
         });
         self.position = Some(at);
-        Place { ordinal: at.ordinal, slot: at.slot, offset: at.offset, room: file_len - at.offset - spare }
+        CommitLocation {
+            ordinal: at.ordinal,
+            slot: at.slot,
+            offset: at.offset,
+            available: file_len - at.offset - spare,
+        }
     }
 
-    fn open_commit(&mut self, place: Place, first: usize, copied: usize) {
+    fn open_commit(&mut self, place: CommitLocation, first: usize, copied: usize) {
         assert!(self.open.is_none(), "one commit is open at a time");
         let open = PendingCommit::open(&mut self.pool, self.geometry.block, self.next_sequence, place, first, copied);
         self.unwritten_bytes += open.write_len();
@@ -431,23 +440,23 @@ impl Journal {
     }
 
     /// Queues the open commit for submission.
-    fn close_open(&mut self) {
+    fn seal_open_commit(&mut self) {
         let Some(open) = self.open.take() else { return };
         let at = self.position.as_mut().expect("an open commit has a position");
         assert_eq!(at.ordinal, open.ordinal, "a commit is closed before the next is opened");
         at.offset += open.blocks_len();
-        self.ring.filled(open.ordinal, open.blocks_len());
+        self.ring.add_bytes(open.ordinal, open.blocks_len());
         self.full.push_back(open);
     }
 
     /// Makes the next commit start a new file, so that the current one can be released.
-    pub fn end_file(&mut self) {
-        self.close_open();
+    pub fn roll_file(&mut self) {
+        self.seal_open_commit();
         self.position = None;
     }
 
     /// Submits pending commits until `depth` are in flight. Call at the end of each iteration and after completions.
-    pub fn cut(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
+    pub fn submit_pending(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
         if self.failed {
             return;
         }
@@ -461,11 +470,11 @@ impl Journal {
         while self.writes.len() < self.geometry.depth {
             if self.full.is_empty() {
                 // Group commit: let a small commit grow until the in-flight write completes.
-                let small = self.open.as_ref().is_some_and(|open| open.write_len() < self.geometry.gather_bytes);
-                if small && (!self.writes.is_empty() || self.gathers(now)) {
+                let small = self.open.as_ref().is_some_and(|open| open.write_len() < self.geometry.batch_bytes);
+                if small && (!self.writes.is_empty() || self.should_linger(now)) {
                     break;
                 }
-                self.close_open();
+                self.seal_open_commit();
             }
             let Some(pending) = self.full.pop_front() else { break };
             self.submit(pending, metadata_offset, ids, actions);
@@ -473,19 +482,19 @@ impl Journal {
     }
 
     /// Returns whether the open commit may wait for more entries because no acknowledgement depends on it.
-    fn gathers(&mut self, now: Instant) -> bool {
+    fn should_linger(&mut self, now: Instant) -> bool {
         let waiting = self.open.as_mut().filter(|open| !open.durable && !open.awaited && !open.is_empty());
         waiting.is_some_and(|open| now < *open.linger_deadline.get_or_insert(now + LINGER))
     }
 
     fn submit(&mut self, pending: PendingCommit, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
         let (sequence, ordinal, slot, offset) = (pending.sequence, pending.ordinal, pending.slot, pending.offset);
-        let (durable, carries, write_len) = (pending.durable, !pending.is_empty(), pending.write_len());
+        let (durable, has_entries, write_len) = (pending.durable, !pending.is_empty(), pending.write_len());
         self.submitted_bytes += write_len as u64;
         assert_eq!(sequence, self.submitted_sequence() + 1, "commits are submitted in order");
         assert!(self.durable < sequence);
         let header = CommitHeader {
-            flags: if carries { 0 } else { FLAG_CLOSING },
+            flags: if has_entries { 0 } else { FLAG_CLOSING },
             entries: 0,
             ordinal,
             incarnation: self.incarnation,
@@ -495,7 +504,7 @@ impl Journal {
             predecessor: self.predecessor,
             body_len: 0,
             entry_headers_crc: 0,
-            copy_generation: self.copy_generation,
+            checkpoint_generation: self.checkpoint_generation,
             slots: self.ring.slots(),
             directory: self.geometry.directory,
         };
@@ -521,15 +530,15 @@ impl Journal {
         let step = Step::Write { file: self.ring.file(slot), offset, data, durable };
         actions.push(Action::Io { op, steps: smallvec![step] });
         self.writes.push((op, sequence));
-        self.wanted += usize::from(durable);
+        self.awaiting_sync += usize::from(durable);
         self.commits.push_back(Commit {
             sequence,
             ordinal,
             slot,
             state: State::InFlight,
-            wanted: durable,
+            awaiting_sync: durable,
             durable_write: durable,
-            carries,
+            has_entries,
             mark: self.durable,
             write_len,
             memory: Some(memory),
@@ -557,7 +566,7 @@ impl Journal {
         }
         if !self.failed {
             self.advance();
-            self.sync_what_is_waited_for(ids, actions);
+            self.sync_if_needed(ids, actions);
         }
         Ok(true)
     }
@@ -571,18 +580,18 @@ impl Journal {
             let path = self.geometry.path(commit.slot);
             return Err(JournalError { path, context: "writing", error: error.clone() });
         }
-        commit.state = if commit.durable_write { State::Stable } else { State::Written };
+        commit.state = if commit.durable_write { State::Durable } else { State::Written };
         if commit.durable_write {
             self.marked = self.marked.max(commit.mark);
         }
         self.unwritten_bytes -= commit.write_len;
         if let Some(memory) = commit.memory.take() {
-            self.pool.give_back(memory);
+            self.pool.recycle(memory);
         }
         Ok(())
     }
 
-    fn sync_completed(&mut self, sync: &Syncing, result: &Result<Vec<Bytes>, IoError>) -> Result<(), JournalError> {
+    fn sync_completed(&mut self, sync: &PendingSync, result: &Result<Vec<Bytes>, IoError>) -> Result<(), JournalError> {
         if let Err(error) = result {
             self.failed = true;
             let path = self.geometry.path(sync.slot);
@@ -590,7 +599,7 @@ impl Journal {
         }
         for commit in self.commits.iter_mut().take_while(|commit| commit.sequence <= sync.upto) {
             assert_ne!(commit.state, State::InFlight, "a sync follows the writes that it covers");
-            commit.state = State::Stable;
+            commit.state = State::Durable;
             self.marked = self.marked.max(commit.mark);
         }
         Ok(())
@@ -603,11 +612,11 @@ impl Journal {
         {
             self.written = commit.sequence;
         }
-        while let Some(commit) = self.commits.pop_front_if(|commit| commit.state == State::Stable) {
+        while let Some(commit) = self.commits.pop_front_if(|commit| commit.state == State::Durable) {
             self.durable = commit.sequence;
             self.durable_ordinal = commit.ordinal;
-            self.wanted -= usize::from(commit.wanted);
-            if commit.carries {
+            self.awaiting_sync -= usize::from(commit.awaiting_sync);
+            if commit.has_entries {
                 self.durable_entries = commit.sequence;
             }
         }
@@ -616,13 +625,13 @@ impl Journal {
     }
 
     /// Submits a sync if the written prefix contains a commit awaiting durability, or too many unsynced commits.
-    fn sync_what_is_waited_for(&mut self, ids: &mut Ids, actions: &mut Vec<Action>) {
+    fn sync_if_needed(&mut self, ids: &mut Ids, actions: &mut Vec<Action>) {
         if self.syncing.is_some() || self.written == self.durable {
             return;
         }
         let unsynced = (self.written - self.durable) as usize;
-        let due = match self.commits.iter().take(unsynced).any(|commit| commit.wanted) {
-            true => self.wanted > 0,
+        let due = match self.commits.iter().take(unsynced).any(|commit| commit.awaiting_sync) {
+            true => self.awaiting_sync > 0,
             false => unsynced >= UNSYNCED_COMMITS_MAX,
         };
         if !due {
@@ -637,7 +646,7 @@ impl Journal {
         let Some(&slot) = slots.first() else { return };
         let steps = slots.iter().map(|&slot| Step::Sync { file: self.ring.file(slot) }).collect();
         let op = ids.op();
-        self.syncing = Some(Syncing { op, upto: self.written, slot });
+        self.syncing = Some(PendingSync { op, upto: self.written, slot });
         actions.push(Action::Io { op, steps });
     }
 
@@ -651,11 +660,11 @@ impl Journal {
             && self.open.is_none()
             && let Some(last) = self.commits.back_mut()
         {
-            self.wanted += usize::from(!last.wanted);
-            last.wanted = true;
+            self.awaiting_sync += usize::from(!last.awaiting_sync);
+            last.awaiting_sync = true;
         }
         if !self.failed {
-            self.sync_what_is_waited_for(ids, actions);
+            self.sync_if_needed(ids, actions);
         }
         self.next_sequence - 1
     }
@@ -670,13 +679,13 @@ impl Journal {
 
     /// Records a durable checkpoint or snapshot generation in future commits. Call before [`Self::release`], so that
     /// recovery can detect the loss of that checkpoint.
-    pub fn saved(&mut self, generation: u64) {
-        self.copy_generation = u32::try_from(generation).unwrap_or(u32::MAX);
+    pub fn set_checkpoint_generation(&mut self, generation: u64) {
+        self.checkpoint_generation = u32::try_from(generation).unwrap_or(u32::MAX);
     }
 
     /// Whether the ring is short of files because there was no space for another one.
-    pub fn is_short(&self) -> bool {
-        self.ring.is_short()
+    pub fn is_low_on_files(&self) -> bool {
+        self.ring.is_low_on_files()
     }
 
     /// Returns when [`Self::close_if_idle`] or [`Self::submit_pending`] must next be called.
@@ -688,11 +697,11 @@ impl Journal {
     }
 
     fn closing_due(&self) -> Option<Instant> {
-        self.wants_closing().then_some(self.last_submit + CLOSE_AFTER)
+        self.needs_closing_commit().then_some(self.last_submit + CLOSE_AFTER)
     }
 
     /// Returns whether the journal is idle with durable entries that no durability mark on disk covers.
-    fn wants_closing(&self) -> bool {
+    fn needs_closing_commit(&self) -> bool {
         !self.failed && self.is_idle() && self.marked < self.durable_entries && self.has_block()
     }
 
@@ -712,7 +721,7 @@ impl Journal {
     /// Closes the journal for a clean shutdown, writing a closing commit if needed. Call repeatedly until it returns
     /// true, which means that no I/O is in flight and no further file will be prepared.
     pub fn close(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) -> bool {
-        if self.wants_closing() {
+        if self.needs_closing_commit() {
             self.write_closing(now, metadata_offset, ids, actions);
         }
         self.closed = !self.failed && self.is_idle() && !self.ring.is_preparing();
@@ -724,6 +733,6 @@ impl Journal {
         let place = self.place(self.geometry.block as u64, 0);
         self.open_commit(place, 0, 0);
         self.open.as_mut().expect("a commit was just opened").durable = true;
-        self.cut(now, metadata_offset, ids, actions);
+        self.submit_pending(now, metadata_offset, ids, actions);
     }
 }

@@ -11,20 +11,20 @@ use bytes::Bytes;
 use super::format::{CommitHeader, Durability, EntryKind, FLAG_CLOSING, FileHeader, JournalKind};
 use super::inspect::{Part, inspect};
 use super::ring::{Ring, Slot};
-use super::writer::{Journal, NewEntry, Origin};
+use super::writer::{Journal, NewEntry, StartState};
 use super::{COMMIT_BYTES_MAX, Geometry, LINGER, PREPARE_RETRY, UNSYNCED_COMMITS_MAX, UNWRITTEN_BYTES_MAX};
 use crate::ids::Ids;
 use crate::io::{Action, EIO, ENOSPC, FileId, IoError, OpId, Step, Steps};
 
 const BLOCK: usize = 4096;
 
-struct Bench {
+struct Fixture {
     journal: Journal,
     ids: Ids,
-    asked: Vec<(OpId, Steps)>,
+    in_flight: Vec<(OpId, Steps)>,
 }
 
-impl Bench {
+impl Fixture {
     /// A journal over `files` prepared files of `blocks` blocks that does not grow.
     fn new(files: usize, blocks: u64) -> Self {
         Self::growing_to(files, files, blocks)
@@ -32,11 +32,11 @@ impl Bench {
 
     /// Like `new`, but may grow to `files_max` files.
     fn growing_to(files_max: usize, files: usize, blocks: u64) -> Self {
-        Self::gathering(0, files_max, files, blocks)
+        Self::with_batching(0, files_max, files, blocks)
     }
 
     /// Like `growing_to`, but delays small commits.
-    fn gathering(gather_bytes: usize, files_max: usize, files: usize, blocks: u64) -> Self {
+    fn with_batching(batch_bytes: usize, files_max: usize, files: usize, blocks: u64) -> Self {
         let mut ids = Ids::new();
         let slots: Vec<Slot> = (0..files).map(|_| Slot::Ready(ids.file())).collect();
         let geometry = Geometry {
@@ -44,8 +44,8 @@ impl Bench {
             file_len: blocks * BLOCK as u64,
             files_max,
             depth: 4,
-            gather_bytes,
-            share_bytes: usize::MAX,
+            batch_bytes,
+            zero_copy_bytes: usize::MAX,
             kind: JournalKind::Shard,
             shard: 0,
             directory: 42,
@@ -53,14 +53,14 @@ impl Bench {
         };
         let ring = Ring::new(geometry.clone(), slots, VecDeque::new(), 1);
         let origin =
-            Origin { incarnation: 1, end: 0, end_crc: 0, end_ordinal: 0, marked: 0, next_ordinal: 1, files: 0 };
-        Self { journal: Journal::new(geometry, ring, origin), ids, asked: Vec::new() }
+            StartState { incarnation: 1, end: 0, end_crc: 0, end_ordinal: 0, marked: 0, next_ordinal: 1, files: 0 };
+        Self { journal: Journal::new(geometry, ring, origin), ids, in_flight: Vec::new() }
     }
 
     /// Returns the entry's sequence.
-    fn turn(&mut self, level: Durability, len: usize) -> u64 {
+    fn append_and_submit(&mut self, level: Durability, len: usize) -> u64 {
         let sequence = self.append(level, len);
-        self.cut();
+        self.submit();
         sequence
     }
 
@@ -80,39 +80,39 @@ impl Bench {
         self.journal.append(entry, &[&payload]).sequence
     }
 
-    fn cut(&mut self) {
-        self.cut_at(Instant::ZERO);
+    fn submit(&mut self) {
+        self.submit_at(Instant::ZERO);
     }
 
-    fn cut_at(&mut self, now: Instant) {
+    fn submit_at(&mut self, now: Instant) {
         let mut actions = Vec::new();
-        self.journal.cut(now, 0, &mut self.ids, &mut actions);
-        self.take(actions);
+        self.journal.submit_pending(now, 0, &mut self.ids, &mut actions);
+        self.collect_io(actions);
     }
 
-    fn take(&mut self, actions: Vec<Action>) {
+    fn collect_io(&mut self, actions: Vec<Action>) {
         for action in actions {
             let Action::Io { op, steps } = action else { panic!("unexpected action {action:?}") };
-            self.asked.push((op, steps));
+            self.in_flight.push((op, steps));
         }
     }
 
     /// Completes the in-flight operation at `index`.
     fn complete(&mut self, index: usize) {
-        let (op, _) = self.asked.remove(index);
+        let (op, _) = self.in_flight.remove(index);
         let mut actions = Vec::new();
         assert_eq!(self.journal.completed(op, &Ok(Vec::new()), &mut self.ids, &mut actions), Ok(true));
-        self.take(actions);
+        self.collect_io(actions);
     }
 
     fn complete_all(&mut self) {
-        while !self.asked.is_empty() {
+        while !self.in_flight.is_empty() {
             self.complete(0);
         }
     }
 
     fn write(&self, index: usize) -> (FileId, u64, &Bytes, bool) {
-        match &self.asked[index].1[..] {
+        match &self.in_flight[index].1[..] {
             [Step::Write { file, offset, data, durable }] => (*file, *offset, &data[0], *durable),
             other => panic!("not a write: {other:?}"),
         }
@@ -123,79 +123,79 @@ impl Bench {
             Step::Sync { file } => *file,
             other => panic!("not a sync: {other:?}"),
         };
-        self.asked[index].1.iter().map(file).collect()
+        self.in_flight[index].1.iter().map(file).collect()
     }
 
-    fn prefixes(&self) -> (u64, u64) {
+    fn watermarks(&self) -> (u64, u64) {
         (self.journal.written_sequence(), self.journal.durable_sequence())
     }
 }
 
 #[test]
 fn watermarks_advance_without_gaps() {
-    let mut bench = Bench::new(3, 16);
+    let mut fixture = Fixture::new(3, 16);
     for sequence in 1..=3 {
-        assert_eq!(bench.turn(Durability::Fsync, 10), sequence);
+        assert_eq!(fixture.append_and_submit(Durability::Fsync, 10), sequence);
     }
-    assert!((0..3).all(|index| bench.write(index).3), "each is written durably");
-    bench.complete(2);
-    bench.complete(1);
-    assert_eq!(bench.prefixes(), (0, 0));
-    bench.complete(0);
-    assert_eq!(bench.prefixes(), (3, 3));
-    assert!(bench.asked.is_empty(), "nothing had to be synced");
+    assert!((0..3).all(|index| fixture.write(index).3), "each is written durably");
+    fixture.complete(2);
+    fixture.complete(1);
+    assert_eq!(fixture.watermarks(), (0, 0));
+    fixture.complete(0);
+    assert_eq!(fixture.watermarks(), (3, 3));
+    assert!(fixture.in_flight.is_empty(), "nothing had to be synced");
 }
 
 #[test]
 fn weaker_durability_skips_sync() {
-    let mut bench = Bench::new(3, 16);
-    bench.turn(Durability::Write, 10);
-    bench.turn(Durability::Memory, 10);
-    assert!(!bench.write(0).3 && !bench.write(1).3);
-    bench.complete_all();
-    assert_eq!(bench.prefixes(), (2, 0));
-    assert!(bench.journal.reached(2, Durability::Write) && !bench.journal.reached(1, Durability::Fsync));
-    assert!(bench.journal.reached(3, Durability::Memory));
+    let mut fixture = Fixture::new(3, 16);
+    fixture.append_and_submit(Durability::Write, 10);
+    fixture.append_and_submit(Durability::Memory, 10);
+    assert!(!fixture.write(0).3 && !fixture.write(1).3);
+    fixture.complete_all();
+    assert_eq!(fixture.watermarks(), (2, 0));
+    assert!(fixture.journal.reached(2, Durability::Write) && !fixture.journal.reached(1, Durability::Fsync));
+    assert!(fixture.journal.reached(3, Durability::Memory));
 }
 
 #[test]
 fn durable_commit_waits_for_sync_of_predecessors() {
-    let mut bench = Bench::new(3, 16);
-    bench.turn(Durability::Write, 10);
-    bench.turn(Durability::Fsync, 10);
-    bench.turn(Durability::Write, 10);
-    bench.complete(1);
-    assert_eq!((bench.prefixes(), bench.asked.len()), ((0, 0), 2), "first write is in flight");
-    bench.complete(0);
-    assert_eq!((bench.prefixes(), bench.synced(1)), ((2, 0), vec![FileId(1)]));
+    let mut fixture = Fixture::new(3, 16);
+    fixture.append_and_submit(Durability::Write, 10);
+    fixture.append_and_submit(Durability::Fsync, 10);
+    fixture.append_and_submit(Durability::Write, 10);
+    fixture.complete(1);
+    assert_eq!((fixture.watermarks(), fixture.in_flight.len()), ((0, 0), 2), "first write is in flight");
+    fixture.complete(0);
+    assert_eq!((fixture.watermarks(), fixture.synced(1)), ((2, 0), vec![FileId(1)]));
     // The third write completes after the sync was submitted, so it is not covered.
-    bench.complete(0);
-    bench.complete(0);
-    assert_eq!(bench.prefixes(), (3, 2));
-    assert!(bench.asked.is_empty(), "third commit needs no sync");
+    fixture.complete(0);
+    fixture.complete(0);
+    assert_eq!(fixture.watermarks(), (3, 2));
+    assert!(fixture.in_flight.is_empty(), "third commit needs no sync");
     let mut actions = Vec::new();
-    assert_eq!(bench.journal.request_sync(&mut bench.ids, &mut actions), 3);
-    bench.take(actions);
-    bench.complete(0);
-    assert_eq!(bench.prefixes(), (3, 3));
+    assert_eq!(fixture.journal.request_sync(&mut fixture.ids, &mut actions), 3);
+    fixture.collect_io(actions);
+    fixture.complete(0);
+    assert_eq!(fixture.watermarks(), (3, 3));
 }
 
 #[test]
 fn sync_covers_all_dirty_files() {
-    let mut bench = Bench::new(4, 4);
-    bench.turn(Durability::Write, 6000);
-    bench.turn(Durability::Write, 6000);
-    bench.turn(Durability::Fsync, 6000);
-    assert_eq!(bench.write(1).0, FileId(2));
-    bench.complete_writes();
-    assert_eq!(bench.synced(0), [FileId(1), FileId(2)]);
-    bench.complete(0);
-    assert_eq!(bench.prefixes(), (3, 3));
+    let mut fixture = Fixture::new(4, 4);
+    fixture.append_and_submit(Durability::Write, 6000);
+    fixture.append_and_submit(Durability::Write, 6000);
+    fixture.append_and_submit(Durability::Fsync, 6000);
+    assert_eq!(fixture.write(1).0, FileId(2));
+    fixture.complete_writes();
+    assert_eq!(fixture.synced(0), [FileId(1), FileId(2)]);
+    fixture.complete(0);
+    assert_eq!(fixture.watermarks(), (3, 3));
 }
 
-impl Bench {
+impl Fixture {
     fn complete_writes(&mut self) {
-        while let Some(index) = self.asked.iter().position(|(_, steps)| matches!(steps[0], Step::Write { .. })) {
+        while let Some(index) = self.in_flight.iter().position(|(_, steps)| matches!(steps[0], Step::Write { .. })) {
             self.complete(index);
         }
     }
@@ -203,248 +203,248 @@ impl Bench {
 
 #[test]
 fn request_sync_covers_buffered_entries() {
-    let mut bench = Bench::new(3, 16);
-    bench.append(Durability::Memory, 10);
+    let mut fixture = Fixture::new(3, 16);
+    fixture.append(Durability::Memory, 10);
     let mut actions = Vec::new();
-    assert_eq!(bench.journal.request_sync(&mut bench.ids, &mut actions), 1);
+    assert_eq!(fixture.journal.request_sync(&mut fixture.ids, &mut actions), 1);
     assert!(actions.is_empty());
-    bench.cut();
-    assert!(bench.write(0).3);
-    bench.complete(0);
-    assert_eq!(bench.prefixes(), (1, 1));
+    fixture.submit();
+    assert!(fixture.write(0).3);
+    fixture.complete(0);
+    assert_eq!(fixture.watermarks(), (1, 1));
 }
 
 #[test]
 fn memory_level_commit_lingers() {
-    let mut bench = Bench::gathering(4 * BLOCK, 3, 3, 16);
-    bench.append(Durability::Memory, 10);
-    bench.cut_at(Instant(100));
-    bench.append(Durability::Memory, 10);
-    bench.cut_at(Instant(99) + LINGER);
-    assert!(bench.asked.is_empty());
-    assert_eq!(bench.journal.next_deadline(), Some(Instant(100) + LINGER));
-    bench.cut_at(Instant(100) + LINGER);
-    assert_eq!((bench.asked.len(), bench.journal.submitted_sequence()), (1, 1), "both went in one write");
-    bench.complete(0);
+    let mut fixture = Fixture::with_batching(4 * BLOCK, 3, 3, 16);
+    fixture.append(Durability::Memory, 10);
+    fixture.submit_at(Instant(100));
+    fixture.append(Durability::Memory, 10);
+    fixture.submit_at(Instant(99) + LINGER);
+    assert!(fixture.in_flight.is_empty());
+    assert_eq!(fixture.journal.next_deadline(), Some(Instant(100) + LINGER));
+    fixture.submit_at(Instant(100) + LINGER);
+    assert_eq!((fixture.in_flight.len(), fixture.journal.submitted_sequence()), (1, 1), "both went in one write");
+    fixture.complete(0);
 
-    bench.append(Durability::Memory, 10);
-    bench.cut_at(Instant(5_000));
-    bench.append(Durability::Write, 10);
-    bench.cut_at(Instant(5_000));
-    assert_eq!(bench.asked.len(), 1, "an awaited entry ends the linger");
-    bench.complete(0);
+    fixture.append(Durability::Memory, 10);
+    fixture.submit_at(Instant(5_000));
+    fixture.append(Durability::Write, 10);
+    fixture.submit_at(Instant(5_000));
+    assert_eq!(fixture.in_flight.len(), 1, "an awaited entry ends the linger");
+    fixture.complete(0);
 
-    bench.append(Durability::Memory, 4 * BLOCK);
-    bench.cut_at(Instant(6_000));
-    assert_eq!(bench.asked.len(), 1, "a large commit does not linger");
+    fixture.append(Durability::Memory, 4 * BLOCK);
+    fixture.submit_at(Instant(6_000));
+    assert_eq!(fixture.in_flight.len(), 1, "a large commit does not linger");
 }
 
 #[test]
 fn unsynced_commit_limit_forces_sync() {
-    let mut bench = Bench::new(3, 4096);
+    let mut fixture = Fixture::new(3, 4096);
     for _ in 0..UNSYNCED_COMMITS_MAX {
-        bench.turn(Durability::Write, 1);
-        bench.complete(0);
+        fixture.append_and_submit(Durability::Write, 1);
+        fixture.complete(0);
     }
-    assert_eq!(bench.asked.len(), 1);
-    bench.complete(0);
-    assert_eq!(bench.journal.durable_sequence(), UNSYNCED_COMMITS_MAX as u64);
+    assert_eq!(fixture.in_flight.len(), 1);
+    fixture.complete(0);
+    assert_eq!(fixture.journal.durable_sequence(), UNSYNCED_COMMITS_MAX as u64);
 }
 
 #[test]
 fn entries_accumulate_at_full_depth() {
-    let mut bench = Bench::new(3, 1024);
+    let mut fixture = Fixture::new(3, 1024);
     for _ in 0..4 {
-        bench.turn(Durability::Fsync, 10);
+        fixture.append_and_submit(Durability::Fsync, 10);
     }
-    assert_eq!((0..5).map(|_| bench.turn(Durability::Fsync, 10)).collect::<Vec<_>>(), [5; 5]);
-    assert_eq!(bench.asked.len(), 4);
-    bench.complete(0);
-    assert_eq!(bench.asked.len(), 3, "a completion alone submits nothing");
-    bench.cut();
-    let (header, _) = CommitHeader::decode(bench.write(3).2).unwrap();
+    assert_eq!((0..5).map(|_| fixture.append_and_submit(Durability::Fsync, 10)).collect::<Vec<_>>(), [5; 5]);
+    assert_eq!(fixture.in_flight.len(), 4);
+    fixture.complete(0);
+    assert_eq!(fixture.in_flight.len(), 3, "a completion alone submits nothing");
+    fixture.submit();
+    let (header, _) = CommitHeader::decode(fixture.write(3).2).unwrap();
     assert_eq!((header.sequence, header.entries, header.durable_sequence), (5, 5, 1));
 }
 
 #[test]
 fn commit_size_is_bounded() {
-    let mut bench = Bench::new(3, 4096);
+    let mut fixture = Fixture::new(3, 4096);
     let third = COMMIT_BYTES_MAX / 3;
-    let sequences: Vec<u64> = (0..5).map(|_| bench.append(Durability::Fsync, third)).collect();
+    let sequences: Vec<u64> = (0..5).map(|_| fixture.append(Durability::Fsync, third)).collect();
     assert_eq!(sequences, [1, 1, 2, 2, 3]);
-    assert_eq!(bench.append(Durability::Fsync, 3 * COMMIT_BYTES_MAX), 4);
-    assert_eq!(bench.append(Durability::Fsync, 1), 5);
-    bench.cut();
-    assert_eq!(bench.asked.len(), 4);
-    bench.complete_all();
-    bench.cut();
-    bench.complete_all();
-    assert_eq!(bench.prefixes(), (5, 5));
+    assert_eq!(fixture.append(Durability::Fsync, 3 * COMMIT_BYTES_MAX), 4);
+    assert_eq!(fixture.append(Durability::Fsync, 1), 5);
+    fixture.submit();
+    assert_eq!(fixture.in_flight.len(), 4);
+    fixture.complete_all();
+    fixture.submit();
+    fixture.complete_all();
+    assert_eq!(fixture.watermarks(), (5, 5));
 }
 
 #[test]
 fn unwritten_bytes_cause_backpressure() {
-    let mut bench = Bench::new(3, 8192);
-    assert!(bench.journal.has_room(UNWRITTEN_BYTES_MAX), "a single large one passes");
-    while bench.journal.has_room(1 << 20) {
-        bench.append(Durability::Memory, 1 << 20);
+    let mut fixture = Fixture::new(3, 8192);
+    assert!(fixture.journal.has_capacity(UNWRITTEN_BYTES_MAX), "a single large one passes");
+    while fixture.journal.has_capacity(1 << 20) {
+        fixture.append(Durability::Memory, 1 << 20);
     }
-    assert!(bench.journal.has_reserve(1 << 20));
-    bench.cut();
-    bench.complete_all();
-    assert!(bench.journal.has_room(1 << 20));
+    assert!(fixture.journal.has_reserve(1 << 20));
+    fixture.submit();
+    fixture.complete_all();
+    assert!(fixture.journal.has_capacity(1 << 20));
 }
 
 #[test]
 fn first_commit_includes_file_header() {
-    let mut bench = Bench::new(3, 8);
-    bench.turn(Durability::Fsync, 13_000);
-    bench.turn(Durability::Fsync, 13_000);
-    let (file, offset, bytes, _) = bench.write(1);
+    let mut fixture = Fixture::new(3, 8);
+    fixture.append_and_submit(Durability::Fsync, 13_000);
+    fixture.append_and_submit(Durability::Fsync, 13_000);
+    let (file, offset, bytes, _) = fixture.write(1);
     assert_eq!((file, offset), (FileId(2), 0));
     let header = FileHeader::decode(bytes).unwrap();
     assert_eq!((header.slot, header.ordinal, header.first_sequence, header.slots), (1, 2, 2, 3));
     let (commit, _) = CommitHeader::decode(&bytes[BLOCK..]).unwrap();
-    let (_, first) = CommitHeader::decode(&bench.write(0).2[BLOCK..]).unwrap();
+    let (_, first) = CommitHeader::decode(&fixture.write(0).2[BLOCK..]).unwrap();
     assert_eq!((commit.predecessor, header.predecessor, commit.ordinal), (first, first, 2));
 }
 
 #[test]
 fn producers_cannot_use_reserve_file() {
-    let mut bench = Bench::new(3, 8);
+    let mut fixture = Fixture::new(3, 8);
     let len = 4 * BLOCK;
-    bench.turn(Durability::Fsync, len);
-    bench.turn(Durability::Fsync, len);
-    assert!(!bench.journal.has_room(len) && bench.journal.has_reserve(len));
-    assert!(bench.journal.has_room(BLOCK / 2), "the rest of the file may be used");
-    bench.complete_all();
-    bench.turn(Durability::Fsync, len);
-    assert!(!bench.journal.has_room(1) && !bench.journal.has_reserve(len));
-    assert_eq!(bench.journal.files_in_use(), 3);
+    fixture.append_and_submit(Durability::Fsync, len);
+    fixture.append_and_submit(Durability::Fsync, len);
+    assert!(!fixture.journal.has_capacity(len) && fixture.journal.has_reserve(len));
+    assert!(fixture.journal.has_capacity(BLOCK / 2), "the rest of the file may be used");
+    fixture.complete_all();
+    fixture.append_and_submit(Durability::Fsync, len);
+    assert!(!fixture.journal.has_capacity(1) && !fixture.journal.has_reserve(len));
+    assert_eq!(fixture.journal.files_in_use(), 3);
 
     // A released file is free once a later file has a durable commit.
-    bench.journal.release(3);
-    assert_eq!((bench.journal.oldest_ordinal(), bench.journal.files_free()), (Some(2), 1));
-    bench.complete_all();
-    assert_eq!((bench.journal.oldest_ordinal(), bench.journal.files_free()), (Some(3), 2));
-    assert!(bench.journal.has_room(len));
-    assert_eq!(bench.journal.bytes_in_use(), 5 * BLOCK as u64);
+    fixture.journal.release(3);
+    assert_eq!((fixture.journal.oldest_ordinal(), fixture.journal.files_free()), (Some(2), 1));
+    fixture.complete_all();
+    assert_eq!((fixture.journal.oldest_ordinal(), fixture.journal.files_free()), (Some(3), 2));
+    assert!(fixture.journal.has_capacity(len));
+    assert_eq!(fixture.journal.bytes_in_use(), 5 * BLOCK as u64);
 
     // The newest file can be released after rolling.
-    bench.journal.end_file();
-    bench.journal.release(4);
-    bench.turn(Durability::Fsync, 10);
-    assert_eq!(bench.journal.files_in_use(), 2);
-    bench.complete_all();
-    assert_eq!((bench.journal.oldest_ordinal(), bench.journal.newest_ordinal()), (Some(4), Some(4)));
+    fixture.journal.roll_file();
+    fixture.journal.release(4);
+    fixture.append_and_submit(Durability::Fsync, 10);
+    assert_eq!(fixture.journal.files_in_use(), 2);
+    fixture.complete_all();
+    assert_eq!((fixture.journal.oldest_ordinal(), fixture.journal.newest_ordinal()), (Some(4), Some(4)));
 }
 
 #[test]
 fn idle_journal_writes_one_closing_commit() {
-    let mut bench = Bench::new(3, 4);
-    assert_eq!(bench.journal.next_deadline(), None, "there is nothing to mark");
-    bench.turn(Durability::Fsync, 10);
-    assert_eq!(bench.journal.next_deadline(), None, "it is not idle");
-    bench.complete(0);
-    let deadline = bench.journal.next_deadline().unwrap();
+    let mut fixture = Fixture::new(3, 4);
+    assert_eq!(fixture.journal.next_deadline(), None, "there is nothing to mark");
+    fixture.append_and_submit(Durability::Fsync, 10);
+    assert_eq!(fixture.journal.next_deadline(), None, "it is not idle");
+    fixture.complete(0);
+    let deadline = fixture.journal.next_deadline().unwrap();
     let mut actions = Vec::new();
-    bench.journal.close_if_idle(Instant(deadline.0 - 1), 9, &mut bench.ids, &mut actions);
+    fixture.journal.close_if_idle(Instant(deadline.0 - 1), 9, &mut fixture.ids, &mut actions);
     assert!(actions.is_empty());
-    bench.journal.close_if_idle(deadline, 9, &mut bench.ids, &mut actions);
-    bench.take(actions);
-    let (_, offset, bytes, durable) = bench.write(0);
+    fixture.journal.close_if_idle(deadline, 9, &mut fixture.ids, &mut actions);
+    fixture.collect_io(actions);
+    let (_, offset, bytes, durable) = fixture.write(0);
     let (header, _) = CommitHeader::decode(bytes).unwrap();
     assert!(durable && offset == 2 * BLOCK as u64 && header.flags == FLAG_CLOSING && header.entries == 0);
     assert_eq!((header.durable_sequence, header.metadata_offset), (1, 9));
-    bench.complete(0);
-    assert_eq!(bench.journal.next_deadline(), None);
+    fixture.complete(0);
+    assert_eq!(fixture.journal.next_deadline(), None);
 
     // The last block of each file is reserved for a closing commit.
-    bench.turn(Durability::Fsync, 10);
-    assert_eq!(bench.journal.newest_ordinal(), Some(2));
-    bench.complete_all();
+    fixture.append_and_submit(Durability::Fsync, 10);
+    assert_eq!(fixture.journal.newest_ordinal(), Some(2));
+    fixture.complete_all();
 }
 
 #[test]
 fn closed_journal_prepares_no_file() {
-    let mut bench = Bench::growing_to(3, 2, 16);
-    bench.turn(Durability::Fsync, 10);
-    let (op, steps) = bench.asked.remove(0);
+    let mut fixture = Fixture::growing_to(3, 2, 16);
+    fixture.append_and_submit(Durability::Fsync, 10);
+    let (op, steps) = fixture.in_flight.remove(0);
     assert!(matches!(steps[0], Step::Open { .. }), "another file is prepared: {steps:?}");
     let error = IoError { step: 1, errno: ENOSPC, what: "allocate".to_string() };
     let mut actions = Vec::new();
-    assert_eq!(bench.journal.completed(op, &Err(error), &mut bench.ids, &mut actions), Ok(true));
+    assert_eq!(fixture.journal.completed(op, &Err(error), &mut fixture.ids, &mut actions), Ok(true));
     actions.retain(|action| !matches!(action, Action::Log { .. }));
-    bench.take(actions);
-    bench.complete_all();
+    fixture.collect_io(actions);
+    fixture.complete_all();
 
     let mut actions = Vec::new();
-    assert!(!bench.journal.close(Instant(1), 0, &mut bench.ids, &mut actions), "closing commit is in flight");
-    bench.take(actions);
-    bench.complete_all();
+    assert!(!fixture.journal.close(Instant(1), 0, &mut fixture.ids, &mut actions), "closing commit is in flight");
+    fixture.collect_io(actions);
+    fixture.complete_all();
     let mut actions = Vec::new();
-    assert!(bench.journal.close(Instant(2), 0, &mut bench.ids, &mut actions));
-    assert_eq!(bench.journal.next_deadline(), None);
-    bench.journal.cut(Instant(2 * PREPARE_RETRY.0), 0, &mut bench.ids, &mut actions);
+    assert!(fixture.journal.close(Instant(2), 0, &mut fixture.ids, &mut actions));
+    assert_eq!(fixture.journal.next_deadline(), None);
+    fixture.journal.submit_pending(Instant(2 * PREPARE_RETRY.0), 0, &mut fixture.ids, &mut actions);
     assert!(actions.is_empty(), "I/O after close: {actions:?}");
 }
 
 #[test]
 fn commit_buffers_are_reused() {
-    let mut bench = Bench::new(3, 1024);
-    bench.turn(Durability::Fsync, 10);
-    bench.complete(0);
+    let mut fixture = Fixture::new(3, 1024);
+    fixture.append_and_submit(Durability::Fsync, 10);
+    fixture.complete(0);
     let mut addresses = Vec::new();
     for _ in 0..10 {
-        bench.turn(Durability::Fsync, 10);
-        addresses.push(bench.write(0).2.as_ptr());
-        bench.complete(0);
+        fixture.append_and_submit(Durability::Fsync, 10);
+        addresses.push(fixture.write(0).2.as_ptr());
+        fixture.complete(0);
     }
     assert!(addresses.iter().all(|address| *address == addresses[0]));
 
     // A buffer that is still referenced is not reused.
-    bench.turn(Durability::Fsync, 10);
-    let held = bench.write(0).2.clone();
-    bench.complete(0);
-    bench.turn(Durability::Fsync, 10);
-    assert_ne!(bench.write(0).2.as_ptr(), held.as_ptr());
+    fixture.append_and_submit(Durability::Fsync, 10);
+    let held = fixture.write(0).2.clone();
+    fixture.complete(0);
+    fixture.append_and_submit(Durability::Fsync, 10);
+    assert_ne!(fixture.write(0).2.as_ptr(), held.as_ptr());
 }
 
 #[test]
 fn write_error_is_permanent() {
-    let mut bench = Bench::new(3, 16);
-    bench.turn(Durability::Fsync, 10);
-    bench.turn(Durability::Fsync, 10);
+    let mut fixture = Fixture::new(3, 16);
+    fixture.append_and_submit(Durability::Fsync, 10);
+    fixture.append_and_submit(Durability::Fsync, 10);
     let error = IoError { step: 0, errno: EIO, what: "write".to_string() };
-    let (op, _) = bench.asked.remove(1);
+    let (op, _) = fixture.in_flight.remove(1);
     let mut actions = Vec::new();
-    let failure = bench.journal.completed(op, &Err(error), &mut bench.ids, &mut actions).unwrap_err();
+    let failure = fixture.journal.completed(op, &Err(error), &mut fixture.ids, &mut actions).unwrap_err();
     assert_eq!((failure.path.as_str(), failure.error.errno), ("shard-0/journal-0000", EIO));
-    bench.complete(0);
-    assert_eq!(bench.prefixes(), (0, 0), "later completions must not advance the watermarks");
-    assert!(!bench.journal.has_room(1) && !bench.journal.has_reserve(1));
-    bench.turn(Durability::Fsync, 10);
-    assert!(bench.asked.is_empty());
+    fixture.complete(0);
+    assert_eq!(fixture.watermarks(), (0, 0), "later completions must not advance the watermarks");
+    assert!(!fixture.journal.has_capacity(1) && !fixture.journal.has_reserve(1));
+    fixture.append_and_submit(Durability::Fsync, 10);
+    assert!(fixture.in_flight.is_empty());
 }
 
 #[test]
 fn ignores_foreign_completions() {
-    let mut bench = Bench::new(3, 16);
-    bench.turn(Durability::Fsync, 10);
-    let foreign = bench.ids.op();
-    assert_eq!(bench.journal.completed(foreign, &Ok(Vec::new()), &mut bench.ids, &mut Vec::new()), Ok(false));
-    assert_eq!(bench.prefixes(), (0, 0));
+    let mut fixture = Fixture::new(3, 16);
+    fixture.append_and_submit(Durability::Fsync, 10);
+    let foreign = fixture.ids.op();
+    assert_eq!(fixture.journal.completed(foreign, &Ok(Vec::new()), &mut fixture.ids, &mut Vec::new()), Ok(false));
+    assert_eq!(fixture.watermarks(), (0, 0));
 }
 
 #[test]
 fn inspect_lists_regions() {
-    let mut bench = Bench::new(3, 8);
-    bench.append(Durability::Fsync, 100);
-    bench.turn(Durability::Write, 5000);
-    bench.turn(Durability::Fsync, 10);
+    let mut fixture = Fixture::new(3, 8);
+    fixture.append(Durability::Fsync, 100);
+    fixture.append_and_submit(Durability::Write, 5000);
+    fixture.append_and_submit(Durability::Fsync, 10);
     let mut file = vec![0; 8 * BLOCK];
     for index in 0..2 {
-        let (_, offset, bytes, _) = bench.write(index);
+        let (_, offset, bytes, _) = fixture.write(index);
         file[offset as usize..][..bytes.len()].copy_from_slice(bytes);
     }
     let short = |parts: &[Part]| {

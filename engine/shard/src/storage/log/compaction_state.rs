@@ -5,17 +5,17 @@ use crate::types::Offset;
 
 /// Tracks how far a partition is compacted and which segments may be replaced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Cleaning {
+pub struct CompactionState {
     /// Number of the last committed replacement, or 0. Numbers increase and may have gaps.
     pub cleanings: u64,
     /// First offset that has not been compacted (Kafka's `cleaner-offset-checkpoint`).
     pub first_dirty: Offset,
     /// The last number allocated by this process, committed or not.
-    given: u64,
+    last_number: u64,
     /// A swap is in progress, so segment files must not be opened.
-    pub(in crate::storage) switching: bool,
+    pub(in crate::storage) is_swapping: bool,
     /// Incremented before and after each swap. Reads that observe a change are stale.
-    pub(in crate::storage) switches: u64,
+    pub(in crate::storage) file_generation: u64,
     /// The segments below it are sealed in the newest checkpoint.
     sealed: Offset,
     /// The same for the older checkpoint slot, which recovery uses if the newer one is lost.
@@ -25,10 +25,10 @@ pub struct Cleaning {
     /// Compaction failed and is disabled until the next restart.
     pub(in crate::storage) is_uncleanable: bool,
     /// The last job ran out of disk space, so the next one requires space for its worst case.
-    pub(in crate::storage) lacked_room: bool,
+    pub(in crate::storage) ran_out_of_space: bool,
 }
 
-impl Cleaning {
+impl CompactionState {
     /// Restores the state from a checkpoint, assuming that nothing is sealed in the other slot.
     pub(in crate::storage) fn restore(saved: &PartitionCheckpoint) -> Self {
         Self {
@@ -42,8 +42,8 @@ impl Cleaning {
 
     /// Allocates a number for temporary files. Numbers are not reused, since old files may still await removal.
     pub(in crate::storage) fn next_number(&mut self) -> u64 {
-        self.given = self.given.max(self.cleanings) + 1;
-        self.given
+        self.last_number = self.last_number.max(self.cleanings) + 1;
+        self.last_number
     }
 
     /// A checkpoint is being written, in which the segments below `flushed_segment` are sealed.
@@ -58,7 +58,7 @@ impl Cleaning {
 
     /// Returns the offset below which segments are sealed in both checkpoint slots. Later segments must not be
     /// replaced, because recovery could rewrite them from the journal.
-    pub fn settled(&self) -> Offset {
+    pub fn checkpointed_end(&self) -> Offset {
         self.sealed.min(self.sealed_before)
     }
 }

@@ -85,7 +85,7 @@ impl SegmentIndex {
     }
 
     /// Drops the given numbers of leading entries, after they have been written.
-    pub fn forget_first(&mut self, offsets: usize, times: usize) {
+    pub fn drop_written(&mut self, offsets: usize, times: usize) {
         self.offsets = self.offsets.split_off(offsets);
         self.times = self.times.split_off(times);
     }
@@ -115,7 +115,7 @@ impl SegmentIndex {
     ///
     /// `end` is the flush point. An entry counts only if both of its fields are in range, since either may be corrupt.
     /// New entries overwrite the rest.
-    pub fn follow(&mut self, files: &Self, end: OffsetEntry) -> (usize, usize) {
+    pub fn resume_after(&mut self, files: &Self, end: OffsetEntry) -> (usize, usize) {
         let end = self.offsets.first().copied().filter(|first| first.position < end.position).unwrap_or(end);
         let is_before = |e: &OffsetEntry| e.position < end.position && e.relative_offset < end.relative_offset;
         let offsets = files.offsets.iter().take_while(|e| is_before(e)).count();
@@ -252,12 +252,12 @@ mod tests {
     fn written_entries_are_freed_and_not_repeated() {
         let whole = sample();
         let mut late = whole.clone();
-        late.forget_first(30, 29);
+        late.drop_written(30, 29);
         assert_eq!((late.offsets_from(0), late.times_from(0)), (whole.offsets_from(30), whole.times_from(29)));
         let before = whole.offsets_from(29)[0].relative_offset;
         assert_eq!(late.entry_before_offset(before), None);
         assert_eq!(late.entry_before_offset(before + 20), whole.entry_before_offset(before + 20));
-        late.forget_first(19, 20);
+        late.drop_written(19, 20);
         assert!(late.offsets_from(0).is_empty() && late.memory() == 0);
         late.append_time(whole.times_from(48).first().copied());
         assert!(late.times_from(0).is_empty(), "the files have it");
@@ -267,15 +267,15 @@ mod tests {
     fn resumes_after_existing_files() {
         let whole = sample();
         let mut late = whole.clone();
-        late.forget_first(20, 20);
+        late.drop_written(20, 20);
         let mut files = whole.clone();
         files.offsets.truncate(30);
         files.times.truncate(25);
         let end = OffsetEntry { relative_offset: 1_000, position: 300_000 };
-        let counted = late.follow(&files, end);
+        let counted = late.resume_after(&files, end);
         assert_eq!(counted, (20, 20), "overlapping file entries are overwritten");
         let mut nothing = SegmentIndex::default();
-        assert_eq!(nothing.follow(&files, end), (30, 25));
+        assert_eq!(nothing.resume_after(&files, end), (30, 25));
         nothing.append_time(files.times.last().copied());
         assert!(nothing.times_from(0).is_empty(), "the files have it");
     }
@@ -294,7 +294,7 @@ mod tests {
         }
         let check = |misread: (&[u8], &[u8])| {
             let mut late = late.clone();
-            let (before, times_before) = late.follow(&SegmentIndex::decode(misread.0, misread.1, 300_000), end);
+            let (before, times_before) = late.resume_after(&SegmentIndex::decode(misread.0, misread.1, 300_000), end);
             let mut written = (offsets[..before * OFFSET_ENTRY_BYTES].to_vec(), times.clone());
             written.0.extend(encode_offsets(late.offsets_from(0)));
             written.1.truncate(times_before * TIME_ENTRY_BYTES);

@@ -5,7 +5,7 @@
 
 use crate::ids::Ids;
 use crate::io::{OpenMode, Step};
-use crate::storage::Flushed;
+use crate::storage::FlushPoint;
 use crate::storage::log::index::{OFFSET_ENTRY_BYTES, SegmentIndex, TIME_ENTRY_BYTES, encode_offsets, encode_times};
 use crate::storage::log::partition_log::WriteBackPlan;
 use crate::storage::log::segment::Segment;
@@ -22,7 +22,7 @@ pub(crate) fn entries_below(segment: &Segment, plan: &WriteBackPlan) -> (usize, 
     if plan.seal.is_some() {
         return (offsets.len(), times.len());
     }
-    let Flushed { offset, offset_position, .. } = plan.after;
+    let FlushPoint { offset, offset_position, .. } = plan.after;
     let relative = u32::try_from(offset - segment.base_offset).unwrap_or(u32::MAX);
     (
         offsets.partition_point(|e| u64::from(e.position) < offset_position),
@@ -31,12 +31,12 @@ pub(crate) fn entries_below(segment: &Segment, plan: &WriteBackPlan) -> (usize, 
 }
 
 /// Returns the steps that read the offset index and then the time index.
-pub(crate) fn reads(folder: &str, s: &Segment, ids: &mut Ids) -> Vec<Step> {
+pub(crate) fn read_steps(dir: &str, s: &Segment, ids: &mut Ids) -> Vec<Step> {
     const FILE_BYTES_MAX: usize = 10 << 20;
     let mut steps = Vec::with_capacity(6);
     // There is at most one entry per batch, and a batch has at least 61 bytes.
-    let most = (s.len / 61 + 1) as usize;
-    let (offsets, times) = if s.index_loaded { s.index_written } else { (most, most) };
+    let entries_max = (s.len / 61 + 1) as usize;
+    let (offsets, times) = if s.index_loaded { s.index_written } else { (entries_max, entries_max) };
     for (extension, entries, entry_bytes) in
         [("index", offsets, OFFSET_ENTRY_BYTES), ("timeindex", times, TIME_ENTRY_BYTES)]
     {
@@ -44,7 +44,7 @@ pub(crate) fn reads(folder: &str, s: &Segment, ids: &mut Ids) -> Vec<Step> {
         let len = (entries.max(1) * entry_bytes).min(FILE_BYTES_MAX);
         steps.push(Step::Open {
             file,
-            path: paths::file(folder, s.base_offset, extension),
+            path: paths::file(dir, s.base_offset, extension),
             mode: OpenMode::READ_BUFFERED,
         });
         steps.push(Step::Read { file, offset: 0, len });
@@ -60,23 +60,23 @@ pub(crate) struct NewEntries<'a> {
     /// Number of leading offset and time entries of `index` to write.
     pub(crate) count: (usize, usize),
     /// Number of offset and time entries already in the files.
-    pub(crate) behind: (usize, usize),
+    pub(crate) existing: (usize, usize),
 }
 
 /// Adds the steps that append to both index files. With `last`, they also truncate and sync the files.
-pub(crate) fn writes(
-    folder: &str,
+pub(crate) fn write_steps(
+    dir: &str,
     base_offset: Offset,
     new: NewEntries<'_>,
     last: bool,
     ids: &mut Ids,
     steps: &mut Vec<Step>,
 ) {
-    writes_to(|extension| paths::file(folder, base_offset, extension), new, last, ids, steps);
+    write_steps_named(|extension| paths::file(dir, base_offset, extension), new, last, ids, steps);
 }
 
 /// Like [`writes`], with `name` mapping an extension to a path.
-pub(crate) fn writes_to(
+pub(crate) fn write_steps_named(
     name: impl Fn(&str) -> String,
     new: NewEntries<'_>,
     last: bool,
@@ -85,8 +85,10 @@ pub(crate) fn writes_to(
 ) {
     let offsets = encode_offsets(&new.index.offsets_from(0)[..new.count.0]);
     let times = encode_times(&new.index.times_from(0)[..new.count.1]);
-    let files =
-        [("index", new.behind.0 * OFFSET_ENTRY_BYTES, offsets), ("timeindex", new.behind.1 * TIME_ENTRY_BYTES, times)];
+    let files = [
+        ("index", new.existing.0 * OFFSET_ENTRY_BYTES, offsets),
+        ("timeindex", new.existing.1 * TIME_ENTRY_BYTES, times),
+    ];
     for (extension, at, content) in files {
         let file = ids.file();
         let end = (at + content.len()) as u64;

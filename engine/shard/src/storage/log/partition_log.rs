@@ -8,12 +8,12 @@
 
 use crate::config::TopicConfig;
 use crate::metrics::PartitionCounts;
-use crate::storage::log::compaction_state::Cleaning;
+use crate::storage::log::compaction_state::CompactionState;
 use crate::storage::log::leader_epochs::LeaderEpochs;
 use crate::storage::log::producer_state::{ProducerBatch, ProducerState};
 use crate::storage::log::segment::{AppendedToSegment, Segment};
 use crate::storage::log::tail::{Batch, ChunkPool, Tail};
-use crate::storage::{AckPoint, Flushed, PartitionId, Reached, Slices, paths};
+use crate::storage::{AckPoint, FlushPoint, JournalWatermarks, PartitionId, Slices, paths};
 use crate::types::{Durability, LeaderEpoch, Offset};
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -26,7 +26,7 @@ pub const WRITE_BACK_BYTES_MAX: u64 = 8 << 20;
 
 /// The offsets, segments, cached tail and producer state of a partition.
 #[derive(Debug)]
-pub struct Partition {
+pub struct PartitionLog {
     /// Shard-local id.
     pub id: PartitionId,
     /// Topic id.
@@ -48,11 +48,11 @@ pub struct Partition {
     /// Every batch below this offset has reached its durability level.
     pub durable_end: Offset,
     /// The journal position at which the durable end reaches the current log end.
-    pub visible_at: AckPoint,
+    pub durable_at: AckPoint,
     /// All segments, oldest first; never empty.
     pub segments: VecDeque<Segment>,
     /// Progress of write-back.
-    pub flushed: Flushed,
+    pub flushed: FlushPoint,
     /// Recently appended batches.
     pub tail: Tail,
     /// Leader epochs with records.
@@ -62,9 +62,9 @@ pub struct Partition {
     /// Idempotent producers at the flushed offset.
     pub flushed_producers: ProducerState,
     /// Whether the partition directory exists durably.
-    pub has_folder: bool,
+    pub has_dir: bool,
     /// Whether a failed job left the directory partly initialized.
-    pub has_part_of_folder: bool,
+    pub has_partial_dir: bool,
     /// Whether a background job has locked the directory.
     pub busy: bool,
     /// The newest journal file ordinal under which write-back tracks this partition.
@@ -72,7 +72,7 @@ pub struct Partition {
     /// Records appended since the last fsync-level batch, for `flush.messages`.
     pub unflushed_records: u64,
     /// Compaction progress.
-    pub cleaning: Cleaning,
+    pub compaction: CompactionState,
     /// The newest journaled log start offset that is not yet durable.
     pub log_start_pending: Option<(Offset, AckPoint)>,
     /// Traffic counters.
@@ -108,10 +108,10 @@ pub struct WriteBackPlan {
     /// The segment's final length when this write-back seals it.
     pub seal: Option<u64>,
     /// The flush point once the write is durable.
-    pub after: Flushed,
+    pub after: FlushPoint,
 }
 
-impl Partition {
+impl PartitionLog {
     /// A partition without records.
     pub fn new(
         id: PartitionId,
@@ -134,19 +134,19 @@ impl Partition {
             log_end: Offset(0),
             appended_ms: 0,
             durable_end: Offset(0),
-            visible_at: AckPoint::NOW,
+            durable_at: AckPoint::NOW,
             segments,
-            flushed: Flushed::begin(Offset(0)),
+            flushed: FlushPoint::begin(Offset(0)),
             tail: Tail::new(block),
             epochs: LeaderEpochs::default(),
             producers: ProducerState::default(),
             flushed_producers: ProducerState::default(),
-            has_folder: false,
-            has_part_of_folder: false,
+            has_dir: false,
+            has_partial_dir: false,
             busy: false,
             listed_ordinal: 0,
             unflushed_records: 0,
-            cleaning: Cleaning::default(),
+            compaction: CompactionState::default(),
             log_start_pending: None,
             counts: PartitionCounts::default(),
         }
@@ -165,12 +165,18 @@ impl Partition {
 
     /// Returns the partition directory.
     pub(crate) fn dir(&self) -> String {
-        paths::folder(&self.topic, self.index)
+        paths::partition_dir(&self.topic, self.index)
     }
 
     /// Returns the directory's name while it awaits removal. It uses the topic id, since the name may be too long to extend.
     pub(crate) fn deleted_dir(&self) -> String {
-        format!("{}/{:032x}-{}{}", paths::TOPICS, u128::from_be_bytes(self.topic_id.0), self.index, paths::DOOMED)
+        format!(
+            "{}/{:032x}-{}{}",
+            paths::TOPICS,
+            u128::from_be_bytes(self.topic_id.0),
+            self.index,
+            paths::DELETED_SUFFIX
+        )
     }
 
     /// Returns the path of a segment's `.log` file.
@@ -197,8 +203,8 @@ impl Partition {
         // Deterministic per-segment jitter.
         let [.., a, b, c, d] = self.topic_id.0;
         let partition = u64::from(u32::from_le_bytes([a, b, c, d])) << 32 | u64::from(self.index.unsigned_abs());
-        let draw = (partition ^ active.base_offset.0.unsigned_abs()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
-        let due = size || span || index_full || age_ms > config.roll_ms(draw);
+        let jitter = (partition ^ active.base_offset.0.unsigned_abs()).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
+        let due = size || span || index_full || age_ms > config.roll_ms(jitter);
         if due {
             self.roll(now_ms);
         }
@@ -225,19 +231,19 @@ impl Partition {
         }
         let empty = self.segments.pop_back().expect("a partition has a segment");
         if self.flushed.segment == empty.base_offset {
-            self.flushed = Flushed::begin(offset);
+            self.flushed = FlushPoint::begin(offset);
         }
         self.segments.push_back(Segment::new(offset, now_ms));
     }
 
     /// After accepted data loss, discards the flushed prefix of a lost batch by rolling or restarting its segment.
-    pub fn cut_lost(&mut self) {
+    pub fn truncate_lost_batch(&mut self) {
         let active = self.active();
         if active.base_offset != self.flushed.segment || active.len >= self.flushed.position {
             return;
         }
         match active.len {
-            0 => self.flushed = Flushed::begin(self.flushed.segment),
+            0 => self.flushed = FlushPoint::begin(self.flushed.segment),
             _ => self.roll(0),
         }
     }
@@ -261,7 +267,7 @@ impl Partition {
     pub fn append(
         &mut self,
         batch: &NewBatch,
-        place: Place,
+        place: JournalPlacement,
         pieces: &[&[u8]],
         now_ms: i64,
         pool: &mut ChunkPool,
@@ -303,14 +309,14 @@ impl Partition {
             self.producers.append(producer, base_offset, last_offset, batch.max_timestamp_ms, place.sequence);
         }
         self.epochs.append(place.leader_epoch, base_offset);
-        self.visible_at = self.visible_at.and(AckPoint::of(place.sequence, place.level));
+        self.durable_at = self.durable_at.and(AckPoint::of(place.sequence, place.level));
         self.log_end = last_offset + 1;
         self.appended_ms = now_ms;
         self.tail.append(tail_batch, pieces, pool)
     }
 
     /// Advances the durable end over the batches that reached their durability level. Returns whether it moved.
-    pub fn advance_durable_end(&mut self, reached: Reached) -> bool {
+    pub fn advance_durable_end(&mut self, reached: JournalWatermarks) -> bool {
         let before = self.durable_end;
         let batches = self.tail.batches();
         let first = self.tail.find(before);
@@ -417,7 +423,7 @@ impl Partition {
 
     /// Plans the next write-back of batches up to `durable_sequence`: whole blocks, or the rest of a rolled segment.
     pub fn plan_write_back(&self, durable_sequence: u64, block: u64) -> Option<WriteBackPlan> {
-        let Flushed { segment, position: from, .. } = self.flushed;
+        let FlushPoint { segment, position: from, .. } = self.flushed;
         let complete = self.active().base_offset != segment;
         let limit = from + WRITE_BACK_BYTES_MAX;
         let mut data_end = from;
@@ -439,21 +445,21 @@ impl Partition {
             // After accepted data loss, a segment may be shorter than its flushed length.
             assert!(data_end == len || len < from, "a sealed segment is written to its end");
             let (data_end, to) = (len, data_end.next_multiple_of(block).max(from));
-            return Some(WriteBackPlan { segment, from, to, seal: Some(data_end), after: Flushed::begin(next) });
+            return Some(WriteBackPlan { segment, from, to, seal: Some(data_end), after: FlushPoint::begin(next) });
         }
         let to = data_end - data_end % block;
         if to <= from {
             return None;
         }
-        let mut after = Flushed { position: to, ..self.flushed };
+        let mut after = FlushPoint { position: to, ..self.flushed };
         for batch in self.unflushed().take_while(|b| b.segment == segment && b.end() <= to) {
-            after.pass(batch);
+            after.advance_past(batch);
         }
         Some(WriteBackPlan { segment, from, to, seal: None, after })
     }
 
     /// Advances the flush point, and the producer state kept for it.
-    pub fn written_back(&mut self, after: Flushed) {
+    pub fn written_back(&mut self, after: FlushPoint) {
         assert!(
             after.segment > self.flushed.segment || after.position > self.flushed.position,
             "the flush point advances"
@@ -464,7 +470,7 @@ impl Partition {
                 break;
             }
             // Do not resurrect expired or evicted producers.
-            if let Some(producer) = batch.producer.filter(|producer| self.producers.knows(producer.producer_id)) {
+            if let Some(producer) = batch.producer.filter(|producer| self.producers.contains(producer.producer_id)) {
                 let ts = batch.max_timestamp_ms;
                 self.flushed_producers.append(producer, batch.base_offset, batch.last_offset, ts, batch.sequence);
             }
@@ -475,18 +481,18 @@ impl Partition {
     /// Expires the producers whose last timestamp is at or before `deadline_ms`.
     pub fn expire_producers(&mut self, deadline_ms: i64) {
         self.producers.expire(deadline_ms);
-        self.flushed_producers.keep_known(&self.producers);
+        self.flushed_producers.retain_known(&self.producers);
     }
 
     /// Evicts the producers with no activity after `last_heard`.
-    pub fn forget_producers(&mut self, last_heard: (u64, i64)) {
-        self.producers.forget_until(last_heard);
-        self.flushed_producers.keep_known(&self.producers);
+    pub fn evict_producers(&mut self, last_activity: (u64, i64)) {
+        self.producers.evict_until(last_activity);
+        self.flushed_producers.retain_known(&self.producers);
     }
 
     /// Returns whether the partition directory may exist.
     pub fn may_have_files(&self) -> bool {
-        self.has_folder || self.has_part_of_folder
+        self.has_dir || self.has_partial_dir
     }
 
     /// Returns the total size of all segments, including unflushed data.
@@ -535,23 +541,23 @@ impl Partition {
         if active.len > 0 && active.next_offset <= offset {
             self.roll(now_ms);
         }
-        let mut gone = Vec::new();
+        let mut deleted = Vec::new();
         while self.segments.len() > 1 && self.segments[0].next_offset <= offset {
-            gone.extend(self.segments.pop_front());
+            deleted.extend(self.segments.pop_front());
         }
         let first = self.segments[0].base_offset;
         if self.flushed.segment < first {
-            self.written_back(Flushed::begin(first));
+            self.written_back(FlushPoint::begin(first));
         }
         self.tail.drop_before(first, pool);
         self.epochs.drop_before(self.log_start);
-        gone
+        deleted
     }
 }
 
 /// The journal location and attributes of an appended batch.
 #[derive(Clone, Copy, Debug)]
-pub struct Place {
+pub struct JournalPlacement {
     /// Ordinal of the journal file.
     pub ordinal: u64,
     /// Commit sequence.
@@ -569,13 +575,13 @@ mod tests {
 
     const DAY_MS: i64 = 86_400_000;
 
-    fn partition() -> Partition {
+    fn partition() -> PartitionLog {
         let topic = String::from("t");
-        Partition::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default())
+        PartitionLog::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default())
     }
 
     /// Appends a batch without timestamps.
-    fn append(p: &mut Partition, now_ms: i64, producer: Option<ProducerBatch>) {
+    fn append(p: &mut PartitionLog, now_ms: i64, producer: Option<ProducerBatch>) {
         let new = NewBatch {
             size: 100,
             last_offset_delta: 0,
@@ -584,7 +590,8 @@ mod tests {
             crc: 0,
             producer,
         };
-        let place = Place { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(0) };
+        let place =
+            JournalPlacement { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(0) };
         p.append(&new, place, &[&[0; 100]], now_ms, &mut ChunkPool::default());
         p.durable_end = p.log_end;
     }

@@ -9,7 +9,7 @@
 //! transaction under way; all big-endian
 //! ```
 
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::producer_state::{AppendedBatch, Producer};
 use crate::storage::paths;
 use crate::types::{Offset, ProducerEpoch};
@@ -63,7 +63,7 @@ impl ProducerEntry {
 }
 
 /// Returns the producer state at `offset`, which must not precede the flushed offset, ordered by id.
-pub(crate) fn producers_at(p: &Partition, offset: Offset) -> Vec<ProducerEntry> {
+pub(crate) fn producers_at(p: &PartitionLog, offset: Offset) -> Vec<ProducerEntry> {
     assert!(p.flushed.offset <= offset, "producer state before the flushed offset is unavailable");
     let mut newer = BTreeMap::new();
     for batch in p.unflushed().take_while(|b| b.base_offset < offset) {
@@ -88,14 +88,14 @@ pub(crate) fn producers_at(p: &Partition, offset: Offset) -> Vec<ProducerEntry> 
 }
 
 /// The producers at the log end, in the order of their ids.
-pub(crate) fn producers_at_end(p: &Partition) -> Vec<ProducerEntry> {
+pub(crate) fn producers_at_end(p: &PartitionLog) -> Vec<ProducerEntry> {
     p.producers.iter().map(|(id, producer)| ProducerEntry::of(id, producer)).collect()
 }
 
 /// Returns the path of the snapshot that a clean shutdown may have written mid-segment. Recovery removes it, since no
 /// segment deletion would.
-pub(crate) fn left_by_stop(p: &Partition) -> Option<String> {
-    let stray = p.has_folder && !p.producers.is_empty() && p.active().base_offset != p.log_end;
+pub(crate) fn shutdown_snapshot_path(p: &PartitionLog) -> Option<String> {
+    let stray = p.has_dir && !p.producers.is_empty() && p.active().base_offset != p.log_end;
     stray.then(|| paths::file(&p.dir(), p.log_end, "snapshot"))
 }
 
@@ -215,10 +215,10 @@ impl Fields<'_> {
 mod tests {
     use super::*;
     use crate::config::TopicConfig;
-    use crate::storage::log::partition_log::{NewBatch, Place};
+    use crate::storage::log::partition_log::{JournalPlacement, NewBatch};
     use crate::storage::log::producer_state::ProducerBatch;
     use crate::storage::log::tail::ChunkPool;
-    use crate::storage::{Durability, Flushed, PartitionId};
+    use crate::storage::{Durability, FlushPoint, PartitionId};
     use crate::types::LeaderEpoch;
     use alloc::vec;
     use corelog_wire::ids::TopicId;
@@ -227,13 +227,13 @@ mod tests {
     /// Bytes of a batch in these tests.
     const SIZE: u32 = 100;
 
-    fn partition() -> Partition {
+    fn partition() -> PartitionLog {
         let topic = String::from("t");
-        Partition::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default())
+        PartitionLog::new(PartitionId(0), TopicId([1; 16]), topic, 0, 4_096, TopicConfig::default())
     }
 
     /// Appends a batch of some records, of a producer when its id is not negative.
-    fn append(p: &mut Partition, id: i64, epoch: i16, base_sequence: i32, records: i32, timestamp_ms: i64) {
+    fn append(p: &mut PartitionLog, id: i64, epoch: i16, base_sequence: i32, records: i32, timestamp_ms: i64) {
         let new = NewBatch {
             size: SIZE,
             last_offset_delta: records - 1,
@@ -242,7 +242,8 @@ mod tests {
             crc: 0,
             producer: ProducerBatch::new(id, ProducerEpoch(epoch), base_sequence, records - 1),
         };
-        let place = Place { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(0) };
+        let place =
+            JournalPlacement { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(0) };
         p.append(&new, place, &[&[0; SIZE as usize]], 0, &mut ChunkPool::default());
     }
 
@@ -325,7 +326,7 @@ mod tests {
         append(&mut p, 9, 2, 0, 1, 60);
         p.durable_end = p.log_end;
         // The first batch is written back, the second is not.
-        p.written_back(Flushed {
+        p.written_back(FlushPoint {
             offset: Offset(10),
             offset_position: SIZE.into(),
             position: SIZE.into(),
@@ -346,12 +347,12 @@ mod tests {
     #[test]
     fn only_mid_segment_snapshot_is_orphaned() {
         let mut p = partition();
-        p.has_folder = true;
+        p.has_dir = true;
         append(&mut p, -1, -1, -1, 10, 50);
-        assert_eq!(left_by_stop(&p), None, "there are no producers");
+        assert_eq!(shutdown_snapshot_path(&p), None, "there are no producers");
         append(&mut p, 7, 0, 0, 10, 50);
-        assert_eq!(left_by_stop(&p).as_deref(), Some("topics/t-0/00000000000000000020.snapshot"));
+        assert_eq!(shutdown_snapshot_path(&p).as_deref(), Some("topics/t-0/00000000000000000020.snapshot"));
         p.roll(0);
-        assert_eq!(left_by_stop(&p), None, "a segment begins there");
+        assert_eq!(shutdown_snapshot_path(&p), None, "a segment begins there");
     }
 }

@@ -78,14 +78,14 @@ pub struct Producer {
 
 impl Producer {
     /// Returns the eviction key: the last commit sequence, then the client-supplied timestamp as a tie-breaker.
-    pub fn last_heard(&self) -> (u64, i64) {
+    pub fn last_activity(&self) -> (u64, i64) {
         (self.batches.back().map_or(0, |batch| batch.sequence), self.last_timestamp_ms)
     }
 }
 
 /// The result of a successful sequence check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum SequenceCheck {
     /// The batch continues the producer's sequence.
     New,
     /// The batch is a retry of this one.
@@ -105,8 +105,8 @@ impl ProducerState {
     ///
     /// # Errors
     /// The epoch is stale or the sequence is out of order.
-    pub fn check(&self, batch: ProducerBatch) -> Result<Verdict, AppendError> {
-        let Some(producer) = self.producers.get(&batch.producer_id) else { return Ok(Verdict::New) };
+    pub fn check(&self, batch: ProducerBatch) -> Result<SequenceCheck, AppendError> {
+        let Some(producer) = self.producers.get(&batch.producer_id) else { return Ok(SequenceCheck::New) };
         if batch.producer_epoch < producer.epoch {
             return Err(AppendError::StaleEpoch(batch, producer.epoch));
         }
@@ -115,12 +115,12 @@ impl ProducerState {
             let is_same =
                 |b: &&AppendedBatch| b.base_sequence == batch.base_sequence && b.last_sequence == batch.last_sequence;
             if let Some(original) = producer.batches.iter().find(is_same) {
-                return Ok(Verdict::Duplicate(*original));
+                return Ok(SequenceCheck::Duplicate(*original));
             }
             expected = producer.batches.back().map_or(0, |last| add_to_sequence(last.last_sequence, 1));
         }
         if batch.base_sequence == expected {
-            Ok(Verdict::New)
+            Ok(SequenceCheck::New)
         } else {
             Err(AppendError::OutOfOrderSequence(batch, expected))
         }
@@ -162,13 +162,13 @@ impl ProducerState {
     }
 
     /// Retains only the producers that are also in `at_end`.
-    pub fn keep_known(&mut self, at_end: &Self) {
+    pub fn retain_known(&mut self, at_end: &Self) {
         self.producers.retain(|id, _| at_end.producers.contains_key(id));
     }
 
     /// Evicts the producers with no activity after `last_heard`.
-    pub fn forget_until(&mut self, last_heard: (u64, i64)) {
-        self.producers.retain(|_, producer| producer.last_heard() > last_heard);
+    pub fn evict_until(&mut self, last_activity: (u64, i64)) {
+        self.producers.retain(|_, producer| producer.last_activity() > last_activity);
     }
 
     /// Returns whether this is its producer's last batch, whose header compaction must retain.
@@ -197,7 +197,7 @@ impl ProducerState {
     }
 
     /// Returns whether the producer is known.
-    pub fn knows(&self, producer_id: i64) -> bool {
+    pub fn contains(&self, producer_id: i64) -> bool {
         self.producers.contains_key(&producer_id)
     }
 
@@ -221,7 +221,7 @@ mod tests {
     }
 
     fn append(state: &mut ProducerState, b: ProducerBatch, offset: i64) {
-        assert_eq!(state.check(b), Ok(Verdict::New));
+        assert_eq!(state.check(b), Ok(SequenceCheck::New));
         let count = i64::from(b.last_sequence.wrapping_sub(b.base_sequence));
         state.append(b, Offset(offset), Offset(offset + count.max(0)), 0, 0);
     }
@@ -234,13 +234,13 @@ mod tests {
         }
         for i in 2..7 {
             match state.check(batch(0, i * 10, 10)) {
-                Ok(Verdict::Duplicate(original)) => assert_eq!(original.base_offset, Offset(i64::from(i) * 10)),
+                Ok(SequenceCheck::Duplicate(original)) => assert_eq!(original.base_offset, Offset(i64::from(i) * 10)),
                 other => panic!("batch {i}: {other:?}"),
             }
         }
         assert!(matches!(state.check(batch(0, 10, 10)), Err(AppendError::OutOfOrderSequence(_, 70))));
         assert!(matches!(state.check(batch(0, 80, 10)), Err(AppendError::OutOfOrderSequence(_, 70))));
-        assert_eq!(state.check(batch(0, 70, 10)), Ok(Verdict::New));
+        assert_eq!(state.check(batch(0, 70, 10)), Ok(SequenceCheck::New));
     }
 
     #[test]
@@ -250,14 +250,14 @@ mod tests {
         assert!(matches!(state.check(batch(2, 1, 1)), Err(AppendError::StaleEpoch(_, ProducerEpoch(3)))));
         assert!(matches!(state.check(batch(4, 1, 1)), Err(AppendError::OutOfOrderSequence(_, 0))));
         append(&mut state, batch(4, 0, 1), 1);
-        assert_eq!(state.check(batch(4, 1, 1)), Ok(Verdict::New));
+        assert_eq!(state.check(batch(4, 1, 1)), Ok(SequenceCheck::New));
     }
 
     #[test]
     fn sequences_wrap() {
         let mut state = ProducerState::default();
         append(&mut state, batch(0, i32::MAX - 1, 2), 0);
-        assert_eq!(state.check(batch(0, 0, 1)), Ok(Verdict::New));
+        assert_eq!(state.check(batch(0, 0, 1)), Ok(SequenceCheck::New));
         assert_eq!(add_to_sequence(i32::MAX - 1, 3), 1);
     }
 
@@ -280,6 +280,6 @@ mod tests {
         state.expire(1_000);
         assert!(state.is_empty());
         // An expired producer can continue its sequence.
-        assert_eq!(state.check(batch(0, 1, 1)), Ok(Verdict::New));
+        assert_eq!(state.check(batch(0, 1, 1)), Ok(SequenceCheck::New));
     }
 }

@@ -95,7 +95,7 @@ impl Segment {
     }
 
     /// Returns whether `base_offset` is valid where `expected` is the next offset. Only compacted segments have gaps.
-    pub fn can_go_on(&self, expected: Offset, base_offset: Offset) -> bool {
+    pub fn can_follow(&self, expected: Offset, base_offset: Offset) -> bool {
         base_offset == expected || self.cleaned > 0 && base_offset > expected
     }
 
@@ -138,15 +138,15 @@ mod tests {
     fn only_a_cleaned_segment_has_gaps() {
         let mut segment = Segment::new(Offset(100), 7);
         assert!(
-            segment.can_go_on(Offset(110), Offset(110))
-                && !segment.can_go_on(Offset(110), Offset(111))
-                && !segment.can_go_on(Offset(110), Offset(109))
+            segment.can_follow(Offset(110), Offset(110))
+                && !segment.can_follow(Offset(110), Offset(111))
+                && !segment.can_follow(Offset(110), Offset(109))
         );
         segment.cleaned = 1;
         assert!(
-            segment.can_go_on(Offset(110), Offset(110))
-                && segment.can_go_on(Offset(110), Offset(111))
-                && !segment.can_go_on(Offset(110), Offset(109))
+            segment.can_follow(Offset(110), Offset(110))
+                && segment.can_follow(Offset(110), Offset(111))
+                && !segment.can_follow(Offset(110), Offset(109))
         );
     }
 

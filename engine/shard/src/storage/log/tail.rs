@@ -7,7 +7,7 @@
 //! may span chunks. Data at or after the flushed offset is never evicted.
 
 use crate::storage::log::producer_state::ProducerBatch;
-use crate::storage::{Durability, Flushed};
+use crate::storage::{Durability, FlushPoint};
 use crate::types::{LeaderEpoch, Offset};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -70,7 +70,7 @@ impl ChunkPool {
         spare.unwrap_or_else(|| AppendBuf::with_capacity_and_align(capacity, block.max(ALIGN)))
     }
 
-    fn give(&mut self, mut chunk: AppendBuf) {
+    fn recycle(&mut self, mut chunk: AppendBuf) {
         // A chunk still referenced by a response or a write is freed with its last reference instead.
         if chunk.capacity() == CHUNK_BYTES_MAX && chunk.reuse() {
             self.spare.push(chunk);
@@ -87,7 +87,7 @@ impl ChunkPool {
         while self.spare.len() < bytes / CHUNK_BYTES_MAX {
             let mut chunk = AppendBuf::with_capacity_and_align(CHUNK_BYTES_MAX, block.max(ALIGN));
             chunk.append_zeros(CHUNK_BYTES_MAX);
-            self.give(chunk);
+            self.recycle(chunk);
         }
     }
 }
@@ -255,7 +255,7 @@ impl Tail {
     }
 
     /// Evicts the oldest chunk if it is closed and flushed. Returns the bytes freed.
-    pub fn evict_oldest(&mut self, flushed: &Flushed, pool: &mut ChunkPool) -> Option<usize> {
+    pub fn evict_oldest(&mut self, flushed: &FlushPoint, pool: &mut ChunkPool) -> Option<usize> {
         let front = self.chunks.front()?;
         let (segment, end) = (front.segment, front.end());
         let clean = segment < flushed.segment || (segment == flushed.segment && end <= flushed.offset_position);
@@ -267,7 +267,7 @@ impl Tail {
         let before = self.memory;
         let chunk = self.chunks.pop_front().expect("the tail has a chunk");
         self.memory -= chunk.buffer.capacity();
-        pool.give(chunk.buffer);
+        pool.recycle(chunk.buffer);
         while self.batches.front().is_some_and(|b| (b.segment, b.position) < (segment, end)) {
             self.batches.pop_front();
             self.memory -= size_of::<Batch>();
@@ -286,7 +286,7 @@ impl Tail {
         while self.chunks.front().is_some_and(|c| (c.segment, c.end()) <= (segment, position)) {
             let chunk = self.chunks.pop_front().expect("the tail has a chunk");
             self.memory -= chunk.buffer.capacity();
-            pool.give(chunk.buffer);
+            pool.recycle(chunk.buffer);
         }
         self.shrink_list();
     }
@@ -372,7 +372,7 @@ mod tests {
                 position += u64::from(size);
                 model.push((b, bytes));
             }
-            let flushed = Flushed::begin(Offset(segment));
+            let flushed = FlushPoint::begin(Offset(segment));
             for _ in 0..evictions {
                 tail.evict_oldest(&flushed, &mut ChunkPool::default());
             }
@@ -413,7 +413,7 @@ mod tests {
         tail.append(batch(0, 0, 0, 4_000), &[&[1; 4_000]], &mut ChunkPool::default());
         tail.append(batch(1, 0, 4_000, 4_000), &[&[2; 4_000]], &mut ChunkPool::default());
         let mut flushed =
-            Flushed { position: 4_096, offset: Offset(1), offset_position: 4_000, ..Flushed::begin(Offset(0)) };
+            FlushPoint { position: 4_096, offset: Offset(1), offset_position: 4_000, ..FlushPoint::begin(Offset(0)) };
         assert_eq!(tail.evict_oldest(&flushed, &mut ChunkPool::default()), None);
         flushed.offset_position = 8_000;
         assert!(tail.evict_oldest(&flushed, &mut ChunkPool::default()).is_some());

@@ -10,11 +10,11 @@ use core::ops::RangeInclusive;
 /// Maximum number of cached cursors.
 const CURSORS_MAX: usize = 4_096;
 /// The index cache gets the read memory limit divided by this, up to the maximum below.
-const INDEX_CACHE_SHARE: usize = 2;
+const INDEX_CACHE_DIVISOR: usize = 2;
 const INDEX_CACHE_BYTES_MAX: usize = 32 << 20;
 
 /// The key range of one partition.
-fn of(partition: PartitionId) -> RangeInclusive<(PartitionId, Offset)> {
+fn key_range(partition: PartitionId) -> RangeInclusive<(PartitionId, Offset)> {
     (partition, Offset::MIN)..=(partition, Offset::MAX)
 }
 
@@ -32,11 +32,11 @@ pub(super) struct ReadCache {
 
 impl ReadCache {
     pub(super) fn new(read_bytes: usize) -> Self {
-        Self { index_bytes_max: (read_bytes / INDEX_CACHE_SHARE).min(INDEX_CACHE_BYTES_MAX), ..Self::default() }
+        Self { index_bytes_max: (read_bytes / INDEX_CACHE_DIVISOR).min(INDEX_CACHE_BYTES_MAX), ..Self::default() }
     }
 
-    pub(super) fn remember_index(&mut self, id: PartitionId, base_offset: Offset, index: SegmentIndex) {
-        self.forget_index(id, base_offset);
+    pub(super) fn insert_index(&mut self, id: PartitionId, base_offset: Offset, index: SegmentIndex) {
+        self.remove_index(id, base_offset);
         self.index_bytes += index.memory();
         self.indexes.insert((id, base_offset), index);
         self.index_order.push_back((id, base_offset));
@@ -49,12 +49,12 @@ impl ReadCache {
             let Some((partition, segment)) = self.index_order.pop_front() else { break };
             // The new index may also have a stale queue entry. Keep it: the current read needs it.
             if (partition, segment) != (id, base_offset) {
-                self.forget_index(partition, segment);
+                self.remove_index(partition, segment);
             }
         }
     }
 
-    pub(super) fn forget_index(&mut self, partition: PartitionId, segment: Offset) {
+    pub(super) fn remove_index(&mut self, partition: PartitionId, segment: Offset) {
         if let Some(index) = self.indexes.remove(&(partition, segment)) {
             self.index_bytes -= index.memory();
         }
@@ -64,7 +64,7 @@ impl ReadCache {
         self.cursors.remove(&(partition, from))
     }
 
-    pub(super) fn remember_cursor(&mut self, key: (PartitionId, Offset), place: (Offset, u64)) {
+    pub(super) fn insert_cursor(&mut self, key: (PartitionId, Offset), place: (Offset, u64)) {
         if self.cursors.insert(key, place).is_none() {
             self.cursor_order.push_back(key);
         }
@@ -76,20 +76,20 @@ impl ReadCache {
     }
 
     /// Drops the index and cursors of a segment.
-    pub(super) fn forget_segment(&mut self, partition: PartitionId, segment: Offset) {
-        self.forget_index(partition, segment);
-        self.forget_cursors(partition, |base_offset| base_offset == segment);
+    pub(super) fn remove_segment(&mut self, partition: PartitionId, segment: Offset) {
+        self.remove_index(partition, segment);
+        self.remove_cursors(partition, |base_offset| base_offset == segment);
     }
 
     /// Drops the indexes and cursors of a partition.
-    pub(super) fn forget_all_of(&mut self, partition: PartitionId) {
-        self.forget_cursors(partition, |_| true);
-        let indexes: Vec<Offset> = self.indexes.range(of(partition)).map(|((_, segment), _)| *segment).collect();
-        indexes.into_iter().for_each(|segment| self.forget_index(partition, segment));
+    pub(super) fn remove_partition(&mut self, partition: PartitionId) {
+        self.remove_cursors(partition, |_| true);
+        let indexes: Vec<Offset> = self.indexes.range(key_range(partition)).map(|((_, segment), _)| *segment).collect();
+        indexes.into_iter().for_each(|segment| self.remove_index(partition, segment));
     }
 
-    fn forget_cursors(&mut self, partition: PartitionId, is_gone: impl Fn(Offset) -> bool) {
-        let gone = self.cursors.range(of(partition)).filter(|(_, (segment, _))| is_gone(*segment));
+    fn remove_cursors(&mut self, partition: PartitionId, is_gone: impl Fn(Offset) -> bool) {
+        let gone = self.cursors.range(key_range(partition)).filter(|(_, (segment, _))| is_gone(*segment));
         let gone: Vec<_> = gone.map(|(key, _)| *key).collect();
         for key in gone {
             self.cursors.remove(&key);
@@ -109,8 +109,8 @@ mod tests {
         let index = SegmentIndex::decode(&encode_offsets(&entries), &[], 1 << 20);
         for segment in [0, 1, 0, 0] {
             // Invalidate as write-back does, leaving a stale queue entry.
-            cache.forget_index(id, Offset(segment));
-            cache.remember_index(id, Offset(segment), index.clone());
+            cache.remove_index(id, Offset(segment));
+            cache.insert_index(id, Offset(segment), index.clone());
             assert_eq!(cache.indexes.keys().collect::<Vec<_>>(), [&(id, Offset(segment))]);
         }
     }

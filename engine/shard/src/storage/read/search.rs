@@ -4,7 +4,7 @@
 //! scan restarts at the beginning of the segment. Corruption is reported with its file and position.
 
 use crate::storage::FoundOffset;
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::read::timestamps::{DECOMPRESSED_BYTES_MAX, later};
 use crate::storage::read::{Job, Purpose, Stage, on_disk_len, wanted_len};
 use crate::types::{LeaderEpoch, Offset};
@@ -17,16 +17,16 @@ use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 /// The result of scanning one buffer. `Batches` holds the data, its end position and the next offset.
 pub(super) enum Next {
     At { position: u64, len: u64, expected: Option<Offset> },
-    FromTheBeginning,
+    Restart,
     Batches(Bytes, usize, Offset),
     Found(FoundOffset),
     Exhausted,
-    Damaged(String),
+    Corrupt(String),
 }
 
 /// Scans `data`, which starts at the block containing the job's position. A max-timestamp lookup accumulates its result
 /// in `job`.
-pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) -> Next {
+pub(super) fn advance(p: &PartitionLog, job: &mut Job, data: &Bytes, block: usize) -> Next {
     let Stage::Data { position, len: asked, mut trusted } = job.stage else {
         unreachable!("the caller handles the other stages")
     };
@@ -38,7 +38,7 @@ pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) 
     let mut expected = job.expected.or((position == 0).then_some(job.segment));
     let mut taken: Option<(usize, usize, Offset)> = None;
     // Buffer position of the last skipped batch.
-    let mut passed: Option<usize> = None;
+    let mut last_skipped: Option<usize> = None;
     loop {
         let left = &bytes[at..];
         if position + at as u64 >= end {
@@ -53,43 +53,48 @@ pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) 
                     break;
                 }
                 if at == 0 && left.len() >= needed {
-                    return Next::Damaged(damaged(p, job.segment, position, "invalid length"));
+                    return Next::Corrupt(corruption_message(p, job.segment, position, "invalid length"));
                 }
                 // Read again from the start of this batch, enough to hold all of it.
                 let len = (needed as u64).max(wanted_len(&job.purpose, block));
                 if at == 0 && asked >= len {
                     // That much was already requested, so the file is truncated.
                     return match trusted {
-                        true => Next::Damaged(damaged(p, job.segment, position, "unexpected end of file")),
-                        false => Next::FromTheBeginning,
+                        true => Next::Corrupt(corruption_message(p, job.segment, position, "unexpected end of file")),
+                        false => Next::Restart,
                     };
                 }
                 return Next::At { position: position + at as u64, len, expected };
             }
             // Return the intact prefix. The next fetch reports the corruption.
             Err(_) if taken.is_some() => break,
-            Err(_) if !trusted => return Next::FromTheBeginning,
-            Err(error) => return Next::Damaged(damaged(p, job.segment, position + at as u64, &format!("{error}"))),
+            Err(_) if !trusted => return Next::Restart,
+            Err(error) => {
+                return Next::Corrupt(corruption_message(p, job.segment, position + at as u64, &format!("{error}")));
+            }
         };
         let wanted = match job.purpose {
             Purpose::Fetch { from, .. } => Offset(batch.last_offset()) >= from,
             Purpose::Time { at_ms } => batch.max_timestamp() >= at_ms && Offset(batch.last_offset()) >= p.log_start,
-            Purpose::Latest { from, best } => {
+            Purpose::MaxTimestamp { from, best } => {
                 let is_later = best.is_none_or(|best| best.timestamp_ms < batch.max_timestamp());
                 is_later && Offset(batch.last_offset()) >= from
             }
         };
-        if is_misled(job, &batch, position + at as u64, expected) {
-            return Next::FromTheBeginning;
+        if contradicts_index(job, &batch, position + at as u64, expected) {
+            return Next::Restart;
         }
         // The batch matches the offset entry, so later errors are the segment's and not the index's. This does not
         // validate a time entry.
-        trusted |= at == 0 && position > 0 && job.led_to == Some(Offset(batch.last_offset())) && job.claimed.is_none();
-        if let Err(what) = check(p, job, &batch, expected, wanted) {
+        trusted |=
+            at == 0 && position > 0 && job.offset_hint == Some(Offset(batch.last_offset())) && job.time_hint.is_none();
+        if let Err(reason) = check(p, job, &batch, expected, wanted) {
             return match (trusted, taken) {
                 (_, Some(_)) => break,
-                (false, None) => Next::FromTheBeginning,
-                (true, None) => Next::Damaged(damaged(p, job.segment, position + at as u64, &format!("{what}"))),
+                (false, None) => Next::Restart,
+                (true, None) => {
+                    Next::Corrupt(corruption_message(p, job.segment, position + at as u64, &format!("{reason}")))
+                }
             };
         }
         if Offset(batch.last_offset()) >= job.end {
@@ -101,12 +106,12 @@ pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) 
         }
         expected = Some(Offset(batch.next_offset()));
         match job.purpose {
-            Purpose::Fetch { from, max_bytes, whole_first } if wanted => {
-                let passed = passed.filter(|_| taken.is_none() && Offset(batch.base_offset()) > from);
-                if let Some(before) = passed.filter(|&before| !is_intact(&bytes[before..])) {
+            Purpose::Fetch { from, max_bytes, min_one_batch: whole_first } if wanted => {
+                let last_skipped = last_skipped.filter(|_| taken.is_none() && Offset(batch.base_offset()) > from);
+                if let Some(before) = last_skipped.filter(|&before| !is_intact(&bytes[before..])) {
                     // The corrupt batch may have contained the requested offset.
                     let position = position + before as u64;
-                    return Next::Damaged(damaged(p, job.segment, position, "checksum mismatch"));
+                    return Next::Corrupt(corruption_message(p, job.segment, position, "checksum mismatch"));
                 }
                 let start = taken.map_or(at, |(start, ..)| start);
                 let total = at + batch.size() - start;
@@ -128,11 +133,16 @@ pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) 
                     }
                     Ok(_) => {}
                     Err(error) => {
-                        return Next::Damaged(damaged(p, job.segment, position + at as u64, &format!("{error}")));
+                        return Next::Corrupt(corruption_message(
+                            p,
+                            job.segment,
+                            position + at as u64,
+                            &format!("{error}"),
+                        ));
                     }
                 }
             }
-            Purpose::Latest { from, best } if wanted => {
+            Purpose::MaxTimestamp { from, best } if wanted => {
                 match record_batch::find_max_timestamp(&batch, from.0, DECOMPRESSED_BYTES_MAX) {
                     Ok(found) => {
                         let leader_epoch = batch.partition_leader_epoch();
@@ -141,14 +151,19 @@ pub(super) fn advance(p: &Partition, job: &mut Job, data: &Bytes, block: usize) 
                             timestamp_ms,
                             leader_epoch: LeaderEpoch(leader_epoch),
                         });
-                        job.purpose = Purpose::Latest { from, best: later(best, found) };
+                        job.purpose = Purpose::MaxTimestamp { from, best: later(best, found) };
                     }
                     Err(error) => {
-                        return Next::Damaged(damaged(p, job.segment, position + at as u64, &format!("{error}")));
+                        return Next::Corrupt(corruption_message(
+                            p,
+                            job.segment,
+                            position + at as u64,
+                            &format!("{error}"),
+                        ));
                     }
                 }
             }
-            _ => passed = Some(at),
+            _ => last_skipped = Some(at),
         }
         at += batch.size();
     }
@@ -167,15 +182,15 @@ fn is_intact(bytes: &[u8]) -> bool {
 }
 
 /// Returns whether `batch` contradicts the index entries that positioned the scan, which could then miss its target.
-fn is_misled(job: &Job, batch: &RecordBatch<'_>, position: u64, expected: Option<Offset>) -> bool {
+fn contradicts_index(job: &Job, batch: &RecordBatch<'_>, position: u64, expected: Option<Offset>) -> bool {
     let (base, last) = (Offset(batch.base_offset()), Offset(batch.last_offset()));
-    let is_led_to = position > 0 && expected.is_none();
-    if is_led_to && job.led_to.is_some_and(|offset| offset != last) {
+    let is_indexed_start = position > 0 && expected.is_none();
+    if is_indexed_start && job.offset_hint.is_some_and(|offset| offset != last) {
         return true;
     }
     match job.purpose {
-        Purpose::Fetch { from, .. } | Purpose::Latest { from, .. } => is_led_to && base > from,
-        Purpose::Time { .. } => job.claimed.is_some_and(|(offset, timestamp_ms)| {
+        Purpose::Fetch { from, .. } | Purpose::MaxTimestamp { from, .. } => is_indexed_start && base > from,
+        Purpose::Time { .. } => job.time_hint.is_some_and(|(offset, timestamp_ms)| {
             let is_open = expected.is_none_or(|expected| expected <= offset);
             // An emptied batch retains the timestamp of its removed records.
             let largest_ms = if batch.record_count() == 0 { -1 } else { batch.max_timestamp() };
@@ -197,7 +212,7 @@ enum InvalidBatch {
 }
 
 fn check(
-    p: &Partition,
+    p: &PartitionLog,
     job: &Job,
     batch: &RecordBatch<'_>,
     expected: Option<Offset>,
@@ -209,7 +224,7 @@ fn check(
         && Offset(batch.next_offset()) <= segment.next_offset
         && batch.last_offset_delta() >= 0;
     // The checksum does not cover the base offset, so compare it with the preceding batch.
-    if !inside || !expected.is_none_or(|expected| segment.can_go_on(expected, base)) {
+    if !inside || !expected.is_none_or(|expected| segment.can_follow(expected, base)) {
         return Err(InvalidBatch::Offsets(base, Offset(batch.last_offset())));
     }
     let epoch = LeaderEpoch(batch.partition_leader_epoch());
@@ -223,9 +238,9 @@ fn check(
     Ok(())
 }
 
-fn damaged(p: &Partition, segment: Offset, position: u64, what: &str) -> String {
+fn corruption_message(p: &PartitionLog, segment: Offset, position: u64, reason: &str) -> String {
     let path = p.segment_path(segment);
-    format!("{path} is corrupt: batch at byte {position}: {what}")
+    format!("{path} is corrupt: batch at byte {position}: {reason}")
 }
 
 #[cfg(test)]
@@ -243,7 +258,7 @@ mod tests {
     const BLOCK: usize = 4_096;
 
     /// A partition with one sealed segment, and the bytes of that segment: batches of these value lengths.
-    fn sealed(lengths: &[usize]) -> (Partition, Vec<u8>) {
+    fn sealed(lengths: &[usize]) -> (PartitionLog, Vec<u8>) {
         let mut bytes = Vec::new();
         for (offset, len) in (0..).zip(lengths) {
             let mut builder = BatchBuilder::new();
@@ -259,7 +274,7 @@ mod tests {
             topic: String::from("orders"),
             index: 0,
             log_start: Offset(0),
-            has_folder: true,
+            has_dir: true,
             flushed_segment: Offset(end),
             flushed_position: 0,
             flushed_offset: Offset(end),
@@ -284,12 +299,13 @@ mod tests {
             first_dirty: Offset(0),
         };
         let id = TopicId(saved.topic_id);
-        let mut partition = Partition::new(PartitionId(0), id, saved.topic.clone(), 0, BLOCK, TopicConfig::default());
+        let mut partition =
+            PartitionLog::new(PartitionId(0), id, saved.topic.clone(), 0, BLOCK, TopicConfig::default());
         saved.restore(&mut partition);
         (partition, bytes)
     }
 
-    fn job(p: &Partition, purpose: Purpose, stage: Stage) -> Job {
+    fn job(p: &PartitionLog, purpose: Purpose, stage: Stage) -> Job {
         Job {
             id: ReadId(1),
             partition: p.id,
@@ -298,22 +314,22 @@ mod tests {
             segment: Offset(0),
             stage,
             expected: None,
-            led_to: None,
-            claimed: None,
+            offset_hint: None,
+            time_hint: None,
             reserved: 0,
-            switches: 0,
+            file_generation: 0,
             opened: Vec::new(),
-            in_place: false,
+            is_zero_copy: false,
             file: None,
         }
     }
 
     /// Runs a job on a file with these bytes to its end.
-    fn run(p: &Partition, purpose: Purpose, start: (u64, bool), file: &[u8]) -> Next {
+    fn run(p: &PartitionLog, purpose: Purpose, start: (u64, bool), file: &[u8]) -> Next {
         run_job(p, job(p, purpose, Stage::Index), start, file)
     }
 
-    fn run_job(p: &Partition, mut job: Job, (position, trusted): (u64, bool), file: &[u8]) -> Next {
+    fn run_job(p: &PartitionLog, mut job: Job, (position, trusted): (u64, bool), file: &[u8]) -> Next {
         let purpose = job.purpose;
         job.stage = Stage::Data { position, len: wanted_len(&purpose, BLOCK), trusted };
         for _ in 0..20 {
@@ -328,9 +344,9 @@ mod tests {
                     job.stage = Stage::Data { position, len, trusted: true };
                     job.expected = expected;
                 }
-                Next::FromTheBeginning => {
+                Next::Restart => {
                     assert!(!trusted, "a trusted scan does not restart");
-                    (job.expected, job.claimed) = (None, None);
+                    (job.expected, job.time_hint) = (None, None);
                     job.stage = Stage::Data { position: 0, len: wanted_len(&purpose, BLOCK), trusted: true };
                 }
                 end => return end,
@@ -355,7 +371,7 @@ mod tests {
         for cut in cuts {
             let file = &bytes[..cut];
             for (batch, from) in (0..).zip(0..lengths.len() as i64) {
-                let purpose = Purpose::Fetch { from: Offset(from), max_bytes: 1, whole_first: true };
+                let purpose = Purpose::Fetch { from: Offset(from), max_bytes: 1, min_one_batch: true };
                 // Start at the beginning, at the batch, and at a wrong index position.
                 for start in [(0, true), (ends[batch] as u64, true), (ends[batch] as u64, false), (37, false)] {
                     let whole = ends[batch + 1] <= cut;
@@ -363,7 +379,7 @@ mod tests {
                         Next::Batches(found, ..) => {
                             assert!(whole && found == bytes[ends[batch]..ends[batch + 1]], "batch {batch}, cut {cut}");
                         }
-                        Next::Damaged(message) => {
+                        Next::Corrupt(message) => {
                             assert!(!whole, "batch {batch}, cut {cut}: {message}");
                             assert!(message.contains("topics/orders-0/00000000000000000000.log"), "{message}");
                         }
@@ -373,7 +389,7 @@ mod tests {
             }
             match run(&p, Purpose::Time { at_ms: 1_002 }, (0, true), file) {
                 Next::Found(found) => assert!(cut == bytes.len() && found.offset == Offset(2), "cut {cut}: {found:?}"),
-                Next::Damaged(_) => assert!(cut < bytes.len()),
+                Next::Corrupt(_) => assert!(cut < bytes.len()),
                 _ => panic!("cut {cut}: neither an offset nor an error"),
             }
         }
@@ -383,7 +399,7 @@ mod tests {
     fn found_from(at: usize, purpose: Purpose, claimed: Option<(i64, i64)>) -> Next {
         let (p, bytes) = sealed(&[100, 100, 100]);
         let mut job = job(&p, purpose, Stage::Index);
-        job.claimed = claimed.map(|(offset, timestamp_ms)| (Offset(offset), timestamp_ms));
+        job.time_hint = claimed.map(|(offset, timestamp_ms)| (Offset(offset), timestamp_ms));
         run_job(&p, job, ((at * bytes.len() / 3) as u64, false), &bytes)
     }
 
@@ -392,7 +408,7 @@ mod tests {
         let (p, bytes) = sealed(&[100; 4]);
         let below_2 =
             |purpose| run_job(&p, Job { end: Offset(2), ..job(&p, purpose, Stage::Index) }, (0, true), &bytes);
-        let fetched = below_2(Purpose::Fetch { from: Offset(0), max_bytes: 1 << 20, whole_first: true });
+        let fetched = below_2(Purpose::Fetch { from: Offset(0), max_bytes: 1 << 20, min_one_batch: true });
         assert!(matches!(fetched, Next::Batches(found, _, Offset(2)) if found == bytes[..bytes.len() / 2]));
         assert!(matches!(below_2(Purpose::Time { at_ms: 1_001 }), Next::Found(found) if found.offset == Offset(1)));
         assert!(matches!(below_2(Purpose::Time { at_ms: 1_002 }), Next::Exhausted));
@@ -401,7 +417,7 @@ mod tests {
     #[test]
     fn ignores_overshooting_index_entry() {
         for (from, at) in (0..3).flat_map(|from| (0..3).map(move |at| (from, at))) {
-            let purpose = Purpose::Fetch { from: Offset(from), max_bytes: 1, whole_first: true };
+            let purpose = Purpose::Fetch { from: Offset(from), max_bytes: 1, min_one_batch: true };
             match found_from(at, purpose, None) {
                 Next::Batches(bytes, _, next) => {
                     assert_eq!(
@@ -431,13 +447,13 @@ mod tests {
         let mut newest = BatchBuilder::new();
         newest.append(&NewRecord { timestamp: 9_000, ..Default::default() });
         let newest = newest.build();
-        let emptied = record_batch::emptied(&RecordBatch::split_from(&newest).unwrap().0);
+        let emptied = record_batch::without_records(&RecordBatch::split_from(&newest).unwrap().0);
         let rest = record_batch::batches(&bytes).skip(1).flat_map(|batch| batch.unwrap().as_bytes().to_vec());
         let mut file: Vec<u8> = emptied.into_iter().chain(rest).collect();
         file.resize(bytes.len(), 0);
         // The index leads to the first batch; the largest timestamp up to the second one is 1,001.
         let mut job = job(&p, Purpose::Time { at_ms: 1_002 }, Stage::Index);
-        job.claimed = Some((Offset(1), 1_001));
+        job.time_hint = Some((Offset(1), 1_001));
         job.stage = Stage::Data { position: 0, len: 1 << 16, trusted: false };
         let Next::Found(found) = advance(&p, &mut job, &Bytes::from(file), BLOCK) else { panic!("expected an offset") };
         assert_eq!(found.offset, Offset(2));
@@ -448,24 +464,25 @@ mod tests {
     fn detects_corrupt_base_offset() {
         let (p, bytes) = sealed(&[100; 40]);
         let batch = bytes.len() / 40;
-        for (rotten, bit) in (0..40).flat_map(|rotten| (0..7).map(move |bit| (rotten, bit))) {
+        for (corrupted, bit) in (0..40).flat_map(|corrupted| (0..7).map(move |bit| (corrupted, bit))) {
             let mut file = bytes.clone();
-            file[rotten * batch + 7] ^= 1 << bit;
-            for (from, led_to) in [(rotten, 0), (rotten, rotten), (rotten.saturating_sub(3), rotten.saturating_sub(3))]
+            file[corrupted * batch + 7] ^= 1 << bit;
+            for (from, led_to) in
+                [(corrupted, 0), (corrupted, corrupted), (corrupted.saturating_sub(3), corrupted.saturating_sub(3))]
             {
-                let purpose = Purpose::Fetch { from: Offset(from as i64), max_bytes: 10 * batch, whole_first: true };
+                let purpose = Purpose::Fetch { from: Offset(from as i64), max_bytes: 10 * batch, min_one_batch: true };
                 let mut job = job(&p, purpose, Stage::Index);
-                job.led_to = Some(Offset(led_to as i64));
+                job.offset_hint = Some(Offset(led_to as i64));
                 match run_job(&p, job, ((led_to * batch) as u64, led_to == 0), &file) {
                     Next::Batches(found, _, next) => {
                         assert!(
-                            from < rotten && next == Offset(rotten as i64),
-                            "{rotten} bit {bit} from {from}: up to {next}"
+                            from < corrupted && next == Offset(corrupted as i64),
+                            "{corrupted} bit {bit} from {from}: up to {next}"
                         );
-                        assert_eq!(found, bytes[from * batch..rotten * batch]);
+                        assert_eq!(found, bytes[from * batch..corrupted * batch]);
                     }
-                    Next::Damaged(_) => assert!(from == rotten, "{rotten} bit {bit} from {from}"),
-                    _ => panic!("{rotten} bit {bit} from {from}: neither records nor an error"),
+                    Next::Corrupt(_) => assert!(from == corrupted, "{corrupted} bit {bit} from {from}"),
+                    _ => panic!("{corrupted} bit {bit} from {from}: neither records nor an error"),
                 }
             }
         }
@@ -475,7 +492,7 @@ mod tests {
     fn returns_intact_prefix_and_keeps_valid_index() {
         let (p, bytes) = sealed(&[100; 4]);
         let batch = bytes.len() / 4;
-        let purpose = |from| Purpose::Fetch { from, max_bytes: 1 << 20, whole_first: true };
+        let purpose = |from| Purpose::Fetch { from, max_bytes: 1 << 20, min_one_batch: true };
         // Corrupt the magic byte, then a record.
         for (place, bits) in [(2 * batch + 16, 0xff), (3 * batch - 1, 1)] {
             let mut file = bytes.clone();
@@ -489,9 +506,9 @@ mod tests {
         file[3 * batch - 1] ^= 1;
         let mut job =
             job(&p, purpose(Offset(2)), Stage::Data { position: 2 * batch as u64, len: 1 << 16, trusted: false });
-        job.led_to = Some(Offset(2));
+        job.offset_hint = Some(Offset(2));
         let found = advance(&p, &mut job, &Bytes::from(file), BLOCK);
-        assert!(matches!(found, Next::Damaged(_)), "the segment is not read from its beginning for that");
+        assert!(matches!(found, Next::Corrupt(_)), "the segment is not read from its beginning for that");
     }
 
     #[test]
@@ -501,15 +518,15 @@ mod tests {
         let batch = bytes.len() / 4;
         // Leave a gap at offset 2.
         bytes[2 * batch..2 * batch + 8].copy_from_slice(&3_i64.to_be_bytes());
-        let purpose = Purpose::Fetch { from: Offset(2), max_bytes: 1, whole_first: true };
+        let purpose = Purpose::Fetch { from: Offset(2), max_bytes: 1, min_one_batch: true };
         let Next::Batches(found, ..) = run(&p, purpose, (0, true), &bytes) else { panic!("a gap is not corruption") };
         assert_eq!(found, bytes[2 * batch..3 * batch]);
         // If the preceding batch is corrupt, it may have contained that offset.
         bytes[2 * batch - 1] ^= 1;
-        let Next::Damaged(message) = run(&p, purpose, (0, true), &bytes) else { panic!("it may have held offset 2") };
+        let Next::Corrupt(message) = run(&p, purpose, (0, true), &bytes) else { panic!("it may have held offset 2") };
         assert!(message.contains(&format!("at byte {batch}:")), "{message}");
         // Other offsets remain readable.
-        let purpose = Purpose::Fetch { from: Offset(3), max_bytes: 1, whole_first: true };
+        let purpose = Purpose::Fetch { from: Offset(3), max_bytes: 1, min_one_batch: true };
         assert!(matches!(run(&p, purpose, (0, true), &bytes), Next::Batches(..)));
     }
 }

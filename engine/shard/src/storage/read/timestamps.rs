@@ -1,9 +1,9 @@
 //! Timestamp lookups served from the tail cache and segment metadata.
 
 use crate::storage::FoundOffset;
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::storage::log::tail::Batch;
-use crate::storage::read::SEARCHED_BYTES_PER_TURN;
+use crate::storage::read::LOOKUP_BYTES_PER_ITERATION;
 use crate::types::Offset;
 use corelog_wire::compression::Compression;
 use corelog_wire::record_batch::{self, RecordBatch};
@@ -13,7 +13,7 @@ pub(super) const DECOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
 /// Finds the first cached record below `end` with a timestamp of at least `at_ms`. Adds the cost to `searched_bytes`.
 pub(super) fn find_in_tail(
-    p: &Partition,
+    p: &PartitionLog,
     at_ms: i64,
     end: Offset,
     searched_bytes: &mut usize,
@@ -25,7 +25,7 @@ pub(super) fn find_in_tail(
         }
         let bytes = p.tail.copy(batch);
         let Ok((view, _)) = RecordBatch::split_from(&bytes) else { continue };
-        *searched_bytes += effort(&view);
+        *searched_bytes += scan_cost(&view);
         let found = record_batch::find_offset_by_timestamp(&view, at_ms, p.log_start.0, DECOMPRESSED_BYTES_MAX)?;
         if let Some((offset, timestamp_ms)) = found {
             return Ok(Some(FoundOffset { offset: Offset(offset), timestamp_ms, leader_epoch: batch.leader_epoch }));
@@ -35,16 +35,16 @@ pub(super) fn find_in_tail(
 }
 
 /// Returns the scan budget that a batch consumes.
-fn effort(batch: &RecordBatch<'_>) -> usize {
+fn scan_cost(batch: &RecordBatch<'_>) -> usize {
     match batch.attributes().compression() {
         Some(Compression::None) => batch.size(),
-        _ => SEARCHED_BYTES_PER_TURN,
+        _ => LOOKUP_BYTES_PER_ITERATION,
     }
 }
 
 /// Finds the first record below `end` with the largest timestamp (KIP-734), using only in-memory state. See
-/// [`hidden_segment`] for the case that needs a disk read. Adds the cost to `searched_bytes`.
-pub(super) fn largest_timestamp(p: &Partition, end: Offset, searched_bytes: &mut usize) -> Option<FoundOffset> {
+/// [`segment_to_scan`] for the case that needs a disk read. Adds the cost to `searched_bytes`.
+pub(super) fn largest_timestamp(p: &PartitionLog, end: Offset, searched_bytes: &mut usize) -> Option<FoundOffset> {
     let from_segments = (p.segments.iter())
         .filter(|s| s.offset_of_max_timestamp >= p.log_start && s.next_offset <= end)
         .map(|s| (s.max_timestamp_ms, s.offset_of_max_timestamp));
@@ -66,14 +66,14 @@ pub(super) fn largest_timestamp(p: &Partition, end: Offset, searched_bytes: &mut
 /// The largest timestamp in a batch from an offset on, and the first offset with it.
 fn largest_in(bytes: &[u8], from: Offset, searched_bytes: &mut usize) -> Option<(i64, Offset)> {
     let (batch, _) = RecordBatch::split_from(bytes).ok()?;
-    *searched_bytes += effort(&batch);
+    *searched_bytes += scan_cost(&batch);
     let found = record_batch::find_max_timestamp(&batch, from.0, DECOMPRESSED_BYTES_MAX).ok()?;
     found.map(|(offset, timestamp_ms)| (timestamp_ms, Offset(offset)))
 }
 
 /// Returns the first segment's base offset if it must be scanned: its recorded maximum belongs to a deleted record, and
 /// its remaining records could match or exceed `known`.
-pub(super) fn hidden_segment(p: &Partition, known: Option<FoundOffset>) -> Option<Offset> {
+pub(super) fn segment_to_scan(p: &PartitionLog, known: Option<FoundOffset>) -> Option<Offset> {
     let segment = &p.segments[p.segment_of(p.log_start)];
     let in_memory = p.tail.first_offset().unwrap_or(p.log_end) <= p.log_start;
     let (max_ms, offset) = match segment.base_offset == p.flushed.segment {

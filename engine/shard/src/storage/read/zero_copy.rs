@@ -5,82 +5,82 @@
 //! inconsistency falls back to a verified read.
 
 use crate::storage::log::index::SegmentIndex;
-use crate::storage::log::partition_log::Partition;
+use crate::storage::log::partition_log::PartitionLog;
 use crate::types::{LeaderEpoch, Offset};
 use corelog_wire::record_batch::{BatchSpan, HEADER_LEN};
 
 /// Size of the first header read. Index entries are about 4 KiB apart.
-pub(super) const FIRST_LOOK_BYTES: u64 = 8 << 10;
+pub(super) const FIRST_READ_BYTES: u64 = 8 << 10;
 /// Size of each further header read.
-pub(super) const NEXT_LOOK_BYTES: u64 = 64 << 10;
+pub(super) const NEXT_READ_BYTES: u64 = 64 << 10;
 /// Header reads before falling back to a verified read.
-pub(super) const LOOKS_MAX: u32 = 16;
+pub(super) const HEADER_READS_MAX: u32 = 16;
 /// Segments larger than this are expected to have index entries.
 const INDEXED_BYTES_MIN: u64 = 64 << 10;
 
 /// The result of scanning batch headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Look {
+pub(super) enum HeaderScan {
     /// The batch containing the requested offset.
     Found { position: u64, size: usize },
     /// The next header is beyond the buffer; continue at `position`.
-    GoOn { position: u64, expected: Offset },
+    Continue { position: u64, expected: Offset },
     /// The headers are inconsistent, or the batch is missing.
-    Odd,
+    Inconsistent,
 }
 
 /// Returns whether a segment is sealed, non-empty and entirely below `end`.
-pub(super) fn is_possible(p: &Partition, base_offset: Offset, end: Offset) -> bool {
+pub(super) fn is_eligible(p: &PartitionLog, base_offset: Offset, end: Offset) -> bool {
     p.sealed(base_offset).is_some_and(|segment| segment.len > 0 && segment.next_offset <= end)
 }
 
 /// Returns whether a segment's index is unexpectedly empty.
-pub(super) fn is_index_lost(p: &Partition, base_offset: Offset, index: &SegmentIndex) -> bool {
+pub(super) fn is_index_lost(p: &PartitionLog, base_offset: Offset, index: &SegmentIndex) -> bool {
     index.offsets_from(0).is_empty() && p.segments[p.segment_of(base_offset)].len > INDEXED_BYTES_MIN
 }
 
 /// Scans `bytes`, read at `position` of a segment, for the batch containing `from`.
 ///
 /// If known, `expected` is the first batch's minimum base offset and `led_to` its last offset according to the index.
-pub(super) fn look(
-    p: &Partition,
+pub(super) fn scan_headers(
+    p: &PartitionLog,
     base_offset: Offset,
     from: Offset,
     mut position: u64,
-    (mut expected, led_to): (Option<Offset>, Option<Offset>),
+    (mut expected, offset_hint): (Option<Offset>, Option<Offset>),
     mut bytes: &[u8],
-) -> Look {
+) -> HeaderScan {
     let segment = &p.segments[p.segment_of(base_offset)];
     let begin = position;
     loop {
         let left = segment.len.saturating_sub(position);
         if left < HEADER_LEN as u64 {
-            return Look::Odd;
+            return HeaderScan::Inconsistent;
         }
         let span = match BatchSpan::read(bytes) {
             Ok(span) => span,
             Err(_) if bytes.len() < HEADER_LEN && position > begin => {
-                return Look::GoOn { position, expected: expected.expect("a batch was passed") };
+                return HeaderScan::Continue { position, expected: expected.expect("a batch was passed") };
             }
-            Err(_) => return Look::Odd,
+            Err(_) => return HeaderScan::Inconsistent,
         };
         let (base, last) = (Offset(span.base_offset), Offset(span.last_offset));
         let follows = match expected.or((position == 0).then_some(base_offset)) {
-            Some(expected) => segment.can_go_on(expected, base),
-            None => base >= base_offset && led_to.is_none_or(|offset| offset == last),
+            Some(expected) => segment.can_follow(expected, base),
+            None => base >= base_offset && offset_hint.is_none_or(|offset| offset == last),
         };
         let in_order = follows && base <= last && last < segment.next_offset;
         let epoch_fits =
             base < p.log_start || p.epochs.epoch_at(base).is_none_or(|epoch| epoch == LeaderEpoch(span.leader_epoch));
         if !in_order || !epoch_fits || span.size as u64 > left {
-            return Look::Odd;
+            return HeaderScan::Inconsistent;
         }
         if last >= from {
             // A batch may start above `from` after a compaction gap, but not at an indexed position.
             let is_first = position == begin && expected.is_none() && position > 0;
             return match is_first && base > from {
-                true => Look::Odd,
-                false => Look::Found { position, size: span.size },
+                true => HeaderScan::Inconsistent,
+                false => HeaderScan::Found { position, size: span.size },
             };
         }
         position += span.size as u64;
@@ -91,7 +91,7 @@ pub(super) fn look(
 
 /// Returns the length to send from `position`: at most `max_bytes`, but at least the first batch's `size`.
 pub(super) fn len_to_send(
-    p: &Partition,
+    p: &PartitionLog,
     base_offset: Offset,
     index: Option<&SegmentIndex>,
     position: u64,

@@ -17,21 +17,21 @@ const OPERATIONS_MAX: usize = 32;
 /// The next operation on a directory.
 #[derive(Debug)]
 pub(crate) enum Removal {
-    Rename { folder: String, renamed: String },
-    Remove { folder: String },
+    Rename { dir: String, renamed: String },
+    Remove { dir: String },
 }
 
 impl Removal {
     pub(crate) fn step(&self) -> Step {
         match self {
-            Self::Rename { folder, renamed } => Step::Rename { from: folder.clone(), to: renamed.clone() },
-            Self::Remove { folder } => Step::RemoveDir { path: folder.clone() },
+            Self::Rename { dir, renamed } => Step::Rename { from: dir.clone(), to: renamed.clone() },
+            Self::Remove { dir } => Step::RemoveDir { path: dir.clone() },
         }
     }
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct FolderRemovals {
+pub(crate) struct DirRemovals {
     /// Directories with running jobs, and the number of those jobs.
     busy: BTreeMap<PartitionId, (usize, Removal)>,
     to_rename: VecDeque<Removal>,
@@ -41,20 +41,20 @@ pub(crate) struct FolderRemovals {
     in_flight: usize,
 }
 
-impl FolderRemovals {
+impl DirRemovals {
     pub(crate) fn is_empty(&self) -> bool {
         self.names.is_empty() && self.to_remove.is_empty() && self.in_flight == 0
     }
 
     /// Returns whether a deleted partition still occupies this path.
-    pub(crate) fn contains(&self, folder: &str) -> bool {
-        self.names.contains(folder)
+    pub(crate) fn contains(&self, dir: &str) -> bool {
+        self.names.contains(dir)
     }
 
     /// Queues a directory for removal after `jobs` calls of [`Self::job_ended`].
-    pub(crate) fn add(&mut self, id: PartitionId, folder: String, renamed: String, jobs: usize) {
-        self.names.insert(folder.clone());
-        let removal = Removal::Rename { folder, renamed };
+    pub(crate) fn add(&mut self, id: PartitionId, dir: String, renamed: String, jobs: usize) {
+        self.names.insert(dir.clone());
+        let removal = Removal::Rename { dir, renamed };
         match jobs {
             0 => self.to_rename.push_back(removal),
             jobs => drop(self.busy.insert(id, (jobs, removal))),
@@ -71,9 +71,9 @@ impl FolderRemovals {
     }
 
     /// Cancels a removal because the partition never created its directory: the existing one has another owner.
-    pub(crate) fn not_made(&mut self, id: PartitionId) {
-        if let Some((_, Removal::Rename { folder, .. })) = self.busy.remove(&id) {
-            self.names.remove(&folder);
+    pub(crate) fn cancel(&mut self, id: PartitionId) {
+        if let Some((_, Removal::Rename { dir, .. })) = self.busy.remove(&id) {
+            self.names.remove(&dir);
         }
     }
 
@@ -91,16 +91,16 @@ impl FolderRemovals {
     pub(crate) fn ended(&mut self, removal: Removal, errno: Option<i32>) {
         self.in_flight -= 1;
         match (removal, errno) {
-            (Removal::Rename { folder, renamed }, None) => {
-                self.names.remove(&folder);
-                self.to_remove.push_back(Removal::Remove { folder: renamed });
+            (Removal::Rename { dir, renamed }, None) => {
+                self.names.remove(&dir);
+                self.to_remove.push_back(Removal::Remove { dir: renamed });
             }
             // The rename failed: remove the directory under its original name.
-            (Removal::Rename { folder, .. }, Some(errno)) if errno != ENOENT => {
-                self.to_remove.push_back(Removal::Remove { folder });
+            (Removal::Rename { dir, .. }, Some(errno)) if errno != ENOENT => {
+                self.to_remove.push_back(Removal::Remove { dir });
             }
-            (Removal::Rename { folder, .. } | Removal::Remove { folder }, _) => {
-                self.names.remove(&folder);
+            (Removal::Rename { dir, .. } | Removal::Remove { dir }, _) => {
+                self.names.remove(&dir);
             }
         }
     }
@@ -115,10 +115,9 @@ mod tests {
 
     #[test]
     fn renames_precede_removals() {
-        let mut removals = FolderRemovals::default();
-        let folder = |n| format!("t-{n}");
-        (0..100)
-            .for_each(|n| removals.add(PartitionId(n), folder(n), format!("t-{n}-delete"), 2 * usize::from(n == 0)));
+        let mut removals = DirRemovals::default();
+        let dir = |n| format!("t-{n}");
+        (0..100).for_each(|n| removals.add(PartitionId(n), dir(n), format!("t-{n}-delete"), 2 * usize::from(n == 0)));
         let mut done = Vec::new();
         loop {
             let begun: Vec<_> = core::iter::from_fn(|| removals.begin()).collect();
@@ -132,7 +131,7 @@ mod tests {
             }
         }
         assert_eq!((done.len(), done.partition_point(|is_rename| *is_rename)), (198, 99));
-        assert!((1..100).all(|n| !removals.contains(&folder(n))));
+        assert!((1..100).all(|n| !removals.contains(&dir(n))));
         assert!(removals.contains("t-0") && !removals.is_empty(), "jobs are running");
         removals.job_ended(PartitionId(0));
         assert!(removals.begin().is_none(), "one job remains");
@@ -146,17 +145,17 @@ mod tests {
 
     #[test]
     fn failed_rename_falls_back_to_removal() {
-        let mut removals = FolderRemovals::default();
+        let mut removals = DirRemovals::default();
         let mut begin = || {
             removals.add(PartitionId(0), String::from("t-0"), String::from("t-0-delete"), 0);
             removals.begin().expect("nothing else is in flight")
         };
-        let (gone, refused) = (begin(), begin());
+        let (gone, rejected) = (begin(), begin());
         removals.ended(gone, Some(ENOENT));
         assert!(!removals.contains("t-0"));
-        removals.ended(refused, Some(EIO));
+        removals.ended(rejected, Some(EIO));
         let removal = removals.begin().expect("the removal is queued");
-        assert!(matches!(&removal, Removal::Remove { folder } if folder == "t-0"));
+        assert!(matches!(&removal, Removal::Remove { dir } if dir == "t-0"));
         removals.ended(removal, None);
         assert!(removals.is_empty() && removals.begin().is_none());
     }

@@ -25,7 +25,7 @@ impl FileRemovals {
     }
 
     /// Returns the number of a partition's unfinished removals.
-    pub(crate) fn of(&self, id: PartitionId) -> usize {
+    pub(crate) fn pending_count(&self, id: PartitionId) -> usize {
         self.counts.get(&id).copied().unwrap_or(0)
     }
 
@@ -69,7 +69,7 @@ mod tests {
             assert!((1..=IN_FLIGHT_MAX).contains(&begun.len()));
             done += begun.len();
             begun.into_iter().for_each(|(id, _)| removals.ended(id));
-            assert_eq!(removals.of(PartitionId(49)), 2 - usize::from(done >= 50) - usize::from(done == 100));
+            assert_eq!(removals.pending_count(PartitionId(49)), 2 - usize::from(done >= 50) - usize::from(done == 100));
         }
         assert_eq!(done, 100);
     }

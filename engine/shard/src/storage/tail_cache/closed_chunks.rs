@@ -16,12 +16,12 @@ pub(crate) struct ClosedChunks {
     /// Number of entries set aside, per partition.
     dirty: BTreeMap<PartitionId, usize>,
     /// Queue length that triggers the next pruning.
-    many: usize,
+    prune_threshold: usize,
 }
 
 impl ClosedChunks {
     pub(crate) fn new() -> Self {
-        Self { entries: VecDeque::new(), dirty: BTreeMap::new(), many: ENTRIES_MIN }
+        Self { entries: VecDeque::new(), dirty: BTreeMap::new(), prune_threshold: ENTRIES_MIN }
     }
 
     pub(crate) fn push(&mut self, id: PartitionId, chunks: usize) {
@@ -45,8 +45,8 @@ impl ClosedChunks {
     }
 
     /// Prunes entries of deleted chunks if the queue has doubled. `chunks` returns a partition's chunk count.
-    pub(crate) fn forget_gone(&mut self, chunks: impl Fn(PartitionId) -> usize) {
-        if self.entries.len() < self.many {
+    pub(crate) fn prune(&mut self, chunks: impl Fn(PartitionId) -> usize) {
+        if self.entries.len() < self.prune_threshold {
             return;
         }
         self.dirty.retain(|id, _| chunks(*id) > 0);
@@ -57,7 +57,7 @@ impl ClosedChunks {
             *left -= usize::from(is_there);
             is_there
         });
-        self.many = (self.entries.len() * 2).max(ENTRIES_MIN);
+        self.prune_threshold = (self.entries.len() * 2).max(ENTRIES_MIN);
     }
 }
 
@@ -72,11 +72,11 @@ mod tests {
         let chunks = |id: PartitionId| [3, 0, 2_000][id.0 as usize];
         for _ in 0..2_000 {
             (0..3).for_each(|id| closed.push(PartitionId(id), 1));
-            closed.forget_gone(chunks);
+            closed.prune(chunks);
             assert!(closed.entries.len() < 2 * 2_003 + 3, "{} entries", closed.entries.len());
         }
         (0..3).for_each(|id| closed.push(PartitionId(id), ENTRIES_MIN));
-        closed.forget_gone(chunks);
+        closed.prune(chunks);
         let mut counts = [0; 3];
         while let Some(id) = closed.pop() {
             counts[id.0 as usize] += 1;

@@ -11,18 +11,23 @@ const REPORT_AFTER: Micros = Micros::from_secs(10);
 
 /// The first blocked partition, and the time of its first conflict or last report.
 #[derive(Debug, Default)]
-pub(super) struct ForeignFolder(Option<(PartitionId, Instant)>);
+pub(super) struct ForeignDir(Option<(PartitionId, Instant)>);
 
-impl ForeignFolder {
+impl ForeignDir {
     /// Records a conflict and returns whether to report it. `is_over` tells whether a partition's conflict is resolved.
-    pub(super) fn is_met(&mut self, id: PartitionId, now: Instant, is_over: impl Fn(PartitionId) -> bool) -> bool {
+    pub(super) fn record_conflict(
+        &mut self,
+        id: PartitionId,
+        now: Instant,
+        is_over: impl Fn(PartitionId) -> bool,
+    ) -> bool {
         self.0.take_if(|(first, _)| is_over(*first));
         let (first, since) = self.0.get_or_insert((id, now));
-        let stays = *first == id && now >= *since + REPORT_AFTER;
-        if stays {
+        let is_persistent = *first == id && now >= *since + REPORT_AFTER;
+        if is_persistent {
             *since = now;
         }
-        stays
+        is_persistent
     }
 }
 
@@ -32,13 +37,14 @@ mod tests {
 
     #[test]
     fn reports_persistent_conflict_periodically() {
-        let mut folder = ForeignFolder::default();
+        let mut dir = ForeignDir::default();
         let (first, second) = (PartitionId(1), PartitionId(2));
-        let mut told = |id, now_s: u64, is_over: bool| folder.is_met(id, Instant(now_s * 1_000_000), |_| is_over);
-        assert!(!told(first, 100, false) && !told(first, 109, false));
-        assert!(told(first, 110, false) && !told(first, 111, false));
-        assert!(!told(second, 119, false), "one at a time");
-        assert!(told(first, 120, false));
-        assert!(!told(second, 121, true) && !told(second, 130, false) && told(second, 131, false));
+        let mut reports =
+            |id, now_s: u64, is_over: bool| dir.record_conflict(id, Instant(now_s * 1_000_000), |_| is_over);
+        assert!(!reports(first, 100, false) && !reports(first, 109, false));
+        assert!(reports(first, 110, false) && !reports(first, 111, false));
+        assert!(!reports(second, 119, false), "one at a time");
+        assert!(reports(first, 120, false));
+        assert!(!reports(second, 121, true) && !reports(second, 130, false) && reports(second, 131, false));
     }
 }

@@ -2,10 +2,10 @@
 
 use crate::ids::Ids;
 use crate::io::{Buffers, OpenMode, Step, WRITE_PIECE_BYTES};
-use crate::storage::Flushed;
+use crate::storage::FlushPoint;
 use crate::storage::log::index::{OffsetEntry, SegmentIndex};
 use crate::storage::log::index_files::{self, NewEntries};
-use crate::storage::log::partition_log::{Partition, WriteBackPlan};
+use crate::storage::log::partition_log::{PartitionLog, WriteBackPlan};
 use crate::storage::log::producer_snapshot::{self, ProducerEntry};
 use crate::storage::log::segment::Segment;
 use crate::storage::paths;
@@ -21,7 +21,7 @@ use smallvec::smallvec;
 /// Preallocation doubles a segment file, by at most this much at a time.
 const ALLOCATION_BYTES: u64 = 64 << 20;
 /// Minimum free space for preallocation.
-const ALLOCATION_ROOM_BYTES: u64 = 16 * ALLOCATION_BYTES;
+const ALLOCATION_FREE_BYTES_MIN: u64 = 16 * ALLOCATION_BYTES;
 
 /// Returns the preallocated size of a file holding `len` bytes.
 fn allocation(len: u64) -> u64 {
@@ -29,32 +29,32 @@ fn allocation(len: u64) -> u64 {
 }
 
 /// Returns the size to preallocate before `plan`, if the file should grow. `room` is the free disk space.
-pub(crate) fn space_ahead(p: &Partition, plan: &WriteBackPlan, room: u64, block: usize) -> Option<u64> {
+pub(crate) fn preallocation(p: &PartitionLog, plan: &WriteBackPlan, room: u64, block: usize) -> Option<u64> {
     let ahead = allocation(plan.to);
     let most = p.config.segment_bytes.next_multiple_of(block as u64).max(plan.to);
-    (ahead > allocation(plan.from) && room >= ALLOCATION_ROOM_BYTES).then(|| ahead.min(most))
+    (ahead > allocation(plan.from) && room >= ALLOCATION_FREE_BYTES_MIN).then(|| ahead.min(most))
 }
 
 /// Returns the steps that write and sync `plan`. `indexed` is the number of offset and time entries to write (all of
 /// them when sealing), and `allocate` the size to preallocate.
 pub(crate) fn write_back_steps(
-    p: &Partition,
+    p: &PartitionLog,
     plan: &WriteBackPlan,
     indexed: Option<(usize, usize)>,
     allocate: Option<u64>,
     ids: &mut Ids,
 ) -> Vec<Step> {
-    let folder = p.dir();
+    let dir = p.dir();
     let mut steps = Vec::with_capacity(12);
-    if !p.has_folder {
-        create_folder(p, &folder, ids, &mut steps);
+    if !p.has_dir {
+        create_dir(p, &dir, ids, &mut steps);
     }
     let file = ids.file();
     // Avoid `O_CREAT` where possible: io_uring hands such opens to a worker thread.
     let mode = OpenMode { create: plan.from == 0, ..OpenMode::WRITE };
-    steps.push(Step::Open { file, path: paths::file(&folder, plan.segment, "log"), mode });
+    steps.push(Step::Open { file, path: paths::file(&dir, plan.segment, "log"), mode });
     if plan.from == 0 {
-        steps.push(Step::SyncDir { path: folder.clone() });
+        steps.push(Step::SyncDir { path: dir.clone() });
     }
     steps.extend(allocate.map(|len| Step::Allocate { file, len }));
     let mut data = Buffers::new();
@@ -71,34 +71,34 @@ pub(crate) fn write_back_steps(
     steps.push(Step::Close { file });
     if let Some(count) = indexed {
         let current = &p.segments[p.segment_of(plan.segment)];
-        let new = NewEntries { index: &current.index, count, behind: current.index_written };
-        index_files::writes(&folder, current.base_offset, new, plan.seal.is_some(), ids, &mut steps);
+        let new = NewEntries { index: &current.index, count, existing: current.index_written };
+        index_files::write_steps(&dir, current.base_offset, new, plan.seal.is_some(), ids, &mut steps);
     }
     if plan.seal.is_some() {
         let epochs = p.epochs.to_checkpoint_file(plan.after.offset);
-        small_file(format!("{folder}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
+        small_file(format!("{dir}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
         let producers = producer_snapshot::producers_at(p, plan.after.offset);
-        producer_file(&folder, plan.after.offset, &producers, ids, &mut steps);
-        steps.push(Step::SyncDir { path: folder });
+        producer_file(&dir, plan.after.offset, &producers, ids, &mut steps);
+        steps.push(Step::SyncDir { path: dir });
     }
     steps
 }
 
 /// The steps that remove the files of segments.
-pub(crate) fn removal_steps(p: &Partition, gone: &[Segment]) -> Vec<Step> {
-    let folder = p.dir();
+pub(crate) fn removal_steps(p: &PartitionLog, deleted: &[Segment]) -> Vec<Step> {
+    let dir = p.dir();
     let files = ["log", "index", "timeindex", "snapshot"];
-    let remove = |s: &Segment, extension| Step::RemoveFile { path: paths::file(&folder, s.base_offset, extension) };
-    gone.iter().flat_map(|s| files.map(|extension| remove(s, extension))).collect()
+    let remove = |s: &Segment, extension| Step::RemoveFile { path: paths::file(&dir, s.base_offset, extension) };
+    deleted.iter().flat_map(|s| files.map(|extension| remove(s, extension))).collect()
 }
 
 /// Updates the log after `plan` became durable and `indexed` entries were written.
-pub(crate) fn note_written_back(p: &mut Partition, plan: &WriteBackPlan, indexed: (usize, usize)) {
-    p.has_folder = true;
+pub(crate) fn apply_write_back(p: &mut PartitionLog, plan: &WriteBackPlan, indexed: (usize, usize)) {
+    p.has_dir = true;
     p.written_back(plan.after);
     let at = p.segment_of(plan.segment);
     let segment = &mut p.segments[at];
-    segment.index.forget_first(indexed.0, indexed.1);
+    segment.index.drop_written(indexed.0, indexed.1);
     segment.index_written = (segment.index_written.0 + indexed.0, segment.index_written.1 + indexed.1);
     if plan.seal.is_some() {
         assert!(segment.index.memory() == 0, "the whole index of a sealed segment is in its files");
@@ -108,27 +108,27 @@ pub(crate) fn note_written_back(p: &mut Partition, plan: &WriteBackPlan, indexed
 }
 
 /// Reconciles the flushed segment's in-memory index with the contents of its index files.
-pub(crate) fn note_index(p: &mut Partition, base_offset: Offset, files: &[Bytes]) {
-    let Flushed { segment, offset, offset_position, .. } = p.flushed;
+pub(crate) fn apply_index_files(p: &mut PartitionLog, base_offset: Offset, files: &[Bytes]) {
+    let FlushPoint { segment, offset, offset_position, .. } = p.flushed;
     assert!(segment == base_offset, "only the flushed segment is partly written");
     let at = p.segment_of(base_offset);
     let segment = &mut p.segments[at];
     let position = u32::try_from(offset_position).unwrap_or(u32::MAX);
     let end = OffsetEntry { relative_offset: segment.relative(offset), position };
-    segment.index_written = segment.index.follow(&SegmentIndex::from_files(files, offset_position), end);
+    segment.index_written = segment.index.resume_after(&SegmentIndex::from_files(files, offset_position), end);
     segment.index_loaded = true;
 }
 
 /// Returns the shutdown steps that complete the active segment, its indexes, the epoch file and the producer snapshot.
-pub(crate) fn settle_steps(p: &Partition, folder: &str, block: usize, ids: &mut Ids) -> Vec<Step> {
+pub(crate) fn finalize_steps(p: &PartitionLog, dir: &str, block: usize, ids: &mut Ids) -> Vec<Step> {
     let mut steps = Vec::new();
-    if !p.has_folder {
-        create_folder(p, folder, ids, &mut steps);
+    if !p.has_dir {
+        create_dir(p, dir, ids, &mut steps);
     }
     let active = p.active();
     assert!(active.base_offset == p.flushed.segment, "the last pass sealed every complete segment");
     let file = ids.file();
-    steps.push(Step::Open { file, path: paths::file(folder, active.base_offset, "log"), mode: OpenMode::WRITE });
+    steps.push(Step::Open { file, path: paths::file(dir, active.base_offset, "log"), mode: OpenMode::WRITE });
     let from = p.flushed.position;
     if active.len > from {
         let mut pieces = Vec::new();
@@ -143,19 +143,19 @@ pub(crate) fn settle_steps(p: &Partition, folder: &str, block: usize, ids: &mut 
     steps.push(Step::Sync { file });
     steps.push(Step::Close { file });
     let count = (active.index.offsets_from(0).len(), active.index.times_from(0).len());
-    let new = NewEntries { index: &active.index, count, behind: active.index_written };
-    index_files::writes(folder, active.base_offset, new, true, ids, &mut steps);
+    let new = NewEntries { index: &active.index, count, existing: active.index_written };
+    index_files::write_steps(dir, active.base_offset, new, true, ids, &mut steps);
     let epochs = p.epochs.to_checkpoint_file(p.log_end);
-    small_file(format!("{folder}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
-    producer_file(folder, p.log_end, &producer_snapshot::producers_at_end(p), ids, &mut steps);
+    small_file(format!("{dir}/leader-epoch-checkpoint"), epochs.into_bytes(), ids, &mut steps);
+    producer_file(dir, p.log_end, &producer_snapshot::producers_at_end(p), ids, &mut steps);
     // Recovery does not rely on these files: the journal still has their contents, and new directories are synced at
     // startup.
-    leave_out_syncs(&mut steps);
+    strip_syncs(&mut steps);
     steps
 }
 
 /// Removes all syncs from `steps`.
-pub(crate) fn leave_out_syncs(steps: &mut Vec<Step>) {
+pub(crate) fn strip_syncs(steps: &mut Vec<Step>) {
     steps.retain(|step| !matches!(step, Step::Sync { .. } | Step::SyncDir { .. }));
     for step in steps {
         if let Step::Write { durable, .. } = step {
@@ -164,12 +164,12 @@ pub(crate) fn leave_out_syncs(steps: &mut Vec<Step>) {
     }
 }
 
-fn create_folder(p: &Partition, folder: &str, ids: &mut Ids, steps: &mut Vec<Step>) {
+fn create_dir(p: &PartitionLog, dir: &str, ids: &mut Ids, steps: &mut Vec<Step>) {
     // Fail if it exists: another shard may still be using the directory of a deleted topic with this name.
-    steps.push(Step::CreateDir { path: String::from(folder), is_new: !p.has_part_of_folder });
+    steps.push(Step::CreateDir { path: String::from(dir), is_new: !p.has_partial_dir });
     steps.push(Step::SyncDir { path: String::from(TOPICS) });
     let text = format!("version: 0\ntopic_id: {}\n", p.topic_id);
-    small_file(format!("{folder}/partition.metadata"), text.into_bytes(), ids, steps);
+    small_file(format!("{dir}/partition.metadata"), text.into_bytes(), ids, steps);
 }
 
 fn small_file(path: String, content: Vec<u8>, ids: &mut Ids, steps: &mut Vec<Step>) {
@@ -183,9 +183,9 @@ fn small_file(path: String, content: Vec<u8>, ids: &mut Ids, steps: &mut Vec<Ste
 }
 
 /// Adds the steps that write a producer snapshot, unless there are no producers.
-fn producer_file(folder: &str, offset: Offset, producers: &[ProducerEntry], ids: &mut Ids, steps: &mut Vec<Step>) {
+fn producer_file(dir: &str, offset: Offset, producers: &[ProducerEntry], ids: &mut Ids, steps: &mut Vec<Step>) {
     if !producers.is_empty() {
-        small_file(paths::file(folder, offset, "snapshot"), producer_snapshot::encode(producers), ids, steps);
+        small_file(paths::file(dir, offset, "snapshot"), producer_snapshot::encode(producers), ids, steps);
     }
 }
 

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 /// Number of unsynced write-backs that triggers a sync.
 const WRITTEN_MAX: usize = 1024;
 /// Unsynced bytes also trigger one when they reach the tail cache size divided by this.
-const SHARE_OF_TAIL: u64 = 16;
+const TAIL_DIVISOR: u64 = 16;
 
 /// A write-back's plan, and the number of offset and time index entries it writes.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub(super) struct Written {
 
 /// The write-backs waiting for a `syncfs`.
 #[derive(Debug, Default)]
-pub(super) struct SyncedTogether {
+pub(super) struct SyncfsBatch {
     is_on: bool,
     bytes_max: u64,
     /// Number of writes in flight.
@@ -34,11 +34,11 @@ pub(super) struct SyncedTogether {
     is_syncing: bool,
 }
 
-impl SyncedTogether {
+impl SyncfsBatch {
     /// Enables or disables batching for a new pass.
     pub(super) fn begin_pass(&mut self, is_on: bool, tail_bytes: usize) {
         assert!(self.is_idle(), "a pass ends when all of it is durable");
-        (self.is_on, self.bytes_max) = (is_on, tail_bytes as u64 / SHARE_OF_TAIL);
+        (self.is_on, self.bytes_max) = (is_on, tail_bytes as u64 / TAIL_DIVISOR);
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -54,7 +54,7 @@ impl SyncedTogether {
     /// Records the completion of a batched write-back; `None` if it failed.
     pub(super) fn ended(&mut self, written: Option<Written>) {
         self.writing -= 1;
-        self.written_bytes += written.as_ref().map_or(0, |what| what.plan.to - what.plan.from);
+        self.written_bytes += written.as_ref().map_or(0, |write| write.plan.to - write.plan.from);
         self.written.extend(written);
     }
 
@@ -77,39 +77,39 @@ impl SyncedTogether {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::Flushed;
+    use crate::storage::FlushPoint;
     use crate::types::Offset;
 
     fn written(id: u32) -> Written {
         let plan =
-            WriteBackPlan { segment: Offset(0), from: 0, to: 4096, seal: None, after: Flushed::begin(Offset(0)) };
+            WriteBackPlan { segment: Offset(0), from: 0, to: 4096, seal: None, after: FlushPoint::begin(Offset(0)) };
         Written { id: PartitionId(id), plan, indexed: (0, 0) }
     }
 
     #[test]
     fn syncs_when_idle_or_at_threshold() {
-        let mut together = SyncedTogether::default();
-        together.begin_pass(true, 1 << 30);
-        assert!(together.begin() && together.begin() && together.take_due().is_none());
-        together.ended(Some(written(0)));
-        assert!(together.take_due().is_none(), "another one is being written");
-        together.ended(None);
-        assert_eq!(together.take_due().map(|due| due.len()), Some(1), "the failed one is left out");
+        let mut batch = SyncfsBatch::default();
+        batch.begin_pass(true, 1 << 30);
+        assert!(batch.begin() && batch.begin() && batch.take_due().is_none());
+        batch.ended(Some(written(0)));
+        assert!(batch.take_due().is_none(), "another one is being written");
+        batch.ended(None);
+        assert_eq!(batch.take_due().map(|due| due.len()), Some(1), "the failed one is left out");
         for id in 0..WRITTEN_MAX as u32 {
-            together.begin();
-            together.ended(Some(written(id)));
+            batch.begin();
+            batch.ended(Some(written(id)));
         }
-        assert!(together.begin() && together.take_due().is_none(), "one sync at a time");
-        together.synced();
-        assert_eq!(together.take_due().map(|due| due.len()), Some(WRITTEN_MAX));
-        together.synced();
-        assert!(!together.is_idle());
-        together.ended(None);
-        assert!(together.is_idle());
+        assert!(batch.begin() && batch.take_due().is_none(), "one sync at a time");
+        batch.synced();
+        assert_eq!(batch.take_due().map(|due| due.len()), Some(WRITTEN_MAX));
+        batch.synced();
+        assert!(!batch.is_idle());
+        batch.ended(None);
+        assert!(batch.is_idle());
 
-        together.begin_pass(true, 1 << 16);
-        assert!(together.begin() && together.begin());
-        together.ended(Some(written(0)));
-        assert!(together.take_due().is_some(), "the memory is needed");
+        batch.begin_pass(true, 1 << 16);
+        assert!(batch.begin() && batch.begin());
+        batch.ended(Some(written(0)));
+        assert!(batch.take_due().is_some(), "the memory is needed");
     }
 }

@@ -1,11 +1,11 @@
 //! Tests of write-back with many partitions and little memory.
 
-use crate::server::testing::{Host, batch};
+use crate::server::testing::{TestBroker, batch};
 
 #[test]
 fn low_traffic_partitions_are_not_sealed_early() {
     const SLOW: i32 = 60;
-    let mut host = Host::with(|config| {
+    let mut host = TestBroker::with(|config| {
         config.set("corelog.journal.files.max", "8").unwrap();
     });
     host.create_topic("slow", SLOW, &[]);
@@ -21,21 +21,21 @@ fn low_traffic_partitions_are_not_sealed_early() {
 }
 
 /// Counts a topic's segment files.
-fn segments(host: &Host, topic: &str) -> usize {
-    let folder = alloc::format!("topics/{topic}-");
-    host.paths().filter(|path| path.starts_with(&folder) && path.ends_with(".log")).count()
+fn segments(host: &TestBroker, topic: &str) -> usize {
+    let dir = alloc::format!("topics/{topic}-");
+    host.paths().filter(|path| path.starts_with(&dir) && path.ends_with(".log")).count()
 }
 
 #[test]
 fn back_pressure_does_not_seal_segments() {
     const PARTITIONS: i32 = 10;
     const PRODUCERS: u64 = 8;
-    let mut host = Host::with(|config| {
+    let mut host = TestBroker::with(|config| {
         config.set("corelog.journal.file.bytes", "16777216").unwrap();
     });
     host.create_topic("t", PARTITIONS, &[]);
     // Less than two requests.
-    host.logs().set_room(1 << 20);
+    host.logs().set_capacity(1 << 20);
     let records = batch(&[&"r".repeat(60_000)]);
     let producers: [_; PRODUCERS as usize] = core::array::from_fn(|number| host.open(number as u64));
     for _ in 0..5 {
@@ -50,14 +50,14 @@ fn back_pressure_does_not_seal_segments() {
 #[test]
 fn large_append_flushes_partial_blocks() {
     const PARTITIONS: i32 = 20;
-    let mut host = Host::with(|config| {
+    let mut host = TestBroker::with(|config| {
         config.set("corelog.journal.file.bytes", "16777216").unwrap();
     });
     host.create_topic("small", PARTITIONS, &[]);
     host.create_topic("large", 1, &[]);
     host.produce("small", PARTITIONS, &batch(&[&"s".repeat(3_000)]));
     // The append fits only if partial blocks are flushed too.
-    host.logs().set_room(850_000);
+    host.logs().set_capacity(850_000);
     host.produce("large", 1, &batch(&[&"l".repeat(880_000)]));
     assert_eq!(segments(&host, "small"), PARTITIONS as usize);
 }

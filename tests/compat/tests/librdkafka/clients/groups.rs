@@ -24,18 +24,18 @@ const SESSION_TIMEOUT_MS: u32 = 20_000;
 
 /// Assignment and statistics captured from librdkafka's callbacks.
 #[derive(Default)]
-struct Told {
+struct MemberContext {
     partitions: Mutex<BTreeSet<i32>>,
     statistics: Mutex<Option<Statistics>>,
 }
 
-impl ClientContext for Told {
+impl ClientContext for MemberContext {
     fn stats(&self, statistics: Statistics) {
         *self.statistics.lock().expect("not poisoned") = Some(statistics);
     }
 }
 
-impl ConsumerContext for Told {
+impl ConsumerContext for MemberContext {
     fn pre_rebalance(&self, _: &BaseConsumer<Self>, rebalance: &Rebalance<'_>) {
         let mut partitions = self.partitions.lock().expect("not poisoned");
         let numbers = |list: &TopicPartitionList| -> Vec<i32> {
@@ -51,7 +51,7 @@ impl ConsumerContext for Told {
 
 /// A group member that commits synchronously after each record.
 struct Member {
-    consumer: BaseConsumer<Told>,
+    consumer: BaseConsumer<MemberContext>,
     /// Partition and offset of each consumed record.
     read: Vec<(i32, i64)>,
 }
@@ -70,7 +70,8 @@ impl Member {
         for (name, value) in settings {
             config.set(*name, *value);
         }
-        let consumer: BaseConsumer<Told> = config.create_with_context(Told::default()).expect("valid config");
+        let consumer: BaseConsumer<MemberContext> =
+            config.create_with_context(MemberContext::default()).expect("valid config");
         consumer.subscribe(&[topic]).expect("subscribe");
         Self { consumer, read: Vec::new() }
     }
@@ -95,7 +96,7 @@ impl Member {
         }
     }
 
-    fn has(&self) -> BTreeSet<i32> {
+    fn assignment(&self) -> BTreeSet<i32> {
         self.consumer.context().partitions.lock().expect("not poisoned").clone()
     }
 
@@ -105,10 +106,10 @@ impl Member {
 }
 
 #[track_caller]
-fn until(members: &mut [&mut Member], holds: impl Fn(&[&mut Member]) -> bool) {
+fn poll_until(members: &mut [&mut Member], condition: impl Fn(&[&mut Member]) -> bool) {
     let deadline = Instant::now() + 2 * WAIT_MAX;
-    while !holds(members) {
-        let state = || members.iter().map(|member| (member.has(), member.read.len())).collect::<Vec<_>>();
+    while !condition(members) {
+        let state = || members.iter().map(|member| (member.assignment(), member.read.len())).collect::<Vec<_>>();
         assert!(Instant::now() < deadline, "timed out: {:?}", state());
         for member in members.iter_mut() {
             member.poll().expect("a record or nothing");
@@ -117,9 +118,9 @@ fn until(members: &mut [&mut Member], holds: impl Fn(&[&mut Member]) -> bool) {
 }
 
 /// Produces `count` records to each partition.
-fn write(broker: &Broker, topic: &str, each: usize) {
+fn write(broker: &Broker, topic: &str, count: usize) {
     let records: Vec<Record> = (0..PARTITIONS)
-        .flat_map(|partition| (0..each).map(move |_| Record { partition, ..Record::new(None, Some(b"value")) }))
+        .flat_map(|partition| (0..count).map(move |_| Record { partition, ..Record::new(None, Some(b"value")) }))
         .collect();
     produce(&client_config(broker), topic, &records);
 }
@@ -139,39 +140,43 @@ fn quick_broker() -> Broker {
     Options::new().set("group.initial.rebalance.delay.ms", "100").start_or_external()
 }
 
-fn members_come_and_go(strategy: &str) {
+fn check_rebalances(strategy: &str) {
     let broker = quick_broker();
     let topic = new_topic(&broker, strategy);
     let settings = [("partition.assignment.strategy", strategy)];
     write(&broker, &topic, 25);
     let mut first = Member::join(&broker, &topic, &settings);
-    until(&mut [&mut first], |members| members[0].read.len() == 100);
-    assert_eq!(first.has(), (0..PARTITIONS).collect());
+    poll_until(&mut [&mut first], |members| members[0].read.len() == 100);
+    assert_eq!(first.assignment(), (0..PARTITIONS).collect());
 
     let mut second = Member::join(&broker, &topic, &settings);
-    let shared = |members: &[&mut Member]| members.iter().all(|member| member.has().len() == 2);
-    until(&mut [&mut first, &mut second], shared);
-    assert!(first.has().is_disjoint(&second.has()));
+    let balanced = |members: &[&mut Member]| members.iter().all(|member| member.assignment().len() == 2);
+    poll_until(&mut [&mut first, &mut second], balanced);
+    assert!(first.assignment().is_disjoint(&second.assignment()));
     write(&broker, &topic, 25);
-    until(&mut [&mut first, &mut second], |members| distinct(members) == 200);
+    poll_until(&mut [&mut first, &mut second], |members| distinct(members) == 200);
     assert!(first.read.len() > 100 && !second.read.is_empty(), "both read");
 
     drop(second);
-    until(&mut [&mut first], |members| members[0].has().len() == 4);
+    poll_until(&mut [&mut first], |members| members[0].assignment().len() == 4);
     write(&broker, &topic, 5);
     let steady = |member: &Member| {
-        let told = member.statistics().and_then(|statistics| statistics.cgrp);
-        told.is_some_and(|group| group.state == "up" && group.join_state == "steady" && group.assignment_size == 4)
+        let info = member.statistics().and_then(|statistics| statistics.cgrp);
+        info.is_some_and(|group| group.state == "up" && group.join_state == "steady" && group.assignment_size == 4)
     };
-    until(&mut [&mut first], |members| members[0].read.iter().any(|(_, offset)| *offset == 54) && steady(members[0]));
-    until(&mut [&mut first], |members| (0..PARTITIONS).all(|partition| members[0].read.contains(&(partition, 54))));
-    let told = first.statistics().and_then(|statistics| statistics.cgrp).expect("group membership");
-    assert!(told.rebalance_cnt >= 3, "{told:?}");
+    poll_until(&mut [&mut first], |members| {
+        members[0].read.iter().any(|(_, offset)| *offset == 54) && steady(members[0])
+    });
+    poll_until(&mut [&mut first], |members| {
+        (0..PARTITIONS).all(|partition| members[0].read.contains(&(partition, 54)))
+    });
+    let info = first.statistics().and_then(|statistics| statistics.cgrp).expect("group membership");
+    assert!(info.rebalance_cnt >= 3, "{info:?}");
     drop(first);
 
     write(&broker, &topic, 5);
     let mut later = Member::join(&broker, &topic, &settings);
-    until(&mut [&mut later], |members| members[0].read.len() >= 20);
+    poll_until(&mut [&mut later], |members| members[0].read.len() >= 20);
     let expected: BTreeSet<_> = (0..PARTITIONS).flat_map(|partition| (55..60).map(move |at| (partition, at))).collect();
     assert_eq!(later.read.iter().copied().collect::<BTreeSet<_>>(), expected, "must resume at the committed offsets");
     assert_eq!(later.read.len(), 20, "duplicate records");
@@ -179,17 +184,17 @@ fn members_come_and_go(strategy: &str) {
 
 #[test]
 fn range_rebalance() {
-    members_come_and_go("range");
+    check_rebalances("range");
 }
 
 #[test]
 fn roundrobin_rebalance() {
-    members_come_and_go("roundrobin");
+    check_rebalances("roundrobin");
 }
 
 #[test]
 fn cooperative_sticky_rebalance() {
-    members_come_and_go("cooperative-sticky");
+    check_rebalances("cooperative-sticky");
 }
 
 #[test]
@@ -199,22 +204,24 @@ fn static_member_keeps_assignment() {
     write(&broker, &topic, 5);
     let join = |name| Member::join(&broker, &topic, &[("group.instance.id", name)]);
     let (mut one, mut two) = (join("one"), join("two"));
-    until(&mut [&mut one, &mut two], |members| {
-        distinct(members) == 20 && members.iter().all(|member| member.has().len() == 2)
+    poll_until(&mut [&mut one, &mut two], |members| {
+        distinct(members) == 20 && members.iter().all(|member| member.assignment().len() == 2)
     });
-    let (had, rebalances) = (one.has(), rebalances(&mut two));
+    let (previous_assignment, rebalances) = (one.assignment(), rebalances(&mut two));
     drop(one);
     let mut again = join("one");
-    until(&mut [&mut again, &mut two], |members| members[0].has().len() == 2);
-    assert_eq!(again.has(), had);
+    poll_until(&mut [&mut again, &mut two], |members| members[0].assignment().len() == 2);
+    assert_eq!(again.assignment(), previous_assignment);
     let before = two.read.len();
     write(&broker, &topic, 5);
-    until(&mut [&mut again, &mut two], |members| members[0].read.len() >= 10 && members[1].read.len() >= before + 10);
+    poll_until(&mut [&mut again, &mut two], |members| {
+        members[0].read.len() >= 10 && members[1].read.len() >= before + 10
+    });
     assert_eq!(self::rebalances(&mut two), rebalances, "unexpected rebalance");
 
     // A new member with the same instance ID fences the old one.
     let mut other = join("one");
-    until(&mut [&mut other, &mut two], |members| members[0].has().len() == 2);
+    poll_until(&mut [&mut other, &mut two], |members| members[0].assignment().len() == 2);
     let deadline = Instant::now() + WAIT_MAX;
     let fenced = loop {
         assert!(Instant::now() < deadline, "member was not fenced");
@@ -229,8 +236,10 @@ fn static_member_keeps_assignment() {
 /// Waits for fresh statistics and returns the rebalance count.
 fn rebalances(member: &mut Member) -> i64 {
     let before = member.statistics().map_or(0, |statistics| statistics.ts);
-    until(&mut [member], |members| members[0].statistics().is_some_and(|told| told.ts > before && told.cgrp.is_some()));
-    member.statistics().and_then(|told| told.cgrp).expect("group membership").rebalance_cnt
+    poll_until(&mut [member], |members| {
+        members[0].statistics().is_some_and(|info| info.ts > before && info.cgrp.is_some())
+    });
+    member.statistics().and_then(|info| info.cgrp).expect("group membership").rebalance_cnt
 }
 
 #[test]
@@ -239,16 +248,16 @@ fn groups_are_described_and_deleted() {
     let topic = new_topic(&broker, "described");
     write(&broker, &topic, 1);
     let mut member = Member::join(&broker, &topic, &[("client.id", "described")]);
-    until(&mut [&mut member], |members| members[0].read.len() == 4);
+    poll_until(&mut [&mut member], |members| members[0].read.len() == 4);
     let list =
         |group: Option<&str>| -> GroupList { member.consumer.fetch_group_list(group, WAIT_MAX).expect("response") };
     let described = list(Some(&topic));
     let group = &described.groups()[0];
     assert_eq!((group.name(), group.state(), group.protocol_type()), (topic.as_str(), "Stable", "consumer"));
     assert_eq!(group.protocol(), "range");
-    let told = &group.members()[0];
-    assert_eq!((told.client_id(), told.client_host()), ("described", "/127.0.0.1"));
-    assert!(told.id().starts_with("described-") && told.metadata().is_some() && told.assignment().is_some());
+    let info = &group.members()[0];
+    assert_eq!((info.client_id(), info.client_host()), ("described", "/127.0.0.1"));
+    assert!(info.id().starts_with("described-") && info.metadata().is_some() && info.assignment().is_some());
     assert!(list(None).groups().iter().any(|group| group.name() == topic), "group is listed");
 
     let admin: AdminClient<DefaultClientContext> = client_config(&broker).create().expect("valid config");
@@ -288,12 +297,12 @@ fn group_survives_broker_kill() {
     write(&broker, &topic, 10);
     let mut first = Member::join(&broker, &topic, &[]);
     let mut second = Member::join(&broker, &topic, &[]);
-    until(&mut [&mut first, &mut second], |members| {
-        distinct(members) == 40 && members.iter().all(|member| member.has().len() == 2)
+    poll_until(&mut [&mut first, &mut second], |members| {
+        distinct(members) == 40 && members.iter().all(|member| member.assignment().len() == 2)
     });
     for round in 1..=2 {
         broker.kill();
-        broker.start_again_at(broker.address());
+        broker.restart_at(broker.address());
         write(&broker, &topic, 10);
         let deadline = Instant::now() + 2 * WAIT_MAX;
         while distinct(&[&mut first, &mut second]) < 40 * (round + 1) {
@@ -304,8 +313,8 @@ fn group_survives_broker_kill() {
             }
         }
     }
-    let mut asked = TopicPartitionList::new();
-    asked.add_partition_range(&topic, 0, PARTITIONS - 1);
-    let committed = first.consumer.committed_offsets(asked, WAIT_MAX).expect("response");
+    let mut query = TopicPartitionList::new();
+    query.add_partition_range(&topic, 0, PARTITIONS - 1);
+    let committed = first.consumer.committed_offsets(query, WAIT_MAX).expect("response");
     assert!(committed.elements().iter().all(|one| one.offset() == Offset::Offset(30)), "{committed:?}");
 }

@@ -14,7 +14,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, Prod
 const PAUSE: Duration = Duration::from_millis(2);
 
 pub(crate) struct Load {
-    must_end: Arc<AtomicBool>,
+    stop: Arc<AtomicBool>,
     thread: JoinHandle<Vec<(i32, i64)>>,
 }
 
@@ -46,10 +46,10 @@ impl Load {
             .set("reconnect.backoff.max.ms", "200")
             .create_with_context(Acknowledged::default())
             .expect("valid config");
-        let must_end = Arc::new(AtomicBool::new(false));
-        let (ends, topic) = (Arc::clone(&must_end), topic.to_owned());
+        let stop = Arc::new(AtomicBool::new(false));
+        let (stop_flag, topic) = (Arc::clone(&stop), topic.to_owned());
         let thread = thread::spawn(move || {
-            while !ends.load(Ordering::Relaxed) {
+            while !stop_flag.load(Ordering::Relaxed) {
                 let record: BaseRecord<'_, (), [u8]> = BaseRecord::to(&topic).payload(b"something to consume");
                 producer.send(record).map_err(|(error, _)| error).expect("enqueue record");
                 producer.poll(PAUSE);
@@ -57,12 +57,12 @@ impl Load {
             producer.flush(Duration::from_secs(60)).expect("flush");
             std::mem::take(&mut *producer.context().0.lock().expect("not poisoned"))
         });
-        Self { must_end, thread }
+        Self { stop, thread }
     }
 
     /// Stops the producer and returns the acknowledged (partition, offset) pairs.
     pub(crate) fn finish(self) -> Vec<(i32, i64)> {
-        self.must_end.store(true, Ordering::Relaxed);
+        self.stop.store(true, Ordering::Relaxed);
         self.thread.join().expect("producer thread")
     }
 }

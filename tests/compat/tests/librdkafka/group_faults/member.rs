@@ -27,7 +27,7 @@ const MEMBER_VARIABLE: &str = "CORELOG_TEST_MEMBER";
 const RECORDS_PER_COMMIT: usize = 20;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Role {
+pub(crate) struct MemberConfig {
     pub(crate) bootstrap: String,
     pub(crate) group: String,
     pub(crate) topic: String,
@@ -40,7 +40,7 @@ pub(crate) struct Role {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Told {
+pub(crate) enum MemberEvent {
     /// Consumed the record at (partition, offset).
     Record(i32, i64),
     /// The broker acknowledged a commit of (partition, offset).
@@ -57,7 +57,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    pub(crate) fn start(role: &Role, told: Sender<Told>) -> Self {
+    pub(crate) fn start(role: &MemberConfig, events: Sender<MemberEvent>) -> Self {
         let own = std::env::current_exe().expect("current_exe");
         let kind = if role.is_static { "static" } else { "dynamic" };
         let words = [&*role.bootstrap, &role.group, &role.topic, role.strategy, kind, &role.name].join(" ");
@@ -72,7 +72,7 @@ impl Member {
         let stdout = child.stdout.take().expect("stdout is a pipe");
         thread::spawn(move || {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
-                if parse(&line).is_some_and(|what| told.send(what).is_err()) {
+                if parse(&line).is_some_and(|event| events.send(event).is_err()) {
                     return;
                 }
             }
@@ -87,7 +87,7 @@ impl Member {
 
     /// Kills the process without leaving the group.
     pub(crate) fn kill(mut self) {
-        self.end();
+        self.terminate();
     }
 
     /// Suspends the process. Its connections stay open.
@@ -95,7 +95,7 @@ impl Member {
         self.signal(Signal::SIGSTOP);
     }
 
-    pub(crate) fn go_on(&self) {
+    pub(crate) fn resume(&self) {
         self.signal(Signal::SIGCONT);
     }
 
@@ -111,7 +111,7 @@ impl Member {
         kill(Pid::from_raw(id), signal).expect("our own child can be signalled");
     }
 
-    fn end(&mut self) {
+    fn terminate(&mut self) {
         // The process may already have exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -120,12 +120,12 @@ impl Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        self.end();
+        self.terminate();
     }
 }
 
 /// In a member subprocess, consumes until stdin closes and returns `true`. Otherwise returns `false`.
-pub(crate) fn is_member_process() -> bool {
+pub(crate) fn run_if_member_process() -> bool {
     let Ok(words) = std::env::var(MEMBER_VARIABLE) else { return false };
     let words: Vec<_> = words.split(' ').collect();
     let &[bootstrap, group, topic, strategy, kind, name] = &words[..] else { panic!("not a role: {words:?}") };
@@ -148,14 +148,14 @@ pub(crate) fn is_member_process() -> bool {
     }
     let consumer: BaseConsumer = config.create().expect("valid config");
     consumer.subscribe(&[topic]).expect("subscribe");
-    let must_end = Arc::new(AtomicBool::new(false));
-    let ends = Arc::clone(&must_end);
+    let stop = Arc::new(AtomicBool::new(false));
+    let stop_flag = Arc::clone(&stop);
     thread::spawn(move || {
         let _ = std::io::stdin().read_to_end(&mut Vec::new());
-        ends.store(true, Ordering::Relaxed);
+        stop_flag.store(true, Ordering::Relaxed);
     });
     let mut uncommitted = 0;
-    while !must_end.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         let polled = consumer.poll(Duration::from_millis(50));
         // librdkafka recovers from non-fatal errors itself.
         if let Some((error, why)) = consumer.client().fatal_error() {
@@ -164,7 +164,7 @@ pub(crate) fn is_member_process() -> bool {
             std::process::exit(1);
         }
         if let Some(Ok(message)) = &polled {
-            tell("record", message.partition(), message.offset());
+            report("record", message.partition(), message.offset());
             uncommitted += 1;
         }
         let is_idle = polled.is_none();
@@ -191,29 +191,29 @@ fn commit(consumer: &BaseConsumer) {
     }
     for element in offsets.elements() {
         if let Offset::Offset(offset) = element.offset() {
-            tell("committed", element.partition(), offset);
+            report("committed", element.partition(), offset);
         }
     }
 }
 
-fn tell(what: &str, partition: i32, offset: i64) {
-    let line = format!("{what} {partition} {offset}\n");
+fn report(event: &str, partition: i32, offset: i64) {
+    let line = format!("{event} {partition} {offset}\n");
     // Bypass libtest's output capture.
     if std::io::stdout().lock().write_all(line.as_bytes()).is_err() {
         std::process::exit(1);
     }
 }
 
-fn parse(line: &str) -> Option<Told> {
+fn parse(line: &str) -> Option<MemberEvent> {
     if let Some(why) = line.strip_prefix("failed ") {
-        return Some(Told::Failed(why.to_owned()));
+        return Some(MemberEvent::Failed(why.to_owned()));
     }
     let mut words = line.split(' ');
-    let (what, partition, offset) = (words.next()?, words.next()?, words.next()?);
+    let (event, partition, offset) = (words.next()?, words.next()?, words.next()?);
     let (partition, offset) = (partition.parse().ok()?, offset.parse().ok()?);
-    match what {
-        "record" => Some(Told::Record(partition, offset)),
-        "committed" => Some(Told::Committed(partition, offset)),
+    match event {
+        "record" => Some(MemberEvent::Record(partition, offset)),
+        "committed" => Some(MemberEvent::Committed(partition, offset)),
         _ => None,
     }
 }

@@ -16,18 +16,19 @@ fn set(key: &str, value: &str) -> MetadataRecord {
 
 /// As [`Broker::check_partition`], for a log that begins at `log_start`.
 fn check_from(broker: &mut Broker, log_start: i64) {
-    let found: BTreeMap<i64, Sent> = broker.read_all(0).into_iter().flat_map(|b| b.records).collect();
+    let found: BTreeMap<i64, ModelRecord> = broker.read_all(0).into_iter().flat_map(|b| b.records).collect();
     let sent = &broker.model.partitions[0].records;
     assert!(found.iter().all(|(offset, record)| sent.get(offset) == Some(record)));
-    let late = |records: &BTreeMap<i64, Sent>| records.range(log_start..).map(|(_, r)| r.clone()).collect::<Vec<_>>();
-    assert_eq!(view(late(&found).iter()), view(late(sent).iter()), "from {log_start} on");
+    let retained =
+        |records: &BTreeMap<i64, ModelRecord>| records.range(log_start..).map(|(_, r)| r.clone()).collect::<Vec<_>>();
+    assert_eq!(latest_values(retained(&found).iter()), latest_values(retained(sent).iter()), "from {log_start} on");
 }
 
 #[test]
 fn cleanup_policy_change_during_compaction() {
     for steps in (0..40).step_by(by_tier(11, 3, 1)) {
         let mut broker = dirty(40, COMPACT, |_| ());
-        until_cleaned_file(&mut broker);
+        run_until_cleaned_file(&mut broker);
         for _ in 0..steps {
             broker.advance(&mut |_, _| {});
         }
@@ -59,7 +60,7 @@ fn shutdown_waits_for_cleaner_read() {
             break;
         }
         if !node.advance() {
-            node.pass_us(100_000);
+            node.advance_time_us(100_000);
         }
     }
     // Stall the first segment, which the cleaner reads and shutdown does not touch.
@@ -82,7 +83,7 @@ fn delete_records_during_compaction() {
     let settings = [&COMPACT[1..], both].concat();
     for steps in (0..60).step_by(by_tier(11, 3, 1)) {
         let mut broker = dirty(41, &settings, |_| ());
-        until_cleaned_file(&mut broker);
+        run_until_cleaned_file(&mut broker);
         for _ in 0..steps {
             broker.advance(&mut |_, _| {});
         }
@@ -121,8 +122,8 @@ fn small_offset_map_does_not_resurrect_keys() {
     let others = COMPACT.iter().copied().filter(|(key, _)| at_once.iter().all(|(other, _)| other != key));
     let settings: Vec<_> = others.chain(at_once.iter().copied()).collect();
     for seed in 42..46 {
-        let room = |config: &mut BrokerConfig| config.cleaner.keys_bytes = 240;
-        let mut broker = dirty(seed, &settings, room);
+        let small_offset_map = |config: &mut BrokerConfig| config.cleaner.offset_map_bytes = 240;
+        let mut broker = dirty(seed, &settings, small_offset_map);
         for _ in 0..20 {
             broker.clean(&mut |_, _| {});
             broker.check();

@@ -20,7 +20,7 @@ pub(super) const COMPACT: Settings<'_> = &[
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Sent {
+pub(super) struct ModelRecord {
     pub(super) key: Vec<u8>,
     pub(super) value: Option<Vec<u8>>,
     pub(super) timestamp: i64,
@@ -30,14 +30,14 @@ pub(super) struct Sent {
 #[derive(Clone, Debug)]
 pub(super) struct Batch {
     pub(super) bytes: Arc<Vec<u8>>,
-    pub(super) records: Vec<Sent>,
+    pub(super) records: Vec<ModelRecord>,
     pub(super) producer: Option<(i64, i32)>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Partition {
     /// Acknowledged records by offset.
-    pub(super) records: BTreeMap<i64, Sent>,
+    pub(super) records: BTreeMap<i64, ModelRecord>,
     /// Log end offset of the acknowledged records.
     pub(super) end: i64,
     /// Unacknowledged batches, in send order.
@@ -85,40 +85,40 @@ impl Model {
             let timestamp = self.now.wall_ms - random.below(50) as i64;
             let headers: &[(&[u8], Option<&[u8]>)] = if random.chance(20) { &[(b"h", Some(b"1"))] } else { &[] };
             builder.append(&NewRecord { timestamp, key: Some(&key), value: value.as_deref(), headers });
-            records.push(Sent { key, value, timestamp });
+            records.push(ModelRecord { key, value, timestamp });
         }
         Batch { bytes: Arc::new(builder.build()), records, producer }
     }
 }
 
 /// Returns the latest value of each live key.
-pub(super) fn view<'a>(records: impl Iterator<Item = &'a Sent>) -> BTreeMap<&'a [u8], &'a [u8]> {
-    let mut view = BTreeMap::new();
+pub(super) fn latest_values<'a>(records: impl Iterator<Item = &'a ModelRecord>) -> BTreeMap<&'a [u8], &'a [u8]> {
+    let mut latest_values = BTreeMap::new();
     for record in records {
         match &record.value {
-            Some(value) => view.insert(record.key.as_slice(), value.as_slice()),
-            None => view.remove(record.key.as_slice()),
+            Some(value) => latest_values.insert(record.key.as_slice(), value.as_slice()),
+            None => latest_values.remove(record.key.as_slice()),
         };
     }
-    view
+    latest_values
 }
 
 /// A fetched batch covering offsets `base..next`.
-pub(super) struct Found {
+pub(super) struct FetchedBatch {
     pub(super) base: i64,
     pub(super) next: i64,
-    pub(super) records: Vec<(i64, Sent)>,
+    pub(super) records: Vec<(i64, ModelRecord)>,
 }
 
-pub(super) fn parse(batch: &RecordBatch<'_>) -> Found {
+pub(super) fn parse(batch: &RecordBatch<'_>) -> FetchedBatch {
     assert!(batch.has_valid_crc());
     let payload = batch.decompressed_payload(1 << 20).unwrap();
     let records = batch.records(&payload).map(|record| {
         let record = record.unwrap();
         let value = record.value.map(<[u8]>::to_vec);
-        (record.offset, Sent { key: record.key.unwrap().to_vec(), value, timestamp: record.timestamp })
+        (record.offset, ModelRecord { key: record.key.unwrap().to_vec(), value, timestamp: record.timestamp })
     });
-    Found { base: batch.base_offset(), next: batch.next_offset(), records: records.collect() }
+    FetchedBatch { base: batch.base_offset(), next: batch.next_offset(), records: records.collect() }
 }
 
 /// A simulated node with one client connection.
@@ -160,7 +160,7 @@ impl Broker {
             value: Some((*value).to_owned()),
         }));
         self.node.propose(&records);
-        self.node.settle();
+        self.node.run_until_idle();
     }
 
     pub(super) fn produce(&mut self, partition: usize, batch: &Batch) {
@@ -217,7 +217,7 @@ impl Broker {
     }
 
     pub(super) fn pass_ms(&mut self, ms: u64) {
-        self.node.pass_us(ms * 1_000);
+        self.node.advance_time_us(ms * 1_000);
         self.model.now = self.node.now;
     }
 
@@ -230,8 +230,8 @@ impl Broker {
     }
 
     /// Runs a random produce and fetch workload.
-    pub(super) fn run(&mut self, turns: usize, keys: usize, probe: &mut Probe<'_>) {
-        for _ in 0..turns {
+    pub(super) fn run(&mut self, iterations: usize, keys: usize, probe: &mut Probe<'_>) {
+        for _ in 0..iterations {
             let partition = self.random.below(PARTITIONS);
             self.write(partition, keys, probe);
             for _ in 0..self.random.below(12) {
@@ -243,13 +243,19 @@ impl Broker {
                 let logs = self.node.logs_of(TOPIC, partition as i32);
                 let begin = logs.log_start_offset(logs.find(TOPIC, partition as i32).unwrap()).0;
                 let from = begin + self.random.below((self.model.partitions[partition].end - begin) as usize) as i64;
-                let most = [100, 5_000, 40_000][self.random.below(3)];
-                self.fetch(partition, from, most, probe);
+                let max_bytes = [100, 5_000, 40_000][self.random.below(3)];
+                self.fetch(partition, from, max_bytes, probe);
             }
         }
     }
 
-    pub(super) fn fetch(&mut self, partition: usize, from: i64, max_bytes: i32, probe: &mut Probe<'_>) -> Vec<Found> {
+    pub(super) fn fetch(
+        &mut self,
+        partition: usize,
+        from: i64,
+        max_bytes: i32,
+        probe: &mut Probe<'_>,
+    ) -> Vec<FetchedBatch> {
         let data = [FetchPartition {
             partition: partition as i32,
             fetch_offset: from,
@@ -269,7 +275,7 @@ impl Broker {
         let result = response.responses.first().unwrap().partitions.first().unwrap();
         assert_eq!(result.error_code, ErrorCode::NONE, "from {from}: {:?}", self.node.messages);
         let bytes: Vec<u8> = result.records.map_or(vec![], |records| records.pieces().flatten().copied().collect());
-        let mut found: Vec<Found> = vec![];
+        let mut found: Vec<FetchedBatch> = vec![];
         for batch in batches(&bytes) {
             // A spliced response may end with a partial batch.
             let Ok(batch) = batch else { break };
@@ -280,11 +286,11 @@ impl Broker {
         found
     }
 
-    pub(super) fn read_all(&mut self, partition: usize) -> Vec<Found> {
+    pub(super) fn read_all(&mut self, partition: usize) -> Vec<FetchedBatch> {
         let logs = self.node.logs_of(TOPIC, partition as i32);
         let id = logs.find(TOPIC, partition as i32).unwrap();
         let (mut next, end) = (logs.log_start_offset(id).0, logs.durable_end_offset(id).0);
-        let mut all: Vec<Found> = vec![];
+        let mut all: Vec<FetchedBatch> = vec![];
         while next < end {
             let found = self.fetch(partition, next, 30_000, &mut |_, _| {});
             next = found.last().unwrap().next;
@@ -317,11 +323,11 @@ impl Broker {
             }
         }
         assert_eq!(end, state.end, "log end exceeds the produced records");
-        let found: BTreeMap<i64, Sent> = all.iter().flat_map(|found| found.records.iter().cloned()).collect();
+        let found: BTreeMap<i64, ModelRecord> = all.iter().flat_map(|found| found.records.iter().cloned()).collect();
         for (offset, record) in &found {
             assert_eq!(state.records.get(offset), Some(record), "partition {index} offset {offset}");
         }
-        assert_eq!(view(found.values()), view(state.records.values()), "partition {index}");
+        assert_eq!(latest_values(found.values()), latest_values(state.records.values()), "partition {index}");
     }
 
     /// Checks that a fetch at any offset returns the first remaining batch that ends after it.
@@ -342,13 +348,13 @@ impl Broker {
         for index in 0..PARTITIONS {
             for (batch, offset) in self.model.partitions[index].producers.clone().into_values() {
                 self.produce(index, &batch);
-                self.node.settle();
+                self.node.run_until_idle();
                 assert_eq!(self.produced(), Some(offset), "a duplicate gets its first offset");
                 let (id, sequence) = batch.producer.unwrap();
                 let sequence = sequence + batch.records.len() as i32;
                 let next = self.model.batch(&mut self.random, 10, Some((id, sequence)));
                 self.produce(index, &next);
-                self.node.settle();
+                self.node.run_until_idle();
                 let state = &mut self.model.partitions[index];
                 let base = state.end;
                 state.next_sequences.insert(id, sequence + next.records.len() as i32);
@@ -365,14 +371,14 @@ impl Broker {
         self.node.disk.kill(1)
     }
 
-    pub(super) fn nobody_complains(&self) {
+    pub(super) fn assert_no_warnings(&self) {
         let is_bad = |(level, _): &&(LogLevel, String)| matches!(level, LogLevel::Error | LogLevel::Warn);
-        let complaints: Vec<_> = self.node.messages.iter().filter(is_bad).collect();
-        assert!(complaints.is_empty(), "{complaints:?}");
+        let warnings: Vec<_> = self.node.messages.iter().filter(is_bad).collect();
+        assert!(warnings.is_empty(), "{warnings:?}");
     }
 
     pub(super) fn restart(self, disk: FaultDisk) -> Self {
-        self.nobody_complains();
+        self.assert_no_warnings();
         let mut random = self.random;
         Self::start(disk, self.model, random.next_u64())
     }
@@ -413,26 +419,26 @@ pub(super) fn check(disk: FaultDisk, model: Model, seed: u64, thoroughly: bool) 
         broker.check_every_offset();
         let disk = broker.stop(&mut |_, _| {});
         corelog_tests::sim::indexes::check(&disk);
-        broker.nobody_complains();
+        broker.assert_no_warnings();
         broker = broker.restart(disk);
         broker.check();
     }
-    broker.nobody_complains();
+    broker.assert_no_warnings();
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct Coverage {
     pub(super) cleanings: u64,
     pub(super) replaced: u64,
     pub(super) merged: bool,
 }
 
-impl Seen {
-    pub(super) fn look(&mut self, broker: &Broker) {
+impl Coverage {
+    pub(super) fn update(&mut self, broker: &Broker) {
         for index in 0..PARTITIONS as i32 {
             let logs = broker.node.logs_of(TOPIC, index);
             let p = logs.partition(logs.find(TOPIC, index).unwrap());
-            self.replaced = self.replaced.max(p.cleaning.cleanings);
+            self.replaced = self.replaced.max(p.compaction.cleanings);
             self.merged |= p.segments.iter().any(|s| s.cleaned > 0 && s.next_offset - s.base_offset > 60);
         }
         self.cleanings += broker.node.shard().logs().cleaner_stats().cleanings;
@@ -440,14 +446,14 @@ impl Seen {
 }
 
 /// Runs a workload with a clean shutdown, a kill and two power losses.
-pub(super) fn history(seed: u64, turns: usize, seen: &mut Seen, probe: &mut Probe<'_>) -> Broker {
+pub(super) fn run_script(seed: u64, iterations: usize, coverage: &mut Coverage, probe: &mut Probe<'_>) -> Broker {
     let mut broker = Broker::start(FaultDisk::new(BLOCK, seed), Model::new(seed), seed);
     broker.create(COMPACT);
-    for (turn, keys) in [(0, 12), (1, 40), (2, 12), (3, 200)] {
-        broker.run(turns, keys, probe);
+    for (phase, keys) in [(0, 12), (1, 40), (2, 12), (3, 200)] {
+        broker.run(iterations, keys, probe);
         broker.clean(probe);
-        seen.look(&broker);
-        let disk = match turn {
+        coverage.update(&broker);
+        let disk = match phase {
             0 => broker.stop(probe),
             1 => broker.node.disk.kill(seed),
             _ => broker.node.disk.restart(seed),
@@ -455,8 +461,8 @@ pub(super) fn history(seed: u64, turns: usize, seen: &mut Seen, probe: &mut Prob
         broker = broker.restart(disk);
         broker.check();
     }
-    broker.run(turns / 2, 12, probe);
+    broker.run(iterations / 2, 12, probe);
     broker.clean(probe);
-    seen.look(&broker);
+    coverage.update(&broker);
     broker
 }

@@ -10,80 +10,80 @@ use crate::connection::SendError;
 
 #[test]
 fn routes_to_target() {
-    let mut world = World::ready(&[3], |_| {});
+    let mut mock = MockCluster::ready(&[3], |_| {});
     for (target, broker) in
         [(Target::Any, 1), (Target::Controller, 2), (Target::Broker(3), 3), (Target::Leader(Arc::from(TOPIC), 0), 3)]
     {
-        let id = world.client.call(world.now, admin::describe_cluster().to(target));
-        world.run();
-        let sent = world.next(ApiKey::DescribeCluster);
-        assert_eq!(world.broker_of(&sent), broker);
-        world.answer(&sent, &DescribeClusterResponse { cluster_id: "c", ..Default::default() });
-        let answer = world.client.take_answer(id).unwrap().unwrap();
-        assert_eq!(admin::cluster_described(&answer).unwrap().unwrap().id, "c");
+        let id = mock.client.call(mock.now, admin::describe_cluster().to(target));
+        mock.run();
+        let sent = mock.next(ApiKey::DescribeCluster);
+        assert_eq!(mock.broker_of(&sent), broker);
+        mock.respond(&sent, &DescribeClusterResponse { cluster_id: "c", ..Default::default() });
+        let response = mock.client.take_response(id).unwrap().unwrap();
+        assert_eq!(admin::cluster_described(&response).unwrap().unwrap().id, "c");
     }
 }
 
 #[test]
 fn retries_read_only_call() {
-    let mut world = World::ready(&[1], |_| {});
-    let id = world.client.call(world.now, admin::describe_cluster());
-    world.run();
-    let sent = world.next(ApiKey::DescribeCluster);
-    world.break_connection(sent.connection);
-    world.pass(Duration::from_secs(1));
-    let sent = world.next(ApiKey::DescribeCluster);
-    world.answer(&sent, &DescribeClusterResponse::default());
-    assert!(world.client.take_answer(id).unwrap().is_ok());
+    let mut mock = MockCluster::ready(&[1], |_| {});
+    let id = mock.client.call(mock.now, admin::describe_cluster());
+    mock.run();
+    let sent = mock.next(ApiKey::DescribeCluster);
+    mock.break_connection(sent.connection);
+    mock.advance(Duration::from_secs(1));
+    let sent = mock.next(ApiKey::DescribeCluster);
+    mock.respond(&sent, &DescribeClusterResponse::default());
+    assert!(mock.client.take_response(id).unwrap().is_ok());
 }
 
 #[test]
 fn does_not_retry_mutating_call() {
-    let mut world = World::ready(&[1], |_| {});
-    let id = world.client.call(world.now, admin::delete_topics(vec!["t".to_owned()]));
-    world.run();
-    let sent = world.next(ApiKey::DeleteTopics);
-    world.break_connection(sent.connection);
-    world.pass(Duration::from_secs(1));
-    assert!(world.sent.is_empty());
-    let error = world.client.take_answer(id).unwrap().unwrap_err();
+    let mut mock = MockCluster::ready(&[1], |_| {});
+    let id = mock.client.call(mock.now, admin::delete_topics(vec!["t".to_owned()]));
+    mock.run();
+    let sent = mock.next(ApiKey::DeleteTopics);
+    mock.break_connection(sent.connection);
+    mock.advance(Duration::from_secs(1));
+    assert!(mock.sent.is_empty());
+    let error = mock.client.take_response(id).unwrap().unwrap_err();
     assert!(matches!(error, CallError::Unknown(ApiKey::DeleteTopics, _)), "{error:?}");
     assert!(error.to_string().contains("the outcome is unknown"), "{error}");
 }
 
 #[test]
 fn times_out_at_deadline() {
-    let mut world = World::ready(&[1], |config| config.request_timeout = Duration::from_secs(5));
-    let id = world.client.call(world.now, admin::describe_cluster().to(Target::Broker(9)));
-    world.pass(Duration::from_millis(4990));
-    assert!(world.client.take_answer(id).is_none());
-    world.pass(Duration::from_millis(20));
-    let error = world.client.take_answer(id).unwrap().unwrap_err();
+    let mut mock = MockCluster::ready(&[1], |config| config.request_timeout = Duration::from_secs(5));
+    let id = mock.client.call(mock.now, admin::describe_cluster().to(Target::Broker(9)));
+    mock.advance(Duration::from_millis(4990));
+    assert!(mock.client.take_response(id).is_none());
+    mock.advance(Duration::from_millis(20));
+    let error = mock.client.take_response(id).unwrap().unwrap_err();
     assert_eq!(error, CallError::TimedOut(ApiKey::DescribeCluster, None));
 }
 
 #[test]
 fn timeout_includes_last_failure() {
-    let mut world = World::new(|config| config.request_timeout = Duration::from_secs(2));
-    let id = world.client.call(world.now, admin::describe_cluster());
+    let mut mock = MockCluster::new(|config| config.request_timeout = Duration::from_secs(2));
+    let id = mock.client.call(mock.now, admin::describe_cluster());
     for _ in 0..10 {
-        world.poll();
-        if let Some((id, _)) = world.connecting.pop_front() {
-            world.client.closed(world.now, id, ConnectionError::Broken("connection refused".to_owned()));
+        mock.poll();
+        if let Some((id, _)) = mock.connecting.pop_front() {
+            mock.client.handle_closed(mock.now, id, ConnectionError::Broken("connection refused".to_owned()));
         }
-        world.now += Duration::from_millis(300);
+        mock.now += Duration::from_millis(300);
     }
-    let error = world.client.take_answer(id).unwrap().unwrap_err();
+    let error = mock.client.take_response(id).unwrap().unwrap_err();
     assert_eq!(error.to_string(), "DescribeCluster request timed out: b:9001: connection refused");
 }
 
 #[test]
 fn unsupported_api_fails_immediately() {
-    let mut world = World::new(|_| {});
-    world.versions.retain(|api| api.api_key != ApiKey::DescribeCluster.key());
-    let id = world.client.call(world.now, admin::describe_cluster());
-    world.run();
-    let error = world.client.take_answer(id).unwrap().unwrap_err();
+    let mut mock = MockCluster::new(|_| {});
+    mock.versions.retain(|api| api.api_key != ApiKey::DescribeCluster.key());
+    let id = mock.client.call(mock.now, admin::describe_cluster());
+    mock.run();
+    let error = mock.client.take_response(id).unwrap().unwrap_err();
     assert_eq!(error, CallError::Unsendable(SendError::Unsupported(ApiKey::DescribeCluster)));
 }
 
@@ -91,12 +91,12 @@ fn unsupported_api_fails_immediately() {
 fn encodes_for_negotiated_version() {
     use corelog_wire::api::delete_topics::DeleteTopicsRequest;
     for (max, by_state) in [(5, 0), (6, 2)] {
-        let mut world = World::new(|_| {});
+        let mut mock = MockCluster::new(|_| {});
         let delete = |api: &&mut ApiVersion| api.api_key == ApiKey::DeleteTopics.key();
-        world.versions.iter_mut().find(delete).unwrap().max_version = max;
-        world.client.call(world.now, admin::delete_topics(vec!["a".to_owned(), "b".to_owned()]));
-        world.run();
-        let sent = world.next(ApiKey::DeleteTopics);
+        mock.versions.iter_mut().find(delete).unwrap().max_version = max;
+        mock.client.call(mock.now, admin::delete_topics(vec!["a".to_owned(), "b".to_owned()]));
+        mock.run();
+        let sent = mock.next(ApiKey::DeleteTopics);
         let request: DeleteTopicsRequest<'_> = sent.decode();
         assert_eq!((request.topics.len(), request.topic_names.len()), (by_state, 2 - by_state));
     }

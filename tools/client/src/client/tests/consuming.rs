@@ -41,7 +41,7 @@ fn offsets_of(fetched: &Fetched) -> Vec<i64> {
     offsets
 }
 
-impl World {
+impl MockCluster {
     fn fetched(&mut self) -> Fetched {
         match self.client.take_read() {
             Some(ReadEvent::Fetched(fetched)) => fetched,
@@ -50,7 +50,7 @@ impl World {
     }
 
     /// Pops the next Fetch request and its `(partition, offset)` pairs.
-    fn fetch(&mut self) -> (Sent, Vec<(i32, i64)>) {
+    fn fetch(&mut self) -> (SentRequest, Vec<(i32, i64)>) {
         let sent = self.next(ApiKey::Fetch);
         let request: FetchRequest<'_> = sent.decode();
         let offsets = request.topics.iter().flat_map(|topic| topic.partitions);
@@ -58,13 +58,13 @@ impl World {
         (sent, offsets)
     }
 
-    fn answer_fetch(&mut self, sent: &Sent, partitions: &[PartitionData<'_>]) {
+    fn respond_fetch(&mut self, sent: &SentRequest, partitions: &[PartitionData<'_>]) {
         let topics = [FetchableTopicResponse { topic: TOPIC, topic_id: TOPIC_ID, partitions: partitions.into() }];
-        self.answer(sent, &FetchResponse { responses: (&topics).into(), ..Default::default() });
+        self.respond(sent, &FetchResponse { responses: (&topics).into(), ..Default::default() });
         self.run();
     }
 
-    fn answer_records(&mut self, sent: &Sent, records: &[u8], end: i64) {
+    fn respond_records(&mut self, sent: &SentRequest, records: &[u8], end: i64) {
         let data = PartitionData {
             high_watermark: end,
             last_stable_offset: end,
@@ -72,109 +72,109 @@ impl World {
             records: Some(Records::Slice(records)),
             ..Default::default()
         };
-        self.answer_fetch(sent, &[data]);
+        self.respond_fetch(sent, &[data]);
     }
 
-    fn answer_offset(&mut self, sent: &Sent, error_code: ErrorCode, offset: i64) {
+    fn respond_offset(&mut self, sent: &SentRequest, error_code: ErrorCode, offset: i64) {
         let partitions = [ListOffsetsPartitionResponse { error_code, offset, ..Default::default() }];
         let topics = [ListOffsetsTopicResponse { name: TOPIC, partitions: (&partitions).into() }];
-        self.answer(sent, &ListOffsetsResponse { topics: (&topics).into(), ..Default::default() });
+        self.respond(sent, &ListOffsetsResponse { topics: (&topics).into(), ..Default::default() });
         self.run();
     }
 }
 
-fn reading(offset: i64, change: impl FnOnce(&mut ClientConfig)) -> World {
-    let mut world = World::ready(&[1], change);
-    world.client.assign(TOPIC, 0, Position::Offset(offset));
-    world.run();
-    world
+fn reading(offset: i64, change: impl FnOnce(&mut ClientConfig)) -> MockCluster {
+    let mut mock = MockCluster::ready(&[1], change);
+    mock.client.assign(TOPIC, 0, Position::Offset(offset));
+    mock.run();
+    mock
 }
 
 #[test]
 fn resolves_position_at_leader() {
     for (position, timestamp) in [(Position::Beginning, -2), (Position::End, -1), (Position::Timestamp(55), 55)] {
-        let mut world = World::ready(&[2], |_| {});
-        world.client.assign(TOPIC, 0, position);
-        world.run();
-        let sent = world.next(ApiKey::ListOffsets);
-        assert_eq!(world.broker_of(&sent), 2);
+        let mut mock = MockCluster::ready(&[2], |_| {});
+        mock.client.assign(TOPIC, 0, position);
+        mock.run();
+        let sent = mock.next(ApiKey::ListOffsets);
+        assert_eq!(mock.broker_of(&sent), 2);
         let request: ListOffsetsRequest<'_> = sent.decode();
         let partition = request.topics.first().unwrap().partitions.first().unwrap();
         assert_eq!((partition.timestamp, partition.current_leader_epoch, request.isolation_level), (timestamp, 3, 1));
-        assert_eq!(world.client.position(TOPIC, 0), None);
-        world.answer_offset(&sent, ErrorCode::NONE, 41);
-        assert_eq!(world.client.position(TOPIC, 0), Some(41));
-        assert_eq!(world.fetch().1, [(0, 41)]);
+        assert_eq!(mock.client.position(TOPIC, 0), None);
+        mock.respond_offset(&sent, ErrorCode::NONE, 41);
+        assert_eq!(mock.client.position(TOPIC, 0), Some(41));
+        assert_eq!(mock.fetch().1, [(0, 41)]);
     }
 }
 
 #[test]
 fn future_timestamp_resolves_to_end() {
-    let mut world = World::ready(&[1], |_| {});
-    world.client.assign(TOPIC, 0, Position::Timestamp(55));
-    world.run();
-    let sent = world.next(ApiKey::ListOffsets);
-    world.answer_offset(&sent, ErrorCode::NONE, -1);
-    let sent = world.next(ApiKey::ListOffsets);
+    let mut mock = MockCluster::ready(&[1], |_| {});
+    mock.client.assign(TOPIC, 0, Position::Timestamp(55));
+    mock.run();
+    let sent = mock.next(ApiKey::ListOffsets);
+    mock.respond_offset(&sent, ErrorCode::NONE, -1);
+    let sent = mock.next(ApiKey::ListOffsets);
     let request: ListOffsetsRequest<'_> = sent.decode();
     assert_eq!(request.topics.first().unwrap().partitions.first().unwrap().timestamp, -1);
 }
 
 #[test]
 fn fetches_in_order_with_backpressure() {
-    let mut world = reading(2, |_| {});
-    let (sent, offsets) = world.fetch();
+    let mut mock = reading(2, |_| {});
+    let (sent, offsets) = mock.fetch();
     assert_eq!((offsets, sent.version), (vec![(0, 2)], 18));
     // The first batch begins before the offset, the last one is cut off.
     let records = [plain(0, 4), plain(4, 1), plain(5, 3)[..70].to_vec()].concat();
-    world.answer_records(&sent, &records, 9);
-    world.pass(Duration::from_secs(5));
-    assert!(world.sent.is_empty());
-    assert_eq!(world.client.position(TOPIC, 0), Some(2));
-    let fetched = world.fetched();
-    assert_eq!(world.client.position(TOPIC, 0), Some(5));
+    mock.respond_records(&sent, &records, 9);
+    mock.advance(Duration::from_secs(5));
+    assert!(mock.sent.is_empty());
+    assert_eq!(mock.client.position(TOPIC, 0), Some(2));
+    let fetched = mock.fetched();
+    assert_eq!(mock.client.position(TOPIC, 0), Some(5));
     assert_eq!(offsets_of(&fetched), [2, 3, 4]);
     assert_eq!((fetched.from, fetched.next, fetched.end, fetched.is_at_end()), (2, 5, 9, false));
-    world.run();
-    let (sent, offsets) = world.fetch();
+    mock.run();
+    let (sent, offsets) = mock.fetch();
     assert_eq!(offsets, [(0, 5)]);
-    world.answer_records(&sent, &plain(5, 4), 9);
-    assert!(world.fetched().is_at_end());
-    world.run();
-    let (sent, offsets) = world.fetch();
+    mock.respond_records(&sent, &plain(5, 4), 9);
+    assert!(mock.fetched().is_at_end());
+    mock.run();
+    let (sent, offsets) = mock.fetch();
     assert_eq!(offsets, [(0, 9)]);
-    world.answer_records(&sent, &[], 9);
-    let fetched = world.fetched();
+    mock.respond_records(&sent, &[], 9);
+    let fetched = mock.fetched();
     assert!(offsets_of(&fetched).is_empty() && fetched.is_at_end());
 }
 
 #[test]
 fn handles_offset_gaps_and_codecs() {
     for compression in Compression::ALL {
-        let mut world = reading(0, |_| {});
-        let (sent, _) = world.fetch();
+        let mut mock = reading(0, |_| {});
+        let (sent, _) = mock.fetch();
         let records = [batch(3, 2, |builder| builder.compression(compression, None)), plain(10, 1)].concat();
-        world.answer_records(&sent, &records, 20);
-        let fetched = world.fetched();
+        mock.respond_records(&sent, &records, 20);
+        let fetched = mock.fetched();
         assert_eq!((offsets_of(&fetched), fetched.next), (vec![3, 4, 10], 11), "{compression}");
     }
 }
 
 #[test]
 fn skips_empty_batches() {
-    let mut world = reading(0, |_| {});
-    let (sent, _) = world.fetch();
-    world.answer_records(&sent, &BatchBuilder::new().last_offset_delta(6).build(), 7);
-    let fetched = world.fetched();
+    let mut mock = reading(0, |_| {});
+    let (sent, _) = mock.fetch();
+    mock.respond_records(&sent, &BatchBuilder::new().last_offset_delta(6).build(), 7);
+    let fetched = mock.fetched();
     assert_eq!((offsets_of(&fetched).len(), fetched.next, fetched.is_at_end()), (0, 7, true));
 }
 
 #[test]
 fn record_visitor_can_stop_early() {
-    let mut world = reading(0, |_| {});
-    let (sent, _) = world.fetch();
-    world.answer_records(&sent, &plain(0, 4), 4);
-    let fetched = world.fetched();
+    let mut mock = reading(0, |_| {});
+    let (sent, _) = mock.fetch();
+    mock.respond_records(&sent, &plain(0, 4), 4);
+    let fetched = mock.fetched();
     let mut left = 2;
     let end = fetched.records(|record| {
         left -= 1;
@@ -205,8 +205,8 @@ fn skips_aborted_and_control_records() {
     .concat();
     let aborted = [AbortedTransaction { producer_id: 7, first_offset: 0 }];
     for (committed_only, expected) in [(true, vec![2, 3, 4, 7, 8]), (false, vec![0, 1, 2, 3, 4, 7, 8])] {
-        let mut world = reading(0, |config| config.consumer.committed_only = committed_only);
-        let (sent, _) = world.fetch();
+        let mut mock = reading(0, |config| config.consumer.read_committed = committed_only);
+        let (sent, _) = mock.fetch();
         assert_eq!(sent.decode::<FetchRequest<'_>>().isolation_level, i8::from(committed_only));
         let data = PartitionData {
             high_watermark: 12,
@@ -215,8 +215,8 @@ fn skips_aborted_and_control_records() {
             records: Some(Records::Slice(&records)),
             ..Default::default()
         };
-        world.answer_fetch(&sent, &[data]);
-        let fetched = world.fetched();
+        mock.respond_fetch(&sent, &[data]);
+        let fetched = mock.fetched();
         assert_eq!(offsets_of(&fetched), expected);
         assert_eq!((fetched.next, fetched.is_at_end()), (10, committed_only));
     }
@@ -224,13 +224,13 @@ fn skips_aborted_and_control_records() {
 
 #[test]
 fn reports_corrupt_batch_after_valid_records() {
-    let mut damaged = plain(2, 1);
-    *damaged.last_mut().unwrap() ^= 1;
+    let mut corrupt = plain(2, 1);
+    *corrupt.last_mut().unwrap() ^= 1;
     for check_crcs in [true, false] {
-        let mut world = reading(0, |config| config.consumer.check_crcs = check_crcs);
-        let (sent, _) = world.fetch();
-        world.answer_records(&sent, &[plain(0, 2), damaged.clone()].concat(), 3);
-        let fetched = world.fetched();
+        let mut mock = reading(0, |config| config.consumer.check_crcs = check_crcs);
+        let (sent, _) = mock.fetch();
+        mock.respond_records(&sent, &[plain(0, 2), corrupt.clone()].concat(), 3);
+        let fetched = mock.fetched();
         let mut seen = 0;
         let end = fetched.records(|_| {
             seen += 1;
@@ -250,49 +250,49 @@ fn reports_corrupt_batch_after_valid_records() {
 
 #[test]
 fn follows_leader_change() {
-    let mut world = reading(5, |_| {});
-    let (sent, _) = world.fetch();
-    world.leaders = vec![3];
+    let mut mock = reading(5, |_| {});
+    let (sent, _) = mock.fetch();
+    mock.leaders = vec![3];
     let data = PartitionData { error_code: ErrorCode::NOT_LEADER_OR_FOLLOWER, ..Default::default() };
-    world.answer_fetch(&sent, &[data]);
-    world.pass(Duration::from_millis(300));
-    let (sent, offsets) = world.fetch();
-    assert_eq!((world.broker_of(&sent), offsets), (3, vec![(0, 5)]));
-    world.break_connection(sent.connection);
-    world.pass(Duration::from_secs(1));
-    assert_eq!(world.fetch().1, [(0, 5)]);
-    assert!(world.client.take_read().is_none());
+    mock.respond_fetch(&sent, &[data]);
+    mock.advance(Duration::from_millis(300));
+    let (sent, offsets) = mock.fetch();
+    assert_eq!((mock.broker_of(&sent), offsets), (3, vec![(0, 5)]));
+    mock.break_connection(sent.connection);
+    mock.advance(Duration::from_secs(1));
+    assert_eq!(mock.fetch().1, [(0, 5)]);
+    assert!(mock.client.take_read().is_none());
 }
 
 #[test]
 fn reports_fatal_error_once() {
     for (code, error) in [
         (ErrorCode::OFFSET_OUT_OF_RANGE, ReadError::OutOfRange(5)),
-        (ErrorCode::TOPIC_AUTHORIZATION_FAILED, ReadError::Refused(ErrorCode::TOPIC_AUTHORIZATION_FAILED)),
+        (ErrorCode::TOPIC_AUTHORIZATION_FAILED, ReadError::Rejected(ErrorCode::TOPIC_AUTHORIZATION_FAILED)),
     ] {
-        let mut world = reading(5, |_| {});
-        let (sent, _) = world.fetch();
-        world.answer_fetch(&sent, &[PartitionData { error_code: code, ..Default::default() }]);
-        match world.client.take_read() {
-            Some(ReadEvent::Failed { partition: 0, error: said, .. }) => assert_eq!(said, error),
+        let mut mock = reading(5, |_| {});
+        let (sent, _) = mock.fetch();
+        mock.respond_fetch(&sent, &[PartitionData { error_code: code, ..Default::default() }]);
+        match mock.client.take_read() {
+            Some(ReadEvent::Failed { partition: 0, error: actual, .. }) => assert_eq!(actual, error),
             other => panic!("{other:?}"),
         }
-        world.pass(Duration::from_secs(5));
-        assert!(world.sent.is_empty() && world.client.take_read().is_none());
-        world.client.assign(TOPIC, 0, Position::Offset(1));
-        world.run();
-        assert_eq!(world.fetch().1, [(0, 1)]);
+        mock.advance(Duration::from_secs(5));
+        assert!(mock.sent.is_empty() && mock.client.take_read().is_none());
+        mock.client.assign(TOPIC, 0, Position::Offset(1));
+        mock.run();
+        assert_eq!(mock.fetch().1, [(0, 1)]);
     }
 }
 
 #[test]
 fn fetch_excludes_partitions_with_buffered_records() {
-    let mut world = World::ready(&[1, 1, 1], |_| {});
+    let mut mock = MockCluster::ready(&[1, 1, 1], |_| {});
     for partition in 0..3 {
-        world.client.assign(TOPIC, partition, Position::Offset(10 * i64::from(partition)));
+        mock.client.assign(TOPIC, partition, Position::Offset(10 * i64::from(partition)));
     }
-    world.run();
-    let (sent, mut offsets) = world.fetch();
+    mock.run();
+    let (sent, mut offsets) = mock.fetch();
     offsets.sort_unstable();
     assert_eq!(offsets, [(0, 0), (1, 10), (2, 20)]);
     let (a, c) = (plain(0, 1), plain(20, 2));
@@ -303,21 +303,21 @@ fn fetch_excludes_partitions_with_buffered_records() {
         ..Default::default()
     };
     // Respond out of order and omit one partition.
-    world.answer_fetch(&sent, &[data(2, &c), data(0, &a)]);
-    world.pass(Duration::from_millis(300));
-    let (_, offsets) = world.fetch();
+    mock.respond_fetch(&sent, &[data(2, &c), data(0, &a)]);
+    mock.advance(Duration::from_millis(300));
+    let (_, offsets) = mock.fetch();
     assert_eq!(offsets, [(1, 10)], "the others are not taken yet");
-    assert_eq!(offsets_of(&world.fetched()), [0]);
-    world.client.unassign(TOPIC, 2);
-    assert!(world.client.take_read().is_none(), "unassigning discards buffered records");
-    world.pass(Duration::from_secs(1));
-    assert!(world.sent.is_empty(), "one fetch at a time to a broker");
+    assert_eq!(offsets_of(&mock.fetched()), [0]);
+    mock.client.unassign(TOPIC, 2);
+    assert!(mock.client.take_read().is_none(), "unassigning discards buffered records");
+    mock.advance(Duration::from_secs(1));
+    assert!(mock.sent.is_empty(), "one fetch at a time to a broker");
 }
 
 #[test]
 fn partial_response_extends_deadline() {
-    let mut world = reading(0, |_| {});
-    let (sent, _) = world.fetch();
+    let mut mock = reading(0, |_| {});
+    let (sent, _) = mock.fetch();
     let records = plain(0, 5);
     let data = PartitionData { high_watermark: 5, records: Some(Records::Slice(&records)), ..Default::default() };
     let partitions = [data];
@@ -325,121 +325,121 @@ fn partial_response_extends_deadline() {
         [FetchableTopicResponse { topic: TOPIC, topic_id: TOPIC_ID, partitions: partitions.as_slice().into() }];
     let response = FetchResponse { responses: (&topics).into(), ..Default::default() };
     let bytes = encode_response(sent.correlation_id, sent.api, sent.version, &response).unwrap().concat();
-    world.unanswered.get_mut(&sent.connection).unwrap().pop_front();
+    mock.pending.get_mut(&sent.connection).unwrap().pop_front();
     for piece in bytes.chunks(bytes.len() / 10) {
-        world.pass(Duration::from_secs(20));
-        world.receive(sent.connection, piece);
+        mock.advance(Duration::from_secs(20));
+        mock.receive(sent.connection, piece);
     }
-    assert_eq!(offsets_of(&world.fetched()), [0, 1, 2, 3, 4]);
-    world.run();
-    world.pass(Duration::from_secs(40));
-    assert_eq!(world.closed, [sent.connection], "a silent connection times out");
+    assert_eq!(offsets_of(&mock.fetched()), [0, 1, 2, 3, 4]);
+    mock.run();
+    mock.advance(Duration::from_secs(40));
+    assert_eq!(mock.closed, [sent.connection], "a silent connection times out");
 }
 
 #[test]
 fn pauses_fetching_when_buffer_is_full() {
-    let mut world = World::ready(&[1, 1], |config| config.consumer.bytes_max = 50);
-    world.client.assign(TOPIC, 0, Position::Offset(0));
-    world.run();
-    let (sent, _) = world.fetch();
-    world.answer_records(&sent, &plain(0, 5), 9);
-    world.client.assign(TOPIC, 1, Position::Offset(0));
-    world.run();
-    assert!(world.sent.is_empty(), "what was read is not taken yet");
-    assert_eq!(world.fetched().next, 5);
-    world.run();
-    let (_, mut offsets) = world.fetch();
+    let mut mock = MockCluster::ready(&[1, 1], |config| config.consumer.bytes_max = 50);
+    mock.client.assign(TOPIC, 0, Position::Offset(0));
+    mock.run();
+    let (sent, _) = mock.fetch();
+    mock.respond_records(&sent, &plain(0, 5), 9);
+    mock.client.assign(TOPIC, 1, Position::Offset(0));
+    mock.run();
+    assert!(mock.sent.is_empty(), "what was read is not taken yet");
+    assert_eq!(mock.fetched().next, 5);
+    mock.run();
+    let (_, mut offsets) = mock.fetch();
     offsets.sort_unstable();
     assert_eq!(offsets, [(0, 5), (1, 0)]);
 }
 
 #[test]
 fn rotates_partition_order() {
-    let mut world = World::ready(&[1; 5], |_| {});
-    (0..5).for_each(|partition| world.client.assign(TOPIC, partition, Position::Offset(0)));
-    world.run();
+    let mut mock = MockCluster::ready(&[1; 5], |_| {});
+    (0..5).for_each(|partition| mock.client.assign(TOPIC, partition, Position::Offset(0)));
+    mock.run();
     let mut first = std::collections::BTreeSet::new();
     for _ in 0..5 {
-        let (sent, offsets) = world.fetch();
+        let (sent, offsets) = mock.fetch();
         assert_eq!(offsets.len(), 5);
         first.insert(offsets[0].0);
         let empty = |partition_index| PartitionData { partition_index, records: None, ..Default::default() };
-        world.answer_fetch(&sent, &[0, 1, 2, 3, 4].map(empty));
-        (0..5).for_each(|_| assert_eq!(world.fetched().next, 0));
-        world.run();
+        mock.respond_fetch(&sent, &[0, 1, 2, 3, 4].map(empty));
+        (0..5).for_each(|_| assert_eq!(mock.fetched().next, 0));
+        mock.run();
     }
     assert_eq!(first.len(), 5);
 }
 
 #[test]
 fn reassigning_discards_buffered_records() {
-    let mut world = reading(0, |_| {});
-    let (sent, _) = world.fetch();
-    world.answer_records(&sent, &plain(0, 3), 3);
-    world.client.assign(TOPIC, 0, Position::Offset(1));
-    world.run();
-    assert!(world.client.take_read().is_none());
-    assert_eq!(world.fetch().1, [(0, 1)]);
+    let mut mock = reading(0, |_| {});
+    let (sent, _) = mock.fetch();
+    mock.respond_records(&sent, &plain(0, 3), 3);
+    mock.client.assign(TOPIC, 0, Position::Offset(1));
+    mock.run();
+    assert!(mock.client.take_read().is_none());
+    assert_eq!(mock.fetch().1, [(0, 1)]);
 }
 
 #[test]
 fn reports_stall_reason_until_recovery() {
-    let mut world = reading(0, |_| {});
-    let (sent, _) = world.fetch();
-    assert_eq!(world.client.obstacle(), None);
-    world.break_connection(sent.connection);
-    let obstacle = world.client.obstacle().unwrap();
+    let mut mock = reading(0, |_| {});
+    let (sent, _) = mock.fetch();
+    assert_eq!(mock.client.read_stall_reason(), None);
+    mock.break_connection(sent.connection);
+    let obstacle = mock.client.read_stall_reason().unwrap();
     assert_eq!(obstacle, "partition 0 of topic t cannot be read: broker 1 at b:9001: reset");
-    world.pass(Duration::from_secs(1));
-    let (sent, _) = world.fetch();
-    world.answer_fetch(&sent, &[PartitionData { error_code: ErrorCode::KAFKA_STORAGE_ERROR, ..Default::default() }]);
-    let obstacle = world.client.obstacle().unwrap();
+    mock.advance(Duration::from_secs(1));
+    let (sent, _) = mock.fetch();
+    mock.respond_fetch(&sent, &[PartitionData { error_code: ErrorCode::KAFKA_STORAGE_ERROR, ..Default::default() }]);
+    let obstacle = mock.client.read_stall_reason().unwrap();
     assert_eq!(obstacle, "partition 0 of topic t cannot be read: KAFKA_STORAGE_ERROR");
-    world.pass(Duration::from_secs(1));
-    let (sent, _) = world.fetch();
-    world.answer_records(&sent, &plain(0, 1), 1);
-    assert_eq!(world.client.obstacle(), None);
+    mock.advance(Duration::from_secs(1));
+    let (sent, _) = mock.fetch();
+    mock.respond_records(&sent, &plain(0, 1), 1);
+    assert_eq!(mock.client.read_stall_reason(), None);
 }
 
 #[test]
 fn retries_unreachable_leader() {
-    let mut world = World::ready(&[2], |_| {});
-    world.client.assign(TOPIC, 0, Position::Offset(0));
+    let mut mock = MockCluster::ready(&[2], |_| {});
+    mock.client.assign(TOPIC, 0, Position::Offset(0));
     for _ in 0..2 {
-        world.poll();
-        let (id, tried) = world.connecting.pop_front().expect("the leader is tried");
+        mock.poll();
+        let (id, tried) = mock.connecting.pop_front().expect("the leader is tried");
         assert_eq!(tried, address(2));
-        world.client.closed(world.now, id, ConnectionError::Broken("refused".to_owned()));
+        mock.client.handle_closed(mock.now, id, ConnectionError::Broken("refused".to_owned()));
         // Only a metadata refresh happens during the backoff.
-        world.run();
-        assert!(world.sent.is_empty());
-        world.now = world.client.deadline(world.now).unwrap();
+        mock.run();
+        assert!(mock.sent.is_empty());
+        mock.now = mock.client.deadline(mock.now).unwrap();
     }
-    world.run();
-    assert_eq!(world.fetch().1, [(0, 0)]);
+    mock.run();
+    assert_eq!(mock.fetch().1, [(0, 0)]);
 }
 
 #[test]
 fn recreated_topic_invalidates_position() {
     for (offset, is_lost) in [(5, true), (0, false)] {
-        let mut world = reading(offset, |_| {});
-        let (sent, _) = world.fetch();
-        world.topic_id = TopicId([8; 16]);
+        let mut mock = reading(offset, |_| {});
+        let (sent, _) = mock.fetch();
+        mock.topic_id = TopicId([8; 16]);
         let data = PartitionData { error_code: ErrorCode::UNKNOWN_TOPIC_ID, ..Default::default() };
-        world.answer_fetch(&sent, &[data]);
-        world.pass(Duration::from_millis(300));
+        mock.respond_fetch(&sent, &[data]);
+        mock.advance(Duration::from_millis(300));
         if is_lost {
-            assert!(world.sent.is_empty(), "the position belongs to the old topic");
-            match world.client.take_read() {
+            assert!(mock.sent.is_empty(), "the position belongs to the old topic");
+            match mock.client.take_read() {
                 Some(ReadEvent::Failed { error, .. }) => assert_eq!(error, ReadError::OutOfRange(offset)),
                 other => panic!("{other:?}"),
             }
-            world.client.assign(TOPIC, 0, Position::Offset(3));
-            world.run();
+            mock.client.assign(TOPIC, 0, Position::Offset(3));
+            mock.run();
         }
-        let (sent, offsets) = world.fetch();
+        let (sent, offsets) = mock.fetch();
         assert_eq!(offsets, [(0, if is_lost { 3 } else { 0 })]);
         let request: FetchRequest<'_> = sent.decode();
-        assert_eq!(request.topics.first().unwrap().topic_id, world.topic_id);
+        assert_eq!(request.topics.first().unwrap().topic_id, mock.topic_id);
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::{Member, PartitionCounts};
 use crate::group_member::subscription::Partitions;
 
-type Place = (Arc<str>, i32);
+type TopicPartition = (Arc<str>, i32);
 
 /// A class of members with identical subscriptions, as `(partition count, rank)`.
 type ByLoad = BTreeSet<(usize, usize)>;
@@ -25,15 +25,15 @@ struct Balance {
 }
 
 impl Balance {
-    fn new(wanted: &[BTreeSet<&Arc<str>>]) -> Self {
+    fn new(subscriptions: &[BTreeSet<&Arc<str>>]) -> Self {
         let mut numbers: BTreeMap<&BTreeSet<&Arc<str>>, usize> = BTreeMap::new();
         let mut balance = Self {
-            loads: vec![0; wanted.len()],
+            loads: vec![0; subscriptions.len()],
             class_of: Vec::new(),
             classes: Vec::new(),
             classes_of: BTreeMap::new(),
         };
-        for (rank, topics) in wanted.iter().enumerate() {
+        for (rank, topics) in subscriptions.iter().enumerate() {
             let class = *numbers.entry(topics).or_insert_with(|| {
                 for topic in topics {
                     balance.classes_of.entry((*topic).clone()).or_default().push(balance.classes.len());
@@ -48,7 +48,7 @@ impl Balance {
     }
 
     /// Returns the subscriber of `topic` with the fewest partitions.
-    fn least(&self, topic: &Arc<str>) -> Option<usize> {
+    fn least_loaded(&self, topic: &Arc<str>) -> Option<usize> {
         let classes = self.classes_of.get(topic)?;
         classes.iter().filter_map(|class| self.classes[*class].first()).min().map(|(_, rank)| *rank)
     }
@@ -72,71 +72,79 @@ impl Balance {
 /// Computes this generation's assignment. `order` ranks the members to break ties.
 pub(super) fn assign(members: &[Member], order: &[usize], counts: &PartitionCounts) -> Vec<Partitions> {
     let ranked: Vec<&Member> = order.iter().map(|index| &members[*index]).collect();
-    let there = |topic: &&Arc<str>| counts.contains_key(*topic);
-    let wanted: Vec<BTreeSet<&Arc<str>>> =
-        ranked.iter().map(|member| member.subscription.topics.iter().filter(there).collect()).collect();
-    let readers = balanced(&ranked, &wanted, counts);
-    let mut held_by: BTreeMap<&Place, Vec<usize>> = BTreeMap::new();
+    let exists = |topic: &&Arc<str>| counts.contains_key(*topic);
+    let subscriptions: Vec<BTreeSet<&Arc<str>>> =
+        ranked.iter().map(|member| member.subscription.topics.iter().filter(exists).collect()).collect();
+    let owners = balanced(&ranked, &subscriptions, counts);
+    let mut held_by: BTreeMap<&TopicPartition, Vec<usize>> = BTreeMap::new();
     for (rank, member) in ranked.iter().enumerate() {
-        member.subscription.owned.iter().for_each(|place| held_by.entry(place).or_default().push(rank));
+        member.subscription.owned.iter().for_each(|key| held_by.entry(key).or_default().push(rank));
     }
     let mut assigned = vec![Partitions::new(); members.len()];
-    for (place, rank) in readers {
-        if held_by.get(&place).is_none_or(|holders| holders.contains(&rank)) {
-            assigned[order[rank]].insert(place);
+    for (key, rank) in owners {
+        if held_by.get(&key).is_none_or(|holders| holders.contains(&rank)) {
+            assigned[order[rank]].insert(key);
         }
     }
     assigned
 }
 
 /// Computes the target owner of every partition.
-fn balanced(ranked: &[&Member], wanted: &[BTreeSet<&Arc<str>>], counts: &PartitionCounts) -> BTreeMap<Place, usize> {
-    let mut balance = Balance::new(wanted);
-    let mut readers = holders(ranked, wanted, counts);
-    readers.values().for_each(|rank| balance.add(*rank));
+fn balanced(
+    ranked: &[&Member],
+    subscriptions: &[BTreeSet<&Arc<str>>],
+    counts: &PartitionCounts,
+) -> BTreeMap<TopicPartition, usize> {
+    let mut balance = Balance::new(subscriptions);
+    let mut owners = holders(ranked, subscriptions, counts);
+    owners.values().for_each(|rank| balance.add(*rank));
     // Assign the most constrained topics first.
     let mut topics: Vec<(&Arc<str>, i32)> = counts.iter().map(|(topic, count)| (topic, *count)).collect();
-    let eligible = |topic: &Arc<str>| wanted.iter().filter(|topics| topics.contains(topic)).count();
+    let eligible = |topic: &Arc<str>| subscriptions.iter().filter(|topics| topics.contains(topic)).count();
     topics.sort_by_cached_key(|(topic, _)| eligible(topic));
     for (topic, count) in topics {
         for partition in 0..count {
-            let place = (topic.clone(), partition);
-            if !readers.contains_key(&place)
-                && let Some(rank) = balance.least(topic)
+            let key = (topic.clone(), partition);
+            if !owners.contains_key(&key)
+                && let Some(rank) = balance.least_loaded(topic)
             {
                 balance.add(rank);
-                readers.insert(place, rank);
+                owners.insert(key, rank);
             }
         }
     }
     // Terminates, since every move reduces the sum of squared loads.
     loop {
         let mut has_moved = false;
-        for ((topic, _), reader) in readers.iter_mut().rev() {
-            let least = balance.least(topic).expect("an owned partition has a subscriber");
-            if balance.loads[*reader] >= balance.loads[least] + 2 {
-                balance.remove(*reader);
-                balance.add(least);
-                (*reader, has_moved) = (least, true);
+        for ((topic, _), owner) in owners.iter_mut().rev() {
+            let least_loaded = balance.least_loaded(topic).expect("an owned partition has a subscriber");
+            if balance.loads[*owner] >= balance.loads[least_loaded] + 2 {
+                balance.remove(*owner);
+                balance.add(least_loaded);
+                (*owner, has_moved) = (least_loaded, true);
             }
         }
         if !has_moved {
-            return readers;
+            return owners;
         }
     }
 }
 
 /// Returns the valid current owners. Conflicting claims go to the highest generation; a tie leaves the partition
 /// unowned.
-fn holders(ranked: &[&Member], wanted: &[BTreeSet<&Arc<str>>], counts: &PartitionCounts) -> BTreeMap<Place, usize> {
-    let mut claims: BTreeMap<Place, (Option<i32>, Option<usize>)> = BTreeMap::new();
+fn holders(
+    ranked: &[&Member],
+    subscriptions: &[BTreeSet<&Arc<str>>],
+    counts: &PartitionCounts,
+) -> BTreeMap<TopicPartition, usize> {
+    let mut claims: BTreeMap<TopicPartition, (Option<i32>, Option<usize>)> = BTreeMap::new();
     for (rank, member) in ranked.iter().enumerate() {
         let generation = member.subscription.generation;
-        for place in &member.subscription.owned {
-            if !wanted[rank].contains(&place.0) || place.1 >= counts[&place.0] {
+        for key in &member.subscription.owned {
+            if !subscriptions[rank].contains(&key.0) || key.1 >= counts[&key.0] {
                 continue;
             }
-            let claim = claims.entry(place.clone()).or_insert((generation, Some(rank)));
+            let claim = claims.entry(key.clone()).or_insert((generation, Some(rank)));
             if generation > claim.0 {
                 *claim = (generation, Some(rank));
             } else if generation == claim.0 && claim.1 != Some(rank) {
@@ -144,5 +152,5 @@ fn holders(ranked: &[&Member], wanted: &[BTreeSet<&Arc<str>>], counts: &Partitio
             }
         }
     }
-    claims.into_iter().filter_map(|(place, (_, rank))| Some((place, rank?))).collect()
+    claims.into_iter().filter_map(|(key, (_, rank))| Some((key, rank?))).collect()
 }

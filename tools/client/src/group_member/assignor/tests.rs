@@ -14,7 +14,7 @@ fn counts(topics: &[(&str, i32)]) -> PartitionCounts {
 }
 
 /// Topics and partitions of each member, as text.
-fn shown(assigned: &[Partitions]) -> Vec<String> {
+fn render(assigned: &[Partitions]) -> Vec<String> {
     let one = |partitions: &Partitions| {
         let places: Vec<_> = partitions.iter().map(|(topic, partition)| format!("{topic}{partition}")).collect();
         places.join(" ")
@@ -39,16 +39,16 @@ fn check(members: &[Member], counts: &PartitionCounts, assigned: &[Partitions]) 
 /// Runs one rebalance and returns whether a partition was revoked.
 fn rebalance(members: &mut [Member], counts: &PartitionCounts, generation: i32) -> bool {
     let assigned = Assignor::CooperativeSticky.assign(members, counts);
-    let mut has_given_up = false;
+    let mut has_revoked = false;
     for (member, assigned) in members.iter_mut().zip(assigned) {
-        has_given_up |= !member.subscription.owned.is_subset(&assigned);
+        has_revoked |= !member.subscription.owned.is_subset(&assigned);
         (member.subscription.owned, member.subscription.generation) = (assigned, Some(generation));
     }
-    has_given_up
+    has_revoked
 }
 
 /// Rebalances until stable and returns the number of moved partitions.
-fn settle(members: &mut [Member], counts: &PartitionCounts, generation: &mut i32) -> usize {
+fn converge(members: &mut [Member], counts: &PartitionCounts, generation: &mut i32) -> usize {
     let before: Vec<Partitions> = members.iter().map(|member| member.subscription.owned.clone()).collect();
     for round in 0.. {
         assert!(round < 3, "the assignment does not converge");
@@ -68,7 +68,7 @@ fn range_assignment() {
     let topics = counts(&[("t", 7), ("u", 3)]);
     let assigned = Assignor::Range.assign(&members, &topics);
     check(&members, &topics, &assigned);
-    assert_eq!(shown(&assigned), ["t3 t4 u2", "t0 t1 t2 u0 u1", "t5 t6"]);
+    assert_eq!(render(&assigned), ["t3 t4 u2", "t0 t1 t2 u0 u1", "t5 t6"]);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn round_robin_assignment() {
     let topics = counts(&[("t", 3), ("u", 4)]);
     let assigned = Assignor::RoundRobin.assign(&members, &topics);
     check(&members, &topics, &assigned);
-    assert_eq!(shown(&assigned), ["t0 t2 u2", "u0 u3", "t1 u1"]);
+    assert_eq!(render(&assigned), ["t0 t2 u2", "u0 u3", "t1 u1"]);
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn static_members_sort_first() {
     let mut members = [member("a", &["t"]), member("z", &["t"]), member("y", &["t"])];
     members[1].instance_id = Some("one".to_owned());
     members[2].instance_id = Some("two".to_owned());
-    assert_eq!(shown(&Assignor::Range.assign(&members, &counts(&[("t", 3)]))), ["t2", "t0", "t1"]);
+    assert_eq!(render(&Assignor::Range.assign(&members, &counts(&[("t", 3)]))), ["t2", "t0", "t1"]);
 }
 
 #[test]
@@ -103,15 +103,15 @@ fn sticky_minimizes_movement() {
     let topics = counts(&[("t", 8), ("u", 4)]);
     let mut generation = 0;
     let mut members = vec![member("a", &["t", "u"]), member("b", &["t", "u"]), member("c", &["t", "u"])];
-    settle(&mut members, &topics, &mut generation);
+    converge(&mut members, &topics, &mut generation);
     assert!(members.iter().all(|member| member.subscription.owned.len() == 4));
     // A new member takes one partition from each of the others.
     members.push(member("d", &["t", "u"]));
-    assert_eq!(settle(&mut members, &topics, &mut generation), 3);
+    assert_eq!(converge(&mut members, &topics, &mut generation), 3);
     assert!(members.iter().all(|member| member.subscription.owned.len() == 3));
     // Removing a member moves only its own partitions.
     members.remove(1);
-    assert_eq!(settle(&mut members, &topics, &mut generation), 0);
+    assert_eq!(converge(&mut members, &topics, &mut generation), 0);
     assert!(members.iter().all(|member| member.subscription.owned.len() == 4));
 }
 
@@ -150,7 +150,7 @@ fn sticky_resolves_conflicting_claims() {
     let mut members = [claim("a", &[7], Some(1)), claim("b", &[0], Some(1))];
     members[1].subscription.topics.clear();
     let assigned = Assignor::CooperativeSticky.assign(&members, &topics);
-    assert_eq!(shown(&assigned), ["t1", ""]);
+    assert_eq!(render(&assigned), ["t1", ""]);
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn sticky_balances_random_subscriptions() {
             .collect();
         let mut generation = 0;
         for _ in 0..4 {
-            settle(&mut members, &topics, &mut generation);
+            converge(&mut members, &topics, &mut generation);
             for poor in &members {
                 for rich in &members {
                     let could_give =
@@ -177,7 +177,7 @@ fn sticky_balances_random_subscriptions() {
                     assert!(!could_give || more < less + 2, "{members:?}");
                 }
             }
-            assert_eq!(settle(&mut members, &topics, &mut generation), 0, "a balanced assignment is stable");
+            assert_eq!(converge(&mut members, &topics, &mut generation), 0, "a balanced assignment is stable");
             let one = random(members.len() as u64) as usize;
             match random(3) {
                 0 if members.len() > 1 => drop(members.remove(one)),
@@ -193,7 +193,7 @@ fn sticky_handles_large_groups() {
     let topics = counts(&[("t", 5000), ("u", 5000)]);
     let mut members: Vec<Member> = (0..1000).map(|id| member(&format!("{id:04}"), &["t", "u"])).collect();
     let mut generation = 0;
-    settle(&mut members, &topics, &mut generation);
+    converge(&mut members, &topics, &mut generation);
     members.truncate(900);
-    assert_eq!(settle(&mut members, &topics, &mut generation), 0);
+    assert_eq!(converge(&mut members, &topics, &mut generation), 0);
 }

@@ -14,9 +14,9 @@ use crate::io::LogLevel;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Effect<T> {
     /// Respond to a JoinGroup request.
-    Join { waiter: T, answer: JoinAnswer },
+    Join { waiter: T, response: JoinResponse },
     /// Respond to a SyncGroup request.
-    Sync { waiter: T, answer: SyncAnswer },
+    Sync { waiter: T, response: SyncResponse },
     /// Append the group's metadata, and call [`super::Group::persisted`] once it is durable or has failed.
     Persist { ticket: PersistTicket, stored: StoredGroup },
     /// Log a message.
@@ -29,7 +29,7 @@ pub(crate) struct PersistTicket(pub(crate) u64);
 
 /// Version-independent JoinGroup response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct JoinAnswer {
+pub(crate) struct JoinResponse {
     pub(crate) error: ErrorCode,
     /// -1 on error.
     pub(crate) generation: i32,
@@ -44,8 +44,8 @@ pub(crate) struct JoinAnswer {
     pub(crate) members: Vec<JoinedMember>,
 }
 
-impl JoinAnswer {
-    pub(super) fn refused(error: ErrorCode, member_id: &str) -> Self {
+impl JoinResponse {
+    pub(super) fn rejected(error: ErrorCode, member_id: &str) -> Self {
         Self {
             error,
             generation: -1,
@@ -70,7 +70,7 @@ pub(crate) struct JoinedMember {
 
 /// Version-independent SyncGroup response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SyncAnswer {
+pub(crate) struct SyncResponse {
     pub(crate) error: ErrorCode,
     pub(crate) protocol_type: Option<Arc<str>>,
     pub(crate) protocol_name: Option<Arc<str>>,
@@ -78,8 +78,8 @@ pub(crate) struct SyncAnswer {
     pub(crate) assignment: Bytes,
 }
 
-impl SyncAnswer {
-    pub(super) fn refused(error: ErrorCode) -> Self {
+impl SyncResponse {
+    pub(super) fn rejected(error: ErrorCode) -> Self {
         Self { error, protocol_type: None, protocol_name: None, assignment: Bytes::new() }
     }
 }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use corelog_wire::error_code::ErrorCode;
 
 use super::members::{Member, Profile, Protocol, timeout_from_millis};
-use super::requests::{GroupSettings, Joining, Short};
-use super::{Effect, Group, GroupState, JoinAnswer, JoinedMember, MemberId, SyncAnswer};
+use super::requests::{GroupSettings, JoinParams, Sanitized};
+use super::{Effect, Group, GroupState, JoinResponse, JoinedMember, MemberId, SyncResponse};
 use crate::limits;
 use crate::types::{Micros, Now};
 
@@ -26,9 +26,9 @@ pub(super) struct Replacement {
 }
 
 /// The action to take for a JoinGroup request.
-enum Verdict {
+enum Admission {
     /// Respond immediately.
-    Answer(JoinAnswer),
+    Respond(JoinResponse),
     Add(MemberId),
     /// Replace a static member's old id (first) with a new one (second).
     Replace(MemberId, MemberId),
@@ -43,17 +43,17 @@ impl<T> Group<T> {
         &mut self,
         now: Now,
         settings: &GroupSettings,
-        mut joining: Joining<'_>,
+        mut joining: JoinParams<'_>,
         waiter: T,
         out: &mut Vec<Effect<T>>,
     ) {
         let mut names = BTreeSet::new();
         joining.protocols.retain(|(name, _)| names.insert(*name));
         match self.admit(now, settings, &joining, out) {
-            Verdict::Answer(answer) => out.push(Effect::Join { waiter, answer }),
-            Verdict::Add(id) => self.add(now, settings, &id, &joining, waiter, out),
-            Verdict::Replace(old_id, new_id) => self.replace_static(now, &old_id, &new_id, &joining, waiter, out),
-            Verdict::Rejoin(id) => self.rejoin(now, &id, &joining, waiter, out),
+            Admission::Respond(response) => out.push(Effect::Join { waiter, response }),
+            Admission::Add(id) => self.add(now, settings, &id, &joining, waiter, out),
+            Admission::Replace(old_id, new_id) => self.replace_static(now, &old_id, &new_id, &joining, waiter, out),
+            Admission::Rejoin(id) => self.rejoin(now, &id, &joining, waiter, out),
         }
     }
 
@@ -61,29 +61,29 @@ impl<T> Group<T> {
         &mut self,
         now: Now,
         settings: &GroupSettings,
-        joining: &Joining<'_>,
+        joining: &JoinParams<'_>,
         out: &mut Vec<Effect<T>>,
-    ) -> Verdict {
-        let refused = |error| Verdict::Answer(JoinAnswer::refused(error, joining.member_id));
+    ) -> Admission {
+        let rejected = |error| Admission::Respond(JoinResponse::rejected(error, joining.member_id));
         if !(settings.min_session_timeout_ms..=settings.max_session_timeout_ms).contains(&joining.session_timeout_ms) {
-            return refused(ErrorCode::INVALID_SESSION_TIMEOUT);
+            return rejected(ErrorCode::INVALID_SESSION_TIMEOUT);
         }
         if self.state == GroupState::Dead {
-            return refused(ErrorCode::COORDINATOR_NOT_AVAILABLE);
+            return rejected(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
-        if !self.has_room_for(joining, settings.max_size) {
-            self.turn_away(now, joining.member_id, out);
-            return Verdict::Answer(JoinAnswer::refused(ErrorCode::GROUP_MAX_SIZE_REACHED, ""));
+        if !self.has_capacity_for(joining, settings.max_size) {
+            self.evict(now, joining.member_id, out);
+            return Admission::Respond(JoinResponse::rejected(ErrorCode::GROUP_MAX_SIZE_REACHED, ""));
         }
         if !self.supports(joining) {
-            return refused(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+            return rejected(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
         if joining.member_id.is_empty() { self.admit_new(now, joining) } else { self.admit_known(joining) }
     }
 
     /// Enforces `group.max.size`. During a rebalance only joined members count, so lowering the limit evicts the last
     /// to rejoin. Unlike in Kafka, a restarted static member can rejoin a full group.
-    fn has_room_for(&self, joining: &Joining<'_>, size_max: usize) -> bool {
+    fn has_capacity_for(&self, joining: &JoinParams<'_>, size_max: usize) -> bool {
         let member_id = match joining.instance_id.and_then(|instance_id| self.members.static_id(instance_id)) {
             Some(current) if joining.member_id.is_empty() => &**current,
             _ => joining.member_id,
@@ -99,14 +99,14 @@ impl<T> Group<T> {
         }
     }
 
-    fn turn_away(&mut self, now: Now, member_id: &str, out: &mut Vec<Effect<T>>) {
+    fn evict(&mut self, now: Now, member_id: &str, out: &mut Vec<Effect<T>>) {
         let was_pending = self.members.remove_pending(member_id);
         if self.remove_member(member_id, out) || was_pending {
             self.maybe_complete_join(now, out);
         }
     }
 
-    fn supports(&self, joining: &Joining<'_>) -> bool {
+    fn supports(&self, joining: &JoinParams<'_>) -> bool {
         let mut names = joining.protocols.iter().map(|(name, _)| *name);
         match self.state {
             GroupState::Empty => !joining.protocol_type.is_empty() && names.next().is_some(),
@@ -114,40 +114,40 @@ impl<T> Group<T> {
         }
     }
 
-    fn admit_new(&mut self, now: Now, joining: &Joining<'_>) -> Verdict {
-        let new_id = joining.new_member_id.after(joining.instance_id.unwrap_or(joining.client_id));
+    fn admit_new(&mut self, now: Now, joining: &JoinParams<'_>) -> Admission {
+        let new_id = joining.new_member_id.with_prefix(joining.instance_id.unwrap_or(joining.client_id));
         match joining.instance_id.map(|instance_id| self.members.static_id(instance_id)) {
-            Some(Some(old_id)) => Verdict::Replace(MemberId::clone(old_id), new_id),
+            Some(Some(old_id)) => Admission::Replace(MemberId::clone(old_id), new_id),
             None if joining.requires_known_member_id => {
                 let until = now.monotonic.saturating_add(timeout_from_millis(joining.session_timeout_ms));
                 self.members.add_pending(&new_id, until, limits::GROUP_PENDING_MEMBERS_MAX);
-                Verdict::Answer(JoinAnswer::refused(ErrorCode::MEMBER_ID_REQUIRED, &new_id))
+                Admission::Respond(JoinResponse::rejected(ErrorCode::MEMBER_ID_REQUIRED, &new_id))
             }
-            _ => Verdict::Add(new_id),
+            _ => Admission::Add(new_id),
         }
     }
 
-    fn admit_known(&self, joining: &Joining<'_>) -> Verdict {
+    fn admit_known(&self, joining: &JoinParams<'_>) -> Admission {
         // Only dynamic members can be pending.
         if joining.instance_id.is_none()
             && let Some(id) = self.members.pending_id(joining.member_id)
         {
-            return Verdict::Add(id);
+            return Admission::Add(id);
         }
         if let Err(error) = self.members.validate(joining.member_id, joining.instance_id, true) {
-            return Verdict::Answer(JoinAnswer::refused(error, joining.member_id));
+            return Admission::Respond(JoinResponse::rejected(error, joining.member_id));
         }
         let id = self.members.id(joining.member_id).expect("just validated");
-        let says_the_same = || {
+        let is_unchanged = || {
             let member = self.members.get(&id).expect("just validated");
             member.profile.matches(&joining.protocols)
         };
         match self.state {
             // The member may have missed the response; resend it.
-            GroupState::CompletingRebalance if says_the_same() => Verdict::Answer(self.joined(&id)),
+            GroupState::CompletingRebalance if is_unchanged() => Admission::Respond(self.join_result(&id)),
             // A rejoining leader always triggers a rebalance, as topic metadata may have changed.
-            GroupState::Stable if !self.is_leader(&id) && says_the_same() => Verdict::Answer(self.joined(&id)),
-            _ => Verdict::Rejoin(id),
+            GroupState::Stable if !self.is_leader(&id) && is_unchanged() => Admission::Respond(self.join_result(&id)),
+            _ => Admission::Rejoin(id),
         }
     }
 
@@ -156,7 +156,7 @@ impl<T> Group<T> {
         now: Now,
         settings: &GroupSettings,
         id: &MemberId,
-        joining: &Joining<'_>,
+        joining: &JoinParams<'_>,
         waiter: T,
         out: &mut Vec<Effect<T>>,
     ) {
@@ -167,7 +167,7 @@ impl<T> Group<T> {
         member.is_new = true;
         self.members.insert(id, member);
         self.members.wait_to_join(id, waiter);
-        self.members.end_session_at(now.monotonic.saturating_add(NEW_MEMBER_JOIN_TIMEOUT), id);
+        self.members.set_session_deadline(now.monotonic.saturating_add(NEW_MEMBER_JOIN_TIMEOUT), id);
         self.leader.get_or_insert_with(|| MemberId::clone(id));
         if self.state == GroupState::Empty {
             self.begin_first_rebalance(now, settings.initial_rebalance_delay_ms, out);
@@ -177,24 +177,32 @@ impl<T> Group<T> {
             initial.has_grown = true;
         }
         let reason = joining.reason.unwrap_or("not given");
-        self.rebalance_or_complete(now, format_args!("member {} joins, reason: {}", Short(id), Short(reason)), out);
+        self.rebalance_or_complete(
+            now,
+            format_args!("member {} joins, reason: {}", Sanitized(id), Sanitized(reason)),
+            out,
+        );
     }
 
-    fn rejoin(&mut self, now: Now, id: &MemberId, joining: &Joining<'_>, waiter: T, out: &mut Vec<Effect<T>>) {
+    fn rejoin(&mut self, now: Now, id: &MemberId, joining: &JoinParams<'_>, waiter: T, out: &mut Vec<Effect<T>>) {
         let member = self.members.get(id).expect("only members rejoin");
         let client = (&member.profile.client_id, &member.profile.client_host);
         let profile = Profile { client_id: client.0.clone(), client_host: client.1.clone(), ..profile_of(joining) };
         self.members.update(id, profile);
         self.wait_to_join(id, waiter, out);
         let reason = joining.reason.unwrap_or("not given");
-        self.rebalance_or_complete(now, format_args!("member {} rejoins, reason: {}", Short(id), Short(reason)), out);
+        self.rebalance_or_complete(
+            now,
+            format_args!("member {} rejoins, reason: {}", Sanitized(id), Sanitized(reason)),
+            out,
+        );
     }
 
     fn wait_to_join(&mut self, id: &MemberId, waiter: T, out: &mut Vec<Effect<T>>) {
         if let Some(waiter) = self.members.wait_to_join(id, waiter) {
             // A retry, probably on a new connection. Kafka never responds to the first request; we fail it with a
             // retriable error.
-            out.push(Effect::Join { waiter, answer: JoinAnswer::refused(ErrorCode::REBALANCE_IN_PROGRESS, id) });
+            out.push(Effect::Join { waiter, response: JoinResponse::rejected(ErrorCode::REBALANCE_IN_PROGRESS, id) });
         }
     }
 
@@ -204,7 +212,7 @@ impl<T> Group<T> {
         now: Now,
         old_id: &MemberId,
         new_id: &MemberId,
-        joining: &Joining<'_>,
+        joining: &JoinParams<'_>,
         waiter: T,
         out: &mut Vec<Effect<T>>,
     ) {
@@ -226,7 +234,7 @@ impl<T> Group<T> {
             }
             // Also in CompletingRebalance: the leader may be computing an assignment for the old id.
             _ => {
-                let reason = format_args!("static member {} rejoined", Short(new_id));
+                let reason = format_args!("static member {} rejoined", Sanitized(new_id));
                 self.rebalance_or_complete(now, reason, out);
             }
         }
@@ -236,8 +244,8 @@ impl<T> Group<T> {
     fn rename(&mut self, old_id: &MemberId, new_id: &MemberId, out: &mut Vec<Effect<T>>) -> Profile {
         let (old, joining, syncing) = self.members.remove(old_id).expect("only members are renamed");
         let error = ErrorCode::FENCED_INSTANCE_ID;
-        out.extend(joining.map(|waiter| Effect::Join { waiter, answer: JoinAnswer::refused(error, old_id) }));
-        out.extend(syncing.map(|waiter| Effect::Sync { waiter, answer: SyncAnswer::refused(error) }));
+        out.extend(joining.map(|waiter| Effect::Join { waiter, response: JoinResponse::rejected(error, old_id) }));
+        out.extend(syncing.map(|waiter| Effect::Sync { waiter, response: SyncResponse::rejected(error) }));
         let member = Member::new(old.instance_id, old.profile.clone(), old.assignment);
         self.members.insert(new_id, member);
         if self.is_leader(old_id) {
@@ -249,19 +257,19 @@ impl<T> Group<T> {
     /// Returns whether the selected protocol is unaffected by a member's new profile.
     fn keeps_protocol(&self, old_profile: &Profile, id: &str) -> bool {
         let profile = &self.members.get(id).expect("just renamed").profile;
-        profile.votes_as(old_profile) || self.members.select_protocol() == self.protocol_name
+        profile.has_same_preferences(old_profile) || self.members.select_protocol() == self.protocol_name
     }
 
     /// Persists all queued replacements in one record, unless such a write is already in flight.
     pub(super) fn persist_replacements(&mut self, out: &mut Vec<Effect<T>>) {
-        if self.replacing.is_none() && !self.next_replacements.is_empty() {
+        if self.replacement_ticket.is_none() && !self.next_replacements.is_empty() {
             self.replacements = core::mem::take(&mut self.next_replacements);
-            self.replacing = Some(self.persist(out));
+            self.replacement_ticket = Some(self.persist(out));
         }
     }
 
     /// Responds to the replaced members, which keep their assignments without a rebalance.
-    pub(super) fn replacements_stored(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
+    pub(super) fn complete_replacements(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
         for replacement in core::mem::take(&mut self.replacements) {
             let id = &replacement.new_id;
             // It may have been replaced again.
@@ -269,27 +277,27 @@ impl<T> Group<T> {
                 continue;
             };
             self.members.renew_session(now.monotonic, id);
-            let mut answer = self.joined(id);
+            let mut response = self.join_result(id);
             if self.is_leader(id) {
                 if replacement.supports_skip_assignment {
-                    answer.skip_assignment = true;
+                    response.skip_assignment = true;
                 } else {
                     // Hide the leadership, or the client would compute a new assignment.
-                    answer.leader = replacement.old_id;
-                    answer.members = Vec::new();
+                    response.leader = replacement.old_id;
+                    response.members = Vec::new();
                 }
             }
-            out.push(Effect::Join { waiter, answer });
+            out.push(Effect::Join { waiter, response });
         }
     }
 
     /// Restores the old ids after a failed write.
-    pub(super) fn replacements_refused(&mut self, now: Now, error: ErrorCode, out: &mut Vec<Effect<T>>) {
+    pub(super) fn revert_replacements(&mut self, now: Now, error: ErrorCode, out: &mut Vec<Effect<T>>) {
         for replacement in core::mem::take(&mut self.replacements) {
             let Some(waiter) = self.members.take_joining(&replacement.new_id) else {
                 continue;
             };
-            out.push(Effect::Join { waiter, answer: JoinAnswer::refused(error, "") });
+            out.push(Effect::Join { waiter, response: JoinResponse::rejected(error, "") });
             self.rename(&replacement.new_id, &replacement.old_id, out);
             self.members.update(&replacement.old_id, replacement.old_profile);
             self.members.renew_session(now.monotonic, &replacement.old_id);
@@ -297,8 +305,8 @@ impl<T> Group<T> {
     }
 
     /// Builds a successful JoinGroup response for the current generation.
-    pub(super) fn joined(&self, id: &MemberId) -> JoinAnswer {
-        JoinAnswer {
+    pub(super) fn join_result(&self, id: &MemberId) -> JoinResponse {
+        JoinResponse {
             error: ErrorCode::NONE,
             generation: self.generation,
             protocol_type: self.protocol_type.clone(),
@@ -312,16 +320,16 @@ impl<T> Group<T> {
 
     fn joined_members(&self) -> Vec<JoinedMember> {
         let protocol = self.protocol_name().expect("a generation with members has an assignor");
-        let joined = |(id, member): (&MemberId, &Member<T>)| JoinedMember {
+        let join_result = |(id, member): (&MemberId, &Member<T>)| JoinedMember {
             member_id: MemberId::clone(id),
             instance_id: member.instance_id.clone(),
             metadata: member.metadata(protocol),
         };
-        self.members.iter().map(joined).collect()
+        self.members.iter().map(join_result).collect()
     }
 }
 
-fn profile_of(joining: &Joining<'_>) -> Profile {
+fn profile_of(joining: &JoinParams<'_>) -> Profile {
     let protocol = |(name, metadata): &(&str, &[u8])| Protocol {
         name: (*name).into(),
         metadata: Bytes::copy_from_slice(metadata),

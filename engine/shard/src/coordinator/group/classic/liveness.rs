@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 use corelog_wire::error_code::ErrorCode;
 
 use super::members::Expired;
-use super::requests::{Leaving, Short};
-use super::{Effect, Group, GroupState, JoinAnswer, SyncAnswer};
+use super::requests::{LeavingMember, Sanitized};
+use super::{Effect, Group, GroupState, JoinResponse, SyncResponse};
 use crate::io::LogLevel;
 use crate::types::{Instant, Now};
 
@@ -71,7 +71,7 @@ impl<T> Group<T> {
     pub(crate) fn leave(
         &mut self,
         now: Now,
-        members: &[Leaving<'_>],
+        members: &[LeavingMember<'_>],
         out: &mut Vec<Effect<T>>,
     ) -> Result<Vec<ErrorCode>, ErrorCode> {
         if self.state == GroupState::Dead {
@@ -85,13 +85,13 @@ impl<T> Group<T> {
         } else if let Some((first, _)) = members.iter().zip(&codes).find(|(_, code)| code.is_none()) {
             let name: String = first.instance_id.unwrap_or(first.member_id).into();
             let reason = first.reason.unwrap_or("not given");
-            let what = format_args!("member {} left, reason: {}", Short(&name), Short(reason));
-            self.rebalance_or_complete(now, what, out);
+            let message = format_args!("member {} left, reason: {}", Sanitized(&name), Sanitized(reason));
+            self.rebalance_or_complete(now, message, out);
         }
         Ok(codes)
     }
 
-    fn leave_one(&mut self, leaving: &Leaving<'_>, out: &mut Vec<Effect<T>>) -> ErrorCode {
+    fn leave_one(&mut self, leaving: &LeavingMember<'_>, out: &mut Vec<Effect<T>>) -> ErrorCode {
         if self.members.remove_pending(leaving.member_id) {
             return ErrorCode::NONE;
         }
@@ -114,8 +114,8 @@ impl<T> Group<T> {
             return false;
         };
         let error = ErrorCode::UNKNOWN_MEMBER_ID;
-        out.extend(joining.map(|waiter| Effect::Join { waiter, answer: JoinAnswer::refused(error, "") }));
-        out.extend(syncing.map(|waiter| Effect::Sync { waiter, answer: SyncAnswer::refused(error) }));
+        out.extend(joining.map(|waiter| Effect::Join { waiter, response: JoinResponse::rejected(error, "") }));
+        out.extend(syncing.map(|waiter| Effect::Sync { waiter, response: SyncResponse::rejected(error) }));
         if self.is_leader(id) {
             self.leader = self.members.first_id();
         }
@@ -124,13 +124,13 @@ impl<T> Group<T> {
 
     /// Fires all due timers. Call when [`Self::next_deadline`] has passed.
     pub(crate) fn expire(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
-        let is_over = |deadline: Option<Instant>| deadline.is_some_and(|deadline| deadline <= now.monotonic);
+        let is_due = |deadline: Option<Instant>| deadline.is_some_and(|deadline| deadline <= now.monotonic);
         loop {
             if let Some(expired) = self.members.next_expired(now.monotonic) {
-                self.give_up(now, &expired, out);
-            } else if is_over(self.join_phase.as_ref().map(|phase| phase.deadline)) {
+                self.handle_expired(now, &expired, out);
+            } else if is_due(self.join_phase.as_ref().map(|phase| phase.deadline)) {
                 self.join_timed_out(now, out);
-            } else if is_over(self.sync_deadline) {
+            } else if is_due(self.sync_deadline) {
                 self.sync_timed_out(now, out);
             } else {
                 break;
@@ -138,14 +138,14 @@ impl<T> Group<T> {
         }
     }
 
-    fn give_up(&mut self, now: Now, expired: &Expired, out: &mut Vec<Effect<T>>) {
+    fn handle_expired(&mut self, now: Now, expired: &Expired, out: &mut Vec<Effect<T>>) {
         match expired {
             // A pending member can only have been delaying the join phase.
             Expired::Pending(_) => self.maybe_complete_join(now, out),
             Expired::Member(id) => {
-                self.log(LogLevel::Info, format_args!("is removing member {}: session timed out", Short(id)), out);
+                self.log(LogLevel::Info, format_args!("is removing member {}: session timed out", Sanitized(id)), out);
                 self.remove_member(id, out);
-                self.rebalance_or_complete(now, format_args!("member {} timed out", Short(id)), out);
+                self.rebalance_or_complete(now, format_args!("member {} timed out", Sanitized(id)), out);
             }
         }
     }

@@ -38,10 +38,10 @@ pub(super) struct Member<T> {
     /// Whether the member awaits its first generation, and so cannot heartbeat.
     pub(super) is_new: bool,
     /// Whether the member was loaded from the log and has sent no request since.
-    pub(super) is_unheard: bool,
+    pub(super) is_unconfirmed: bool,
     joining: Option<T>,
     syncing: Option<T>,
-    owes_sync: bool,
+    sync_pending: bool,
     /// `None` if the session lapsed while a request was waiting. The response restarts it.
     session_deadline: Option<Instant>,
     timer: Option<Instant>,
@@ -83,9 +83,9 @@ pub(super) struct Members<T> {
     /// Deadline of each pending member.
     pending: BTreeMap<MemberId, Instant>,
     pending_timers: BTreeSet<(Instant, MemberId)>,
-    supporters: BTreeMap<Arc<str>, usize>,
+    protocol_counts: BTreeMap<Arc<str>, usize>,
     joining: usize,
-    owing_sync: usize,
+    pending_syncs: usize,
     timers: BTreeSet<(Instant, MemberId)>,
     memory: usize,
     /// Number of members iterated over, for complexity tests.
@@ -101,10 +101,10 @@ impl<T> Member<T> {
             assignment,
             next_assignment: None,
             is_new: false,
-            is_unheard: false,
+            is_unconfirmed: false,
             joining: None,
             syncing: None,
-            owes_sync: false,
+            sync_pending: false,
             session_deadline: None,
             timer: None,
         }
@@ -145,7 +145,7 @@ impl Profile {
     }
 
     /// Compares protocol names and their order.
-    pub(super) fn votes_as(&self, other: &Self) -> bool {
+    pub(super) fn has_same_preferences(&self, other: &Self) -> bool {
         self.protocols.len() == other.protocols.len()
             && self.protocols.iter().zip(&other.protocols).all(|(mine, other)| mine.name == other.name)
     }
@@ -158,9 +158,9 @@ impl<T> Members<T> {
             static_ids: BTreeMap::new(),
             pending: BTreeMap::new(),
             pending_timers: BTreeSet::new(),
-            supporters: BTreeMap::new(),
+            protocol_counts: BTreeMap::new(),
             joining: 0,
-            owing_sync: 0,
+            pending_syncs: 0,
             timers: BTreeSet::new(),
             memory: 0,
             #[cfg(test)]
@@ -229,13 +229,14 @@ impl<T> Members<T> {
         &self,
         id: &str,
         instance_id: Option<&str>,
-        of_later_generation: bool,
+        is_later_generation: bool,
     ) -> Result<(), ErrorCode> {
         if let Some(instance_id) = instance_id {
             let current = self.static_ids.get(instance_id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
             if **current != *id {
-                let is_unheard = of_later_generation && self.by_id.get(current).is_some_and(|member| member.is_unheard);
-                return Err(if is_unheard { ErrorCode::UNKNOWN_MEMBER_ID } else { ErrorCode::FENCED_INSTANCE_ID });
+                let is_unconfirmed =
+                    is_later_generation && self.by_id.get(current).is_some_and(|member| member.is_unconfirmed);
+                return Err(if is_unconfirmed { ErrorCode::UNKNOWN_MEMBER_ID } else { ErrorCode::FENCED_INSTANCE_ID });
             }
         }
         if self.by_id.contains_key(id) { Ok(()) } else { Err(ErrorCode::UNKNOWN_MEMBER_ID) }
@@ -249,7 +250,7 @@ impl<T> Members<T> {
             let before = self.static_ids.insert(Arc::clone(instance_id), MemberId::clone(id));
             assert!(before.is_none(), "duplicate instance id");
         }
-        Self::support(&mut self.supporters, &member.profile);
+        Self::count_protocols(&mut self.protocol_counts, &member.profile);
         self.memory += MEMBER_BYTES + id.len() + member.profile.memory();
         let before = self.by_id.insert(MemberId::clone(id), member);
         assert!(before.is_none(), "duplicate member id");
@@ -259,7 +260,7 @@ impl<T> Members<T> {
     pub(super) fn remove(&mut self, id: &str) -> Option<(Member<T>, Option<T>, Option<T>)> {
         let joining = self.take_joining(id);
         let syncing = self.take_syncing(id);
-        self.set_owes_sync(id, false);
+        self.set_sync_pending(id, false);
         let (id, member) = self.by_id.remove_entry(id)?;
         if let Some(instance_id) = &member.instance_id {
             self.static_ids.remove(instance_id);
@@ -268,27 +269,27 @@ impl<T> Members<T> {
         if let Some(timer) = member.timer {
             self.timers.remove(&(timer, id));
         }
-        Self::withdraw(&mut self.supporters, &member.profile);
+        Self::uncount_protocols(&mut self.protocol_counts, &member.profile);
         Some((Member { timer: None, session_deadline: None, ..member }, joining, syncing))
     }
 
     /// Replaces a member's profile.
     pub(super) fn update(&mut self, id: &str, profile: Profile) {
         let member = self.by_id.get_mut(id).expect("only members are updated");
-        Self::withdraw(&mut self.supporters, &member.profile);
-        Self::support(&mut self.supporters, &profile);
+        Self::uncount_protocols(&mut self.protocol_counts, &member.profile);
+        Self::count_protocols(&mut self.protocol_counts, &profile);
         self.memory = self.memory + profile.memory() - member.profile.memory();
         member.profile = profile;
     }
 
     /// Returns whether one of `names` is supported by all members.
     pub(super) fn all_support_one_of<'a>(&self, mut names: impl Iterator<Item = &'a str>) -> bool {
-        names.any(|name| self.supporters.get(name).copied().unwrap_or(0) == self.by_id.len())
+        names.any(|name| self.protocol_counts.get(name).copied().unwrap_or(0) == self.by_id.len())
     }
 
     /// Selects the common protocol that most members prefer. Ties are broken by name.
     pub(super) fn select_protocol(&self) -> Option<Arc<str>> {
-        let candidate = |name: &Arc<str>| self.supporters.get(name) == Some(&self.by_id.len());
+        let candidate = |name: &Arc<str>| self.protocol_counts.get(name) == Some(&self.by_id.len());
         let mut votes: BTreeMap<&Arc<str>, usize> = BTreeMap::new();
         for (_, member) in self.iter() {
             let vote = member.profile.protocols.iter().map(|protocol| &protocol.name).find(|name| candidate(name));
@@ -319,11 +320,11 @@ impl<T> Members<T> {
     }
 
     /// Returns the matching members that have not joined.
-    pub(super) fn not_joining(&self, is_meant: impl Fn(&Member<T>) -> bool) -> Vec<MemberId> {
+    pub(super) fn not_joining(&self, filter: impl Fn(&Member<T>) -> bool) -> Vec<MemberId> {
         if self.joining == self.by_id.len() {
             return Vec::new();
         }
-        let found = self.iter().filter(|(_, member)| !member.is_joining() && is_meant(member));
+        let found = self.iter().filter(|(_, member)| !member.is_joining() && filter(member));
         found.map(|(id, _)| MemberId::clone(id)).collect()
     }
 
@@ -334,7 +335,7 @@ impl<T> Members<T> {
     /// Stores a waiting JoinGroup request and returns the one it replaces.
     pub(super) fn wait_to_join(&mut self, id: &str, waiter: T) -> Option<T> {
         let member = self.by_id.get_mut(id).expect("only members wait");
-        member.is_unheard = false;
+        member.is_unconfirmed = false;
         let before = member.joining.replace(waiter);
         self.joining += usize::from(before.is_none());
         before
@@ -369,28 +370,28 @@ impl<T> Members<T> {
     }
 
     /// Sets whether a member still has to send SyncGroup in this generation.
-    pub(super) fn set_owes_sync(&mut self, id: &str, owes: bool) {
+    pub(super) fn set_sync_pending(&mut self, id: &str, is_pending: bool) {
         if let Some(member) = self.by_id.get_mut(id) {
-            self.owing_sync -= usize::from(member.owes_sync);
-            self.owing_sync += usize::from(owes);
-            member.owes_sync = owes;
+            self.pending_syncs -= usize::from(member.sync_pending);
+            self.pending_syncs += usize::from(is_pending);
+            member.sync_pending = is_pending;
         }
     }
 
     pub(super) fn have_all_synced(&self) -> bool {
-        self.owing_sync == 0
+        self.pending_syncs == 0
     }
 
     /// Returns the members that have not sent SyncGroup and clears their flags.
-    pub(super) fn take_owing_sync(&mut self) -> Vec<MemberId> {
-        if self.owing_sync == 0 {
+    pub(super) fn take_pending_syncs(&mut self) -> Vec<MemberId> {
+        if self.pending_syncs == 0 {
             return Vec::new();
         }
-        self.owing_sync = 0;
-        let owing = |(id, member): (&MemberId, &mut Member<T>)| {
-            core::mem::take(&mut member.owes_sync).then(|| MemberId::clone(id))
+        self.pending_syncs = 0;
+        let take_if_pending = |(id, member): (&MemberId, &mut Member<T>)| {
+            core::mem::take(&mut member.sync_pending).then(|| MemberId::clone(id))
         };
-        self.iter_mut().filter_map(owing).collect()
+        self.iter_mut().filter_map(take_if_pending).collect()
     }
 
     /// Adds a pending member. At `len_max`, evicts the one with the earliest deadline.
@@ -426,17 +427,17 @@ impl<T> Members<T> {
     /// Restarts the session timeout and confirms that the member is alive.
     pub(super) fn renew_session(&mut self, now: Instant, id: &str) {
         self.begin_session(now, id);
-        self.by_id.get_mut(id).expect("just found").is_unheard = false;
+        self.by_id.get_mut(id).expect("just found").is_unconfirmed = false;
     }
 
     /// Restarts the session timeout without confirming the member.
     pub(super) fn begin_session(&mut self, now: Instant, id: &str) {
         let member = self.by_id.get(id).expect("only members have sessions");
         let deadline = now.saturating_add(timeout_from_millis(member.profile.session_timeout_ms));
-        self.end_session_at(deadline, id);
+        self.set_session_deadline(deadline, id);
     }
 
-    pub(super) fn end_session_at(&mut self, deadline: Instant, id: &str) {
+    pub(super) fn set_session_deadline(&mut self, deadline: Instant, id: &str) {
         let (id, _) = self.by_id.get_key_value(id).expect("only members have sessions");
         let id = MemberId::clone(id);
         let member = self.by_id.get_mut(&id).expect("just found");
@@ -488,18 +489,18 @@ impl<T> Members<T> {
         self.visits.set(self.visits.get() + self.by_id.len());
     }
 
-    fn support(supporters: &mut BTreeMap<Arc<str>, usize>, profile: &Profile) {
+    fn count_protocols(protocol_counts: &mut BTreeMap<Arc<str>, usize>, profile: &Profile) {
         for protocol in &profile.protocols {
-            *supporters.entry(Arc::clone(&protocol.name)).or_default() += 1;
+            *protocol_counts.entry(Arc::clone(&protocol.name)).or_default() += 1;
         }
     }
 
-    fn withdraw(supporters: &mut BTreeMap<Arc<str>, usize>, profile: &Profile) {
+    fn uncount_protocols(protocol_counts: &mut BTreeMap<Arc<str>, usize>, profile: &Profile) {
         for protocol in &profile.protocols {
-            let count = supporters.get_mut(&protocol.name).expect("each member's protocols are counted");
+            let count = protocol_counts.get_mut(&protocol.name).expect("each member's protocols are counted");
             *count -= 1;
             if *count == 0 {
-                supporters.remove(&protocol.name);
+                protocol_counts.remove(&protocol.name);
             }
         }
     }
@@ -519,15 +520,15 @@ impl<T> Members<T> {
 
     /// Asserts the invariants and returns the number of waiting requests.
     pub(super) fn check(&self) -> usize {
-        let mut supporters: BTreeMap<Arc<str>, usize> = BTreeMap::new();
-        let (mut joining, mut syncing, mut owing_sync, mut timers) = (0, 0, 0, 0);
+        let mut protocol_counts: BTreeMap<Arc<str>, usize> = BTreeMap::new();
+        let (mut joining, mut syncing, mut pending_syncs, mut timers) = (0, 0, 0, 0);
         let mut memory = self.pending.keys().map(|id| PENDING_BYTES + id.len()).sum::<usize>();
         for (id, member) in &self.by_id {
             memory += MEMBER_BYTES + id.len() + member.profile.memory();
-            Self::support(&mut supporters, &member.profile);
+            Self::count_protocols(&mut protocol_counts, &member.profile);
             joining += usize::from(member.joining.is_some());
             syncing += usize::from(member.syncing.is_some());
-            owing_sync += usize::from(member.owes_sync);
+            pending_syncs += usize::from(member.sync_pending);
             assert!(member.session_deadline.is_some() || member.joining.is_some() || member.syncing.is_some());
             assert!(
                 member.session_deadline.is_none() || member.timer.is_some_and(|at| Some(at) <= member.session_deadline)
@@ -540,12 +541,12 @@ impl<T> Members<T> {
                 assert_eq!(self.static_ids.get(instance_id), Some(id));
             }
         }
-        assert_eq!((self.joining, self.owing_sync, self.timers.len()), (joining, owing_sync, timers));
-        assert_eq!((&self.supporters, self.memory), (&supporters, memory));
+        assert_eq!((self.joining, self.pending_syncs, self.timers.len()), (joining, pending_syncs, timers));
+        assert_eq!((&self.protocol_counts, self.memory), (&protocol_counts, memory));
         assert_eq!(self.static_ids.len(), self.by_id.values().filter(|member| member.instance_id.is_some()).count());
         assert_eq!(self.pending.len(), self.pending_timers.len());
         assert!(self.pending.keys().all(|id| !self.by_id.contains_key(id)));
-        assert!(self.by_id.is_empty() || self.supporters.values().any(|count| *count == self.by_id.len()));
+        assert!(self.by_id.is_empty() || self.protocol_counts.values().any(|count| *count == self.by_id.len()));
         joining + syncing
     }
 }

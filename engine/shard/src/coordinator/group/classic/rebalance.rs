@@ -9,8 +9,8 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::effects::PersistTicket;
 use super::members::{Member, timeout_from_millis};
-use super::requests::Short;
-use super::{Effect, Group, GroupState, MemberId, StoredGroup, StoredMember, SyncAnswer};
+use super::requests::Sanitized;
+use super::{Effect, Group, GroupState, MemberId, StoredGroup, StoredMember, SyncResponse};
 use crate::io::LogLevel;
 use crate::types::{Instant, Micros, Now};
 
@@ -24,7 +24,7 @@ pub(super) struct JoinPhase {
     /// Set if the group was Empty. The phase then continues even after all known members have joined.
     pub(super) initial: Option<InitialDelay>,
     /// Whether the phase has already timed out with no member joined.
-    is_prolonged: bool,
+    is_extended: bool,
 }
 
 /// Initial rebalance delay of a new group (KIP-134).
@@ -40,7 +40,7 @@ impl<T> Group<T> {
     /// Starts the initial rebalance delay when an Empty group gets a member.
     pub(super) fn begin_first_rebalance(&mut self, now: Now, delay_ms: i32, out: &mut Vec<Effect<T>>) {
         let delay = timeout_from_millis(delay_ms);
-        self.enter(now, GroupState::PreparingRebalance);
+        self.transition_to(now, GroupState::PreparingRebalance);
         self.join_phase = Some(JoinPhase {
             deadline: now.monotonic.saturating_add(delay),
             initial: Some(InitialDelay {
@@ -48,7 +48,7 @@ impl<T> Group<T> {
                 remaining: self.members.rebalance_timeout().saturating_sub(delay),
                 has_grown: false,
             }),
-            is_prolonged: false,
+            is_extended: false,
         });
         self.log(LogLevel::Info, format_args!("is delaying its initial rebalance by {delay_ms} ms"), out);
     }
@@ -65,15 +65,15 @@ impl<T> Group<T> {
     /// Enters PreparingRebalance, requiring all members to rejoin.
     pub(super) fn prepare_rebalance(&mut self, now: Now, reason: fmt::Arguments<'_>, out: &mut Vec<Effect<T>>) {
         if self.state == GroupState::CompletingRebalance {
-            self.take_back_assignment(now, ErrorCode::REBALANCE_IN_PROGRESS, out);
+            self.discard_assignment(now, ErrorCode::REBALANCE_IN_PROGRESS, out);
         }
-        self.members.take_owing_sync();
+        self.members.take_pending_syncs();
         self.sync_deadline = None;
-        self.forget_persists();
-        self.enter(now, GroupState::PreparingRebalance);
+        self.clear_pending_writes();
+        self.transition_to(now, GroupState::PreparingRebalance);
         self.log(LogLevel::Info, format_args!("is rebalancing after generation {}: {reason}", self.generation), out);
         let deadline = now.monotonic.saturating_add(self.members.rebalance_timeout());
-        self.join_phase = Some(JoinPhase { deadline, initial: None, is_prolonged: false });
+        self.join_phase = Some(JoinPhase { deadline, initial: None, is_extended: false });
         self.maybe_complete_join(now, out);
     }
 
@@ -108,8 +108,8 @@ impl<T> Group<T> {
             // zero rebalance timeout.
             let wait = self.members.rebalance_timeout().max(JOIN_EXTENSION_MIN);
             let deadline = now.monotonic.saturating_add(wait);
-            let before = self.join_phase.replace(JoinPhase { deadline, initial: None, is_prolonged: true });
-            if !before.is_some_and(|phase| phase.is_prolonged) {
+            let before = self.join_phase.replace(JoinPhase { deadline, initial: None, is_extended: true });
+            if !before.is_some_and(|phase| phase.is_extended) {
                 self.log(LogLevel::Warn, format_args!("cannot rebalance: no member has joined"), out);
             }
             return;
@@ -120,7 +120,7 @@ impl<T> Group<T> {
         self.subscribed_topics = self.read_subscriptions();
         if self.members.is_empty() {
             self.assigned_bytes = 0;
-            self.enter(now, GroupState::Empty);
+            self.transition_to(now, GroupState::Empty);
             self.log(LogLevel::Info, format_args!("is empty in generation {}", self.generation), out);
             self.persist(out);
         } else {
@@ -138,7 +138,7 @@ impl<T> Group<T> {
             let more = rest.len();
             self.log(
                 LogLevel::Info,
-                format_args!("removed {} and {more} more members that did not rejoin", Short(first)),
+                format_args!("removed {} and {more} more members that did not rejoin", Sanitized(first)),
                 out,
             );
         }
@@ -159,19 +159,19 @@ impl<T> Group<T> {
     /// Responds to all joins and enters CompletingRebalance. Absent static members stay in the generation and have the
     /// same sync deadline.
     fn begin_generation(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
-        self.enter(now, GroupState::CompletingRebalance);
+        self.transition_to(now, GroupState::CompletingRebalance);
         let (generation, size) = (self.generation, self.members.len());
         self.log(LogLevel::Info, format_args!("started generation {generation} with {size} members"), out);
-        let away = self.members.not_joining(|_| true);
+        let absent = self.members.not_joining(|_| true);
         for (id, waiter) in self.members.take_all_joining() {
-            out.push(Effect::Join { waiter, answer: self.joined(&id) });
+            out.push(Effect::Join { waiter, response: self.join_result(&id) });
             self.members.renew_session(now.monotonic, &id);
-            self.members.set_owes_sync(&id, true);
+            self.members.set_sync_pending(&id, true);
             self.members.get_mut(&id).expect("it has joined").is_new = false;
         }
-        for id in away {
+        for id in absent {
             self.members.begin_session(now.monotonic, &id);
-            self.members.set_owes_sync(&id, true);
+            self.members.set_sync_pending(&id, true);
         }
         self.sync_deadline = Some(now.monotonic.saturating_add(self.members.rebalance_timeout()));
     }
@@ -179,13 +179,13 @@ impl<T> Group<T> {
     /// Removes the members that did not send SyncGroup in time.
     pub(super) fn sync_timed_out(&mut self, now: Now, out: &mut Vec<Effect<T>>) {
         self.sync_deadline = None;
-        let late = self.members.take_owing_sync();
+        let late = self.members.take_pending_syncs();
         for id in &late {
             self.remove_member(id, out);
         }
         if let [first, rest @ ..] = &late[..] {
             let more = rest.len();
-            self.prepare_rebalance(now, format_args!("no SyncGroup from {} and {more} more", Short(first)), out);
+            self.prepare_rebalance(now, format_args!("no SyncGroup from {} and {more} more", Sanitized(first)), out);
         }
     }
 
@@ -194,22 +194,22 @@ impl<T> Group<T> {
         for (_, member) in self.members.iter_mut() {
             member.assignment = member.next_assignment.take().expect("every member has a pending assignment");
         }
-        self.enter(now, GroupState::Stable);
+        self.transition_to(now, GroupState::Stable);
         for (id, waiter) in self.members.take_all_syncing() {
-            out.push(Effect::Sync { waiter, answer: self.synced(&id) });
+            out.push(Effect::Sync { waiter, response: self.sync_result(&id) });
             self.members.renew_session(now.monotonic, &id);
         }
     }
 
     /// Clears all assignments and fails waiting SyncGroup requests.
-    fn take_back_assignment(&mut self, now: Now, error: ErrorCode, out: &mut Vec<Effect<T>>) {
+    fn discard_assignment(&mut self, now: Now, error: ErrorCode, out: &mut Vec<Effect<T>>) {
         for (_, member) in self.members.iter_mut() {
             member.assignment = Bytes::new();
             member.next_assignment = None;
         }
         self.assigned_bytes = 0;
         for (id, waiter) in self.members.take_all_syncing() {
-            out.push(Effect::Sync { waiter, answer: SyncAnswer::refused(error) });
+            out.push(Effect::Sync { waiter, response: SyncResponse::rejected(error) });
             self.members.renew_session(now.monotonic, &id);
         }
     }
@@ -222,24 +222,24 @@ impl<T> Group<T> {
         result: Result<(), ErrorCode>,
         out: &mut Vec<Effect<T>>,
     ) {
-        let result = result.map_err(as_answer);
+        let result = result.map_err(client_error);
         if let Err(error) = result {
             self.log(LogLevel::Warn, format_args!("could not be persisted: {error}"), out);
         }
-        if self.assigning == Some(ticket) {
-            self.assigning = None;
+        if self.assignment_ticket == Some(ticket) {
+            self.assignment_ticket = None;
             match result {
                 Ok(()) => self.assignment_stored(now, out),
                 Err(error) => {
-                    self.take_back_assignment(now, error, out);
+                    self.discard_assignment(now, error, out);
                     self.prepare_rebalance(now, format_args!("failed to persist the assignment"), out);
                 }
             }
-        } else if self.replacing == Some(ticket) {
-            self.replacing = None;
+        } else if self.replacement_ticket == Some(ticket) {
+            self.replacement_ticket = None;
             match result {
-                Ok(()) => self.replacements_stored(now, out),
-                Err(error) => self.replacements_refused(now, error, out),
+                Ok(()) => self.complete_replacements(now, out),
+                Err(error) => self.revert_replacements(now, error, out),
             }
             self.persist_replacements(out);
         }
@@ -247,9 +247,9 @@ impl<T> Group<T> {
     }
 
     /// Ignores the results of all in-flight writes.
-    pub(super) fn forget_persists(&mut self) {
-        self.assigning = None;
-        self.replacing = None;
+    pub(super) fn clear_pending_writes(&mut self) {
+        self.assignment_ticket = None;
+        self.replacement_ticket = None;
         self.replacements = Vec::new();
         self.next_replacements = Vec::new();
     }
@@ -283,13 +283,13 @@ impl<T> Group<T> {
         }
     }
 
-    pub(super) fn log(&self, level: LogLevel, what: fmt::Arguments<'_>, out: &mut Vec<Effect<T>>) {
-        out.push(Effect::Log(level, format!("group {} {what}", Short(&self.id))));
+    pub(super) fn log(&self, level: LogLevel, message: fmt::Arguments<'_>, out: &mut Vec<Effect<T>>) {
+        out.push(Effect::Log(level, format!("group {} {message}", Sanitized(&self.id))));
     }
 }
 
 /// Maps a log append error to the error sent to members.
-fn as_answer(error: ErrorCode) -> ErrorCode {
+fn client_error(error: ErrorCode) -> ErrorCode {
     match error {
         ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::REQUEST_TIMED_OUT => {
             ErrorCode::COORDINATOR_NOT_AVAILABLE

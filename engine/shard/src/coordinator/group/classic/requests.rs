@@ -21,7 +21,7 @@ pub(crate) struct GroupSettings {
 
 /// A JoinGroup request.
 #[derive(Clone, Debug)]
-pub(crate) struct Joining<'a> {
+pub(crate) struct JoinParams<'a> {
     /// The member's id; empty if it has none yet.
     pub(crate) member_id: &'a str,
     /// Set for static members (KIP-345).
@@ -50,7 +50,7 @@ pub(crate) struct MemberSuffix(pub(crate) [u8; 16]);
 
 impl MemberSuffix {
     /// Returns the member id `<name>-<uuid>`, where `name` is the instance id or client id.
-    pub(super) fn after(self, name: &str) -> MemberId {
+    pub(super) fn with_prefix(self, name: &str) -> MemberId {
         format!("{name}-{self}").into()
     }
 }
@@ -73,7 +73,7 @@ impl fmt::Display for MemberSuffix {
 
 /// A SyncGroup request.
 #[derive(Clone, Debug)]
-pub(crate) struct Syncing<'a> {
+pub(crate) struct SyncParams<'a> {
     pub(crate) member_id: &'a str,
     pub(crate) instance_id: Option<&'a str>,
     pub(crate) generation: i32,
@@ -87,7 +87,7 @@ pub(crate) struct Syncing<'a> {
 
 /// A member in a LeaveGroup request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Leaving<'a> {
+pub(crate) struct LeavingMember<'a> {
     /// The member's id; empty if an operator removes a static member by its instance id.
     pub(crate) member_id: &'a str,
     pub(crate) instance_id: Option<&'a str>,
@@ -96,9 +96,9 @@ pub(crate) struct Leaving<'a> {
 }
 
 /// Displays a client-supplied string truncated and escaped for logging.
-pub(super) struct Short<'a>(pub(super) &'a str);
+pub(super) struct Sanitized<'a>(pub(super) &'a str);
 
-impl fmt::Display for Short<'_> {
+impl fmt::Display for Sanitized<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const CHARS_MAX: usize = 120;
         for char in self.0.chars().take(CHARS_MAX) {

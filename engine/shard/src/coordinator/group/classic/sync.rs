@@ -5,40 +5,40 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use corelog_wire::error_code::ErrorCode;
 
-use super::requests::Syncing;
-use super::{Effect, Group, GroupState, SyncAnswer};
+use super::requests::SyncParams;
+use super::{Effect, Group, GroupState, SyncResponse};
 use crate::io::LogLevel;
 use crate::types::Now;
 
 impl<T> Group<T> {
     /// Handles a SyncGroup request and renews the session. The response is an [`Effect::Sync`], now or later.
-    pub(crate) fn sync(&mut self, now: Now, syncing: Syncing<'_>, waiter: T, out: &mut Vec<Effect<T>>) {
+    pub(crate) fn sync(&mut self, now: Now, syncing: SyncParams<'_>, waiter: T, out: &mut Vec<Effect<T>>) {
         if let Err(error) = self.check_sync(&syncing) {
-            out.push(Effect::Sync { waiter, answer: SyncAnswer::refused(error) });
+            out.push(Effect::Sync { waiter, response: SyncResponse::rejected(error) });
             return;
         }
         let id = syncing.member_id;
-        self.members.set_owes_sync(id, false);
+        self.members.set_sync_pending(id, false);
         if self.members.have_all_synced() {
             self.sync_deadline = None;
         }
         self.members.renew_session(now.monotonic, id);
         if self.state == GroupState::Stable {
-            out.push(Effect::Sync { waiter, answer: self.synced(id) });
+            out.push(Effect::Sync { waiter, response: self.sync_result(id) });
             return;
         }
         assert_eq!(self.state, GroupState::CompletingRebalance);
         if let Some(waiter) = self.members.wait_to_sync(id, waiter) {
             // A retry, probably on a new connection.
-            out.push(Effect::Sync { waiter, answer: SyncAnswer::refused(ErrorCode::REBALANCE_IN_PROGRESS) });
+            out.push(Effect::Sync { waiter, response: SyncResponse::rejected(ErrorCode::REBALANCE_IN_PROGRESS) });
         }
         // If the leader retries, its first assignment stands.
-        if self.is_leader(id) && self.assigning.is_none() {
+        if self.is_leader(id) && self.assignment_ticket.is_none() {
             self.assign(&syncing.assignments, out);
         }
     }
 
-    fn check_sync(&self, syncing: &Syncing<'_>) -> Result<(), ErrorCode> {
+    fn check_sync(&self, syncing: &SyncParams<'_>) -> Result<(), ErrorCode> {
         match self.state {
             GroupState::Dead => return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
             GroupState::Empty => return Err(ErrorCode::UNKNOWN_MEMBER_ID),
@@ -50,7 +50,9 @@ impl<T> Group<T> {
         if syncing.generation != self.generation {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
-        let differs = |theirs: Option<&str>, ours: Option<&str>| theirs.is_some() && ours.is_some() && theirs != ours;
+        let differs = |requested: Option<&str>, current: Option<&str>| {
+            requested.is_some() && current.is_some() && requested != current
+        };
         if differs(syncing.protocol_type, self.protocol_type()) || differs(syncing.protocol_name, self.protocol_name())
         {
             return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
@@ -75,14 +77,14 @@ impl<T> Group<T> {
             }
         }
         let (size, static_size) = (self.members.len(), self.members.static_len());
-        let what = format_args!("received an assignment for {size} members ({static_size} static)");
-        self.log(LogLevel::Info, what, out);
-        self.assigning = Some(self.persist(out));
+        let message = format_args!("received an assignment for {size} members ({static_size} static)");
+        self.log(LogLevel::Info, message, out);
+        self.assignment_ticket = Some(self.persist(out));
     }
 
     /// Builds a successful SyncGroup response.
-    pub(super) fn synced(&self, id: &str) -> SyncAnswer {
-        SyncAnswer {
+    pub(super) fn sync_result(&self, id: &str) -> SyncResponse {
+        SyncResponse {
             error: ErrorCode::NONE,
             protocol_type: self.protocol_type.clone(),
             protocol_name: self.protocol_name.clone(),

@@ -30,19 +30,19 @@ const REBALANCE_MS: u64 = 60_000;
 const OK: ErrorCode = ErrorCode::NONE;
 
 /// A group and its recorded effects.
-struct Bench {
+struct Fixture {
     group: Group<u32>,
     settings: GroupSettings,
     now: Now,
     waiters: u32,
-    joined: BTreeMap<u32, JoinAnswer>,
-    synced: BTreeMap<u32, SyncAnswer>,
+    joined: BTreeMap<u32, JoinResponse>,
+    synced: BTreeMap<u32, SyncResponse>,
     /// Pending writes.
     persists: VecDeque<(PersistTicket, StoredGroup)>,
     /// Completed writes.
     log: Vec<StoredGroup>,
     /// Whether writes complete immediately.
-    stores_at_once: bool,
+    auto_persist: bool,
 }
 
 /// A client's JoinGroup parameters.
@@ -106,13 +106,13 @@ fn subscription(topics: &[&str]) -> Vec<u8> {
     bytes
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let now = Now { monotonic: Instant(1_000_000), wall_ms: 1_700_000_000_000 };
-        Self::of(now, Group::new(now, "g".into()))
+        Self::with_group(now, Group::new(now, "g".into()))
     }
 
-    fn of(now: Now, group: Group<u32>) -> Self {
+    fn with_group(now: Now, group: Group<u32>) -> Self {
         Self {
             group,
             settings: SETTINGS,
@@ -122,24 +122,24 @@ impl Bench {
             synced: BTreeMap::new(),
             persists: VecDeque::new(),
             log: Vec::new(),
-            stores_at_once: true,
+            auto_persist: true,
         }
     }
 
     /// Creates a Stable group. The first client leads, and each member's assignment is its id.
     fn stable(clients: &[Client]) -> (Self, Vec<String>) {
-        let mut bench = Self::new();
-        let ids = bench.settle_with(clients);
-        (bench, ids)
+        let mut fixture = Self::new();
+        let ids = fixture.stabilize(clients);
+        (fixture, ids)
     }
 
     /// Joins and syncs all clients in an Empty group.
-    fn settle_with(&mut self, clients: &[Client]) -> Vec<String> {
+    fn stabilize(&mut self, clients: &[Client]) -> Vec<String> {
         let waiters: Vec<_> = clients.iter().map(|client| self.join(client)).collect();
-        self.pass_ms(3_000);
-        self.pass_ms(3_000);
+        self.advance_ms(3_000);
+        self.advance_ms(3_000);
         let ids: Vec<_> =
-            waiters.into_iter().map(|waiter| String::from(&*self.join_answer(waiter).member_id)).collect();
+            waiters.into_iter().map(|waiter| String::from(&*self.join_response(waiter).member_id)).collect();
         for id in ids.iter().rev() {
             self.sync_own(id);
         }
@@ -154,7 +154,7 @@ impl Bench {
 
     fn join(&mut self, client: &Client) -> u32 {
         let waiter = self.waiter();
-        let joining = Joining {
+        let joining = JoinParams {
             member_id: &client.member_id,
             instance_id: client.instance_id,
             client_id: "app",
@@ -170,14 +170,14 @@ impl Bench {
         };
         let mut out = Vec::new();
         self.group.join(self.now, &self.settings, joining, waiter, &mut out);
-        self.take(out);
+        self.record_effects(out);
         waiter
     }
 
     /// Joins and expects an immediate response.
-    fn join_now(&mut self, client: &Client) -> JoinAnswer {
+    fn join_now(&mut self, client: &Client) -> JoinResponse {
         let waiter = self.join(client);
-        self.join_answer(waiter)
+        self.join_response(waiter)
     }
 
     fn join_error(&mut self, client: &Client) -> ErrorCode {
@@ -187,7 +187,7 @@ impl Bench {
     /// A SyncGroup of the current generation.
     fn sync(&mut self, id: &str, assignments: &[(&str, &[u8])]) -> u32 {
         let generation = self.group.generation;
-        self.sync_with(Syncing {
+        self.sync_with(SyncParams {
             member_id: id,
             instance_id: None,
             generation,
@@ -197,11 +197,11 @@ impl Bench {
         })
     }
 
-    fn sync_with(&mut self, syncing: Syncing<'_>) -> u32 {
+    fn sync_with(&mut self, syncing: SyncParams<'_>) -> u32 {
         let waiter = self.waiter();
         let mut out = Vec::new();
         self.group.sync(self.now, syncing, waiter, &mut out);
-        self.take(out);
+        self.record_effects(out);
         waiter
     }
 
@@ -221,37 +221,37 @@ impl Bench {
     fn leave(&mut self, members: &[(&str, Option<&str>)]) -> Vec<ErrorCode> {
         let mut leaving = Vec::new();
         for (member_id, instance_id) in members {
-            leaving.push(Leaving { member_id, instance_id: *instance_id, reason: Some("test") });
+            leaving.push(LeavingMember { member_id, instance_id: *instance_id, reason: Some("test") });
         }
         let mut out = Vec::new();
         let codes = self.group.leave(self.now, &leaving, &mut out).unwrap();
-        self.take(out);
+        self.record_effects(out);
         codes
     }
 
     /// Advances the clock, firing each timer at its deadline.
-    fn pass_ms(&mut self, ms: u64) {
+    fn advance_ms(&mut self, ms: u64) {
         let until = self.now.monotonic + Micros::from_millis(ms);
         while let Some(at) = self.group.next_deadline().filter(|at| *at <= until) {
-            self.pass_to(at.max(self.now.monotonic));
+            self.advance_to(at.max(self.now.monotonic));
         }
-        self.pass_to(until);
+        self.advance_to(until);
     }
 
-    fn pass_to(&mut self, at: Instant) {
+    fn advance_to(&mut self, at: Instant) {
         let passed = at.saturating_duration_since(self.now.monotonic);
         self.now.monotonic = at;
         self.now.wall_ms += i64::try_from(passed.as_millis()).unwrap();
         let mut out = Vec::new();
         self.group.expire(self.now, &mut out);
-        self.take(out);
+        self.record_effects(out);
         assert!(self.group.next_deadline().is_none_or(|next| next > at), "all due timers fired");
     }
 
     /// Advances the clock while `ids` heartbeat every second.
-    fn pass_ms_with_heartbeats(&mut self, ms: u64, ids: &[&str]) {
+    fn advance_with_heartbeats(&mut self, ms: u64, ids: &[&str]) {
         for _ in 0..ms / 1_000 {
-            self.pass_ms(1_000);
+            self.advance_ms(1_000);
             for id in ids {
                 self.heartbeat(id);
             }
@@ -265,37 +265,37 @@ impl Bench {
         }
         let mut out = Vec::new();
         self.group.persisted(self.now, ticket, result, &mut out);
-        self.take(out);
+        self.record_effects(out);
     }
 
-    fn take(&mut self, out: Vec<Effect<u32>>) {
+    fn record_effects(&mut self, out: Vec<Effect<u32>>) {
         for effect in out {
             match effect {
-                Effect::Join { waiter, answer } => {
-                    assert_eq!(answer.generation >= 0, answer.error.is_none());
-                    assert!(self.joined.insert(waiter, answer).is_none(), "duplicate response");
+                Effect::Join { waiter, response } => {
+                    assert_eq!(response.generation >= 0, response.error.is_none());
+                    assert!(self.joined.insert(waiter, response).is_none(), "duplicate response");
                 }
-                Effect::Sync { waiter, answer } => {
-                    assert!(self.synced.insert(waiter, answer).is_none(), "duplicate response");
+                Effect::Sync { waiter, response } => {
+                    assert!(self.synced.insert(waiter, response).is_none(), "duplicate response");
                 }
                 Effect::Persist { ticket, stored } => self.persists.push_back((ticket, stored)),
                 Effect::Log(_, line) => assert!(line.starts_with("group g ")),
             }
         }
-        while self.stores_at_once && !self.persists.is_empty() {
+        while self.auto_persist && !self.persists.is_empty() {
             self.store(Ok(()));
         }
     }
 
-    fn join_answer(&self, waiter: u32) -> JoinAnswer {
+    fn join_response(&self, waiter: u32) -> JoinResponse {
         self.joined.get(&waiter).expect("JoinGroup response").clone()
     }
 
-    fn sync_answer(&self, waiter: u32) -> SyncAnswer {
+    fn sync_response(&self, waiter: u32) -> SyncResponse {
         self.synced.get(&waiter).expect("SyncGroup response").clone()
     }
 
-    fn is_answered(&self, waiter: u32) -> bool {
+    fn has_response(&self, waiter: u32) -> bool {
         self.joined.contains_key(&waiter) || self.synced.contains_key(&waiter)
     }
 

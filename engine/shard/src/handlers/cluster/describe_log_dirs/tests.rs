@@ -8,27 +8,27 @@ use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceRe
 use corelog_wire::api_key::ApiKey;
 
 use super::*;
-use crate::server::testing::{Host, SMALL_SEGMENTS, batch, decode, filler};
+use crate::server::testing::{SMALL_SEGMENTS, TestBroker, batch, decode, filler};
 use crate::shard::Event;
 use crate::types::ConnectionId;
 
 const NEWEST: i16 = 5;
 const DIRECTORY: &str = "/data/corelog";
 
-fn host() -> Host {
-    Host::with(|config| config.data_dir = DIRECTORY.to_string())
+fn host() -> TestBroker {
+    TestBroker::with(|config| config.data_dir = DIRECTORY.to_string())
 }
 
 /// `(topic, partition, size)` per replica, then the volume's total and usable bytes.
 type Described = (Vec<(String, i32, i64)>, i64, i64);
 
-fn describe(host: &mut Host, id: ConnectionId, version: i16, topics: Option<&[(&str, &[i32])]>) -> Described {
+fn describe(host: &mut TestBroker, id: ConnectionId, version: i16, topics: Option<&[(&str, &[i32])]>) -> Described {
     let topics: Option<Vec<_>> = topics.map(|topics| {
         let topics = topics.iter();
         topics.map(|(topic, partitions)| DescribableLogDirTopic { topic, partitions: (*partitions).into() }).collect()
     });
     let request = DescribeLogDirsRequest { topics: topics.as_ref().map(Into::into) };
-    let reply = host.ask(id, version, &request);
+    let reply = host.round_trip(id, version, &request);
     let response: DescribeLogDirsResponse<'_> = decode(ApiKey::DescribeLogDirs, version, &reply);
     assert_eq!((response.error_code, response.results.len()), (ErrorCode::NONE, 1));
     let directory = response.results.first().unwrap();
@@ -44,7 +44,7 @@ fn describe(host: &mut Host, id: ConnectionId, version: i16, topics: Option<&[(&
 }
 
 /// Writes a batch and returns its size.
-fn produce(host: &mut Host, id: ConnectionId, topic: &str, index: i32, value: &str) -> i64 {
+fn produce(host: &mut TestBroker, id: ConnectionId, topic: &str, index: i32, value: &str) -> i64 {
     let records = batch(&[value]);
     let partitions = [PartitionProduceData { index, records: Some(&records) }];
     let topics = [TopicProduceData { name: topic, partition_data: (&partitions).into(), ..Default::default() }];
@@ -119,7 +119,7 @@ fn size_survives_restart_and_follows_log_start() {
     assert!(sizes.len() >= 3 && sizes.iter().sum::<i64>() == size, "{sizes:?}");
     let second = host.logs().partition(partition).segments[1].base_offset;
     host.logs().begin_log_start(partition, second);
-    host.turn();
+    host.tick();
     host.commit();
     let left = size - sizes[0];
     assert_eq!(describe(&mut host, id, NEWEST, None).0, [row("t", 0, left)], "size shrinks by whole segments");

@@ -11,16 +11,16 @@ use corelog_wire::api::describe_client_quotas::{
 use corelog_wire::api_key::ApiKey;
 
 use super::*;
-use crate::server::testing::{Host, decode, on_shard};
+use crate::server::testing::{TestBroker, decode, on_shard};
 use crate::types::ConnectionId;
 
 type Part<'a> = (&'a str, Option<&'a str>);
 type Change<'a> = (&'a str, Option<f64>);
-type Wanted<'a> = (&'a str, i8, Option<&'a str>);
+type FilterComponent<'a> = (&'a str, i8, Option<&'a str>);
 type Described = Vec<(Vec<(String, Option<String>)>, Vec<(String, f64)>)>;
 
 fn send(
-    host: &mut Host,
+    host: &mut TestBroker,
     id: ConnectionId,
     version: i16,
     validate_only: bool,
@@ -45,7 +45,7 @@ fn send(
     host.send(id, version, &AlterClientQuotasRequest { entries: (&entries).into(), validate_only });
 }
 
-fn results(host: &mut Host, id: ConnectionId, version: i16) -> Vec<ErrorCode> {
+fn results(host: &mut TestBroker, id: ConnectionId, version: i16) -> Vec<ErrorCode> {
     let reply = host.reply(id);
     let response: AlterClientQuotasResponse<'_> = decode(ApiKey::AlterClientQuotas, version, &reply);
     assert!(response.entries.iter().all(|entry| entry.error_message.is_some() != entry.error_code.is_none()));
@@ -53,17 +53,17 @@ fn results(host: &mut Host, id: ConnectionId, version: i16) -> Vec<ErrorCode> {
 }
 
 fn describe(
-    host: &mut Host,
+    host: &mut TestBroker,
     id: ConnectionId,
     version: i16,
-    wanted: &[Wanted<'_>],
+    wanted: &[FilterComponent<'_>],
     strict: bool,
 ) -> Result<Described, ErrorCode> {
     let components: Vec<_> = wanted
         .iter()
         .map(|(entity_type, match_type, name)| ComponentData { entity_type, match_type: *match_type, _match: *name })
         .collect();
-    let reply = host.ask(id, version, &DescribeClientQuotasRequest { components: (&components).into(), strict });
+    let reply = host.round_trip(id, version, &DescribeClientQuotasRequest { components: (&components).into(), strict });
     let response: DescribeClientQuotasResponse<'_> = decode(ApiKey::DescribeClientQuotas, version, &reply);
     if !response.error_code.is_none() {
         assert!(response.entries.is_none() && response.error_message.is_some());
@@ -80,7 +80,7 @@ fn describe(
 #[test]
 fn every_version_changes_and_describes() {
     for shards in [1, 3] {
-        let mut host = Host::with_shards(shards, |_| {});
+        let mut host = TestBroker::with_shards(shards, |_| {});
         let id = host.open(on_shard(shards as u16 - 1, 1));
         for version in 0..=1 {
             let rate = 1_000.0 + f64::from(version);
@@ -125,7 +125,7 @@ fn every_version_changes_and_describes() {
 
 #[test]
 fn invalid_entries_change_nothing() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
     let client: &[Part<'_>] = &[("client-id", Some("c"))];
     send(
@@ -157,7 +157,7 @@ fn invalid_entries_change_nothing() {
 
 #[test]
 fn concurrent_changes_apply_in_order() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let (first, second) = (host.open(1), host.open(2));
     let client: &[Part<'_>] = &[("client-id", Some("c"))];
     send(&mut host, first, 1, false, &[(client, &[("producer_byte_rate", Some(5.0))])]);
@@ -173,7 +173,7 @@ fn concurrent_changes_apply_in_order() {
 
 #[test]
 fn entity_limit_counts_whole_request() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let record = |name: usize| MetadataRecord::ClientQuota {
         entity: QuotaEntity { client_id: Some(QuotaName::Named(name.to_string())), ..Default::default() },
         key: "producer_byte_rate".to_string(),

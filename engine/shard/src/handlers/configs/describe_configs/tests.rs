@@ -9,7 +9,7 @@ use corelog_wire::api_key::ApiKey;
 
 use super::*;
 use crate::config::{BROKER_KEYS, TOPIC_KEYS};
-use crate::server::testing::{Host, NODE_ID, decode};
+use crate::server::testing::{NODE_ID, TestBroker, decode};
 
 fn resource(resource_type: i8, resource_name: &str) -> DescribeConfigsResource<'_> {
     DescribeConfigsResource { resource_type, resource_name, configuration_keys: None }
@@ -21,18 +21,18 @@ fn request<'a>(resources: &'a [DescribeConfigsResource<'a>]) -> DescribeConfigsR
 
 #[test]
 fn every_version_describes_topics_and_this_broker() {
-    let mut host = Host::with(|config| config.set("message.max.bytes", "2000").unwrap());
+    let mut host = TestBroker::with(|config| config.set("message.max.bytes", "2000").unwrap());
     host.create_topic("t", 1, &[("retention.ms", "5")]);
     let id = host.open(1);
     let node = NODE_ID.to_string();
     let resources = [resource(TOPIC_RESOURCE, "t"), resource(BROKER_RESOURCE, &node)];
     for version in 1..=4 {
-        let wish = DescribeConfigsRequest {
+        let detailed_request = DescribeConfigsRequest {
             include_synonyms: true,
             include_documentation: version >= 3,
             ..request(&resources)
         };
-        let reply = host.ask(id, version, &wish);
+        let reply = host.round_trip(id, version, &detailed_request);
         let response: DescribeConfigsResponse<'_> = decode(ApiKey::DescribeConfigs, version, &reply);
         let results: Vec<_> = response.results.iter().collect();
         assert_eq!(results.len(), 2);
@@ -52,15 +52,15 @@ fn every_version_describes_topics_and_this_broker() {
         let of_broker = find(1, "message.max.bytes");
         assert_eq!((of_broker.value, of_broker.config_source, of_broker.read_only), (Some("2000"), 4, false));
         assert!(find(1, "num.partitions").read_only);
-        let inert = find(1, "num.io.threads");
-        assert_eq!((inert.value, inert.config_source, inert.read_only), (Some("8"), 5, false));
+        let ignored = find(1, "num.io.threads");
+        assert_eq!((ignored.value, ignored.config_source, ignored.read_only), (Some("8"), 5, false));
         assert_eq!(find(1, "ssl.key.password").value, None);
         assert!(find(1, "ssl.key.password").is_sensitive);
         assert_eq!(find(1, "broker.rack").value, None);
         if version >= 3 {
             assert_eq!((own.config_type, find(0, "cleanup.policy").config_type), (LONG_TYPE, LIST_TYPE));
             assert!(own.documentation.is_some_and(|text| text.contains("removed")));
-            assert!(inert.documentation.is_some_and(|text| text.ends_with("no effect in this version of Corelog.")));
+            assert!(ignored.documentation.is_some_and(|text| text.ends_with("no effect in this version of Corelog.")));
             assert_eq!(find(1, "ssl.key.password").config_type, PASSWORD_TYPE);
             assert_eq!(find(1, "ssl.engine.factory.class").config_type, CLASS_TYPE);
             assert_eq!(find(1, "transaction.state.log.replication.factor").config_type, SHORT_TYPE);
@@ -70,7 +70,7 @@ fn every_version_describes_topics_and_this_broker() {
 
 #[test]
 fn lists_synonyms_and_hides_secrets() {
-    let mut host = Host::with(|config| {
+    let mut host = TestBroker::with(|config| {
         config.set("message.max.bytes", "2000").unwrap();
         config.set("ssl.key.password", "hush").unwrap();
     });
@@ -78,8 +78,8 @@ fn lists_synonyms_and_hides_secrets() {
     let key = "message.max.bytes".to_string();
     let set = [
         MetadataRecord::BrokerConfig { key: key.clone(), value: Some("3000".to_string()) },
-        MetadataRecord::OwnBrokerConfig { broker_id: BrokerId(NODE_ID), key, value: Some("4000".to_string()) },
-        MetadataRecord::OwnBrokerConfig {
+        MetadataRecord::PerBrokerConfig { broker_id: BrokerId(NODE_ID), key, value: Some("4000".to_string()) },
+        MetadataRecord::PerBrokerConfig {
             broker_id: BrokerId(NODE_ID + 1),
             key: "num.io.threads".to_string(),
             value: Some("99".to_string()),
@@ -90,22 +90,22 @@ fn lists_synonyms_and_hides_secrets() {
     let id = host.open(1);
     let node = NODE_ID.to_string();
     let resources = [resource(TOPIC_RESOURCE, "t"), resource(BROKER_RESOURCE, &node), resource(BROKER_RESOURCE, "")];
-    let wish = DescribeConfigsRequest { include_synonyms: true, ..request(&resources) };
-    let reply = host.ask(id, 4, &wish);
+    let detailed_request = DescribeConfigsRequest { include_synonyms: true, ..request(&resources) };
+    let reply = host.round_trip(id, 4, &detailed_request);
     let response: DescribeConfigsResponse<'_> = decode(ApiKey::DescribeConfigs, 4, &reply);
     let results: Vec<_> = response.results.iter().collect();
-    let places = |index: usize, name: &str| {
+    let synonyms_of = |index: usize, name: &str| {
         let row = results[index].configs.iter().find(|row| row.name == name).unwrap();
         row.synonyms.iter().map(|place| (place.value.unwrap().to_string(), place.source)).collect::<Vec<_>>()
     };
     let all = [("5000", 1), ("4000", 2), ("3000", 3), ("2000", 4), ("1048588", 5)];
     let all: Vec<_> = all.iter().map(|(value, source)| (value.to_string(), *source)).collect();
-    assert_eq!(places(0, "max.message.bytes"), all);
-    assert_eq!(places(1, "message.max.bytes"), all[1..]);
-    assert_eq!(places(1, "num.io.threads"), [("8".to_string(), 5)]);
-    let of_all: Vec<_> = results[2].configs.iter().map(|row| (row.name, row.value, row.config_source)).collect();
-    assert_eq!(of_all, [("message.max.bytes", Some("3000"), 3)]);
-    assert_eq!(places(2, "message.max.bytes"), all[2..3]);
+    assert_eq!(synonyms_of(0, "max.message.bytes"), all);
+    assert_eq!(synonyms_of(1, "message.max.bytes"), all[1..]);
+    assert_eq!(synonyms_of(1, "num.io.threads"), [("8".to_string(), 5)]);
+    let cluster_wide: Vec<_> = results[2].configs.iter().map(|row| (row.name, row.value, row.config_source)).collect();
+    assert_eq!(cluster_wide, [("message.max.bytes", Some("3000"), 3)]);
+    assert_eq!(synonyms_of(2, "message.max.bytes"), all[2..3]);
     let secret = results[1].configs.iter().find(|row| row.name == "ssl.key.password").unwrap();
     assert_eq!((secret.value, secret.config_source, secret.is_sensitive), (None, 4, true));
     assert!(secret.synonyms.iter().all(|place| place.value.is_none()));
@@ -114,14 +114,14 @@ fn lists_synonyms_and_hides_secrets() {
 
 #[test]
 fn filters_by_key() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     let keys = ["segment.bytes", "no.such.key", "retention.ms"];
     let some = DescribeConfigsResource { configuration_keys: Some((&keys).into()), ..resource(TOPIC_RESOURCE, "t") };
     let none = DescribeConfigsResource { configuration_keys: Some((&[]).into()), ..resource(TOPIC_RESOURCE, "t") };
     let resources = [some, none];
-    let reply = host.ask(id, 4, &request(&resources));
+    let reply = host.round_trip(id, 4, &request(&resources));
     let response: DescribeConfigsResponse<'_> = decode(ApiKey::DescribeConfigs, 4, &reply);
     let results: Vec<_> = response.results.iter().collect();
     let names: Vec<_> = results[0].configs.iter().map(|row| row.name).collect();
@@ -132,7 +132,7 @@ fn filters_by_key() {
 
 #[test]
 fn resources_fail_independently() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     let node = NODE_ID.to_string();
@@ -153,7 +153,7 @@ fn resources_fail_independently() {
         (0, "x", ErrorCode::INVALID_REQUEST, false),
     ];
     let resources: Vec<_> = cases.iter().map(|(kind, name, ..)| resource(*kind, name)).collect();
-    let reply = host.ask(id, 4, &request(&resources));
+    let reply = host.round_trip(id, 4, &request(&resources));
     let response: DescribeConfigsResponse<'_> = decode(ApiKey::DescribeConfigs, 4, &reply);
     let rows: Vec<_> = response
         .results
@@ -166,7 +166,7 @@ fn resources_fail_independently() {
 
 #[test]
 fn response_size_is_limited() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     let keys = ["leader.replication.throttled.replicas"];
@@ -174,7 +174,7 @@ fn response_size_is_limited() {
     host.create_topic("long", 1, &[(keys[0], &long)]);
     let fit = limits::DESCRIBED_BYTES_MAX / (long.len() + 100);
     let one = DescribeConfigsResource { configuration_keys: Some((&keys).into()), ..resource(TOPIC_RESOURCE, "long") };
-    let reply = host.ask(id, 4, &request(&vec![one; fit + 20]));
+    let reply = host.round_trip(id, 4, &request(&vec![one; fit + 20]));
     let response: DescribeConfigsResponse<'_> = decode(ApiKey::DescribeConfigs, 4, &reply);
     let errors: Vec<ErrorCode> = response.results.iter().map(|one| one.error_code).collect();
     assert!(errors[..fit].iter().all(|error| error.is_none()));

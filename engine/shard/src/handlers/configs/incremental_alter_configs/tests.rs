@@ -11,12 +11,18 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 
 use super::*;
-use crate::server::testing::{Host, NODE_ID, decode, on_shard};
+use crate::server::testing::{NODE_ID, TestBroker, decode, on_shard};
 use crate::types::ConnectionId;
 
 type Change<'a> = (&'a str, i8, Option<&'a str>);
 
-fn send(host: &mut Host, id: ConnectionId, version: i16, validate_only: bool, resources: &[(i8, &str, &[Change<'_>])]) {
+fn send(
+    host: &mut TestBroker,
+    id: ConnectionId,
+    version: i16,
+    validate_only: bool,
+    resources: &[(i8, &str, &[Change<'_>])],
+) {
     let configs: Vec<Vec<AlterableConfig<'_>>> = resources
         .iter()
         .map(|(_, _, changes)| {
@@ -40,7 +46,7 @@ fn send(host: &mut Host, id: ConnectionId, version: i16, validate_only: bool, re
     host.send(id, version, &IncrementalAlterConfigsRequest { resources: (&resources).into(), validate_only });
 }
 
-fn results(host: &mut Host, id: ConnectionId, version: i16) -> Vec<(String, ErrorCode)> {
+fn results(host: &mut TestBroker, id: ConnectionId, version: i16) -> Vec<(String, ErrorCode)> {
     let reply = host.reply(id);
     let response: IncrementalAlterConfigsResponse<'_> = decode(ApiKey::IncrementalAlterConfigs, version, &reply);
     let row = |one: AlterConfigsResourceResponse<'_>| {
@@ -50,13 +56,13 @@ fn results(host: &mut Host, id: ConnectionId, version: i16) -> Vec<(String, Erro
     response.responses.iter().map(row).collect()
 }
 
-fn config(host: &mut Host, topic: &str, key: &str) -> Option<String> {
+fn config(host: &mut TestBroker, topic: &str, key: &str) -> Option<String> {
     host.image().topic_by_name(topic).unwrap().configs().get(key).cloned()
 }
 
 #[test]
 fn all_versions_apply_and_persist() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let topic = host.create_topic("t", 1, &[("retention.ms", "5")]);
     let id = host.open(1);
     for version in 0..=1 {
@@ -85,7 +91,7 @@ fn all_versions_apply_and_persist() {
 
 #[test]
 fn resources_are_atomic_and_independent() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     for name in ["good", "half", "twice", "null", "same"] {
         host.create_topic(name, 1, &[]);
     }
@@ -128,19 +134,19 @@ fn resources_are_atomic_and_independent() {
 
 #[test]
 fn broker_defaults_apply_to_topics_and_persist() {
-    let mut host = Host::with(|config| config.set("log.retention.ms", "1").unwrap());
+    let mut host = TestBroker::with(|config| config.set("log.retention.ms", "1").unwrap());
     let plain = host.create_topic("plain", 1, &[]);
     let own = host.create_topic("own", 1, &[("retention.ms", "5")]);
     let id = host.open(1);
     let node = NODE_ID.to_string();
-    let retention = |host: &mut Host| {
+    let retention = |host: &mut TestBroker| {
         [plain, own].map(|topic| {
             let partition = host.partition(topic, 0);
             host.logs().partition(partition).config.retention_ms
         })
     };
     assert_eq!(retention(&mut host), [1, 5]);
-    let change = |host: &mut Host, name: &str, changes: &[Change<'_>]| {
+    let change = |host: &mut TestBroker, name: &str, changes: &[Change<'_>]| {
         send(host, id, 1, false, &[(BROKER_RESOURCE, name, changes)]);
         assert_eq!(host.try_reply(id), None, "nothing is acknowledged before it is durable");
         host.apply_metadata();
@@ -158,12 +164,12 @@ fn broker_defaults_apply_to_topics_and_persist() {
     }
     host.apply_metadata();
     assert_eq!(retention(&mut host), [1, 5]);
-    assert!(host.image().broker_configs().is_empty() && host.image().own_broker_configs().is_empty());
+    assert!(host.image().broker_configs().is_empty() && host.image().per_broker_configs().is_empty());
 }
 
 #[test]
 fn only_dynamic_broker_configs_change() {
-    let mut host = Host::with(|config| config.set("message.max.bytes", "200000").unwrap());
+    let mut host = TestBroker::with(|config| config.set("message.max.bytes", "200000").unwrap());
     let id = host.open(1);
     let node = NODE_ID.to_string();
     let cases: &[(&str, &str, ErrorCode)] = &[
@@ -206,23 +212,23 @@ fn only_dynamic_broker_configs_change() {
     }
     let policy = host.config().topic_defaults.cleanup_policy;
     assert!(policy.compact && !policy.delete);
-    let noted =
+    let warned =
         |key: &str| host.messages.iter().any(|(_, message)| message.contains(key) && message.contains("no effect"));
-    assert!(noted("num.io.threads") && !noted("log.cleanup.policy"));
-    let refuses = |message: &str| message.starts_with("message.max.bytes: 2147483647 is above");
-    assert!(host.messages.iter().any(|(_, message)| refuses(message)), "longer batches are refused");
+    assert!(warned("num.io.threads") && !warned("log.cleanup.policy"));
+    let rejects = |message: &str| message.starts_with("message.max.bytes: 2147483647 is above");
+    assert!(host.messages.iter().any(|(_, message)| rejects(message)), "longer batches are refused");
 }
 
 /// Per-broker changes are validated against in-flight cluster-wide changes.
 #[test]
 fn concurrent_broker_changes_all_apply() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let ids: Vec<_> = (1..=3).map(|number| host.open(number)).collect();
     let node = NODE_ID.to_string();
     let overrides: &[Change<'_>] = &[("max.connections.per.ip.overrides", SET_OPERATION, Some("127.0.0.1:5"))];
-    let nobody_else: &[Change<'_>] = &[("max.connections.per.ip", SET_OPERATION, Some("0"))];
+    let deny_by_default: &[Change<'_>] = &[("max.connections.per.ip", SET_OPERATION, Some("0"))];
     send(&mut host, ids[0], 1, false, &[(BROKER_RESOURCE, "", overrides)]);
-    send(&mut host, ids[1], 1, false, &[(BROKER_RESOURCE, &node, nobody_else)]);
+    send(&mut host, ids[1], 1, false, &[(BROKER_RESOURCE, &node, deny_by_default)]);
     send(&mut host, ids[2], 1, false, &[(BROKER_RESOURCE, &node, &[("num.io.threads", SET_OPERATION, Some("9"))])]);
     host.apply_metadata();
     for (id, name) in ids.into_iter().zip(["", &node, &node]) {
@@ -231,12 +237,12 @@ fn concurrent_broker_changes_all_apply() {
     let connections = host.config().connections.clone();
     assert_eq!(connections, host.bounds, "limits were passed to the host");
     assert_eq!((connections.per_ip_max, connections.per_ip_overrides), (0, vec![("127.0.0.1".to_string(), 5)]));
-    assert_eq!(host.image().own_broker_configs().len(), 2);
+    assert_eq!(host.image().per_broker_configs().len(), 2);
 }
 
 #[test]
 fn validate_only_changes_nothing() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     let good: &[Change<'_>] = &[("retention.ms", SET_OPERATION, Some("5"))];
@@ -250,7 +256,7 @@ fn validate_only_changes_nothing() {
 /// Later requests arrive before the first is durable.
 #[test]
 fn concurrent_topic_changes_all_apply() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let key = "leader.replication.throttled.replicas";
     let ids: Vec<_> = (1..=3).map(|number| host.open(number)).collect();
@@ -276,7 +282,7 @@ fn concurrent_topic_changes_all_apply() {
 
 #[test]
 fn concurrently_deleted_topic_is_unknown() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let topic_id = host.create_topic("t", 1, &[]);
     let id = host.open(1);
     host.metadata().propose(&[corelog_replication::metadata::MetadataRecord::RemoveTopic { topic_id }]).unwrap();
@@ -287,7 +293,7 @@ fn concurrently_deleted_topic_is_unknown() {
 
 #[test]
 fn metadata_overload_is_reported() {
-    let mut host = Host::with_large_metadata();
+    let mut host = TestBroker::with_large_metadata();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     host.overload_metadata();
@@ -298,7 +304,7 @@ fn metadata_overload_is_reported() {
 #[test]
 fn group_and_subscription_configs_persist() {
     for shards in [1, 3] {
-        let mut host = Host::with_shards(shards, |_| {});
+        let mut host = TestBroker::with_shards(shards, |_| {});
         let id = host.open(on_shard(shards as u16 - 1, 1));
         let set = |key, value| (key, SET_OPERATION, Some(value));
         let group = [set("consumer.session.timeout.ms", "50000")];
@@ -309,7 +315,7 @@ fn group_and_subscription_configs_persist() {
         assert!(results(&mut host, id, 1).iter().all(|(_, error)| error.is_none()));
         assert!(results(&mut host, id, 1).iter().all(|(_, error)| error.is_none()));
         host.restart();
-        let of = |host: &mut Host, resource: ConfigResource, key: &str| {
+        let of = |host: &mut TestBroker, resource: ConfigResource, key: &str| {
             host.image().resource_configs().get(&resource).and_then(|configs| configs.get(key).cloned())
         };
         let subscription = ConfigResource::ClientMetrics("m".to_string());

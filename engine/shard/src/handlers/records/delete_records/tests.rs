@@ -9,14 +9,14 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::ids::TopicId;
 
 use super::*;
-use crate::server::testing::{Host, SMALL_SEGMENTS, batch, decode, filler};
+use crate::server::testing::{SMALL_SEGMENTS, TestBroker, batch, decode, filler};
 use crate::types::ConnectionId;
 use alloc::string::ToString;
 use corelog_wire::api::delete_records::DeleteRecordsPartition;
 
 const FETCH: i16 = 12;
 
-fn produce(host: &mut Host, id: ConnectionId, values: &[&str]) {
+fn produce(host: &mut TestBroker, id: ConnectionId, values: &[&str]) {
     let records = batch(values);
     let partitions = [PartitionProduceData { index: 0, records: Some(&records) }];
     let topics = [TopicProduceData { name: "t", partition_data: (&partitions).into(), ..Default::default() }];
@@ -24,8 +24,8 @@ fn produce(host: &mut Host, id: ConnectionId, values: &[&str]) {
 }
 
 /// "t" has ten records, three of them in its first batch.
-fn host() -> (Host, ConnectionId) {
-    let mut host = Host::new();
+fn host() -> (TestBroker, ConnectionId) {
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[("retention.ms", "-1")]);
     let id = host.open(1);
     for values in [&["a", "b", "c"][..], &["d"], &["e", "f", "g", "h", "i", "j"]] {
@@ -36,12 +36,12 @@ fn host() -> (Host, ConnectionId) {
     (host, id)
 }
 
-fn send(host: &mut Host, id: ConnectionId, version: i16, wanted: &[(&str, i32, i64)]) {
-    let partitions: Vec<_> = wanted
+fn send(host: &mut TestBroker, id: ConnectionId, version: i16, requested: &[(&str, i32, i64)]) {
+    let partitions: Vec<_> = requested
         .iter()
         .map(|(_, index, offset)| [DeleteRecordsPartition { partition_index: *index, offset: *offset }])
         .collect();
-    let topics: Vec<_> = wanted
+    let topics: Vec<_> = requested
         .iter()
         .zip(&partitions)
         .map(|((name, ..), partitions)| DeleteRecordsTopic { name, partitions: partitions.into() })
@@ -50,21 +50,21 @@ fn send(host: &mut Host, id: ConnectionId, version: i16, wanted: &[(&str, i32, i
 }
 
 /// Error and low watermark of each partition.
-fn answers(host: &mut Host, id: ConnectionId, version: i16) -> Vec<(ErrorCode, i64)> {
+fn responses(host: &mut TestBroker, id: ConnectionId, version: i16) -> Vec<(ErrorCode, i64)> {
     let reply = host.reply(id);
     let response: DeleteRecordsResponse<'_> = decode(ApiKey::DeleteRecords, version, &reply);
     let partitions = response.topics.iter().flat_map(|topic| topic.partitions.iter().collect::<Vec<_>>());
     partitions.map(|partition| (partition.error_code, partition.low_watermark)).collect()
 }
 
-fn delete(host: &mut Host, id: ConnectionId, offset: i64) -> (ErrorCode, i64) {
+fn delete(host: &mut TestBroker, id: ConnectionId, offset: i64) -> (ErrorCode, i64) {
     send(host, id, 2, &[("t", 0, offset)]);
     host.commit();
-    answers(host, id, 2)[0]
+    responses(host, id, 2)[0]
 }
 
 /// Fetches and returns the error code and log start offset.
-fn fetch(host: &mut Host, id: ConnectionId, offset: i64) -> (ErrorCode, i64) {
+fn fetch(host: &mut TestBroker, id: ConnectionId, offset: i64) -> (ErrorCode, i64) {
     let partitions =
         [FetchPartition { partition: 0, fetch_offset: offset, partition_max_bytes: 1_000, ..Default::default() }];
     let topics = [FetchTopic { topic: "t", partitions: (&partitions).into(), ..Default::default() }];
@@ -93,7 +93,7 @@ fn every_version_deletes_once_it_is_durable() {
         assert_eq!(fetch(&mut host, other, 9).0, ErrorCode::NONE);
         host.disconnect(other);
         host.commit();
-        assert_eq!(answers(&mut host, id, version), [(ErrorCode::NONE, offset)]);
+        assert_eq!(responses(&mut host, id, version), [(ErrorCode::NONE, offset)]);
     }
     assert_eq!(fetch(&mut host, id, 3).0, ErrorCode::OFFSET_OUT_OF_RANGE);
     assert_eq!(fetch(&mut host, id, 4), (ErrorCode::NONE, 4));
@@ -114,10 +114,10 @@ fn log_start_is_monotonic_and_bounded() {
     produce(&mut host, id, &["not durable"]);
     let other = host.open(2);
     send(&mut host, other, 2, &[("t", 0, 11)]);
-    assert_eq!(answers(&mut host, other, 2), [(ErrorCode::OFFSET_OUT_OF_RANGE, -1)]);
+    assert_eq!(responses(&mut host, other, 2), [(ErrorCode::OFFSET_OUT_OF_RANGE, -1)]);
     send(&mut host, other, 2, &[("t", 0, -1)]);
     host.commit();
-    assert_eq!(answers(&mut host, other, 2), [(ErrorCode::NONE, 10)]);
+    assert_eq!(responses(&mut host, other, 2), [(ErrorCode::NONE, 10)]);
     host.reply(id);
     assert_eq!(delete(&mut host, id, -1), (ErrorCode::NONE, 11));
     assert_eq!(fetch(&mut host, id, 10).0, ErrorCode::OFFSET_OUT_OF_RANGE);
@@ -132,7 +132,7 @@ fn per_partition_errors() {
     host.create_topic("__consumer_offsets", 1, &[]);
     let away = host.create_topic("away", 1, &[]);
     host.lose_partition(away, 0);
-    let wanted = [
+    let requested = [
         ("t", 0, 11),
         ("t", 0, -2),
         ("t", 0, i64::MIN),
@@ -146,7 +146,7 @@ fn per_partition_errors() {
         ("away", 0, 0),
         ("t", 0, 3),
     ];
-    send(&mut host, id, 1, &wanted);
+    send(&mut host, id, 1, &requested);
     host.commit();
     let expected = vec![
         (ErrorCode::OFFSET_OUT_OF_RANGE, -1),
@@ -162,7 +162,7 @@ fn per_partition_errors() {
         (ErrorCode::NOT_LEADER_OR_FOLLOWER, -1),
         (ErrorCode::NONE, 3),
     ];
-    assert_eq!(answers(&mut host, id, 1), expected);
+    assert_eq!(responses(&mut host, id, 1), expected);
 }
 
 #[test]
@@ -173,8 +173,8 @@ fn concurrent_deletions_wait_for_durability() {
     send(&mut host, other, 2, &[("t", 0, 5)]);
     assert_eq!((host.try_reply(id), host.try_reply(other)), (None, None));
     host.commit();
-    assert_eq!(answers(&mut host, id, 2), [(ErrorCode::NONE, 6)]);
-    assert_eq!(answers(&mut host, other, 2), [(ErrorCode::NONE, 6)]);
+    assert_eq!(responses(&mut host, id, 2), [(ErrorCode::NONE, 6)]);
+    assert_eq!(responses(&mut host, other, 2), [(ErrorCode::NONE, 6)]);
 }
 
 #[test]
@@ -182,19 +182,19 @@ fn timeout_and_partition_removal() {
     let (mut host, id) = host();
     send(&mut host, id, 2, &[("t", 0, 6), ("t", 0, 0)]);
     host.advance_ms(5_000);
-    assert_eq!(answers(&mut host, id, 2), [(ErrorCode::REQUEST_TIMED_OUT, -1), (ErrorCode::NONE, 0)]);
+    assert_eq!(responses(&mut host, id, 2), [(ErrorCode::REQUEST_TIMED_OUT, -1), (ErrorCode::NONE, 0)]);
     host.commit();
     assert_eq!(fetch(&mut host, id, 6), (ErrorCode::NONE, 6), "deletion applies despite the timeout");
     send(&mut host, id, 2, &[("t", 0, 7)]);
     host.lose_partition(TopicId([1; 16]), 0);
     host.commit();
-    assert_eq!(answers(&mut host, id, 2), [(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, -1)]);
+    assert_eq!(responses(&mut host, id, 2), [(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, -1)]);
     assert!(host.server().is_idle());
 }
 
 #[test]
 fn removes_segments_below_log_start() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[SMALL_SEGMENTS, ("retention.ms", "-1")]);
     let id = host.open(1);
     for _ in 0..4 {
@@ -204,14 +204,14 @@ fn removes_segments_below_log_start() {
     }
     host.restart();
     let id = host.open(1);
-    let logs = |host: &Host| {
+    let logs = |host: &TestBroker| {
         let logs = host.paths().filter(|path| path.starts_with("topics/t-0/") && path.ends_with(".log"));
         logs.map(ToString::to_string).collect::<Vec<_>>()
     };
     assert_eq!(logs(&host).len(), 4);
     assert_eq!(delete(&mut host, id, 2), (ErrorCode::NONE, 2));
     host.commit();
-    let left = logs(&host);
-    assert_eq!(left.first().unwrap(), "topics/t-0/00000000000000000002.log");
-    assert_eq!(left.len(), 2);
+    let remaining = logs(&host);
+    assert_eq!(remaining.first().unwrap(), "topics/t-0/00000000000000000002.log");
+    assert_eq!(remaining.len(), 2);
 }

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use corelog_wire::error_code::ErrorCode;
 use smallvec::SmallVec;
 
-use super::{DelayedFetch, Found, Stage};
+use super::{DelayedFetch, PartitionState, Stage};
 use crate::context::Context;
 use crate::handlers::delayed::{Expired, Gathered, RemoteBytes, RemoteReading, Status, TryComplete};
 use crate::handlers::messages::{ShardRequest, ShardResponse};
@@ -76,7 +76,7 @@ pub(crate) fn start(cx: &Context<'_>, id: RequestId, fetch: SubFetch) -> Handler
         id,
         to: fetch.to,
         context: FetchContext::Sessionless,
-        found: SmallVec::with_capacity(partitions.len()),
+        state: SmallVec::with_capacity(partitions.len()),
         partitions,
         min_bytes: fetch.min_bytes,
         max_bytes: fetch.max_bytes,
@@ -98,7 +98,7 @@ pub(crate) fn start(cx: &Context<'_>, id: RequestId, fetch: SubFetch) -> Handler
 impl DelayedFetch {
     /// Creates a sub-fetch for every other shard that owns a requested partition.
     pub(super) fn plan_subrequests(&mut self) {
-        let mut shards: Vec<ShardId> = self.found.iter().filter_map(|found| found.there).collect();
+        let mut shards: Vec<ShardId> = self.state.iter().filter_map(|found| found.remote_shard).collect();
         shards.sort_unstable();
         shards.dedup();
         let remote = |shard| OutboundSubFetch { shard, stage: SubFetchStage::NotSent, available: 0 };
@@ -112,7 +112,7 @@ impl DelayedFetch {
 
     /// Divides a byte limit evenly among the participating shards.
     pub(super) fn per_shard_bytes(&self, bytes: usize) -> usize {
-        let here = self.found.iter().any(|found| found.id.is_some());
+        let here = self.state.iter().any(|found| found.id.is_some());
         bytes / (self.outbound.len() + usize::from(here)).max(1)
     }
 
@@ -128,13 +128,13 @@ impl DelayedFetch {
         for remote in &mut self.outbound {
             let request = match remote.stage {
                 SubFetchStage::NotSent => {
-                    let wanted = self.partitions.iter().zip(&self.found).enumerate();
-                    let remote = wanted.filter(|(_, (_, found))| found.there == Some(remote.shard));
+                    let requested = self.partitions.iter().zip(&self.state).enumerate();
+                    let remote = requested.filter(|(_, (_, found))| found.remote_shard == Some(remote.shard));
                     ShardRequest::Fetch(
                         self.id,
                         SubFetch {
                             to: self.to,
-                            partitions: remote.map(|(entry, (wanted, _))| (entry, wanted.clone())).collect(),
+                            partitions: remote.map(|(entry, (requested, _))| (entry, requested.clone())).collect(),
                             is_due,
                             min_bytes: self.min_bytes,
                             report_from,
@@ -168,19 +168,19 @@ impl DelayedFetch {
         if self.outbound.is_empty() {
             return;
         }
-        let mut left = self.max_bytes;
+        let mut remaining = self.max_bytes;
         let mut is_first = true;
-        for found in &mut self.found {
+        for found in &mut self.state {
             let bytes = found.records.len();
             if bytes == 0 {
                 continue;
             }
-            if bytes > left && !is_first && found.in_place().is_none() {
-                found.records = Fetched::nothing();
+            if bytes > remaining && !is_first && found.zero_copy().is_none() {
+                found.records = Fetched::empty();
                 continue;
             }
             is_first = false;
-            left = left.saturating_sub(bytes);
+            remaining = remaining.saturating_sub(bytes);
         }
     }
 
@@ -196,7 +196,7 @@ impl DelayedFetch {
 
     /// Builds the result of a sub-fetch.
     pub(super) fn sub_response(self, inbound: InboundSubFetch) -> HandlerResult {
-        HandlerResult::SubResponse(SubResponse::Fetch(inbound.entries.into_iter().zip(self.found).collect()))
+        HandlerResult::SubResponse(SubResponse::Fetch(inbound.entries.into_iter().zip(self.state).collect()))
     }
 }
 
@@ -217,7 +217,7 @@ impl TryComplete<RemoteBytes> for DelayedFetch {
             self.available = self.available - remote.available + bytes;
             remote.available = bytes;
         }
-        if self.available >= self.min_bytes { self.set_due() } else { Status::Pending }
+        if self.available >= self.min_bytes { self.set_ready() } else { Status::Pending }
     }
 }
 
@@ -230,27 +230,27 @@ impl TryComplete<Gathered<Self>> for DelayedFetch {
             remote.stage = SubFetchStage::Ended;
             for (entry, found) in results {
                 self.gathered_bytes += found.records.len();
-                self.found[entry] = Found { id: None, there: Some(from), ..found };
+                self.state[entry] = PartitionState { id: None, remote_shard: Some(from), ..found };
             }
             if let Stage::Reading { outstanding, .. } = &mut self.stage {
                 *outstanding -= 1;
             }
         }
-        if self.has_read_all() { Status::Complete } else { self.set_due() }
+        if self.has_read_all() { Status::Complete } else { self.set_ready() }
     }
 }
 
 impl TryComplete<Expired> for DelayedFetch {
     /// Ends the long poll or, while reading, fails the partitions of unresponsive shards with a retriable error.
     fn try_complete(&mut self, env: &mut Env<'_>, _: Expired) -> Status {
-        let Stage::Reading { outstanding, .. } = &mut self.stage else { return self.set_due() };
+        let Stage::Reading { outstanding, .. } = &mut self.stage else { return self.set_ready() };
         let is_unresponsive =
             |remote: &&mut OutboundSubFetch| !matches!(remote.stage, SubFetchStage::Reading | SubFetchStage::Ended);
         for remote in self.outbound.iter_mut().filter(is_unresponsive) {
             env.send_request(remote.shard, ShardRequest::Cancel(self.id));
             remote.stage = SubFetchStage::Ended;
             *outstanding -= 1;
-            let missing = self.found.iter_mut().filter(|found| found.there == Some(remote.shard));
+            let missing = self.state.iter_mut().filter(|found| found.remote_shard == Some(remote.shard));
             missing.for_each(|found| found.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER));
         }
         Status::complete_if(*outstanding == 0)

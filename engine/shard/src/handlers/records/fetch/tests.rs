@@ -10,13 +10,13 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::record_batch;
 
 use super::*;
-use crate::server::testing::{Host, SMALL_SEGMENTS, batch, decode, filler};
+use crate::server::testing::{SMALL_SEGMENTS, TestBroker, batch, decode, filler};
 use crate::types::{ConnectionId, LeaderEpoch, Micros, Offset};
 
 const NEWEST: i16 = 18;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Answer {
+struct PartitionResponse {
     topic: String,
     topic_id: TopicId,
     partition: i32,
@@ -31,7 +31,7 @@ struct Answer {
     bytes: usize,
 }
 
-struct Want<'a> {
+struct PartitionRequest<'a> {
     topic: &'a str,
     id: TopicId,
     partition: i32,
@@ -41,7 +41,7 @@ struct Want<'a> {
     last_fetched_epoch: i32,
 }
 
-impl Default for Want<'_> {
+impl Default for PartitionRequest<'_> {
     fn default() -> Self {
         Self {
             topic: "t",
@@ -56,7 +56,7 @@ impl Default for Want<'_> {
 }
 
 struct Fetcher {
-    host: Host,
+    host: TestBroker,
     id: ConnectionId,
     version: i16,
     min_bytes: i32,
@@ -70,10 +70,10 @@ struct Fetcher {
 impl Fetcher {
     /// A host with topic "t" of two partitions, id 01..01.
     fn new() -> Self {
-        Self::over(Host::new())
+        Self::with_host(TestBroker::new())
     }
 
-    fn over(mut host: Host) -> Self {
+    fn with_host(mut host: TestBroker) -> Self {
         assert_eq!(host.create_topic("t", 2, &[SMALL_SEGMENTS]), TopicId([1; 16]));
         let id = host.open(1);
         let session = (0, -1);
@@ -115,26 +115,26 @@ impl Fetcher {
         self.id = self.host.open(1);
     }
 
-    fn send(&mut self, wants: &[Want<'_>]) {
-        let partitions: Vec<[WirePartition; 1]> = wants
+    fn send(&mut self, requested: &[PartitionRequest<'_>]) {
+        let partitions: Vec<[WirePartition; 1]> = requested
             .iter()
-            .map(|want| {
+            .map(|entry| {
                 [WirePartition {
-                    partition: want.partition,
-                    fetch_offset: want.offset,
-                    partition_max_bytes: want.max_bytes,
-                    current_leader_epoch: if self.version >= 9 { want.leader_epoch } else { -1 },
-                    last_fetched_epoch: if self.version >= 12 { want.last_fetched_epoch } else { -1 },
+                    partition: entry.partition,
+                    fetch_offset: entry.offset,
+                    partition_max_bytes: entry.max_bytes,
+                    current_leader_epoch: if self.version >= 9 { entry.leader_epoch } else { -1 },
+                    last_fetched_epoch: if self.version >= 12 { entry.last_fetched_epoch } else { -1 },
                     ..Default::default()
                 }]
             })
             .collect();
-        let topics: Vec<_> = wants
+        let topics: Vec<_> = requested
             .iter()
             .zip(&partitions)
-            .map(|(want, partitions)| FetchTopic {
-                topic: want.topic,
-                topic_id: want.id,
+            .map(|(entry, partitions)| FetchTopic {
+                topic: entry.topic,
+                topic_id: entry.id,
                 partitions: partitions.into(),
             })
             .collect();
@@ -161,10 +161,10 @@ impl Fetcher {
     }
 
     /// Returns the error, session ID and partitions of the next response.
-    fn answer(&mut self) -> (ErrorCode, i32, Vec<Answer>) {
+    fn response(&mut self) -> (ErrorCode, i32, Vec<PartitionResponse>) {
         let reply = self.host.reply(self.id);
         let response: FetchResponse<'_> = decode(ApiKey::Fetch, self.version, &reply);
-        let mut answers = vec![];
+        let mut responses = vec![];
         for topic in response.responses {
             for partition in topic.partitions {
                 let records = partition.records.expect("never null");
@@ -175,7 +175,7 @@ impl Fetcher {
                     (batch.base_offset(), batch.last_offset())
                 });
                 assert_eq!(partition.preferred_read_replica, -1);
-                answers.push(Answer {
+                responses.push(PartitionResponse {
                     topic: topic.topic.to_string(),
                     topic_id: topic.topic_id,
                     partition: partition.partition_index,
@@ -189,10 +189,10 @@ impl Fetcher {
                 });
             }
         }
-        (response.error_code, response.session_id, answers)
+        (response.error_code, response.session_id, responses)
     }
 
-    fn has_answer(&mut self) -> bool {
+    fn has_response(&mut self) -> bool {
         match self.host.try_reply(self.id) {
             Some(_) => panic!("unexpected response"),
             None => false,
@@ -200,17 +200,17 @@ impl Fetcher {
     }
 
     /// Fetches, expecting an immediate response without a top-level error.
-    fn fetch(&mut self, wants: &[Want<'_>]) -> Vec<Answer> {
-        self.send(wants);
-        let (error, _, answers) = self.answer();
+    fn fetch(&mut self, requested: &[PartitionRequest<'_>]) -> Vec<PartitionResponse> {
+        self.send(requested);
+        let (error, _, responses) = self.response();
         assert_eq!(error, ErrorCode::NONE);
-        answers
+        responses
     }
 
-    fn fetch_one(&mut self, want: Want<'_>) -> Answer {
-        let answers = self.fetch(&[want]);
-        assert_eq!(answers.len(), 1);
-        answers.into_iter().next().unwrap()
+    fn fetch_one(&mut self, entry: PartitionRequest<'_>) -> PartitionResponse {
+        let responses = self.fetch(&[entry]);
+        assert_eq!(responses.len(), 1);
+        responses.into_iter().next().unwrap()
     }
 }
 
@@ -220,10 +220,10 @@ fn every_version_reads() {
     let bytes = fetcher.write("t", 1, &["a", "b"]) + fetcher.write("t", 1, &["c"]);
     for version in 4..=NEWEST {
         fetcher.version = version;
-        let answer = fetcher.fetch_one(Want { partition: 1, offset: 1, ..Default::default() });
+        let response = fetcher.fetch_one(PartitionRequest { partition: 1, offset: 1, ..Default::default() });
         assert_eq!(
-            answer,
-            Answer {
+            response,
+            PartitionResponse {
                 topic: if version < 13 { "t".to_string() } else { String::new() },
                 topic_id: if version < 13 { TopicId::ZERO } else { TopicId([1; 16]) },
                 partition: 1,
@@ -243,7 +243,7 @@ fn every_version_reads() {
 fn read_committed_has_no_aborted_transactions() {
     let mut fetcher = Fetcher::new();
     fetcher.isolation_level = READ_COMMITTED;
-    assert_eq!(fetcher.fetch_one(Want::default()).aborted, Some(0));
+    assert_eq!(fetcher.fetch_one(PartitionRequest::default()).aborted, Some(0));
 }
 
 #[test]
@@ -260,9 +260,9 @@ fn stops_at_high_watermark() {
         (3, ErrorCode::OFFSET_OUT_OF_RANGE, vec![]),
         (-1, ErrorCode::OFFSET_OUT_OF_RANGE, vec![]),
     ] {
-        let answer = fetcher.fetch_one(Want { offset, ..Default::default() });
-        assert_eq!((answer.error, answer.batches), (error, batches), "offset {offset}");
-        assert_eq!(answer.high_watermark, if error.is_none() { 1 } else { -1 });
+        let response = fetcher.fetch_one(PartitionRequest { offset, ..Default::default() });
+        assert_eq!((response.error, response.batches), (error, batches), "offset {offset}");
+        assert_eq!(response.high_watermark, if error.is_none() { 1 } else { -1 });
     }
 }
 
@@ -272,11 +272,11 @@ fn offsets_below_the_log_start_are_out_of_range() {
     fetcher.write("t", 0, &["a", "b"]);
     let partition = fetcher.host.partition(TopicId([1; 16]), 0);
     fetcher.host.logs().begin_log_start(partition, Offset(1));
-    fetcher.host.turn();
+    fetcher.host.tick();
     fetcher.host.commit();
-    let below = fetcher.fetch_one(Want::default());
+    let below = fetcher.fetch_one(PartitionRequest::default());
     assert_eq!((below.error, below.log_start_offset), (ErrorCode::OFFSET_OUT_OF_RANGE, -1));
-    let at = fetcher.fetch_one(Want { offset: 1, ..Default::default() });
+    let at = fetcher.fetch_one(PartitionRequest { offset: 1, ..Default::default() });
     assert_eq!((at.error, at.log_start_offset, at.batches), (ErrorCode::NONE, 1, vec![(0, 1)]));
 }
 
@@ -289,12 +289,12 @@ fn only_first_batch_exceeds_limits() {
     }
     let two = |fetcher: &mut Fetcher, first: usize, second: usize, total: usize| {
         fetcher.max_bytes = total as i32;
-        let wants = [
-            Want { partition: 0, max_bytes: first as i32, ..Default::default() },
-            Want { partition: 1, max_bytes: second as i32, ..Default::default() },
+        let requested = [
+            PartitionRequest { partition: 0, max_bytes: first as i32, ..Default::default() },
+            PartitionRequest { partition: 1, max_bytes: second as i32, ..Default::default() },
         ];
-        let answers = fetcher.fetch(&wants);
-        (answers[0].batches.len(), answers[1].batches.len())
+        let responses = fetcher.fetch(&requested);
+        (responses[0].batches.len(), responses[1].batches.len())
     };
     let large = 100 * size;
     assert_eq!(two(&mut fetcher, large, large, large), (3, 3));
@@ -306,7 +306,7 @@ fn only_first_batch_exceeds_limits() {
     fetcher.host.config().fetch_bytes_max = size;
     assert_eq!(two(&mut fetcher, large, large, large), (1, 0), "the broker's own limit");
     fetcher.max_bytes = -5;
-    assert_eq!(fetcher.fetch_one(Want { max_bytes: -5, ..Default::default() }).batches.len(), 1);
+    assert_eq!(fetcher.fetch_one(PartitionRequest { max_bytes: -5, ..Default::default() }).batches.len(), 1);
 }
 
 #[test]
@@ -314,9 +314,10 @@ fn min_one_batch_skips_empty_partitions() {
     let mut fetcher = Fetcher::new();
     fetcher.write("t", 1, &["aaaa"]);
     fetcher.max_bytes = 1;
-    let wants = [Want::default(), Want { partition: 1, max_bytes: 1, ..Default::default() }];
-    let answers = fetcher.fetch(&wants);
-    assert_eq!((answers[0].batches.len(), answers[1].batches.len()), (0, 1));
+    let requested =
+        [PartitionRequest::default(), PartitionRequest { partition: 1, max_bytes: 1, ..Default::default() }];
+    let responses = fetcher.fetch(&requested);
+    assert_eq!((responses[0].batches.len(), responses[1].batches.len()), (0, 1));
 }
 
 #[test]
@@ -325,13 +326,13 @@ fn long_polls_end_with_enough_bytes() {
     let size = batch(&["a"]).len();
     fetcher.min_bytes = 2 * size as i32;
     fetcher.max_wait_ms = 500;
-    fetcher.send(&[Want::default(), Want { partition: 1, ..Default::default() }]);
-    assert!(!fetcher.has_answer());
+    fetcher.send(&[PartitionRequest::default(), PartitionRequest { partition: 1, ..Default::default() }]);
+    assert!(!fetcher.has_response());
     fetcher.write("t", 0, &["a"]);
-    assert!(!fetcher.has_answer());
+    assert!(!fetcher.has_response());
     fetcher.write("t", 1, &["a"]);
-    let (_, _, answers) = fetcher.answer();
-    assert_eq!(answers.iter().map(|answer| answer.bytes).sum::<usize>(), 2 * size);
+    let (_, _, responses) = fetcher.response();
+    assert_eq!(responses.iter().map(|response| response.bytes).sum::<usize>(), 2 * size);
     assert!(fetcher.host.server().is_idle());
 }
 
@@ -341,13 +342,13 @@ fn long_poll_times_out() {
     fetcher.min_bytes = 1 << 20;
     fetcher.max_wait_ms = 500;
     fetcher.write("t", 0, &["a"]);
-    fetcher.send(&[Want::default()]);
+    fetcher.send(&[PartitionRequest::default()]);
     let deadline = fetcher.host.server().next_deadline();
     assert_eq!(deadline, Some(fetcher.host.now.monotonic + Micros::from_millis(500)));
     fetcher.host.advance_ms(499);
-    assert!(!fetcher.has_answer());
+    assert!(!fetcher.has_response());
     fetcher.host.advance_ms(1);
-    assert_eq!(fetcher.answer().2[0].batches, [(0, 0)], "returns the available records");
+    assert_eq!(fetcher.response().2[0].batches, [(0, 0)], "returns the available records");
 }
 
 #[test]
@@ -356,7 +357,7 @@ fn a_batch_above_the_partition_limit_ends_a_long_poll() {
     fetcher.min_bytes = 50;
     fetcher.max_wait_ms = 60_000;
     fetcher.write("t", 0, &["a"]);
-    assert_eq!(fetcher.fetch_one(Want { max_bytes: 10, ..Default::default() }).batches, [(0, 0)]);
+    assert_eq!(fetcher.fetch_one(PartitionRequest { max_bytes: 10, ..Default::default() }).batches, [(0, 0)]);
 }
 
 #[test]
@@ -364,20 +365,23 @@ fn errors_end_long_poll_except_unknown_topic() {
     let mut fetcher = Fetcher::new();
     fetcher.min_bytes = 1;
     fetcher.max_wait_ms = 500;
-    let unknown = || Want { id: TopicId([9; 16]), ..Default::default() };
+    let unknown = || PartitionRequest { id: TopicId([9; 16]), ..Default::default() };
     // An error on an existing partition ends the long poll.
-    fetcher.send(&[Want { offset: 7, ..Default::default() }, Want { partition: 1, ..Default::default() }]);
-    assert_eq!(fetcher.answer().2[0].error, ErrorCode::OFFSET_OUT_OF_RANGE);
+    fetcher.send(&[
+        PartitionRequest { offset: 7, ..Default::default() },
+        PartitionRequest { partition: 1, ..Default::default() },
+    ]);
+    assert_eq!(fetcher.response().2[0].error, ErrorCode::OFFSET_OUT_OF_RANGE);
     // Unknown topics end it only if no requested partition exists.
     fetcher.send(&[unknown()]);
-    assert_eq!(fetcher.answer().2[0].error, ErrorCode::UNKNOWN_TOPIC_ID);
+    assert_eq!(fetcher.response().2[0].error, ErrorCode::UNKNOWN_TOPIC_ID);
     fetcher.send(&[]);
-    assert!(fetcher.answer().2.is_empty());
-    fetcher.send(&[unknown(), Want::default()]);
-    assert!(!fetcher.has_answer());
+    assert!(fetcher.response().2.is_empty());
+    fetcher.send(&[unknown(), PartitionRequest::default()]);
+    assert!(!fetcher.has_response());
     fetcher.host.advance_ms(500);
-    let (_, _, answers) = fetcher.answer();
-    assert_eq!((answers[0].error, answers[1].error), (ErrorCode::UNKNOWN_TOPIC_ID, ErrorCode::NONE));
+    let (_, _, responses) = fetcher.response();
+    assert_eq!((responses[0].error, responses[1].error), (ErrorCode::UNKNOWN_TOPIC_ID, ErrorCode::NONE));
 }
 
 #[test]
@@ -385,27 +389,27 @@ fn a_deleted_topic_ends_a_long_poll() {
     let mut fetcher = Fetcher::new();
     fetcher.min_bytes = 1;
     fetcher.max_wait_ms = 60_000;
-    fetcher.send(&[Want::default(), Want { partition: 1, ..Default::default() }]);
-    assert!(!fetcher.has_answer());
+    fetcher.send(&[PartitionRequest::default(), PartitionRequest { partition: 1, ..Default::default() }]);
+    assert!(!fetcher.has_response());
     fetcher.host.delete_topic("t");
-    let (_, _, answers) = fetcher.answer();
-    assert!(answers.iter().all(|answer| answer.error == ErrorCode::UNKNOWN_TOPIC_ID), "{answers:?}");
+    let (_, _, responses) = fetcher.response();
+    assert!(responses.iter().all(|response| response.error == ErrorCode::UNKNOWN_TOPIC_ID), "{responses:?}");
     assert!(fetcher.host.server().is_idle());
 }
 
 #[test]
 fn unknown_topics_and_partitions() {
     let mut fetcher = Fetcher::new();
-    for (version, want, expected) in [
-        (12, Want { topic: "x", ..Default::default() }, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
-        (13, Want { id: TopicId::ZERO, ..Default::default() }, ErrorCode::UNKNOWN_TOPIC_ID),
-        (12, Want { partition: 2, ..Default::default() }, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
-        (13, Want { partition: -1, ..Default::default() }, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+    for (version, entry, expected) in [
+        (12, PartitionRequest { topic: "x", ..Default::default() }, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+        (13, PartitionRequest { id: TopicId::ZERO, ..Default::default() }, ErrorCode::UNKNOWN_TOPIC_ID),
+        (12, PartitionRequest { partition: 2, ..Default::default() }, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+        (13, PartitionRequest { partition: -1, ..Default::default() }, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
     ] {
         fetcher.version = version;
-        let answer = fetcher.fetch_one(want);
-        assert_eq!((answer.error, answer.high_watermark, answer.bytes), (expected, -1, 0));
-        assert_eq!(answer.aborted, Some(0), "Kafka's list is empty here, not null");
+        let response = fetcher.fetch_one(entry);
+        assert_eq!((response.error, response.high_watermark, response.bytes), (expected, -1, 0));
+        assert_eq!(response.aborted, Some(0), "Kafka's list is empty here, not null");
     }
 }
 
@@ -422,7 +426,7 @@ fn leader_epochs_are_compared() {
         (6, ErrorCode::UNKNOWN_LEADER_EPOCH),
     ] {
         fetcher.version = NEWEST;
-        fetcher.send(&[Want { leader_epoch, ..Default::default() }]);
+        fetcher.send(&[PartitionRequest { leader_epoch, ..Default::default() }]);
         let reply = fetcher.host.reply(fetcher.id);
         let response: FetchResponse<'_> = decode(ApiKey::Fetch, NEWEST, &reply);
         let data = response.responses.first().unwrap().partitions.first().unwrap();
@@ -431,7 +435,7 @@ fn leader_epochs_are_compared() {
         assert_eq!(data.current_leader.leader_id, if is_behind { 1 } else { -1 });
         assert_eq!(response.node_endpoints.len(), usize::from(is_behind), "KIP-951");
         fetcher.version = 15;
-        assert_eq!(fetcher.fetch_one(Want { leader_epoch, ..Default::default() }).error, expected);
+        assert_eq!(fetcher.fetch_one(PartitionRequest { leader_epoch, ..Default::default() }).error, expected);
     }
 }
 
@@ -446,15 +450,15 @@ fn reports_diverging_epoch() {
     for (offset, last_fetched_epoch, expected) in
         [(2, 0, None), (3, 0, Some((0, 2))), (1, 2, Some((0, 2))), (3, 3, None), (9, 3, Some((3, 3)))]
     {
-        fetcher.send(&[Want { offset, last_fetched_epoch, ..Default::default() }]);
+        fetcher.send(&[PartitionRequest { offset, last_fetched_epoch, ..Default::default() }]);
         let reply = fetcher.host.reply(fetcher.id);
         let response: FetchResponse<'_> = decode(ApiKey::Fetch, NEWEST, &reply);
         let data = response.responses.first().unwrap().partitions.first().unwrap();
         assert_eq!(data.error_code, ErrorCode::NONE);
-        let told =
+        let reported =
             (data.diverging_epoch.epoch >= 0).then_some((data.diverging_epoch.epoch, data.diverging_epoch.end_offset));
-        assert_eq!(told, expected, "offset {offset} epoch {last_fetched_epoch}");
-        assert!(told.is_none() || data.records.unwrap().is_empty());
+        assert_eq!(reported, expected, "offset {offset} epoch {last_fetched_epoch}");
+        assert!(reported.is_none() || data.records.unwrap().is_empty());
     }
 }
 
@@ -466,27 +470,30 @@ fn last_fetched_epoch_outside_log() {
     fetcher.write("t", 0, &["a", "b"]);
     fetcher.isolation_level = 1;
     // The log starts at epoch 3, so an older epoch diverges at offset 0.
-    fetcher.send(&[Want { offset: 1, last_fetched_epoch: 1, ..Default::default() }]);
+    fetcher.send(&[PartitionRequest { offset: 1, last_fetched_epoch: 1, ..Default::default() }]);
     let reply = fetcher.host.reply(fetcher.id);
     let response: FetchResponse<'_> = decode(ApiKey::Fetch, NEWEST, &reply);
     let data = response.responses.first().unwrap().partitions.first().unwrap();
     assert_eq!((data.diverging_epoch.epoch, data.diverging_epoch.end_offset), (1, 0));
-    assert_eq!(fetcher.fetch_one(Want { last_fetched_epoch: 1, ..Default::default() }).error, ErrorCode::NONE);
+    assert_eq!(
+        fetcher.fetch_one(PartitionRequest { last_fetched_epoch: 1, ..Default::default() }).error,
+        ErrorCode::NONE
+    );
     for (offset, last_fetched_epoch) in [(2, 4), (-1, 3), (-1, 1)] {
-        let answer = fetcher.fetch_one(Want { offset, last_fetched_epoch, ..Default::default() });
-        assert_eq!(answer.error, ErrorCode::OFFSET_OUT_OF_RANGE, "offset {offset} epoch {last_fetched_epoch}");
-        assert_eq!(answer.aborted, None, "nothing was read");
+        let response = fetcher.fetch_one(PartitionRequest { offset, last_fetched_epoch, ..Default::default() });
+        assert_eq!(response.error, ErrorCode::OFFSET_OUT_OF_RANGE, "offset {offset} epoch {last_fetched_epoch}");
+        assert_eq!(response.aborted, None, "nothing was read");
     }
 }
 
 #[test]
 fn overlong_topic_name_closes_connection() {
-    for (letters, is_closed) in [(249, false), (250, true)] {
+    for (len, is_closed) in [(249, false), (250, true)] {
         let mut fetcher = Fetcher::new();
         (fetcher.version, fetcher.session) = (12, (0, 0));
-        let name = "x".repeat(letters);
-        fetcher.send(&[Want { topic: &name, ..Want::default() }]);
-        assert_eq!(fetcher.host.closed.contains(&fetcher.id), is_closed, "{letters}");
+        let name = "x".repeat(len);
+        fetcher.send(&[PartitionRequest { topic: &name, ..PartitionRequest::default() }]);
+        assert_eq!(fetcher.host.closed.contains(&fetcher.id), is_closed, "{len}");
     }
 }
 
@@ -495,11 +502,11 @@ fn rejects_follower_fetch() {
     let mut fetcher = Fetcher::new();
     let state = ReplicaState { replica_id: 2, replica_epoch: 1 };
     let request = FetchRequest { replica_state: state, session_epoch: -1, ..Default::default() };
-    let reply = fetcher.host.ask(fetcher.id, 15, &request);
+    let reply = fetcher.host.round_trip(fetcher.id, 15, &request);
     let response: FetchResponse<'_> = decode(ApiKey::Fetch, 15, &reply);
     assert_eq!(response.error_code, ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
     let request = FetchRequest { replica_id: 0, session_epoch: -1, ..Default::default() };
-    let reply = fetcher.host.ask(fetcher.id, 7, &request);
+    let reply = fetcher.host.round_trip(fetcher.id, 7, &request);
     let response: FetchResponse<'_> = decode(ApiKey::Fetch, 7, &reply);
     assert_eq!(response.error_code, ErrorCode::CLUSTER_AUTHORIZATION_FAILED);
     fetcher.host.send(fetcher.id, 6, &request);
@@ -512,12 +519,12 @@ fn reads_from_disk_and_memory_are_joined() {
     fetcher.write("t", 0, &["a"]);
     fetcher.restart();
     fetcher.write("t", 1, &["b"]);
-    fetcher.send(&[Want::default(), Want { partition: 1, ..Default::default() }]);
-    assert!(!fetcher.has_answer());
+    fetcher.send(&[PartitionRequest::default(), PartitionRequest { partition: 1, ..Default::default() }]);
+    assert!(!fetcher.has_response());
     fetcher.host.commit();
-    let (_, _, answers) = fetcher.answer();
-    assert_eq!((&answers[0].batches[..], &answers[1].batches[..]), (&[(0, 0)][..], &[(0, 0)][..]));
-    assert_eq!((answers[0].high_watermark, answers[1].high_watermark), (2, 1));
+    let (_, _, responses) = fetcher.response();
+    assert_eq!((&responses[0].batches[..], &responses[1].batches[..]), (&[(0, 0)][..], &[(0, 0)][..]));
+    assert_eq!((responses[0].high_watermark, responses[1].high_watermark), (2, 1));
 }
 
 #[test]
@@ -527,10 +534,10 @@ fn reports_storage_error() {
     fetcher.restart();
     for (version, expected) in [(5, ErrorCode::NOT_LEADER_OR_FOLLOWER), (6, ErrorCode::KAFKA_STORAGE_ERROR)] {
         fetcher.version = version;
-        fetcher.send(&[Want::default()]);
+        fetcher.send(&[PartitionRequest::default()]);
         fetcher.host.fail_reads();
-        let (_, _, answers) = fetcher.answer();
-        assert_eq!((answers[0].error, answers[0].bytes), (expected, 0));
+        let (_, _, responses) = fetcher.response();
+        assert_eq!((responses[0].error, responses[0].bytes), (expected, 0));
     }
 }
 
@@ -540,12 +547,12 @@ fn queued_fetch_resolves_partitions_again() {
     fetcher.write("t", 0, &["a"]);
     let blocker = fetcher.host.create_topic("blocker", 1, &[]);
     (fetcher.min_bytes, fetcher.max_wait_ms) = (1, 1_000);
-    fetcher.send(&[Want { id: blocker, topic: "blocker", ..Default::default() }]);
-    fetcher.send(&[Want::default()]);
+    fetcher.send(&[PartitionRequest { id: blocker, topic: "blocker", ..Default::default() }]);
+    fetcher.send(&[PartitionRequest::default()]);
     fetcher.host.delete_topic("t");
     fetcher.host.advance_ms(1_000);
-    fetcher.answer();
-    assert_eq!(fetcher.answer().2[0].error, ErrorCode::UNKNOWN_TOPIC_ID);
+    fetcher.response();
+    assert_eq!(fetcher.response().2[0].error, ErrorCode::UNKNOWN_TOPIC_ID);
 }
 
 #[test]
@@ -554,41 +561,41 @@ fn sessions_send_only_what_changed() {
         let mut fetcher = Fetcher::new();
         fetcher.version = version;
         fetcher.session = (0, 0);
-        fetcher.send(&[Want::default(), Want { partition: 1, ..Default::default() }]);
-        let (error, session_id, answers) = fetcher.answer();
-        assert_eq!((error, answers.len()), (ErrorCode::NONE, 2));
+        fetcher.send(&[PartitionRequest::default(), PartitionRequest { partition: 1, ..Default::default() }]);
+        let (error, session_id, responses) = fetcher.response();
+        assert_eq!((error, responses.len()), (ErrorCode::NONE, 2));
         assert!(session_id > 0);
 
         fetcher.session = (session_id, 1);
         fetcher.send(&[]);
-        assert_eq!(fetcher.answer(), (ErrorCode::NONE, session_id, vec![]), "version {version}");
+        assert_eq!(fetcher.response(), (ErrorCode::NONE, session_id, vec![]), "version {version}");
 
         fetcher.write("t", 1, &["a"]);
         fetcher.session = (session_id, 2);
         fetcher.send(&[]);
-        let (_, _, answers) = fetcher.answer();
-        let told: Vec<_> = answers.iter().map(|answer| (answer.partition, answer.batches.len())).collect();
-        assert_eq!(told, [(1, 1)]);
+        let (_, _, responses) = fetcher.response();
+        let reported: Vec<_> = responses.iter().map(|response| (response.partition, response.batches.len())).collect();
+        assert_eq!(reported, [(1, 1)]);
 
         // Advance partition 1 and remove partition 0 from the session.
         fetcher.session = (session_id, 3);
         fetcher.forgotten = vec![(TopicId([1; 16]), 0)];
-        fetcher.send(&[Want { partition: 1, offset: 1, ..Default::default() }]);
-        assert_eq!(fetcher.answer(), (ErrorCode::NONE, session_id, vec![]));
+        fetcher.send(&[PartitionRequest { partition: 1, offset: 1, ..Default::default() }]);
+        assert_eq!(fetcher.response(), (ErrorCode::NONE, session_id, vec![]));
         fetcher.forgotten.clear();
 
         fetcher.session = (session_id, 9);
         fetcher.send(&[]);
-        assert_eq!(fetcher.answer(), (ErrorCode::INVALID_FETCH_SESSION_EPOCH, 0, vec![]));
+        assert_eq!(fetcher.response(), (ErrorCode::INVALID_FETCH_SESSION_EPOCH, 0, vec![]));
         fetcher.session = (session_id ^ 1, 4);
         fetcher.send(&[]);
-        assert_eq!(fetcher.answer(), (ErrorCode::FETCH_SESSION_ID_NOT_FOUND, 0, vec![]));
+        assert_eq!(fetcher.response(), (ErrorCode::FETCH_SESSION_ID_NOT_FOUND, 0, vec![]));
         fetcher.session = (session_id, -1);
         fetcher.send(&[]);
-        assert_eq!(fetcher.answer(), (ErrorCode::NONE, 0, vec![]));
+        assert_eq!(fetcher.response(), (ErrorCode::NONE, 0, vec![]));
         fetcher.session = (session_id, 4);
         fetcher.send(&[]);
-        assert_eq!(fetcher.answer().0, ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
+        assert_eq!(fetcher.response().0, ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
     }
 }
 
@@ -600,14 +607,14 @@ fn session_rotates_partitions() {
     }
     fetcher.max_bytes = 1;
     fetcher.session = (0, 0);
-    fetcher.send(&[Want::default(), Want { partition: 1, ..Default::default() }]);
-    let (_, session_id, _) = fetcher.answer();
+    fetcher.send(&[PartitionRequest::default(), PartitionRequest { partition: 1, ..Default::default() }]);
+    let (_, session_id, _) = fetcher.response();
     let mut served = vec![];
     for epoch in 1..=4 {
         fetcher.session = (session_id, epoch);
         fetcher.send(&[]);
-        let (_, _, answers) = fetcher.answer();
-        served.extend(answers.iter().filter(|answer| answer.bytes > 0).map(|answer| answer.partition));
+        let (_, _, responses) = fetcher.response();
+        served.extend(responses.iter().filter(|response| response.bytes > 0).map(|response| response.partition));
     }
     assert_eq!(served, [0, 1, 0, 1]);
 }
@@ -617,22 +624,22 @@ fn session_picks_up_created_topic() {
     let mut fetcher = Fetcher::new();
     fetcher.version = 12;
     fetcher.session = (0, 0);
-    fetcher.send(&[Want { topic: "later", ..Default::default() }]);
-    let (_, session_id, answers) = fetcher.answer();
-    assert_eq!(answers[0].error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    fetcher.send(&[PartitionRequest { topic: "later", ..Default::default() }]);
+    let (_, session_id, responses) = fetcher.response();
+    assert_eq!(responses[0].error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
     fetcher.host.create_topic("later", 1, &[]);
     fetcher.session = (session_id, 1);
     fetcher.send(&[]);
-    let (_, _, answers) = fetcher.answer();
-    assert_eq!((answers[0].error, answers[0].high_watermark), (ErrorCode::NONE, 0));
+    let (_, _, responses) = fetcher.response();
+    assert_eq!((responses[0].error, responses[0].high_watermark), (ErrorCode::NONE, 0));
 }
 
 #[test]
 fn sessions_are_bounded_by_slots() {
-    let mut fetcher = Fetcher::over(Host::with(|config| config.fetch_sessions_max = 1));
+    let mut fetcher = Fetcher::with_host(TestBroker::with(|config| config.fetch_sessions_max = 1));
     fetcher.session = (0, 0);
-    fetcher.send(&[Want::default()]);
-    assert_ne!(fetcher.answer().1, 0);
-    fetcher.send(&[Want::default()]);
-    assert_eq!(fetcher.answer().1, 0, "served without a session");
+    fetcher.send(&[PartitionRequest::default()]);
+    assert_ne!(fetcher.response().1, 0);
+    fetcher.send(&[PartitionRequest::default()]);
+    assert_eq!(fetcher.response().1, 0, "served without a session");
 }

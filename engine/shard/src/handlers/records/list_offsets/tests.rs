@@ -15,14 +15,14 @@ use proptest::prelude::*;
 use proptest::sample::select;
 
 use super::*;
-use crate::server::testing::{Host, SMALL_SEGMENTS, batch_at, decode, filler};
+use crate::server::testing::{SMALL_SEGMENTS, TestBroker, batch_at, decode, filler};
 use crate::types::{ConnectionId, LeaderEpoch, Offset};
 
 const T0: i64 = 1_700_000_000_000;
 
 /// "t" has records at T0, T0 + 1, T0 + 2 in one batch and at T0 + 1 in another.
-fn host() -> (Host, ConnectionId) {
-    let mut host = Host::new();
+fn host() -> (TestBroker, ConnectionId) {
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[SMALL_SEGMENTS]);
     let id = host.open(1);
     for records in [batch_at(T0, &["a", "b", "c"]), batch_at(T0 + 1, &["d"])] {
@@ -33,15 +33,15 @@ fn host() -> (Host, ConnectionId) {
     (host, id)
 }
 
-fn produce(host: &mut Host, id: ConnectionId, records: &[u8]) {
+fn produce(host: &mut TestBroker, id: ConnectionId, records: &[u8]) {
     let partitions = [PartitionProduceData { index: 0, records: Some(records) }];
     let topics = [TopicProduceData { name: "t", partition_data: (&partitions).into(), ..Default::default() }];
     host.send(id, 9, &ProduceRequest { acks: 1, topic_data: (&topics).into(), ..Default::default() });
 }
 
-fn send(host: &mut Host, id: ConnectionId, version: i16, wanted: &[(&str, ListOffsetsPartition)]) {
-    let partitions: Vec<[ListOffsetsPartition; 1]> = wanted.iter().map(|(_, partition)| [*partition]).collect();
-    let topics: Vec<_> = wanted
+fn send(host: &mut TestBroker, id: ConnectionId, version: i16, requested: &[(&str, ListOffsetsPartition)]) {
+    let partitions: Vec<[ListOffsetsPartition; 1]> = requested.iter().map(|(_, partition)| [*partition]).collect();
+    let topics: Vec<_> = requested
         .iter()
         .zip(&partitions)
         .map(|((name, _), partitions)| ListOffsetsTopic { name, partitions: partitions.into() })
@@ -54,16 +54,16 @@ fn at(timestamp: i64) -> ListOffsetsPartition {
 }
 
 /// Error, timestamp, offset, leader epoch of each partition.
-fn answers(host: &mut Host, id: ConnectionId, version: i16) -> Vec<(ErrorCode, i64, i64, i32)> {
+fn responses(host: &mut TestBroker, id: ConnectionId, version: i16) -> Vec<(ErrorCode, i64, i64, i32)> {
     let reply = host.reply(id);
     let response: ListOffsetsResponse<'_> = decode(ApiKey::ListOffsets, version, &reply);
     let partitions = response.topics.iter().flat_map(|topic| topic.partitions.iter().collect::<Vec<_>>());
     partitions.map(|found| (found.error_code, found.timestamp, found.offset, found.leader_epoch)).collect()
 }
 
-fn ask(host: &mut Host, id: ConnectionId, version: i16, timestamp: i64) -> (ErrorCode, i64, i64, i32) {
+fn list_offset(host: &mut TestBroker, id: ConnectionId, version: i16, timestamp: i64) -> (ErrorCode, i64, i64, i32) {
     send(host, id, version, &[("t", at(timestamp))]);
-    answers(host, id, version)[0]
+    responses(host, id, version)[0]
 }
 
 #[test]
@@ -71,8 +71,8 @@ fn special_timestamps_in_every_version() {
     let (mut host, id) = host();
     for version in 1..=11 {
         let epoch = if version >= 4 { 0 } else { -1 };
-        let since = |first: i16, answer: (i64, i64, i32)| match version >= first {
-            true => (ErrorCode::NONE, answer.0, answer.1, answer.2),
+        let since = |first: i16, response: (i64, i64, i32)| match version >= first {
+            true => (ErrorCode::NONE, response.0, response.1, response.2),
             false => (ErrorCode::UNSUPPORTED_VERSION, -1, -1, -1),
         };
         for (timestamp, expected) in [
@@ -90,18 +90,22 @@ fn special_timestamps_in_every_version() {
             (T0 + 3, since(1, (-1, -1, -1))),
             (i64::MAX, since(1, (-1, -1, -1))),
         ] {
-            assert_eq!(ask(&mut host, id, version, timestamp), expected, "version {version} timestamp {timestamp}");
+            assert_eq!(
+                list_offset(&mut host, id, version, timestamp),
+                expected,
+                "version {version} timestamp {timestamp}"
+            );
         }
     }
 }
 
 #[test]
 fn empty_partition() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     for (timestamp, expected) in [(-1, (-1, 0, 0)), (-2, (-1, 0, 0)), (-3, (-1, -1, -1)), (5, (-1, -1, -1))] {
-        let (error, found, offset, epoch) = ask(&mut host, id, 7, timestamp);
+        let (error, found, offset, epoch) = list_offset(&mut host, id, 7, timestamp);
         assert_eq!((error, (found, offset, epoch)), (ErrorCode::NONE, expected), "timestamp {timestamp}");
     }
 }
@@ -111,7 +115,7 @@ fn latest_is_the_high_watermark() {
     let (mut host, id) = host();
     produce(&mut host, id, &batch_at(T0, &["not durable"]));
     let other = host.open(2);
-    assert_eq!(ask(&mut host, other, 7, -1).2, 4);
+    assert_eq!(list_offset(&mut host, other, 7, -1).2, 4);
 }
 
 #[test]
@@ -119,34 +123,34 @@ fn per_partition_errors() {
     let (mut host, id) = host();
     let epoch = |current_leader_epoch| ListOffsetsPartition { current_leader_epoch, ..at(-1) };
     let elsewhere = ListOffsetsPartition { partition_index: 1, ..at(-1) };
-    for (wanted, expected) in [
+    for (requested, expected) in [
         (("missing", at(-1)), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
         (("t", elsewhere), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
         (("t", epoch(0)), ErrorCode::NONE),
         (("t", epoch(1)), ErrorCode::UNKNOWN_LEADER_EPOCH),
     ] {
-        send(&mut host, id, 11, &[wanted, ("other", at(-2))]);
-        let errors: Vec<_> = answers(&mut host, id, 11).iter().map(|answer| answer.0).collect();
+        send(&mut host, id, 11, &[requested, ("other", at(-2))]);
+        let errors: Vec<_> = responses(&mut host, id, 11).iter().map(|response| response.0).collect();
         assert_eq!(errors, [expected, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]);
     }
     let partition = host.partition(TopicId([1; 16]), 0);
     host.logs().set_leader_epoch(partition, LeaderEpoch(2));
     send(&mut host, id, 11, &[("t", epoch(1))]);
-    assert_eq!(answers(&mut host, id, 11)[0].0, ErrorCode::FENCED_LEADER_EPOCH);
+    assert_eq!(responses(&mut host, id, 11)[0].0, ErrorCode::FENCED_LEADER_EPOCH);
 }
 
 #[test]
 fn rejects_duplicate_partitions() {
     let (mut host, id) = host();
     send(&mut host, id, 6, &[("t", at(-1)), ("t", at(-2))]);
-    let refused = (ErrorCode::INVALID_REQUEST, -1, -1, -1);
-    assert_eq!(answers(&mut host, id, 6), [refused, refused]);
+    let rejected = (ErrorCode::INVALID_REQUEST, -1, -1, -1);
+    assert_eq!(responses(&mut host, id, 6), [rejected, rejected]);
 }
 
 #[test]
 fn lookups_yield_between_partitions() {
     // Both cases need decompression: a timestamp lookup, and MAX_TIMESTAMP after the newest record was deleted.
-    for (timestamps, log_start, asked) in [([T0, T0 + 5], 0, T0 + 1), ([T0 + 5, T0], 1, MAX_TIMESTAMP)] {
+    for (timestamps, log_start, target) in [([T0, T0 + 5], 0, T0 + 1), ([T0 + 5, T0], 1, MAX_TIMESTAMP)] {
         let (mut host, id) = host();
         let topics = ["a", "b", "c"];
         let mut builder = BatchBuilder::new().compression(Compression::Lz4, None);
@@ -159,24 +163,24 @@ fn lookups_yield_between_partitions() {
             host.produce(topic, 1, &records);
             delete_records(&mut host, id, topic, log_start);
         }
-        send(&mut host, id, 7, &topics.map(|topic| (topic, at(asked))));
-        let mut turns = 0;
+        send(&mut host, id, 7, &topics.map(|topic| (topic, at(target))));
+        let mut iterations = 0;
         let reply = loop {
             match host.try_reply(id) {
                 Some(reply) => break reply,
-                None => host.turn(),
+                None => host.tick(),
             }
-            turns += 1;
-            assert!(turns < 5, "no response");
+            iterations += 1;
+            assert!(iterations < 5, "no response");
         };
-        assert!(turns > 0, "lookups did not yield");
+        assert!(iterations > 0, "lookups did not yield");
         let response: ListOffsetsResponse<'_> = decode(ApiKey::ListOffsets, 7, &reply);
         let found = response.topics.iter().map(|topic| topic.partitions.first().expect("one each").offset);
         assert_eq!(found.collect::<Vec<_>>(), [1; 3]);
     }
 }
 
-fn delete_records(host: &mut Host, id: ConnectionId, topic: &str, offset: i64) {
+fn delete_records(host: &mut TestBroker, id: ConnectionId, topic: &str, offset: i64) {
     let partitions = [DeleteRecordsPartition { partition_index: 0, offset }];
     let topics = [DeleteRecordsTopic { name: topic, partitions: (&partitions).into() }];
     host.send(id, 2, &DeleteRecordsRequest { topics: (&topics).into(), timeout_ms: 1_000 });
@@ -195,16 +199,16 @@ fn lookups_from_disk_are_waited_for() {
     assert_eq!(host.try_reply(id), None);
     host.commit();
     let expected = [(ErrorCode::NONE, T0 + 1, 1, 0), (ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, -1, -1, -1)];
-    assert_eq!(answers(&mut host, id, 7), expected);
+    assert_eq!(responses(&mut host, id, 7), expected);
     send(&mut host, id, 7, &[("t", at(T0 + 1))]);
     host.fail_reads();
-    assert_eq!(answers(&mut host, id, 7), vec![(ErrorCode::KAFKA_STORAGE_ERROR, -1, -1, -1)]);
+    assert_eq!(responses(&mut host, id, 7), vec![(ErrorCode::KAFKA_STORAGE_ERROR, -1, -1, -1)]);
     assert!(host.server().is_idle());
 }
 
 #[test]
 fn timestamp_lookup_spans_disk_and_memory() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[("index.interval.bytes", "100"), ("retention.ms", "-1")]);
     let value = "v".repeat(1_000);
     for (round, offsets) in [0..20, 20..40].into_iter().enumerate() {
@@ -226,7 +230,7 @@ fn timestamp_lookup_spans_disk_and_memory() {
         host.commit();
         let expected =
             if offset < 40 { (ErrorCode::NONE, T0 + offset, offset, 0) } else { (ErrorCode::NONE, -1, -1, -1) };
-        assert_eq!(answers(&mut host, id, 7)[0], expected);
+        assert_eq!(responses(&mut host, id, 7)[0], expected);
     }
 }
 
@@ -250,7 +254,7 @@ enum Step {
     /// Appends a batch: timestamps relative to [`T0`], codec, value length.
     Batch(Vec<i64>, Option<Compression>, usize),
     /// Advances the clock, in milliseconds.
-    Pass(u64),
+    AdvanceTime(u64),
     /// Moves the log start offset to this percentage of the log.
     DeleteRecords(u8),
     /// Restarts cleanly, so that closed segments must be read from disk.
@@ -268,7 +272,7 @@ fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         12 => (collection::vec(0..60_i64, 1..6), codec, select(vec![1_usize, 40, 900]))
             .prop_map(|(times, codec, length)| Step::Batch(times, codec, length)),
-        2 => (1..20_u64).prop_map(Step::Pass),
+        2 => (1..20_u64).prop_map(Step::AdvanceTime),
         1 => (0..100_u8).prop_map(Step::DeleteRecords),
         2 => Just(Step::Restart),
     ]
@@ -279,7 +283,7 @@ proptest! {
     #[test]
     fn lookups_match_linear_scan(steps in collection::vec(any_step(), 1..40), append_time: bool) {
         let kind = if append_time { "LogAppendTime" } else { "CreateTime" };
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         let interval = ("index.interval.bytes", "100");
         let configs = [SMALL_SEGMENTS, ("retention.ms", "-1"), ("message.timestamp.type", kind), interval];
         let topic_id = host.create_topic("t", 1, &configs);
@@ -303,12 +307,12 @@ proptest! {
                     host.commit();
                     host.reply(id);
                 }
-                Step::Pass(ms) => host.advance_ms(ms),
+                Step::AdvanceTime(ms) => host.advance_ms(ms),
                 Step::DeleteRecords(percent) => {
                     log_start = log_start.max(log.len() as i64 * i64::from(percent) / 100);
                     let partition = host.partition(topic_id, 0);
                     host.logs().begin_log_start(partition, Offset(log_start));
-                    host.turn();
+                    host.tick();
                     host.commit();
                 }
                 Step::Restart => {
@@ -321,16 +325,16 @@ proptest! {
             for timestamp in times {
                 send(&mut host, id, 11, &[("t", at(timestamp))]);
                 host.commit();
-                let answer = answers(&mut host, id, 11)[0];
+                let response = responses(&mut host, id, 11)[0];
                 let expected = match scan(&log, log_start, timestamp) {
                     Some((offset, found)) => (ErrorCode::NONE, found, offset, 0),
                     None => (ErrorCode::NONE, -1, -1, -1),
                 };
-                prop_assert_eq!(answer, expected, "at {} in {:?} from {}", timestamp, &log, log_start);
+                prop_assert_eq!(response, expected, "at {} in {:?} from {}", timestamp, &log, log_start);
             }
-            prop_assert_eq!(ask(&mut host, id, 11, EARLIEST_TIMESTAMP).2, log_start);
-            prop_assert_eq!(ask(&mut host, id, 11, EARLIEST_LOCAL_TIMESTAMP).2, log_start);
-            prop_assert_eq!(ask(&mut host, id, 11, LATEST_TIMESTAMP).2, log.len() as i64);
+            prop_assert_eq!(list_offset(&mut host, id, 11, EARLIEST_TIMESTAMP).2, log_start);
+            prop_assert_eq!(list_offset(&mut host, id, 11, EARLIEST_LOCAL_TIMESTAMP).2, log_start);
+            prop_assert_eq!(list_offset(&mut host, id, 11, LATEST_TIMESTAMP).2, log.len() as i64);
         }
         prop_assert!(host.server().is_idle());
     }

@@ -6,26 +6,26 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::ids::TopicId;
 
 use super::*;
-use crate::server::testing::{Host, batch, decode};
+use crate::server::testing::{TestBroker, batch, decode};
 use crate::storage::PartitionId;
 use crate::types::{ConnectionId, LeaderEpoch, Offset};
 
-fn produce(host: &mut Host, id: ConnectionId, values: &[&str]) {
+fn produce(host: &mut TestBroker, id: ConnectionId, values: &[&str]) {
     let records = batch(values);
     let partitions = [PartitionProduceData { index: 0, records: Some(&records) }];
     let topics = [TopicProduceData { name: "t", partition_data: (&partitions).into(), ..Default::default() }];
     host.send(id, 9, &ProduceRequest { acks: 1, topic_data: (&topics).into(), ..Default::default() });
 }
 
-fn produce_durably(host: &mut Host, id: ConnectionId, values: &[&str]) {
+fn produce_durably(host: &mut TestBroker, id: ConnectionId, values: &[&str]) {
     produce(host, id, values);
     host.commit();
     host.reply(id);
 }
 
 /// "t" has two records of epoch 0, three of epoch 2, one of epoch 5.
-fn host() -> (Host, ConnectionId, PartitionId) {
-    let mut host = Host::new();
+fn host() -> (TestBroker, ConnectionId, PartitionId) {
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     let partition = host.partition(TopicId([1; 16]), 0);
@@ -40,26 +40,26 @@ fn epoch(leader_epoch: i32) -> OffsetForLeaderPartition {
     OffsetForLeaderPartition { partition: 0, current_leader_epoch: -1, leader_epoch }
 }
 
-fn ask_for(
-    host: &mut Host,
+fn query(
+    host: &mut TestBroker,
     id: ConnectionId,
     version: i16,
     topic: &str,
-    wanted: OffsetForLeaderPartition,
+    requested: OffsetForLeaderPartition,
 ) -> (ErrorCode, i32, i64) {
-    let partitions = [wanted];
+    let partitions = [requested];
     let topics = [OffsetForLeaderTopic { topic, partitions: (&partitions).into() }];
     let request = OffsetForLeaderEpochRequest { replica_id: -1, topics: (&topics).into() };
-    let reply = host.ask(id, version, &request);
+    let reply = host.round_trip(id, version, &request);
     let response: OffsetForLeaderEpochResponse<'_> = decode(ApiKey::OffsetForLeaderEpoch, version, &reply);
-    let answered = response.topics.first().unwrap();
-    let end = answered.partitions.first().unwrap();
-    assert_eq!((answered.topic, end.partition), (topic, wanted.partition));
+    let result = response.topics.first().unwrap();
+    let end = result.partitions.first().unwrap();
+    assert_eq!((result.topic, end.partition), (topic, requested.partition));
     (end.error_code, end.leader_epoch, end.end_offset)
 }
 
-fn ask(host: &mut Host, id: ConnectionId, leader_epoch: i32) -> (i32, i64) {
-    let (error, leader_epoch, end) = ask_for(host, id, 4, "t", epoch(leader_epoch));
+fn end_offset(host: &mut TestBroker, id: ConnectionId, leader_epoch: i32) -> (i32, i64) {
+    let (error, leader_epoch, end) = query(host, id, 4, "t", epoch(leader_epoch));
     assert_eq!(error, ErrorCode::NONE);
     (leader_epoch, end)
 }
@@ -68,7 +68,7 @@ fn ask(host: &mut Host, id: ConnectionId, leader_epoch: i32) -> (i32, i64) {
 fn every_version_finds_ends() {
     let (mut host, id, _) = host();
     for version in 2..=4 {
-        for (wanted, expected) in [
+        for (requested, expected) in [
             // Not an epoch.
             (-1, (-1, -1)),
             // An epoch without records resolves to the preceding epoch.
@@ -83,11 +83,11 @@ fn every_version_finds_ends() {
             (6, (-1, -1)),
             (i32::MAX, (-1, -1)),
         ] {
-            let (error, leader_epoch, end) = ask_for(&mut host, id, version, "t", epoch(wanted));
+            let (error, leader_epoch, end) = query(&mut host, id, version, "t", epoch(requested));
             assert_eq!(
                 (error, leader_epoch, end),
                 (ErrorCode::NONE, expected.0, expected.1),
-                "version {version}, epoch {wanted}"
+                "version {version}, epoch {requested}"
             );
         }
     }
@@ -97,33 +97,33 @@ fn every_version_finds_ends() {
 fn epoch_starts_at_leader_change() {
     let (mut host, id, partition) = host();
     host.logs().set_leader_epoch(partition, LeaderEpoch(8));
-    for (wanted, expected) in [(5, (5, 6)), (7, (5, 6)), (8, (8, 6)), (9, (-1, -1))] {
-        assert_eq!(ask(&mut host, id, wanted), expected, "epoch {wanted}");
+    for (requested, expected) in [(5, (5, 6)), (7, (5, 6)), (8, (8, 6)), (9, (-1, -1))] {
+        assert_eq!(end_offset(&mut host, id, requested), expected, "epoch {requested}");
     }
 }
 
 #[test]
 fn empty_log_uses_current_epoch() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
-    assert_eq!(ask(&mut host, id, 0), (0, 0));
-    assert_eq!(ask(&mut host, id, 1), (-1, -1));
+    assert_eq!(end_offset(&mut host, id, 0), (0, 0));
+    assert_eq!(end_offset(&mut host, id, 1), (-1, -1));
     let partition = host.partition(TopicId([1; 16]), 0);
     host.logs().set_leader_epoch(partition, LeaderEpoch(3));
-    assert_eq!(ask(&mut host, id, 3), (3, 0));
-    assert_eq!(ask(&mut host, id, 2), (2, 0));
+    assert_eq!(end_offset(&mut host, id, 3), (3, 0));
+    assert_eq!(end_offset(&mut host, id, 2), (2, 0));
 }
 
 #[test]
 fn deleted_epochs_end_at_log_start() {
     let (mut host, id, partition) = host();
     host.logs().begin_log_start(partition, Offset(4));
-    host.turn();
+    host.tick();
     host.commit();
-    let check = |host: &mut Host, id: ConnectionId| {
-        for (wanted, expected) in [(0, (0, 4)), (1, (1, 4)), (2, (2, 5)), (5, (5, 6))] {
-            assert_eq!(ask(host, id, wanted), expected, "epoch {wanted}");
+    let check = |host: &mut TestBroker, id: ConnectionId| {
+        for (requested, expected) in [(0, (0, 4)), (1, (1, 4)), (2, (2, 5)), (5, (5, 6))] {
+            assert_eq!(end_offset(host, id, requested), expected, "epoch {requested}");
         }
     };
     check(&mut host, id);
@@ -140,26 +140,26 @@ fn end_offset_is_capped_at_high_watermark() {
     let (mut host, id, _) = host();
     produce(&mut host, id, &["not durable"]);
     let other = host.open(2);
-    assert_eq!(ask(&mut host, other, 5), (5, 6));
+    assert_eq!(end_offset(&mut host, other, 5), (5, 6));
     host.commit();
-    assert_eq!(ask(&mut host, other, 5), (5, 7));
+    assert_eq!(end_offset(&mut host, other, 5), (5, 7));
 }
 
 #[test]
 fn per_partition_errors() {
     let (mut host, id, _) = host();
-    let believed = |current_leader_epoch| OffsetForLeaderPartition { current_leader_epoch, ..epoch(2) };
+    let with_current_epoch = |current_leader_epoch| OffsetForLeaderPartition { current_leader_epoch, ..epoch(2) };
     let elsewhere = OffsetForLeaderPartition { partition: 1, ..epoch(2) };
-    for (topic, wanted, expected) in [
+    for (topic, requested, expected) in [
         ("missing", epoch(2), ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
         ("t", elsewhere, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
         ("t", OffsetForLeaderPartition { partition: -1, ..epoch(2) }, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
-        ("t", believed(4), ErrorCode::FENCED_LEADER_EPOCH),
-        ("t", believed(6), ErrorCode::UNKNOWN_LEADER_EPOCH),
+        ("t", with_current_epoch(4), ErrorCode::FENCED_LEADER_EPOCH),
+        ("t", with_current_epoch(6), ErrorCode::UNKNOWN_LEADER_EPOCH),
     ] {
-        assert_eq!(ask_for(&mut host, id, 3, topic, wanted), (expected, -1, -1), "{topic} {wanted:?}");
+        assert_eq!(query(&mut host, id, 3, topic, requested), (expected, -1, -1), "{topic} {requested:?}");
     }
-    assert_eq!(ask_for(&mut host, id, 3, "t", believed(5)), (ErrorCode::NONE, 2, 5));
+    assert_eq!(query(&mut host, id, 3, "t", with_current_epoch(5)), (ErrorCode::NONE, 2, 5));
     host.lose_partition(TopicId([1; 16]), 0);
-    assert_eq!(ask_for(&mut host, id, 3, "t", epoch(2)), (ErrorCode::NOT_LEADER_OR_FOLLOWER, -1, -1));
+    assert_eq!(query(&mut host, id, 3, "t", epoch(2)), (ErrorCode::NOT_LEADER_OR_FOLLOWER, -1, -1));
 }

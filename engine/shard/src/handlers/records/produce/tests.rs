@@ -15,12 +15,12 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, TimestampType};
 
 use super::*;
-use crate::server::testing::{Host, NODE_ID, batch, decode};
+use crate::server::testing::{NODE_ID, TestBroker, batch, decode};
 use crate::storage::Durability;
 use crate::types::{ConnectionId, Offset};
 
 #[derive(Debug, PartialEq, Eq)]
-struct Answer {
+struct PartitionResponse {
     error: ErrorCode,
     base_offset: i64,
     log_append_time_ms: i64,
@@ -56,7 +56,7 @@ impl Default for Request<'_> {
     }
 }
 
-fn send(host: &mut Host, id: ConnectionId, request: &Request<'_>) {
+fn send(host: &mut TestBroker, id: ConnectionId, request: &Request<'_>) {
     let partitions = [PartitionProduceData { index: request.index, records: request.records }];
     let topics =
         [TopicProduceData { name: request.topic, topic_id: request.topic_id, partition_data: (&partitions).into() }];
@@ -69,14 +69,14 @@ fn send(host: &mut Host, id: ConnectionId, request: &Request<'_>) {
     host.send(id, request.version, &message);
 }
 
-fn answer(version: i16, reply: &[u8]) -> Answer {
+fn response(version: i16, reply: &[u8]) -> PartitionResponse {
     let response: ProduceResponse<'_> = decode(ApiKey::Produce, version, reply);
     assert_eq!(response.throttle_time_ms, 0);
     assert_eq!(response.responses.len(), 1);
     let topic = response.responses.first().unwrap();
     let partition = topic.partition_responses.first().unwrap();
     let record_errors = partition.record_errors.iter();
-    Answer {
+    PartitionResponse {
         error: partition.error_code,
         base_offset: partition.base_offset,
         log_append_time_ms: partition.log_append_time_ms,
@@ -90,27 +90,27 @@ fn answer(version: i16, reply: &[u8]) -> Answer {
 }
 
 /// Sends a request, commits the journal and returns the response.
-fn produce(host: &mut Host, id: ConnectionId, request: &Request<'_>) -> Answer {
+fn produce(host: &mut TestBroker, id: ConnectionId, request: &Request<'_>) -> PartitionResponse {
     send(host, id, request);
     host.commit();
     let reply = host.reply(id);
-    answer(request.version, &reply)
+    response(request.version, &reply)
 }
 
 #[test]
 fn every_version_appends() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let topic_id = host.create_topic("t", 2, &[]);
     let id = host.open(1);
     let records = batch(&["a", "b"]);
     for (count, version) in (3..=13).enumerate() {
         let request = Request { version, topic_id, index: 1, records: Some(&records), ..Default::default() };
-        let answer = produce(&mut host, id, &request);
-        assert_eq!(answer.error, ErrorCode::NONE, "version {version}");
-        assert_eq!(answer.base_offset, 2 * count as i64);
-        assert_eq!(answer.log_append_time_ms, -1);
-        assert_eq!(answer.log_start_offset, if version >= 5 { 0 } else { -1 });
-        assert_eq!((answer.message, answer.leader), (None, (-1, -1)));
+        let response = produce(&mut host, id, &request);
+        assert_eq!(response.error, ErrorCode::NONE, "version {version}");
+        assert_eq!(response.base_offset, 2 * count as i64);
+        assert_eq!(response.log_append_time_ms, -1);
+        assert_eq!(response.log_start_offset, if version >= 5 { 0 } else { -1 });
+        assert_eq!((response.message, response.leader), (None, (-1, -1)));
     }
     let partition = host.partition(topic_id, 1);
     assert_eq!(host.logs().log_end_offset(partition), Offset(22));
@@ -118,7 +118,7 @@ fn every_version_appends() {
 
 #[test]
 fn response_echoes_topic_name_or_id() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let topic_id = host.create_topic("t", 1, &[]);
     let id = host.open(1);
     let records = batch(&["a"]);
@@ -134,7 +134,7 @@ fn response_echoes_topic_name_or_id() {
 
 #[test]
 fn per_partition_errors() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("a", 2, &[]);
     host.create_topic("b", 1, &[]);
     let id = host.open(1);
@@ -182,7 +182,7 @@ fn per_partition_errors() {
 
 #[test]
 fn rejects_invalid_requests() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let topic_id = host.create_topic("t", 1, &[("max.message.bytes", "200")]);
     host.create_topic("compacted", 1, &[("cleanup.policy", "compact")]);
     host.create_topic("__consumer_offsets", 1, &[]);
@@ -222,14 +222,14 @@ fn rejects_invalid_requests() {
         ("unknown id", Request { version: 13, topic_id: unknown_id, ..base() }, ErrorCode::UNKNOWN_TOPIC_ID),
         ("no id", Request { version: 13, ..base() }, ErrorCode::UNKNOWN_TOPIC_ID),
     ];
-    for (what, request, expected) in cases {
+    for (case, request, expected) in cases {
         send(&mut host, id, &request);
         let reply = host.reply(id);
-        let answer = answer(request.version, &reply);
-        assert_eq!(answer.error, expected, "{what}: {answer:?}");
-        assert_eq!(answer.base_offset, -1, "{what}");
-        let explains = !matches!(answer.error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
-        assert_eq!(answer.message.is_some(), explains, "{what}");
+        let response = response(request.version, &reply);
+        assert_eq!(response.error, expected, "{case}: {response:?}");
+        assert_eq!(response.base_offset, -1, "{case}");
+        let explains = !matches!(response.error, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION | ErrorCode::UNKNOWN_TOPIC_ID);
+        assert_eq!(response.message.is_some(), explains, "{case}");
     }
     let partition = host.partition(topic_id, 0);
     assert_eq!(host.logs().log_end_offset(partition), Offset(0), "nothing is stored");
@@ -237,7 +237,7 @@ fn rejects_invalid_requests() {
 
 #[test]
 fn record_errors_since_v8() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("compacted", 1, &[("cleanup.policy", "compact")]);
     let id = host.open(1);
     let mut builder = BatchBuilder::new();
@@ -247,57 +247,57 @@ fn record_errors_since_v8() {
     let records = builder.build();
     for version in [7, 8, 12] {
         let request = Request { version, topic: "compacted", records: Some(&records), ..Default::default() };
-        let answer = produce(&mut host, id, &request);
-        assert_eq!(answer.error, ErrorCode::INVALID_RECORD);
-        let named: Vec<i32> = answer.record_errors.iter().map(|(index, _)| *index).collect();
-        assert_eq!(named, if version >= 8 { vec![1, 2] } else { vec![] });
+        let response = produce(&mut host, id, &request);
+        assert_eq!(response.error, ErrorCode::INVALID_RECORD);
+        let reported: Vec<i32> = response.record_errors.iter().map(|(index, _)| *index).collect();
+        assert_eq!(reported, if version >= 8 { vec![1, 2] } else { vec![] });
     }
 }
 
 /// Repeats an invalid batch in one request. Returns the record error count per entry and the iterations taken.
-fn produce_repeatedly(host: &mut Host, id: ConnectionId, records: &[u8], times: usize) -> (Vec<usize>, usize) {
+fn produce_repeatedly(host: &mut TestBroker, id: ConnectionId, records: &[u8], times: usize) -> (Vec<usize>, usize) {
     let partitions = vec![PartitionProduceData { index: 0, records: Some(records) }; times];
     let topics = [TopicProduceData { name: "t", partition_data: (&partitions).into(), ..Default::default() }];
     host.send(id, 12, &ProduceRequest { acks: -1, topic_data: (&topics).into(), ..Default::default() });
-    let mut turns = 0;
+    let mut iterations = 0;
     let reply = loop {
         match host.try_reply(id) {
             Some(reply) => break reply,
-            None => host.turn(),
+            None => host.tick(),
         }
-        turns += 1;
-        assert!(turns < 10_000, "no response");
+        iterations += 1;
+        assert!(iterations < 10_000, "no response");
     };
     let response: ProduceResponse<'_> = decode(ApiKey::Produce, 12, &reply);
-    let answers = response.responses.first().unwrap().partition_responses;
-    assert!(answers.iter().all(|answer| !answer.error_code.is_none()));
-    (answers.iter().map(|answer| answer.record_errors.len()).collect(), turns)
+    let responses = response.responses.first().unwrap().partition_responses;
+    assert!(responses.iter().all(|response| !response.error_code.is_none()));
+    (responses.iter().map(|response| response.record_errors.len()).collect(), iterations)
 }
 
 #[test]
 fn rejection_cost_is_bounded() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     let mut builder = BatchBuilder::new();
     for _ in 0..100 {
         builder.append(&NewRecord { timestamp: i64::MAX, key: None, value: None, headers: &[] });
     }
-    let (named, _) = produce_repeatedly(&mut host, id, &builder.build(), 50);
-    assert_eq!((named[0], named[49]), (100, 0));
-    assert_eq!(named.iter().sum::<usize>(), limits::RECORD_ERRORS_MAX);
-    let mut garbage = batch_of(Compression::Gzip, 0, 1);
+    let (reported, _) = produce_repeatedly(&mut host, id, &builder.build(), 50);
+    assert_eq!((reported[0], reported[49]), (100, 0));
+    assert_eq!(reported.iter().sum::<usize>(), limits::RECORD_ERRORS_MAX);
+    let mut garbage = idempotent_batch(Compression::Gzip, 0, 1);
     garbage.truncate(61 + 1);
     garbage[8..12].copy_from_slice(&50_i32.to_be_bytes());
     let crc = crc32c::crc32c(&garbage[21..]);
     garbage[17..21].copy_from_slice(&crc.to_be_bytes());
-    let (_, turns) = produce_repeatedly(&mut host, id, &garbage, 2_000);
-    assert!((2..50).contains(&turns), "{turns} iterations");
+    let (_, iterations) = produce_repeatedly(&mut host, id, &garbage, 2_000);
+    assert!((2..50).contains(&iterations), "{iterations} iterations");
 }
 
 #[test]
 fn waits_for_topic_durability_level() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("fsync", 1, &[]);
     host.create_topic("memory", 1, &[("corelog.durability", "memory")]);
     let id = host.open(1);
@@ -307,16 +307,16 @@ fn waits_for_topic_durability_level() {
         assert_eq!(host.try_reply(id), None, "acks {acks}");
         host.commit();
         let reply = host.reply(id);
-        assert_eq!(answer(12, &reply).error, ErrorCode::NONE);
+        assert_eq!(response(12, &reply).error, ErrorCode::NONE);
         send(&mut host, id, &Request { topic: "memory", acks, records: Some(&records), ..Default::default() });
         let reply = host.reply(id);
-        assert_eq!(answer(12, &reply).error, ErrorCode::NONE);
+        assert_eq!(response(12, &reply).error, ErrorCode::NONE);
     }
 }
 
 #[test]
 fn acks_0_sends_nothing_and_closes_on_error() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let topic_id = host.create_topic("t", 1, &[]);
     let id = host.open(1);
     let records = batch(&["a"]);
@@ -325,7 +325,7 @@ fn acks_0_sends_nothing_and_closes_on_error() {
     send(&mut host, id, &Request { acks: 1, ..request });
     host.commit();
     let reply = host.reply(id);
-    assert_eq!(answer(12, &reply).base_offset, 1, "the only reply is the second request's");
+    assert_eq!(response(12, &reply).base_offset, 1, "the only reply is the second request's");
     assert_eq!(host.try_reply(id), None);
     send(&mut host, id, &Request { acks: 0, topic: "missing", records: Some(&records), ..Default::default() });
     assert!(host.closed.contains(&id));
@@ -336,7 +336,7 @@ fn acks_0_sends_nothing_and_closes_on_error() {
 
 #[test]
 fn acks_all_times_out_and_acks_1_does_not() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     let records = batch(&["a"]);
@@ -345,34 +345,34 @@ fn acks_all_times_out_and_acks_1_does_not() {
     assert_eq!(host.try_reply(id), None);
     host.advance_ms(1);
     let reply = host.reply(id);
-    assert_eq!(answer(12, &reply).error, ErrorCode::REQUEST_TIMED_OUT);
+    assert_eq!(response(12, &reply).error, ErrorCode::REQUEST_TIMED_OUT);
     // Short timeouts are raised to a minimum, because Kafka would succeed here without waiting for fsync.
     send(&mut host, id, &Request { timeout_ms: 0, records: Some(&records), ..Default::default() });
     host.advance_ms(limits::PRODUCE_WAIT_MS_MIN - 1);
     host.commit();
     let reply = host.reply(id);
-    assert_eq!(answer(12, &reply).error, ErrorCode::NONE);
+    assert_eq!(response(12, &reply).error, ErrorCode::NONE);
     send(&mut host, id, &Request { acks: 1, timeout_ms: 0, records: Some(&records), ..Default::default() });
     host.advance_ms(1_000_000 / 2);
     assert_eq!(host.try_reply(id), None);
     host.commit();
     let reply = host.reply(id);
-    assert_eq!(answer(12, &reply).error, ErrorCode::NONE);
+    assert_eq!(response(12, &reply).error, ErrorCode::NONE);
 }
 
 #[test]
 fn returns_log_append_time() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[("message.timestamp.type", "LogAppendTime")]);
     let id = host.open(1);
     let records = batch(&["a"]);
-    let answer = produce(&mut host, id, &Request { records: Some(&records), ..Default::default() });
-    assert_eq!(answer.log_append_time_ms, host.now.wall_ms);
+    let response = produce(&mut host, id, &Request { records: Some(&records), ..Default::default() });
+    assert_eq!(response.log_append_time_ms, host.now.wall_ms);
 }
 
 #[test]
 fn enforces_decompressed_size_limit() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[("max.decompressed.message.bytes", "100")]);
     let id = host.open(1);
     for (compression, value, expected) in [
@@ -383,15 +383,15 @@ fn enforces_decompressed_size_limit() {
         let mut builder = BatchBuilder::new();
         builder.append(&NewRecord { timestamp: -1, key: None, value: Some(&vec![b'x'; value]), headers: &[] });
         let records = builder.compression(compression, None).build();
-        let answer = produce(&mut host, id, &Request { records: Some(&records), ..Default::default() });
-        assert_eq!(answer.error, expected, "{compression:?} {value}");
-        assert_eq!(answer.record_errors.len(), usize::from(!expected.is_none()));
+        let response = produce(&mut host, id, &Request { records: Some(&records), ..Default::default() });
+        assert_eq!(response.error, expected, "{compression:?} {value}");
+        assert_eq!(response.record_errors.len(), usize::from(!expected.is_none()));
     }
 }
 
 #[test]
 fn not_leader_returns_current_leader() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let topic_id = host.create_topic("t", 1, &[]);
     host.lose_partition(topic_id, 0);
     let id = host.open(1);
@@ -400,8 +400,8 @@ fn not_leader_returns_current_leader() {
         let request = Request { version, topic_id, records: Some(&records), ..Default::default() };
         send(&mut host, id, &request);
         let reply = host.reply(id);
-        let answer = answer(version, &reply);
-        assert_eq!((answer.error, answer.leader), (ErrorCode::NOT_LEADER_OR_FOLLOWER, leader));
+        let response = response(version, &reply);
+        assert_eq!((response.error, response.leader), (ErrorCode::NOT_LEADER_OR_FOLLOWER, leader));
         let response: ProduceResponse<'_> = decode(ApiKey::Produce, version, &reply);
         let endpoints: Vec<_> = response.node_endpoints.iter().map(|node| (node.node_id, node.host)).collect();
         assert_eq!(endpoints, if version >= 10 { vec![(1, "broker.example")] } else { vec![] });
@@ -409,7 +409,7 @@ fn not_leader_returns_current_leader() {
 }
 
 /// A batch of an idempotent producer, with this many records of 100 bytes.
-fn batch_of(compression: Compression, base_sequence: i32, records: usize) -> Vec<u8> {
+fn idempotent_batch(compression: Compression, base_sequence: i32, records: usize) -> Vec<u8> {
     let mut builder = BatchBuilder::new().compression(compression, None).producer(9, 2, base_sequence);
     for number in 0..records {
         let value = number.to_string().repeat(100);
@@ -426,28 +426,32 @@ fn batch_of(compression: Compression, base_sequence: i32, records: usize) -> Vec
 
 #[test]
 fn disk_full_preserves_sequence_order() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
-    let (first, second) = (batch_of(Compression::None, 0, 50), batch_of(Compression::None, 50, 2));
-    let send = |host: &mut Host, records: &[u8]| {
-        let answer = produce(host, id, &Request { records: Some(records), ..Default::default() });
-        (answer.error, answer.base_offset)
+    let (first, second) = (idempotent_batch(Compression::None, 0, 50), idempotent_batch(Compression::None, 50, 2));
+    let send = |host: &mut TestBroker, records: &[u8]| {
+        let response = produce(host, id, &Request { records: Some(records), ..Default::default() });
+        (response.error, response.base_offset)
     };
-    let refused = (ErrorCode::KAFKA_STORAGE_ERROR, -1);
-    host.logs().set_disk_room(1_000);
-    assert_eq!(send(&mut host, &batch_of(Compression::None, 52, 50)), refused, "a later batch may arrive first");
-    assert_eq!([send(&mut host, &first), send(&mut host, &second)], [refused; 2], "the second would fit");
-    host.logs().set_disk_room(1 << 30);
+    let rejected = (ErrorCode::KAFKA_STORAGE_ERROR, -1);
+    host.logs().set_available_disk_bytes(1_000);
+    assert_eq!(
+        send(&mut host, &idempotent_batch(Compression::None, 52, 50)),
+        rejected,
+        "a later batch may arrive first"
+    );
+    assert_eq!([send(&mut host, &first), send(&mut host, &second)], [rejected; 2], "the second would fit");
+    host.logs().set_available_disk_bytes(1 << 30);
     assert_eq!(send(&mut host, &second), (ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, -1), "the first batch is missing");
     assert_eq!(send(&mut host, &first), (ErrorCode::NONE, 0));
     assert_eq!(send(&mut host, &second), (ErrorCode::NONE, 50));
-    host.logs().set_disk_room(0);
+    host.logs().set_available_disk_bytes(0);
     assert_eq!(send(&mut host, &second), (ErrorCode::NONE, 50), "duplicates need no disk space");
 }
 
 /// Fetches the batches of partition 0.
-fn stored(host: &mut Host, topic: &str) -> Vec<Vec<u8>> {
+fn stored(host: &mut TestBroker, topic: &str) -> Vec<Vec<u8>> {
     let id = host.open(1_000);
     let partition =
         FetchPartition { partition: 0, fetch_offset: 0, partition_max_bytes: 1 << 20, ..Default::default() };
@@ -469,9 +473,9 @@ fn stored(host: &mut Host, topic: &str) -> Vec<Vec<u8>> {
     let records = response.responses.first().unwrap().partitions.first().unwrap().records.unwrap();
     let mut rest = records.as_slice().unwrap();
     let mut batches = vec![];
-    while let Ok((batch, behind)) = RecordBatch::split_from(rest) {
+    while let Ok((batch, tail)) = RecordBatch::split_from(rest) {
         batches.push(rest[..batch.size()].to_vec());
-        rest = behind;
+        rest = tail;
     }
     batches
 }
@@ -486,16 +490,16 @@ fn recompresses_to_topic_codec() {
         ("lz4", Some(Compression::Lz4)),
         ("zstd", Some(Compression::Zstd)),
     ] {
-        let mut host = Host::new();
+        let mut host = TestBroker::new();
         host.create_topic("t", 1, &[("compression.type", name)]);
         let id = host.open(1);
         let sources: Vec<_> =
-            (0..).step_by(50).zip(Compression::ALL).map(|(at, from)| batch_of(from, at, 50)).collect();
+            (0..).step_by(50).zip(Compression::ALL).map(|(at, from)| idempotent_batch(from, at, 50)).collect();
         for (count, source) in sources.iter().enumerate() {
             for _ in 0..2 {
                 // The retry is deduplicated.
-                let answer = produce(&mut host, id, &Request { records: Some(source), ..Default::default() });
-                assert_eq!((answer.error, answer.base_offset), (ErrorCode::NONE, 50 * count as i64), "{name}");
+                let response = produce(&mut host, id, &Request { records: Some(source), ..Default::default() });
+                assert_eq!((response.error, response.base_offset), (ErrorCode::NONE, 50 * count as i64), "{name}");
             }
         }
         let stored = stored(&mut host, "t");
@@ -519,12 +523,12 @@ fn recompresses_to_topic_codec() {
 
 #[test]
 fn recompression_keeps_log_append_time() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[("compression.type", "zstd"), ("message.timestamp.type", "LogAppendTime")]);
     let id = host.open(1);
-    let source = batch_of(Compression::Gzip, 0, 50);
-    let answer = produce(&mut host, id, &Request { records: Some(&source), ..Default::default() });
-    assert_eq!((answer.error, answer.log_append_time_ms), (ErrorCode::NONE, host.now.wall_ms));
+    let source = idempotent_batch(Compression::Gzip, 0, 50);
+    let response = produce(&mut host, id, &Request { records: Some(&source), ..Default::default() });
+    assert_eq!((response.error, response.log_append_time_ms), (ErrorCode::NONE, host.now.wall_ms));
     let now_ms = host.now.wall_ms;
     let stored = stored(&mut host, "t");
     let (batch, _) = RecordBatch::split_from(&stored[0]).unwrap();
@@ -534,25 +538,25 @@ fn recompression_keeps_log_append_time() {
 
 #[test]
 fn recompression_yields_to_other_requests() {
-    let mut host = Host::with(|config| config.set("corelog.journal.file.bytes", "4194304").unwrap());
+    let mut host = TestBroker::with(|config| config.set("corelog.journal.file.bytes", "4194304").unwrap());
     host.create_topic("slow", 1, &[("compression.type", "gzip")]);
     host.create_topic("fast", 1, &[]);
     let ids: Vec<_> = (1..=3).map(|number| host.open(number)).collect();
-    let large = batch_of(Compression::None, 0, 3_000);
-    let turns = large.len() / limits::REENCODED_BYTES_PER_TURN;
-    assert!(turns >= 4);
+    let large = idempotent_batch(Compression::None, 0, 3_000);
+    let iterations = large.len() / limits::REENCODED_BYTES_PER_ITERATION;
+    assert!(iterations >= 4);
     send(&mut host, ids[0], &Request { topic: "slow", records: Some(&large), ..Default::default() });
     let small = batch(&["a"]);
     send(&mut host, ids[1], &Request { topic: "fast", records: Some(&small), ..Default::default() });
-    for _ in 2..turns {
+    for _ in 2..iterations {
         assert!(host.has_more(), "work should be pending");
-        host.ask(ids[2], 4, &ApiVersionsRequest::default());
+        host.round_trip(ids[2], 4, &ApiVersionsRequest::default());
         assert_eq!((host.try_reply(ids[0]), host.try_reply(ids[1])), (None, None));
     }
     host.commit();
     for (id, topic) in [(ids[0], "slow"), (ids[1], "fast")] {
         let reply = host.reply(id);
-        assert_eq!(answer(12, &reply).error, ErrorCode::NONE, "{topic}");
+        assert_eq!(response(12, &reply).error, ErrorCode::NONE, "{topic}");
     }
     assert!(stored(&mut host, "slow")[0].len() < large.len() / 4);
     // Disconnecting during recompression releases the request.
@@ -564,7 +568,7 @@ fn recompression_yields_to_other_requests() {
 
 #[test]
 fn validation_yields_to_other_requests() {
-    let mut host = Host::with(|config| config.set("corelog.journal.file.bytes", "4194304").unwrap());
+    let mut host = TestBroker::with(|config| config.set("corelog.journal.file.bytes", "4194304").unwrap());
     host.create_topic("t", 1, &[]);
     let (id, other) = (host.open(1), host.open(2));
     let mut builder = BatchBuilder::new();
@@ -584,38 +588,38 @@ fn validation_yields_to_other_requests() {
         host.send(id, 12, &request);
         for _ in 0..3 {
             assert!(host.has_more(), "work should be pending");
-            host.ask(other, 4, &ApiVersionsRequest::default());
+            host.round_trip(other, 4, &ApiVersionsRequest::default());
             assert_eq!(host.try_reply(id), None);
         }
         host.commit();
         let reply = host.reply(id);
         let response: ProduceResponse<'_> = decode(ApiKey::Produce, 12, &reply);
-        let answers = response.responses.first().unwrap().partition_responses;
-        assert!(answers.into_iter().all(|answer| answer.error_code == error));
+        let responses = response.responses.first().unwrap().partition_responses;
+        assert!(responses.into_iter().all(|response| response.error_code == error));
     }
 }
 
 #[test]
 fn rejects_batch_too_large_after_recompression() {
-    let mut host = Host::with(|config| config.set("corelog.memory.bytes", "67108864").unwrap());
+    let mut host = TestBroker::with(|config| config.set("corelog.memory.bytes", "67108864").unwrap());
     host.create_topic("plain", 1, &[("compression.type", "uncompressed"), ("max.message.bytes", "5000")]);
     host.create_topic("gzip", 1, &[("compression.type", "gzip")]);
     let id = host.open(1);
-    let records = batch_of(Compression::Zstd, 0, 100);
+    let records = idempotent_batch(Compression::Zstd, 0, 100);
     assert!(records.len() < 5_000);
-    let answer = produce(&mut host, id, &Request { topic: "plain", records: Some(&records), ..Default::default() });
-    assert_eq!((answer.error, answer.base_offset), (ErrorCode::MESSAGE_TOO_LARGE, -1));
-    assert!(answer.message.unwrap().contains("max.message.bytes"));
+    let response = produce(&mut host, id, &Request { topic: "plain", records: Some(&records), ..Default::default() });
+    assert_eq!((response.error, response.base_offset), (ErrorCode::MESSAGE_TOO_LARGE, -1));
+    assert!(response.message.unwrap().contains("max.message.bytes"));
     let mut builder = BatchBuilder::new();
     builder.append(&NewRecord { timestamp: 0, key: None, value: Some(&vec![0; 9 << 20]), headers: &[] });
     let records = builder.compression(Compression::Zstd, None).build();
-    let answer = produce(&mut host, id, &Request { topic: "gzip", records: Some(&records), ..Default::default() });
-    assert_eq!(answer.error, ErrorCode::MESSAGE_TOO_LARGE, "an eighth of the memory");
+    let response = produce(&mut host, id, &Request { topic: "gzip", records: Some(&records), ..Default::default() });
+    assert_eq!(response.error, ErrorCode::MESSAGE_TOO_LARGE, "an eighth of the memory");
 }
 
 #[test]
 fn broker_limit_caps_max_message_bytes() {
-    let mut host = Host::with(|config| {
+    let mut host = TestBroker::with(|config| {
         config.set("corelog.memory.bytes", "67108864").unwrap();
         config.set("corelog.journal.file.bytes", "16777216").unwrap();
     });
@@ -632,19 +636,19 @@ fn broker_limit_caps_max_message_bytes() {
     };
     for (topic, codec) in [("t", Compression::None), ("plain", Compression::Zstd)] {
         let fits = records((2 << 20) - 100, codec);
-        let answer = produce(&mut host, id, &Request { topic, records: Some(&fits), ..Default::default() });
-        assert_eq!((answer.error, answer.base_offset), (ErrorCode::NONE, 0), "{topic}");
+        let response = produce(&mut host, id, &Request { topic, records: Some(&fits), ..Default::default() });
+        assert_eq!((response.error, response.base_offset), (ErrorCode::NONE, 0), "{topic}");
         let above = records(2 << 20, codec);
-        let answer = produce(&mut host, id, &Request { topic, records: Some(&above), ..Default::default() });
-        assert_eq!((answer.error, answer.base_offset), (ErrorCode::MESSAGE_TOO_LARGE, -1), "{topic}");
-        let why = answer.message.unwrap();
-        assert!(why.contains("broker limit is 2097152") && why.contains("raise --memory"), "{why}");
+        let response = produce(&mut host, id, &Request { topic, records: Some(&above), ..Default::default() });
+        assert_eq!((response.error, response.base_offset), (ErrorCode::MESSAGE_TOO_LARGE, -1), "{topic}");
+        let message = response.message.unwrap();
+        assert!(message.contains("broker limit is 2097152") && message.contains("raise --memory"), "{message}");
     }
 }
 
 #[test]
 fn min_isr_is_capped_at_replication_factor() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("one", 1, &[("min.insync.replicas", "2")]);
     let topic_id = TopicId([5; 16]);
     let assignment = PartitionAssignment {
@@ -665,14 +669,14 @@ fn min_isr_is_capped_at_replication_factor() {
     for (topic, acks, error) in
         [("one", -1, ErrorCode::NONE), ("two", -1, ErrorCode::NOT_ENOUGH_REPLICAS), ("two", 1, ErrorCode::NONE)]
     {
-        let answer = produce(&mut host, id, &Request { topic, acks, records: Some(&records), ..Default::default() });
-        assert_eq!(answer.error, error, "{topic} {acks}");
+        let response = produce(&mut host, id, &Request { topic, acks, records: Some(&records), ..Default::default() });
+        assert_eq!(response.error, error, "{topic} {acks}");
     }
 }
 
 #[test]
 fn flush_settings_raise_durability() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let memory = ("corelog.durability", "memory");
     host.create_topic("third", 1, &[memory, ("flush.messages", "3")]);
     host.create_topic("each", 1, &[memory, ("flush.ms", "0")]);
@@ -684,14 +688,14 @@ fn flush_settings_raise_durability() {
     {
         for (number, waits) in waits.into_iter().enumerate() {
             send(&mut host, id, &Request { topic, records: Some(&records), ..Default::default() });
-            let at_once = host.try_reply(id);
-            assert_eq!(at_once.is_none(), waits, "{topic} {number}");
+            let immediate = host.try_reply(id);
+            assert_eq!(immediate.is_none(), waits, "{topic} {number}");
             host.commit();
-            let reply = at_once.unwrap_or_else(|| host.reply(id));
-            assert_eq!(answer(12, &reply).error, ErrorCode::NONE);
+            let reply = immediate.unwrap_or_else(|| host.reply(id));
+            assert_eq!(response(12, &reply).error, ErrorCode::NONE);
         }
     }
-    let is_flushed = |host: &mut Host| {
+    let is_flushed = |host: &mut TestBroker| {
         let written = |sequence: &u64| host.logs().reached(AckPoint::of(*sequence, Durability::Write));
         let last = (1..).take_while(written).last().unwrap();
         host.logs().reached(AckPoint::of(last, Durability::Fsync))
@@ -710,19 +714,19 @@ fn flush_settings_raise_durability() {
 
 #[test]
 fn ack_waits_for_preceding_flush() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[("corelog.durability", "memory"), ("flush.messages", "2")]);
     let id = host.open(1);
     let records = batch(&["a"]);
     let request = Request { topic: "t", records: Some(&records), ..Default::default() };
     send(&mut host, id, &request);
-    assert_eq!(answer(12, &host.reply(id)).error, ErrorCode::NONE);
+    assert_eq!(response(12, &host.reply(id)).error, ErrorCode::NONE);
     for _ in 0..2 {
         send(&mut host, id, &request);
         assert!(host.try_reply(id).is_none(), "records 2 and 3 wait for the flush of record 2");
     }
     host.commit();
     for _ in 0..2 {
-        assert_eq!(answer(12, &host.reply(id)).error, ErrorCode::NONE);
+        assert_eq!(response(12, &host.reply(id)).error, ErrorCode::NONE);
     }
 }

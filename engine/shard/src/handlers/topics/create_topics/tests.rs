@@ -8,19 +8,19 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::ids::TopicId;
 
 use super::*;
-use crate::server::testing::{Host, decode};
+use crate::server::testing::{TestBroker, decode};
 use crate::types::ConnectionId;
 
 fn topic<'a>(name: &'a str, num_partitions: i32) -> CreatableTopic<'a> {
     CreatableTopic { name, num_partitions, replication_factor: 1, ..Default::default() }
 }
 
-fn send(host: &mut Host, id: ConnectionId, version: i16, validate_only: bool, topics: &[CreatableTopic<'_>]) {
+fn send(host: &mut TestBroker, id: ConnectionId, version: i16, validate_only: bool, topics: &[CreatableTopic<'_>]) {
     host.send(id, version, &CreateTopicsRequest { topics: topics.into(), timeout_ms: 5_000, validate_only });
 }
 
 /// Name, error, partitions of each result.
-fn results(host: &mut Host, id: ConnectionId, version: i16) -> Vec<(String, ErrorCode, i32)> {
+fn results(host: &mut TestBroker, id: ConnectionId, version: i16) -> Vec<(String, ErrorCode, i32)> {
     let reply = host.reply(id);
     let response: CreateTopicsResponse<'_> = decode(ApiKey::CreateTopics, version, &reply);
     let row = |topic: CreatableTopicResult<'_>| {
@@ -32,7 +32,7 @@ fn results(host: &mut Host, id: ConnectionId, version: i16) -> Vec<(String, Erro
 
 #[test]
 fn every_version_creates() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
     for version in 2..=7 {
         let name = alloc::format!("v{version}");
@@ -65,7 +65,7 @@ fn every_version_creates() {
 
 #[test]
 fn topics_fail_independently() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("there", 1, &[]);
     let id = host.open(1);
     let bad_config = [CreatableTopicConfig { name: "retention.ms", value: Some("soon") }];
@@ -113,7 +113,7 @@ fn topics_fail_independently() {
 
 #[test]
 fn validate_only_creates_nothing() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("there", 1, &[]);
     let id = host.open(1);
     send(&mut host, id, 7, true, &[topic("new", 3), topic("there", 1)]);
@@ -130,7 +130,7 @@ fn validate_only_creates_nothing() {
 
 #[test]
 fn first_concurrent_request_wins() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let (first, second) = (host.open(1), host.open(2));
     send(&mut host, first, 7, false, &[topic("t", 1)]);
     send(&mut host, second, 7, false, &[topic("t", 5), topic("u", 1)]);
@@ -142,7 +142,7 @@ fn first_concurrent_request_wins() {
 
 #[test]
 fn times_out() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
     send(&mut host, id, 7, false, &[topic("t", 1), topic("bad/name", 1)]);
     host.advance_ms(4_999);
@@ -160,7 +160,7 @@ fn times_out() {
 
 #[test]
 fn reports_config_sources() {
-    let mut host = Host::with(|config| config.set("log.retention.hours", "2").unwrap());
+    let mut host = TestBroker::with(|config| config.set("log.retention.hours", "2").unwrap());
     host.propose(&[MetadataRecord::BrokerConfig {
         key: "log.segment.bytes".to_string(),
         value: Some("2000000".to_string()),
@@ -188,7 +188,7 @@ fn reports_config_sources() {
 
 #[test]
 fn checks_cross_key_constraints() {
-    let mut host = Host::with(|config| config.set("log.cleaner.min.compaction.lag.ms", "5000").unwrap());
+    let mut host = TestBroker::with(|config| config.set("log.cleaner.min.compaction.lag.ms", "5000").unwrap());
     let id = host.open(1);
     for (name, min, max, error) in [("a", "6000", "5", ErrorCode::INVALID_CONFIG), ("b", "1", "1000", ErrorCode::NONE)]
     {
@@ -202,18 +202,18 @@ fn checks_cross_key_constraints() {
 
 #[test]
 fn metadata_overload_is_reported() {
-    let mut host = Host::with_large_metadata();
+    let mut host = TestBroker::with_large_metadata();
     let id = host.open(1);
     host.overload_metadata();
     send(&mut host, id, 7, false, &[topic("t", 1)]);
-    let refused = vec![("t".to_string(), ErrorCode::THROTTLING_QUOTA_EXCEEDED, -1)];
-    assert_eq!(results(&mut host, id, 7), refused);
+    let rejected = vec![("t".to_string(), ErrorCode::THROTTLING_QUOTA_EXCEEDED, -1)];
+    assert_eq!(results(&mut host, id, 7), rejected);
 }
 
 /// Names that differ only in `.` and `_` collide, even while neither is in the metadata image yet.
 #[test]
 fn only_one_colliding_name_is_created() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let ids = [host.open(1), host.open(2)];
     // Collisions within a pipeline, across connections and within a request.
     let requests: [(usize, &[&str]); 5] =
@@ -225,8 +225,8 @@ fn only_one_colliding_name_is_created() {
     host.apply_metadata();
     let mut outcomes: Vec<(String, ErrorCode)> = Vec::new();
     for (connection, _) in requests {
-        let answered = results(&mut host, ids[connection], 7);
-        outcomes.extend(answered.into_iter().map(|(name, error, _)| (name, error)));
+        let responded = results(&mut host, ids[connection], 7);
+        outcomes.extend(responded.into_iter().map(|(name, error, _)| (name, error)));
     }
     for (one, other) in [("a.b", "a_b"), ("c.d", "c_d"), ("e.f", "e_f")] {
         let of = |name: &str| host.image().topic_by_name(name).is_some();

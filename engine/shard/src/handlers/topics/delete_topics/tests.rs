@@ -9,7 +9,7 @@ use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceRe
 use corelog_wire::api_key::ApiKey;
 
 use super::*;
-use crate::server::testing::{Host, batch, decode};
+use crate::server::testing::{TestBroker, batch, decode};
 use crate::shard::Event;
 use crate::types::ConnectionId;
 
@@ -25,12 +25,12 @@ fn by_id(topic_id: TopicId) -> DeleteTopicState<'static> {
     DeleteTopicState { name: None, topic_id }
 }
 
-fn send(host: &mut Host, id: ConnectionId, topics: &[DeleteTopicState<'_>]) {
+fn send(host: &mut TestBroker, id: ConnectionId, topics: &[DeleteTopicState<'_>]) {
     let request = DeleteTopicsRequest { topics: topics.into(), timeout_ms: 5_000, ..Default::default() };
     host.send(id, NEWEST, &request);
 }
 
-fn send_names(host: &mut Host, id: ConnectionId, version: i16, names: &[&str]) {
+fn send_names(host: &mut TestBroker, id: ConnectionId, version: i16, names: &[&str]) {
     let topics: Vec<_> = names.iter().map(|name| by_name(name)).collect();
     let request = match version >= FIRST_WITH_IDS {
         true => DeleteTopicsRequest { topics: (&topics).into(), timeout_ms: 5_000, ..Default::default() },
@@ -40,7 +40,7 @@ fn send_names(host: &mut Host, id: ConnectionId, version: i16, names: &[&str]) {
 }
 
 /// Name, id, error of each result.
-fn results(host: &mut Host, id: ConnectionId, version: i16) -> Vec<(Option<String>, TopicId, ErrorCode)> {
+fn results(host: &mut TestBroker, id: ConnectionId, version: i16) -> Vec<(Option<String>, TopicId, ErrorCode)> {
     let reply = host.reply(id);
     let response: DeleteTopicsResponse<'_> = decode(ApiKey::DeleteTopics, version, &reply);
     let row = |topic: DeletableTopicResult<'_>| {
@@ -58,7 +58,7 @@ fn row(version: i16, name: &str, id: TopicId, error: ErrorCode) -> (Option<Strin
 }
 
 /// The frame of a produce request.
-fn produce(host: &Host, topic: &str, values: &[&str]) -> Vec<u8> {
+fn produce(host: &TestBroker, topic: &str, values: &[&str]) -> Vec<u8> {
     let records = batch(values);
     let partitions = [PartitionProduceData { index: 0, records: Some(&records) }];
     let topics = [TopicProduceData { name: topic, partition_data: (&partitions).into(), ..Default::default() }];
@@ -66,7 +66,7 @@ fn produce(host: &Host, topic: &str, values: &[&str]) -> Vec<u8> {
     host.frame(PRODUCE, &request)
 }
 
-fn fetch(host: &mut Host, id: ConnectionId, topic: &str, min_bytes: i32, max_wait_ms: i32) {
+fn fetch(host: &mut TestBroker, id: ConnectionId, topic: &str, min_bytes: i32, max_wait_ms: i32) {
     let partitions = [FetchPartition { partition: 0, partition_max_bytes: 1 << 20, ..Default::default() }];
     let topics = [FetchTopic { topic, partitions: (&partitions).into(), ..Default::default() }];
     let request = FetchRequest {
@@ -81,7 +81,7 @@ fn fetch(host: &mut Host, id: ConnectionId, topic: &str, min_bytes: i32, max_wai
 }
 
 /// Error and high watermark of the only partition of a fetch.
-fn fetched(host: &mut Host, id: ConnectionId) -> (ErrorCode, i64) {
+fn fetched(host: &mut TestBroker, id: ConnectionId) -> (ErrorCode, i64) {
     let reply = host.reply(id);
     let response: FetchResponse<'_> = decode(ApiKey::Fetch, FETCH, &reply);
     let partition = response.responses.first().unwrap().partitions.first().unwrap();
@@ -89,7 +89,7 @@ fn fetched(host: &mut Host, id: ConnectionId) -> (ErrorCode, i64) {
 }
 
 /// Error and offset of the only partition of a produce request.
-fn produced(host: &mut Host, id: ConnectionId) -> (ErrorCode, i64) {
+fn produced(host: &mut TestBroker, id: ConnectionId) -> (ErrorCode, i64) {
     let reply = host.reply(id);
     let response: ProduceResponse<'_> = decode(ApiKey::Produce, PRODUCE, &reply);
     let partition = response.responses.first().unwrap().partition_responses.first().unwrap();
@@ -98,7 +98,7 @@ fn produced(host: &mut Host, id: ConnectionId) -> (ErrorCode, i64) {
 
 #[test]
 fn every_version_deletes() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
     for version in 1..=NEWEST {
         let topic_id = host.create_topic("t", 2, &[]);
@@ -121,7 +121,7 @@ fn every_version_deletes() {
 
 #[test]
 fn topics_are_deleted_by_id() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let (a, b) = (host.create_topic("a", 1, &[]), host.create_topic("b", 1, &[]));
     let id = host.open(1);
     let missing = TopicId([9; 16]);
@@ -140,7 +140,7 @@ fn topics_are_deleted_by_id() {
 
 #[test]
 fn rejects_duplicate_topics() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let (a, b) = (host.create_topic("a", 1, &[]), host.create_topic("b", 1, &[]));
     let id = host.open(1);
     for version in 1..=NEWEST {
@@ -156,7 +156,7 @@ fn rejects_duplicate_topics() {
 
 #[test]
 fn fails_when_deletion_is_disabled() {
-    let mut host = Host::with(|config| config.set("delete.topic.enable", "false").unwrap());
+    let mut host = TestBroker::with(|config| config.set("delete.topic.enable", "false").unwrap());
     let topic_id = host.create_topic("t", 1, &[]);
     let id = host.open(1);
     for version in 1..=NEWEST {
@@ -172,7 +172,7 @@ fn fails_when_deletion_is_disabled() {
 
 #[test]
 fn first_concurrent_request_wins() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let ids = [host.open(1), host.open(2), host.open(3)];
     let topic_id = host.create_topic("t", 1, &[]);
     send_names(&mut host, ids[0], NEWEST, &["t"]);
@@ -187,7 +187,7 @@ fn first_concurrent_request_wins() {
 
 #[test]
 fn times_out() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let topic_id = host.create_topic("t", 1, &[]);
     let id = host.open(1);
     send_names(&mut host, id, NEWEST, &["t", "no"]);
@@ -206,7 +206,7 @@ fn times_out() {
 
 #[test]
 fn metadata_overload_is_reported() {
-    let mut host = Host::with_large_metadata();
+    let mut host = TestBroker::with_large_metadata();
     let topic_id = host.create_topic("t", 1, &[]);
     let id = host.open(1);
     for (version, error) in [(4, ErrorCode::REQUEST_TIMED_OUT), (5, ErrorCode::THROTTLING_QUOTA_EXCEEDED)] {
@@ -218,7 +218,7 @@ fn metadata_overload_is_reported() {
 
 #[test]
 fn deletion_fails_delayed_fetch() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let [admin, consumer, producer] = [host.open(1), host.open(2), host.open(3)];
     fetch(&mut host, consumer, "t", 1, 60_000);
@@ -235,7 +235,7 @@ fn deletion_fails_delayed_fetch() {
 /// With memory durability the record is visible immediately, but the deletion is applied before the fetch completes.
 #[test]
 fn produce_and_delete_in_same_iteration() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[("corelog.durability", "memory")]);
     let [admin, consumer, producer] = [host.open(1), host.open(2), host.open(3)];
     fetch(&mut host, consumer, "t", 1, 60_000);
@@ -251,7 +251,7 @@ fn produce_and_delete_in_same_iteration() {
 
 #[test]
 fn recreated_topic_starts_empty() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let old = host.create_topic("t", 1, &[("retention.ms", "1000")]);
     let id = host.open(1);
     let frame = produce(&host, "t", &["old", "older"]);
@@ -291,7 +291,7 @@ fn recreated_topic_starts_empty() {
 
 #[test]
 fn deletion_completes_after_disconnect() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     send_names(&mut host, id, NEWEST, &["t"]);

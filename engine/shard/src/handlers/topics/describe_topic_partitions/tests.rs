@@ -8,28 +8,34 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::ids::TopicId;
 
 use super::*;
-use crate::server::testing::{Host, NODE_ID, decode};
+use crate::server::testing::{NODE_ID, TestBroker, decode};
 use crate::types::ConnectionId;
 
 /// `(name, error, partitions)` per topic, and the next cursor.
-type Answer = (Vec<(String, ErrorCode, Vec<i32>)>, Option<(String, i32)>);
+type Response = (Vec<(String, ErrorCode, Vec<i32>)>, Option<(String, i32)>);
 
-fn describe(host: &mut Host, id: ConnectionId, names: &[&str], limit: i32, cursor: Option<(&str, i32)>) -> Answer {
+fn describe(
+    host: &mut TestBroker,
+    id: ConnectionId,
+    names: &[&str],
+    limit: i32,
+    cursor: Option<(&str, i32)>,
+) -> Response {
     let topics: Vec<_> = names.iter().map(|name| TopicRequest { name }).collect();
     let request = DescribeTopicPartitionsRequest {
         topics: (&topics).into(),
         response_partition_limit: limit,
         cursor: cursor.map(|(topic_name, partition_index)| Cursor { topic_name, partition_index }),
     };
-    let reply = host.ask(id, 0, &request);
+    let reply = host.round_trip(id, 0, &request);
     let response: DescribeTopicPartitionsResponse<'_> = decode(ApiKey::DescribeTopicPartitions, 0, &reply);
     let topic = |topic: DescribeTopicPartitionsResponseTopic<'_>| {
         let name = topic.name.unwrap().to_string();
         let known = host.image().topic_by_name(&name).filter(|_| topic.error_code.is_none()).map(|it| it.id());
         assert_eq!(topic.topic_id, known.unwrap_or(TopicId::ZERO));
         assert_eq!(topic.is_internal, is_internal(&name));
-        let refused = topic.error_code == ErrorCode::INVALID_REQUEST;
-        assert_eq!(topic.topic_authorized_operations, if refused { i32::MIN } else { 3576 });
+        let rejected = topic.error_code == ErrorCode::INVALID_REQUEST;
+        assert_eq!(topic.topic_authorized_operations, if rejected { i32::MIN } else { 3576 });
         for partition in topic.partitions {
             assert_eq!((partition.error_code, partition.leader_id), (ErrorCode::NONE, NODE_ID));
             assert_eq!(partition.leader_epoch, 0);
@@ -57,8 +63,8 @@ fn at(name: &str, index: i32) -> Option<(String, i32)> {
     Some((name.to_string(), index))
 }
 
-fn host() -> (Host, ConnectionId) {
-    let mut host = Host::new();
+fn host() -> (TestBroker, ConnectionId) {
+    let mut host = TestBroker::new();
     for (name, partitions) in [("b", 3), ("a", 2), ("c", 1), ("__consumer_offsets", 1)] {
         host.create_topic(name, partitions, &[]);
     }
@@ -106,8 +112,8 @@ fn a_page_ends_at_the_limit() {
 fn cursor_past_last_partition() {
     let (mut host, id) = host();
     for index in [3, i32::MAX] {
-        let answer = describe(&mut host, id, &["b", "c"], 2000, Some(("b", index)));
-        assert_eq!(answer, (vec![found("b", 0..0), found("c", 0..1)], None));
+        let response = describe(&mut host, id, &["b", "c"], 2000, Some(("b", index)));
+        assert_eq!(response, (vec![found("b", 0..0), found("c", 0..1)], None));
     }
 }
 
@@ -128,8 +134,8 @@ fn unknown_topics_do_not_count_towards_limit() {
 #[test]
 fn rejects_invalid_cursor() {
     let (mut host, id) = host();
-    let refused = |name| failed(name, ErrorCode::INVALID_REQUEST);
-    let all = vec![refused("b"), refused("a")];
+    let rejected = |name| failed(name, ErrorCode::INVALID_REQUEST);
+    let all = vec![rejected("b"), rejected("a")];
     assert_eq!(describe(&mut host, id, &["b", "a"], 2000, Some(("aa", 0))), (all.clone(), None), "not requested");
     assert_eq!(describe(&mut host, id, &["b", "a"], 2000, Some(("a", -1))), (all, None));
     assert_eq!(describe(&mut host, id, &[], 2000, Some(("a", -1))), (vec![], None), "no topic to carry the error");

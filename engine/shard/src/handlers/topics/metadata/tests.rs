@@ -7,14 +7,14 @@ use alloc::vec::Vec;
 use corelog_wire::api_key::ApiKey;
 
 use super::*;
-use crate::server::testing::{CLUSTER_ID, Host, NODE_ID, decode};
+use crate::server::testing::{CLUSTER_ID, NODE_ID, TestBroker, decode};
 use crate::types::ConnectionId;
 
 const NEWEST: i16 = 13;
 
 /// One topic of a response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Answer {
+struct TopicSummary {
     error: ErrorCode,
     name: Option<String>,
     id: TopicId,
@@ -25,7 +25,13 @@ fn named<'a>(names: &[&'a str]) -> Vec<MetadataRequestTopic<'a>> {
     names.iter().map(|name| MetadataRequestTopic { topic_id: TopicId::ZERO, name: Some(*name) }).collect()
 }
 
-fn send(host: &mut Host, id: ConnectionId, version: i16, topics: Option<&[MetadataRequestTopic<'_>]>, create: bool) {
+fn send(
+    host: &mut TestBroker,
+    id: ConnectionId,
+    version: i16,
+    topics: Option<&[MetadataRequestTopic<'_>]>,
+    create: bool,
+) {
     let request = MetadataRequest {
         topics: topics.map(Into::into),
         allow_auto_topic_creation: create || version < 4,
@@ -34,7 +40,7 @@ fn send(host: &mut Host, id: ConnectionId, version: i16, topics: Option<&[Metada
     host.send(id, version, &request);
 }
 
-fn answer(host: &mut Host, id: ConnectionId, version: i16) -> Vec<Answer> {
+fn read_topics(host: &mut TestBroker, id: ConnectionId, version: i16) -> Vec<TopicSummary> {
     let reply = host.reply(id);
     let response: MetadataResponse<'_> = decode(ApiKey::Metadata, version, &reply);
     assert_eq!(response.error_code, ErrorCode::NONE);
@@ -54,7 +60,7 @@ fn answer(host: &mut Host, id: ConnectionId, version: i16) -> Vec<Answer> {
                 assert_eq!(partition.isr_nodes.iter().collect::<Vec<_>>(), [NODE_ID]);
                 assert!(partition.offline_replicas.is_empty());
             }
-            Answer {
+            TopicSummary {
                 error: topic.error_code,
                 name: topic.name.map(Into::into),
                 id: topic.topic_id,
@@ -64,69 +70,73 @@ fn answer(host: &mut Host, id: ConnectionId, version: i16) -> Vec<Answer> {
         .collect()
 }
 
-fn found(version: i16, name: &str, id: TopicId, partitions: usize) -> Answer {
+fn found(version: i16, name: &str, id: TopicId, partitions: usize) -> TopicSummary {
     let id = if version >= 10 { id } else { TopicId::ZERO };
-    Answer { error: ErrorCode::NONE, name: Some(name.into()), id, partitions }
+    TopicSummary { error: ErrorCode::NONE, name: Some(name.into()), id, partitions }
 }
 
-fn unknown(name: &str, error: ErrorCode) -> Answer {
-    Answer { error, name: Some(name.into()), id: TopicId::ZERO, partitions: 0 }
+fn unknown(name: &str, error: ErrorCode) -> TopicSummary {
+    TopicSummary { error, name: Some(name.into()), id: TopicId::ZERO, partitions: 0 }
 }
 
 #[test]
 fn every_version_describes() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let a = host.create_topic("a", 2, &[]);
     let b = host.create_topic("b", 1, &[]);
     let id = host.open(1);
     for version in 0..=NEWEST {
         send(&mut host, id, version, Some(&named(&["b", "a", "b"])), false);
         let expected = [found(version, "b", b, 1), found(version, "a", a, 2)];
-        assert_eq!(answer(&mut host, id, version), expected, "version {version}: by name");
+        assert_eq!(read_topics(&mut host, id, version), expected, "version {version}: by name");
 
         if version >= 1 {
             send(&mut host, id, version, None, true);
             let expected = [found(version, "a", a, 2), found(version, "b", b, 1)];
-            assert_eq!(answer(&mut host, id, version), expected, "version {version}: all");
+            assert_eq!(read_topics(&mut host, id, version), expected, "version {version}: all");
         }
         send(&mut host, id, version, Some(&[]), true);
         let count = if version == 0 { 2 } else { 0 };
-        assert_eq!(answer(&mut host, id, version).len(), count, "version {version}: the empty list");
+        assert_eq!(read_topics(&mut host, id, version).len(), count, "version {version}: the empty list");
     }
 }
 
 #[test]
 fn topics_are_found_by_id_from_version_12_on() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let a = host.create_topic("a", 2, &[]);
     let id = host.open(1);
     let missing = TopicId([9; 16]);
     let by_id = |topic_id| MetadataRequestTopic { topic_id, name: None };
     for version in 12..=NEWEST {
         send(&mut host, id, version, Some(&[by_id(missing), by_id(a)]), true);
-        let unknown = Answer { error: ErrorCode::UNKNOWN_TOPIC_ID, name: None, id: missing, partitions: 0 };
-        let mut answers = answer(&mut host, id, version);
-        answers.sort_by_key(|answer| answer.name.clone());
-        assert_eq!(answers, [unknown, found(version, "a", a, 2)]);
+        let unknown = TopicSummary { error: ErrorCode::UNKNOWN_TOPIC_ID, name: None, id: missing, partitions: 0 };
+        let mut responses = read_topics(&mut host, id, version);
+        responses.sort_by_key(|read_topics| read_topics.name.clone());
+        assert_eq!(responses, [unknown, found(version, "a", a, 2)]);
         assert_eq!(host.apply_metadata(), 0, "an id creates nothing");
     }
     for version in 10..=11 {
         let by_both = MetadataRequestTopic { topic_id: a, name: Some("a") };
         send(&mut host, id, version, Some(&[by_both, by_id(missing)]), true);
-        let refused = |name: &str, id| Answer { id, ..unknown(name, ErrorCode::INVALID_REQUEST) };
-        assert_eq!(answer(&mut host, id, version), [refused("a", a), refused("", missing)], "entries are echoed");
+        let rejected = |name: &str, id| TopicSummary { id, ..unknown(name, ErrorCode::INVALID_REQUEST) };
+        assert_eq!(
+            read_topics(&mut host, id, version),
+            [rejected("a", a), rejected("", missing)],
+            "entries are echoed"
+        );
         assert_eq!(host.apply_metadata(), 0);
     }
 }
 
 #[test]
 fn rejects_topic_without_name_or_id() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
     for version in 10..=NEWEST {
         let topics = [MetadataRequestTopic { topic_id: TopicId::ZERO, name: None }];
         let request = MetadataRequest { topics: Some((&topics).into()), ..Default::default() };
-        let reply = host.ask(id, version, &request);
+        let reply = host.round_trip(id, version, &request);
         let response: MetadataResponse<'_> = decode(ApiKey::Metadata, version, &reply);
         let whole = if version >= 13 { ErrorCode::INVALID_REQUEST } else { ErrorCode::NONE };
         assert_eq!(response.error_code, whole);
@@ -137,7 +147,7 @@ fn rejects_topic_without_name_or_id() {
 
 #[test]
 fn unknown_topics_without_creation() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
     for (host_creates, client_creates) in [(true, false), (false, true)] {
         host.config().auto_create_topics = host_creates;
@@ -148,14 +158,14 @@ fn unknown_topics_without_creation() {
             unknown("", ErrorCode::INVALID_TOPIC_EXCEPTION),
             unknown(".", ErrorCode::INVALID_TOPIC_EXCEPTION),
         ];
-        assert_eq!(answer(&mut host, id, 9), expected);
+        assert_eq!(read_topics(&mut host, id, 9), expected);
         assert_eq!(host.apply_metadata(), 0);
     }
 }
 
 #[test]
 fn response_waits_for_auto_creation() {
-    let mut host = Host::with(|config| config.num_partitions = 3);
+    let mut host = TestBroker::with(|config| config.num_partitions = 3);
     let there = host.create_topic("there", 1, &[]);
     let (first, second) = (host.open(1), host.open(2));
     for version in [0, 3, 4, NEWEST] {
@@ -171,8 +181,8 @@ fn response_waits_for_auto_creation() {
             found(version, "there", there, 1),
             unknown("bad/name", ErrorCode::INVALID_TOPIC_EXCEPTION),
         ];
-        assert_eq!(answer(&mut host, first, version), expected);
-        assert_eq!(answer(&mut host, second, version), [created]);
+        assert_eq!(read_topics(&mut host, first, version), expected);
+        assert_eq!(read_topics(&mut host, second, version), [created]);
         assert!(host.logs().find(topic_id, 2).is_some());
     }
     assert!(host.server().is_idle());
@@ -180,11 +190,14 @@ fn response_waits_for_auto_creation() {
 
 #[test]
 fn offsets_topic_is_only_auto_created_internal_topic() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
     let names = ["__transaction_state", "__share_group_state"];
     send(&mut host, id, NEWEST, Some(&named(&names)), true);
-    assert_eq!(answer(&mut host, id, NEWEST), names.map(|name| unknown(name, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)));
+    assert_eq!(
+        read_topics(&mut host, id, NEWEST),
+        names.map(|name| unknown(name, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION))
+    );
     assert_eq!(host.apply_metadata(), 0);
     send(&mut host, id, NEWEST, Some(&named(&["__consumer_offsets"])), true);
     assert_eq!(host.try_reply(id), None);
@@ -197,27 +210,27 @@ fn offsets_topic_is_only_auto_created_internal_topic() {
 
 #[test]
 fn reports_auto_creation_errors() {
-    let mut host = Host::with_large_metadata();
+    let mut host = TestBroker::with_large_metadata();
     let id = host.open(1);
     host.overload_metadata();
     send(&mut host, id, 9, Some(&named(&["t"])), true);
-    assert_eq!(answer(&mut host, id, 9), [unknown("t", ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)]);
+    assert_eq!(read_topics(&mut host, id, 9), [unknown("t", ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)]);
     host.apply_metadata();
     host.config().default_replication_factor = 2;
     send(&mut host, id, 9, Some(&named(&["t"])), true);
-    assert_eq!(answer(&mut host, id, 9), [unknown("t", ErrorCode::INVALID_REPLICATION_FACTOR)]);
+    assert_eq!(read_topics(&mut host, id, 9), [unknown("t", ErrorCode::INVALID_REPLICATION_FACTOR)]);
     host.config().default_replication_factor = 1;
     send(&mut host, id, 9, Some(&named(&["t", "a.b"])), true);
     host.apply_metadata();
-    answer(&mut host, id, 9);
+    read_topics(&mut host, id, 9);
     send(&mut host, id, 9, Some(&named(&["a_b"])), true);
     let clash = unknown("a_b", ErrorCode::INVALID_TOPIC_EXCEPTION);
-    assert_eq!(answer(&mut host, id, 9), [clash], "collides with a.b");
+    assert_eq!(read_topics(&mut host, id, 9), [clash], "collides with a.b");
 }
 
 #[test]
 fn first_concurrent_creation_wins() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     let id = host.open(1);
     send(&mut host, id, 12, Some(&named(&["t"])), true);
     let topic = NewTopic { name: "t", num_partitions: 5, replication_factor: 1, ..NewTopic::default() };
@@ -227,13 +240,13 @@ fn first_concurrent_creation_wins() {
     let records = created.into_iter().next().unwrap().outcome.unwrap().records;
     host.propose(&records);
     host.apply_metadata();
-    assert_eq!(answer(&mut host, id, 12)[0].partitions, 1, "the first counts");
+    assert_eq!(read_topics(&mut host, id, 12)[0].partitions, 1, "the first counts");
     assert!(host.server().is_idle());
 }
 
 #[test]
 fn reports_authorized_operations_on_request() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     for version in 8..=NEWEST {
@@ -245,7 +258,7 @@ fn reports_authorized_operations_on_request() {
                 include_cluster_authorized_operations: asked && version <= 10,
                 include_topic_authorized_operations: asked,
             };
-            let reply = host.ask(id, version, &request);
+            let reply = host.round_trip(id, version, &request);
             let response: MetadataResponse<'_> = decode(ApiKey::Metadata, version, &reply);
             let of_topics: Vec<_> = response.topics.iter().map(|topic| topic.topic_authorized_operations).collect();
             assert_eq!(of_topics, if asked { [3576, i32::MIN] } else { [i32::MIN; 2] });
@@ -257,11 +270,11 @@ fn reports_authorized_operations_on_request() {
 
 #[test]
 fn internal_topics_are_marked() {
-    let mut host = Host::new();
+    let mut host = TestBroker::new();
     host.create_topic("__consumer_offsets", 1, &[]);
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
-    let reply = host.ask(id, 9, &MetadataRequest::default());
+    let reply = host.round_trip(id, 9, &MetadataRequest::default());
     let response: MetadataResponse<'_> = decode(ApiKey::Metadata, 9, &reply);
     let internal: Vec<_> = response.topics.iter().map(|topic| (topic.name.unwrap(), topic.is_internal)).collect();
     assert_eq!(internal, vec![("__consumer_offsets", true), ("t", false)]);

@@ -11,15 +11,15 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::config::BrokerConfig;
-use crate::storage::log::partition_log::{NewBatch, Place};
+use crate::storage::log::partition_log::{JournalPlacement, NewBatch};
 use crate::storage::log::tail::ChunkPool;
-use crate::storage::{Durability, Flushed, PartitionId};
+use crate::storage::{Durability, FlushPoint, PartitionId};
 
 const EPOCH: i32 = 3;
 
 /// A partition whose first segment is sealed, with the segment's bytes and its batches: base offset, position, size.
 struct Sealed {
-    partition: Partition,
+    partition: PartitionLog,
     bytes: Vec<u8>,
     batches: Vec<(i64, u64, usize)>,
 }
@@ -27,7 +27,7 @@ struct Sealed {
 /// `shapes`: records and value length of each batch.
 fn sealed(shapes: &[(usize, usize)]) -> Sealed {
     let config = BrokerConfig::default().topic_defaults;
-    let mut partition = Partition::new(PartitionId(0), TopicId([1; 16]), "t".to_string(), 0, 4096, config);
+    let mut partition = PartitionLog::new(PartitionId(0), TopicId([1; 16]), "t".to_string(), 0, 4096, config);
     let (mut bytes, mut batches) = (vec![], vec![]);
     let mut pool = ChunkPool::default();
     for &(records, len) in shapes {
@@ -47,26 +47,27 @@ fn sealed(shapes: &[(usize, usize)]) -> Sealed {
             crc: 0,
             producer: None,
         };
-        let place = Place { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(EPOCH) };
+        let place =
+            JournalPlacement { ordinal: 1, sequence: 0, level: Durability::Memory, leader_epoch: LeaderEpoch(EPOCH) };
         partition.append(&new, place, &[&batch], 0, &mut pool);
         bytes.extend_from_slice(&batch);
     }
     partition.roll(0);
-    partition.flushed = Flushed::begin(partition.log_end);
+    partition.flushed = FlushPoint::begin(partition.log_end);
     partition.durable_end = partition.log_end;
     Sealed { partition, bytes, batches }
 }
 
 impl Sealed {
     /// Scans as the read path does. Also returns the number of reads.
-    fn find(&self, from: i64) -> (Look, u32) {
+    fn find(&self, from: i64) -> (HeaderScan, u32) {
         let index = &self.partition.segments[0].index;
         let (mut position, mut expected) =
             (index.entry_before_offset(from as u32).map_or(0, |entry| entry.position.into()), None);
-        let mut len = FIRST_LOOK_BYTES as usize;
-        for looks in 1..=LOOKS_MAX {
+        let mut len = FIRST_READ_BYTES as usize;
+        for looks in 1..=HEADER_READS_MAX {
             let end = self.bytes.len().min(position as usize + len);
-            match look(
+            match scan_headers(
                 &self.partition,
                 Offset(0),
                 Offset(from),
@@ -74,14 +75,14 @@ impl Sealed {
                 (expected, None),
                 &self.bytes[position as usize..end],
             ) {
-                Look::GoOn { position: next, expected: offset } => {
+                HeaderScan::Continue { position: next, expected: offset } => {
                     assert!(next > position, "the scan advances");
-                    (position, expected, len) = (next, Some(offset), NEXT_LOOK_BYTES as usize);
+                    (position, expected, len) = (next, Some(offset), NEXT_READ_BYTES as usize);
                 }
                 found => return (found, looks),
             }
         }
-        (Look::Odd, LOOKS_MAX)
+        (HeaderScan::Inconsistent, HEADER_READS_MAX)
     }
 }
 
@@ -92,14 +93,14 @@ proptest! {
         max_bytes in prop_oneof![1_usize..500, 1_usize..100_000, Just(10_000_000)],
     ) {
         let sealed = sealed(&shapes);
-        prop_assert!(is_possible(&sealed.partition, Offset(0), sealed.partition.durable_end));
+        prop_assert!(is_eligible(&sealed.partition, Offset(0), sealed.partition.durable_end));
         let index = &sealed.partition.segments[0].index;
         let ends: Vec<u64> = sealed.batches.iter().map(|(_, position, size)| position + *size as u64).collect();
         for from in 0..sealed.partition.log_end.0 {
             let at = sealed.batches.partition_point(|(base, ..)| *base <= from) - 1;
             let (_, position, size) = sealed.batches[at];
             let (found, looks) = sealed.find(from);
-            prop_assert_eq!(found, Look::Found { position, size });
+            prop_assert_eq!(found, HeaderScan::Found { position, size });
             prop_assert!(looks <= 3, "the index is fine");
             let len = len_to_send(&sealed.partition, Offset(0), Some(index), position, size, max_bytes);
             prop_assert!(len == size || (size < len && len <= max_bytes));
@@ -112,21 +113,21 @@ proptest! {
 
     #[test]
     fn corrupt_input_terminates_within_bounds(
-        damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..20),
+        corruption in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..20),
         from in 0_i64..40,
         start in any::<prop::sample::Index>(),
     ) {
         let mut sealed = sealed(&[(4, 900); 10]);
-        for (at, byte) in damage {
+        for (at, byte) in corruption {
             let at = at.index(sealed.bytes.len());
             sealed.bytes[at] = byte;
         }
         sealed.find(from);
         let position = start.index(sealed.bytes.len());
-        match look(&sealed.partition, Offset(0), Offset(from), position as u64, (None, None), &sealed.bytes[position..]) {
-            Look::Found { position, size } => prop_assert!(position as usize + size <= sealed.bytes.len()),
-            Look::GoOn { position, .. } => prop_assert!(position as usize <= sealed.bytes.len()),
-            Look::Odd => {}
+        match scan_headers(&sealed.partition, Offset(0), Offset(from), position as u64, (None, None), &sealed.bytes[position..]) {
+            HeaderScan::Found { position, size } => prop_assert!(position as usize + size <= sealed.bytes.len()),
+            HeaderScan::Continue { position, .. } => prop_assert!(position as usize <= sealed.bytes.len()),
+            HeaderScan::Inconsistent => {}
         }
     }
 }
@@ -135,15 +136,15 @@ proptest! {
 fn requires_sealed_segment_below_bound() {
     let mut sealed = sealed(&[(2, 100), (2, 100)]);
     let end = sealed.partition.log_end;
-    assert!(!is_possible(&sealed.partition, end, sealed.partition.durable_end), "the active segment");
+    assert!(!is_eligible(&sealed.partition, end, sealed.partition.durable_end), "the active segment");
     sealed.partition.durable_end = end - 1;
     assert!(
-        !is_possible(&sealed.partition, Offset(0), sealed.partition.durable_end),
+        !is_eligible(&sealed.partition, Offset(0), sealed.partition.durable_end),
         "consumers may not see all of it"
     );
     sealed.partition.durable_end = end;
-    sealed.partition.flushed = Flushed::begin(Offset(0));
-    assert!(!is_possible(&sealed.partition, Offset(0), sealed.partition.durable_end), "it is still written to");
+    sealed.partition.flushed = FlushPoint::begin(Offset(0));
+    assert!(!is_eligible(&sealed.partition, Offset(0), sealed.partition.durable_end), "it is still written to");
 }
 
 #[test]
@@ -151,7 +152,7 @@ fn detects_inconsistent_headers() {
     let fine = sealed(&[(2, 100), (2, 100), (2, 100)]);
     let (_, second, size) = fine.batches[1];
     let look_at = |sealed: &Sealed, position: u64| {
-        look(
+        scan_headers(
             &sealed.partition,
             Offset(0),
             Offset(2),
@@ -160,26 +161,26 @@ fn detects_inconsistent_headers() {
             &sealed.bytes[position as usize..],
         )
     };
-    assert_eq!(look_at(&fine, second), Look::Found { position: second, size });
+    assert_eq!(look_at(&fine, second), HeaderScan::Found { position: second, size });
     let mut shifted = sealed(&[(2, 100), (2, 100), (2, 100)]);
     shifted.bytes[second as usize + 7] ^= 3;
-    assert_eq!(look_at(&shifted, second), Look::Odd, "other offsets than the index says");
-    assert_eq!(look_at(&fine, second + 1), Look::Odd, "not the beginning of a batch");
-    assert_eq!(look_at(&fine, fine.batches[2].1), Look::Odd, "an index that points too far");
-    let damaged = |at: usize, bytes: &[u8]| {
+    assert_eq!(look_at(&shifted, second), HeaderScan::Inconsistent, "other offsets than the index says");
+    assert_eq!(look_at(&fine, second + 1), HeaderScan::Inconsistent, "not the beginning of a batch");
+    assert_eq!(look_at(&fine, fine.batches[2].1), HeaderScan::Inconsistent, "an index that points too far");
+    let corrupt = |at: usize, bytes: &[u8]| {
         let mut sealed = sealed(&[(2, 100), (2, 100), (2, 100)]);
         sealed.bytes[second as usize + at..][..bytes.len()].copy_from_slice(bytes);
         look_at(&sealed, 0)
     };
-    assert_eq!(damaged(0, &1_i64.to_be_bytes()), Look::Odd, "an offset that was passed");
-    assert_eq!(damaged(0, &9_i64.to_be_bytes()), Look::Odd, "an offset of another segment");
-    assert_eq!(damaged(8, &i32::MAX.to_be_bytes()), Look::Odd, "it would be longer than the segment");
-    assert_eq!(damaged(12, &(EPOCH + 1).to_be_bytes()), Look::Odd, "an epoch that was not in force");
-    assert_eq!(damaged(16, &[1]), Look::Odd, "another format");
-    assert_eq!(damaged(23, &(-1_i32).to_be_bytes()), Look::Odd, "it ends before it begins");
+    assert_eq!(corrupt(0, &1_i64.to_be_bytes()), HeaderScan::Inconsistent, "an offset that was passed");
+    assert_eq!(corrupt(0, &9_i64.to_be_bytes()), HeaderScan::Inconsistent, "an offset of another segment");
+    assert_eq!(corrupt(8, &i32::MAX.to_be_bytes()), HeaderScan::Inconsistent, "it would be longer than the segment");
+    assert_eq!(corrupt(12, &(EPOCH + 1).to_be_bytes()), HeaderScan::Inconsistent, "an epoch that was not in force");
+    assert_eq!(corrupt(16, &[1]), HeaderScan::Inconsistent, "another format");
+    assert_eq!(corrupt(23, &(-1_i32).to_be_bytes()), HeaderScan::Inconsistent, "it ends before it begins");
     assert_eq!(
-        look(&fine.partition, Offset(0), Offset(2), second, (None, None), &[]),
-        Look::Odd,
+        scan_headers(&fine.partition, Offset(0), Offset(2), second, (None, None), &[]),
+        HeaderScan::Inconsistent,
         "the file is shorter"
     );
 }

@@ -5,39 +5,39 @@ use super::*;
 pub(super) const GROUP: &str = "g";
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 
-pub(super) fn places(partitions: &[i32]) -> Vec<(Arc<str>, i32)> {
+pub(super) fn topic_partitions(partitions: &[i32]) -> Vec<(Arc<str>, i32)> {
     partitions.iter().map(|partition| (Arc::from(TOPIC), *partition)).collect()
 }
 
 pub(super) fn set(partitions: &[i32]) -> Partitions {
-    places(partitions).into_iter().collect()
+    topic_partitions(partitions).into_iter().collect()
 }
 
-impl World {
+impl MockCluster {
     /// Creates a client that is starting to join. Broker 3 leads all partitions, so pending fetches block no other
     /// request.
     pub(super) fn joining(partitions: usize, change: impl FnOnce(&mut GroupConfig)) -> Self {
-        let mut world = Self::ready(&vec![3; partitions], |_| {});
+        let mut mock = Self::ready(&vec![3; partitions], |_| {});
         let mut config = GroupConfig::new(GROUP, vec![TOPIC.to_owned()]);
         config.assignors = vec![Assignor::Range];
         change(&mut config);
-        world.client.join_group(config);
-        world.run();
-        world
+        mock.client.join_group(config);
+        mock.run();
+        mock
     }
 
     /// Responds to FindCoordinator with `broker`.
     pub(super) fn coordinate(&mut self, broker: i32) {
-        self.answer_coordinator(ErrorCode::NONE, broker);
+        self.respond_coordinator(ErrorCode::NONE, broker);
     }
 
-    pub(super) fn answer_coordinator(&mut self, error_code: ErrorCode, node_id: i32) {
+    pub(super) fn respond_coordinator(&mut self, error_code: ErrorCode, node_id: i32) {
         let sent = self.next(ApiKey::FindCoordinator);
         self.name_coordinator(&sent, error_code, node_id);
         self.run();
     }
 
-    pub(super) fn name_coordinator(&mut self, sent: &Sent, error_code: ErrorCode, node_id: i32) {
+    pub(super) fn name_coordinator(&mut self, sent: &SentRequest, error_code: ErrorCode, node_id: i32) {
         let request: FindCoordinatorRequest<'_> = sent.decode();
         let has_many = sent.version >= 4;
         let key = if has_many { request.coordinator_keys.first().unwrap() } else { request.key };
@@ -48,11 +48,11 @@ impl World {
             true => FindCoordinatorResponse { coordinators: (&one).into(), ..Default::default() },
             false => FindCoordinatorResponse { error_code, node_id, host: "b", port, ..Default::default() },
         };
-        self.answer(sent, &response);
+        self.respond(sent, &response);
     }
 
     /// Pops the next JoinGroup request, with its member id and subscription.
-    pub(super) fn join(&mut self) -> (Sent, String, Subscription) {
+    pub(super) fn join(&mut self) -> (SentRequest, String, Subscription) {
         let sent = self.next(ApiKey::JoinGroup);
         let request: JoinGroupRequest<'_> = sent.decode();
         assert_eq!((request.group_id, request.protocol_type), (GROUP, "consumer"));
@@ -61,17 +61,17 @@ impl World {
         (sent, member_id, subscription)
     }
 
-    pub(super) fn answer_join(&mut self, sent: &Sent, response: &JoinGroupResponse<'_>) {
-        self.answer(sent, response);
+    pub(super) fn respond_join(&mut self, sent: &SentRequest, response: &JoinGroupResponse<'_>) {
+        self.respond(sent, response);
         self.run();
     }
 
-    pub(super) fn refuse_join(&mut self, sent: &Sent, error_code: ErrorCode) {
-        self.answer_join(sent, &JoinGroupResponse { error_code, protocol_name: Some(""), ..Default::default() });
+    pub(super) fn reject_join(&mut self, sent: &SentRequest, error_code: ErrorCode) {
+        self.respond_join(sent, &JoinGroupResponse { error_code, protocol_name: Some(""), ..Default::default() });
     }
 
     /// Makes the member a follower in a generation, with these partitions.
-    pub(super) fn follow(&mut self, sent: &Sent, generation_id: i32, protocol: &str, partitions: &[i32]) {
+    pub(super) fn follow(&mut self, sent: &SentRequest, generation_id: i32, protocol: &str, partitions: &[i32]) {
         let response = JoinGroupResponse {
             generation_id,
             protocol_name: Some(protocol),
@@ -79,25 +79,25 @@ impl World {
             member_id: "me",
             ..Default::default()
         };
-        self.answer_join(sent, &response);
-        self.hand_out(partitions);
+        self.respond_join(sent, &response);
+        self.assign(partitions);
     }
 
     /// Responds to SyncGroup with these partitions.
-    pub(super) fn hand_out(&mut self, partitions: &[i32]) {
+    pub(super) fn assign(&mut self, partitions: &[i32]) {
         let sent = self.next(ApiKey::SyncGroup);
         let request: SyncGroupRequest<'_> = sent.decode();
         assert!(request.assignments.is_empty());
-        self.answer_sync(&sent, &encode_assignment(&set(partitions)));
+        self.respond_sync(&sent, &encode_assignment(&set(partitions)));
     }
 
-    pub(super) fn answer_sync(&mut self, sent: &Sent, assignment: &[u8]) {
-        self.answer(sent, &SyncGroupResponse { assignment, ..Default::default() });
+    pub(super) fn respond_sync(&mut self, sent: &SentRequest, assignment: &[u8]) {
+        self.respond(sent, &SyncGroupResponse { assignment, ..Default::default() });
         self.run();
     }
 
     /// Responds to OffsetFetch, asserting that it requested exactly these partitions. -1 means no committed offset.
-    pub(super) fn answer_offsets(&mut self, offsets: &[(i32, i64)]) {
+    pub(super) fn respond_offsets(&mut self, offsets: &[(i32, i64)]) {
         let sent = self.next(ApiKey::OffsetFetch);
         let request: OffsetFetchRequest<'_> = sent.decode();
         let mut asked: Vec<i32> = match request.groups.first() {
@@ -126,19 +126,19 @@ impl World {
             .collect();
         if sent.version < 8 {
             let topics = [OffsetFetchResponseTopic { name: TOPIC, partitions: (&older).into() }];
-            self.answer(&sent, &OffsetFetchResponse { topics: (&topics).into(), ..Default::default() });
+            self.respond(&sent, &OffsetFetchResponse { topics: (&topics).into(), ..Default::default() });
         } else {
             let (name, topic_id) = if sent.version > 9 { ("", TOPIC_ID) } else { (TOPIC, TopicId::ZERO) };
             let topics = [OffsetFetchResponseTopics { name, topic_id, partitions: (&newer).into() }];
             let groups =
                 [OffsetFetchResponseGroup { group_id: GROUP, topics: (&topics).into(), error_code: ErrorCode::NONE }];
-            self.answer(&sent, &OffsetFetchResponse { groups: (&groups).into(), ..Default::default() });
+            self.respond(&sent, &OffsetFetchResponse { groups: (&groups).into(), ..Default::default() });
         }
         self.run();
     }
 
     /// Pops the next OffsetCommit request and its `(partition, offset)` pairs.
-    pub(super) fn commit(&mut self) -> (Sent, Vec<(i32, i64)>) {
+    pub(super) fn commit(&mut self) -> (SentRequest, Vec<(i32, i64)>) {
         let sent = self.next(ApiKey::OffsetCommit);
         let request: OffsetCommitRequest<'_> = sent.decode();
         assert_eq!((request.group_id, request.member_id), (GROUP, "me"));
@@ -147,7 +147,7 @@ impl World {
         (sent, offsets)
     }
 
-    pub(super) fn answer_commit(&mut self, sent: &Sent, error_code: ErrorCode) {
+    pub(super) fn respond_commit(&mut self, sent: &SentRequest, error_code: ErrorCode) {
         let request: OffsetCommitRequest<'_> = sent.decode();
         let topic = request.topics.first().unwrap();
         let lines = topic.partitions.iter();
@@ -156,29 +156,29 @@ impl World {
             .collect();
         let topics =
             [OffsetCommitResponseTopic { name: topic.name, topic_id: topic.topic_id, partitions: (&lines).into() }];
-        self.answer(sent, &OffsetCommitResponse { topics: (&topics).into(), ..Default::default() });
+        self.respond(sent, &OffsetCommitResponse { topics: (&topics).into(), ..Default::default() });
         self.run();
     }
 
-    pub(super) fn answer_heartbeat(&mut self, error_code: ErrorCode) {
+    pub(super) fn respond_heartbeat(&mut self, error_code: ErrorCode) {
         let sent = self.next(ApiKey::Heartbeat);
         let request: HeartbeatRequest<'_> = sent.decode();
         assert_eq!((request.group_id, request.member_id), (GROUP, "me"));
-        self.answer(&sent, &HeartbeatResponse { error_code, ..Default::default() });
+        self.respond(&sent, &HeartbeatResponse { error_code, ..Default::default() });
         self.run();
     }
 
     /// Drops pending Fetch and ListOffsets requests.
-    pub(super) fn forget_reads(&mut self) {
+    pub(super) fn discard_reads(&mut self) {
         self.sent.retain(|sent| !matches!(sent.api, ApiKey::Fetch | ApiKey::ListOffsets));
     }
 
     /// Advances to the next heartbeat and responds to it.
-    pub(super) fn beat(&mut self, error_code: ErrorCode) {
-        self.pass(3 * SECOND);
-        self.forget_reads();
-        self.answer_heartbeat(error_code);
-        self.forget_reads();
+    pub(super) fn heartbeat(&mut self, error_code: ErrorCode) {
+        self.advance(3 * SECOND);
+        self.discard_reads();
+        self.respond_heartbeat(error_code);
+        self.discard_reads();
     }
 
     pub(super) fn events(&mut self) -> Vec<GroupEvent> {
@@ -188,19 +188,19 @@ impl World {
     /// Creates a stable follower that owns `partitions`, each committed at offset 10.
     pub(super) fn member(partitions: &[i32], change: impl FnOnce(&mut GroupConfig)) -> Self {
         let mut protocol = "";
-        let mut world = Self::joining(4, |config| {
+        let mut mock = Self::joining(4, |config| {
             change(config);
             protocol = config.assignors[0].name();
         });
-        world.coordinate(1);
-        let (sent, ..) = world.join();
-        world.follow(&sent, 5, protocol, partitions);
+        mock.coordinate(1);
+        let (sent, ..) = mock.join();
+        mock.follow(&sent, 5, protocol, partitions);
         let offsets: Vec<_> = partitions.iter().map(|partition| (*partition, 10)).collect();
-        world.answer_offsets(&offsets);
-        assert_eq!(world.events(), [GroupEvent::Assigned(places(partitions))]);
-        assert!(world.client.is_group_settled());
-        world.forget_reads();
-        world
+        mock.respond_offsets(&offsets);
+        assert_eq!(mock.events(), [GroupEvent::Assigned(topic_partitions(partitions))]);
+        assert!(mock.client.is_group_stable());
+        mock.discard_reads();
+        mock
     }
 
     pub(super) fn owned(&self) -> Vec<i32> {

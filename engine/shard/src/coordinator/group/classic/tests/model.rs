@@ -11,7 +11,7 @@ const CLIENTS: usize = 6;
 /// The first clients are static.
 const INSTANCES: [&str; 2] = ["i0", "i1"];
 /// Exceeds the longest chain of timeouts.
-const SETTLED_WITHIN_S: u64 = 900;
+const CONVERGENCE_TIMEOUT_S: u64 = 900;
 
 #[derive(Clone, Debug)]
 enum Op {
@@ -30,7 +30,7 @@ enum Op {
     /// An operator removes a static member.
     Remove(usize),
     /// The clock advances by this many milliseconds.
-    Pass(u64),
+    Advance(u64),
     /// The oldest pending write succeeds or fails.
     Store(bool),
     /// The broker crashes and reloads the group from the log.
@@ -38,16 +38,16 @@ enum Op {
 }
 
 fn op() -> impl Strategy<Value = Op> {
-    let who = 0..CLIENTS;
+    let index = 0..CLIENTS;
     prop_oneof![
-        30 => who.clone().prop_map(Op::Step),
-        2 => who.clone().prop_map(Op::Join),
-        2 => (who.clone(), 0..3_u8).prop_map(|(who, topic)| Op::Subscribe(who, topic)),
-        3 => who.clone().prop_map(Op::Restart),
-        2 => who.clone().prop_map(Op::Leave),
-        2 => who.clone().prop_map(Op::Commit),
+        30 => index.clone().prop_map(Op::Step),
+        2 => index.clone().prop_map(Op::Join),
+        2 => (index.clone(), 0..3_u8).prop_map(|(index, topic)| Op::Subscribe(index, topic)),
+        3 => index.clone().prop_map(Op::Restart),
+        2 => index.clone().prop_map(Op::Leave),
+        2 => index.clone().prop_map(Op::Commit),
         1 => (0..INSTANCES.len()).prop_map(Op::Remove),
-        8 => prop_oneof![Just(0), 1..200_u64, 200..4_000_u64, 4_000..70_000_u64].prop_map(Op::Pass),
+        8 => prop_oneof![Just(0), 1..200_u64, 200..4_000_u64, 4_000..70_000_u64].prop_map(Op::Advance),
         8 => proptest::bool::weighted(0.85).prop_map(Op::Store),
         1 => Just(Op::Kill),
     ]
@@ -56,33 +56,33 @@ fn op() -> impl Strategy<Value = Op> {
 /// A client's protocol state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
-    Out,
+    Unjoined,
     Joining(u32),
     Joined { is_leader: bool, members: Vec<MemberId> },
     Syncing(u32),
-    In,
+    Stable,
 }
 
 #[derive(Clone)]
-struct Simulated {
+struct SimulatedClient {
     client: Client,
     generation: i32,
     phase: Phase,
 }
 
-struct World {
-    bench: Bench,
-    clients: Vec<Simulated>,
+struct Model {
+    fixture: Fixture,
+    clients: Vec<SimulatedClient>,
     generation_before: i32,
     /// Number of requests dropped by broker crashes.
     lost: u32,
 }
 
-impl World {
+impl Model {
     fn new() -> Self {
-        let mut bench = Bench::new();
-        bench.stores_at_once = false;
-        let simulated = |index: usize| Simulated {
+        let mut fixture = Fixture::new();
+        fixture.auto_persist = false;
+        let simulated = |index: usize| SimulatedClient {
             client: Client {
                 instance_id: INSTANCES.get(index).copied(),
                 requires_known_member_id: index.is_multiple_of(2),
@@ -91,58 +91,58 @@ impl World {
                 ..client().with_protocols(if index == 4 { &["range", "sticky"] } else { &["sticky", "range"] })
             },
             generation: -1,
-            phase: Phase::Out,
+            phase: Phase::Unjoined,
         };
-        Self { bench, clients: (0..CLIENTS).map(simulated).collect(), generation_before: 0, lost: 0 }
+        Self { fixture, clients: (0..CLIENTS).map(simulated).collect(), generation_before: 0, lost: 0 }
     }
 
     fn run(&mut self, op: &Op) {
         match *op {
-            Op::Step(who) => self.step(who),
-            Op::Join(who) => self.join(who),
-            Op::Subscribe(who, topic) => {
-                let client = &mut self.clients[who];
+            Op::Step(index) => self.step(index),
+            Op::Join(index) => self.join(index),
+            Op::Subscribe(index, topic) => {
+                let client = &mut self.clients[index];
                 client.client = client.client.with_topics(&["t", &format!("t{topic}")]);
-                if client.phase == Phase::In {
-                    self.join(who);
+                if client.phase == Phase::Stable {
+                    self.join(index);
                 }
             }
-            Op::Restart(who) => self.forget(who),
-            Op::Leave(who) => {
-                let client = &self.clients[who];
+            Op::Restart(index) => self.reset_client(index),
+            Op::Leave(index) => {
+                let client = &self.clients[index];
                 let (id, instance_id) = (client.client.member_id.clone(), client.client.instance_id);
                 if !id.is_empty() {
-                    self.bench.leave(&[(&id, instance_id)]);
-                    self.forget(who);
+                    self.fixture.leave(&[(&id, instance_id)]);
+                    self.reset_client(index);
                 }
             }
-            Op::Commit(who) => {
-                let Simulated { client, generation, .. } = self.clients[who].clone();
-                let (bench, id) = (&mut self.bench, &client.member_id);
-                let result = bench.group.check_commit(bench.now, id, client.instance_id, generation, false);
-                assert!(result.is_err() || generation == bench.group.generation || generation < 0);
+            Op::Commit(index) => {
+                let SimulatedClient { client, generation, .. } = self.clients[index].clone();
+                let (fixture, id) = (&mut self.fixture, &client.member_id);
+                let result = fixture.group.check_commit(fixture.now, id, client.instance_id, generation, false);
+                assert!(result.is_err() || generation == fixture.group.generation || generation < 0);
             }
-            Op::Remove(instance) => _ = self.bench.leave(&[("", Some(INSTANCES[instance]))]),
-            Op::Pass(ms) => self.bench.pass_ms(ms),
+            Op::Remove(instance) => _ = self.fixture.leave(&[("", Some(INSTANCES[instance]))]),
+            Op::Advance(ms) => self.fixture.advance_ms(ms),
             Op::Store(succeeds) => {
-                if !self.bench.persists.is_empty() {
-                    self.bench.store(if succeeds { Ok(()) } else { Err(ErrorCode::NOT_ENOUGH_REPLICAS) });
+                if !self.fixture.persists.is_empty() {
+                    self.fixture.store(if succeeds { Ok(()) } else { Err(ErrorCode::NOT_ENOUGH_REPLICAS) });
                 }
             }
             Op::Kill => self.kill(),
         }
-        self.hear();
+        self.deliver_responses();
         self.check();
     }
 
-    fn step(&mut self, who: usize) {
-        let Simulated { client, generation, phase } = self.clients[who].clone();
+    fn step(&mut self, index: usize) {
+        let SimulatedClient { client, generation, phase } = self.clients[index].clone();
         match phase {
-            Phase::Out => self.join(who),
+            Phase::Unjoined => self.join(index),
             Phase::Joined { is_leader, members } => {
                 let given = |id: &MemberId| (MemberId::clone(id), format!("{generation}:{id}"));
                 let assignments: Vec<_> = members.iter().filter(|_| is_leader).map(given).collect();
-                let waiter = self.bench.sync_with(Syncing {
+                let waiter = self.fixture.sync_with(SyncParams {
                     member_id: &client.member_id,
                     instance_id: client.instance_id,
                     generation,
@@ -150,60 +150,62 @@ impl World {
                     protocol_name: None,
                     assignments: assignments.iter().map(|(id, given)| (&**id, given.as_bytes())).collect(),
                 });
-                self.clients[who].phase = Phase::Syncing(waiter);
+                self.clients[index].phase = Phase::Syncing(waiter);
             }
-            Phase::In => {
-                let bench = &mut self.bench;
-                let error = bench.group.heartbeat(bench.now, &client.member_id, client.instance_id, generation);
-                self.react(who, error);
+            Phase::Stable => {
+                let fixture = &mut self.fixture;
+                let error = fixture.group.heartbeat(fixture.now, &client.member_id, client.instance_id, generation);
+                self.handle_error(index, error);
             }
             Phase::Joining(_) | Phase::Syncing(_) => {}
         }
     }
 
-    fn join(&mut self, who: usize) {
-        let waiter = self.bench.join(&self.clients[who].client.clone());
-        self.clients[who].phase = Phase::Joining(waiter);
+    fn join(&mut self, index: usize) {
+        let waiter = self.fixture.join(&self.clients[index].client.clone());
+        self.clients[index].phase = Phase::Joining(waiter);
     }
 
-    fn forget(&mut self, who: usize) {
-        let client = &mut self.clients[who];
+    fn reset_client(&mut self, index: usize) {
+        let client = &mut self.clients[index];
         client.client.member_id = String::new();
-        (client.generation, client.phase) = (-1, Phase::Out);
+        (client.generation, client.phase) = (-1, Phase::Unjoined);
     }
 
-    fn react(&mut self, who: usize, error: ErrorCode) {
+    fn handle_error(&mut self, index: usize, error: ErrorCode) {
         match error {
             OK => {}
-            ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::FENCED_INSTANCE_ID => self.forget(who),
-            _ => self.clients[who].phase = Phase::Out,
+            ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::FENCED_INSTANCE_ID => self.reset_client(index),
+            _ => self.clients[index].phase = Phase::Unjoined,
         }
     }
 
-    fn hear(&mut self) {
-        for who in 0..CLIENTS {
-            match self.clients[who].phase {
-                Phase::Joining(waiter) if self.bench.is_answered(waiter) => {
-                    let answer = self.bench.join_answer(waiter);
-                    self.react(who, answer.error);
-                    let client = &mut self.clients[who];
-                    if [OK, ErrorCode::MEMBER_ID_REQUIRED].contains(&answer.error) {
-                        client.client.member_id = (*answer.member_id).into();
+    fn deliver_responses(&mut self) {
+        for index in 0..CLIENTS {
+            match self.clients[index].phase {
+                Phase::Joining(waiter) if self.fixture.has_response(waiter) => {
+                    let response = self.fixture.join_response(waiter);
+                    self.handle_error(index, response.error);
+                    let client = &mut self.clients[index];
+                    if [OK, ErrorCode::MEMBER_ID_REQUIRED].contains(&response.error) {
+                        client.client.member_id = (*response.member_id).into();
                     }
-                    if answer.error.is_none() {
-                        let is_leader = answer.leader == answer.member_id;
-                        assert_eq!(is_leader, !answer.members.is_empty());
-                        let members = answer.members.into_iter().map(|member| member.member_id);
+                    if response.error.is_none() {
+                        let is_leader = response.leader == response.member_id;
+                        assert_eq!(is_leader, !response.members.is_empty());
+                        let members = response.members.into_iter().map(|member| member.member_id);
                         client.phase = Phase::Joined { is_leader, members: members.collect() };
-                        client.generation = answer.generation;
+                        client.generation = response.generation;
                     }
                 }
-                Phase::Syncing(waiter) if self.bench.is_answered(waiter) => {
-                    let answer = self.bench.sync_answer(waiter);
-                    self.react(who, answer.error);
-                    if answer.error.is_none() {
-                        assert!(answer.assignment.starts_with(format!("{}:", self.clients[who].generation).as_bytes()));
-                        self.clients[who].phase = Phase::In;
+                Phase::Syncing(waiter) if self.fixture.has_response(waiter) => {
+                    let response = self.fixture.sync_response(waiter);
+                    self.handle_error(index, response.error);
+                    if response.error.is_none() {
+                        assert!(
+                            response.assignment.starts_with(format!("{}:", self.clients[index].generation).as_bytes())
+                        );
+                        self.clients[index].phase = Phase::Stable;
                     }
                 }
                 _ => {}
@@ -212,40 +214,43 @@ impl World {
     }
 
     fn kill(&mut self) {
-        let bench = &mut self.bench;
-        bench.group = match bench.log.last() {
-            Some(stored) => Group::restore(bench.now, &bench.settings, "g".into(), stored.clone()),
-            None => Group::new(bench.now, "g".into()),
+        let fixture = &mut self.fixture;
+        fixture.group = match fixture.log.last() {
+            Some(stored) => Group::restore(fixture.now, &fixture.settings, "g".into(), stored.clone()),
+            None => Group::new(fixture.now, "g".into()),
         };
-        bench.persists.clear();
-        self.lost = bench.waiters - u32::try_from(bench.joined.len() + bench.synced.len()).unwrap();
-        self.generation_before = bench.group.generation;
+        fixture.persists.clear();
+        self.lost = fixture.waiters - u32::try_from(fixture.joined.len() + fixture.synced.len()).unwrap();
+        self.generation_before = fixture.group.generation;
         for client in &mut self.clients {
             if matches!(client.phase, Phase::Joining(_) | Phase::Syncing(_)) {
-                client.phase = Phase::Out;
+                client.phase = Phase::Unjoined;
             }
         }
     }
 
     fn check(&mut self) {
-        let bench = &self.bench;
-        let group = &bench.group;
-        let owed = group.members.check();
-        let answered = bench.joined.len() + bench.synced.len();
-        assert_eq!(answered + owed + self.lost as usize, bench.waiters as usize, "one response per request");
+        let fixture = &self.fixture;
+        let group = &fixture.group;
+        let waiting = group.members.check();
+        let responded = fixture.joined.len() + fixture.synced.len();
+        assert_eq!(responded + waiting + self.lost as usize, fixture.waiters as usize, "one response per request");
         assert!(group.generation >= self.generation_before);
         self.generation_before = group.generation;
         let leader = group.leader.as_ref().map(|id| group.members.get(id).is_some());
         assert_eq!(leader, if group.members.is_empty() { None } else { Some(true) });
         assert_eq!(group.join_phase.is_some(), group.state() == GroupState::PreparingRebalance);
-        assert!(owed == 0 || group.next_deadline().is_some() || !bench.persists.is_empty());
+        assert!(waiting == 0 || group.next_deadline().is_some() || !fixture.persists.is_empty());
         let members = || group.members.by_id_for_tests();
         match group.state() {
             GroupState::Empty => assert!(group.members.is_empty()),
             GroupState::PreparingRebalance => assert!(members().all(|(_, member)| !member.is_syncing())),
             GroupState::CompletingRebalance => {
                 assert!(members().all(|(_, member)| !member.is_joining()));
-                assert!(group.assigning.is_some() || group.sync_deadline.is_some(), "a write or timer must be pending");
+                assert!(
+                    group.assignment_ticket.is_some() || group.sync_deadline.is_some(),
+                    "a write or timer must be pending"
+                );
             }
             GroupState::Stable => {
                 let prefix = format!("{}:", group.generation);
@@ -258,8 +263,8 @@ impl World {
                     };
                     assert!(!member.is_joining() || is_being_stored());
                 }
-                if bench.persists.is_empty() {
-                    let stored = bench.log.last().expect("a generation is stored before it is Stable");
+                if fixture.persists.is_empty() {
+                    let stored = fixture.log.last().expect("a generation is stored before it is Stable");
                     let stored = stored.members.iter().map(|member| (&member.member_id, &member.assignment));
                     assert!(stored.eq(members().map(|(id, member)| (id, &member.assignment))));
                 }
@@ -268,42 +273,42 @@ impl World {
         }
     }
 
-    fn have_settled(&self) -> bool {
-        let generation = self.bench.group.generation;
-        let are_in = self.clients.iter().all(|client| client.phase == Phase::In && client.generation == generation);
-        are_in && self.bench.state() == GroupState::Stable && self.bench.group.size() == CLIENTS
+    fn has_converged(&self) -> bool {
+        let generation = self.fixture.group.generation;
+        let are_in = self.clients.iter().all(|client| client.phase == Phase::Stable && client.generation == generation);
+        are_in && self.fixture.state() == GroupState::Stable && self.fixture.group.size() == CLIENTS
     }
 
-    fn settle(&mut self) {
+    fn converge(&mut self) {
         for second in 0.. {
-            for who in 0..CLIENTS {
-                self.step(who);
-                self.hear();
+            for index in 0..CLIENTS {
+                self.step(index);
+                self.deliver_responses();
             }
-            while !self.bench.persists.is_empty() {
-                self.bench.store(Ok(()));
-                self.hear();
+            while !self.fixture.persists.is_empty() {
+                self.fixture.store(Ok(()));
+                self.deliver_responses();
             }
             self.check();
-            if self.have_settled() {
+            if self.has_converged() {
                 return;
             }
-            self.bench.pass_ms(1_000);
-            self.hear();
-            assert!(second < SETTLED_WITHIN_S, "group did not converge: {:?}", self.bench.group);
+            self.fixture.advance_ms(1_000);
+            self.deliver_responses();
+            assert!(second < CONVERGENCE_TIMEOUT_S, "group did not converge: {:?}", self.fixture.group);
         }
     }
 
     fn abandon(&mut self) {
-        for _ in 0..SETTLED_WITHIN_S {
-            self.run(&Op::Pass(1_000));
-            while !self.bench.persists.is_empty() {
+        for _ in 0..CONVERGENCE_TIMEOUT_S {
+            self.run(&Op::Advance(1_000));
+            while !self.fixture.persists.is_empty() {
                 self.run(&Op::Store(true));
             }
         }
-        assert_eq!(self.bench.group.members.check(), 0, "no request is waiting");
-        assert!(self.bench.group.is_empty_and_idle());
-        assert_eq!(self.bench.group.next_deadline(), None);
+        assert_eq!(self.fixture.group.members.check(), 0, "no request is waiting");
+        assert!(self.fixture.group.is_empty_and_idle());
+        assert_eq!(self.fixture.group.next_deadline(), None);
     }
 }
 
@@ -312,14 +317,14 @@ proptest! {
 
     #[test]
     fn random_histories_converge(ops in proptest::collection::vec(op(), 1..150)) {
-        let mut world = World::new();
+        let mut model = Model::new();
         for op in &ops {
-            world.run(op);
+            model.run(op);
         }
-        world.settle();
+        model.converge();
         for op in &ops[ops.len() / 2..] {
-            world.run(op);
+            model.run(op);
         }
-        world.abandon();
+        model.abandon();
     }
 }
