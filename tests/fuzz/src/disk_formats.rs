@@ -86,7 +86,7 @@ pub fn journal_file(input: &[u8]) {
     inspect(&files[0].1, 512).iter().for_each(|part| drop(part.to_string()));
 }
 
-/// The input is the content of a checkpoint. Each partition in it can be restored, and described again.
+/// Decodes a checkpoint, restores each partition from it and checks that it round-trips.
 pub fn checkpoint(input: &[u8]) {
     let (version, content) = (corelog_shard::storage::checkpoint::KIND.version, Bytes::copy_from_slice(input));
     let Ok(checkpoint) =

@@ -380,8 +380,8 @@ fn threads_of(process: u32) -> String {
 
 /// Scrapes the per-shard metrics, without histogram buckets, for failure reports.
 pub fn shard_metrics(metrics: SocketAddr) -> std::io::Result<String> {
-    let http_get = http_get(metrics, "/metrics")?;
-    let of_shards = http_get.lines().filter(|line| line.starts_with("corelog_shard_") && !line.contains("_bucket"));
+    let response = http_get(metrics, "/metrics")?;
+    let of_shards = response.lines().filter(|line| line.starts_with("corelog_shard_") && !line.contains("_bucket"));
     Ok(of_shards.collect::<Vec<_>>().join("\n"))
 }
 

@@ -26,8 +26,8 @@ impl World {
         if self.nodes[0].is_stopping || self.nodes[0].process.as_ref().is_none_or(Process::has_stopped) {
             return; // Faults apply only to a running broker.
         }
-        if let Fault::Restart { trigger: moment, .. } = fault {
-            return self.schedule_shutdown(moment, index);
+        if let Fault::Restart { trigger, .. } = fault {
+            return self.schedule_shutdown(trigger, index);
         }
         self.report.increment(fault.label());
         let until = |duration: Duration| self.now_us + duration.as_micros() as u64;
@@ -85,13 +85,12 @@ impl World {
 
     /// Executes the restart fault at `index`.
     fn restart(&mut self, index: usize) {
-        let Fault::Restart { end, shards, downtime: away, recovery_power_cuts: cuts, .. } = self.plan.faults[index].2
-        else {
+        let Fault::Restart { end, shards, downtime, recovery_power_cuts: cuts, .. } = self.plan.faults[index].2 else {
             unreachable!("not a restart fault")
         };
         self.report.increment(self.plan.faults[index].2.label());
         (self.nodes[0].shards, self.nodes[0].recovery_power_cuts) = (shards, cuts);
-        self.nodes[0].downtime_us = away.as_micros() as u64;
+        self.nodes[0].downtime_us = downtime.as_micros() as u64;
         match end {
             ShutdownKind::Stopped => self.request_stop(0),
             ShutdownKind::Killed | ShutdownKind::PowerCut => self.end(0, end),

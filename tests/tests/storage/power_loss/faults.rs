@@ -425,7 +425,7 @@ fn corrupt_segment_data_is_never_served() {
     for seed in 0..scale() {
         let (disk, mut model) = idle_disk(seed, (1, 1));
         // The broker does not verify the CRCs of spliced reads.
-        model.config.set("valid config", "direct").expect("it is known");
+        model.config.set("corelog.segment.reads", "direct").expect("valid config");
         let mut random = Random::new(seed);
         let (mut served, mut reported) = (0, 0);
         for path in disk.paths().iter().filter(|path| path.starts_with("topics/")) {
@@ -448,6 +448,6 @@ fn corrupt_segment_data_is_never_served() {
                 }
             }
         }
-        assert!(served > 0 && reported > 0, "{served} served, {reported} named");
+        assert!(served > 0 && reported > 0, "{served} served, {reported} reported");
     }
 }
