@@ -191,7 +191,7 @@ impl Coordinator {
         self.apply_committed(cx);
     }
 
-    /// Returns the monotonic deadline for [`Self::poll`], or 0 if work is pending.
+    /// Returns the deadline for [`Self::poll`], or [`Instant::ZERO`] if work is pending.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let timer = self.deadlines.first().map(|(at, ..)| *at);
         [self.loads.next_deadline(), self.expiration.next_deadline(), timer].into_iter().flatten().min()
@@ -418,8 +418,8 @@ impl Coordinator {
             >= cx.config.memory.total / limits::OFFSETS_MEMORY_DIVISOR / u64::from(cx.topology.shard_count)
     }
 
-    /// Returns whether a member may grow from `before` (0 if new) to `bytes`. Existing members may grow up to twice the
-    /// budget, so that established groups can still rebalance when new members are rejected.
+    /// Returns whether a member may grow from `before` bytes (0 if new) to `bytes`. Over budget, new members are
+    /// rejected, but existing ones may grow until usage is twice the budget, so that their groups can still rebalance.
     fn has_memory_for_member(&self, cx: &Context<'_>, before: usize, bytes: usize) -> bool {
         let budget = cx.config.memory.total / limits::MEMBERS_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
         match self.members_memory as u64 {

@@ -240,37 +240,37 @@ handlers! {
 }
 
 delayed_operations! {
-    Forwarded(delayed::Forwarded): [] should_linger Frame;
+    Forwarded(delayed::Forwarded): [] gathers Frame;
     QueuedWrite(write_permit::QueuedWrite): [Expired];
     StableOffsets(groups::offset_fetch::DelayedStableOffsets): [Expired, GroupWritten];
-    DescribeLogDirs(cluster::describe_log_dirs::DelayedDescribeLogDirs): [] should_linger cluster::describe_log_dirs::PartitionsByTopic;
+    DescribeLogDirs(cluster::describe_log_dirs::DelayedDescribeLogDirs): [] gathers cluster::describe_log_dirs::PartitionsByTopic;
     AlterClientQuotas(configs::alter_client_quotas::DelayedAlterClientQuotas): [Decided];
     ConfigChanges(configs::config_changes::DelayedConfigChanges): [Decided];
     DeleteGroups(groups::delete_groups::DelayedDeleteGroups): [Expired, GroupWritten]
-        should_linger Vec<(usize, (String, ErrorCode))>;
+        gathers Vec<(usize, (String, ErrorCode))>;
     DescribeGroups(groups::describe_groups::DelayedDescribeGroups): []
-        should_linger Vec<(usize, groups::describe_groups::GroupDescription)>;
+        gathers Vec<(usize, groups::describe_groups::GroupDescription)>;
     FindCoordinator(groups::find_coordinator::DelayedFindCoordinator): [Decided];
     JoinGroup(groups::join_group::DelayedJoinGroup): [GroupJoined];
-    ListGroups(groups::list_groups::DelayedListGroups): [] should_linger Result<Vec<GroupListing>, ErrorCode>;
+    ListGroups(groups::list_groups::DelayedListGroups): [] gathers Result<Vec<GroupListing>, ErrorCode>;
     OffsetCommit(groups::offset_commit::DelayedOffsetCommit): [Expired, GroupWritten];
     OffsetDelete(groups::offset_delete::DelayedOffsetDelete): [Expired, GroupWritten];
-    OffsetFetch(groups::offset_fetch::DelayedOffsetFetch): [] should_linger Vec<(usize, groups::offset_fetch::GroupOffsets)>;
+    OffsetFetch(groups::offset_fetch::DelayedOffsetFetch): [] gathers Vec<(usize, groups::offset_fetch::GroupOffsets)>;
     SyncGroup(groups::sync_group::DelayedSyncGroup): [GroupSynced];
     DeleteRecords(records::delete_records::DelayedDeleteRecords): [Acknowledged, Expired]
-        should_linger Vec<(usize, api::delete_records::DeleteRecordsPartitionResult)>;
+        gathers Vec<(usize, api::delete_records::DeleteRecordsPartitionResult)>;
     DescribeProducers(records::describe_producers::DelayedDescribeProducers): []
-        should_linger Vec<(usize, records::describe_producers::PartitionProducers)>;
+        gathers Vec<(usize, records::describe_producers::PartitionProducers)>;
     Fetch(records::fetch::DelayedFetch):
         [Expired, Interrupted, NewRecords, ReadDone, RemoteBytes, RemoteReading]
-        should_linger Vec<(usize, records::fetch::PartitionState)>;
+        gathers Vec<(usize, records::fetch::PartitionState)>;
     InitProducerId(records::init_producer_id::DelayedInitProducerId): [Decided];
     ListOffsets(records::list_offsets::DelayedListOffsets): [LookupDone]
-        should_linger Vec<(usize, api::list_offsets::ListOffsetsPartitionResponse)>;
+        gathers Vec<(usize, api::list_offsets::ListOffsetsPartitionResponse)>;
     OffsetForLeaderEpoch(records::offset_for_leader_epoch::DelayedOffsetForLeaderEpoch): []
-        should_linger Vec<(usize, api::offset_for_leader_epoch::EpochEndOffset)>;
+        gathers Vec<(usize, api::offset_for_leader_epoch::EpochEndOffset)>;
     Produce(records::produce::DelayedProduce): [Acknowledged, Expired]
-        should_linger Vec<(usize, records::produce::PartitionResult)>;
+        gathers Vec<(usize, records::produce::PartitionResult)>;
     CreatePartitions(topics::create_partitions::DelayedCreatePartitions): [Decided, Expired];
     CreateTopics(topics::create_topics::DelayedCreateTopics): [Decided, Expired];
     DeleteTopics(topics::delete_topics::DelayedDeleteTopics): [Decided, Expired];

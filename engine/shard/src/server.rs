@@ -98,7 +98,7 @@ impl KafkaServer {
         self.retry_reads(env);
     }
 
-    /// Reports a segment file that failed during a zero-copy response to the log store.
+    /// Disables zero-copy for a segment whose file could not be sent.
     pub(crate) fn handle_reply_failed(&mut self, env: &mut Env<'_>, id: ConnectionId, file: FileId) {
         let Some(range) = self.connections.get(id).and_then(|connection| connection.spliced(file)) else { return };
         env.cx.logs.disable_zero_copy(range.partition, range.segment);

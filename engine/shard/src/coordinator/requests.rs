@@ -327,7 +327,7 @@ impl Coordinator {
         }
         set.deleted(&name).map_err(failed)?;
         self.write(cx, index, set, Some(waiter))?;
-        let (_, entry) = self.named_entry(index, group).expect("it was found above");
+        let (_, entry) = self.named_entry(index, group).expect("checked above");
         let deleted = entry.group.delete();
         assert_eq!(deleted, Ok(()), "group is Empty");
         Ok(())

@@ -386,7 +386,7 @@ fn deletes_only_empty_groups() {
         }
         let names = ["a", "g", "nobody", "b"];
         host.send(id, 2, &DeleteGroupsRequest { groups_names: (&names).into() });
-        assert!(host.try_reply(id).is_none(), "it is not durable");
+        assert!(host.try_reply(id).is_none(), "not durable yet");
         let other = host.open(4);
         let state = |name: &str, state: &str| (name.to_string(), state.to_string());
         let all = vec![state("a", "Empty"), state("b", "Empty"), state("g", "Stable")];
@@ -409,7 +409,7 @@ fn deletes_only_empty_groups() {
         host.commit();
         let id = host.open(1);
         gone(&mut host, id);
-        assert_eq!(commit(&mut host, id, "a", 1, 1), ErrorCode::NONE, "its name is free again");
+        assert_eq!(commit(&mut host, id, "a", 1, 1), ErrorCode::NONE, "group id is reusable");
     }
 }
 
@@ -449,7 +449,7 @@ fn shutdown_fails_joins_and_completes_commits() {
         let reply = host.reply(second.id);
         let response: JoinGroupResponse<'_> = decode(ApiKey::JoinGroup, 0, &reply);
         assert_eq!(response.error_code, ErrorCode::COORDINATOR_NOT_AVAILABLE);
-        assert!(host.try_reply(id).is_none(), "it is not durable yet");
+        assert!(host.try_reply(id).is_none(), "not durable yet");
         host.commit();
         let reply = host.reply(id);
         assert_eq!(commit_errors(8, &reply), [ErrorCode::NONE]);
@@ -484,7 +484,7 @@ fn returns_load_in_progress_while_loading() {
     member.id = host.open(2);
     assert_eq!(fetch_all(&mut host, id, "g1"), Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
     assert_eq!(list(&mut host, id, &[], &[]), Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
-    assert_eq!(member.heartbeat(&mut host, "m"), ErrorCode::NONE, "it need not join again");
+    assert_eq!(member.heartbeat(&mut host, "m"), ErrorCode::NONE, "no rejoin is needed");
     SimpleCommit { group: "g1", partitions: &[partition(0, 1, None)] }.send(&mut host, id, 8, "t");
     let reply = host.reply(id);
     assert_eq!(commit_errors(8, &reply), [ErrorCode::COORDINATOR_LOAD_IN_PROGRESS]);

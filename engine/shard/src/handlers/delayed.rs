@@ -242,7 +242,7 @@ impl TryComplete<Gathered<Self>> for Forwarded {
 
 /// Generates [`Delayed`] and [`SubResponse`] from entries of the form `Name(Type): [events] gathers Results;`.
 macro_rules! delayed_operations {
-    ($($name:ident($type:ty): [$($event:ident),*] $(should_linger $results:ty)?;)*) => {
+    ($($name:ident($type:ty): [$($event:ident),*] $(gathers $results:ty)?;)*) => {
         /// Any delayed operation.
         #[derive(Debug)]
         pub(crate) enum Delayed {

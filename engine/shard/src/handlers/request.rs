@@ -62,6 +62,7 @@ pub(crate) struct Attempt {
 #[derive(Debug)]
 pub(crate) struct RequestContext<'a> {
     pub(crate) request: &'a Request,
+    /// Encodes the response to this request.
     pub(crate) to: ReplyTo,
     pub(crate) client_id: Option<&'a str>,
     pub(crate) body: Decoder<'a>,

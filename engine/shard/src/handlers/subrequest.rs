@@ -59,14 +59,14 @@ impl<R> PerPartition<R> {
     }
 
     /// Appends a partition. For a remote partition, `result` is a placeholder.
-    pub(crate) fn push(&mut self, place: Option<Location>, result: R) {
-        if let Some(Location::Remote(shard)) = place
+    pub(crate) fn push(&mut self, location: Option<Location>, result: R) {
+        if let Some(Location::Remote(shard)) = location
             && !self.is_subrequest
             && !self.awaits.contains(&shard)
         {
             self.awaits.push(shard);
         }
-        self.locations.push(place);
+        self.locations.push(location);
         self.results.push(result);
     }
 
@@ -93,11 +93,15 @@ impl<R> PerPartition<R> {
         &mut self.results
     }
 
-    /// Merges the results of another shard. `gone` marks the partitions it omitted because their topic was deleted.
+    /// Merges the results of another shard. `mark_missing` sets the result of partitions that it omitted because their
+    /// topic was deleted.
     pub(crate) fn merge(&mut self, from: ShardId, results: Vec<(usize, R)>, gone: impl Fn(&mut R)) {
         self.awaits.retain(|shard| *shard != from);
-        let remote =
-            self.locations.iter().zip(&mut self.results).filter(|(place, _)| **place == Some(Location::Remote(from)));
+        let remote = self
+            .locations
+            .iter()
+            .zip(&mut self.results)
+            .filter(|(location, _)| **location == Some(Location::Remote(from)));
         remote.for_each(|(_, result)| gone(result));
         for (entry, result) in results {
             self.results[entry] = result;
@@ -110,7 +114,10 @@ impl<R> PerPartition<R> {
             return Ok(ByTopic { topics: self.topics, results: self.results });
         }
         let all = self.results.into_iter().enumerate().zip(self.locations);
-        Err(all.filter(|(_, place)| matches!(place, Some(Location::Local(_)))).map(|(result, _)| result).collect())
+        Err(all
+            .filter(|(_, location)| matches!(location, Some(Location::Local(_))))
+            .map(|(result, _)| result)
+            .collect())
     }
 }
 

@@ -30,7 +30,7 @@ const BACKLOG_RETAINED: usize = 16;
 pub(crate) struct Connection {
     session: Session,
     last_active: Instant,
-    /// Monotonic time of the next idle check; 0 if none is scheduled.
+    /// Time of the next idle check; [`Instant::ZERO`] if none is scheduled.
     pub(super) idle_check: Instant,
     /// Request number of the first slot.
     first: u64,
@@ -56,7 +56,7 @@ pub(crate) struct Connection {
     queued: bool,
     /// Whether a suspended Produce request blocks the backlog.
     blocked: bool,
-    /// Monotonic time at which quota throttling ends; 0 if not throttled.
+    /// Time at which quota throttling ends; [`Instant::ZERO`] if not throttled.
     pub(super) throttled_until: Instant,
     /// Quota entity of the latest request.
     pub(super) client: Client,

@@ -78,7 +78,7 @@ fn responses_follow_request_order() {
 }
 
 #[test]
-fn a_fetch_behind_a_long_poll_holds_no_records() {
+fn fetch_behind_a_long_poll_holds_no_records() {
     let mut host = TestBroker::new();
     host.create_topic("full", 1, &[SMALL_SEGMENTS]);
     host.create_topic("empty", 1, &[]);
@@ -534,7 +534,7 @@ fn idle_broker_shuts_down() {
 }
 
 #[test]
-fn a_request_larger_than_the_free_journal_is_served() {
+fn request_larger_than_the_free_journal_is_served() {
     let mut host = TestBroker::new();
     host.create_topic("t", 40, &[]);
     let id = host.open(1);

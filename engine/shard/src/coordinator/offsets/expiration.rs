@@ -102,7 +102,7 @@ impl Coordinator {
         self.expiration.is_blocked |= self.writes.is_busy();
     }
 
-    /// Returns whether the scan has finished.
+    /// Returns whether the scan has finished. A group costs one unit of `budget`, plus one per 16 entries examined.
     fn continue_scan(&mut self, cx: &mut Context<'_>, scan: &mut ExpirationScan, budget: &mut usize) -> bool {
         while *budget > 0 && !self.writes.is_busy() {
             *budget -= 1;
@@ -140,7 +140,7 @@ impl Coordinator {
         kind: &ExpirationKind,
         budget: &mut usize,
     ) {
-        let Some(entry) = self.partitions.get(&index).and_then(|of| of.entry(name)) else { return };
+        let Some(entry) = self.partitions.get(&index).and_then(|it| it.entry(name)) else { return };
         if entry.group.state() == GroupState::Dead {
             return;
         }
@@ -192,7 +192,7 @@ impl Coordinator {
             return;
         }
         // Block joins and commits. The group is restored if the tombstone write fails.
-        let entry = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(name));
+        let entry = self.partitions.get_mut(&index).and_then(|it| it.entry_mut(name));
         let deleted = entry.expect("checked above").group.delete();
         assert_eq!(deleted, Ok(()), "a group without members can be deleted");
     }

@@ -234,7 +234,7 @@ impl Coordinator {
                 self.memory -= before.map_or(0, |it| it.memory());
             }
             CoordinatorRecord::Offset { group, topic, partition, committed: None } => {
-                let Some(entry) = self.partitions.get_mut(&index).and_then(|of| of.entry_mut(group)) else { return };
+                let Some(entry) = self.partitions.get_mut(&index).and_then(|it| it.entry_mut(group)) else { return };
                 let before = entry.offsets.remove(topic, partition);
                 let is_unused = entry.offsets.is_empty() && entry.stored.is_none();
                 self.memory -= before.map_or(0, |it| it.memory());

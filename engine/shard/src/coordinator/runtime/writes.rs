@@ -248,7 +248,7 @@ impl WriteQueue {
         cancelled
     }
 
-    /// The changes of a partition that are not durable, oldest first.
+    /// Returns the changes of a partition that are not durable yet, oldest first.
     pub(crate) fn pending(&self, partition: i32) -> impl Iterator<Item = &Change> {
         let in_flight = self.in_flight.iter().filter(move |(_, write)| write.partition == partition);
         let unwritten = self.unwritten.get(&partition).into_iter().flatten();
@@ -274,7 +274,7 @@ impl WriteQueue {
 fn append(cx: &mut Context<'_>, log: PartitionId, builder: BatchBuilder) -> Result<AckPoint, ErrorCode> {
     let record_count = builder.record_count();
     let bytes = builder.build();
-    let (batch, _) = RecordBatch::split_from(&bytes).expect("it was just written");
+    let (batch, _) = RecordBatch::split_from(&bytes).expect("builder produces a valid batch");
     let validated = Validated {
         size: batch.size(),
         crc: batch.crc(),

@@ -41,8 +41,8 @@ pub(super) fn locate_named(
 }
 
 /// Forwards or rejects a request for a group that this shard does not coordinate.
-pub(super) fn not_here(not_here: LocateError, reject: impl FnOnce(ErrorCode) -> HandlerResult) -> HandlerResult {
-    match not_here {
+pub(super) fn not_here(error: LocateError, reject: impl FnOnce(ErrorCode) -> HandlerResult) -> HandlerResult {
+    match error {
         LocateError::OtherShard(shard) => HandlerResult::Forward(shard),
         LocateError::Rejected(error) => reject(error),
     }

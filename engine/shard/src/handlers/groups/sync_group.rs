@@ -12,7 +12,7 @@ use crate::handlers::{Env, HandlerResult, ReplyTo, RequestContext, RequestError,
 /// The first version that requires the protocol type and name (KIP-559).
 const FIRST_WITH_PROTOCOL: i16 = 5;
 
-/// A member that waits for its assignment.
+/// A request waiting for the leader's assignment.
 #[derive(Debug)]
 pub(crate) struct DelayedSyncGroup {
     to: ReplyTo,

@@ -126,7 +126,7 @@ impl PartitionState {
 
     fn zero_copy(&self) -> Option<SegmentRange> {
         match self.records {
-            Fetched::FileRange(state) => Some(state),
+            Fetched::FileRange(segment) => Some(segment),
             Fetched::Memory(_) => None,
         }
     }
@@ -502,7 +502,7 @@ impl DelayedFetch {
             ..FetchResponse::default()
         };
         let ranges: Vec<FileRange> =
-            sent().filter_map(|(_, state)| state.zero_copy()).map(|state| state.range).collect();
+            sent().filter_map(|(_, state)| state.zero_copy()).map(|segment| segment.range).collect();
         match ranges.is_empty() {
             true => self.to.respond_in(cx.response_memory, &response, 0),
             false => self.to.respond_from_files(&response, &ranges),
@@ -532,7 +532,7 @@ impl DelayedFetch {
             aborted_transactions: self.aborted_transactions(state),
             records: Some(match &state.records {
                 Fetched::Memory(segments) => Records::Segments(segments),
-                Fetched::FileRange(state) => Records::External(state.range.len),
+                Fetched::FileRange(segment) => Records::External(segment.range.len),
             }),
             ..PartitionData::default()
         }
@@ -581,7 +581,7 @@ impl DelayedOperation for DelayedFetch {
         let mut result = if is_sent { self.respond(services, cx) } else { self.throttle(throttle_ms) };
         // The reactor closes the files that the response refers to. Close the others here.
         let pieces = if let HandlerResult::Respond(response) = &result { &response.pieces[..] } else { &[] };
-        for unused in ranges.extract_if(.., |state| !pieces.contains(&Piece::File(state.range))) {
+        for unused in ranges.extract_if(.., |segment| !pieces.contains(&Piece::File(segment.range))) {
             cx.logs.close_file(unused.range.file, cx.actions);
         }
         if let HandlerResult::Respond(response) = &mut result {
@@ -595,8 +595,8 @@ impl DelayedOperation for DelayedFetch {
         for owner in self.awaited() {
             env.send_request(owner, ShardRequest::Cancel(self.id));
         }
-        for state in self.zero_copy() {
-            env.cx.logs.close_file(state.range.file, env.cx.actions);
+        for segment in self.zero_copy() {
+            env.cx.logs.close_file(segment.range.file, env.cx.actions);
         }
     }
 

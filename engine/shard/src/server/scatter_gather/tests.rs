@@ -206,7 +206,7 @@ fn stalled_shard_delays_only_its_partitions() {
 }
 
 #[test]
-fn a_long_poll_is_woken_by_every_shard() {
+fn long_poll_is_woken_by_every_shard() {
     for by in ALL {
         let (mut host, id, _) = setup(2);
         let offsets: Vec<_> = ALL.iter().map(|index| (*index, 0)).collect();
@@ -315,7 +315,7 @@ fn every_shard_reads_from_disk() {
     let id = host.open(on_shard(1, 1));
     let offsets: Vec<_> = ALL.iter().map(|index| (*index, 0)).collect();
     fetch(&mut host, id, &offsets, &Wait { max_bytes: 1 << 20, ..LONG_POLL });
-    assert_eq!(host.try_reply(id), None, "it has to be read");
+    assert_eq!(host.try_reply(id), None, "requires a disk read");
     host.advance_ms(3 * limits::SUBREQUEST_TIMEOUT.as_millis());
     assert_eq!(host.try_reply(id), None, "a shard that is reading must not time out");
     host.commit();

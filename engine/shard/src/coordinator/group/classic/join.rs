@@ -320,12 +320,12 @@ impl<T> Group<T> {
 
     fn joined_members(&self) -> Vec<JoinedMember> {
         let protocol = self.protocol_name().expect("a generation with members has an assignor");
-        let join_result = |(id, member): (&MemberId, &Member<T>)| JoinedMember {
+        let joined_member = |(id, member): (&MemberId, &Member<T>)| JoinedMember {
             member_id: MemberId::clone(id),
             instance_id: member.instance_id.clone(),
             metadata: member.metadata(protocol),
         };
-        self.members.iter().map(join_result).collect()
+        self.members.iter().map(joined_member).collect()
     }
 }
 

@@ -397,7 +397,7 @@ impl<T> Members<T> {
     /// Adds a pending member. At `len_max`, evicts the one with the earliest deadline.
     pub(super) fn add_pending(&mut self, id: &MemberId, until: Instant, len_max: usize) {
         while self.pending.len() >= len_max {
-            let (_, id) = self.pending_timers.first().cloned().expect("each pending one has a timer");
+            let (_, id) = self.pending_timers.first().cloned().expect("every pending member has a timer");
             self.remove_pending(&id);
         }
         assert!(!self.by_id.contains_key(id), "already a member");

@@ -167,7 +167,7 @@ impl<T> Group<T> {
             out.push(Effect::Join { waiter, response: self.join_result(&id) });
             self.members.renew_session(now.monotonic, &id);
             self.members.set_sync_pending(&id, true);
-            self.members.get_mut(&id).expect("it has joined").is_new = false;
+            self.members.get_mut(&id).expect("joined member exists").is_new = false;
         }
         for id in absent {
             self.members.begin_session(now.monotonic, &id);

@@ -3,7 +3,7 @@
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 
-/// Adds a member's topics, charging them to the budget `left`. Returns `None` if malformed or over budget.
+/// Adds a member's topics, charging their number to `budget`. Returns `None` if malformed or over budget.
 pub(super) fn add_topics(metadata: &[u8], topics: &mut BTreeSet<String>, left: &mut usize) -> Option<()> {
     let mut rest = metadata;
     take::<2>(&mut rest)?;

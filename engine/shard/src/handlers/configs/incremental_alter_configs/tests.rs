@@ -216,7 +216,7 @@ fn only_dynamic_broker_configs_change() {
         |key: &str| host.messages.iter().any(|(_, message)| message.contains(key) && message.contains("no effect"));
     assert!(warned("num.io.threads") && !warned("log.cleanup.policy"));
     let rejects = |message: &str| message.starts_with("message.max.bytes: 2147483647 is above");
-    assert!(host.messages.iter().any(|(_, message)| rejects(message)), "longer batches are refused");
+    assert!(host.messages.iter().any(|(_, message)| rejects(message)), "warns that larger batches are rejected");
 }
 
 /// Per-broker changes are validated against in-flight cluster-wide changes.

@@ -68,7 +68,7 @@ struct Fetcher {
 }
 
 impl Fetcher {
-    /// A host with topic "t" of two partitions, id 01..01.
+    /// A broker with topic "t" of two partitions, id 01..01.
     fn new() -> Self {
         Self::with_host(TestBroker::new())
     }
@@ -352,7 +352,7 @@ fn long_poll_times_out() {
 }
 
 #[test]
-fn a_batch_above_the_partition_limit_ends_a_long_poll() {
+fn batch_above_the_partition_limit_ends_a_long_poll() {
     let mut fetcher = Fetcher::new();
     fetcher.min_bytes = 50;
     fetcher.max_wait_ms = 60_000;
@@ -385,7 +385,7 @@ fn errors_end_long_poll_except_unknown_topic() {
 }
 
 #[test]
-fn a_deleted_topic_ends_a_long_poll() {
+fn deleted_topic_ends_a_long_poll() {
     let mut fetcher = Fetcher::new();
     fetcher.min_bytes = 1;
     fetcher.max_wait_ms = 60_000;

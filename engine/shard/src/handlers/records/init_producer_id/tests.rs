@@ -71,7 +71,7 @@ fn retries_conflicting_allocation() {
 }
 
 #[test]
-fn a_producer_that_resumes_gets_a_new_id() {
+fn producer_that_resumes_gets_a_new_id() {
     let mut host = TestBroker::new();
     let id = host.open(1);
     host.send(id, 3, &InitProducerIdRequest { producer_id: 77, producer_epoch: 3, ..IDEMPOTENT });

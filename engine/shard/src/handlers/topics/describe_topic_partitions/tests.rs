@@ -82,7 +82,7 @@ fn topics_are_sorted_by_name() {
 }
 
 #[test]
-fn a_page_ends_at_the_limit() {
+fn page_ends_at_the_limit() {
     let (mut host, id) = host();
     let mut pages = vec![];
     let mut cursor: Option<(String, i32)> = None;
