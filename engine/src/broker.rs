@@ -265,7 +265,7 @@ fn is_single_file_system(directory: &Path) -> bool {
     let device = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.dev()).ok();
     let (topics, here) = (directory.join(TOPICS), device(directory));
     let partitions = topics.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
-    [topics].into_iter().chain(partitions).all(|path| device(&path).is_none_or(|budget| Some(budget) == here))
+    [topics].into_iter().chain(partitions).all(|path| device(&path).is_none_or(|id| Some(id) == here))
 }
 
 fn random<const N: usize>() -> io::Result<[u8; N]> {

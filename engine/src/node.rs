@@ -39,7 +39,7 @@ pub struct ShardSpec<D> {
     pub cpu: Option<usize>,
 }
 
-/// Runs `members`, given in shard order, until all have stopped or one fails. Calls `ready` once clients are accepted.
+/// Runs `shards`, given in id order, until all have stopped or one fails. Calls `ready` once clients are accepted.
 /// `config.cpu` is ignored.
 ///
 /// After [`Exit::Fatal`] or an error, other reactors may still be running and the caller must exit the process.

@@ -183,7 +183,7 @@ impl Quotas {
             }
             None => {
                 self.clients.push(slot);
-                u32::try_from(self.clients.len() - 1).expect("the bound is far below 2^32")
+                u32::try_from(self.clients.len() - 1).expect("client count fits in u32")
             }
         };
         self.names.insert(name.to_string(), index);

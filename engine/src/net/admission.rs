@@ -17,8 +17,9 @@ pub(crate) struct BufferRequest {
 }
 
 impl BufferRequest {
-    /// Sizes the next buffer for a frame of `whole` bytes, of which `have` were received. `trusted` is the connection's
-    /// largest earlier frame. Buffers double, so memory follows received bytes and not the declared length.
+    /// Sizes the next buffer for a frame of `frame_bytes`, of which `received` have arrived. `largest_seen` is the
+    /// connection's largest earlier frame. Buffers double, so memory follows received bytes and not the declared
+    /// length.
     pub(crate) fn new(whole: usize, have: usize, trusted: usize) -> Self {
         let first = trusted.clamp(FIRST_BYTES, TRUSTED_BYTES);
         Self { step: (2 * have).max(first).min(whole), whole }

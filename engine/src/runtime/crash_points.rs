@@ -16,10 +16,10 @@ use nix::unistd::Pid;
 
 use super::file::DiskFiles;
 
-/// `NAME:N` kills the process at the Nth hit of a point, for example `after write journal durably:3`.
+/// `NAME:N` kills the process at the Nth hit of a point, for example `after dsync-write journal:3`.
 pub const POINT_VARIABLE: &str = "CORELOG_CRASH_POINT";
 /// Path of a file to which each point's name is appended on its first hit.
-pub const PASSED_VARIABLE: &str = "CORELOG_CRASH_POINTS_PASSED";
+pub const PASSED_VARIABLE: &str = "CORELOG_CRASH_POINT_LOG";
 /// Path of a file that starts with the wall clock offset: milliseconds as a native-endian `i64`.
 pub const CLOCK_VARIABLE: &str = "CORELOG_CLOCK_OFFSET";
 
@@ -28,7 +28,7 @@ pub const CLOCK_VARIABLE: &str = "CORELOG_CLOCK_OFFSET";
 pub(crate) enum Moment {
     Before,
     /// The step is partly done.
-    Amid,
+    During,
     /// The step is done, but its completion has not been delivered.
     After,
 }
@@ -44,10 +44,10 @@ impl Injector {
     fn from_environment() -> Option<Self> {
         let target = std::env::var(POINT_VARIABLE).ok().map(|text| {
             let parts = text.split_once(':').and_then(|(name, hit)| Some((name.to_owned(), hit.parse().ok()?)));
-            parts.expect("a crash point is NAME:PASS")
+            parts.expect("crash point should have the form NAME:N")
         });
         let hit_log = std::env::var_os(PASSED_VARIABLE)
-            .map(|path| File::options().create(true).append(true).open(path).expect("a file for the points passed"));
+            .map(|path| File::options().create(true).append(true).open(path).expect("open the crash point log"));
         (target.is_some() || hit_log.is_some()).then(|| Self { target, hit_log, hits: Mutex::default() })
     }
 
@@ -58,11 +58,11 @@ impl Injector {
         if hit == 1
             && let Some(mut hit_log) = self.hit_log.as_ref()
         {
-            hit_log.write_all(format!("{name}\n").as_bytes()).expect("the file for the points passed can be written");
+            hit_log.write_all(format!("{name}\n").as_bytes()).expect("write the crash point log");
         }
         if is_target(hit) {
             // The held lock keeps other threads from passing a point.
-            kill(Pid::this(), Signal::SIGKILL).expect("a process may end itself");
+            kill(Pid::this(), Signal::SIGKILL).expect("send SIGKILL to this process");
             loop {
                 std::thread::park();
             }
@@ -83,29 +83,29 @@ pub(crate) fn hit(moment: Moment, step: &Step, files: &DiskFiles) {
 
 pub(crate) fn clock_offset_ms() -> i64 {
     static OFFSET: OnceLock<Option<File>> = OnceLock::new();
-    let open = || std::env::var_os(CLOCK_VARIABLE).map(|path| File::open(path).expect("the clock's offset"));
+    let open = || std::env::var_os(CLOCK_VARIABLE).map(|path| File::open(path).expect("open the clock offset file"));
     let Some(file) = OFFSET.get_or_init(open) else { return 0 };
     let mut offset = [0; 8];
-    file.read_exact_at(&mut offset, 0).expect("the clock's offset has eight bytes");
+    file.read_exact_at(&mut offset, 0).expect("read the clock offset");
     i64::from_ne_bytes(offset)
 }
 
 /// Returns the point's name, or `None` if the step modifies nothing.
 fn name(moment: Moment, step: &Step, files: &DiskFiles) -> Option<String> {
-    if moment == Moment::Amid && !matches!(step, Step::Write { .. } | Step::RemoveDir { .. }) {
+    if moment == Moment::During && !matches!(step, Step::Write { .. } | Step::RemoveDir { .. }) {
         return None;
     }
     let of = |file| files.get(file).map(|open| file_kind(&open.path)).ok();
     let operation = match step {
         Step::Open { path, mode, .. } if mode.create => format!("open {}", file_kind(path)),
         Step::Open { .. } | Step::Close { .. } | Step::Read { .. } => return None,
-        Step::Write { file, durable: true, .. } => format!("write {} durably", of(*file)?),
+        Step::Write { file, durable: true, .. } => format!("dsync-write {}", of(*file)?),
         Step::Write { file, durable: false, .. } => format!("write {}", of(*file)?),
         Step::Sync { file } => format!("sync {}", of(*file)?),
         Step::SyncAll => "sync file system".to_owned(),
         Step::SyncDir { path } => format!("sync {}", dir_kind(path)),
         Step::Allocate { file, .. } => format!("allocate {}", of(*file)?),
-        Step::SetLen { file, .. } => format!("cut {}", of(*file)?),
+        Step::SetLen { file, .. } => format!("truncate {}", of(*file)?),
         Step::CreateDir { path, .. } => format!("create {}", dir_kind(path)),
         // Only files have the depth of `topics/PARTITION/FILE`.
         Step::Rename { from, .. } if from.matches('/').count() == 2 => format!("rename {}", file_kind(from)),
@@ -115,7 +115,7 @@ fn name(moment: Moment, step: &Step, files: &DiskFiles) -> Option<String> {
     };
     let moment = match moment {
         Moment::Before => "before",
-        Moment::Amid => "amid",
+        Moment::During => "during",
         Moment::After => "after",
     };
     Some(format!("{moment} {operation}"))
@@ -127,13 +127,13 @@ fn file_kind(path: &str) -> &'static str {
     let is_metadata = path.starts_with("metadata/");
     match name.rsplit('.').next().unwrap_or(name) {
         "cleaned" if name.contains(".log.") => "cleaned segment",
-        "cleaned" => "index of a cleaned segment",
+        "cleaned" => "cleaned index",
         "log" => "segment",
         "index" => "index",
         "timeindex" => "time index",
-        "snapshot" => "producers",
+        "snapshot" => "producer snapshot",
         "metadata" => "partition metadata",
-        "leader-epoch-checkpoint" => "leader epochs",
+        "leader-epoch-checkpoint" => "leader epoch checkpoint",
         "superblock-a" => "superblock a",
         "superblock-b" => "superblock b",
         name if name.starts_with("journal-") && is_metadata => "metadata journal",

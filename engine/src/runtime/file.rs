@@ -52,8 +52,8 @@ pub struct DiskFiles {
     pub(crate) directory: OwnedFd,
     pub(crate) open: HashMap<FileId, OpenFile>,
     pub(crate) block: usize,
-    /// Whether the file system supports `O_DIRECT`. If not, direct files use the page cache, and `RWF_DSYNC` acts as a
-    /// write followed by `fdatasync`.
+    /// Whether the file system supports `O_DIRECT`. If not, direct files use the page cache, and `RWF_DSYNC` syncs the
+    /// written range.
     pub(crate) direct_io: bool,
 }
 
@@ -175,7 +175,7 @@ impl FileOps {
             Err(errno) => self.end(key, Err(errno)),
             Ok(Progress::Again(call)) => {
                 #[cfg(feature = "crash-points")]
-                crash_points::hit(Moment::Amid, &chain.step, &self.files);
+                crash_points::hit(Moment::During, &chain.step, &self.files);
                 chain.call = call;
                 self.submit(ring, key);
             }

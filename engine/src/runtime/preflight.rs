@@ -97,9 +97,9 @@ mod tests {
 
     #[test]
     fn this_machine_can_run_a_broker() {
-        let run_checks = findings(Path::new("does/not/exist/yet"), BackendChoice::Auto, 1);
-        assert_eq!(run_checks.len(), 4);
-        for check in &run_checks {
+        let checks = findings(Path::new("does/not/exist/yet"), BackendChoice::Auto, 1);
+        assert_eq!(checks.len(), 4);
+        for check in &checks {
             assert!(check.ok && !check.observed.is_empty() && check.remediation.is_empty(), "{check:?}");
         }
     }

@@ -275,7 +275,7 @@ impl Socket {
 
     /// Continues a partially received length prefix.
     pub(crate) fn receive_rest_of_length(&mut self, ring: &mut Ring) {
-        let Receiving::Length(have) = self.receiving else { unreachable!("a part of a length was received") };
+        let Receiving::Length(have) = self.receiving else { unreachable!("no partial length prefix") };
         self.receiving = Receiving::Idle;
         self.receive_length(ring, have, true);
     }
@@ -318,7 +318,7 @@ impl Socket {
         match self.outbox.front() {
             Some(Outgoing::Memory(_)) => self.send_message(ring, batches),
             Some(Outgoing::File(segment)) => {
-                let pipe = self.pipe.as_ref().expect("a part of a file is queued with a pipe");
+                let pipe = self.pipe.as_ref().expect("a queued file range has a pipe");
                 pipe.fill(ring, segment, Token::Send(self.key));
                 self.sending = Sending::Filling;
             }
@@ -390,7 +390,7 @@ impl Socket {
                         Err(failed(format!("{path} ends at byte {position}, {left} bytes too early")))
                     }
                     Ok(count) => {
-                        self.pipe.as_mut().expect("it was filled").filled(segment, count);
+                        self.pipe.as_mut().expect("a splice in flight has a pipe").filled(segment, count);
                         self.drain_pipe(ring, pipes, false)
                     }
                     Err(errno) => {
@@ -427,7 +427,7 @@ impl Socket {
     /// Splices the pipe to the socket and polls if the socket is full. `has_waited` is set after such a poll.
     fn drain_pipe(&mut self, ring: &mut Ring, pipes: &mut Pipes, has_waited: bool) -> Result<usize, SendError> {
         let more = self.outbox.len() > 1 || self.outbox.front().is_some_and(|segment| segment.len() > 0);
-        let pipe = self.pipe.as_mut().expect("a part of a file has a pipe");
+        let pipe = self.pipe.as_mut().expect("a queued file range has a pipe");
         let moved = pipe.drain(&self.stream, more).map_err(SendError::Socket)?;
         self.outbox_bytes -= moved;
         if pipe.held() > 0 {

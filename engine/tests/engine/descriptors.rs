@@ -30,7 +30,7 @@ fn assert_backoff_and_recovery(mut clients: Vec<Client>) {
     last.0.set_read_timeout(Some(std::time::Duration::from_millis(700))).unwrap();
     let before = cpu_us();
     let waiting = std::io::Read::read(&mut last.0, &mut [0]).unwrap_err();
-    assert_eq!(waiting.kind(), std::io::ErrorKind::WouldBlock, "there is no descriptor for it");
+    assert_eq!(waiting.kind(), std::io::ErrorKind::WouldBlock, "the connection should not have been accepted");
     let spent = cpu_us() - before;
     assert!(spent < 350_000, "{spent} us of CPU to wait");
     clients.clear();

@@ -141,7 +141,7 @@ impl StateMachine for Echo {
                 self.failed += 1;
             }
             Event::Completed { op, result } if self.splicing.contains_key(&op) => {
-                result.expect("the segment is there");
+                result.expect("open the segment");
                 let (connection, ranges) = self.splicing.remove(&op).unwrap();
                 let len: usize = ranges.iter().map(|range| range.len + SEPARATOR.len()).sum();
                 let mut pieces =
@@ -152,8 +152,8 @@ impl StateMachine for Echo {
                 actions.push(Action::Reply { connection, pieces });
             }
             Event::Completed { op, result } => {
-                let (connection, frame) = self.writes.remove(&op).expect("a completion of what was started");
-                let read = result.expect("the disk works");
+                let (connection, frame) = self.writes.remove(&op).expect("the operation is in flight");
+                let read = result.expect("write and read succeed");
                 assert_eq!(&read[0][..frame.len()], &frame[..]);
                 Self::reply(actions, connection, vec![read[0].slice(..frame.len())]);
             }

@@ -190,7 +190,7 @@ impl StateMachine for Relay {
             Event::Frame { connection, frame } => self.frame(connection, frame, actions),
             Event::Message { from, message } => self.message(from, message, actions),
             Event::Completed { op, result } => {
-                Self::reply(actions, ConnectionId(op.0), result.expect("the file is there").remove(0));
+                Self::reply(actions, ConnectionId(op.0), result.expect("read succeeds").remove(0));
             }
             Event::FreeSpace { bytes, .. } => self.free = bytes,
             Event::Stop => self.stopping = true,
@@ -325,7 +325,7 @@ fn every_shard_has_its_own_open_files() {
     let mut seen: Vec<_> = clients.iter_mut().map(|client| client.call(&request(b'R', HEAD))).collect();
     seen.sort();
     let expected: Vec<_> = (0..3).map(|shard| format!("{shard:4096}").into_bytes()).collect();
-    assert!(seen == expected, "each has read its own");
+    assert!(seen == expected, "each shard should read its own file");
     node.stop();
 }
 

@@ -231,7 +231,7 @@ fn stalled_reader_times_out() {
         for client in &mut readers {
             let mut all = Vec::new();
             let _ = std::io::Read::read_to_end(&mut client.0, &mut all);
-            assert!(all.len() < 64 * MIB, "it was closed before everything was sent");
+            assert!(all.len() < 64 * MIB, "the response should be truncated");
         }
         assert_eq!(server.stop().connections.faulty, 4);
     });

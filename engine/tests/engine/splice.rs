@@ -39,7 +39,7 @@ fn expected(segment: &[u8], ranges: &[(usize, usize)]) -> Vec<u8> {
         .concat()
 }
 
-/// Counts the open descriptors whose target contains `what`.
+/// Counts the open descriptors whose target contains `pattern`.
 fn open(what: &str) -> usize {
     let descriptors = std::fs::read_dir("/proc/self/fd").unwrap();
     let names = descriptors.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
@@ -191,7 +191,7 @@ fn short_file_fails_the_response() {
             // The connection may end with a reset.
             let _ = client.0.read_to_end(&mut received);
             let promised: usize = ranges.iter().map(|(_, len)| len + SEPARATOR.len()).sum();
-            assert!(received.len() < 4 + promised, "it cannot be whole");
+            assert!(received.len() < 4 + promised, "the response should be truncated");
             assert_eq!(other.failed(), index as u64 + 1);
         }
         assert!(other.call(&splice_request(&[(3, 4)])) == expected(&segment, &[(3, 4)]));

@@ -65,7 +65,7 @@ impl Model {
             }
             MetadataRecord::AddPartitions { topic_id, partitions } => {
                 let topic = self.topics.iter_mut().find(|topic| topic.id == topic_id)?;
-                let present = i32::try_from(topic.partitions.len()).expect("a few");
+                let present = i32::try_from(topic.partitions.len()).expect("count is small");
                 let valid = !partitions.is_empty()
                     && (present..).zip(&partitions).all(|(index, partition)| {
                         partition.index.0 == index && partition.replicas.contains(&partition.leader)
@@ -155,7 +155,7 @@ impl Model {
                     let known = self.topic_mut(topic.id());
                     assert!(!partitions.is_empty());
                     for index in partitions {
-                        let raised = topic.partition(index).expect("a raised partition is there").clone();
+                        let raised = topic.partition(index).expect("bumped partition exists").clone();
                         let old = &mut known.partitions[index.0 as usize];
                         assert!(raised.leader_epoch > old.leader_epoch && raised.partition_epoch > old.partition_epoch);
                         *old = raised;
@@ -190,7 +190,7 @@ impl Model {
     }
 
     fn topic_mut(&mut self, id: TopicId) -> &mut ModelTopic {
-        self.topics.iter_mut().find(|topic| topic.id == id).expect("a changed topic was there")
+        self.topics.iter_mut().find(|topic| topic.id == id).expect("changed topic exists")
     }
 
     fn of(image: &MetadataImage) -> Self {
@@ -654,7 +654,7 @@ fn created_topic_includes_configs_from_same_entry() {
         panic!("one change, not {:?}", delta.changes);
     };
     assert_eq!(created.configs()["cleanup.policy"], "compact");
-    assert!(Arc::ptr_eq(created, image.topic_by_name("a").expect("it was created")), "the topic should not be copied");
+    assert!(Arc::ptr_eq(created, image.topic_by_name("a").expect("topic exists")), "the topic should not be copied");
 }
 
 #[test]
@@ -678,8 +678,8 @@ fn rejects_conflicting_partition_additions() {
 fn limits_partitions_per_topic() {
     let mut image = MetadataImage::default();
     apply(&mut image, &[topic("a", 1, 1)]).expect("a topic is created");
-    let most = i32::try_from(limits::PARTITIONS_PER_TOPIC_MAX).expect("it fits");
-    apply(&mut image, &[add_partitions(1, 1, most - 1)]).expect("it may have so many");
+    let most = i32::try_from(limits::PARTITIONS_PER_TOPIC_MAX).expect("within the limit");
+    apply(&mut image, &[add_partitions(1, 1, most - 1)]).expect("the count is within the limit");
     assert!(matches!(apply(&mut image, &[add_partitions(1, most, 1)]), Err(ApplyError::Malformed(_))));
     assert_eq!(snapshot::from_bytes(&snapshot::to_bytes(&image)), Ok(image));
 }

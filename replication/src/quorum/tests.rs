@@ -137,9 +137,13 @@ fn batches_proposals_into_one_ready() {
     run_until_idle(&mut quorum, &mut disk, &mut image);
     let proposals: Vec<ProposalId> =
         (0..5).map(|number| quorum.propose(&config(number)).expect("proposal is accepted")).collect();
-    let ready = quorum.poll_ready().expect("they are to be persisted");
+    let ready = quorum.poll_ready().expect("a Ready is pending");
     assert_eq!(ready.entries.len(), 5);
-    assert_eq!(ready.hard_state.map(|state| state.committed), Some(MetadataOffset(1)), "the commit goes along");
+    assert_eq!(
+        ready.hard_state.map(|state| state.committed),
+        Some(MetadataOffset(1)),
+        "the write should include the commit offset"
+    );
     assert_eq!(quorum.poll_ready(), None);
     quorum.persisted(ready.number);
     let committed: Vec<_> = quorum.take_committed().into_iter().map(|entry| entry.proposal).collect();
@@ -418,7 +422,7 @@ impl Simulation {
             assert_eq!(LogEntry::from_bytes(durable).map(|durable| durable.term), Ok(entry.term));
             if let Some(id) = entry.proposal {
                 let number = self.waiting.remove(&id).expect("a proposal commits once");
-                assert_eq!(entry.records, config(number), "it commits as it was proposed");
+                assert_eq!(entry.records, config(number), "committed records differ from the proposal");
             }
             let fact = (entry.term, entry.records.clone());
             let known = self.committed.entry(entry.offset).or_insert_with(|| fact.clone());
