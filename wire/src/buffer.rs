@@ -90,7 +90,7 @@ impl Drop for Region {
 
 /// A uniquely owned aligned buffer of fixed capacity, for direct writes and reads.
 ///
-/// Dereferences to its initialised bytes `0..len`. It never grows: running over the capacity is a bug of the caller.
+/// Dereferences to its initialised bytes `0..len`. It never grows; exceeding the capacity panics.
 pub struct AlignedBuf {
     region: Region,
     len: usize,
@@ -152,8 +152,8 @@ impl AlignedBuf {
     /// Appends all of `bytes`. Panics if they do not fit.
     pub fn extend_from_slice(&mut self, bytes: &[u8]) {
         assert!(bytes.len() <= self.remaining(), "{} bytes do not fit, {} are left", bytes.len(), self.remaining());
-        // SAFETY: The source is a live slice, the destination lies inside the region (checked above), and they cannot
-        // overlap: `&mut self` says that nobody else holds a reference into the region.
+        // SAFETY: The source is a live slice and the destination lies inside the region (checked above). They cannot
+        // overlap because `&mut self` guarantees exclusive access to the region.
         unsafe { copy_non_temporal(bytes.as_ptr(), self.region.start.as_ptr().add(self.len), bytes.len()) };
         self.len += bytes.len();
     }
@@ -291,8 +291,8 @@ struct Published {
 
 impl AsRef<[u8]> for Published {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: `len` was the writer's when this was made (see `AppendBuf::slice`), so these bytes are initialised,
-        // inside the region, and never written again. The `Arc` keeps the region alive.
+        // SAFETY: `len` is the writer's length at creation (see `AppendBuf::slice`), so these bytes are initialised,
+        // inside the region and never written again. The `Arc` keeps the region alive.
         unsafe { slice::from_raw_parts(self.region.start.as_ptr(), self.len) }
     }
 }

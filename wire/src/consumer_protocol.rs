@@ -29,18 +29,18 @@ mod tests {
 
     #[test]
     fn subscription_round_trip() {
-        let bytes = subscription().to_bytes(3).expect("it is valid");
+        let bytes = subscription().to_bytes(3).expect("the subscription is valid");
         assert_eq!(ConsumerProtocolSubscription::from_bytes(&bytes), Ok(subscription()));
     }
 
     #[test]
     fn decodes_future_versions() {
-        let mut bytes = subscription().to_bytes(3).expect("it is valid");
+        let mut bytes = subscription().to_bytes(3).expect("the subscription is valid");
         bytes[1] = 9;
         bytes.extend([1, 2, 3]);
         assert_eq!(ConsumerProtocolSubscription::from_bytes(&bytes), Ok(subscription()));
 
-        let mut bytes = ConsumerProtocolAssignment::default().to_bytes(3).expect("it is valid");
+        let mut bytes = ConsumerProtocolAssignment::default().to_bytes(3).expect("the assignment is valid");
         bytes[1] = 9;
         bytes.extend([1, 2, 3]);
         assert_eq!(ConsumerProtocolAssignment::from_bytes(&bytes), Ok(ConsumerProtocolAssignment::default()));
@@ -60,7 +60,8 @@ mod tests {
         // Version 1 without its owned partitions, as some clients send it.
         let bytes = [0, 1, 0, 0, 0, 1, 0, 1, b'a', 0xff, 0xff, 0xff, 0xff];
         assert!(ConsumerProtocolSubscription::from_bytes(&bytes).is_err());
-        let topics: alloc::vec::Vec<_> = subscribed_topics(&bytes).expect("the topics are there").iter().collect();
+        let topics: alloc::vec::Vec<_> =
+            subscribed_topics(&bytes).expect("the version 0 fields are valid").iter().collect();
         assert_eq!(topics, ["a"]);
     }
 }

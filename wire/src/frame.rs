@@ -1,7 +1,7 @@
 //! Request and response framing: a 4-byte length, a header and a body.
 //!
-//! Reading: [`frame_length`] before a byte of the frame is buffered, then [`RequestHeader::decode`] and the request's own
-//! `decode` on the frame's bytes. Writing: [`encode_response`] and [`encode_request`] give whole frames, length included.
+//! To read, validate the prefix with [`frame_length`] before buffering the frame, then call [`RequestHeader::decode`]
+//! and [`Message::decode`]. [`encode_response`] and [`encode_request`] return complete frames, including the prefix.
 
 use alloc::vec::Vec;
 

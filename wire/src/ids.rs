@@ -52,7 +52,7 @@ macro_rules! ids {
 }
 
 ids! {
-    /// Identifies a topic for as long as it exists; a topic created again under the same name gets another (KIP-516).
+    /// A topic id. A topic recreated under the same name gets a new id (KIP-516).
     TopicId;
     /// Identifies a log directory of a broker (KIP-858).
     DirectoryId;

@@ -42,7 +42,7 @@ pub(crate) const RECORD_WINDOW_BYTES: usize = 4 * 1024;
 /// The maximum growth step of a decompression output buffer.
 pub(crate) const DECOMPRESS_GROWTH_BYTES_MAX: usize = 4 << 20;
 
-/// The largest context of zstd that a thread keeps for the next batch, in bytes: enough for the window of the default level.
+/// The maximum size of the cached per-thread zstd context. Fits the window of the default compression level.
 pub const ZSTD_CACHED_CONTEXT_BYTES_MAX: usize = 3 << 20;
 
 const _: () = assert!(RECORD_WINDOW_BYTES >= VARINT64_BYTES_MAX);

@@ -396,7 +396,8 @@ mod tests {
         assert_eq!(bytes[start.len()..], [0x3f, 0xf8, 0, 0, 0, 0, 0, 0, 0x23, 0x84, 0]);
         assert_eq!(encoded(&Quotas::default(), 1), [0xff, 1, 1, 1, 0]);
 
-        let error = Quotas::decode(&mut Decoder::new(&[2, 2, b't', 0, 1, 1, 1, 0]), 1).expect_err("2 is no marker");
+        let error =
+            Quotas::decode(&mut Decoder::new(&[2, 2, b't', 0, 1, 1, 1, 0]), 1).expect_err("2 is an invalid marker");
         assert_eq!((error.kind, error.field), (DecodeErrorKind::InvalidPresence(2), "Quotas.cursor"));
     }
 

@@ -184,8 +184,10 @@ pub(crate) struct GroupMember {
     find_request: Option<u64>,
     /// Serial of the in-flight JoinGroup, SyncGroup or LeaveGroup request.
     phase_request: Option<u64>,
+    /// Serial of the in-flight Heartbeat request.
     heartbeat: Option<u64>,
     commit: Option<(u64, NextOffsets)>,
+    /// Serial of the in-flight OffsetFetch request.
     fetch: Option<u64>,
     next_serial: u64,
     heartbeat_at: Duration,

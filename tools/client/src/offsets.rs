@@ -93,7 +93,9 @@ pub fn offsets(
             })
             .collect();
         for id in calls {
-            let response = driver.until(Duration::MAX, |client| client.take_response(id)).expect("a call ends");
+            let response = driver
+                .until(Duration::MAX, |client| client.take_response(id))
+                .expect("every call completes by its deadline");
             merge_response(&response.map_err(OffsetsError::Call)?, &mut known, &mut last_error)?;
         }
         if partitions.iter().all(|partition| known.contains_key(partition)) {

@@ -23,7 +23,7 @@ pub fn murmur2(key: &[u8]) -> u32 {
 
 /// Returns the partition for a key. Panics if `partitions` is zero.
 pub fn partition_of(key: &[u8], partitions: usize) -> i32 {
-    assert!(partitions > 0, "a topic has a partition");
+    assert!(partitions > 0, "the partition count must be positive");
     ((murmur2(key) & 0x7fff_ffff) as usize % partitions) as i32
 }
 

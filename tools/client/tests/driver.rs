@@ -26,7 +26,7 @@ fn reason(address: &str, timeout: Duration) -> String {
 }
 
 #[test]
-fn rejected_connection_fails_fast() {
+fn refused_connection_fails_fast() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     drop(listener);
@@ -62,7 +62,7 @@ fn silent_broker_times_out() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let began = Instant::now();
-    assert_eq!(reason(&address, Duration::from_millis(200)), "", "nothing went wrong yet");
+    assert_eq!(reason(&address, Duration::from_millis(200)), "", "no connection has failed yet");
     assert!(began.elapsed() >= Duration::from_millis(200));
 }
 

@@ -141,7 +141,7 @@ impl Workload {
             Self::Commits(workload) => workload.run(bench),
             Self::Recovery(workload) => workload.run(bench),
             Self::Generator(workload) => workload.run(bench),
-            Self::Partitions(_) => unreachable!("it has several outcomes"),
+            Self::Partitions(_) => unreachable!("the partitions workload has several outcomes"),
         }
     }
 }

@@ -499,12 +499,13 @@ mod tests {
     fn unknown_outcome_is_not_counted_as_failed() {
         let mut stats = DeliveryStats::default();
         for (may_be_written, line) in [(true, 2), (false, 5), (true, 7)] {
-            let result = Err(DeliveryError::TimedOut(Some("it is away".to_owned())));
+            let result = Err(DeliveryError::TimedOut(Some("broker unavailable".to_owned())));
             stats.record(Delivery { topic: "t".into(), partition: 0, result, may_be_written, tokens: vec![line] });
         }
         assert_eq!((stats.failed, stats.unknown), (1, 2));
         assert_eq!(stats.summary(), "0 records were written before it, 1 failed, 2 unconfirmed");
-        let reason = "line 2 may or may not have been written to t, partition 0: delivery timed out: it is away";
+        let reason =
+            "line 2 may or may not have been written to t, partition 0: delivery timed out: broker unavailable";
         assert_eq!(stats.failure, Some((2, reason.to_owned())));
     }
 }

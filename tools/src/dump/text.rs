@@ -87,7 +87,7 @@ pub(super) fn dump_metadata(file: &File, len: u64, report: &mut Report<'_>) -> R
             }
             Some(("topic_id", id)) => match id.parse::<TopicId>() {
                 Ok(id) => topic = Some(id),
-                Err(error) => report.fault(at, format_args!("\"{id}\" is {error}"))?,
+                Err(error) => report.fault(at, format_args!("\"{id}\": {error}"))?,
             },
             _ => report.fault(at, format_args!("unexpected line \"{line}\""))?,
         }

@@ -19,7 +19,7 @@ fn in_memory() -> Cluster {
 }
 
 fn number(value: &Value) -> f64 {
-    value.as_f64().unwrap_or_else(|| panic!("{value} is a number"))
+    value.as_f64().unwrap_or_else(|| panic!("{value} is not a number"))
 }
 
 fn latencies(outcome: &Value) -> Vec<&str> {

@@ -199,7 +199,7 @@ fn sealed_segment_must_be_complete() {
     let (bytes, starts) = segment(0);
     dir.checkpoint(1, bytes.len(), 0, 0);
     assert_valid(&dir.segment(0, &bytes), &format!("sealed segment of {} bytes", bytes.len()));
-    assert_corrupt(&dir.segment(0, &bytes[..bytes.len() - 1]), starts[3], "cut off");
+    assert_corrupt(&dir.segment(0, &bytes[..bytes.len() - 1]), starts[3], "truncated record batch");
     assert_corrupt(&dir.segment(0, &bytes[..starts[3]]), starts[3], "the checkpoint expects");
     let mut longer = bytes.clone();
     longer.resize(bytes.len() + 100, 0);
@@ -307,7 +307,7 @@ fn text_files() {
     assert_corrupt(&epochs(""), 0, "invalid version \"\"");
     let metadata = |text: &[u8]| dir.write("topics/orders-0/partition.metadata", text);
     assert_valid(&metadata(b"version: 0\ntopic_id: CQkJCQkJCQkJCQkJCQkJCQ\n"), "topic id CQkJCQkJCQkJCQkJCQkJCQ");
-    assert_corrupt(&metadata(b"version: 0\ntopic_id: nonsense\n"), 11, "\"nonsense\" is not an identifier");
+    assert_corrupt(&metadata(b"version: 0\ntopic_id: nonsense\n"), 11, "\"nonsense\": invalid id");
     assert_corrupt(&metadata(b"version: 0\n"), 11, "missing or invalid topic id");
     assert_corrupt(&metadata(b"version: 0\n\xff\xff"), 11, "invalid UTF-8");
 }

@@ -178,7 +178,7 @@ fn deletes_groups_and_offsets() {
 #[test]
 fn group_errors() {
     let cluster = Cluster::start();
-    let (topic, group) = (unique_name("said"), unique_name("said"));
+    let (topic, group) = (unique_name("errors"), unique_name("errors"));
     cluster.run_ok(&["topic", "create", &topic]);
     let near = format!("{group}s");
     cluster.run_ok(&["group", "reset-offsets", &near, "--topic", &topic, "--to", "0", "--execute"]);

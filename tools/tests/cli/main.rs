@@ -215,7 +215,7 @@ fn produce_partitioning() {
     let places: std::collections::BTreeSet<&str> = read.lines().collect();
     assert_eq!((read.lines().count(), places.len()), (300, 20), "a key has one partition");
     let read = cluster.run_ok(&["produce", &topic, "--partition", "4", "--json"]);
-    assert_eq!(serde_json::from_str::<Value>(&read).unwrap()["records"], 0, "nothing came in");
+    assert_eq!(serde_json::from_str::<Value>(&read).unwrap()["records"], 0, "the input was empty");
     let before = read_count(&cluster, &topic, "4");
     cluster.run_ok_with(&["produce", &topic, "--partition", "4", "--key-separator", "="], b"a=1\nb=2\nc=3");
     assert_eq!(read_count(&cluster, &topic, "4"), before + 3, "the final newline is optional");
@@ -551,7 +551,7 @@ fn shell_completions() {
     let output = corelog(&["completions", "bash"]);
     let mut bash = Command::new("bash").arg("-n").stdin(Stdio::piped()).spawn().unwrap();
     bash.stdin.take().unwrap().write_all(&output.stdout).unwrap();
-    assert!(bash.wait().unwrap().success(), "bash reads its script");
+    assert!(bash.wait().unwrap().success(), "the bash script has a syntax error");
 }
 
 #[test]

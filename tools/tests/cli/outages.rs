@@ -129,7 +129,7 @@ fn member_with_blocked_stdout_rebalances() {
     kill(Pid::from_raw(slow.id() as i32), Signal::SIGINT).unwrap();
     assert_eq!(wait_for_exit(&mut slow).code(), Some(0));
     let described = cluster.json(&["group", "describe", &group]);
-    assert_eq!(described["state"], "Empty", "it has left");
+    assert_eq!(described["state"], "Empty", "the member should have left");
 }
 
 #[test]

@@ -85,7 +85,7 @@ impl<'a> Decoder<'a> {
     }
 }
 
-/// Writes a stream of snappy-java.
+/// Encoder for the snappy-java stream format.
 pub(super) struct Encoder {
     raw: Box<raw::Encoder>,
     /// Input buffered until a block is full.

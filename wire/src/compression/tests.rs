@@ -219,7 +219,7 @@ fn lz4_frame_variants() {
                 assert!(decompress(Compression::Lz4, &independent, input.len()).is_err());
             }
             let linked = decompress(Compression::Lz4, &frame(BlockMode::Linked), input.len());
-            assert_eq!(linked, Err(CompressionError::Corrupt(Compression::Lz4)), "Kafka's consumers do not read it");
+            assert_eq!(linked, Err(CompressionError::Corrupt(Compression::Lz4)), "linked blocks are unsupported");
         }
     }
 }

@@ -50,11 +50,11 @@ const fn multiply(a: u32, mut b: u32) -> u32 {
 /// Updates `old_crc` after replacing a prefix with one of the same length. `tail_len` (below 2 GiB) bytes follow the
 /// prefix.
 pub(super) fn crc_with_new_head(old_crc: u32, old_head: &[u8], new_head: &[u8], tail_len: usize) -> u32 {
-    assert_eq!(old_head.len(), new_head.len(), "the heads are of the same length");
+    assert_eq!(old_head.len(), new_head.len(), "the prefixes must have equal length");
     old_crc ^ shifted(crc32c::crc32c(old_head) ^ crc32c::crc32c(new_head), tail_len)
 }
 
-/// The CRC32C of a head and a tail (below 2 GiB) of which only the CRC and the length are known.
+/// Computes the CRC32C of `head` followed by a tail, given only the tail's CRC and length (below 2 GiB).
 pub(super) fn crc_combine(head: &[u8], tail_crc: u32, tail_len: usize) -> u32 {
     shifted(crc32c::crc32c(head), tail_len) ^ tail_crc
 }

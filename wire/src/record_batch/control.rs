@@ -28,7 +28,7 @@ impl ControlType {
         }
     }
 
-    /// The type of that number.
+    /// Returns the type with this id.
     pub fn from_id(id: i16) -> Self {
         match id {
             0 => Self::Abort,

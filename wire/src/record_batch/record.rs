@@ -59,8 +59,8 @@ impl<'a> Iterator for Headers<'a> {
 
 impl ExactSizeIterator for Headers<'_> {}
 
-/// The iterator over a batch's records. It ends after the first error. It checks the structure of every record, and
-/// that the batch ends with the last of them; not that offset deltas are in sequence.
+/// An iterator over a batch's records that stops after the first error. Validates record structure and rejects trailing
+/// bytes, but does not check offset deltas.
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
     rest: &'a [u8],

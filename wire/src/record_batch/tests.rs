@@ -267,7 +267,7 @@ fn timestamp_lookup_in_every_codec() {
         }
         assert_eq!(find_max_timestamp(&batch, 0, MIB), Ok(Some((103, 30))));
         if compression != Compression::None {
-            assert!(find_max_timestamp(&batch, 0, 20).is_err(), "the bound is kept");
+            assert!(find_max_timestamp(&batch, 0, 20).is_err(), "the decompression limit applies");
         }
         for (from, at_10, at_30, max) in [
             (i64::MIN, Some((100, 10)), Some((103, 30)), Some((103, 30))),

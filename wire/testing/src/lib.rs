@@ -85,7 +85,7 @@ impl Entry {
     /// Decodes all of `bytes` and re-encodes the message.
     pub fn round_trip(&self, bytes: &[u8], version: i16) -> Result<Vec<u8>, DecodeError> {
         let (left, encoded) = (self.convert)(bytes, version, version)?;
-        assert_eq!(left, 0, "{} version {version} leaves bytes", self.name());
+        assert_eq!(left, 0, "{} version {version} has trailing bytes", self.name());
         Ok(encoded.expect("a decoded message should re-encode"))
     }
 }

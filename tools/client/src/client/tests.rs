@@ -141,7 +141,7 @@ impl MockCluster {
     }
 
     fn take_frames(&mut self, connection: ConnectionId, mut bytes: &[u8]) {
-        assert!(self.open.contains_key(&connection), "something is sent on a connection that is not open");
+        assert!(self.open.contains_key(&connection), "send on a closed connection");
         while let Some((prefix, rest)) = bytes.split_first_chunk::<4>() {
             let (frame, rest) = rest.split_at(i32::from_be_bytes(*prefix) as usize);
             bytes = rest;
@@ -218,7 +218,8 @@ impl MockCluster {
     fn respond<'a>(&mut self, sent: &SentRequest, response: &impl Message<'a>) {
         let bytes = encode_response(sent.correlation_id, sent.api, sent.version, response).unwrap().concat();
         let waiting = self.pending.get_mut(&sent.connection).unwrap();
-        let slot = waiting.iter_mut().find(|(id, _)| *id == sent.correlation_id).expect("it is not answered yet");
+        let slot =
+            waiting.iter_mut().find(|(id, _)| *id == sent.correlation_id).expect("the request should be pending");
         slot.1 = Some(bytes);
         let mut ready = Vec::new();
         while let Some((_, Some(_))) = waiting.front() {
@@ -229,7 +230,7 @@ impl MockCluster {
 
     fn receive(&mut self, connection: ConnectionId, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let buffer = self.client.read_buffer(connection).expect("the connection is there");
+            let buffer = self.client.read_buffer(connection).expect("the connection should be open");
             let count = buffer.len().min(bytes.len());
             buffer[..count].copy_from_slice(&bytes[..count]);
             self.client.handle_read(self.now, connection, count);

@@ -125,7 +125,7 @@ impl Consumer {
             timeout_ms: 0,
         };
         let deadline = Some(cluster.request_deadline(now));
-        let connection = cluster.broker(now, broker).expect("it is ready");
+        let connection = cluster.broker(now, broker).expect("the connection is ready");
         let sent = connection.send(&request, i16::MAX, deadline, Tag::Offsets(self.next_serial));
         self.sent(broker, false, partitions, sent.map(|_| ()));
     }
@@ -159,7 +159,7 @@ impl Consumer {
         };
         let version_max = if topics.iter().all(|topic| !topic.topic_id.is_zero()) { i16::MAX } else { FETCH_BY_ID - 1 };
         let deadline = Some(cluster.request_deadline(now) + self.config.wait_max);
-        let connection = cluster.broker(now, broker).expect("it is ready");
+        let connection = cluster.broker(now, broker).expect("the connection is ready");
         let sent = connection.send(&request, version_max, deadline, Tag::Fetch(self.next_serial));
         self.sent(broker, true, partitions, sent.map(|_| ()));
     }

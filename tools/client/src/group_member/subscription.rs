@@ -121,11 +121,11 @@ fn partitions(decoder: &mut Decoder<'_>) -> Result<Partitions, DecodeError> {
 }
 
 fn put_count(bytes: &mut Vec<u8>, count: usize) {
-    bytes.extend(i32::try_from(count).expect("it fits into a request").to_be_bytes());
+    bytes.extend(i32::try_from(count).expect("the count fits in an i32").to_be_bytes());
 }
 
 fn put_string(bytes: &mut Vec<u8>, text: &str) {
-    bytes.extend(i16::try_from(text.len()).expect("a topic's name is short").to_be_bytes());
+    bytes.extend(i16::try_from(text.len()).expect("the topic name length fits in an i16").to_be_bytes());
     bytes.extend(text.as_bytes());
 }
 

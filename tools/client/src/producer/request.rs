@@ -38,7 +38,7 @@ impl Producer {
         let queue = self.ready.get_mut(&broker).expect("the broker has a ready list");
         let (mut taken, mut bytes) = (Vec::new(), 0);
         for _ in 0..queue.len() {
-            let index = *queue.front().expect("counted");
+            let index = *queue.front().expect("the loop is bounded by the queue length");
             if !self.queues[index].can_send(&self.config) {
                 // Since it became ready, its batches expired or it started backing off.
                 queue.pop_front();
@@ -112,7 +112,7 @@ impl Producer {
     /// Completes an acks=0 request that has been written to the socket.
     pub(crate) fn handle_written(&mut self, now: Duration, cluster: &Cluster, serial: u64) {
         if let Some(request) = self.requests.remove(&serial) {
-            *self.in_flight.get_mut(&request.broker).expect("it was counted") -= 1;
+            *self.in_flight.get_mut(&request.broker).expect("the broker has an in-flight count") -= 1;
             self.acked_at.insert(request.broker, now);
             self.complete_batches(now, cluster, request.batches, &Ok(-1));
         }
@@ -143,7 +143,7 @@ impl Producer {
         result: &Result<Response, ConnectionError>,
     ) {
         let Some(request) = self.requests.remove(&serial) else { return };
-        *self.in_flight.get_mut(&request.broker).expect("it was counted") -= 1;
+        *self.in_flight.get_mut(&request.broker).expect("the broker has an in-flight count") -= 1;
         for (index, _) in &request.batches {
             self.queues[*index].in_flight -= 1;
         }

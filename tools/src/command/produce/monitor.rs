@@ -61,8 +61,9 @@ mod tests {
         lines: [(u64, u64); N],
         is_interrupted: bool,
     ) -> Vec<String> {
-        let check =
-            |lines| watch.check(Duration::from_secs(1), lines, is_interrupted, || Some("it is away".to_owned()));
+        let check = |lines| {
+            watch.check(Duration::from_secs(1), lines, is_interrupted, || Some("broker unavailable".to_owned()))
+        };
         lines.into_iter().filter_map(check).collect()
     }
 
@@ -71,9 +72,9 @@ mod tests {
         let mut watch = DeliveryMonitor::new();
         assert!(warnings(&mut watch, [(0, 0); 10], false).is_empty());
         assert!(warnings(&mut watch, [1, 2, 3, 4, 5, 6].map(|completed| (9, completed)), false).is_empty());
-        assert_eq!(warnings(&mut watch, [(2, 6); 10], false), ["2 lines pending: it is away; still trying"]);
+        assert_eq!(warnings(&mut watch, [(2, 6); 10], false), ["2 lines pending: broker unavailable; still trying"]);
         assert!(warnings(&mut watch, [(1, 7), (1, 7), (0, 8)], false).is_empty());
-        assert_eq!(warnings(&mut watch, [(1, 8); 10], false), ["1 line pending: it is away; still trying"]);
+        assert_eq!(warnings(&mut watch, [(1, 8); 10], false), ["1 line pending: broker unavailable; still trying"]);
     }
 
     #[test]
@@ -81,6 +82,6 @@ mod tests {
         let mut watch = DeliveryMonitor::new();
         assert!(warnings(&mut watch, [(0, 3); 5], true).is_empty());
         let warnings = warnings(&mut watch, [(2, 3), (2, 3)], true);
-        assert_eq!(warnings, ["waiting for 2 records (it is away); press Ctrl-C again to abort"]);
+        assert_eq!(warnings, ["waiting for 2 records (broker unavailable); press Ctrl-C again to abort"]);
     }
 }

@@ -373,7 +373,7 @@ fn rejects_overflowing_timestamp() {
 }
 
 #[test]
-fn keys_values_and_headers_longer_than_the_window_are_skipped() {
+fn skips_fields_larger_than_window() {
     let long = alloc::vec![b'x'; 3 * crate::limits::RECORD_WINDOW_BYTES + 1];
     for compression in Compression::ALL {
         let mut builder = BatchBuilder::new().compression(compression, None);

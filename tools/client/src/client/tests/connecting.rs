@@ -149,7 +149,7 @@ fn rotates_bootstrap_addresses() {
     mock.client.handle_closed(mock.now, id, ConnectionError::Broken("refused".to_owned()));
     assert!(mock.client.is_unreachable());
     mock.poll();
-    assert!(mock.connecting.is_empty(), "the backoff of the first is not over");
+    assert!(mock.connecting.is_empty(), "the first address is still backing off");
     let again = mock.client.deadline(mock.now).unwrap();
     assert_eq!(again, mock.now + crate::limits::RETRY_BACKOFF);
     mock.now = again;
@@ -168,7 +168,7 @@ fn tries_next_bootstrap_address_while_first_is_silent() {
     mock.run();
     assert!(mock.client.is_connected() && mock.client.metadata().is_known());
     assert_eq!(mock.open.values().map(|address| address.port).collect::<Vec<_>>(), [9001, 9002]);
-    assert!(mock.open.contains_key(&asked.connection), "it may still answer");
+    assert!(mock.open.contains_key(&asked.connection), "the first connection should stay open");
 }
 
 #[test]

@@ -306,7 +306,7 @@ fn fetch_excludes_partitions_with_buffered_records() {
     mock.respond_fetch(&sent, &[data(2, &c), data(0, &a)]);
     mock.advance(Duration::from_millis(300));
     let (_, offsets) = mock.fetch();
-    assert_eq!(offsets, [(1, 10)], "the others are not taken yet");
+    assert_eq!(offsets, [(1, 10)], "the other partitions have buffered records");
     assert_eq!(offsets_of(&mock.fetched()), [0]);
     mock.client.unassign(TOPIC, 2);
     assert!(mock.client.take_read().is_none(), "unassigning discards buffered records");
@@ -345,7 +345,7 @@ fn pauses_fetching_when_buffer_is_full() {
     mock.respond_records(&sent, &plain(0, 5), 9);
     mock.client.assign(TOPIC, 1, Position::Offset(0));
     mock.run();
-    assert!(mock.sent.is_empty(), "what was read is not taken yet");
+    assert!(mock.sent.is_empty(), "the buffer is full");
     assert_eq!(mock.fetched().next, 5);
     mock.run();
     let (_, mut offsets) = mock.fetch();

@@ -116,7 +116,7 @@ fn leader_assigns_and_rejoins_on_metadata_change() {
     mock.advance(SECOND);
     mock.discard_reads();
     let (_, _, subscription) = mock.join();
-    assert_eq!(subscription.owned.len(), 0, "an eager member has given up everything");
+    assert_eq!(subscription.owned.len(), 0, "an eager member revokes all partitions");
     assert_eq!(mock.events()[1..], [GroupEvent::Revoked(topic_partitions(&[0, 1]))]);
 }
 
@@ -155,7 +155,7 @@ fn eager_member_commits_and_revokes_before_rejoin() {
     mock.discard_reads();
     let (sent, offsets) = mock.commit();
     assert_eq!(offsets, [(0, 12)]);
-    assert!(mock.sent.is_empty() && mock.events().is_empty(), "it holds them until they are committed");
+    assert!(mock.sent.is_empty() && mock.events().is_empty(), "revocation waits for the commit");
     mock.respond_commit(&sent, ErrorCode::NONE);
     assert_eq!(mock.events(), [GroupEvent::Revoked(topic_partitions(&[0, 1]))]);
     let (sent, member_id, subscription) = mock.join();
@@ -270,7 +270,7 @@ fn follows_coordinator_change() {
     mock.coordinate(2);
     mock.advance(3 * SECOND);
     mock.discard_reads();
-    assert!(mock.events().is_empty(), "it stays in its generation");
+    assert!(mock.events().is_empty(), "the generation should not change");
     let mut apis: Vec<_> = mock.sent.iter().map(|sent| (sent.api, mock.broker_of(sent))).collect();
     apis.sort_unstable();
     assert_eq!(apis, [(ApiKey::OffsetCommit, 2), (ApiKey::Heartbeat, 2)]);

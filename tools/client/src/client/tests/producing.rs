@@ -132,11 +132,7 @@ fn full_batch_and_flush_skip_linger() {
     }
     mock.run();
     let sent = mock.produced();
-    assert_eq!(
-        batches_of(&sent)[0].values.len(),
-        1,
-        "two of 100 bytes, the header and room for framing are more than 300"
-    );
+    assert_eq!(batches_of(&sent)[0].values.len(), 1, "two 100-byte records plus overhead exceed 300 bytes");
     mock.complete_produce(&sent, ErrorCode::NONE, 0);
     let sent = mock.produced();
     mock.complete_produce(&sent, ErrorCode::NONE, 1);
@@ -207,12 +203,12 @@ fn keyed_and_sticky_partitioning() {
         mock.produce(None, "2");
         mock.advance(Duration::from_millis(10));
         let sent = mock.produced();
-        assert_eq!(batches_of(&sent).len(), 1, "they go together");
+        assert_eq!(batches_of(&sent).len(), 1, "keyless records should use one batch");
         partitions.push(batches_of(&sent)[0].partition);
         mock.complete_produce(&sent, ErrorCode::NONE, 0);
     }
     partitions.dedup();
-    assert_eq!(partitions.len(), 3, "the next batch goes elsewhere");
+    assert_eq!(partitions.len(), 3, "each batch should use a new partition");
 }
 
 #[test]

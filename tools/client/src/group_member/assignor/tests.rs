@@ -28,7 +28,7 @@ fn check(members: &[Member], counts: &PartitionCounts, assigned: &[Partitions]) 
     for (member, partitions) in members.iter().zip(assigned) {
         for (topic, partition) in partitions {
             assert!(member.subscription.topics.contains(topic) && *partition < counts[topic]);
-            assert!(seen.insert((topic.clone(), *partition)), "{topic} {partition} has two readers");
+            assert!(seen.insert((topic.clone(), *partition)), "{topic} {partition} has two owners");
         }
     }
     let is_wanted = |topic: &Arc<str>| members.iter().any(|member| member.subscription.topics.contains(topic));
