@@ -28,10 +28,10 @@ use crate::net::connections::ConnectionLimits;
 use crate::net::listener::{ListenError, Listener};
 use crate::node::{self, ShardSpec};
 use crate::reactor::{ConnectionQuota, Exit, ReactorConfig, ReactorError, StateMachine, log};
-use crate::runtime::backend::{BackendChoice, IoBackend, Unavailable};
+use crate::runtime::backend::{BackendChoice, IoBackend, Unavailable, has_fallen_back, report_fallback};
 use crate::runtime::disk::DirectDisk;
 use crate::runtime::file::DiskFiles;
-use crate::runtime::ring::Features;
+use crate::runtime::ring::{Features, Ring};
 use crate::runtime::stop::Stop;
 use crate::runtime::{clock, limits};
 
@@ -63,7 +63,7 @@ pub struct Ready {
     pub metrics: Option<SocketAddr>,
     /// Number of shards.
     pub cores: u32,
-    /// The I/O backend in use.
+    /// The I/O backend in use: epoll if any shard has fallen back to it.
     pub io_backend: IoBackend,
     /// The recovery report.
     pub report: StartReport,
@@ -152,13 +152,19 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
     };
     let members = shards.into_iter().zip(files).enumerate().map(member).collect();
     let collector = metrics.as_ref().map(|(collector, _)| collector.clone());
-    let config = ReactorConfig { features, metrics: collector.clone(), ..reactor_config(&options.config, cores) };
+    let config = ReactorConfig {
+        features,
+        backend_choice: options.io_backend,
+        metrics: collector.clone(),
+        ..reactor_config(&options.config, cores)
+    };
     node::run(config, listener, members, stop, |address| {
         if let Some(collector) = collector {
             collector.enter(Phase::Serving);
         }
         let metrics = metrics.as_ref().map(|(_, server)| server.address());
-        ready(&Ready { address, metrics, cores, io_backend: features.backend, report, recovery });
+        let io_backend = if has_fallen_back() { IoBackend::Epoll } else { features.backend };
+        ready(&Ready { address, metrics, cores, io_backend, report, recovery });
     })
     .map_err(BrokerError::Reactor)
 }
@@ -184,10 +190,12 @@ fn lock_directory(directory: &Path) -> Result<File, BrokerError> {
 fn select_features(choice: BackendChoice, shards: u32) -> Result<Features, BrokerError> {
     let (backend, fallback) = choice.resolve(shards).map_err(BrokerError::Backend)?;
     if let Some(reason) = fallback {
-        tracing::warn!("using the slower {backend} backend: {reason}");
+        report_fallback(&reason);
     }
     let wanted = Features { backend, ..Features::NEWEST };
-    wanted.supported().map_err(|error| BrokerError::System("cannot set up the I/O backend", error))
+    Ring::with_fallback(wanted, 1, choice)
+        .map(|ring| ring.features())
+        .map_err(|error| BrokerError::System("cannot set up the I/O backend", error))
 }
 
 /// Starts the admin HTTP server, if enabled.

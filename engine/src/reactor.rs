@@ -23,6 +23,7 @@ use crate::net::distributor::{ControlCommand, ReactorInbox};
 use crate::net::limiter::ConnectionLimiter;
 pub use crate::net::limiter::ConnectionQuota;
 use crate::net::listener::{Accepted, Acceptor, Listener};
+use crate::runtime::backend::BackendChoice;
 use crate::runtime::file::{DiskFiles, FileOps};
 use crate::runtime::frame_memory::FrameMemory;
 use crate::runtime::mesh::MeshEndpoint;
@@ -100,6 +101,8 @@ pub struct ReactorConfig {
     pub quota: ConnectionQuota,
     /// The backend and kernel features to use where available.
     pub features: Features,
+    /// Decides whether a lack of locked memory causes a fallback to epoll or an error.
+    pub backend_choice: BackendChoice,
     /// Collector to report metrics to.
     pub metrics: Option<MetricsCollector>,
 }
@@ -115,6 +118,7 @@ impl Default for ReactorConfig {
             connections_max: 10_000,
             quota: ConnectionQuota::default(),
             features: Features::NEWEST,
+            backend_choice: BackendChoice::Auto,
             metrics: None,
         }
     }
@@ -183,11 +187,10 @@ pub(crate) fn run_with_mode<D: StateMachine>(
     machine: D,
     ready: impl FnOnce(),
 ) -> Result<Exit, ReactorError> {
-    let task = || Reactor::new(config, topology, mode, memory, files, machine)?.run(ready);
-    match executor::run(config.features.usable_backend(), config.cpu, task) {
-        Ok(ended) => ended,
-        Err(error) => Err(ReactorError { context: "cannot start the executor", error }),
-    }
+    let make_ring = || Ring::with_fallback(config.features, config.receive_buffers, config.backend_choice);
+    let task = |ring| Reactor::new(config, ring, topology, mode, memory, files, machine).run(ready);
+    executor::run(config.cpu, make_ring, task)
+        .map_err(|error| ReactorError::new("cannot set up the I/O backend", error))?
 }
 
 /// Raises the open file limit and builds a connection limiter that stays within it.
@@ -255,16 +258,14 @@ struct Reactor<D: StateMachine> {
 impl<D: StateMachine> Reactor<D> {
     fn new(
         config: &ReactorConfig,
+        ring: Ring,
         topology: ShardTopology,
         mode: Mode<D::Message>,
         memory: FrameMemory,
         files: DiskFiles,
         machine: D,
-    ) -> Result<Self, ReactorError> {
-        let setting_up = |context| move |error| ReactorError { context, error };
-        let ring =
-            Ring::new(config.features, config.receive_buffers).map_err(setting_up("cannot set up the I/O backend"))?;
-        Ok(Self {
+    ) -> Self {
+        Self {
             machine,
             files: FileOps::new(files, &ring),
             connections: Connections::new(config.connections, memory, topology.shard_id),
@@ -281,7 +282,7 @@ impl<D: StateMachine> Reactor<D> {
             index: usize::from(topology.shard_id.0),
             metrics: config.metrics.clone(),
             scrape: None,
-        })
+        }
     }
 
     fn run(mut self, ready: impl FnOnce()) -> Result<Exit, ReactorError> {

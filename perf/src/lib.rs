@@ -14,6 +14,7 @@ pub mod number;
 pub mod outcome;
 pub mod report;
 pub mod run;
+pub mod server;
 pub mod terminal;
 #[cfg(test)]
 mod test_data;

@@ -25,7 +25,8 @@ use tracing_subscriber::EnvFilter;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Log filter used without `--log` and `RUST_LOG`.
-const LOG_DEFAULT: &str = "warn";
+/// glommio warns if it cannot register its buffers, which are never used.
+const LOG_DEFAULT: &str = "warn,glommio=error";
 
 #[derive(Debug, Parser)]
 #[command(

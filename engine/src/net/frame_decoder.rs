@@ -126,16 +126,13 @@ mod tests {
         for (index, &len) in lengths.iter().enumerate() {
             stream.extend(frame(len, index as u8));
         }
-        let mut seed = 1u32;
+        let mut rng = fastrand::Rng::with_seed(1);
         for sizes in 0..200 {
-            let frames = cut(&stream, || {
-                seed = seed.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-                match sizes {
-                    0 => 1,
-                    1 => CHUNK_BYTES,
-                    2..100 => (seed >> 8) as usize % 30,
-                    _ => (seed >> 8) as usize % CHUNK_BYTES,
-                }
+            let frames = cut(&stream, || match sizes {
+                0 => 1,
+                1 => CHUNK_BYTES,
+                2..100 => rng.usize(..30),
+                _ => rng.usize(..CHUNK_BYTES),
             });
             assert_eq!(frames.iter().map(Bytes::len).collect::<Vec<_>>(), lengths);
             for (index, frame) in frames.iter().enumerate() {

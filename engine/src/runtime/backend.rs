@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::sync::OnceLock;
+use std::sync::{Once, OnceLock};
 
 use nix::errno::Errno;
 
@@ -113,6 +113,18 @@ pub struct Unavailable {
     pub(super) fix: &'static str,
 }
 
+static FALLBACK: Once = Once::new();
+
+/// Warns about a fallback to epoll, once per process.
+pub(crate) fn report_fallback(reason: &Unavailable) {
+    FALLBACK.call_once(|| tracing::warn!("using the slower epoll backend: {reason}"));
+}
+
+/// Whether any shard has fallen back to epoll.
+pub(crate) fn has_fallen_back() -> bool {
+    FALLBACK.is_completed()
+}
+
 const RAISE_MEMLOCK: &str =
     "raise the locked memory limit (ulimit -l, LimitMEMLOCK in a systemd unit, or docker run --ulimit memlock=-1)";
 
@@ -157,7 +169,7 @@ fn check_requirements(release: &str, locked_bytes: u64, shards: u32) -> Result<(
 }
 
 /// Explains a failed probe. `disabled` is the value of `kernel.io_uring_disabled`.
-fn diagnose(errno: Errno, disabled: &str) -> Unavailable {
+pub(super) fn diagnose(errno: Errno, disabled: &str) -> Unavailable {
     let (cause, fix) = match (errno, disabled) {
         (Errno::EPERM, "2") => ("kernel.io_uring_disabled is 2", "run sysctl -w kernel.io_uring_disabled=0"),
         (Errno::EPERM, "1") => ("kernel.io_uring_disabled is 1", "add this user to the group in kernel.io_uring_group"),

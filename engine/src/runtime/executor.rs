@@ -1,13 +1,15 @@
 //! Pins a reactor to its core: on a glommio executor with io_uring, as a plain thread with epoll.
 //!
 //! The reactor is the executor's only task and never yields; it sleeps in its own ring. glommio's rings carry no I/O
-//! and are kept small.
+//! and are kept small. If there is no locked memory left for them, the reactor runs as a plain thread.
 
+use std::io;
+use std::sync::Mutex;
 use std::time::Duration;
 
-use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
+use glommio::{LocalExecutorBuilder, Placement};
 
-use super::backend::IoBackend;
+use super::ring::Ring;
 
 /// Entries of each of glommio's three rings.
 const RING_DEPTH: usize = 16;
@@ -18,35 +20,37 @@ const IO_MEMORY_BYTES: usize = 64 * 1024;
 /// to hang at startup.
 const PREEMPT_TIMER: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Runs `task` on the calling thread, pinned to `cpu` if possible.
-pub(crate) fn run<T>(backend: IoBackend, cpu: Option<usize>, task: impl FnOnce() -> T) -> std::io::Result<T> {
-    if backend == IoBackend::Epoll {
-        let pin = |id| id < nix::sched::CpuSet::count() && core_affinity::set_for_current(core_affinity::CoreId { id });
-        if let Some(cpu) = cpu
-            && !pin(cpu)
-        {
-            tracing::warn!("cannot pin to core {cpu}, running unpinned");
-        }
-        return Ok(task());
+/// Pins the calling thread to `cpu` if possible, creates its ring and runs `task`. Fails only if `make_ring` does.
+pub(crate) fn run<T>(
+    cpu: Option<usize>,
+    make_ring: impl FnOnce() -> io::Result<Ring>,
+    task: impl FnOnce(Ring) -> T,
+) -> io::Result<T> {
+    /// Keeps other shards from taking locked memory between the check and its use.
+    static SETUP: Mutex<()> = Mutex::new(());
+    let placement = cpu.filter(|&cpu| pin(cpu)).map_or(Placement::Unbound, Placement::Fixed);
+    let builder = LocalExecutorBuilder::new(placement)
+        .ring_depth(RING_DEPTH)
+        .io_memory(IO_MEMORY_BYTES)
+        .preempt_timer(PREEMPT_TIMER)
+        .name("shard");
+    let guard = SETUP.lock();
+    let ring = make_ring()?;
+    // glommio requires some free locked memory.
+    let executor = ring.can_lock(IO_MEMORY_BYTES).then(|| builder.make());
+    drop(guard);
+    match executor {
+        Some(Ok(executor)) => return Ok(executor.run(async { task(ring) })),
+        Some(Err(error)) => tracing::debug!("cannot start the executor, running as a plain thread: {error}"),
+        None => {}
     }
-    let make = |placement| -> glommio::Result<LocalExecutor, ()> {
-        LocalExecutorBuilder::new(placement)
-            .ring_depth(RING_DEPTH)
-            .io_memory(IO_MEMORY_BYTES)
-            .preempt_timer(PREEMPT_TIMER)
-            .name("shard")
-            .make()
-    };
-    let pinned = cpu.and_then(|cpu| match make(Placement::Fixed(cpu)) {
-        Ok(executor) => Some(executor),
-        Err(error) => {
-            tracing::warn!("cannot pin to core {cpu}, running unpinned: {error}");
-            None
-        }
-    });
-    let executor = match pinned {
-        Some(executor) => executor,
-        None => make(Placement::Unbound).map_err(|error| std::io::Error::other(error.to_string()))?,
-    };
-    Ok(executor.run(async { task() }))
+    Ok(task(ring))
+}
+
+fn pin(id: usize) -> bool {
+    let pinned = id < nix::sched::CpuSet::count() && core_affinity::set_for_current(core_affinity::CoreId { id });
+    if !pinned {
+        tracing::warn!("cannot pin to core {id}, running unpinned");
+    }
+    pinned
 }

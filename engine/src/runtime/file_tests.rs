@@ -187,19 +187,6 @@ fn scratch() -> tempfile::TempDir {
     tempfile::tempdir_in(program.parent().unwrap()).unwrap()
 }
 
-struct Random(u64);
-
-impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 33) as usize % bound
-    }
-
-    fn pick<T: Copy>(&mut self, from: &[T]) -> T {
-        from[self.below(from.len())]
-    }
-}
-
 fn aligned(len: usize, byte: u8) -> Bytes {
     let mut buffer = AlignedBuf::zeroed(len);
     buffer.fill(byte);
@@ -211,7 +198,7 @@ const DIRECTORIES: [&str; 2] = ["d0", "d1"];
 
 /// Makes random steps. Direct files are used in whole blocks.
 struct Script {
-    random: Random,
+    random: fastrand::Rng,
     block: usize,
     next_file: u64,
     /// Files that may be open, and whether they are direct and writable.
@@ -221,15 +208,15 @@ struct Script {
 impl Script {
     fn step(&mut self) -> Step {
         let block = self.block;
-        let open = if self.open.is_empty() { None } else { Some(self.random.below(self.open.len())) };
-        match (self.random.below(16), open) {
+        let open = if self.open.is_empty() { None } else { Some(self.random.usize(..self.open.len())) };
+        match (self.random.usize(..16), open) {
             (0..2, _) | (3..12, None) => {
-                let mode = self.random.pick(&[OpenMode::WRITE, OpenMode::READ, OpenMode::BUFFERED]);
+                let mode = self.random.choice([OpenMode::WRITE, OpenMode::READ, OpenMode::BUFFERED]).unwrap();
                 self.next_file += 1;
                 self.open.push((FileId(self.next_file), mode));
-                Step::Open { file: FileId(self.next_file), path: self.random.pick(&NAMES).into(), mode }
+                Step::Open { file: FileId(self.next_file), path: self.random.choice(NAMES).unwrap().into(), mode }
             }
-            (2, Some(index)) if self.random.below(8) == 0 => Step::Close { file: FileId(u64::MAX - index as u64) },
+            (2, Some(index)) if self.random.usize(..8) == 0 => Step::Close { file: FileId(u64::MAX - index as u64) },
             (2, Some(index)) => Step::Close { file: self.open.swap_remove(index).0 },
             (3..6, Some(index)) => {
                 let (file, mode) = self.open[index];
@@ -237,32 +224,42 @@ impl Script {
                     return Step::Sync { file };
                 }
                 let unit = if mode.direct { block } else { 1 };
-                let pieces = self.random.below(4) + usize::from(self.random.below(20) == 0) * 1100;
+                let pieces = self.random.usize(..4) + usize::from(self.random.usize(..20) == 0) * 1100;
                 let scale = if mode.direct { 4 } else { 3000 };
-                let data = (0..pieces).map(|_| aligned((1 + self.random.below(scale)) * unit, self.random.0 as u8));
+                let data = (0..pieces).map(|_| aligned((1 + self.random.usize(..scale)) * unit, self.random.u8(..)));
                 let data = if pieces > 1000 { data.map(|piece| piece.slice(..unit)).collect() } else { data.collect() };
-                let offset = (self.random.below(scale * 3) * unit) as u64;
-                Step::Write { file, offset, data, durable: self.random.below(10) == 0 }
+                let offset = (self.random.usize(..scale * 3) * unit) as u64;
+                Step::Write { file, offset, data, durable: self.random.usize(..10) == 0 }
             }
             (6..9, Some(index)) => {
                 let (file, mode) = self.open[index];
                 let unit = if mode.direct { block } else { 7 };
-                let offset = (self.random.below(12) * unit) as u64;
-                Step::Read { file, offset, len: (1 + self.random.below(12)) * unit }
+                let offset = (self.random.usize(..12) * unit) as u64;
+                Step::Read { file, offset, len: (1 + self.random.usize(..12)) * unit }
             }
-            (9, Some(index)) if self.random.below(4) == 0 => Step::Sync { file: self.open[index].0 },
+            (9, Some(index)) if self.random.usize(..4) == 0 => Step::Sync { file: self.open[index].0 },
             (10, Some(index)) if self.open[index].1.write => {
-                Step::Allocate { file: self.open[index].0, len: (1 + self.random.below(40_000)) as u64 }
+                Step::Allocate { file: self.open[index].0, len: (1 + self.random.usize(..40_000)) as u64 }
             }
             (11, Some(index)) if self.open[index].1.write => {
-                Step::SetLen { file: self.open[index].0, len: self.random.below(40_000) as u64 }
+                Step::SetLen { file: self.open[index].0, len: self.random.usize(..40_000) as u64 }
             }
-            (12, _) => Step::Rename { from: self.random.pick(&NAMES).into(), to: self.random.pick(&NAMES).into() },
-            (13, _) => Step::RemoveFile { path: self.random.pick(&NAMES).into() },
-            (14, _) if self.random.below(4) == 0 => Step::RemoveDir { path: self.random.pick(&DIRECTORIES).into() },
-            (15, _) if self.random.below(20) == 0 => Step::SyncAll,
-            (15, _) if self.random.below(4) == 0 => Step::SyncDir { path: self.random.pick(&["", "d0", "d1"]).into() },
-            _ => Step::CreateDir { path: self.random.pick(&DIRECTORIES).into(), is_new: self.random.below(2) == 0 },
+            (12, _) => Step::Rename {
+                from: self.random.choice(NAMES).unwrap().into(),
+                to: self.random.choice(NAMES).unwrap().into(),
+            },
+            (13, _) => Step::RemoveFile { path: self.random.choice(NAMES).unwrap().into() },
+            (14, _) if self.random.usize(..4) == 0 => {
+                Step::RemoveDir { path: self.random.choice(DIRECTORIES).unwrap().into() }
+            }
+            (15, _) if self.random.usize(..20) == 0 => Step::SyncAll,
+            (15, _) if self.random.usize(..4) == 0 => {
+                Step::SyncDir { path: self.random.choice(["", "d0", "d1"]).unwrap().into() }
+            }
+            _ => Step::CreateDir {
+                path: self.random.choice(DIRECTORIES).unwrap().into(),
+                is_new: self.random.usize(..2) == 0,
+            },
         }
     }
 }
@@ -282,9 +279,9 @@ fn ring_system_calls_and_model_agree() {
         let files = DiskFiles { direct_io: false, ..DirectDisk::open(&paths[4]).unwrap().into_files() };
         let mut buffered = RingRunner::with_files(files, Features::ALL[seed as usize % 3]);
         let mut model = Model::default();
-        let mut script = Script { random: Random(seed), block, next_file: 0, open: Vec::new() };
+        let mut script = Script { random: fastrand::Rng::with_seed(seed), block, next_file: 0, open: Vec::new() };
         for round in 0..100 {
-            let steps: Vec<_> = (0..=script.random.below(3)).map(|_| script.step()).collect();
+            let steps: Vec<_> = (0..=script.random.usize(..3)).map(|_| script.step()).collect();
             let expected = model.chain(steps.clone());
             let runners: [&mut dyn ChainRunner; 5] = [&mut calls, &mut newest, &mut oldest, &mut epoll, &mut buffered];
             for (name, runner) in names.iter().zip(runners) {

@@ -263,11 +263,10 @@ mod tests {
                     let shard_id = endpoint.shard_id.0;
                     let others: Vec<u16> = (0..SHARDS).filter(|&other| other != shard_id).collect();
                     let (mut sent, mut expected) = (0, [0; SHARDS as usize]);
-                    let mut seed = u64::from(shard_id) + 1;
+                    let mut rng = fastrand::Rng::with_seed(shard_id.into());
                     let all = |expected: &[u64]| others.iter().all(|&other| expected[usize::from(other)] == EACH);
                     while sent < EACH || !all(&expected) {
-                        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-                        for _ in 0..(seed >> 33) % 100 {
+                        for _ in 0..rng.u32(..100) {
                             if sent < EACH {
                                 others.iter().for_each(|&other| endpoint.send(ShardId(other), Box::new(sent)));
                                 sent += 1;
@@ -275,7 +274,7 @@ mod tests {
                         }
                         endpoint.flush();
                         endpoint.receive(notifier.take_pending());
-                        for _ in 0..(seed >> 43) % 200 {
+                        for _ in 0..rng.u32(..200) {
                             let Some((from, number)) = endpoint.next() else { break };
                             let expected = &mut expected[usize::from(from.0)];
                             assert_eq!(*number, *expected, "from {from:?}");

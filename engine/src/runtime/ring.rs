@@ -20,7 +20,7 @@ use nix::errno::Errno;
 use self::epoll::EpollDriver;
 pub(crate) use self::op::{FileOp, Op};
 use self::uring::Uring;
-use super::backend::{IoBackend, check_io_uring};
+use super::backend::{BackendChoice, IoBackend, check_io_uring, diagnose, report_fallback};
 use super::clock::monotonic_us;
 use super::provided::ProvidedBuffers;
 
@@ -203,6 +203,23 @@ impl Ring {
             }
         };
         Ok(Self { driver, in_flight: 0, features, provided: ManuallyDrop::new(provided) })
+    }
+
+    /// Like [`Self::new`], but with [`BackendChoice::Auto`] uses epoll if locked memory has run out since the probe.
+    /// All processes of a user draw on the same locked memory.
+    pub(crate) fn with_fallback(wanted: Features, provided_buffers: u16, choice: BackendChoice) -> io::Result<Self> {
+        match Self::new(wanted, provided_buffers) {
+            Err(error) if choice == BackendChoice::Auto && error.kind() == io::ErrorKind::OutOfMemory => {
+                report_fallback(&diagnose(Errno::ENOMEM, ""));
+                Self::new(Features { backend: IoBackend::Epoll, ..wanted }, provided_buffers)
+            }
+            ring => ring,
+        }
+    }
+
+    /// Whether this is an io_uring and `bytes` of locked memory are still available.
+    pub(crate) fn can_lock(&self, bytes: usize) -> bool {
+        matches!(&self.driver, Driver::Uring(uring) if uring.can_lock(bytes))
     }
 
     pub(crate) fn features(&self) -> Features {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use nix::sys::statvfs::statvfs;
 
@@ -78,9 +78,8 @@ impl Instance {
 
     /// Builds a command that runs in this directory, on these cores, and is killed if this process dies.
     pub fn command(&self, program: &Path) -> Command {
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "taskset", "-c", &self.cores]).arg(program);
-        command.current_dir(&self.dir).stdin(Stdio::null());
+        let mut command = corelog_perf::server::command(program, Some(&self.cores));
+        command.current_dir(&self.dir);
         command
     }
 }

@@ -14,6 +14,7 @@ use corelog_client::driver::Driver;
 use corelog_perf::load::context::ACK;
 use corelog_perf::load::worker_pool::{self, Progress};
 use corelog_perf::outcome::Outcome;
+use corelog_perf::server::Server;
 use corelog_perf::terminal;
 use corelog_perf::workload::options::{RecordedOptions, RunOptions};
 use corelog_perf::workload::{Bench, consume, outcome, produce};
@@ -22,7 +23,6 @@ use corelog_perf::{Error, Result};
 use crate::native::recorder::Recorder;
 use crate::native::{self, Client, PhaseConfig, RecordCounts};
 use crate::progress;
-use crate::server::Server;
 
 /// Number of partitions, streams or queues.
 pub const QUEUES: usize = 4;

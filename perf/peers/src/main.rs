@@ -8,7 +8,6 @@ mod peer;
 mod progress;
 mod rounds;
 mod run;
-mod server;
 mod table;
 
 use std::collections::BTreeSet;

@@ -10,10 +10,10 @@ mod zeromq;
 
 use corelog_perf::Result;
 use corelog_perf::outcome::Outcome;
+use corelog_perf::server::Server;
 
 use crate::environment::{Environment, Instance};
 use crate::load::{Load, Phase};
-use crate::server::Server;
 
 /// A broker in one configuration; one row of the results table.
 pub trait Peer {

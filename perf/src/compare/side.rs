@@ -3,27 +3,18 @@
 //! Each broker gets a free loopback port, an empty data directory and its own process group. The kernel kills it if
 //! this process dies.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
-use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use corelog_client::address::Address;
 use corelog_client::client::ClientConfig;
 use corelog_client::driver::Driver;
-use nix::sys::signal::{Signal, killpg};
-use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
-use nix::unistd::Pid;
 
-use crate::child::spawn;
+use crate::server::{self, Server};
 use crate::{Error, Result};
-
-const START_TIMEOUT: Duration = Duration::from_secs(60);
-const STOP_TIMEOUT: Duration = Duration::from_secs(20);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// One of the two compared brokers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,8 +37,9 @@ pub struct Placement {
 /// A running broker. Dropping it stops its process group and deletes its data.
 #[derive(Debug)]
 pub struct Broker {
-    child: Child,
-    dir: PathBuf,
+    server: Server,
+    /// Declared after `server`, so that it is deleted once the broker has stopped.
+    _dir: ScratchDir,
     /// Listener address.
     pub address: Address,
 }
@@ -77,21 +69,16 @@ impl Side {
         fs::create_dir_all(&dir).map_err(failed)?;
         let port = free_port()?;
         let command_line = self.command_line(port, &dir.join("data").display().to_string())?;
-        let output = File::create(dir.join("output")).map_err(failed)?;
-        // Each wrapper execs the next, so the child's pid becomes the broker's.
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "--"]);
-        if let Some(core) = placement.core {
-            command.args(["taskset", "-c", &core.to_string()]);
-        }
-        command.args(["sh", "-c", &format!("exec {command_line}")]);
-        command.stdin(Stdio::null()).stdout(output.try_clone().map_err(failed)?).stderr(output).process_group(0);
-        let child = spawn(&mut command).map_err(|error| Error::context("cannot run setpriv (util-linux)", error))?;
-        let broker = Broker { child, dir, address: Address::new(Ipv4Addr::LOCALHOST.to_string(), port) };
-        let driver = broker
-            .connect()
-            .map_err(|error| Error::context(format!("cannot start the {} broker", self.name), error))?;
-        Ok((broker, driver))
+        let dir = ScratchDir(dir);
+        let mut command = server::command(Path::new("sh"), placement.core.map(|core| core.to_string()).as_deref());
+        let mut server = Server::start(command.args(["-c", &format!("exec {command_line}")]), &dir.0.join("output"))?;
+        let address = Address::new(Ipv4Addr::LOCALHOST.to_string(), port);
+        let driver = server.wait_until(&AtomicBool::new(false), || {
+            let mut driver = Driver::new(ClientConfig::new(vec![address.clone()]));
+            driver.connect(Duration::from_secs(1)).is_ok().then_some(driver)
+        });
+        let driver = driver.map_err(|error| Error::context(format!("cannot start the {} broker", self.name), error))?;
+        Ok((Broker { server, _dir: dir, address }, driver))
     }
 }
 
@@ -101,47 +88,17 @@ fn free_port() -> Result<u16> {
 }
 
 impl Broker {
-    /// Retries connecting until the broker responds, exits or times out.
-    fn connect(&self) -> Result<Driver> {
-        let began = Instant::now();
-        loop {
-            let mut driver = Driver::new(ClientConfig::new(vec![self.address.clone()]));
-            if driver.connect(Duration::from_secs(1)).is_ok() {
-                return Ok(driver);
-            }
-            let has_exited = self.has_exited();
-            if has_exited || began.elapsed() > START_TIMEOUT {
-                let output = fs::read(self.dir.join("output")).unwrap_or_default();
-                let why = if has_exited { "process exited" } else { "timed out" };
-                return Err(Error::Process(format!("{why}; output:\n{}", String::from_utf8_lossy(&output))));
-            }
-            sleep(POLL_INTERVAL);
-        }
-    }
-
     /// Returns the process id.
     pub fn process(&self) -> u32 {
-        self.child.id()
-    }
-
-    /// Checks for exit without reaping, so that the pid cannot be reused before `drop`.
-    fn has_exited(&self) -> bool {
-        let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT | WaitPidFlag::WNOHANG;
-        !matches!(waitid(Id::Pid(Pid::from_raw(self.child.id() as i32)), flags), Ok(WaitStatus::StillAlive))
+        self.server.pid()
     }
 }
 
-impl Drop for Broker {
+#[derive(Debug)]
+struct ScratchDir(PathBuf);
+
+impl Drop for ScratchDir {
     fn drop(&mut self) {
-        let group = Pid::from_raw(self.child.id() as i32);
-        // Fails only if the group is already empty.
-        let _ = killpg(group, Signal::SIGTERM);
-        let signalled_at = Instant::now();
-        while !self.has_exited() && signalled_at.elapsed() < STOP_TIMEOUT {
-            sleep(POLL_INTERVAL);
-        }
-        let _ = killpg(group, Signal::SIGKILL);
-        let _ = self.child.wait();
-        let _ = fs::remove_dir_all(&self.dir);
+        let _ = fs::remove_dir_all(&self.0);
     }
 }

@@ -49,7 +49,7 @@ fn startup_failure_includes_broker_output() {
     let result = compare(dir.path(), "sh -c 'echo no room on {port}'", &[]);
     assert_eq!(result.status.code(), Some(1));
     let error = text(&result.stderr);
-    assert!(error.contains("cannot start the base broker: process exited; output:\nno room on "), "{error}");
+    assert!(error.contains("cannot start the base broker: broker exited (exit status: 0): no room on "), "{error}");
     let result = compare(dir.path(), "no/such/broker", &[]);
     assert!(
         text(&result.stderr).contains("--base: no/such/broker is neither an executable"),

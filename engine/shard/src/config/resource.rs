@@ -10,7 +10,7 @@ pub use client_metrics::{ClientMetricsConfig, MatchField};
 use super::broker::{BrokerConfig, row};
 use super::description::{ConfigDescription, describe_resource};
 use super::error::ConfigError;
-use super::key::{ConfigKey, Effect, Kind, Value, find, out_of_range};
+use super::key::{ConfigKey, Effect, Kind, Value, find};
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -54,11 +54,13 @@ fn check_bounds(broker: &BrokerConfig, name: &str, value: i64) -> Result<(), Con
     let Some((protocol, rest)) = name.split_once('.') else { return Ok(()) };
     let rest = if rest == "num.standby.replicas" { "standby.replicas" } else { rest };
     let bound = |which: &str| broker_number(broker, &format!("group.{protocol}.{which}.{rest}"));
-    let (min, max) = (bound("min").unwrap_or(i64::MIN), bound("max").unwrap_or(i64::MAX));
-    match (min..=max).contains(&value) {
-        true => Ok(()),
-        false => Err(ConfigError::new(name, out_of_range(value, min, max))),
-    }
+    let requirement = match (bound("min"), bound("max")) {
+        (Some(min), Some(max)) if !(min..=max).contains(&value) => format!("in the range {min} to {max} inclusive"),
+        (Some(min), None) if value < min => format!("greater than or equal to {min}"),
+        (None, Some(max)) if value > max => format!("less than or equal to {max}"),
+        _ => return Ok(()),
+    };
+    Err(ConfigError::new(name, format!("must be {requirement}")))
 }
 
 /// Returns the effective value of an integer broker key.

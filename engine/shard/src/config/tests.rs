@@ -12,17 +12,17 @@ fn overrides(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
 }
 
 /// Applies and validates `pairs`. Returns the first error as text.
-fn configured(pairs: &[(&str, &str)]) -> Result<BrokerConfig, String> {
+fn configured(pairs: &[(&str, &str)]) -> Result<BrokerConfig, ConfigError> {
     let mut config = BrokerConfig::default();
     for (key, value) in pairs {
-        config.set(key, value).map_err(|error| error.to_string())?;
+        config.set(key, value)?;
     }
-    config.validate().map_err(|error| error.to_string())?;
+    config.validate()?;
     Ok(config)
 }
 
 fn rejection(pairs: &[(&str, &str)]) -> String {
-    configured(pairs).err().unwrap_or_else(|| panic!("{pairs:?} was accepted"))
+    configured(pairs).err().unwrap_or_else(|| panic!("{pairs:?} was accepted")).to_string()
 }
 
 #[test]

@@ -392,11 +392,8 @@ fn earlier_responses_survive_an_invalid_frame() {
 fn random_frames_leak_no_state() {
     let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
-    let mut state = 1_u64;
-    let mut next = move || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 33) as usize
-    };
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut next = || rng.usize(..);
     for number in 0..3_000 {
         let id = host.open(number);
         let api = ApiKey::ALL[next() % ApiKey::ALL.len()];

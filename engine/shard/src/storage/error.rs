@@ -26,6 +26,9 @@ pub enum AppendError {
     /// The batch does not start at the given expected sequence.
     #[error("Out of order sequence number for producer {id}: expected {1}, got {got}", id = .0.producer_id, got = .0.base_sequence)]
     OutOfOrderSequence(ProducerBatch, i32),
+    /// The first batch of a new producer epoch does not start at sequence 0.
+    #[error("Invalid sequence number for new epoch of producer {id}: expected 0, got {got}", id = .0.producer_id, got = .0.base_sequence)]
+    NewEpochSequence(ProducerBatch),
     /// There is no space for this batch, or still none for the producer's preceding one.
     #[error("Disk error: the data directory's file system is full")]
     DiskFull,
@@ -36,7 +39,7 @@ impl AppendError {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::StaleEpoch(..) => ErrorCode::INVALID_PRODUCER_EPOCH,
-            Self::OutOfOrderSequence(..) => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
+            Self::OutOfOrderSequence(..) | Self::NewEpochSequence(_) => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
             Self::DiskFull => ErrorCode::KAFKA_STORAGE_ERROR,
         }
     }

@@ -78,6 +78,15 @@ impl Uring {
         Ok((Self { uring, backlog: VecDeque::new(), enters: 0 }, provided, features))
     }
 
+    /// Registers and unregisters a buffer. Unlike a closed ring, it stops counting as locked memory at once.
+    pub(super) fn can_lock(&self, bytes: usize) -> bool {
+        let mut buffer = vec![0_u8; bytes];
+        let iovec = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: bytes };
+        let submitter = self.uring.submitter();
+        // SAFETY: No operation uses the buffer, and it is unregistered before it is freed.
+        unsafe { submitter.register_buffers(&[iovec]) }.and_then(|()| submitter.unregister_buffers()).is_ok()
+    }
+
     /// # Safety
     /// As for [`super::Ring::push`].
     pub(super) unsafe fn push(&mut self, entry: squeue::Entry) {

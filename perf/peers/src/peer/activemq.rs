@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use corelog_perf::outcome::Outcome;
+use corelog_perf::server::Server;
 use corelog_perf::{Error, Result};
 use fe2o3_amqp::connection::ConnectionHandle;
 use fe2o3_amqp::link::receiver::CreditMode;
@@ -20,7 +21,6 @@ use crate::environment::{Environment, Instance};
 use crate::install::{maven, version_of_jar};
 use crate::load::Load;
 use crate::native::{Client, Receiver, Sender};
-use crate::server::Server;
 
 /// Location of `pom.xml` and the launcher.
 const SOURCE_DIR: &str = "perf/peers/activemq";

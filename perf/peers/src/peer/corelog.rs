@@ -3,13 +3,13 @@
 use std::process::Command;
 
 use corelog_perf::outcome::Outcome;
+use corelog_perf::server::Server;
 use corelog_perf::{Error, Result};
 
 use super::Peer;
 use crate::environment::{Environment, Instance};
 use crate::install::run;
 use crate::load::Load;
-use crate::server::Server;
 
 /// Corelog with topics of one durability.
 #[derive(Clone, Copy, Debug)]

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use corelog_perf::outcome::Outcome;
+use corelog_perf::server::Server;
 use corelog_perf::{Error, Result};
 
 use super::Peer;
 use crate::environment::{Environment, Instance};
 use crate::install::{maven, run, version_of_jar};
 use crate::load::Load;
-use crate::server::Server;
 
 /// Kafka with one flush policy.
 #[derive(Clone, Copy, Debug)]

@@ -9,6 +9,7 @@ use async_nats::jetstream::stream::{Config, StorageType};
 use async_nats::jetstream::{self, Context};
 use bytes::Bytes;
 use corelog_perf::outcome::Outcome;
+use corelog_perf::server::Server;
 use corelog_perf::{Error, Result};
 use futures_util::future::try_join_all;
 use futures_util::{FutureExt, StreamExt};
@@ -18,7 +19,6 @@ use crate::environment::{Environment, Instance};
 use crate::install::{once, run};
 use crate::load::Load;
 use crate::native::{Client, Receiver, Sender};
-use crate::server::Server;
 
 /// Go module of the server.
 const MODULE: &str = "github.com/nats-io/nats-server/v2@latest";

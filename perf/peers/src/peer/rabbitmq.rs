@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use corelog_perf::outcome::Outcome;
+use corelog_perf::server::Server;
 use corelog_perf::{Error, Result};
 use futures_util::future::try_join_all;
 use futures_util::{FutureExt, StreamExt};
@@ -23,7 +24,6 @@ use crate::environment::{Environment, Instance};
 use crate::install::{debian, libraries};
 use crate::load::Load;
 use crate::native::{Client, Receiver, Sender};
-use crate::server::Server;
 
 /// Queue type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use bytes::Bytes;
 use corelog_perf::outcome::Outcome;
+use corelog_perf::server::Server;
 use corelog_perf::{Error, Result};
 use redis::aio::MultiplexedConnection;
 use redis::streams::{StreamReadOptions, StreamReadReply};
@@ -15,7 +16,6 @@ use crate::environment::{Environment, Instance};
 use crate::install::{debian, libraries, run};
 use crate::load::Load;
 use crate::native::{Client, Receiver, Sender};
-use crate::server::Server;
 
 /// The field that holds a record.
 const FIELD: &str = "r";

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use bytes::Bytes;
 use corelog_perf::outcome::Outcome;
+use corelog_perf::server::Server;
 use corelog_perf::{Error, Result};
 use tokio::sync::Mutex;
 use zeromq::{PullSocket, PushSocket, Socket, SocketRecv, SocketSend};
@@ -14,7 +15,6 @@ use crate::environment::{Environment, Instance};
 use crate::install::{once, run};
 use crate::load::{Load, Phase};
 use crate::native::{Client, Receiver, Sender};
-use crate::server::Server;
 
 /// Python package that bundles libzmq.
 const PACKAGE: &str = "pyzmq";

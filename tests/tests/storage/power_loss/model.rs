@@ -143,10 +143,9 @@ impl NodeModel {
         for index in 0..records {
             let mut value = format!("{}/{index}:", self.next_value).into_bytes();
             let fill = value.len().max(size / records);
-            let mut noise = self.next_value;
+            let mut noise = fastrand::Rng::with_seed(self.next_value);
             while value.len() < fill {
-                noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-                value.extend_from_slice(&noise.to_le_bytes());
+                value.extend_from_slice(&noise.u64(..).to_le_bytes());
             }
             builder.append(&NewRecord { timestamp: self.now.wall_ms, key: None, value: Some(&value), headers: &[] });
         }

@@ -121,6 +121,8 @@ impl ProducerState {
         }
         if batch.base_sequence == expected {
             Ok(SequenceCheck::New)
+        } else if batch.producer_epoch > producer.epoch {
+            Err(AppendError::NewEpochSequence(batch))
         } else {
             Err(AppendError::OutOfOrderSequence(batch, expected))
         }
@@ -248,7 +250,7 @@ mod tests {
         let mut state = ProducerState::default();
         append(&mut state, batch(3, 0, 1), 0);
         assert!(matches!(state.check(batch(2, 1, 1)), Err(AppendError::StaleEpoch(_, ProducerEpoch(3)))));
-        assert!(matches!(state.check(batch(4, 1, 1)), Err(AppendError::OutOfOrderSequence(_, 0))));
+        assert!(matches!(state.check(batch(4, 1, 1)), Err(AppendError::NewEpochSequence(_))));
         append(&mut state, batch(4, 0, 1), 1);
         assert_eq!(state.check(batch(4, 1, 1)), Ok(SequenceCheck::New));
     }

@@ -4,22 +4,34 @@ use std::fs::{self, File};
 use std::net::TcpStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{Signal, killpg};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 
-use corelog_perf::{Error, Result};
+use crate::child::spawn;
+use crate::{Error, Result};
 
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Trailing log lines included in an error.
-const LINES_MAX: usize = 3;
+const LINES_MAX: usize = 5;
+
+/// Builds a command that runs on `cores` (`taskset` syntax) and is killed if this process dies.
+///
+/// Each wrapper execs the next, so the child's pid becomes the program's.
+pub fn command(program: &Path, cores: Option<&str>) -> Command {
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL", "--"]).args(cores.into_iter().flat_map(|cores| ["taskset", "-c", cores]));
+    command.arg(program).stdin(Stdio::null());
+    command
+}
 
 /// A running broker. Dropping it stops its whole process group.
 #[derive(Debug)]
@@ -35,7 +47,7 @@ impl Server {
     pub fn start(command: &mut Command, log: &Path) -> Result<Self> {
         let output = File::create(log).and_then(|file| Ok((file.try_clone()?, file)));
         let (stdout, stderr) = output.map_err(Error::at_path(log))?;
-        let child = command.stdout(stdout).stderr(stderr).process_group(0).spawn();
+        let child = spawn(command.stdout(stdout).stderr(stderr).process_group(0));
         let child = child.map_err(|error| Error::context(format!("cannot start {command:?}"), error))?;
         Ok(Self { child, log: log.to_owned(), helper: None })
     }
@@ -48,8 +60,16 @@ impl Server {
 
     /// Waits until `port` accepts connections. Fails on exit, timeout or interrupt.
     pub fn wait_for(&mut self, port: u16, stop: &AtomicBool) -> Result<()> {
+        self.wait_until(stop, || TcpStream::connect(("127.0.0.1", port)).ok().map(drop))
+    }
+
+    /// Retries `connect` until it succeeds. Fails on exit, timeout or interrupt.
+    pub(crate) fn wait_until<T>(&mut self, stop: &AtomicBool, connect: impl Fn() -> Option<T>) -> Result<T> {
         let start_time = Instant::now();
-        while TcpStream::connect(("127.0.0.1", port)).is_err() {
+        loop {
+            if let Some(connected) = connect() {
+                return Ok(connected);
+            }
             self.check()?;
             if stop.load(Ordering::Relaxed) {
                 return Err(Error::Interrupted);
@@ -63,16 +83,19 @@ impl Server {
             }
             sleep(POLL_INTERVAL);
         }
-        Ok(())
     }
 
     /// Fails with the exit status and log tail if the broker has exited.
     pub fn check(&mut self) -> Result<()> {
-        match self.child.try_wait() {
-            Ok(None) => Ok(()),
-            Ok(Some(status)) => Err(Error::Process(format!("broker exited ({status}): {}", self.log_tail()))),
-            Err(error) => Err(Error::context("cannot query the broker process", error)),
-        }
+        // Do not reap the child, so that its pid cannot be reused before `drop`.
+        let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT | WaitPidFlag::WNOHANG;
+        let status = match waitid(Id::Pid(Pid::from_raw(self.pid() as i32)), flags) {
+            Ok(WaitStatus::Exited(_, code)) => format!("exit status: {code}"),
+            Ok(WaitStatus::Signaled(_, signal, _)) => signal.to_string(),
+            Ok(_) => return Ok(()),
+            Err(error) => return Err(Error::context("cannot query the broker process", error)),
+        };
+        Err(Error::Process(format!("broker exited ({status}): {}", self.log_tail())))
     }
 
     /// Returns the process id.
@@ -100,7 +123,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         self.signal(Signal::SIGTERM);
         let start_time = Instant::now();
-        while matches!(self.child.try_wait(), Ok(None)) && start_time.elapsed() < STOP_TIMEOUT {
+        while self.check().is_ok() && start_time.elapsed() < STOP_TIMEOUT {
             sleep(POLL_INTERVAL);
         }
         // Also kills any remaining children.
@@ -138,8 +161,11 @@ mod tests {
         };
         drop(server);
         // The child may still be a zombie.
-        let state = fs::read_to_string(format!("/proc/{child}/stat")).unwrap_or_else(|_| "gone Z".to_owned());
-        assert!(state.contains(" Z"), "{state}");
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        while fs::read_to_string(format!("/proc/{child}/stat")).is_ok_and(|state| !state.contains(" Z")) {
+            assert!(Instant::now() < deadline, "process {child} survived");
+            sleep(POLL_INTERVAL);
+        }
     }
 
     #[test]
