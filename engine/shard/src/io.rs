@@ -127,11 +127,11 @@ pub enum Event<M> {
         /// The request header and body.
         frame: Bytes,
     },
-    /// Another shard of this node has sent something with [`Action::Send`].
+    /// A message that another shard of this node sent with [`Action::Send`].
     Message {
-        /// Which one.
+        /// The sending shard.
         from: ShardId,
-        /// What.
+        /// The payload.
         message: M,
     },
     /// An [`Action::Io`] completed.
@@ -171,7 +171,7 @@ pub enum Action {
         /// The frame in pieces.
         pieces: Pieces,
     },
-    /// Take the next message from the sender's outbox and deliver it to another shard, exactly once and in order.
+    /// Delivers the next message in the sender's outbox to another shard, exactly once and in order.
     Send {
         /// The receiving shard.
         to: ShardId,

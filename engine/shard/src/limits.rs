@@ -103,7 +103,7 @@ pub const SUBREQUEST_TIMEOUT: Micros = Micros::from_secs(5);
 /// Read size granted to a fetch while slow clients hold the read budget.
 pub const SMALL_READ_BYTES: usize = 64 << 10;
 
-/// Connections with concurrent zero-copy sends, each of which needs a pipe. Others use buffered reads.
+/// Connections with concurrent zero-copy sends, each of which needs a pipe. Others read into memory.
 pub const SPLICING_CONNECTIONS_MAX: usize = 32;
 
 /// Files per zero-copy response. Further partitions are read into memory.

@@ -208,7 +208,7 @@ struct Limits {
     batch_bytes: usize,
 }
 
-/// Verifies and indexes `data`, the result of reading `asked` bytes after the `rebuilt` prefix.
+/// Verifies and indexes `data`, the result of reading `requested` bytes after the `rebuilt` prefix.
 fn index_chunk(rebuilt: &mut Segment, target: &Segment, data: &[u8], requested: u64, limits: Limits) -> Next {
     let mut left = data;
     let begin = rebuilt.len;
@@ -291,7 +291,7 @@ mod tests {
         (segment, bytes)
     }
 
-    /// Rebuilds with reads of `most` bytes, doubled for larger batches. Also returns the read count.
+    /// Rebuilds with reads of `read_bytes`, doubled for larger batches. Also returns the read count.
     fn rebuild(target: &Segment, bytes: &[u8], most: usize) -> (Segment, Next, usize) {
         let mut rebuilt = Segment::new(target.base_offset, 0);
         let (mut requested, mut reads) = (most as u64, 0);

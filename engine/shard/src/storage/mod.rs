@@ -300,7 +300,7 @@ pub enum Read {
     },
     /// The offset is below the log start or above the upper bound.
     OutOfRange,
-    /// A disk read was started. The result arrives in [`Progress::reads`].
+    /// A disk read was started. The result arrives in [`LogEvents::reads`].
     Pending(ReadId),
     /// The read failed.
     Failed(ErrorCode),
@@ -320,7 +320,7 @@ pub enum TimestampTarget {
 pub enum Lookup {
     /// The record, or none.
     Done(Option<FoundOffset>),
-    /// The result arrives later in [`Progress::lookups`].
+    /// The result arrives later in [`LogEvents::lookups`].
     Pending(ReadId),
     /// The lookup failed.
     Failed(ErrorCode),

@@ -70,6 +70,7 @@ enum Stage {
         len: u64,
         reads: u32,
     },
+    /// Reading batches. Unless `trusted`, `position` is an unverified index entry, and an error restarts the scan.
     Data {
         position: u64,
         len: u64,
@@ -86,6 +87,7 @@ struct Job {
     end: Offset,
     segment: Offset,
     stage: Stage,
+    /// Base offset of the next batch, if known; only a lower bound in a compacted segment.
     expected: Option<Offset>,
     /// Last offset of the first batch, according to the offset index.
     offset_hint: Option<Offset>,
@@ -115,7 +117,7 @@ impl Job {
 struct IndexHint {
     /// `None` means the start of the segment.
     entry: Option<OffsetEntry>,
-    /// See [`Job::claimed`].
+    /// See [`Job::time_hint`].
     time_hint: Option<(Offset, i64)>,
 }
 

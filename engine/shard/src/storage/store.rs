@@ -211,7 +211,7 @@ impl LogStore {
     /// Sets the leader epoch stamped on subsequent appends.
     pub fn set_leader_epoch(&mut self, id: PartitionId, leader_epoch: LeaderEpoch) {
         let partition = self.partition_mut(id);
-        assert!(partition.leader_epoch <= leader_epoch, "leader epochs grow");
+        assert!(partition.leader_epoch <= leader_epoch, "leader epochs must not decrease");
         partition.leader_epoch = leader_epoch;
     }
 

@@ -60,7 +60,7 @@ const DIR_RETRY_DELAY: Micros = Micros::from_millis(10);
 
 #[derive(Debug)]
 enum Job {
-    /// If `together`, the write is durable only after the next [`Self::Syncfs`].
+    /// With `syncfs`, the write is durable only after the next [`Self::Syncfs`].
     WriteBack {
         write: Written,
         syncfs: bool,

@@ -173,7 +173,7 @@ mod tests {
         let all = keys(&[("a", 20), ("b", 21)], 30);
         assert_eq!(run(&bytes, &all, PLAIN), Outcome::Dropped);
         let needed = FilterContext { keep_header: true, ..PLAIN };
-        let Outcome::Emptied(header) = run(&bytes, &all, needed) else { panic!("its header stays") };
+        let Outcome::Emptied(header) = run(&bytes, &all, needed) else { panic!("expected an emptied batch") };
         assert!(matches!(run(&header, &all, needed), Outcome::Unchanged(MaxTimestamp { offset: Offset::NONE, .. })));
         assert_eq!(run(&header, &all, PLAIN), Outcome::Dropped);
     }
@@ -201,12 +201,12 @@ mod tests {
     #[test]
     fn delete_horizon_starts_once_tombstone_is_mapped() {
         let bytes = batch(&[(Some("a"), true), (Some("b"), false)]);
-        assert!(matches!(run(&bytes, &keys(&[("a", 10)], 10), PLAIN), Outcome::Unchanged(_)), "b was not compared");
+        assert!(matches!(run(&bytes, &keys(&[("a", 10)], 10), PLAIN), Outcome::Unchanged(_)), "b is not mapped");
         let Outcome::Changed(marked, _) = run(&bytes, &keys(&[("a", 10), ("b", 11)], 11), PLAIN) else {
             panic!("expected a delete horizon")
         };
         let late = FilterContext { now_ms: NOW + 500, ..PLAIN };
-        assert!(matches!(run(&marked, &keys(&[("a", 10)], 10), late), Outcome::Unchanged(_)), "nor is it now");
+        assert!(matches!(run(&marked, &keys(&[("a", 10)], 10), late), Outcome::Unchanged(_)), "b is not mapped");
         assert_eq!(offsets(&run(&marked, &keys(&[], 11), late)), [10]);
     }
 

@@ -270,7 +270,7 @@ impl Job {
         let steps = match last {
             false => output.write_steps(p, cx.io.ids),
             true => {
-                let group = self.groups.front().expect("its segments are copied");
+                let group = self.groups.front().expect("a group is in progress");
                 let end = p.segments[p.segment_of(*group.last().expect("a group is not empty"))].next_offset;
                 output.finish_steps(p, end, cx.io.ids)
             }
@@ -287,7 +287,7 @@ impl Job {
     /// Journals the replacement once the output is durable, or discards an output identical to its source.
     fn journal_replacement(&mut self, now: Now, pacer: &mut Pacer, cx: &mut CompactionContext<'_>) -> StepResult {
         let Stage::Written(output) = &self.stage else { unreachable!("`step` dispatches by stage") };
-        let group = self.groups.front().expect("its segments were copied");
+        let group = self.groups.front().expect("a group is in progress");
         let p = &cx.partitions[self.id];
         let bases: Vec<Offset> = p.segments.iter().map(|s| s.base_offset).collect();
         let Some(at) = bases.iter().position(|base| *base == group[0]) else { return StepResult::Aborted };
@@ -490,7 +490,7 @@ fn copy_batch(p: &PartitionLog, job: &mut Job, batch: &RecordBatch<'_>) -> Resul
     };
     let outcome = filter::filter(batch, &payload, &job.keys, known)?;
     let processed = payload.len().max(batch.size());
-    let Stage::Copying { output, encoding, .. } = &mut job.stage else { unreachable!("batches are copied in it") };
+    let Stage::Copying { output, encoding, .. } = &mut job.stage else { unreachable!("the job is copying") };
     output.is_changed |= !matches!(outcome, Outcome::Unchanged(_));
     match outcome {
         Outcome::Dropped => {}

@@ -35,7 +35,7 @@ impl core::fmt::Debug for OffsetMap {
 
 impl OffsetMap {
     /// Creates a map for offsets from `first`, sized for `wanted` keys at `load` parts per billion, within `bytes`. It
-    /// holds at least one key. Call [`Self::make_room`] until it returns 0 before use.
+    /// holds at least one key. Call [`Self::initialize`] until it returns 0 before use.
     pub(super) fn new(wanted: u64, bytes: u64, load: u64, first: Offset, secret: (u64, u64)) -> Self {
         let load = load.clamp(1, LOAD_FACTOR_MAX);
         let slots_max = (bytes / KEY_BYTES).max(2);
@@ -57,7 +57,7 @@ impl OffsetMap {
 
     /// Inserts or updates a key. Offsets must increase. Returns `false` if the key is new and the map is full.
     pub(super) fn put(&mut self, key: &[u8], offset: Offset) -> bool {
-        assert!(offset > self.latest, "offsets grow");
+        assert!(offset > self.latest, "offsets must increase");
         let hash = self.hash(key);
         let at = self.find(hash);
         let is_new = self.slots[at][2] == 0;
@@ -124,7 +124,7 @@ mod tests {
             for (key, offset) in keys.iter().zip(100_i64..) {
                 let bytes = key.to_le_bytes();
                 if !map.put(&bytes, Offset(offset)) {
-                    prop_assert!(!model.contains_key(key) && !model.is_empty(), "a known key always has its place");
+                    prop_assert!(!model.contains_key(key) && !model.is_empty(), "only a new key can be rejected");
                     full = true;
                     break;
                 }
@@ -133,7 +133,7 @@ mod tests {
                 prop_assert_eq!(map.latest(), Offset(offset));
             }
             let enough = room >= (keys.len() as u64 + 2) * KEY_BYTES * 5 && load >= 300_000_000;
-            prop_assert!(!(full && enough), "there was room");
+            prop_assert!(!(full && enough), "the map filled up despite sufficient memory");
             for key in 0_u16..300 {
                 prop_assert_eq!(map.newest(&key.to_le_bytes()), model.get(&key).copied().map(Offset));
             }

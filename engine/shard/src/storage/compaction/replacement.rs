@@ -104,7 +104,7 @@ impl Replacement {
         Ok(Self { number, segment, first_dirty })
     }
 
-    /// Returns the steps that rename the new files into place and remove the source segments `gone`.
+    /// Returns the steps that rename the new files into place and remove the `sources` segments.
     pub(super) fn steps(&self, p: &PartitionLog, sources: &[Offset]) -> Vec<Step> {
         let dir = p.dir();
         let base = self.segment.base_offset;

@@ -19,8 +19,8 @@ pub(super) struct LogToClean {
     pub(super) is_due: bool,
 }
 
-/// Returns the cleanable range below `end`, or `None` if it has no dirty data. With `settled`, only segments whose base
-/// offset is below it are considered.
+/// Returns the cleanable range below `end`, or `None` if it has no dirty data. With `checkpointed`, only segments whose
+/// base offset is below it are considered.
 pub(super) fn log_to_clean(
     p: &PartitionLog,
     end: Offset,
@@ -162,7 +162,7 @@ mod tests {
         (p.segments[1].max_timestamp_ms, p.segments[2].created_ms) = (-1, NOW - 100);
         assert_eq!(summary(&p), None, "the first is too new");
         p.segments[0].max_timestamp_ms = NOW - 101;
-        assert_eq!(summary(&p), Some((0, 20, 100, true)), "without timestamps the beginning of the next one counts");
+        assert_eq!(summary(&p), Some((0, 20, 100, true)), "falls back to the next segment's creation time");
         p.segments[2].created_ms = NOW - 99;
         assert_eq!(summary(&p), Some((0, 10, 100, true)));
         p.config.min_compaction_lag_ms = 0;

@@ -24,7 +24,7 @@ pub(super) struct CommitBufferPool {
 }
 
 impl CommitBufferPool {
-    /// A pool that keeps up to `keep` buffers for commits in files of `file_len` bytes.
+    /// Creates a pool of up to `buffers_max` buffers for commits in files of `file_len` bytes.
     pub(super) fn new(block: usize, file_len: u64, buffers_max: usize) -> Self {
         let align = block.max(ALIGN);
         let standard_capacity = (COMMIT_BYTES_MAX.min(file_len as usize) + block).next_multiple_of(align);

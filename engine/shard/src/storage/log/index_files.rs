@@ -75,7 +75,7 @@ pub(crate) fn write_steps(
     write_steps_named(|extension| paths::file(dir, base_offset, extension), new, last, ids, steps);
 }
 
-/// Like [`writes`], with `name` mapping an extension to a path.
+/// Like [`write_steps`], with `name` mapping an extension to a path.
 pub(crate) fn write_steps_named(
     name: impl Fn(&str) -> String,
     new: NewEntries<'_>,

@@ -100,7 +100,7 @@ impl LeaderEpochs {
         let mut text = String::new();
         let written = write!(text, "0\n{}\n", kept.clone().count())
             .and_then(|()| kept.into_iter().try_for_each(|s| writeln!(text, "{} {}", s.epoch, s.start_offset)));
-        written.expect("a String takes any text");
+        written.expect("writing to a String cannot fail");
         text
     }
 }

@@ -223,7 +223,7 @@ impl PartitionLog {
 
     /// Skips ahead to `offset`, over a gap left by retention or accepted data loss.
     pub fn restart_at(&mut self, offset: Offset, now_ms: i64) {
-        assert!(offset > self.log_end, "a gap lies ahead");
+        assert!(offset > self.log_end, "the offset must be past the log end");
         self.log_end = offset;
         if self.active().len > 0 {
             self.roll(now_ms);
@@ -263,7 +263,7 @@ impl PartitionLog {
         config.durability
     }
 
-    /// Appends a batch that was journaled at `place`. Returns the number of tail chunks it filled.
+    /// Appends a batch that was journaled at `placement`. Returns the number of tail chunks it filled.
     pub fn append(
         &mut self,
         batch: &NewBatch,
@@ -331,7 +331,7 @@ impl PartitionLog {
     }
 
     /// Reads whole cached batches from offset `from` up to `bound`, within `max_bytes` (except the first batch if
-    /// `whole_first`). Returns the data and its length, or `None` on a cache miss.
+    /// `min_one_batch`). Returns the data and its length, or `None` on a cache miss.
     pub fn read_tail(
         &self,
         from: Offset,
@@ -484,7 +484,7 @@ impl PartitionLog {
         self.flushed_producers.retain_known(&self.producers);
     }
 
-    /// Evicts the producers with no activity after `last_heard`.
+    /// Evicts the producers with no activity after `last_activity`.
     pub fn evict_producers(&mut self, last_activity: (u64, i64)) {
         self.producers.evict_until(last_activity);
         self.flushed_producers.retain_known(&self.producers);

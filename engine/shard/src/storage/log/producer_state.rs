@@ -168,7 +168,7 @@ impl ProducerState {
         self.producers.retain(|id, _| at_end.producers.contains_key(id));
     }
 
-    /// Evicts the producers with no activity after `last_heard`.
+    /// Evicts the producers with no activity after `last_activity`.
     pub fn evict_until(&mut self, last_activity: (u64, i64)) {
         self.producers.retain(|_, producer| producer.last_activity() > last_activity);
     }

@@ -72,7 +72,7 @@ impl Segment {
 
     /// Updates the metadata and indexes for an appended batch.
     pub fn append(&mut self, batch: AppendedToSegment, index_interval_bytes: u64) {
-        assert!(batch.base_offset >= self.next_offset, "the offsets of batches grow");
+        assert!(batch.base_offset >= self.next_offset, "batch offsets must increase");
         if self.len == 0 {
             self.first_timestamp_ms = batch.max_timestamp_ms;
         }

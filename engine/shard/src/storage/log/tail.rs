@@ -125,7 +125,7 @@ impl Tail {
     pub fn append(&mut self, batch: Batch, pieces: &[&[u8]], pool: &mut ChunkPool) -> usize {
         debug_assert_eq!(pieces.iter().map(|p| p.len()).sum::<usize>(), batch.size as usize);
         if let Some(last) = self.batches.back() {
-            assert!(last.last_offset < batch.base_offset, "offsets of batches grow");
+            assert!(last.last_offset < batch.base_offset, "batch offsets must increase");
             let contiguous =
                 if last.segment == batch.segment { last.end() == batch.position } else { batch.position == 0 };
             assert!(contiguous, "batches are contiguous in positions");

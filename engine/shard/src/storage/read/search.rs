@@ -508,7 +508,7 @@ mod tests {
             job(&p, purpose(Offset(2)), Stage::Data { position: 2 * batch as u64, len: 1 << 16, trusted: false });
         job.offset_hint = Some(Offset(2));
         let found = advance(&p, &mut job, &Bytes::from(file), BLOCK);
-        assert!(matches!(found, Next::Corrupt(_)), "the segment is not read from its beginning for that");
+        assert!(matches!(found, Next::Corrupt(_)), "a valid index entry must not restart the scan");
     }
 
     #[test]

@@ -95,6 +95,6 @@ mod tests {
         closed.written_back(PartitionId(2), 1);
         closed.written_back(PartitionId(2), 1);
         let popped: Vec<_> = core::iter::from_fn(|| closed.pop()).map(|id| id.0).collect();
-        assert_eq!(popped, [1, 1, 2], "as many as there still are, once");
+        assert_eq!(popped, [1, 1, 2], "requeued once, up to the current chunk count");
     }
 }

@@ -14,7 +14,8 @@ const REPORT_AFTER: Micros = Micros::from_secs(10);
 pub(super) struct ForeignDir(Option<(PartitionId, Instant)>);
 
 impl ForeignDir {
-    /// Records a conflict and returns whether to report it. `is_over` tells whether a partition's conflict is resolved.
+    /// Records a conflict and returns whether to report it. `is_resolved` tells whether a partition's conflict has
+    /// ended.
     pub(super) fn record_conflict(
         &mut self,
         id: PartitionId,

@@ -28,7 +28,7 @@ fn allocation(len: u64) -> u64 {
     if len < ALLOCATION_BYTES && len > 0 { len.next_power_of_two() } else { len.next_multiple_of(ALLOCATION_BYTES) }
 }
 
-/// Returns the size to preallocate before `plan`, if the file should grow. `room` is the free disk space.
+/// Returns the size to preallocate before `plan`, if the file should grow.
 pub(crate) fn preallocation(p: &PartitionLog, plan: &WriteBackPlan, room: u64, block: usize) -> Option<u64> {
     let ahead = allocation(plan.to);
     let most = p.config.segment_bytes.next_multiple_of(block as u64).max(plan.to);
