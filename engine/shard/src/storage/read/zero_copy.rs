@@ -39,6 +39,8 @@ pub(super) fn is_index_lost(p: &PartitionLog, base_offset: Offset, index: &Segme
     index.offsets_from(0).is_empty() && p.segments[p.segment_of(base_offset)].len > INDEXED_BYTES_MIN
 }
 
+/// Scans `bytes`, read at `position` of a segment, for the batch containing `from`.
+///
 /// If known, `expected` is the first batch's minimum base offset and `offset_hint` its last offset according to the
 /// index.
 pub(super) fn scan_headers(
