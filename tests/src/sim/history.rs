@@ -355,9 +355,9 @@ impl History {
         let mut last = BTreeMap::new();
         let seen = fetched.records::<()>(|record| {
             self.read += 1;
-            let (offset, message) = (record.offset, || format!("{topic}-{partition} at offset {}", record.offset));
+            let (offset, location) = (record.offset, || format!("{topic}-{partition} at offset {}", record.offset));
             self.check(offset == expected || is_compacted && offset > expected, || {
-                format!("{}: expected offset {expected}", message())
+                format!("{}: expected offset {expected}", location())
             });
             expected = offset + 1;
             match self.identify(record) {
@@ -370,11 +370,11 @@ impl History {
                     if sent.is_idempotent {
                         let before = last.insert(sent.sender, number);
                         self.check(before.is_none_or(|before| before < number), || {
-                            format!("{}: record {number} follows {before:?} of the same producer", message())
+                            format!("{}: record {number} follows {before:?} of the same producer", location())
                         });
                     }
                 }
-                Err(reason) => self.fail_integrity(format!("{}: {reason}", message())),
+                Err(reason) => self.fail_integrity(format!("{}: {reason}", location())),
             }
             std::ops::ControlFlow::Continue(())
         });
@@ -499,9 +499,9 @@ impl History {
 
     /// Checks that topic deletion or permitted loss of producer state explains a produce error.
     pub fn rejected(&mut self, topic: &str, partition: i32, reason: &str) {
-        let allows_data_loss =
+        let is_allowed =
             self.topics.get(topic).is_none_or(|topic| topic.may_be_deleted || topic.rules.level != Durability::Fsync);
-        self.check(allows_data_loss, || format!("{topic}-{partition}: produce failed: {reason}"));
+        self.check(is_allowed, || format!("{topic}-{partition}: produce failed: {reason}"));
     }
 
     /// Checks that topic deletion explains a fetch error.

@@ -109,12 +109,12 @@ impl Namespace {
         }
     }
 
-    /// A sync of a directory that began at `began` has completed.
+    /// Applies a sync of `dir` that started at `began`.
     pub(super) fn sync(&mut self, began: u64, dir: &str) {
         self.apply_sync(began, |touched| touched == dir);
     }
 
-    /// A sync of everything that began at `began` has completed.
+    /// Applies a `syncfs` that started at `began`.
     pub(super) fn sync_all(&mut self, began: u64) {
         self.apply_sync(began, |_| true);
     }
@@ -158,7 +158,7 @@ impl Namespace {
 
 /// Everything below a directory, at any depth.
 fn below<'a>(names: &'a Names, dir: &str) -> Range<'a, Arc<str>, Node> {
-    // The character after the slash.
+    // '0' follows '/' in ASCII, so this range holds exactly the paths with the prefix.
     let (first, end) = (format!("{dir}/"), format!("{dir}0"));
     names.range::<str, _>((Bound::Included(&*first), Bound::Excluded(&*end)))
 }

@@ -43,9 +43,9 @@ pub struct Report {
 
 impl Report {
     /// Counts and hashes an event.
-    pub(super) fn record_event(&mut self, at: u64, what: u64) {
+    pub(super) fn record_event(&mut self, at: u64, event_hash: u64) {
         self.events += 1;
-        self.mix(at ^ what.rotate_left(32));
+        self.mix(at ^ event_hash.rotate_left(32));
     }
 
     /// Records the end time of the run.

@@ -318,7 +318,7 @@ impl World {
     fn run_until_clients_finish(&mut self, since: &str) {
         let until = self.now_us + LIVENESS_TIMEOUT.as_micros() as u64;
         let mut next_check = 0;
-        let last_shutdown = self.run_until(until, |world| {
+        let finished = self.run_until(until, |world| {
             // The check costs more than most events.
             if world.now_us < next_check {
                 return false;
@@ -326,7 +326,7 @@ impl World {
             next_check = world.now_us + 100_000;
             world.pending_work().is_none()
         });
-        if !last_shutdown && self.history.violation().is_none() {
+        if !finished && self.history.violation().is_none() {
             let why = self.pending_work().unwrap_or_default();
             self.history.fail(format!("{} s after {since}: {why}", LIVENESS_TIMEOUT.as_secs()));
         }

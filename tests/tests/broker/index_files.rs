@@ -53,7 +53,7 @@ fn offset_of(path: &Path) -> i64 {
 }
 
 fn dump(files: &[PathBuf]) -> String {
-    let output = Command::new(binary()).args(["dump", "--summary"]).args(files).output().expect("running process");
+    let output = Command::new(binary()).args(["dump", "--summary"]).args(files).output().expect("run corelog dump");
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{stdout}");
     stdout

@@ -327,7 +327,7 @@ impl Fixture {
                     "{case:?}: no remediation: {rejection:?}"
                 );
                 assert!(!rejection.stderr.contains("panicked"), "{case:?}: {}", rejection.stderr);
-                return "refused";
+                return "rejected";
             }
         };
         let corrupt = self.corrupt_offsets(case);
@@ -673,7 +673,7 @@ fn corrupt_journal_tail() {
             if *sequence <= mark {
                 let outcome = fixture.check(&case);
                 assert!(
-                    ["refused", "served"].contains(&outcome),
+                    ["rejected", "served"].contains(&outcome),
                     "{case:?}: commit {sequence}, mark {mark}: {outcome}"
                 );
                 rejected += 1;
@@ -695,7 +695,7 @@ fn corrupt_journal_tail() {
             torn += usize::from(served == *offset);
         }
     }
-    assert!(torn >= 2 && rejected >= 2, "{torn} torn, {rejected} refused; marked up to {mark}: {commits:?}");
+    assert!(torn >= 2 && rejected >= 2, "{torn} torn, {rejected} rejected; marked up to {mark}: {commits:?}");
 }
 
 /// `--accept-loss` logs the lost file and is not needed again at the next startup.
@@ -709,7 +709,7 @@ fn accept_loss_persists() {
         let dir = fixture.copy();
         let data = dir.path().join("data");
         case.apply(&data);
-        assert_eq!(fixture.start_and_read(&case, &data), "refused");
+        assert_eq!(fixture.start_and_read(&case, &data), "rejected");
         let accepting = options().argument("--accept-loss");
         let (mut broker, _) =
             start_with(accepting, &data).unwrap_or_else(|rejection| panic!("{case:?}: {rejection:?}"));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use corelog_client::admin::{self, NewTopic};
-use corelog_client::client::ClientConfig as OwnConfig;
+use corelog_client::client::ClientConfig as CorelogConfig;
 use corelog_client::driver::Driver;
 use corelog_tests::harness::broker::{Broker, Options};
 use rdkafka::config::ClientConfig;
@@ -19,7 +19,7 @@ const TOPIC: &str = "compacted";
 const KEYS: usize = 200;
 
 fn create(broker: &Broker) {
-    let mut driver = Driver::new(OwnConfig::new(vec![broker.bootstrap().parse().unwrap()]));
+    let mut driver = Driver::new(CorelogConfig::new(vec![broker.bootstrap().parse().unwrap()]));
     driver.connect(WAIT_MAX).expect("connect");
     let configs = [("cleanup.policy", "compact"), ("segment.bytes", "60000"), ("min.cleanable.dirty.ratio", "0.1")];
     let configs = configs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();

@@ -106,8 +106,8 @@ impl Fixture {
     /// Drains member events, refreshes the group state and checks the committed offsets.
     fn poll(&mut self) {
         let first = self.reports.recv_timeout(Duration::from_millis(20));
-        for reports in first.into_iter().chain(self.reports.try_iter()) {
-            match reports {
+        for event in first.into_iter().chain(self.reports.try_iter()) {
+            match event {
                 MemberEvent::Record(partition, offset) => _ = self.consumed[index(partition)].insert(offset),
                 MemberEvent::Failed(why) => panic!("member failed: {why}"),
                 MemberEvent::Committed(partition, offset) => {

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use corelog_client::admin::{self, NewTopic};
-use corelog_client::client::ClientConfig as OwnConfig;
+use corelog_client::client::ClientConfig as CorelogConfig;
 use corelog_client::consumer::{Fetched, Position, ReadEvent};
 use corelog_client::driver::Driver;
 use corelog_client::group_member::assignor::Assignor;
@@ -40,7 +40,7 @@ fn now_ms() -> i64 {
 fn new_topic_name(what: &str) -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let since = now_ms();
-    format!("own-client-{what}-{since}-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
+    format!("interop-{what}-{since}-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// Runs the CLI against `broker` and returns its stdout.
@@ -53,7 +53,7 @@ fn corelog(broker: &Broker, arguments: &[&str], input: &[u8]) -> String {
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("running process");
+        .expect("spawn the CLI");
     child.stdin.take().expect("piped").write_all(input).expect("write");
     let output = child.wait_with_output().expect("process exit");
     let stderr = String::from_utf8_lossy(&output.stderr);
@@ -122,8 +122,8 @@ fn write_with_librdkafka(broker: &Broker, topic: &str, codec: &str, records: &[(
     producer.flush(WAIT_MAX).expect("flush");
 }
 
-fn driver(broker: &Broker, change: impl FnOnce(&mut OwnConfig)) -> Driver {
-    let mut config = OwnConfig::new(vec![broker.bootstrap().parse().expect("an address")]);
+fn driver(broker: &Broker, change: impl FnOnce(&mut CorelogConfig)) -> Driver {
+    let mut config = CorelogConfig::new(vec![broker.bootstrap().parse().expect("an address")]);
     change(&mut config);
     let mut driver = Driver::new(config);
     driver.connect(WAIT_MAX).expect("connect");

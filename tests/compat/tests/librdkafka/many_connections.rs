@@ -28,7 +28,7 @@ const MEMORY_PER_CONNECTION_MAX: u64 = 32 << 10;
 
 fn raise_open_files() {
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
-    setrlimit(Resource::RLIMIT_NOFILE, most, most).expect("the soft limit goes up to the hard one");
+    setrlimit(Resource::RLIMIT_NOFILE, most, most).expect("setrlimit");
 }
 
 fn connect(broker: &Broker) -> Client {

@@ -111,20 +111,20 @@ impl Worker {
         let mut line = String::new();
         let pid = nix::unistd::Pid::from_raw(self.child.id() as i32);
         let (done, is_done) = mpsc::channel::<()>();
-        let hangs = std::thread::spawn(move || {
-            let hangs = is_done.recv_timeout(SEED_TIME_MAX) == Err(mpsc::RecvTimeoutError::Timeout);
+        let watchdog = std::thread::spawn(move || {
+            let timed_out = is_done.recv_timeout(SEED_TIME_MAX) == Err(mpsc::RecvTimeoutError::Timeout);
             // The child has not been reaped, so its pid cannot have been reused.
-            hangs && nix::sys::signal::kill(pid, nix::sys::signal::SIGKILL).is_ok()
+            timed_out && nix::sys::signal::kill(pid, nix::sys::signal::SIGKILL).is_ok()
         });
         let read = self.responses.read_line(&mut line);
         drop(done);
-        let hangs = hangs.join().unwrap_or(false);
+        let timed_out = watchdog.join().unwrap_or(false);
         let value = serde_json::from_str::<Value>(&line).ok();
         if let (Some(Ok(())), Ok(1..), Some(value)) = (sent, read, value) {
             let violation = value["violation"].as_str().map(str::to_owned);
             return Ok(Outcome { violation, report: Report::from_json(&value["report"]) });
         }
-        if hangs {
+        if timed_out {
             return Err(format!("timed out after {} s", SEED_TIME_MAX.as_secs()));
         }
         let mut message = String::new();

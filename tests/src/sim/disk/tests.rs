@@ -31,8 +31,8 @@ fn written(seed: u64) -> (FaultDisk, FileId) {
     (disk, file)
 }
 
-fn always(what: FaultKind, on: StepKind) -> FaultRate {
-    FaultRate { kind: what, on, path: "file".to_owned(), per_million: 1_000_000 }
+fn always(kind: FaultKind, on: StepKind) -> FaultRate {
+    FaultRate { kind, on, path: "file".to_owned(), per_million: 1_000_000 }
 }
 
 fn differing_bits(left: &[u8], right: &[u8]) -> usize {

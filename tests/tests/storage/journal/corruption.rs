@@ -302,7 +302,7 @@ fn full_disk_only_stops_growth() {
             }
         }
         assert!(journal.reached(placed.sequence, Durability::Fsync));
-        assert_eq!(disk.paths().len() > 2, iteration >= 6, "turn {iteration}");
+        assert_eq!(disk.paths().len() > 2, iteration >= 6, "iteration {iteration}");
     }
     assert_eq!(warnings, 1);
 }

@@ -450,8 +450,8 @@ fn older_checkpoint_recovers_or_fails_startup() {
         }
     };
     run_script(30, 60, &mut Coverage::default(), &mut probe);
-    println!("{recovered} starts from the older copy, {rejected} refused");
-    assert!(recovered > 5, "{recovered} starts from the older copy, {rejected} refused");
+    println!("{recovered} recoveries from the older slot, {rejected} rejected");
+    assert!(recovered > 5, "{recovered} recoveries from the older slot, {rejected} rejected");
 }
 
 #[test]

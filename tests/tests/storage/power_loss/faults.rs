@@ -390,7 +390,7 @@ fn journal_bit_flips_are_reported_or_harmless() {
             }
         }
     }
-    assert!(rejected > 5 && harmless > 5, "{rejected} refused, {harmless} harmless");
+    assert!(rejected > 5 && harmless > 5, "{rejected} rejected, {harmless} harmless");
 }
 
 #[test]

@@ -33,7 +33,7 @@ impl ProducerContext for Acknowledged {
 }
 
 impl Load {
-    /// Begins to write to all partitions of a topic.
+    /// Starts producing to all partitions of `topic`.
     pub(crate) fn start(bootstrap: &str, topic: &str) -> Self {
         let producer: BaseProducer<Acknowledged> = ClientConfig::new()
             .set("bootstrap.servers", bootstrap)

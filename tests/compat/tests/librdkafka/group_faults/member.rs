@@ -108,7 +108,7 @@ impl Member {
 
     fn signal(&self, signal: Signal) {
         let id = i32::try_from(self.child.id()).expect("in range");
-        kill(Pid::from_raw(id), signal).expect("our own child can be signalled");
+        kill(Pid::from_raw(id), signal).expect("signal the member");
     }
 
     fn terminate(&mut self) {
@@ -128,7 +128,9 @@ impl Drop for Member {
 pub(crate) fn run_if_member_process() -> bool {
     let Ok(words) = std::env::var(MEMBER_VARIABLE) else { return false };
     let words: Vec<_> = words.split(' ').collect();
-    let &[bootstrap, group, topic, strategy, kind, name] = &words[..] else { panic!("not a role: {words:?}") };
+    let &[bootstrap, group, topic, strategy, kind, name] = &words[..] else {
+        panic!("invalid member config: {words:?}")
+    };
     let mut config = ClientConfig::new();
     config
         .set("bootstrap.servers", bootstrap)
